@@ -16,6 +16,9 @@
 //! have confirmed it, the reply goes back to the connection. If another member has the primary, the same command travels to
 //! it over the peer stream.
 //!
+//! In `mizuya_cluster` the way is `requests/execute.rs` → `replica/acknowledge.rs` → `replica/stream.rs`, and on the replica
+//! `replica/following.rs`. Confirmations come back to `Replica::confirmed`, which releases the reply.
+//!
 //! # Where to look
 //!
 //! | module | what it does |

@@ -119,7 +119,7 @@ impl<'a> CallContext<'a> {
         self.shared.outboxes.send(to, message, self.effects);
     }
 
-    pub(crate) fn mark(&mut self, to: &MemberName, partition: Partition) {
+    pub(crate) fn schedule_send(&mut self, to: &MemberName, partition: Partition) {
         self.shared.outboxes.mark(to, partition, self.effects);
     }
 

@@ -23,8 +23,8 @@
 //! The rules that comments cite (`rule W2`) are explained in `docs/internals/protocol.md`.
 //!
 //! Locks are always taken in this order: control, the queue of a partition, that partition, forwards, where a partition's
-//! forwards went, a set of mirrors or what one partition allowed, an outbox, discarded entries. Whoever has the lock of one partition
-//! takes no second one, except for an `MGET`, which takes them by their numbers.
+//! forwards went, a set of mirrors or what one partition allowed, an outbox, discarded entries. Hold one partition lock at a
+//! time. Only `Requests::read_all` takes several, in ascending order.
 
 #[macro_use(mutant)]
 extern crate mizuya_store;
@@ -450,12 +450,12 @@ impl Node {
             }
             Message::Chunk(chunk) if partitions.get(chunk.partition).is_some() => {
                 if partitions.change(chunk.partition, |replica| replica.chunk(&chunk)) {
-                    cx.mark(from, chunk.partition);
+                    cx.schedule_send(from, chunk.partition);
                 }
             }
             Message::Digests(digests) if partitions.get(digests.partition).is_some() => {
                 if partitions.lock(digests.partition).digests(&digests) {
-                    cx.mark(from, digests.partition);
+                    cx.schedule_send(from, digests.partition);
                 }
             }
             Message::Confirm(confirm) if partitions.get(confirm.partition).is_some() => {
@@ -484,7 +484,7 @@ impl Node {
         let partition = append.partition;
         let outcome = self.shared.partitions.change(partition, |replica| replica.append(append));
         if outcome.answers {
-            cx.mark(from, partition);
+            cx.schedule_send(from, partition);
         }
         if outcome.differs {
             self.shared.counters.diverged_copies.fetch_add(1, Ordering::Relaxed);
@@ -505,7 +505,7 @@ impl Node {
         partitions.make_room_for_copies(&mut replica, &mut cx.room());
         drop(replica);
         if more {
-            cx.mark(from, confirm.partition);
+            cx.schedule_send(from, confirm.partition);
         }
         cx.reply_all(due);
         self.requests.log_has_room(confirm.partition, cx);

@@ -27,7 +27,7 @@ use crate::{
     membership::member::{Generation, MemberId, MemberName, ProtocolRange, State},
     topology::{
         ClusterId, Epoch, LiveSettings, Topology,
-        copy_report::{Claim, Demotion},
+        copy_report::{CopyId, Demotion},
         difference::Difference,
         saved_state::SavedState,
     },
@@ -122,9 +122,9 @@ pub enum Change {
     /// Ignored unless their generation is higher than the present one.
     Settings(LiveSettings),
     /// A primary reports that a copy has confirmed every acknowledged write (rule W2, acknowledged writes).
-    CopyInSync(Claim),
+    CopyInSync(CopyId),
     /// A primary reports that a copy must not count as in sync any more.
-    CopyLost(Claim, Demotion),
+    CopyLost(CopyId, Demotion),
 }
 
 /// Live changes of one partition (rule W3, replication streams).
@@ -183,7 +183,7 @@ pub struct Confirm {
     pub partition: Partition,
     /// The epoch of the message that it answers.
     pub epoch: PartitionEpoch,
-    /// The topology that added or demoted this copy, as in [`Claim`]. 0: an older program, which doesn't report it.
+    /// The topology that added or demoted this copy, as in [`CopyId`]. 0: an older program, which doesn't report it.
     pub since: u64,
     /// The last change that it has.
     pub version: Version,

@@ -268,7 +268,7 @@ impl Partitions {
         self.expiry.expired.fetch_add(expired.len() as u64, Ordering::Relaxed);
         let removals =
             expired.iter().map(|(map, key)| Change::Remove { map, key: key[..].into(), cause: Cause::Expired });
-        self.accounted(replica, |replica| replica.commit(removals));
+        self.accounted(replica, |replica| replica.apply_and_log(removals));
         expired.len()
     }
 

@@ -392,7 +392,7 @@ impl Proxy {
         };
         let failure = match answer {
             Ok(answer) if !answer.status().is_server_error() && !is_overload(answer.status()) => {
-                return self.keep(request, variants, old, (answer, sent)).await;
+                return self.keep(request, variants, old, answer, sent).await;
             }
             failure => failure,
         };
@@ -436,7 +436,8 @@ impl Proxy {
         request: &Shared,
         variants: Option<Variants>,
         old: Option<Box<Answer>>,
-        (answer, sent): (Response<Incoming>, Instant),
+        answer: Response<Incoming>,
+        sent: Instant,
     ) -> Response<Body> {
         let (parts, body) = answer.into_parts();
         let kept =

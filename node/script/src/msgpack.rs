@@ -32,22 +32,23 @@ pub(crate) fn library(lua: &Lua, watch: &Rc<Watch>) -> mlua::Result<Table> {
     cmsgpack.set(
         "unpack_one",
         lua.create_function(|lua, (text, offset): (mlua::LuaString, Option<usize>)| {
-            unpack_some(lua, &text, offset.unwrap_or(0), 1).map(with_offset)
+            unpack_with_offset(lua, &text, offset.unwrap_or(0), 1)
         })?,
     )?;
     cmsgpack.set(
         "unpack_limit",
         lua.create_function(|lua, (text, limit, offset): (mlua::LuaString, usize, Option<usize>)| {
-            unpack_some(lua, &text, offset.unwrap_or(0), limit).map(with_offset)
+            unpack_with_offset(lua, &text, offset.unwrap_or(0), limit)
         })?,
     )?;
     Ok(cmsgpack)
 }
 
 /// The offset to go on at comes first; -1 at the end.
-fn with_offset((mut values, next): (Items, Option<usize>)) -> Items {
+fn unpack_with_offset(lua: &Lua, text: &mlua::LuaString, from: usize, limit: usize) -> mlua::Result<Items> {
+    let (mut values, next) = unpack_some(lua, text, from, limit)?;
     values.insert(0, Value::Number(next.map_or(-1.0, |next| next as f64)));
-    values
+    Ok(values)
 }
 
 fn unpack_some(lua: &Lua, text: &mlua::LuaString, from: usize, limit: usize) -> mlua::Result<(Items, Option<usize>)> {
@@ -81,7 +82,7 @@ fn pack(value: &Value, depth: usize, out: &mut Vec<u8>, watch: &Watch) -> mlua::
         }
         Value::String(text) => {
             let text = text.as_bytes();
-            pack_length(text.len(), (0xa0, 32), [Some(0xd9), Some(0xda), Some(0xdb)], out);
+            pack_length(text.len(), 0xa0..0xc0, [Some(0xd9), Some(0xda), Some(0xdb)], out);
             out.extend_from_slice(&text);
         }
         Value::Table(table) if depth < MAX_DEPTH => pack_table(table, depth, out, watch)?,
@@ -94,22 +95,21 @@ fn pack_table(table: &Table, depth: usize, out: &mut Vec<u8>, watch: &Watch) -> 
     let length = table.raw_len();
     let pairs: Vec<(Value, Value)> = table.pairs().collect::<mlua::Result<_>>()?;
     if length == pairs.len() && length > 0 {
-        pack_length(length, (0x90, 16), [None, Some(0xdc), Some(0xdd)], out);
+        pack_length(length, 0x90..0xa0, [None, Some(0xdc), Some(0xdd)], out);
         return (1..=length).try_for_each(|index| pack(&table.raw_get(index)?, depth + 1, out, watch));
     }
-    pack_length(pairs.len(), (0x80, 16), [None, Some(0xde), Some(0xdf)], out);
+    pack_length(pairs.len(), 0x80..0x90, [None, Some(0xde), Some(0xdf)], out);
     pairs.iter().try_for_each(|(key, value)| {
         pack(key, depth + 1, out, watch)?;
         pack(value, depth + 1, out, watch)
     })
 }
 
-/// `short`: the first byte for lengths below a limit. `longer`: those before a length of one, two and four bytes.
-fn pack_length(length: usize, short: (u8, usize), longer: [Option<u8>; 3], out: &mut Vec<u8>) {
-    let (first, limit) = short;
+/// `short`: the first bytes that contain the length. `longer`: those before a length of one, two and four bytes.
+fn pack_length(length: usize, short: std::ops::Range<u8>, longer: [Option<u8>; 3], out: &mut Vec<u8>) {
     let [one, two, four] = longer;
     match length {
-        _ if length < limit => out.push(first | length as u8),
+        _ if length < short.len() => out.push(short.start + length as u8),
         0..=0xff if one.is_some() => out.extend([one.unwrap_or_default(), length as u8]),
         0..=0xffff => {
             out.extend(two);

@@ -1,8 +1,8 @@
 //! One client's socket: reads commands into a buffer for the [`Session`], and writes the session's replies.
 //!
 //! Many clients send all of their commands before they read. So while a client has replies to read, the node reads on, and its commands
-//! wait in the buffer until the socket takes replies again. [`Phase`] says what a connection waits for, and has no value for a
-//! client and a node that wait for each other.
+//! wait in the buffer until the socket takes replies again. [`Phase`] says what a connection waits for. In no phase do both
+//! sides block on writing, so a pipeline can't deadlock.
 //!
 //! An idle connection takes less than 2 KiB (a test holds that): it has no read buffer, and what is rare is boxed.
 
@@ -85,7 +85,7 @@ pub(super) fn run(stream: TcpStream, port: Arc<PortContext>) -> impl Future<Outp
         }
         let Some(open) = &mut connection else { return };
         let mut result = open.serve().await;
-        // Whoever has a turn must not wait for its client.
+        // The thread's close permit is taken only if closing can't block on the client.
         let ends_at_once = open.input_end == InputEnd::ByClient && !open.session.has_output() && open.writer.is_plain();
         let is_over = result.is_err() || ends_at_once;
         let _turn = if is_over { Some(Box::pin(acquire_close_permit()).await) } else { None };

@@ -20,8 +20,8 @@ use crate::engine::Engine;
 
 /// How long a pod may get new connections after it was removed from the endpoints (rule L2, shutdown).
 const ENDPOINTS_SETTLE: Duration = Duration::from_secs(5);
-/// How long client connections may take to end.
-const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the shutdown waits for client connections to end. The rest stay open until `Server::stop` aborts them.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long each announcement may take: first over the streams, then by gossip.
 const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);
 /// Between two checks of the progress.
@@ -87,7 +87,7 @@ pub async fn leave(server: Server, settle: Duration) -> u64 {
     sleep_until(began + settle).await;
     engine.node().end_waits();
     server.client_port().close();
-    until(Instant::now() + CLOSE_TIMEOUT, || engine.replies().connection_count() == 0).await;
+    until(Instant::now() + DRAIN_TIMEOUT, || engine.replies().connection_count() == 0).await;
     engine.node().finish_leave(engine.clock());
     until(Instant::now() + GOODBYE_TIMEOUT, || engine.node().leave_progress().gone).await;
     let _ = timeout(GOODBYE_TIMEOUT, server.leave_gossip()).await;

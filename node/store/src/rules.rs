@@ -173,9 +173,9 @@ impl Rules {
         }
     }
 
-    /// Whether any key has a value after its end.
+    /// Whether any rule has `serveStale`. Readers get such values from `stale_value` in `commands/refill.rs`.
     #[inline]
-    pub fn serve_stale(&self) -> bool {
+    pub fn any_serves_stale(&self) -> bool {
         !self.longest_stale.is_zero()
     }
 
@@ -187,7 +187,7 @@ impl Rules {
     /// Until when a value may be served whose deadline was this.
     pub fn stale_until(&self, map: &[u8], key: &[u8], deadline: Millis) -> Millis {
         match self.find(map, key) {
-            (_, Some(rule)) if self.serve_stale() => deadline + rule.serve_stale,
+            (_, Some(rule)) if self.any_serves_stale() => deadline + rule.serve_stale,
             _ => deadline,
         }
     }
@@ -227,7 +227,8 @@ impl Rules {
     /// The deadline of a value that is written with this one.
     pub fn deadline(
         &self,
-        (map, key): (&[u8], &[u8]),
+        map: &[u8],
+        key: &[u8],
         value: &[u8],
         expires: Option<Millis>,
         clock: Clock,
@@ -347,11 +348,11 @@ mod tests {
 
     #[test]
     fn values_without_a_time_to_live_get_the_maps_and_negative_ones_a_shorter_one() {
-        let deadline = |value: &[u8], expires| rules().deadline((b"m", b"a"), value, expires, NOW, 7);
+        let deadline = |value: &[u8], expires| rules().deadline(b"m", b"a", value, expires, NOW, 7);
         assert!((55_000..=61_000).contains(&deadline(b"value", None).unwrap().0));
         assert_eq!(deadline(b"value", Some(Millis(5))), Some(Millis(5)));
         assert_eq!([deadline(b"", None), deadline(b"null", Some(Millis(9000)))], [Some(Millis(2000)); 2]);
         assert_eq!(deadline(b"", Some(Millis(1500))), Some(Millis(1500)));
-        assert_eq!(NONE.deadline((b"m", b"a"), b"", None, NOW, 7), None);
+        assert_eq!(NONE.deadline(b"m", b"a", b"", None, NOW, 7), None);
     }
 }

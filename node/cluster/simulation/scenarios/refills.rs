@@ -17,7 +17,7 @@ const OLD: Reply = Reply::Bulk(Bytes::from_static(b"old"));
 
 impl Cluster {
     /// Values are served for a minute after their end.
-    pub(super) fn serve_stale(&mut self) {
+    pub(super) fn any_serves_stale(&mut self) {
         let rule =
             KeyRule { serve_stale: Duration::from_mins(1), fill_window: Duration::from_secs(10), ..KeyRule::default() };
         self.set_rules(&MapSettings { rules: vec![rule], ..MapSettings::default() });
@@ -34,7 +34,7 @@ impl Cluster {
 /// A cluster with a value that has just ended. Returns its partition.
 fn with_ended_value(seed: u64) -> (Cluster, usize) {
     let mut cluster = Cluster::healthy(ClusterSpec::THREE_NODES, seed);
-    cluster.serve_stale();
+    cluster.any_serves_stale();
     let set = ["SET", "ended", "old", "PX", "100"].map(|word| Bytes::copy_from_slice(word.as_bytes()));
     cluster.execute(0, &set);
     cluster.run_for(500);

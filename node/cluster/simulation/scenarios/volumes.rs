@@ -170,7 +170,7 @@ fn invalidated_keys_do_not_return_after_all_nodes_were_down() {
     for seed in 0..10 {
         let spec = ClusterSpec::THREE_NODES;
         let mut cluster = Cluster::with_volumes(FaultModel::PlannedOnly, spec, seed, Restore::Strict);
-        cluster.serve_stale();
+        cluster.any_serves_stale();
         let invalidate = if seed % 2 == 0 { "INVALIDATEPREFIX ended" } else { "INVALIDATETAG ended" };
         for command in ["SET ended old TAGS ended", invalidate] {
             let words: Vec<Bytes> = command.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();

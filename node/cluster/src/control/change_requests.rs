@@ -10,10 +10,10 @@ use mizuya_store::clock::Millis;
 use crate::{
     membership::member::{MemberId, MemberName, State},
     message::Change,
-    replica::Claims,
+    replica::CopyReports,
     topology::{
         LiveSettings, Topology,
-        copy_report::{Claim, Demotion},
+        copy_report::{CopyId, Demotion},
     },
 };
 
@@ -52,10 +52,10 @@ impl OwnRequests {
     }
 
     /// Replaces the reports of the last tick.
-    pub(super) fn report(&mut self, claims: Vec<Claims>) {
-        let changes = |claims: Claims| {
+    pub(super) fn report(&mut self, claims: Vec<CopyReports>) {
+        let changes = |claims: CopyReports| {
             let in_sync = claims.in_sync.into_iter().map(Change::CopyInSync);
-            in_sync.chain(claims.lost.into_iter().map(|(claim, lost)| Change::CopyLost(claim, lost)))
+            in_sync.chain(claims.lost.into_iter().map(|(copy_id, lost)| Change::CopyLost(copy_id, lost)))
         };
         self.reports = claims.into_iter().flat_map(changes).collect();
     }
@@ -97,8 +97,8 @@ pub(crate) struct ReceivedRequests {
     pub(super) states: BTreeMap<MemberId, (State, Millis)>,
     pub(super) forget: BTreeMap<MemberName, Millis>,
     pub(super) live: Option<LiveSettings>,
-    pub(super) in_sync: BTreeMap<Claim, Millis>,
-    pub(super) lost: BTreeMap<Claim, (Demotion, Millis)>,
+    pub(super) in_sync: BTreeMap<CopyId, Millis>,
+    pub(super) lost: BTreeMap<CopyId, (Demotion, Millis)>,
 }
 
 impl ReceivedRequests {
@@ -116,12 +116,12 @@ impl ReceivedRequests {
             Change::Settings(live) if self.live.is_none_or(|known| known.generation < live.generation) => {
                 self.live = Some(live);
             }
-            Change::CopyInSync(claim) if self.in_sync.len() < MAX_KEPT => {
-                self.in_sync.insert(claim, until);
+            Change::CopyInSync(copy_id) if self.in_sync.len() < MAX_KEPT => {
+                self.in_sync.insert(copy_id, until);
             }
-            Change::CopyLost(claim, lost) if self.lost.len() < MAX_KEPT => {
-                let known = self.lost.get(&claim).map_or(lost, |(known, _)| *known);
-                self.lost.insert(claim, (lost.max(known), until));
+            Change::CopyLost(copy_id, lost) if self.lost.len() < MAX_KEPT => {
+                let known = self.lost.get(&copy_id).map_or(lost, |(known, _)| *known);
+                self.lost.insert(copy_id, (lost.max(known), until));
             }
             _ => {}
         }

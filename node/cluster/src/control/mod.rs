@@ -59,7 +59,7 @@ use crate::{
     effects::Level,
     membership::member::{Generation, Member, MemberName, ProtocolRange},
     message::{Change, Hello, Message, Refusal},
-    replica::Claims,
+    replica::CopyReports,
     topology::{Epoch, Topology, proposer::HandedOver, voter::Voter},
 };
 
@@ -381,7 +381,7 @@ impl Control {
         self.own_requests.add(change, now);
     }
 
-    pub(crate) fn report_copies(&mut self, claims: Vec<Claims>) {
+    pub(crate) fn report_copies(&mut self, claims: Vec<CopyReports>) {
         self.own_requests.report(claims);
     }
 

@@ -14,7 +14,7 @@ use crate::{
     message::{Hello, Totals},
     topology::{
         Assignment, ClusterId, Epoch, LiveSettings, SyncState, Topology,
-        copy_report::Claim,
+        copy_report::CopyId,
         electorate::MaxVoters,
         next_topology::{CoordinatorInput, first_topology},
         saved_state::SavedState,
@@ -58,8 +58,8 @@ fn a_topology_that_only_continues_a_move_can_wait_and_no_other_one() {
     let moves = |member| {
         let partition = Partition(0);
         let epoch = topology.partitions[0].epoch;
-        let claim = Claim { partition, epoch, member: MemberId(member), since: 1 };
-        CoordinatorInput { in_sync: [claim].into(), ..CoordinatorInput::default() }
+        let copy_id = CopyId { partition, epoch, member: MemberId(member), since: 1 };
+        CoordinatorInput { in_sync: [copy_id].into(), ..CoordinatorInput::default() }
     };
     assert!(!coordinator.can_wait(&topology, &moves(2), at), "nothing was proposed yet");
     coordinator.proposed_for(moves(1), at);

@@ -99,17 +99,17 @@ impl Partitions {
     /// Makes a command's changes and returns the sequence of the last one. What they add is booked only if it fits beside what
     /// other threads have booked: until then entries of this partition are evicted. Mostly it fits, because
     /// [`Partitions::evict_for_write`] has made room. Where nothing is left to evict, the budget is passed.
-    pub(crate) fn commit_within_budget(&self, replica: &mut Replica, changes: Changes<'_>, random: u64) -> u64 {
+    pub(crate) fn apply_within_budget(&self, replica: &mut Replica, changes: Changes<'_>, random: u64) -> u64 {
         if replica.is_undoable() {
             // An eviction could not be undone. The next write makes room.
-            return self.accounted(replica, |replica| replica.commit(changes));
+            return self.accounted(replica, |replica| replica.apply_and_log(changes));
         }
-        self.protection.booked(replica, |replica| self.commit_and_evict(replica, changes, random))
+        self.protection.booked(replica, |replica| self.apply_and_evict(replica, changes, random))
     }
 
-    fn commit_and_evict(&self, replica: &mut Replica, changes: Changes<'_>, mut random: u64) -> u64 {
+    fn apply_and_evict(&self, replica: &mut Replica, changes: Changes<'_>, mut random: u64) -> u64 {
         let before = replica.store.bytes();
-        let sequence = replica.commit(changes);
+        let sequence = replica.apply_and_log(changes);
         let delta = |replica: &Replica| replica.store.bytes() as i64 - before as i64;
         let most = delta(replica).max(0) as u64 + WRITE_FREES;
         self.account.book_or_free(delta(replica), |over| {

@@ -128,7 +128,7 @@ impl Replica {
     }
 
     /// Makes changes on the primary, and logs them for the copies. Returns the sequence of the last one.
-    pub fn commit<'a>(&mut self, changes: impl IntoIterator<Item = Change<'a>>) -> u64 {
+    pub fn apply_and_log<'a>(&mut self, changes: impl IntoIterator<Item = Change<'a>>) -> u64 {
         let Role::Primary(primary) = &self.role else { return self.last.sequence };
         debug_assert!(primary.frozen.is_none(), "partition {} is handed over and changes", self.partition.0);
         debug_assert!(primary.epoch >= self.last.epoch, "{:?} is followed by {:?}", self.last, primary.epoch);

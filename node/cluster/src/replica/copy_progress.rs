@@ -11,14 +11,14 @@ use crate::{
     message::Confirm,
     topology::{
         Copy,
-        copy_report::{Claim, Demotion},
+        copy_report::{CopyId, Demotion},
     },
 };
 
 pub(super) struct CopyProgress {
     pub(super) name: MemberName,
     /// Names this copy in reports to the coordinator.
-    pub(super) claim: Claim,
+    pub(super) copy_id: CopyId,
     pub(super) state: CopyState,
     pub(super) flow: Flow,
     /// It has entries of its own. If it must be built, they are compared first.
@@ -83,10 +83,10 @@ impl Position {
 
 impl CopyProgress {
     /// A copy of which nothing is known yet.
-    pub(super) fn new(name: MemberName, claim: Claim, now: Millis) -> Self {
+    pub(super) fn new(name: MemberName, copy_id: CopyId, now: Millis) -> Self {
         Self {
             name,
-            claim,
+            copy_id,
             state: CopyState::Building(CatchUp::Log),
             flow: Flow::new(now),
             has_entries: false,
@@ -123,7 +123,7 @@ impl CopyProgress {
         match (catch_up, confirm.needs_from) {
             (CatchUp::Entries(build), Some(from)) => build.on_confirm(from, confirm),
             (catch_up, Some(_)) => {
-                log(&self.claim, &self.name, "a copy lacks entries: building it");
+                log(&self.copy_id, &self.name, "a copy lacks entries: building it");
                 position.sent = position.confirmed;
                 *catch_up = CatchUp::Entries(Build::new(confirm.has_entries));
             }
@@ -136,10 +136,9 @@ impl CopyProgress {
     pub(super) fn rebuild(&mut self, last: u64) {
         // While it waits to begin, this happens with each change.
         if !self.waits_to_begin() {
-            log(&self.claim, &self.name, "a copy can't follow the log: building it anew");
+            log(&self.copy_id, &self.name, "a copy can't follow the log: building it anew");
         }
         let Some(catch_up) = self.state.catch_up_mut() else { return };
-        log(&self.claim, &self.name, "a copy can't follow the log: building it anew");
         *catch_up = CatchUp::Entries(Build::new(self.has_entries));
         self.flow.position = Some(Position { confirmed: last, sent: last });
     }
@@ -153,7 +152,7 @@ impl CopyProgress {
             && lacks_nothing
             && self.flow.position.is_some()
         {
-            log(&self.claim, &self.name, "a copy has caught up: writes wait for it from now on");
+            log(&self.copy_id, &self.name, "a copy has caught up: writes wait for it from now on");
             *catch_up = CatchUp::Done { demotion: None };
         }
     }
@@ -163,14 +162,14 @@ impl CopyProgress {
         let Some(demotion) = self.state.demotion_mut() else { return };
         if *demotion < Some(why) {
             *demotion = Some(why);
-            let Claim { partition, epoch, .. } = self.claim;
+            let CopyId { partition, epoch, .. } = self.copy_id;
             tracing::debug!(partition = partition.0, epoch = epoch.0, member = %self.name, ?why, "a copy must not count any more");
         }
     }
 
     /// Whether a topology says what this primary knows already.
     pub(super) fn is_marked(&self, copy: &Copy) -> bool {
-        self.claim.since == copy.since && self.state.sync_state() == copy.sync_state
+        self.copy_id.since == copy.since && self.state.sync_state() == copy.sync_state
     }
 
     /// Whether it is to be built, and was sent nothing for that yet.
@@ -192,6 +191,6 @@ impl CopyProgress {
     }
 }
 
-fn log(claim: &Claim, member: &MemberName, event: &str) {
-    tracing::debug!(partition = claim.partition.0, epoch = claim.epoch.0, %member, "{event}");
+fn log(copy_id: &CopyId, member: &MemberName, event: &str) {
+    tracing::debug!(partition = copy_id.partition.0, epoch = copy_id.epoch.0, %member, "{event}");
 }

@@ -4,12 +4,13 @@
 //! | state | has every acknowledged write | writes wait for it |
 //! |---|---|---|
 //! | building | perhaps not | no |
-//! | eligible | yes: none was acknowledged since it was in sync | no |
+//! | eligible | yes: none was acknowledged since it was in sync | yes, until a topology makes it building; but the log isn't kept for it |
 //! | either of them, and caught up | yes: the primary has asked for its in-sync mark | yes |
 //! | in sync | yes | yes |
 //!
 //! A topology moves a copy from one variant of [`CopyState`] to another. In between the primary lets it catch up, which is
-//! [`CatchUp`].
+//! [`CatchUp`]. The way to in sync: `CopyProgress::finish_catch_up` finds that nothing is missing, `Replica::tick` reports that to
+//! the coordinator, `apply_copy_reports` puts it into the next topology, and [`CopyState::mark`] applies that once it is committed.
 
 use mizuya_store::clock::Millis;
 
@@ -71,8 +72,8 @@ impl CopyState {
         matches!(self, Self::InSync { .. })
     }
 
-    /// Whether writes wait until it has confirmed them: it is in sync, or this primary has asked for that.
-    pub(super) fn delays_writes(&self) -> bool {
+    /// Whether the log keeps every change until this copy has confirmed it: it is in sync, or this primary has asked for that.
+    pub(super) fn holds_high_watermark(&self) -> bool {
         matches!(
             self,
             Self::InSync { .. }
@@ -83,7 +84,7 @@ impl CopyState {
 
     /// Whether it may be promoted if this primary is lost.
     pub(super) fn may_be_promoted(&self) -> bool {
-        self.delays_writes() || matches!(self, Self::Eligible { .. })
+        self.holds_high_watermark() || matches!(self, Self::Eligible { .. })
     }
 
     /// None: it is in sync.

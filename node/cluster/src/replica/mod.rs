@@ -12,6 +12,7 @@
 //! | file | what it does |
 //! |---|---|
 //! | [`copy_state`] | the states of a copy: building, eligible, in sync |
+//! | [`primary`], [`copy_progress`] | what a primary knows: the requests that wait, and how far each copy is |
 //! | [`acknowledge`] | executes changes on the primary, and decides when a write or read is answered |
 //! | [`stream`] | the primary's side of replication: what each copy is sent next, and what it has confirmed |
 //! | [`following`] | the copy's side: applies changes, chunks and digests |
@@ -35,6 +36,7 @@ mod undo;
 use std::{collections::VecDeque, time::Duration};
 
 use bytes::Bytes;
+pub use mizuya_store::entries::Victims;
 use mizuya_store::{
     commands::Outcome,
     entries::{Record, Store},
@@ -48,7 +50,7 @@ pub use self::{
     following::AppendOutcome,
     recovered::{PartitionSnapshot, Recovered},
     role_change::RoleChange,
-    stream::{Claims, Outgoing},
+    stream::{CopyReports, Outgoing},
 };
 use self::{following::Following, primary::Primary, undo::Undo};
 pub use crate::replica::{
@@ -86,14 +88,6 @@ const SPARE_RECORDS: usize = 32;
 const MAX_JOINED: usize = 8 << 20;
 /// Ranges compared by one message.
 pub const RANGES: usize = 64;
-
-/// Which entries may be evicted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Victims {
-    /// All but those that are to go last.
-    NotLast,
-    Any,
-}
 
 /// A reply that can be sent now.
 pub type ReadyReply = (Origin, Reply);

@@ -71,7 +71,7 @@ impl Primary {
 
     /// The last change that every copy has which writes wait for.
     pub(super) fn high_watermark(&self, last: u64) -> u64 {
-        let awaited = self.copies.values().filter(|copy| copy.state.delays_writes());
+        let awaited = self.copies.values().filter(|copy| copy.state.holds_high_watermark());
         let confirmed = awaited.map(|copy| copy.flow.confirmed().unwrap_or(0));
         let high_watermark = confirmed.min().unwrap_or(last);
         debug_assert!(high_watermark <= last, "copies have confirmed {high_watermark}, the last change is {last}");

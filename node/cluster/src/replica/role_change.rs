@@ -24,7 +24,7 @@ use crate::{
     membership::member::{MemberId, MemberName},
     origin::Origin,
     replica::{errors::outcome_unknown, primary::ServeFrom},
-    topology::{Assignment, Copy, copy_report::Claim},
+    topology::{Assignment, Copy, copy_report::CopyId},
 };
 
 pub struct RoleChange<'a> {
@@ -187,9 +187,9 @@ impl Replica {
                 tracing::debug!(partition = partition.0, epoch = primary.epoch.0, member = %name, ?state, "a copy has a new state");
             }
             let last_known = known.as_ref().and_then(CopyProgress::last_known);
-            let goes_on = known.filter(|known| known.claim.since == copy.since);
-            let claim = Claim { partition, epoch: primary.epoch, member: copy.member, since: copy.since };
-            let mut progress = goes_on.unwrap_or_else(|| CopyProgress::new(name, claim, now));
+            let goes_on = known.filter(|known| known.copy_id.since == copy.since);
+            let copy_id = CopyId { partition, epoch: primary.epoch, member: copy.member, since: copy.since };
+            let mut progress = goes_on.unwrap_or_else(|| CopyProgress::new(name, copy_id, now));
             progress.state.mark(copy.sync_state, last_known);
             primary.copies.insert(copy.member, progress);
         }

@@ -21,16 +21,16 @@ use super::{
 use crate::{
     membership::member::{MemberId, MemberName},
     message::{Append, Chunk, Confirm, Digests, Message},
-    topology::copy_report::{Claim, Demotion},
+    topology::copy_report::{CopyId, Demotion},
 };
 
 /// What a tick of a primary found out about its copies.
 #[derive(Debug, Default)]
-pub struct Claims {
+pub struct CopyReports {
     /// They have become in sync: to be reported to the coordinator.
-    pub in_sync: Vec<Claim>,
+    pub in_sync: Vec<CopyId>,
     /// They must not count as in sync any more.
-    pub lost: Vec<(Claim, Demotion)>,
+    pub lost: Vec<(CopyId, Demotion)>,
     /// They are to be sent something.
     pub wake: Vec<MemberName>,
 }
@@ -155,7 +155,7 @@ impl Replica {
             return false;
         }
         let Some(copy) = primary.copies.get_mut(&from) else { return false };
-        if (1..copy.claim.since).contains(&confirm.since) && !mutant!("confirmation_of_a_removed_copy_counts") {
+        if (1..copy.copy_id.since).contains(&confirm.since) && !mutant!("confirmation_of_a_removed_copy_counts") {
             // A late message about a former copy on this member, which was emptied since.
             return false;
         }
@@ -165,7 +165,7 @@ impl Replica {
         }
         copy.has_entries = confirm.has_entries;
         copy.flow.read_barrier_confirmed = copy.flow.read_barrier_confirmed.max(confirm.read_barrier);
-        if copy.state.delays_writes() {
+        if copy.state.holds_high_watermark() {
             if confirm.needs_from.is_some() {
                 // It found that its entries differ from the primary's, or that it lacks some: it is rebuilt (rule W6,
                 // comparison of copies).
@@ -215,16 +215,16 @@ impl Replica {
         let base = self.base.sequence;
         let Role::Primary(primary) = &mut self.role else { return };
         let is_behind = |copy: &&mut CopyProgress| copy.flow.confirmed().is_some_and(|confirmed| confirmed < base);
-        for copy in primary.copies.values_mut().filter(|copy| !copy.state.delays_writes()).filter(is_behind) {
+        for copy in primary.copies.values_mut().filter(|copy| !copy.state.holds_high_watermark()).filter(is_behind) {
             copy.rebuild(self.last.sequence);
         }
     }
 
     /// Sends again what was not confirmed, and finds copies that changed their state. `hears`: since when this member hears
     /// a quorum. One that is cut off itself must not call its copies silent.
-    pub fn tick(&mut self, now: Millis, replica_timeout: Duration, hears: Option<Millis>) -> Claims {
+    pub fn tick(&mut self, now: Millis, replica_timeout: Duration, hears: Option<Millis>) -> CopyReports {
         let last = self.last;
-        let mut claims = Claims::default();
+        let mut claims = CopyReports::default();
         let Role::Primary(primary) = &mut self.role else { return claims };
         for copy in primary.copies.values_mut() {
             if copy.flow.asked.is_some_and(|asked| now >= asked + RESEND) {
@@ -242,13 +242,13 @@ impl Replica {
                 || hears.is_none() && mutant!("isolated_primary_gives_up_its_copies");
             if silent {
                 // A copy that should have started empty may not know that yet, and still have older entries.
-                let unknown = copy.flow.position.is_none() && copy.claim.since == primary.epoch.0;
+                let unknown = copy.flow.position.is_none() && copy.copy_id.since == primary.epoch.0;
                 copy.demote(if unknown { Demotion::Diverged } else { Demotion::Silent });
             }
             let in_sync = copy.state.in_sync();
             match copy.state.demotion_mut() {
-                Some(Some(why)) => claims.lost.push((copy.claim, *why)),
-                Some(None) if !in_sync => claims.in_sync.push(copy.claim),
+                Some(Some(why)) => claims.lost.push((copy.copy_id, *why)),
+                Some(None) if !in_sync => claims.in_sync.push(copy.copy_id),
                 _ => {}
             }
             if waits {

@@ -81,7 +81,7 @@ fn put(key: u16, value: &[u8]) -> Op {
 
 fn commit(replica: &mut Replica, ops: impl IntoIterator<Item = Op>) {
     for op in ops {
-        replica.commit([op.change()]);
+        replica.apply_and_log([op.change()]);
     }
 }
 
@@ -182,7 +182,7 @@ fn while_a_copy_takes_long_to_be_built_only_the_first_writes_wait_for_it() {
     };
     change_role_with(&mut primary, A, &assignment, 2, 2);
     assert_eq!(primary.refuses_write(CLOCK.now), None);
-    let sequence = primary.commit([write.change()]);
+    let sequence = primary.apply_and_log([write.change()]);
     let origin = Origin::Client(RequestId { connection: 1, request: 1, part: 0 });
     assert_eq!(primary.answer_write(&origin, Reply::OK, sequence, CLOCK.now), None);
     let late = CLOCK.now + MAX_WAIT_FOR_NEW_COPY;

@@ -54,15 +54,15 @@ fn answers(replica: &mut Replica, now: Millis, shared: &Shared) -> bool {
 
 /// Writes a key's value, or nil.
 fn write_value(replica: &mut Replica, key: Key<'_>, now: Millis, writer: &mut ReplyWriter<'_>, shared: &Shared) {
-    let found = commands::write_value(&mut replica.store, (&shared.partitions.default_map, key), now, writer);
+    let found = commands::write_value(&mut replica.store, &shared.partitions.default_map, key, now, writer);
     if found != Lookup::Hit {
         writer.nil();
     }
     replica.served.count_read(found != Lookup::Miss);
 }
 
-/// Whether the value of a key has ended and may still be served (rule R1, refills).
-fn is_stale(replica: &mut Replica, key: Key<'_>, now: Millis, shared: &Shared) -> bool {
+/// Then the command itself decides whether the value is served (rule R1, refills).
+fn is_expired_but_stored(replica: &mut Replica, key: Key<'_>, now: Millis, shared: &Shared) -> bool {
     let map = &shared.partitions.default_map;
     replica.store.peek(map, key, now).is_none() && replica.store.get_including_expired(map, key).is_some()
 }
@@ -91,13 +91,13 @@ impl Requests {
         }
         let map = &shared.partitions.default_map;
         let key = Key::at(key, routed.hint);
-        let found = commands::write_value(&mut replica.store, (map, key), now, writer);
+        let found = commands::write_value(&mut replica.store, map, key, now, writer);
         if found == Lookup::WrongKind {
             return false;
         }
         if found == Lookup::Miss {
             // Its value may have ended and still be served (rule R1, refills).
-            if rules.serve_stale() && replica.store.get_including_expired(map, key).is_some() {
+            if rules.any_serves_stale() && replica.store.get_including_expired(map, key).is_some() {
                 return false;
             }
             writer.nil();
@@ -145,11 +145,10 @@ impl Requests {
         for (hint, place) in &mut sought {
             *hint = replicas[*place].store.prefetch_entry(*hint);
         }
-        if rules.serve_stale()
-            && keys
-                .iter()
-                .zip(&sought)
-                .any(|((_, key), (hint, place))| is_stale(&mut replicas[*place], Key::at(key, *hint), now, shared))
+        if rules.any_serves_stale()
+            && keys.iter().zip(&sought).any(|((_, key), (hint, place))| {
+                is_expired_but_stored(&mut replicas[*place], Key::at(key, *hint), now, shared)
+            })
         {
             return false;
         }
@@ -341,7 +340,7 @@ impl Requests {
         let protection = &partitions.protection;
         let rules = protection.rules();
         // A reply that may have to wait for copies can't be written yet.
-        let is_plain = !rules.serve_stale() && !rules.hide_keys();
+        let is_plain = !rules.any_serves_stale() && !rules.hide_keys();
         let writer = writer.filter(|_| is_plain && command.access == Access::Read && replica.answers_reads_at_once());
         let can_change = command.access == Access::Write
             || replica.has_log_room(partitions.log_limit()) && replica.refuses_write(clock.now).is_none();
@@ -370,7 +369,7 @@ impl Requests {
             return Done { reply, last_change: None, written: 0 };
         }
         let written = done.changes.iter().map(Change::value_len).sum();
-        let sequence = partitions.commit_within_budget(replica, done.changes, random);
+        let sequence = partitions.apply_within_budget(replica, done.changes, random);
         self.mirrors.tell_of_change(routed, cx);
         Done { reply, last_change: Some(sequence), written }
     }

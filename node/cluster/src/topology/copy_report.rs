@@ -6,7 +6,7 @@ use crate::membership::member::MemberId;
 
 /// Names exactly one build of one copy, so that a late report about an earlier one is void.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Claim {
+pub struct CopyId {
     pub partition: Partition,
     /// Of the primary that reports.
     pub epoch: PartitionEpoch,

@@ -31,7 +31,7 @@ use super::{
 use crate::{
     membership::member::{Generation, Intent, Member, MemberId, MemberName, ProtocolRange, State},
     topology::{
-        copy_report::{Claim, Demotion},
+        copy_report::{CopyId, Demotion},
         saved_state::{SavedPartition, SnapshotIndex},
     },
 };
@@ -91,9 +91,9 @@ pub struct CoordinatorInput {
     pub forget: BTreeSet<MemberName>,
     pub live: Option<LiveSettings>,
     /// Reported by their primaries.
-    pub in_sync: BTreeSet<Claim>,
+    pub in_sync: BTreeSet<CopyId>,
     /// Copies that must no longer count as in sync, reported by their primaries.
-    pub lost: BTreeMap<Claim, Demotion>,
+    pub lost: BTreeMap<CopyId, Demotion>,
     /// Members that started a moment ago. They accept no topology until every lease is over that their former generation may have
     /// confirmed (rule W7, leases), so a primary that is handed to one would be unavailable until then.
     pub recently_started: BTreeSet<MemberId>,
@@ -164,7 +164,7 @@ pub fn next_topology(base: &Topology, input: &CoordinatorInput, counter: u64, kn
     }
     if !next.topology.closed || mutant!("who_leaves_a_closed_cluster_loses_its_marks") {
         next.remove_down_copies();
-        next.apply_claims(input);
+        next.apply_copy_reports(input);
     }
     if settled {
         next.move_vote(base, input);
@@ -392,15 +392,15 @@ impl Next<'_> {
         }
     }
 
-    fn apply_claims(&mut self, input: &CoordinatorInput) {
-        for claim in &input.in_sync {
-            if let Some(copy) = self.claimed(claim) {
+    fn apply_copy_reports(&mut self, input: &CoordinatorInput) {
+        for copy_id in &input.in_sync {
+            if let Some(copy) = self.claimed(copy_id) {
                 copy.sync_state = SyncState::InSync;
             }
         }
         let counter = self.counter;
-        for (claim, lost) in &input.lost {
-            if let Some(copy) = self.claimed(claim) {
+        for (copy_id, lost) in &input.lost {
+            if let Some(copy) = self.claimed(copy_id) {
                 let mark =
                     if copy.has_all() && *lost == Demotion::Silent { SyncState::Eligible } else { SyncState::Building };
                 *copy = Copy { sync_state: mark, since: counter, ..*copy };
@@ -424,13 +424,13 @@ impl Next<'_> {
     }
 
     /// The copy that a report is about, unless the report is outdated.
-    fn claimed(&mut self, claim: &Claim) -> Option<&mut Copy> {
-        let assignment = self.topology.partitions.get_mut(claim.partition.index())?;
-        if assignment.epoch != claim.epoch && !mutant!("sync_claim_of_an_older_epoch_is_accepted") {
+    fn claimed(&mut self, copy_id: &CopyId) -> Option<&mut Copy> {
+        let assignment = self.topology.partitions.get_mut(copy_id.partition.index())?;
+        if assignment.epoch != copy_id.epoch && !mutant!("sync_claim_of_an_older_epoch_is_accepted") {
             return None;
         }
         assignment.copies.iter_mut().skip(1).find(|copy| {
-            copy.member == claim.member && (copy.since == claim.since || mutant!("late_sync_claim_is_accepted"))
+            copy.member == copy_id.member && (copy.since == copy_id.since || mutant!("late_sync_claim_is_accepted"))
         })
     }
 
@@ -683,8 +683,8 @@ fn rotation(partition: usize, id: MemberId, members: usize) -> usize {
 }
 
 /// A report about one copy, as its primary makes it.
-pub fn claim(partition: Partition, assignment: &Assignment, copy: Copy) -> Claim {
-    Claim { partition, epoch: assignment.epoch, member: copy.member, since: copy.since }
+pub fn copy_id(partition: Partition, assignment: &Assignment, copy: Copy) -> CopyId {
+    CopyId { partition, epoch: assignment.epoch, member: copy.member, since: copy.since }
 }
 
 #[cfg(test)]

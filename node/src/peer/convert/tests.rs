@@ -4,7 +4,7 @@ use mizuya_cluster::{
     message::{Append, Change, Chunk, Confirm, Digests, Forward, Forwarded},
     topology::{
         Assignment, ClusterId, Copy, LiveSettings, SyncState, Topology,
-        copy_report::{Claim, Demotion},
+        copy_report::{CopyId, Demotion},
         difference::Difference,
         saved_state::{SavedPartition, SavedState, SnapshotIndex},
     },
@@ -169,7 +169,7 @@ fn topology() -> impl Strategy<Value = Topology> {
 
 fn change() -> impl Strategy<Value = Change> {
     let claim = || {
-        (partition(), any::<(u64, u32, u64)>()).prop_map(|(partition, (epoch, member, since))| Claim {
+        (partition(), any::<(u64, u32, u64)>()).prop_map(|(partition, (epoch, member, since))| CopyId {
             partition,
             epoch: PartitionEpoch(epoch),
             member: MemberId(member),

@@ -7,7 +7,7 @@ use mizuya_cluster::{
     message::Change,
     topology::{
         Assignment, ClusterId, Copy, LiveSettings, SyncState, Topology,
-        copy_report::{Claim, Demotion},
+        copy_report::{CopyId, Demotion},
         difference::Difference,
         saved_state::{SavedPartition, SavedState, SnapshotIndex},
     },
@@ -254,7 +254,7 @@ pub(super) fn change_in(change: wire::Change) -> Result<Option<Change>, Malforme
     }))
 }
 
-fn claim_out(claim: Claim) -> wire::Claim {
+fn claim_out(claim: CopyId) -> wire::Claim {
     wire::Claim {
         partition: u32::from(claim.partition.0),
         epoch: claim.epoch.0,
@@ -264,8 +264,8 @@ fn claim_out(claim: Claim) -> wire::Claim {
     }
 }
 
-fn claim_in(claim: wire::Claim) -> Result<Claim, Malformed> {
-    Ok(Claim {
+fn claim_in(claim: wire::Claim) -> Result<CopyId, Malformed> {
+    Ok(CopyId {
         partition: partition_in(claim.partition)?,
         epoch: PartitionEpoch(claim.epoch),
         member: MemberId(claim.member),

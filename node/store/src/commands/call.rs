@@ -144,7 +144,7 @@ impl<'a> CommandCall<'a, '_> {
         found
     }
 
-    /// Looks up a key in order to change it.
+    /// Looks up a key without counting a hit or a miss, as writes do.
     pub(super) fn lookup_write(&mut self, key: &'a [u8]) -> Option<StoredValue> {
         let entry = self.store.get(self.map, self.key(key), self.context.clock.now)?;
         Some(StoredValue::of(entry))
@@ -195,7 +195,7 @@ impl<'a> CommandCall<'a, '_> {
 
     fn write_value(&mut self, key: &'a [u8], writer: &mut ReplyWriter<'_>) -> Lookup {
         let key = self.key(key);
-        let found = write_value(self.store, (self.map, key), self.context.clock.now, writer);
+        let found = write_value(self.store, self.map, key, self.context.clock.now, writer);
         self.count(found != Lookup::Miss);
         found
     }
@@ -270,7 +270,7 @@ impl<'a> CommandCall<'a, '_> {
         }
         let expires = match old {
             Some(old) => old.expires,
-            None => self.context.rules.deadline((self.map, key), b"", None, self.context.clock, self.random()),
+            None => self.context.rules.deadline(self.map, key, b"", None, self.context.clock, self.random()),
         };
         let base = old.map(|old| old.version);
         self.edit_until(key, CollectionEdit { kind, base, elements: edits.into() }, expires);
@@ -278,7 +278,7 @@ impl<'a> CommandCall<'a, '_> {
     }
 
     fn edit_until(&mut self, key: &'a [u8], edit: CollectionEdit, expires: Option<Millis>) {
-        if let Some(Admitted { expires }) = self.admit((key, &Tags::default()), expires) {
+        if let Some(Admitted { expires }) = self.admit(key, &Tags::default(), expires) {
             let key = self.key(key);
             self.outcome.changes.push(Change::Edit { map: self.map, key, edit, expires });
         }
@@ -292,7 +292,7 @@ impl<'a> CommandCall<'a, '_> {
     /// Gives another key the value, tags and deadline of this one.
     pub(super) fn copy(&mut self, source: &'a [u8], found: StoredValue, target: &'a [u8]) -> Result<(), Reply> {
         match found.data {
-            StoredData::String(value) => self.put((target, found.tags), value, found.expires),
+            StoredData::String(value) => self.put(target, found.tags, value, found.expires),
             StoredData::Collection { kind, .. } => {
                 let Some(found) = self.collection_to_change(source, kind)? else { return Ok(()) };
                 let pieces = found.elements.pieces();
@@ -307,7 +307,7 @@ impl<'a> CommandCall<'a, '_> {
     /// Gives a key that exists another deadline.
     pub(super) fn set_deadline(&mut self, key: &'a [u8], found: StoredValue, expires: Option<Millis>) {
         match found.data {
-            StoredData::String(value) => self.put((key, found.tags), value, expires),
+            StoredData::String(value) => self.put(key, found.tags, value, expires),
             StoredData::Collection { kind, version } => {
                 let edit = CollectionEdit { kind, base: Some(version), elements: Bytes::new() };
                 self.edit_until(key, edit, expires);
@@ -333,34 +333,30 @@ impl<'a> CommandCall<'a, '_> {
 
     /// Sets a key's value and deadline, as far as the map's rules allow it.
     pub(super) fn set(&mut self, key: &'a [u8], value: impl Into<NewValue<'a>>, expires: Option<Millis>) {
-        let (value, Context { rules, clock, .. }) = (value.into(), self.context);
-        let expires = rules.deadline((self.map, key), &value, expires, *clock, self.random());
-        self.put((key, self.tags.clone()), value, expires);
+        let value = value.into();
+        let Context { rules, clock, .. } = self.context;
+        let expires = rules.deadline(self.map, key, &value, expires, *clock, self.random());
+        self.put(key, self.tags.clone(), value, expires);
     }
 
     /// Changes the value of a key, which keeps its deadline if there is one already.
     pub(super) fn update(&mut self, key: &'a [u8], value: impl Into<NewValue<'a>>, old: Option<&StoredValue>) {
         match old {
-            Some(old) => self.put((key, old.tags.clone()), value, old.expires),
+            Some(old) => self.put(key, old.tags.clone(), value, old.expires),
             None => self.set(key, value, None),
         }
     }
 
     /// Sets a key's value, tags and deadline, whatever times to live the rules have.
-    pub(super) fn put(
-        &mut self,
-        (key, tags): (&'a [u8], Tags),
-        value: impl Into<NewValue<'a>>,
-        expires: Option<Millis>,
-    ) {
-        let Some(Admitted { expires }) = self.admit((key, &tags), expires) else { return };
+    pub(super) fn put(&mut self, key: &'a [u8], tags: Tags, value: impl Into<NewValue<'a>>, expires: Option<Millis>) {
+        let Some(Admitted { expires }) = self.admit(key, &tags, expires) else { return };
         let key = self.key(key);
         self.outcome.changes.push(Change::Put { map: self.map, key, value: value.into(), expires, tags });
     }
 
     /// A key is about to change. Returns the deadline that its new value gets, which is earlier if it may be outdated already. None: this
     /// key isn't kept.
-    fn admit(&mut self, (key, tags): (&'a [u8], &Tags), expires: Option<Millis>) -> Option<Admitted> {
+    fn admit(&mut self, key: &'a [u8], tags: &Tags, expires: Option<Millis>) -> Option<Admitted> {
         if self.context.rules.visibility(self.map, key) == Visibility::Off {
             if self.store.get_including_expired(self.map, self.key(key)).is_some() {
                 self.delete(key);
@@ -405,7 +401,8 @@ impl<'a> CommandCall<'a, '_> {
 
     /// Deletes a key that doesn't exist any more: its value may still be served, or somebody may be about to write one.
     pub(super) fn delete_expired(&mut self, key: &'a [u8]) {
-        if self.context.rules.serve_stale() && self.store.get_including_expired(self.map, self.key(key)).is_some() {
+        if self.context.rules.any_serves_stale() && self.store.get_including_expired(self.map, self.key(key)).is_some()
+        {
             self.delete(key);
         } else {
             self.end_refill(key);

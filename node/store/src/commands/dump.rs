@@ -81,7 +81,7 @@ pub(super) fn restore(call: &mut CommandCall<'_, '_>) -> CommandResult {
         other => other.flatten(),
     };
     if *kind == STRING {
-        call.put((key, Tags::from_bytes(tags)), data, expires);
+        call.put(key, Tags::from_bytes(tags), data, expires);
     } else {
         let kind = Kind::from_number(*kind).ok_or_else(wrong)?;
         if Elements::new(data).next().is_none() {

@@ -9,6 +9,7 @@ use super::{
     Args,
     call::{CommandCall, CommandResult, StoredValue},
     errors,
+    set_options::TimeForm,
 };
 use crate::resp::Reply;
 
@@ -23,30 +24,27 @@ struct Conditions {
 
 /// `EXPIRE key seconds [NX | XX | GT | LT]`
 pub(super) fn expire(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    expire_at_time(call, true, false)
+    expire_at_time(call, TimeForm::Seconds)
 }
 
 /// `PEXPIRE key milliseconds [NX | XX | GT | LT]`
 pub(super) fn p_expire(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    expire_at_time(call, false, false)
+    expire_at_time(call, TimeForm::Milliseconds)
 }
 
 /// `EXPIREAT key unix-seconds [NX | XX | GT | LT]`
 pub(super) fn expire_at(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    expire_at_time(call, true, true)
+    expire_at_time(call, TimeForm::UnixSeconds)
 }
 
 /// `PEXPIREAT key unix-milliseconds [NX | XX | GT | LT]`
 pub(super) fn p_expire_at(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    expire_at_time(call, false, true)
+    expire_at_time(call, TimeForm::UnixMilliseconds)
 }
 
-fn expire_at_time(call: &mut CommandCall<'_, '_>, seconds: bool, absolute: bool) -> CommandResult {
+fn expire_at_time(call: &mut CommandCall<'_, '_>, form: TimeForm) -> CommandResult {
     let conditions = Conditions::parse(&call.args[3..])?;
-    let invalid = || errors::invalid_expire_time(call.name);
-    let amount = call.integer(2)?;
-    let ms = if seconds { amount.checked_mul(1000).ok_or_else(invalid)? } else { amount };
-    let unix = if absolute { ms } else { ms.checked_add(call.unix_now()).ok_or_else(invalid)? };
+    let unix = form.to_unix(call.integer(2)?, call)?;
     let key = call.arg(1);
     let Some(found) = call.lookup_write(key) else { return Ok(Reply::Integer(0)) };
     if !conditions.allow(found.expires.map(|at| call.to_unix(at)), unix) {

@@ -55,35 +55,37 @@ fn bulk(item: &Element<'_>) -> Reply {
 
 /// `LPUSH key element [element ...]`
 pub(super) fn l_push(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    push_items(call, End::Left, true)
+    push_items(call, End::Left)
 }
 
 /// `RPUSH key element [element ...]`
 pub(super) fn r_push(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    push_items(call, End::Right, true)
+    push_items(call, End::Right)
 }
 
 /// `LPUSHX key element [element ...]`
 pub(super) fn l_push_x(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    push_items(call, End::Left, false)
+    push_to_existing(call, End::Left)
 }
 
 /// `RPUSHX key element [element ...]`
 pub(super) fn r_push_x(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    push_items(call, End::Right, false)
+    push_to_existing(call, End::Right)
 }
 
-fn push_items(call: &mut CommandCall<'_, '_>, end: End, creates: bool) -> CommandResult {
+fn push_to_existing(call: &mut CommandCall<'_, '_>, end: End) -> CommandResult {
+    let exists = call.collection_to_change(call.arg(1), Kind::List)?.is_some();
+    if exists { push_items(call, end) } else { Ok(Reply::Integer(0)) }
+}
+
+fn push_items(call: &mut CommandCall<'_, '_>, end: End) -> CommandResult {
     let key = call.arg(1);
     let new = &call.args[2..];
     let found = call.collection_to_change(key, Kind::List)?;
-    if found.is_none() && !creates {
-        return Ok(Reply::Integer(0));
-    }
     let length = found.as_ref().map_or(0, |found| found.elements.len());
     let first = end.next_place(found.as_ref().map(|found| found.elements));
     let state = found.map(|found| found.state);
-    append(call, key, state, (end, first), new)?;
+    append(call, key, state, end, first, new)?;
     Ok(Reply::Integer((length + new.len()) as i64))
 }
 
@@ -91,7 +93,8 @@ fn append<'a>(
     call: &mut CommandCall<'a, '_>,
     key: &'a [u8],
     state: Option<CollectionState>,
-    (end, first): (End, u64),
+    end: End,
+    first: u64,
     new: &[&[u8]],
 ) -> Result<(), Reply> {
     let place = |at: usize| {
@@ -159,7 +162,7 @@ fn take<'a>(
         items.reverse();
     }
     let edits = removals(&taken);
-    remove(call, key, (state, length - count), edits)?;
+    remove(call, key, state, length - count, edits)?;
     Ok(Some(items))
 }
 
@@ -171,7 +174,8 @@ fn removals(items: &[Element<'_>]) -> Vec<u8> {
 fn remove<'a>(
     call: &mut CommandCall<'a, '_>,
     key: &'a [u8],
-    (state, left): (CollectionState, usize),
+    state: CollectionState,
+    left: usize,
     edits: Vec<u8>,
 ) -> Result<(), Reply> {
     if left == 0 {
@@ -292,7 +296,7 @@ pub(super) fn l_rem(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let removed = same.len();
     let left = elements.len() - removed;
     let edits = removals(&same);
-    remove(call, key, (state, left), edits)?;
+    remove(call, key, state, left, edits)?;
     Ok(Reply::Integer(removed as i64))
 }
 
@@ -309,7 +313,7 @@ pub(super) fn l_trim(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let mut removed = elements.range(0..kept.start);
     removed.extend(elements.range(kept.end..length));
     let edits = removals(&removed);
-    remove(call, key, (state, kept.len()), edits)?;
+    remove(call, key, state, kept.len(), edits)?;
     Ok(Reply::OK)
 }
 
@@ -387,7 +391,7 @@ fn move_item(call: &mut CommandCall<'_, '_>, from: End, to: End) -> CommandResul
     let place = to.next_place(target.as_ref().map(|target| target.elements));
     let state = target.map(|target| target.state);
     let Some(moved) = take(call, source, from, 1)?.and_then(|mut moved| moved.pop()) else { return Ok(Reply::Nil) };
-    append(call, destination, state, (to, place), &[&moved])?;
+    append(call, destination, state, to, place, &[&moved])?;
     Ok(Reply::Bulk(moved))
 }
 

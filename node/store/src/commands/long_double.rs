@@ -113,7 +113,9 @@ fn fraction(mantissa: u64, shift: i64) -> String {
     let rounded = if shift > 122 {
         0
     } else {
-        let (whole, rest, half) = (scaled >> shift, scaled & ((1 << shift) - 1), 1_u128 << (shift - 1));
+        let whole = scaled >> shift;
+        let rest = scaled & ((1 << shift) - 1);
+        let half = 1_u128 << (shift - 1);
         whole + u128::from(rest > half || (rest == half && whole & 1 == 1))
     };
     let text = format!("{}.{:0DECIMALS$}", rounded / SCALE, rounded % SCALE);

@@ -212,12 +212,7 @@ pub enum Lookup {
 /// Writes a key's value from the entry to `writer` without a [`Reply`] in between, and counts as a use of the entry. Writes nothing unless
 /// it is a hit.
 #[inline]
-pub fn write_value(
-    store: &mut Store,
-    (map, key): (&[u8], Key<'_>),
-    now: Millis,
-    writer: &mut ReplyWriter<'_>,
-) -> Lookup {
+pub fn write_value(store: &mut Store, map: &[u8], key: Key<'_>, now: Millis, writer: &mut ReplyWriter<'_>) -> Lookup {
     match store.get(map, key, now).map(|entry| entry.value()) {
         Some(Value::Embedded(value)) => writer.bulk(value),
         Some(Value::Shared(value)) => writer.shared_bulk(value),

@@ -30,7 +30,8 @@ impl<const N: usize> NameIndex<N> {
         }
         let mut multiplier = 0x9e37_79b9_7f4a_7c15;
         loop {
-            let (mut slots, mut at) = ([EMPTY; 1 << SLOT_BITS], 0);
+            let mut slots = [EMPTY; 1 << SLOT_BITS];
+            let mut at = 0;
             while at < N {
                 let slot = names[at].slot(multiplier);
                 if slots[slot] != EMPTY {

@@ -77,6 +77,13 @@ struct Refill {
     token: u64,
 }
 
+/// What other readers get while a key is refilled.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OldValue {
+    Served,
+    Missing,
+}
+
 enum Role {
     /// This reader writes the new value. None: nobody can write now.
     Refresh(Option<u64>),
@@ -121,18 +128,18 @@ pub(super) fn fetch(call: &mut CommandCall<'_, '_>) -> CommandResult {
     if visibility != Visibility::Visible {
         // Everybody asks the database, and one of them writes the value if there is none.
         let may_write = visibility != Visibility::Off && call.lookup_write(key).is_none();
-        let role = may_write.then(|| call.claim(key, false));
+        let role = may_write.then(|| call.claim(key, OldValue::Missing));
         let token = if let Some(Role::Refresh(token)) = role { token } else { None };
         return reply("absent", "refresh", token, None);
     }
     if let Some(found) = call.lookup_write(key) {
         let value = found.string()?.clone();
-        call.count(true);
+        call.outcome.hits += 1;
         let token = call.begin_comparison(key);
         return reply("fresh", if token.is_some() { "refresh" } else { "serve" }, token, Some(value));
     }
     if let Some(value) = call.stale_value(key) {
-        let role = call.claim(key, true);
+        let role = call.claim(key, OldValue::Served);
         let is_served = !matches!(role, Role::Refresh(Some(_)));
         call.count(is_served);
         call.outcome.stale += u32::from(is_served);
@@ -141,11 +148,11 @@ pub(super) fn fetch(call: &mut CommandCall<'_, '_>) -> CommandResult {
             Role::Refresh(None) | Role::Wait => reply("stale", "serve", None, Some(value)),
         };
     }
-    call.count(false);
+    call.outcome.misses += 1;
     if matches!(call.marker(key), Some(Marker::Absent)) {
         return reply("negative", "serve", None, None);
     }
-    match call.claim(key, false) {
+    match call.claim(key, OldValue::Missing) {
         Role::Refresh(token) => reply("absent", "refresh", token, None),
         Role::Wait => Ok(wait_reply()),
     }
@@ -190,13 +197,13 @@ pub(super) fn fill(call: &mut CommandCall<'_, '_>) -> CommandResult {
         }
         let ttl = call.context.rules.negative_ttl(call.map, key).unwrap_or(ABSENT_TTL);
         match unix.map_or(Some(call.now() + ttl), |unix| call.deadline(key, unix)) {
-            Some(deadline) => call.mark((key, options.tags), Bytes::new(), deadline),
+            Some(deadline) => call.mark(key, options.tags, Bytes::new(), deadline),
             // The client has given up, and another one may try.
             None => call.end_refill(key),
         }
     } else {
         match unix {
-            Some(unix) => super::strings::set_until(call, key, value, unix, true),
+            Some(unix) => super::strings::set_until(call, key, value, unix),
             None => call.set(key, value, None),
         }
     }
@@ -261,7 +268,7 @@ fn invalidate_all(call: &mut CommandCall<'_, '_>, kind: &'static [u8]) -> Comman
     } else {
         call.context.samples.invalidated_prefix(name);
     }
-    call.outcome.changes.push(invalidation((kind, name), call.map, first, call.now(), lasts));
+    call.outcome.changes.push(invalidation(kind, name, call.map, first, call.now(), lasts));
     Ok(Reply::OK)
 }
 
@@ -295,7 +302,7 @@ impl<'a> CommandCall<'a, '_> {
     /// A value that has ended, unless this reader is the one to renew it.
     fn lookup_stale(&mut self, key: &'a [u8]) -> Option<Bytes> {
         let value = self.stale_value(key)?;
-        let is_served = !matches!(self.claim(key, true), Role::Refresh(Some(_)));
+        let is_served = !matches!(self.claim(key, OldValue::Served), Role::Refresh(Some(_)));
         self.outcome.stale += u32::from(is_served);
         is_served.then_some(value)
     }
@@ -316,7 +323,7 @@ impl<'a> CommandCall<'a, '_> {
     fn stale_value(&mut self, key: &'a [u8]) -> Option<Bytes> {
         let rules = self.context.rules;
         let now = self.now();
-        if !rules.serve_stale() {
+        if !rules.any_serves_stale() {
             return None;
         }
         let windows: SmallVec<[FillWindow; 4]> = self.fill_windows(key).collect();
@@ -336,11 +343,11 @@ impl<'a> CommandCall<'a, '_> {
         if one_in == 0 || !mix(self.context.random).is_multiple_of(one_in) {
             return None;
         }
-        if let Role::Refresh(token) = self.claim(key, true) { token } else { None }
+        if let Role::Refresh(token) = self.claim(key, OldValue::Served) { token } else { None }
     }
 
     /// Makes this reader the refiller of a key, if there is none and the database isn't busy.
-    fn claim(&mut self, key: &'a [u8], has_old_value: bool) -> Role {
+    fn claim(&mut self, key: &'a [u8], old_value: OldValue) -> Role {
         let by = self.context.reader;
         let token = mix(self.context.random ^ u64::from(CRC.checksum(key)));
         match self.marker(key) {
@@ -353,7 +360,7 @@ impl<'a> CommandCall<'a, '_> {
                     self.free_place(key);
                 }
                 let ends = self.now() + REFILL_TIMEOUT;
-                let fill = Fill { token, has_old_value, begins: self.now(), ends };
+                let fill = Fill { token, has_old_value: old_value == OldValue::Served, begins: self.now(), ends };
                 if !fills.begin(fill, self.context.rules.max_concurrent_fills()) {
                     self.outcome.delayed_fills += 1;
                     return Role::Wait;
@@ -361,7 +368,7 @@ impl<'a> CommandCall<'a, '_> {
                 let mut marker = BytesMut::with_capacity(16);
                 marker.put_u64(by);
                 marker.put_u64(token);
-                self.mark((key, Tags::default()), marker.freeze(), ends);
+                self.mark(key, Tags::default(), marker.freeze(), ends);
                 Role::Refresh(Some(token))
             }
         }
@@ -391,7 +398,7 @@ impl<'a> CommandCall<'a, '_> {
         Some(Marker::decode(self.store.peek(REFILLS, key, self.now())?.string()?))
     }
 
-    fn mark(&mut self, (key, tags): (&'a [u8], Tags), marker: Bytes, expires: Millis) {
+    fn mark(&mut self, key: &'a [u8], tags: Tags, marker: Bytes, expires: Millis) {
         let value = marker.into();
         let expires = Some(expires);
         let change = Change::Put { map: REFILLS, key: key.into(), value, expires, tags };

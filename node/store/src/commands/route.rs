@@ -136,7 +136,8 @@ fn split<'a>(command: &Command, policy: ResponsePolicy, args: &Args<'a>, partiti
 
 /// Cuts the keys of a partition into parts that are short enough.
 fn parts(positions: &[usize], most: usize, bytes_of: impl Fn(usize) -> usize) -> Vec<Vec<usize>> {
-    let (mut parts, mut bytes): (Vec<Vec<usize>>, _) = (Vec::new(), 0);
+    let mut parts: Vec<Vec<usize>> = Vec::new();
+    let mut bytes = 0;
     for position in positions {
         bytes += bytes_of(*position);
         match parts.last_mut() {

@@ -27,10 +27,40 @@ pub(super) enum Condition {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ExpireTime<'a> {
     pub(super) amount: &'a [u8],
-    /// Not milliseconds.
-    pub(super) seconds: bool,
-    /// Unix time, not time from now.
-    pub(super) absolute: bool,
+    pub(super) form: TimeForm,
+}
+
+/// How a command writes a deadline.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum TimeForm {
+    Seconds,
+    Milliseconds,
+    UnixSeconds,
+    UnixMilliseconds,
+}
+
+impl TimeForm {
+    /// `name` is in upper case.
+    pub(super) fn of_option(name: &[u8]) -> Option<Self> {
+        match name {
+            b"EX" => Some(Self::Seconds),
+            b"PX" => Some(Self::Milliseconds),
+            b"EXAT" => Some(Self::UnixSeconds),
+            b"PXAT" => Some(Self::UnixMilliseconds),
+            _ => None,
+        }
+    }
+
+    /// Converts to Unix time in milliseconds. An overflow is an error.
+    pub(super) fn to_unix(self, amount: i64, call: &CommandCall<'_, '_>) -> Result<i64, Reply> {
+        let unix = match self {
+            Self::Seconds => amount.checked_mul(1000).and_then(|ms| ms.checked_add(call.unix_now())),
+            Self::Milliseconds => amount.checked_add(call.unix_now()),
+            Self::UnixSeconds => amount.checked_mul(1000),
+            Self::UnixMilliseconds => Some(amount),
+        };
+        unix.ok_or_else(|| errors::invalid_expire_time(call.name))
+    }
 }
 
 /// What happens to the key's deadline.
@@ -75,14 +105,12 @@ impl<'a> Options<'a> {
                 (b"TAGS", OptionsOf::Set | OptionsOf::Fill) => {
                     options.tags = checked_tags(std::mem::take(&mut args))?;
                 }
-                (b"EX" | b"PX" | b"EXAT" | b"PXAT", _) => {
+                _ => {
+                    let form = TimeForm::of_option(&name).ok_or_else(errors::syntax)?;
                     let (&amount, rest) = args.split_first().ok_or_else(errors::syntax)?;
                     args = rest;
-                    let seconds = name[0] == b'E';
-                    let absolute = name.len() == 4;
-                    options.expire(Expiry::At(ExpireTime { amount, seconds, absolute }))?;
+                    options.expire(Expiry::At(ExpireTime { amount, form }))?;
                 }
-                _ => return Err(errors::syntax()),
             }
         }
         Ok(options)
@@ -99,7 +127,7 @@ impl<'a> Options<'a> {
     fn expire(&mut self, expiry: Expiry<'a>) -> Result<(), Reply> {
         let compatible = match (&self.expiry, &expiry) {
             (Expiry::Unspecified, _) => true,
-            (Expiry::At(old), Expiry::At(new)) => (old.seconds, old.absolute) == (new.seconds, new.absolute),
+            (Expiry::At(old), Expiry::At(new)) => old.form == new.form,
             (old, new) => old == new,
         };
         if !compatible {
@@ -124,11 +152,9 @@ impl ExpireTime<'_> {
     /// Converts to Unix time in milliseconds. Zero, negative and overflowing times are errors.
     pub(super) fn to_unix(&self, call: &CommandCall<'_, '_>) -> Result<i64, Reply> {
         let amount = integer::parse(self.amount).ok_or_else(errors::not_an_integer)?;
-        let invalid = || errors::invalid_expire_time(call.name);
         if amount <= 0 {
-            return Err(invalid());
+            return Err(errors::invalid_expire_time(call.name));
         }
-        let ms = if self.seconds { amount.checked_mul(1000).ok_or_else(invalid)? } else { amount };
-        if self.absolute { Ok(ms) } else { ms.checked_add(call.unix_now()).ok_or_else(invalid) }
+        self.form.to_unix(amount, call)
     }
 }

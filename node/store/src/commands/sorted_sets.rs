@@ -5,14 +5,14 @@ use std::{collections::BTreeMap, ops::Range};
 use bytes::Bytes;
 
 use super::{
-    call::{CollectionState, CommandCall, CommandResult, FoundCollection},
+    call::{CommandCall, CommandResult, FoundCollection},
     elements::{MultiPop, random_elements, scan},
     errors,
     lists::range_in,
     numbers::parse_double,
 };
 use crate::{
-    entries::collection::{CollectionView, Edit, Element, Kind, pack},
+    entries::collection::{CollectionView, Edit, Element, Kind, Order, pack},
     resp::{Reply, integer},
 };
 
@@ -183,15 +183,15 @@ pub(super) fn z_card(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// `ZRANK key member [WITHSCORE]`
 pub(super) fn z_rank(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    position(call, false)
+    position(call, Order::Ascending)
 }
 
 /// `ZREVRANK key member [WITHSCORE]`
 pub(super) fn z_rev_rank(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    position(call, true)
+    position(call, Order::Descending)
 }
 
-fn position(call: &mut CommandCall<'_, '_>, from_end: bool) -> CommandResult {
+fn position(call: &mut CommandCall<'_, '_>, order: Order) -> CommandResult {
     let with_score = match call.args.get(3..).unwrap_or_default() {
         [] => false,
         [option] if option.eq_ignore_ascii_case(b"withscore") => true,
@@ -202,9 +202,15 @@ fn position(call: &mut CommandCall<'_, '_>, from_end: bool) -> CommandResult {
     let Some(members) = read(call)? else { return Ok(missing) };
     let Some(found) = members.get(wanted) else { return Ok(missing) };
     let before = members.count(|other| (other.rank, other.name) < (found.rank, found.name));
-    let position = if from_end { members.len() - 1 - before } else { before };
+    let position = if order == Order::Descending { members.len() - 1 - before } else { before };
     let position = Reply::Integer(position as i64);
     Ok(if with_score { Reply::Array(vec![position, Reply::Double(score_of(&found))]) } else { position })
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Side {
+    Min,
+    Max,
 }
 
 /// One end of a range.
@@ -238,7 +244,8 @@ impl<'a> Bound<'a> {
     }
 
     /// How many members are before a range that starts here or, as its end, in it or before it.
-    fn place(self, members: CollectionView<'_>, is_end: bool) -> usize {
+    fn place(self, members: CollectionView<'_>, side: Side) -> usize {
+        let is_end = side == Side::Max;
         match self {
             Self::First => 0,
             Self::Last => members.len(),
@@ -274,16 +281,16 @@ impl<'a> Selection<'a> {
     }
 
     /// From the first place on.
-    fn range(&self, members: CollectionView<'_>, reversed: bool) -> Range<usize> {
+    fn range(&self, members: CollectionView<'_>, order: Order) -> Range<usize> {
         let length = members.len();
         match *self {
             Self::Places { start, stop } => {
                 let range = range_in(length, start, stop);
-                if reversed { length - range.end..length - range.start } else { range }
+                if order == Order::Descending { length - range.end..length - range.start } else { range }
             }
             Self::Bounds { min, max } => {
-                let start = min.place(members, false);
-                let end = max.place(members, true);
+                let start = min.place(members, Side::Min);
+                let end = max.place(members, Side::Max);
                 start.min(end)..end
             }
         }
@@ -293,7 +300,7 @@ impl<'a> Selection<'a> {
 /// What a `ZRANGE` asks for.
 struct RangeQuery<'a> {
     selection: Selection<'a>,
-    reversed: bool,
+    order: Order,
     /// How many of the range are left out, and how many follow at most.
     limit: Option<(usize, usize)>,
     with_scores: bool,
@@ -303,7 +310,7 @@ impl<'a> RangeQuery<'a> {
     /// The arguments of `ZRANGE` behind its key.
     fn parse(args: &[&'a [u8]]) -> Result<Self, Reply> {
         let [first, second, options @ ..] = args else { return Err(errors::syntax()) };
-        let RangeOptions { by_score, by_name, reversed, limit, with_scores } = RangeOptions::parse(options)?;
+        let RangeOptions { by_score, by_name, order, limit, with_scores } = RangeOptions::parse(options)?;
         if limit.is_some() && !by_score && !by_name {
             return Err(Reply::error(
                 "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX",
@@ -313,29 +320,29 @@ impl<'a> RangeQuery<'a> {
             return Err(Reply::error("ERR syntax error, WITHSCORES not supported in combination with BYLEX"));
         }
         // With REV the highest comes first.
-        let (min, max) = if reversed { (second, first) } else { (first, second) };
+        let (min, max) = if order == Order::Descending { (second, first) } else { (first, second) };
         let selection = match (by_score, by_name) {
             (true, true) => return Err(errors::syntax()),
             (true, false) => Selection::scores(min, max)?,
             (false, true) => Selection::names(min, max)?,
             (false, false) => Selection::places(first, second)?,
         };
-        Ok(Self { selection, reversed, limit, with_scores })
+        Ok(Self { selection, order, limit, with_scores })
     }
 
     fn find<'s>(&self, members: CollectionView<'s>) -> Vec<Element<'s>> {
-        let mut range = self.selection.range(members, self.reversed);
+        let mut range = self.selection.range(members, self.order);
         if let Some((skipped, most)) = self.limit {
             let skipped = skipped.min(range.len());
             let kept = most.min(range.len() - skipped);
-            range = if self.reversed {
+            range = if self.order == Order::Descending {
                 range.end - skipped - kept..range.end - skipped
             } else {
                 range.start + skipped..range.start + skipped + kept
             };
         }
         let mut found = members.range(range);
-        if self.reversed {
+        if self.order == Order::Descending {
             found.reverse();
         }
         found
@@ -353,11 +360,10 @@ impl<'a> RangeQuery<'a> {
 
 /// The options after a range.
 #[derive(Default)]
-#[allow(clippy::struct_excessive_bools)] // as above
 struct RangeOptions {
     by_score: bool,
     by_name: bool,
-    reversed: bool,
+    order: Order,
     limit: Option<(usize, usize)>,
     with_scores: bool,
 }
@@ -371,8 +377,8 @@ impl RangeOptions {
                 b"byscore" | b"bylex" if options.by_score || options.by_name => return Err(errors::syntax()),
                 b"byscore" => options.by_score = true,
                 b"bylex" => options.by_name = true,
-                b"rev" if options.reversed => return Err(errors::syntax()),
-                b"rev" => options.reversed = true,
+                b"rev" if options.order == Order::Descending => return Err(errors::syntax()),
+                b"rev" => options.order = Order::Descending,
                 b"withscores" => options.with_scores = true,
                 b"limit" => {
                     let mut number = || {
@@ -426,76 +432,76 @@ pub(super) fn z_rev_range(call: &mut CommandCall<'_, '_>) -> CommandResult {
         _ => return Err(errors::syntax()),
     };
     let selection = Selection::places(call.arg(2), call.arg(3))?;
-    RangeQuery { selection, reversed: true, limit: None, with_scores }.reply(call)
+    RangeQuery { selection, order: Order::Descending, limit: None, with_scores }.reply(call)
 }
 
 /// `ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]`
 pub(super) fn z_range_by_score(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    bounded(call, false, Selection::scores)
+    bounded(call, Order::Ascending, Selection::scores)
 }
 
 /// `ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]`
 pub(super) fn z_rev_range_by_score(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    bounded(call, true, Selection::scores)
+    bounded(call, Order::Descending, Selection::scores)
 }
 
 /// `ZRANGEBYLEX key min max [LIMIT offset count]`
 pub(super) fn z_range_by_lex(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    bounded(call, false, Selection::names)
+    bounded(call, Order::Ascending, Selection::names)
 }
 
 /// `ZREVRANGEBYLEX key max min [LIMIT offset count]`
 pub(super) fn z_rev_range_by_lex(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    bounded(call, true, Selection::names)
+    bounded(call, Order::Descending, Selection::names)
 }
 
 fn bounded<'a>(
     call: &mut CommandCall<'a, '_>,
-    reversed: bool,
+    order: Order,
     select: impl FnOnce(&'a [u8], &'a [u8]) -> Result<Selection<'a>, Reply>,
 ) -> CommandResult {
     let options = RangeOptions::parse(&call.args[4..])?;
     let is_by_name = call.name.ends_with("lex");
-    if options.by_score || options.by_name || options.reversed || options.with_scores && is_by_name {
+    if options.by_score || options.by_name || options.order == Order::Descending || options.with_scores && is_by_name {
         return Err(errors::syntax());
     }
     let RangeOptions { limit, with_scores, .. } = options;
     let first = call.arg(2);
     let second = call.arg(3);
-    let selection = if reversed { select(second, first)? } else { select(first, second)? };
-    RangeQuery { selection, reversed, limit, with_scores }.reply(call)
+    let selection = if order == Order::Descending { select(second, first)? } else { select(first, second)? };
+    RangeQuery { selection, order, limit, with_scores }.reply(call)
 }
 
 /// `ZCOUNT key min max`
 pub(super) fn z_count(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let selection = Selection::scores(call.arg(2), call.arg(3))?;
-    Ok(Reply::Integer(read(call)?.map_or(0, |members| selection.range(members, false).len() as i64)))
+    Ok(Reply::Integer(read(call)?.map_or(0, |members| selection.range(members, Order::Ascending).len() as i64)))
 }
 
 /// `ZLEXCOUNT key min max`
 pub(super) fn z_lex_count(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let selection = Selection::names(call.arg(2), call.arg(3))?;
-    Ok(Reply::Integer(read(call)?.map_or(0, |members| selection.range(members, false).len() as i64)))
+    Ok(Reply::Integer(read(call)?.map_or(0, |members| selection.range(members, Order::Ascending).len() as i64)))
 }
 
 /// `ZREMRANGEBYRANK key start stop`
 pub(super) fn z_rem_range_by_rank(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let selection = Selection::places(call.arg(2), call.arg(3))?;
-    remove_range(call, call.arg(1), |members| selection.range(members, false))
+    remove_range(call, call.arg(1), |members| selection.range(members, Order::Ascending))
         .map(|removed| Reply::Integer(removed.len() as i64))
 }
 
 /// `ZREMRANGEBYSCORE key min max`
 pub(super) fn z_rem_range_by_score(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let selection = Selection::scores(call.arg(2), call.arg(3))?;
-    remove_range(call, call.arg(1), |members| selection.range(members, false))
+    remove_range(call, call.arg(1), |members| selection.range(members, Order::Ascending))
         .map(|removed| Reply::Integer(removed.len() as i64))
 }
 
 /// `ZREMRANGEBYLEX key min max`
 pub(super) fn z_rem_range_by_lex(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let selection = Selection::names(call.arg(2), call.arg(3))?;
-    remove_range(call, call.arg(1), |members| selection.range(members, false))
+    remove_range(call, call.arg(1), |members| selection.range(members, Order::Ascending))
         .map(|removed| Reply::Integer(removed.len() as i64))
 }
 
@@ -512,36 +518,25 @@ fn remove_range<'a>(
     let removed = elements.range(range);
     let replies: Vec<(Reply, Reply)> = removed.iter().map(with_score).collect();
     let edits = pack(removed.iter().map(|member| Edit::Remove(Element { rank: None, ..*member })));
-    finish_removal(call, key, removes_all, state, edits)?;
-    Ok(replies)
-}
-
-fn finish_removal<'a>(
-    call: &mut CommandCall<'a, '_>,
-    key: &'a [u8],
-    removes_all: bool,
-    state: CollectionState,
-    edits: Vec<u8>,
-) -> Result<(), Reply> {
     if removes_all {
         call.delete(key);
     } else if !edits.is_empty() {
         call.edit(key, Kind::SortedSet, Some(state), edits)?;
     }
-    Ok(())
+    Ok(replies)
 }
 
 /// `ZPOPMIN key [count]`
 pub(super) fn z_pop_min(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    pop(call, false)
+    pop(call, Order::Ascending)
 }
 
 /// `ZPOPMAX key [count]`
 pub(super) fn z_pop_max(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    pop(call, true)
+    pop(call, Order::Descending)
 }
 
-fn pop(call: &mut CommandCall<'_, '_>, from_end: bool) -> CommandResult {
+fn pop(call: &mut CommandCall<'_, '_>, order: Order) -> CommandResult {
     let count = match call.args.len() {
         2 => None,
         3 => {
@@ -550,7 +545,7 @@ fn pop(call: &mut CommandCall<'_, '_>, from_end: bool) -> CommandResult {
         }
         _ => return Err(errors::syntax()),
     };
-    let popped = take(call, call.arg(1), from_end, count.unwrap_or(1))?;
+    let popped = take(call, call.arg(1), order, count.unwrap_or(1))?;
     if count.is_some() {
         return Ok(Reply::Pairs(popped));
     }
@@ -562,15 +557,15 @@ fn pop(call: &mut CommandCall<'_, '_>, from_end: bool) -> CommandResult {
 fn take<'a>(
     call: &mut CommandCall<'a, '_>,
     key: &'a [u8],
-    from_end: bool,
+    order: Order,
     most: usize,
 ) -> Result<Vec<(Reply, Reply)>, Reply> {
     let mut taken = remove_range(call, key, |members| {
         let length = members.len();
         let most = most.min(length);
-        if from_end { length - most..length } else { 0..most }
+        if order == Order::Descending { length - most..length } else { 0..most }
     })?;
-    if from_end {
+    if order == Order::Descending {
         taken.reverse();
     }
     Ok(taken)
@@ -578,13 +573,13 @@ fn take<'a>(
 
 /// `ZMPOP numkeys key [key ...] MIN | MAX [COUNT count]`
 pub(super) fn z_m_pop(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let MultiPop { keys, end: from_end, count } = MultiPop::parse(call.args, |end| match end {
-        b"min" => Some(false),
-        b"max" => Some(true),
+    let MultiPop { keys, end: order, count } = MultiPop::parse(call.args, |end| match end {
+        b"min" => Some(Order::Ascending),
+        b"max" => Some(Order::Descending),
         _ => None,
     })?;
     for key in keys {
-        let taken = take(call, key, from_end, count)?;
+        let taken = take(call, key, order, count)?;
         if !taken.is_empty() {
             let members = taken.into_iter().map(|(name, score)| Reply::Array(vec![name, score])).collect();
             return Ok(Reply::Array(vec![Reply::Bulk(Bytes::copy_from_slice(key)), Reply::Array(members)]));

@@ -6,7 +6,7 @@ use super::{
     call::{CommandCall, CommandResult, StoredValue},
     errors,
     lists::range_in,
-    set_options::{Condition, ExpireTime, Expiry, Options, OptionsOf},
+    set_options::{Condition, ExpireTime, Expiry, Options, OptionsOf, TimeForm},
 };
 use crate::{
     entries::{DELETED, NewValue},
@@ -45,9 +45,9 @@ pub(super) fn set(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let allowed = options.condition.is_none_or(|condition| present == (condition == Condition::Present));
     if allowed {
         match unix {
-            Some(unix) => set_until(call, key, value, unix, present),
+            Some(unix) => set_until(call, key, value, unix),
             None if options.expiry == Expiry::Keep && present => {
-                call.put((key, options.tags), value, old.as_ref().and_then(|old| old.expires));
+                call.put(key, options.tags, value, old.as_ref().and_then(|old| old.expires));
             }
             None => call.set(key, value, None),
         }
@@ -59,18 +59,11 @@ pub(super) fn set(call: &mut CommandCall<'_, '_>) -> CommandResult {
     })
 }
 
-/// Sets a value with a deadline in Unix time. If the deadline has passed, the key is deleted instead; `present` says
-/// whether there is one.
-pub(super) fn set_until<'a>(
-    call: &mut CommandCall<'a, '_>,
-    key: &'a [u8],
-    value: impl Into<NewValue<'a>>,
-    unix: i64,
-    present: bool,
-) {
+/// Sets a value with a deadline in Unix time. If the deadline has passed, the key is deleted instead.
+pub(super) fn set_until<'a>(call: &mut CommandCall<'a, '_>, key: &'a [u8], value: impl Into<NewValue<'a>>, unix: i64) {
     match call.deadline(key, unix) {
         Some(deadline) => call.set(key, value, Some(deadline)),
-        None if present => call.delete(key),
+        None if call.store.peek(call.map, key, call.now()).is_some() => call.delete(key),
         None => call.delete_expired(key),
     }
 }
@@ -87,17 +80,17 @@ pub(super) fn set_nx(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// `SETEX key seconds value`
 pub(super) fn set_ex(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    set_with_ttl(call, true)
+    set_with_ttl(call, TimeForm::Seconds)
 }
 
 /// `PSETEX key milliseconds value`
 pub(super) fn p_set_ex(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    set_with_ttl(call, false)
+    set_with_ttl(call, TimeForm::Milliseconds)
 }
 
-fn set_with_ttl(call: &mut CommandCall<'_, '_>, seconds: bool) -> CommandResult {
-    let unix = ExpireTime { amount: call.arg(2), seconds, absolute: false }.to_unix(call)?;
-    set_until(call, call.arg(1), call.arg(3), unix, true);
+fn set_with_ttl(call: &mut CommandCall<'_, '_>, form: TimeForm) -> CommandResult {
+    let unix = ExpireTime { amount: call.arg(2), form }.to_unix(call)?;
+    set_until(call, call.arg(1), call.arg(3), unix);
     Ok(Reply::OK)
 }
 
@@ -130,9 +123,9 @@ pub(super) fn get_ex(call: &mut CommandCall<'_, '_>) -> CommandResult {
     match options.expiry {
         Expiry::At(time) => {
             call.tags = found.tags;
-            set_until(call, key, value.clone(), time.to_unix(call)?, true);
+            set_until(call, key, value.clone(), time.to_unix(call)?);
         }
-        Expiry::Persist if found.expires.is_some() => call.put((key, found.tags), value.clone(), None),
+        Expiry::Persist if found.expires.is_some() => call.put(key, found.tags, value.clone(), None),
         _ => {}
     }
     Ok(Reply::Bulk(value))

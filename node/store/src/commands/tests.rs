@@ -76,7 +76,7 @@ impl World {
         let store = &mut self.stores[partition.index()];
         let (reply, outcome) = checked(args, store, &context);
         let is_read = command_table::lookup(args).is_ok_and(|command| command.access == Access::Read);
-        if is_read && !self.rules.serve_stale() && !args[0].eq_ignore_ascii_case(b"fetch") {
+        if is_read && !self.rules.any_serves_stale() && !args[0].eq_ignore_ascii_case(b"fetch") {
             assert!(outcome.changes.is_empty(), "{args:?} is a read and changes something");
         }
         for change in &outcome.changes {

@@ -85,7 +85,7 @@ impl CommandQueue {
     /// The partition that can execute all commands as one request. None if that would take long, or if they only read: then replies can
     /// go to the client in pieces.
     pub fn atomic_partition(&self, partitions: u16) -> Option<Partition> {
-        self.common_partition(partitions, None, false)
+        self.common_partition(partitions, None)
     }
 
     /// As [`CommandQueue::atomic_partition`], for commands that may only run if these keys have not changed. That has to be found out in
@@ -93,14 +93,11 @@ impl CommandQueue {
     pub fn partition_with(&self, watched: &[WatchedKey], partitions: u16) -> Option<Partition> {
         let mut of_keys = watched.iter().map(|watched| partition_of(&watched.key, partitions));
         let first = of_keys.next()?;
-        if of_keys.all(|partition| partition == first) {
-            self.common_partition(partitions, Some(first), true)
-        } else {
-            None
-        }
+        if of_keys.all(|partition| partition == first) { self.common_partition(partitions, Some(first)) } else { None }
     }
 
-    fn common_partition(&self, partitions: u16, mut common: Option<Partition>, mut changes: bool) -> Option<Partition> {
+    fn common_partition(&self, partitions: u16, mut common: Option<Partition>) -> Option<Partition> {
+        let mut changes = common.is_some();
         let mut count = 0;
         for (command, args) in self.iter() {
             count += args.len();

@@ -91,7 +91,7 @@ const TAG_SHIFT: u32 = 48;
 
 const SHARED_VALUE: u8 = 1;
 /// All bits of the deadline's size, which no number needs.
-const COLLECTION: u8 = 3 << DEADLINE.0;
+const COLLECTION: u8 = 3 << DEADLINE.shift;
 const TAGGED: u8 = 1 << 7;
 /// The place of a shared value's handle. The header follows it.
 const HANDLE_OFFSET: usize = 8;
@@ -102,9 +102,15 @@ const HEADER_READ: usize = 16;
 const SHARED_COUNT_BYTES: u64 = 32;
 
 /// Where the flags have a number's size, in two bits, and the four sizes to choose from.
-const DEADLINE: (u32, [usize; 4]) = (1, [0, 6, 8, 8]);
-const EPOCH: (u32, [usize; 4]) = (3, [0, 4, 5, 8]);
-const SEQUENCE: (u32, [usize; 4]) = (5, [2, 3, 4, 8]);
+#[derive(Clone, Copy)]
+struct SizeBits {
+    shift: u32,
+    choices: [usize; 4],
+}
+
+const DEADLINE: SizeBits = SizeBits { shift: 1, choices: [0, 6, 8, 8] };
+const EPOCH: SizeBits = SizeBits { shift: 3, choices: [0, 4, 5, 8] };
+const SEQUENCE: SizeBits = SizeBits { shift: 5, choices: [2, 3, 4, 8] };
 /// The ends of epoch, sequence and deadline, relative to the start of the epoch, for all flags without
 /// [`SHARED_VALUE`].
 static FIELD_ENDS: [[u8; 3]; 128] = {
@@ -511,13 +517,13 @@ impl EntryBox {
             && (map | key | value) < 0x80
         {
             // The usual case: each number has one byte.
-            return ParsedHeader::new(flags, (map.into(), key.into(), value.into()), start + 4);
+            return ParsedHeader::new(flags, map.into(), key.into(), value.into(), start + 4);
         }
         let mut at = 1;
         let map = varint(head, &mut at);
         let key_length = varint(head, &mut at) as usize;
         let value_length = varint(head, &mut at) as usize;
-        ParsedHeader::new(flags, (map, key_length, value_length), start + at)
+        ParsedHeader::new(flags, map, key_length, value_length, start + at)
     }
 }
 
@@ -555,7 +561,7 @@ struct ParsedHeader {
 
 impl ParsedHeader {
     #[inline]
-    fn new(flags: u8, (map, key_length, value_length): (u32, usize, usize), epoch: usize) -> Self {
+    fn new(flags: u8, map: u32, key_length: usize, value_length: usize, epoch: usize) -> Self {
         let [sequence, deadline, key] =
             FIELD_ENDS[usize::from(flags >> FIELD_ENDS_SHIFT)].map(|end| epoch + usize::from(end));
         Self { flags, map, key_length, value_length, epoch, sequence, deadline, key }
@@ -637,7 +643,7 @@ impl NewHeader {
     }
 
     /// Appends a number that needs `bytes` in the smallest sufficient size, and notes the size in the flags.
-    fn push(&mut self, (shift, choices): (u32, [usize; 4]), number: u64, bytes: usize) {
+    fn push(&mut self, SizeBits { shift, choices }: SizeBits, number: u64, bytes: usize) {
         let choice = choices[..3].iter().filter(|choice| **choice < bytes).count();
         self.bytes[0] |= (choice as u8) << shift;
         // Copying a constant eight bytes takes no loop. The next number overwrites the surplus, and after the last one
@@ -733,7 +739,7 @@ fn is_live(now: Millis, expires: u64) -> bool {
     expires >= now.0
 }
 
-const fn field_length(flags: u8, (shift, choices): (u32, [usize; 4])) -> usize {
+const fn field_length(flags: u8, SizeBits { shift, choices }: SizeBits) -> usize {
     choices[(flags >> shift & 3) as usize]
 }
 

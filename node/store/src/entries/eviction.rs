@@ -265,7 +265,8 @@ impl Evictions {
             Policy::Lfu => ranks.min(),
         };
         let Some(rank) = lowest else { return false };
-        let (uses, index) = (rank >> INDEX_BITS, rank & ((1 << INDEX_BITS) - 1));
+        let uses = rank >> INDEX_BITS;
+        let index = rank & ((1 << INDEX_BITS) - 1);
         if search.victim.is_none() && mix(random).is_multiple_of(HALVE_INTERVAL) {
             table.bucket_mut(bucket).iter_mut().for_each(|entry| entry.set_uses(entry.uses() / 2));
         }

@@ -3,7 +3,7 @@
 //! However many keys a prefix has, its invalidation is one entry of the hidden map [`INVALIDATIONS`](super::INVALIDATIONS). Entries that were
 //! written before it have ended, although nothing has touched them. When none of their values may be served any more, a sweep
 //! removes them. The invalidation goes when late refills need not be recognized any more either. The same holds for tags, in the map
-//! [`INVALIDATED_TAGS`](super::INVALIDATED_TAGS).
+//! [`INVALIDATED_TAGS`].
 //!
 //! What is invalidated again and again keeps the times at which older entries have ended. Invalidations that follow soon count as one,
 //! at the time of the first, so entries may end a little early, but never late.
@@ -13,7 +13,7 @@ use std::{collections::BTreeMap, time::Duration};
 use bytes::{BufMut, Bytes, BytesMut};
 use smallvec::{SmallVec, smallvec};
 
-use super::{Change, REFILLS, Tags};
+use super::{Change, Entry, INVALIDATED_TAGS, REFILLS, Tags, tags};
 use crate::{clock::Millis, version::Version};
 
 /// Accounted bytes of each beside its prefix.
@@ -72,6 +72,39 @@ pub(super) struct Sweep {
     begun: Millis,
 }
 
+/// Everything that was invalidated in a store.
+#[derive(Default)]
+pub(super) struct Invalidated {
+    pub(super) prefixes: Invalidations,
+    pub(super) tags: Invalidations,
+}
+
+impl Invalidated {
+    #[inline]
+    pub(super) fn is_empty(&self) -> bool {
+        self.prefixes.is_empty() && self.tags.is_empty()
+    }
+
+    /// `kind` is the hidden map that has them.
+    pub(super) fn of_kind(&self, kind: &[u8]) -> &Invalidations {
+        if kind == INVALIDATED_TAGS { &self.tags } else { &self.prefixes }
+    }
+
+    pub(super) fn of_kind_mut(&mut self, kind: &[u8]) -> &mut Invalidations {
+        if kind == INVALIDATED_TAGS { &mut self.tags } else { &mut self.prefixes }
+    }
+
+    /// When an entry was invalidated with a prefix or tag, if it was.
+    #[inline]
+    pub(super) fn ended(&self, map: &[u8], key: &[u8], entry: Entry<'_>) -> Option<Millis> {
+        if self.is_empty() {
+            return None;
+        }
+        let of_tags = self.tags.of_tags(tags::iter(entry.tags())).filter(|_| !mutant!("invalidated_tags_end_nothing"));
+        self.prefixes.of(map, key).chain(of_tags).filter_map(|known| known.ended(entry.version())).min()
+    }
+}
+
 /// Those of a store's prefixes, or of its tags, read from their entries.
 #[derive(Default)]
 pub(super) struct Invalidations {
@@ -87,7 +120,8 @@ pub(super) struct Invalidations {
 /// Invalidates the keys of a map that begin with a prefix or have a tag, as `kind` says: the hidden map for it. `first`:
 /// [`Invalidations::began`].
 pub(crate) fn invalidation<'a>(
-    (kind, name): (&'static [u8], &'a [u8]),
+    kind: &'static [u8],
+    name: &'a [u8],
     map: &[u8],
     first: Option<Millis>,
     now: Millis,
@@ -123,7 +157,8 @@ impl Invalidations {
         let (numbers, _) = value.as_chunks::<8>();
         let ([lasts, since_first, ..], Some(map)) = (numbers, value.get(16..)) else { return };
         let duration = |bytes: &[u8; 8]| Duration::from_millis(u64::from_be_bytes(*bytes));
-        let (lasts, last) = (duration(lasts), expires - duration(lasts));
+        let lasts = duration(lasts);
+        let last = expires - lasts;
         if self.map != map {
             self.map = Bytes::copy_from_slice(map);
         }
@@ -219,11 +254,6 @@ impl Invalidations {
         }
         over
     }
-}
-
-/// When an entry was invalidated by one of these, if it was.
-pub(super) fn ended<'i>(invalidations: impl Iterator<Item = &'i Invalidation>, version: Version) -> Option<Millis> {
-    invalidations.filter_map(|known| known.ended(version)).min()
 }
 
 impl Sweep {

@@ -89,7 +89,8 @@ impl Eq for Key<'_> {}
 /// cost more. The last eight bytes may overlap the ones before.
 #[inline]
 pub(super) fn bytes_equal(one: &[u8], other: &[u8]) -> bool {
-    let ((words, _), (others, _)) = (one.as_chunks::<8>(), other.as_chunks::<8>());
+    let (words, _) = one.as_chunks::<8>();
+    let (others, _) = other.as_chunks::<8>();
     match (one.last_chunk::<8>(), one.first_chunk::<4>()) {
         (Some(last), _) => {
             Some(last) == other.last_chunk() && words.iter().zip(others).all(|(word, other)| word == other)

@@ -48,7 +48,7 @@ use self::{
     entry::{EntryBox, EntryValue, MAX_USES, NewEntry},
     eviction::Evictions,
     hash_table::{HashTable, Location, Tagged},
-    invalidations::Invalidations,
+    invalidations::Invalidated,
     maps::{MapId, Maps},
 };
 use crate::{clock::Millis, version::Version};
@@ -110,8 +110,7 @@ pub struct Store {
     maps: Maps,
     deadlines: Deadlines,
     evictions: Evictions,
-    invalidations: Invalidations,
-    invalidated_tags: Invalidations,
+    invalidated: Invalidated,
     /// Accounted bytes of all entries. `maps` accounts for the names of maps.
     bytes: u64,
     /// How many entries are hashes, sets or lists.
@@ -124,6 +123,14 @@ pub struct Store {
     discarded: Vec<Discarded>,
     /// Where the next search for expired entries begins.
     next_expired: Option<TickAndHash>,
+}
+
+/// Which entries may be evicted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Victims {
+    /// All but those that are to go last.
+    NotLast,
+    Any,
 }
 
 /// What became of a change.
@@ -155,8 +162,7 @@ impl Store {
             maps: Maps::new(seed),
             deadlines: Deadlines::default(),
             evictions: Evictions::default(),
-            invalidations: Invalidations::default(),
-            invalidated_tags: Invalidations::default(),
+            invalidated: Invalidated::default(),
             bytes: 0,
             collections: 0,
             groups: Arc::default(),
@@ -203,8 +209,7 @@ impl Store {
         let entry = self.table.touch(location)?;
         entry.set_uses(entry.uses() + 1);
         let entry = entry.view(now)?;
-        let all = (&self.invalidations, &self.invalidated_tags);
-        invalidated(all, map, &key, entry).is_none().then_some(entry)
+        self.invalidated.ended(map, &key, entry).is_none().then_some(entry)
     }
 
     /// As [`Store::get`], also if the entry has ended and is still here. With the time when it did, if it has a deadline or was
@@ -220,7 +225,7 @@ impl Store {
         entry.set_uses(entry.uses() + 1);
         // Every deadline is later.
         let entry = entry.view(Millis(0))?;
-        let invalidated = invalidated((&self.invalidations, &self.invalidated_tags), map, &key, entry);
+        let invalidated = self.invalidated.ended(map, &key, entry);
         Some((entry, entry.expires().into_iter().chain(invalidated).min()))
     }
 
@@ -229,42 +234,33 @@ impl Store {
     pub fn peek<'k>(&self, map: &[u8], key: impl Into<Key<'k>>, now: Millis) -> Option<Entry<'_>> {
         let key = key.into();
         let entry = self.table.at(self.find(map, key)?.1?)?;
-        let all = (&self.invalidations, &self.invalidated_tags);
-        entry.view(now).filter(|entry| invalidated(all, map, &key, *entry).is_none())
-    }
-
-    fn invalidations(&self, kind: &[u8]) -> &Invalidations {
-        if kind == INVALIDATED_TAGS { &self.invalidated_tags } else { &self.invalidations }
-    }
-
-    fn invalidations_mut(&mut self, kind: &[u8]) -> &mut Invalidations {
-        if kind == INVALIDATED_TAGS { &mut self.invalidated_tags } else { &mut self.invalidations }
+        entry.view(now).filter(|entry| self.invalidated.ended(map, &key, *entry).is_none())
     }
 
     /// When a prefix or tag was first invalidated, if values that ended then may still be here. `kind`: its hidden map.
     pub fn invalidation_began(&self, kind: &[u8], name: &[u8]) -> Option<Millis> {
-        self.invalidations(kind).began(name)
+        self.invalidated.of_kind(kind).began(name)
     }
 
     /// Call this when a copy was rebuilt from entries instead of changes: it may have missed invalidations.
     pub fn forget_details_of_invalidations(&mut self) {
-        self.invalidations.forget_details();
-        self.invalidated_tags.forget_details();
+        self.invalidated.prefixes.forget_details();
+        self.invalidated.tags.forget_details();
     }
 
     /// When one of these tags was last invalidated, and by which change.
     pub fn last_invalidation_of(&self, tags: &Tags) -> Option<(Millis, Version)> {
-        tags.iter().filter_map(|tag| self.invalidated_tags.last_of_tag(tag)).max_by_key(|(_, version)| *version)
+        tags.iter().filter_map(|tag| self.invalidated.tags.last_of_tag(tag)).max_by_key(|(_, version)| *version)
     }
 
     /// When a key was last invalidated with each of its prefixes, whether or not it had an entry.
     pub fn invalidations_of(&self, map: &[u8], key: &[u8]) -> impl Iterator<Item = Millis> {
-        self.invalidations.times(map, key)
+        self.invalidated.prefixes.times(map, key)
     }
 
     /// Whether one more prefix or tag can be invalidated, if all may take about `most` bytes.
     pub fn has_room_for_invalidation(&self, kind: &[u8], name: &[u8], most: usize) -> bool {
-        self.invalidations(kind).has_room(name, most)
+        self.invalidated.of_kind(kind).has_room(name, most)
     }
 
     /// The first step to prefetch an entry that will be looked up: its bucket in the hash table. A batch of commands
@@ -293,9 +289,9 @@ impl Store {
         match change {
             Change::Put { map, key, value, expires, tags } => {
                 let expires = expires.map_or(entry::NEVER, |at| at.0);
-                self.put(map, (*key, tags), EntryValue::String(value.clone()), expires, version);
+                self.put(map, *key, tags, EntryValue::String(value.clone()), expires, version);
                 if is_invalidation(map) {
-                    self.invalidations_mut(map).add(key, value, Millis(expires), version);
+                    self.invalidated.of_kind_mut(map).add(key, value, Millis(expires), version);
                 }
             }
             Change::Edit { map, key, edit, expires } => return self.edit(map, *key, edit, *expires, version),
@@ -383,8 +379,7 @@ impl Store {
             }
             last = Some(step);
             seen += 1;
-            let all = (&self.invalidations, &self.invalidated_tags);
-            let is_valid = |entry: &Entry<'_>| invalidated(all, name, entry.key(), *entry).is_none();
+            let is_valid = |entry: &Entry<'_>| self.invalidated.ended(name, entry.key(), *entry).is_none();
             let live = entry.view(now).filter(|live| entry.map() == map && is_valid(live));
             if let Some(entry) = live.filter(|entry| accepts(entry.key(), entry)) {
                 keys.push(Bytes::copy_from_slice(entry.key()));
@@ -435,7 +430,7 @@ impl Store {
     }
 
     fn swept_by(&mut self, kind: &'static [u8], now: Millis, limit: usize) -> Vec<(Bytes, Bytes)> {
-        let Some(sweep) = self.invalidations(kind).sweep(now) else { return Vec::new() };
+        let Some(sweep) = self.invalidated.of_kind(kind).sweep(now) else { return Vec::new() };
         let mut removed = Vec::new();
         let mut last = None;
         let mut next = None;
@@ -446,15 +441,15 @@ impl Store {
             }
             last = Some(hash);
             let is_swept = if kind == INVALIDATED_TAGS {
-                sweep.removes(self.invalidated_tags.of_tags(tags::iter(entry.tags())), entry.version())
+                sweep.removes(self.invalidated.tags.of_tags(tags::iter(entry.tags())), entry.version())
             } else {
-                sweep.removes(self.invalidations.of(self.maps.name(entry.map()), entry.key()), entry.version())
+                sweep.removes(self.invalidated.prefixes.of(self.maps.name(entry.map()), entry.key()), entry.version())
             };
             if is_swept {
                 removed.push(self.map_and_key(entry));
             }
         }
-        let over = self.invalidations_mut(kind).swept_to(sweep, next);
+        let over = self.invalidated.of_kind_mut(kind).swept_to(sweep, next);
         removed.extend(over.into_iter().map(|name| (Bytes::from_static(kind), name)));
         removed
     }
@@ -462,7 +457,7 @@ impl Store {
     /// Evicts entries until at least `bytes` are free, or hardly any are left but those that are to go last. `eviction` chooses them.
     /// Returns their number, and passes map and key of each to `removed`, because replicas must remove them too.
     pub fn evict(&mut self, bytes: u64, eviction: Eviction, random: u64, removed: impl FnMut(&Bytes, &[u8])) -> usize {
-        self.evict_some(bytes, eviction, (random, true), removed)
+        self.evict_some(bytes, eviction, Victims::NotLast, random, removed)
     }
 
     /// As [`Store::evict`], until at least `bytes` are free or nothing is left.
@@ -473,14 +468,15 @@ impl Store {
         random: u64,
         removed: impl FnMut(&Bytes, &[u8]),
     ) -> usize {
-        self.evict_some(bytes, eviction, (random, false), removed)
+        self.evict_some(bytes, eviction, Victims::Any, random, removed)
     }
 
     fn evict_some(
         &mut self,
         bytes: u64,
         eviction: Eviction,
-        (random, spares_last): (u64, bool),
+        victims: Victims,
+        random: u64,
         mut removed: impl FnMut(&Bytes, &[u8]),
     ) -> usize {
         let before = self.bytes();
@@ -499,7 +495,7 @@ impl Store {
                     kept += 1;
                     continue;
                 }
-                let victim = if spares_last { self.not_last(victim) } else { Some(victim) };
+                let victim = if victims == Victims::NotLast { self.not_last(victim) } else { Some(victim) };
                 let Some(victim) = victim else {
                     kept += 1;
                     spared += 1;
@@ -656,7 +652,7 @@ impl Store {
     /// Whether it is remembered that keys were deleted or invalidated.
     #[inline]
     pub fn has_deletions(&self) -> bool {
-        let has_invalidations = !self.invalidations.is_empty() || !self.invalidated_tags.is_empty();
+        let has_invalidations = !self.invalidated.is_empty();
         has_invalidations || self.map_len(DELETIONS) > 0 || self.map_len(FLUSHES) > 0
     }
 
@@ -726,18 +722,11 @@ impl Store {
             }
         };
         let expires = expires.map_or(entry::NEVER, |at| at.0);
-        self.put(map, (key, &Tags::default()), EntryValue::Collection(value), expires, version);
+        self.put(map, key, &Tags::default(), EntryValue::Collection(value), expires, version);
         Applied::Whole
     }
 
-    fn put(
-        &mut self,
-        map: &[u8],
-        (key, tags): (Key<'_>, &Tags),
-        value: EntryValue<'_>,
-        expires: u64,
-        version: Version,
-    ) {
+    fn put(&mut self, map: &[u8], key: Key<'_>, tags: &Tags, value: EntryValue<'_>, expires: u64, version: Version) {
         let map = self.maps.find_or_add(map);
         let hash = self.position(map, key);
         self.evictions.prefetch(self.table.bucket_of(hash));
@@ -772,7 +761,7 @@ impl Store {
 
     fn is_invalidation(&self, location: Location) -> bool {
         let is_one = |entry: &EntryBox| is_invalidation(self.maps.name(entry.map()));
-        let has_any = !self.invalidations.is_empty() || !self.invalidated_tags.is_empty();
+        let has_any = !self.invalidated.is_empty();
         has_any && self.table.at(location).is_some_and(is_one)
     }
 
@@ -796,7 +785,7 @@ impl Store {
             self.evictions.entry_evicted(location.bucket, buckets, &entry);
         }
         if is_invalidation(map) {
-            self.invalidations_mut(map).remove(&key);
+            self.invalidated.of_kind_mut(map).remove(&key);
         }
         self.entry_removed(hash, &entry);
     }
@@ -872,21 +861,6 @@ impl Store {
     fn map_and_key(&self, entry: &EntryBox) -> (Bytes, Bytes) {
         (self.maps.name(entry.map()).clone(), Bytes::copy_from_slice(entry.key()))
     }
-}
-
-/// When an entry was invalidated with a prefix or tag, if it was.
-#[inline]
-fn invalidated(
-    (prefixes, tags): (&Invalidations, &Invalidations),
-    map: &[u8],
-    key: &[u8],
-    entry: Entry<'_>,
-) -> Option<Millis> {
-    if prefixes.is_empty() && tags.is_empty() {
-        return None;
-    }
-    let of_tags = tags.of_tags(tags::iter(entry.tags())).filter(|_| !mutant!("invalidated_tags_end_nothing"));
-    invalidations::ended(prefixes.of(map, key).chain(of_tags), entry.version())
 }
 
 /// Whether a hidden map has invalidations.

@@ -521,7 +521,7 @@ fn invalidate(store: &mut Store, prefix: &str, now: u64, sequence: u64) {
 
 fn invalidate_by(store: &mut Store, (kind, name): (&'static [u8], &str), now: u64, sequence: u64) {
     let first = store.invalidation_began(kind, name.as_bytes());
-    let change = invalidation((kind, name.as_bytes()), b"m", first, Millis(now), LASTS);
+    let change = invalidation(kind, name.as_bytes(), b"m", first, Millis(now), LASTS);
     store.change(&change, version(sequence));
 }
 

@@ -223,7 +223,8 @@ fn header(kind: u8, n: i64, out: &mut (impl Sink + ?Sized)) {
 /// As [`header`], for up to three digits: the line, and its length within the eight bytes.
 #[inline]
 fn short_header(kind: u8, n: i64) -> Option<([u8; 8], usize)> {
-    let (n, digit) = (u16::try_from(n).ok()?, |n: u16| b'0' + (n % 10) as u8);
+    let n = u16::try_from(n).ok()?;
+    let digit = |n: u16| b'0' + (n % 10) as u8;
     Some(match n {
         0..=9 => ([kind, digit(n), b'\r', b'\n', 0, 0, 0, 0], 4),
         10..=99 => ([kind, digit(n / 10), digit(n), b'\r', b'\n', 0, 0, 0], 5),

@@ -60,7 +60,7 @@ impl Cluster {
             let building = |copy: &&Copy| !copy.in_sync();
             let claims = self.topology.partitions.iter().enumerate().flat_map(|(number, assignment)| {
                 let copies = assignment.copies.iter().filter(building);
-                copies.map(move |copy| claim(Partition(number as u16), assignment, *copy))
+                copies.map(move |copy| copy_id(Partition(number as u16), assignment, *copy))
             });
             let input = CoordinatorInput {
                 joiners: joiners.clone(),
@@ -159,7 +159,7 @@ fn after(factor: u32, write_quorum: u32, topologies: &[&[Ask]]) -> Topology {
         let assignment = topology.partitions[0].clone();
         let claimed = |id: u32| {
             let copy = assignment.copies.iter().find(|copy| copy.member == MemberId(id)).expect("a copy");
-            claim(Partition(0), &assignment, *copy)
+            copy_id(Partition(0), &assignment, *copy)
         };
         let mut input = CoordinatorInput::default();
         for ask in *asked {

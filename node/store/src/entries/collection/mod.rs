@@ -71,6 +71,14 @@ impl Kind {
     }
 }
 
+/// In which direction elements are read.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Order {
+    #[default]
+    Ascending,
+    Descending,
+}
+
 /// A large collection.
 #[derive(Clone, Debug)]
 pub struct Collection {
