@@ -63,6 +63,7 @@ impl Shared {
             let replica = replica.lock();
             let keys = replica.store.visible_len() as u64;
             *(if replica.is_primary() { &mut totals.keys } else { &mut totals.replica_keys }) += keys;
+            totals.expiring_hashes += replica.store.expiring_hashes() as u64;
             totals.collections += replica.store.collections() as u64;
             totals.commands += replica.served.commands;
             totals.hits += replica.served.hits;

@@ -29,9 +29,19 @@ pub struct Effects {
     pub erase: bool,
     /// Entries that were dropped all at once. Freeing them in small steps doesn't hold a core for long.
     pub discarded: Vec<Discarded>,
+    /// The sum of what commands report as their [`work`](mizuya_store::commands::Outcome::work).
+    pub work: usize,
 }
 
 impl Effects {
+    /// Whether the caller should let other tasks of its thread run before it goes on (rule M3, short work).
+    #[inline]
+    pub fn took_long(&self) -> bool {
+        /// About a millisecond.
+        const MAX_WORK: usize = 1_000_000;
+        self.work > MAX_WORK
+    }
+
     pub(crate) fn wake_peer(&mut self, peer: &MemberName) {
         if !self.wake.contains(peer) {
             self.wake.insert(peer.clone());

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mizuya_store::{
     commands::Database,
-    entries::{Op, RangeDigest, Record},
+    entries::{Op, Piece, RangeDigest, Record},
     partition::Partition,
     version::{PartitionEpoch, Version},
 };
@@ -85,6 +85,8 @@ pub struct Totals {
     /// Hashes, sets and lists in all of them. A member that doesn't know those can't join (rule T12, protocol
     /// versions).
     pub collections: u64,
+    /// Those of them that have fields with a deadline.
+    pub expiring_hashes: u64,
     /// Accounted for all entries.
     pub bytes: u64,
     pub max_bytes: u64,
@@ -110,6 +112,19 @@ pub struct Totals {
     pub differing_values: u64,
     /// A snapshot is on its volume now.
     pub stored: bool,
+}
+
+impl Totals {
+    /// The oldest protocol version in which a member could hold these entries.
+    pub(crate) fn needed_protocol(&self) -> u32 {
+        if self.expiring_hashes > 0 {
+            ProtocolRange::FIELD_EXPIRY
+        } else if self.collections > 0 {
+            ProtocolRange::COLLECTIONS
+        } else {
+            0
+        }
+    }
 }
 
 /// What a member asks the coordinator for, again and again until the committed topology shows it.
@@ -157,8 +172,10 @@ pub struct Chunk {
     pub from: u64,
     /// Where the next chunk starts; none: this was the last.
     pub next: Option<u64>,
-    /// Only `Op::Put`, each with the version that the entry has.
+    /// Each with the version that the entry has.
     pub entries: Vec<Record>,
+    /// Set if the only entry is a part of the large collection at `from`. Then `next` holds after its last piece.
+    pub piece: Option<Piece>,
 }
 
 /// Digests of ranges of entries, for a copy that has entries already: only ranges that differ are sent (rule W3,
@@ -193,6 +210,8 @@ pub struct Confirm {
     pub refused: bool,
     /// While it is being built: the position from which it needs entries.
     pub needs_from: Option<u64>,
+    /// Where the next piece starts, if a large collection is there. None: an older program, which needs it as a whole.
+    pub needs_piece: Option<u64>,
     /// It has entries of its own there, which may be the right ones: send digests first.
     pub has_entries: bool,
     /// Its entries at `needs_from` are not the right ones.

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use mizuya_store::{
     clock::Clock,
     commands::{Args, Database, command_table::Command, max_value_bytes},
-    entries::{Cause, Change, Discarded, HashOrder, LookupHint, SCRIPTS},
+    entries::{Cause, Change, Discarded, HashOrder, LookupHint, Op, SCRIPTS},
     partition::Partition,
 };
 use mizuya_wire::settings::Eviction;
@@ -32,6 +32,8 @@ const SWEPT_PARTITIONS: usize = 16;
 const EXPIRED_BATCH: usize = 64;
 /// The same for entries that were invalidated with their prefix: these may be many at once.
 const INVALIDATED_BATCH: usize = 256;
+/// Bytes of names of expired fields that a batch removes: some hundred fields.
+const EXPIRED_FIELDS_BATCH: usize = 4 << 10;
 /// How many such batches one partition may have in a tick if it had more to remove than others.
 const BATCHES_IF_BEHIND: usize = 16;
 /// Part of the budget that the logs of all partitions may take, and at least so many bytes.
@@ -244,7 +246,7 @@ impl Partitions {
             let mut limit = 0;
             while removed >= limit && limit < batches * EXPIRED_BATCH && room::may_remove_more(&replica) {
                 limit += EXPIRED_BATCH;
-                removed += self.remove_batch(&mut replica, clock);
+                removed += self.remove_batch(&mut replica, clock) + self.remove_expired_fields(&mut replica, clock);
             }
             if removed > 0 {
                 outboxes.mark_copies_of(&replica, effects);
@@ -270,6 +272,16 @@ impl Partitions {
             expired.iter().map(|(map, key)| Change::Remove { map, key: key[..].into(), cause: Cause::Expired });
         self.accounted(replica, |replica| replica.apply_and_log(removals));
         expired.len()
+    }
+
+    /// Returns for how many entries of a batch this counts.
+    fn remove_expired_fields(&self, replica: &mut Replica, clock: Clock) -> usize {
+        let changes = replica.store.expired_fields(clock.now, EXPIRED_BATCH, EXPIRED_FIELDS_BATCH);
+        if changes.is_empty() {
+            return 0;
+        }
+        self.accounted(replica, |replica| replica.apply_and_log(changes.iter().map(Op::change)));
+        if changes.iter().map(Op::size).sum::<usize>() >= EXPIRED_FIELDS_BATCH { EXPIRED_BATCH } else { changes.len() }
     }
 
     /// Entries that were evicted and that expired, since the start.

@@ -32,6 +32,7 @@ impl Conversion {
             Reply::Double(number) => lua.create_string(double(*number)).map(Value::String),
             Reply::Boolean(value) if is_new => Ok(Value::Boolean(*value)),
             Reply::Boolean(value) => Ok(Value::Number(f64::from(u8::from(*value)))),
+            Reply::Listing(listing) => self.to_lua(lua, &listing.to_reply()),
             Reply::ArrayHeader(_) => self.list(lua, [].iter()),
             Reply::Set(items) if is_new => {
                 let members = lua.create_table()?;

@@ -6,7 +6,7 @@ use std::vec;
 use bytes::{Bytes, BytesMut};
 use mizuya_store::{
     commands::ReplyMerge,
-    resp::{OutputBuffer, Protocol, Reply, ReplyWriter, Sink, integer},
+    resp::{OutputBuffer, Protocol, Relay, Reply, ReplyWriter},
 };
 
 /// The reply to one part of a request.
@@ -35,8 +35,7 @@ pub(super) struct HeldReply {
     to_fetch: u64,
     under_way: u64,
     received: BytesMut,
-    /// Bytes of the present value that were not written, its line's end included.
-    value_left: usize,
+    relay: Relay,
     /// The line with the length of the list is still to come.
     has_list_header: bool,
     is_lost: bool,
@@ -49,7 +48,7 @@ impl HeldReply {
             to_fetch: bytes,
             under_way: 0,
             received: BytesMut::new(),
-            value_left: 0,
+            relay: Relay::default(),
             has_list_header: false,
             is_lost: false,
         }
@@ -61,24 +60,11 @@ impl HeldReply {
 
     /// Writes as much of the next value as is here. Returns whether that was all of it.
     fn write_value(&mut self, protocol: Protocol, out: &mut OutputBuffer) -> bool {
-        if self.value_left == 0 {
-            if self.has_list_header && self.take_line().is_none() {
-                return false;
-            }
-            self.has_list_header = false;
-            let Some(line) = self.take_line() else { return false };
-            let length = line.strip_prefix(b"$").and_then(|rest| integer::parse(rest.trim_ascii_end()));
-            let Some(length) = length.and_then(|length| usize::try_from(length).ok()) else {
-                ReplyWriter { sink: out, protocol }.nil();
-                return true;
-            };
-            out.put(&line);
-            self.value_left = length + 2;
+        if self.has_list_header && self.take_line().is_none() {
+            return false;
         }
-        let bytes = self.received.split_to(self.value_left.min(self.received.len())).freeze();
-        self.value_left -= bytes.len();
-        out.put_value(&bytes);
-        self.value_left == 0
+        self.has_list_header = false;
+        self.relay.pass_on(&mut self.received, protocol, out)
     }
 
     fn take_line(&mut self) -> Option<Bytes> {
@@ -88,7 +74,7 @@ impl HeldReply {
 
     /// How many bytes to ask for now, so that the next ones arrive while the client reads.
     fn wants(&mut self, window: u64) -> Option<Progress> {
-        if self.to_fetch == 0 || self.under_way > 0 || self.received.len() as u64 >= window / 2 {
+        if self.to_fetch == 0 || self.under_way > 0 {
             return None;
         }
         let bytes = self.to_fetch.min(window);
@@ -213,6 +199,9 @@ impl LongReply {
                         begin(&mut self.is_begun, self.is_list, self.order.len(), protocol, out);
                     }
                     let is_complete = held.write_value(protocol, out);
+                    if !is_complete && held.is_lost {
+                        return Progress::Broken;
+                    }
                     if !is_complete {
                         return held.wants(window as u64).unwrap_or(Progress::Wait);
                     }

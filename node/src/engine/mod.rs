@@ -362,5 +362,7 @@ async fn free(discarded: Vec<Discarded>) {
 pub fn read_clock() -> nix::Result<Clock> {
     let boot = Duration::from(clock_gettime(ClockId::CLOCK_BOOTTIME)?);
     let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    Ok(Clock { now: Millis(boot.as_millis() as u64), wall: wall.as_millis() as u64 })
+    // Both tick together. Otherwise a deadline in Unix time would come back a millisecond off.
+    let now = boot.as_millis() as u64;
+    Ok(Clock { now: Millis(now), wall: now + wall.saturating_sub(boot).as_millis() as u64 })
 }

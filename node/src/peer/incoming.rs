@@ -112,7 +112,7 @@ impl IncomingStreams {
         let mut is_first = true;
         while let Some(Ok(frame)) = frames.next().await {
             let Frame { messages, datagrams, .. } = frame;
-            let has_entries = apply_messages(engine, name, generation, messages);
+            let has_entries = apply_messages(engine, name, generation, messages).await;
             // The first frame contains a hello, after which this member opens a stream to the peer.
             if std::mem::take(&mut is_first) {
                 engine.links().peers_changed();
@@ -129,11 +129,17 @@ impl IncomingStreams {
 }
 
 /// Gives the messages of one frame to the node. Returns whether one of them was a chunk of entries for a new copy.
-fn apply_messages(engine: &Engine, from: &MemberName, generation: Generation, messages: Vec<wire::Message>) -> bool {
+async fn apply_messages(
+    engine: &Engine,
+    from: &MemberName,
+    generation: Generation,
+    messages: Vec<wire::Message>,
+) -> bool {
     let mut effects = Effects::default();
-    let clock = engine.clock();
+    let mut clock = engine.clock();
+    let received = clock.now;
     let random = rand::random::<u64>();
-    let mut messages = messages.into_iter().filter_map(|message| decode(message, from, clock.now));
+    let mut messages = messages.into_iter().filter_map(|message| decode(message, from, received));
     let mut number = 0;
     let mut has_entries = false;
     loop {
@@ -146,6 +152,11 @@ fn apply_messages(engine: &Engine, from: &MemberName, generation: Generation, me
         for message in next {
             number += 1;
             engine.node().receive(from, generation, message, clock, random.wrapping_add(number), &mut effects);
+            if effects.took_long() {
+                engine.apply(std::mem::take(&mut effects));
+                yield_now().await;
+                clock = engine.clock();
+            }
         }
     }
     engine.apply(effects);

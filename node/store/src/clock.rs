@@ -45,6 +45,14 @@ pub struct Clock {
     pub wall: u64,
 }
 
+impl Clock {
+    /// Converts a deadline to Unix time in milliseconds.
+    pub fn to_unix(self, deadline: Millis) -> i64 {
+        let unix = self.wall.saturating_add(deadline.since(self.now)).saturating_sub(self.now.since(deadline));
+        i64::try_from(unix).unwrap_or(i64::MAX)
+    }
+}
+
 impl Add<Duration> for Clock {
     type Output = Millis;
 

@@ -3,7 +3,10 @@
 //! it.
 
 use mizuya_store::{
-    entries::{Op, Record},
+    entries::{
+        Op, Record,
+        collection::{Edit, Elements, pack},
+    },
     partition::Partition,
 };
 
@@ -11,11 +14,17 @@ use crate::{nodes::Nodes, world::Violation};
 
 pub(crate) const NAME: &str = "copies_are_equal";
 
-/// Deadlines differ by the time that they travelled.
-fn without_deadlines(mut records: Vec<Record>) -> Vec<Record> {
+/// Deadlines differ by the time that they travelled, and the elements within a page by the order in which they came.
+fn comparable(mut records: Vec<Record>) -> Vec<Record> {
     for record in &mut records {
         if let Op::Put { expires, .. } | Op::Edit { expires, .. } = &mut record.op {
             *expires = None;
+        }
+        if let Op::Edit { edit, .. } = &mut record.op {
+            let packed = edit.clone().map_deadlines(|_| 0).elements;
+            let mut elements: Vec<_> = Elements::new(&packed).collect();
+            elements.sort_by_key(|element| element.name);
+            edit.elements = pack(elements.into_iter().map(Edit::Put)).into();
         }
     }
     records
@@ -29,7 +38,7 @@ pub(crate) fn check(nodes: &Nodes) -> Option<Violation> {
             let member = topology.member(id)?;
             let process = nodes.processes().find(|process| process.generation == member.generation)?;
             let (last, records) = process.node.holding(partition);
-            Some((last, without_deadlines(records)))
+            Some((last, comparable(records)))
         };
         let mut copies = assignment.in_sync();
         let Some(first) = copies.next().and_then(held) else { continue };

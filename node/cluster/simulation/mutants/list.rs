@@ -20,6 +20,10 @@ const fn mutant(name: &'static str, caught_by: &'static str) -> Mutant {
 pub(crate) const MUTANTS: &[Mutant] = &[
     // W10: changes of elements
     mutant("elements_are_added_to_another_version", linearizable::NAME),
+    mutant(
+        "changes_between_two_pieces_are_lost",
+        "scenarios::collections::large_collections_that_change_are_copied_in_pieces",
+    ),
     // R: refills
     mutant("miss_is_answered_before_a_copy_knows_of_it", "scenarios::refills::a_new_primary_knows_who_renews_a_value"),
     mutant(

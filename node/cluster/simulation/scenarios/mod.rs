@@ -1,6 +1,7 @@
 //! Scenarios: each test tells one story, step by step. Histories at random would rarely meet these cases, or could not say
 //! what must come of them.
 
+mod collections;
 mod failures;
 mod load;
 mod losses;
@@ -128,6 +129,8 @@ impl Cluster {
         let key = if words[0].eq_ignore_ascii_case(b"exec") {
             let (_, commands) = transaction::watched_in(&words).expect("a transaction");
             commands[2]
+        } else if words[0].eq_ignore_ascii_case(b"eval") {
+            words[3]
         } else {
             words[1]
         };

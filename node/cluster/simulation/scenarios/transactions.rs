@@ -12,7 +12,7 @@ use mizuya_store::{
 use super::failures::hosts_of;
 use crate::{cluster::Cluster, spec::ClusterSpec, world::PARTITIONS};
 
-fn words(line: &str) -> Vec<Bytes> {
+pub(super) fn words(line: &str) -> Vec<Bytes> {
     line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect()
 }
 

@@ -251,5 +251,8 @@ pub(crate) fn convert_deadlines(message: &mut Message, convert: impl Fn(Millis) 
         if let Op::Put { expires: Some(expires), .. } | Op::Edit { expires: Some(expires), .. } = &mut record.op {
             *expires = convert(*expires);
         }
+        if let Op::Edit { edit, .. } = &mut record.op {
+            *edit = edit.clone().map_deadlines(|at| convert(Millis(at)).0);
+        }
     }
 }

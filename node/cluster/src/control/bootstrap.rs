@@ -61,9 +61,14 @@ pub(crate) fn mismatch(own: &Hello, other: &Hello) -> Option<Refusal> {
     let are_members = own.topology.is_some() && other.topology.is_some();
     let common = own.protocols.intersection(other.protocols);
     if !are_members && mutant!("only_one_release_in_a_cluster", common.is_empty(), own.protocols != other.protocols) {
-        if common.newest < ProtocolRange::COLLECTIONS && own.protocols.oldest >= ProtocolRange::COLLECTIONS {
+        if common.newest < own.protocols.oldest && own.protocols.oldest >= ProtocolRange::COLLECTIONS {
+            let unknown = if common.newest < ProtocolRange::COLLECTIONS {
+                "hashes, sets or lists"
+            } else {
+                "hashes whose fields expire"
+            };
             let message = format!(
-                "the cache has hashes, sets or lists, which the release of {} doesn't know: give it a newer one, or delete those keys",
+                "the cache has {unknown}, which the release of {} doesn't know: give it a newer one, or delete those keys",
                 other.name
             );
             return Some(Refusal { code: "ProtocolMismatch".to_owned(), message });

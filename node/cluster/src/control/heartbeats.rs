@@ -113,9 +113,9 @@ impl Heartbeats {
         }
     }
 
-    /// Whether any other member has hashes, sets or lists.
-    pub(crate) fn has_collections(&self) -> bool {
-        self.members.values().any(|contact| contact.totals.collections > 0)
+    /// By the entries of other members.
+    pub(crate) fn needed_protocol(&self) -> u32 {
+        self.members.values().map(|contact| contact.totals.needed_protocol()).max().unwrap_or(0)
     }
 
     pub(crate) fn heartbeat(&mut self, name: &MemberName, generation: Generation, heartbeat: Heartbeat, now: Millis) {

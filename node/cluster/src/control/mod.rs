@@ -85,8 +85,8 @@ pub(crate) struct Control {
     next_heartbeat: Millis,
     /// When the next heartbeat goes to all members, also in a large cluster: it carries this member's totals.
     next_totals: Millis,
-    /// Hashes, sets and lists here.
-    own_collections: u64,
+    /// By this member's entries.
+    needed_protocol: u32,
 }
 
 /// How old the totals may be that members without a vote know of each other.
@@ -118,7 +118,7 @@ impl Control {
             loopback: VecDeque::new(),
             next_heartbeat: now,
             next_totals: now,
-            own_collections: 0,
+            needed_protocol: 0,
         }
     }
 
@@ -228,8 +228,7 @@ impl Control {
     /// What a node must speak to become a member.
     fn needed_protocols(&self, topology: &Topology) -> ProtocolRange {
         let all = topology.protocols();
-        let has_collections = self.own_collections > 0 || self.reachability.heartbeats.has_collections();
-        let oldest = if has_collections { ProtocolRange::COLLECTIONS } else { all.oldest };
+        let oldest = self.needed_protocol.max(self.reachability.heartbeats.needed_protocol());
         ProtocolRange { oldest: oldest.clamp(all.oldest, all.newest), ..all }
     }
 
@@ -280,7 +279,7 @@ impl Control {
         self.next_heartbeat = cx.now() + if topology.all_vote() { heartbeat } else { lease / 4 };
         let accepted = self.voter.accepted_epoch();
         let totals = Box::new(cx.shared.totals());
-        self.own_collections = totals.collections;
+        self.needed_protocol = totals.needed_protocol();
         let sent = stamp(cx.now(), cx.shared.config.identity.generation);
         let own_name = cx.own_name();
         // Whoever hears only the voters knows nothing of the others.

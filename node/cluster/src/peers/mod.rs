@@ -12,6 +12,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Buf;
 use mizuya_store::{
     clock::Clock,
+    commands::{MAX_VALUE_BYTES, transaction::MAX_PROCESSED_BYTES},
     partition::Partition,
     resp::{OutputBuffer, Reply},
 };
@@ -25,6 +26,9 @@ use crate::{
     origin::Origin,
     replica::{ReadyReply, Replica},
 };
+
+/// Most bytes of a reply that doesn't go in pieces. It has to fit a frame.
+const MAX_WHOLE_REPLY: usize = MAX_VALUE_BYTES + MAX_PROCESSED_BYTES + (64 << 10);
 
 /// The outboxes of all other members.
 #[derive(Default)]
@@ -80,6 +84,12 @@ impl Outboxes {
     pub(crate) fn reply(&self, origin: Origin, reply: Reply, mirror: u64, effects: &mut Effects) {
         match origin {
             Origin::Client(request_id) => effects.replies.push((request_id, reply)),
+            Origin::Peer { room: u32::MAX, .. } if reply.size_hint() > MAX_WHOLE_REPLY => {
+                let error = Reply::error(
+                    "ERR executed, but the reply is too long; read large collections with HSCAN, SSCAN or ranges",
+                );
+                self.reply(origin, error, 0, effects);
+            }
             Origin::Peer { name, id, room, .. } if reply.size_hint() <= room as usize => {
                 let outcome = Forwarded::Reply { bytes: reply.to_resp3(), mirror };
                 self.send(&name, Message::Forwarded { id, outcome }, effects);

@@ -139,6 +139,8 @@ impl CopyState {
 pub(super) struct Build {
     /// Where the next chunk starts.
     pub(super) next: u64,
+    /// See [`Confirm::needs_piece`].
+    pub(super) next_piece: Option<u64>,
     pub(super) step: Step,
     pub(super) chunk: ChunkState,
 }
@@ -168,13 +170,15 @@ impl Build {
     /// `has_entries`: the copy has some, to be compared first.
     pub(super) fn new(has_entries: bool) -> Self {
         let step = if has_entries { Step::Compare } else { Step::Chunk };
-        Self { next: 0, step, chunk: ChunkState::First }
+        Self { next: 0, next_piece: None, step, chunk: ChunkState::First }
     }
 
     /// The copy has answered, and needs entries from a position on.
     pub(super) fn on_confirm(&mut self, needs_from: u64, confirm: &Confirm) {
         let is_different = confirm.differs && self.step == Step::Compare;
-        if self.next == needs_from && !confirm.gap && !is_different {
+        let has_piece = self.next_piece.unwrap_or(0) != confirm.needs_piece.unwrap_or(0);
+        self.next_piece = confirm.needs_piece;
+        if self.next == needs_from && !has_piece && !confirm.gap && !is_different {
             return;
         }
         self.step = match (confirm.has_entries, confirm.differs) {

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use mizuya_store::{
-    entries::{Applied, Cause, Op},
+    entries::{Applied, Cause, LargeEntry, Op, Piece, Record},
     version::{PartitionEpoch, Version},
 };
 
@@ -37,7 +37,14 @@ pub(super) struct Following {
     pub(super) missing: Option<Missing>,
     /// It has entries of its own. If it must be built, they are compared with the primary's first.
     pub(super) has_entries: bool,
+    pub(super) incomplete: Option<Box<IncompleteEntry>>,
     pub(super) confirmation: NextConfirmation,
+}
+
+/// The pieces that have arrived of the large collection at [`Missing::from`].
+pub(super) struct IncompleteEntry {
+    entry: LargeEntry,
+    next_piece: u64,
 }
 
 /// What the topology says of this copy (rule W2, acknowledged writes).
@@ -105,8 +112,13 @@ impl Following {
         self.missing.map(|missing| missing.from)
     }
 
+    fn needs_piece(&self) -> u64 {
+        self.incomplete.as_ref().map_or(0, |incomplete| incomplete.next_piece)
+    }
+
     fn built(&mut self, missing: Option<Missing>) {
         self.missing = missing;
+        self.incomplete = None;
         if missing.is_none()
             && let FollowerState::Eligible { may_start_over } | FollowerState::Building { may_start_over } =
                 &mut self.state
@@ -136,6 +148,7 @@ impl Replica {
             gap,
             refused: false,
             needs_from: following.needs_from(),
+            needs_piece: Some(following.needs_piece()),
             has_entries: following.has_entries,
             differs: following.missing.is_some_and(|missing| missing.differs),
             read_barrier: following.confirmation.read_barrier,
@@ -176,6 +189,9 @@ impl Replica {
                     if !is_left_out(&record.op) {
                         let applied = self.store.apply(&record.op, record.version);
                         lacks_base |= is_complete && applied == Applied::NotForThisCopy;
+                    }
+                    if let Role::Follower(Following { incomplete: Some(incomplete), .. }) = &mut self.role {
+                        incomplete.entry.apply(&record);
                     }
                     self.last = record.version;
                     self.push(record);
@@ -242,11 +258,40 @@ impl Replica {
         {
             self.drop_others(chunk);
         }
-        for record in &chunk.entries {
-            self.store.apply(&record.op, record.version);
+        if let (Some(piece), [record]) = (chunk.piece, &chunk.entries[..]) {
+            if !self.add_piece(piece, record) {
+                return true;
+            }
+        } else {
+            for record in &chunk.entries {
+                self.store.apply(&record.op, record.version);
+            }
         }
         self.built(chunk.next.map(|from| Missing { from, differs: false }));
         true
+    }
+
+    /// Returns whether the store has the whole collection now (rule W10, changes of elements).
+    fn add_piece(&mut self, piece: Piece, record: &Record) -> bool {
+        let Role::Follower(following) = &mut self.role else { return false };
+        if self.store.has_all_of(record) {
+            return true;
+        }
+        if piece.from != following.needs_piece() {
+            following.confirmation.gap = true;
+            return false;
+        }
+        let entry = match following.incomplete.take() {
+            Some(mut incomplete) => incomplete.entry.apply(record).then_some(incomplete.entry),
+            None => self.store.begin_large_entry(record),
+        };
+        // Otherwise the next confirmation asks for the first piece again.
+        let Some(entry) = entry else { return false };
+        match piece.next {
+            Some(next_piece) => following.incomplete = Some(Box::new(IncompleteEntry { entry, next_piece })),
+            None => self.store.insert_large_entry(entry),
+        }
+        piece.next.is_none()
     }
 
     /// This copy equals the primary's but for what is missing.

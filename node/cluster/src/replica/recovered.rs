@@ -1,7 +1,10 @@
 //! Entries that wait for a role: read from the snapshot of an earlier generation, or left for the next one (rule S1,
 //! restored snapshots).
 
-use mizuya_store::{entries::Record, version::Version};
+use mizuya_store::{
+    entries::{LargeEntry, Record},
+    version::Version,
+};
 
 use super::{
     ReadyReply, Replica, Role,
@@ -22,7 +25,7 @@ pub struct Recovered {
 }
 
 /// One partition, to be written to a snapshot. It is read in pages, so that nobody waits long for the partition.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub struct PartitionSnapshot {
     /// The last change before the first page. Later pages may contain newer ones.
     pub last: Version,
@@ -33,6 +36,8 @@ pub struct PartitionSnapshot {
     /// In hash order.
     pub entries: Vec<Record>,
     next: Option<u64>,
+    /// The large collection before `next` as it was at its first piece, and where its next piece starts.
+    unfinished: Option<(LargeEntry, u64)>,
 }
 
 impl PartitionSnapshot {
@@ -98,11 +103,20 @@ impl Replica {
             _ => Recovered { last: self.last, final_of: None, exact: true },
         };
         let Recovered { last, final_of, exact } = state;
-        let first = PartitionSnapshot { last, final_of, exact, entries: Vec::new(), next: Some(0) };
+        let first = PartitionSnapshot { last, final_of, exact, entries: Vec::new(), next: Some(0), unfinished: None };
         let mut snapshot = before.unwrap_or(first);
-        if let Some(position) = snapshot.next {
-            let (page, next) = self.store.read_from(position, max_bytes);
+        if let Some((large, from)) = snapshot.unfinished.take() {
+            let (record, piece) = large.read_piece(from, max_bytes);
+            snapshot.entries.push(record);
+            snapshot.unfinished = piece.next.map(|next| (large, next));
+        } else if let Some(position) = snapshot.next {
             snapshot.exact &= last == snapshot.last || mutant!("snapshot_that_changed_counts_as_exact");
+            snapshot.unfinished = self.store.large_entry_at(position, max_bytes).map(|large| (large, 0));
+            let (page, next) = if snapshot.unfinished.is_some() {
+                (Vec::new(), Some(position + 1))
+            } else {
+                self.store.read_from(position, max_bytes)
+            };
             snapshot.entries.extend(page);
             snapshot.next = next;
         }

@@ -137,6 +137,7 @@ impl Replica {
             state: FollowerState::new(mine.sync_state, true),
             missing: (!is_complete).then_some(Missing::ALL),
             has_entries: !self.store.is_empty(),
+            incomplete: None,
             confirmation: NextConfirmation::default(),
         });
     }

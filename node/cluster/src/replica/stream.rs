@@ -132,10 +132,20 @@ impl Replica {
                 Step::Range => RANGE_BYTES,
                 Step::Chunk => max_bytes,
             };
-            let (entries, next) = self.store.read_from(from, max_bytes);
-            self.moved.0 += entries.len() as u64;
+            let (entries, next, piece) = if let Some(next_piece) = build.next_piece
+                && let Some(large) = self.store.large_entry_at(from, max_bytes)
+            {
+                let (record, piece) = large.read_piece(next_piece, max_bytes);
+                (vec![record], Some(from + 1), Some(piece))
+            } else {
+                let (entries, next) = self.store.read_from(from, max_bytes);
+                (entries, next, None)
+            };
+            if piece.is_none_or(|piece| piece.next.is_none()) {
+                self.moved.0 += entries.len() as u64;
+            }
             self.moved.1 += entries.iter().map(|record| record_bytes(record) as u64).sum::<u64>();
-            outgoing.messages.push(Message::Chunk(Chunk { partition, epoch, at, from, next, entries }));
+            outgoing.messages.push(Message::Chunk(Chunk { partition, epoch, at, from, next, entries, piece }));
         }
         Some(outgoing)
     }

@@ -4,8 +4,8 @@
 use mizuya_store::{
     clock::{Clock, Millis},
     entries::{
-        Cause, CollectionEdit, Op, Tags,
-        collection::{Edit, Element, Kind, push},
+        Cause, CollectionEdit, Op, Tags, Value,
+        collection::{Edit, Element, Kind, pack, push},
     },
     resp::Reply,
 };
@@ -160,7 +160,7 @@ fn demoted(primary: &mut Replica, mark: SyncState) -> (Replica, Assignment) {
 /// The first chunk of a primary that takes a copy for empty.
 fn first_chunk(primary: &Replica) -> Chunk {
     let (entries, next) = primary.store.read_from(0, 1);
-    Chunk { partition: Partition(0), epoch: PartitionEpoch(1), at: primary.last(), from: 0, next, entries }
+    Chunk { partition: Partition(0), epoch: PartitionEpoch(1), at: primary.last(), from: 0, next, entries, piece: None }
 }
 
 fn said(copy: &mut Replica) -> Confirm {
@@ -424,7 +424,7 @@ fn what_a_member_leaves_is_final_only_where_it_was_in_sync() {
     let assignment = Assignment { epoch: PartitionEpoch(1), empty_since: 1, copies, former_primary: None };
     change_role(&mut building, B, &assignment, 2);
     building.retire(B, &mut Vec::new());
-    assert_eq!(building.snapshot_page(None, 1), None);
+    assert!(building.snapshot_page(None, 1).is_none());
 }
 
 #[test]
@@ -497,4 +497,31 @@ fn a_field_is_not_added_to_an_older_version_of_its_hash() {
     let last = primary.last();
     follow(&mut primary, &mut copy, vec![set(b"b", b"value", Some(last))]);
     assert_eq!(copy.store.read_from(0, 1), primary.store.read_from(0, 1));
+}
+
+fn large_hash() -> Op {
+    let names: Vec<_> = (0..5000_u32).map(u32::to_be_bytes).collect();
+    let elements = pack(names.iter().map(|name| Edit::Put(Element { name, rank: None, data: &[7; 30] })));
+    let edit = CollectionEdit { kind: Kind::Hash, base: None, elements: elements.into() };
+    Op::Edit { map: Bytes::from_static(b"m"), key: Bytes::from_static(b"hash"), edit, expires: None }
+}
+
+fn fields_of(replica: &Replica) -> Option<usize> {
+    let Value::Collection(fields) = replica.store.peek(b"m", b"hash", CLOCK.now)?.value() else { return None };
+    Some(fields.len())
+}
+
+#[test]
+fn a_large_hash_is_saved_in_pieces_as_it_was_at_the_first_one() {
+    let mut primary = primary();
+    commit(&mut primary, [large_hash()]);
+    let mut read = primary.snapshot_page(None, CHUNK_BYTES).unwrap();
+    while !read.is_complete() {
+        if read.entries.len() == 2 {
+            commit(&mut primary, [Op::Clear { map: None }]);
+        }
+        read = primary.snapshot_page(Some(read), CHUNK_BYTES).unwrap();
+    }
+    assert!(read.entries.iter().all(|record| record.op.size() < 2 * CHUNK_BYTES));
+    assert_eq!(fields_of(&keeper(&read, false)), Some(5000));
 }

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use mizuya_store::{
-    entries::{Cause, Change, Op, Record, Store},
+    entries::{Change, SavedEntry, Store},
     version::Version,
 };
 
@@ -17,15 +17,15 @@ use super::{Replica, record_bytes};
 pub(super) struct Undo {
     last: Version,
     base: Version,
-    /// By map and key. Without records there was none.
-    entries: BTreeMap<(Bytes, Bytes), Vec<Record>>,
+    /// By map and key.
+    entries: BTreeMap<(Bytes, Bytes), Option<SavedEntry>>,
 }
 
 impl Undo {
     pub(super) fn remember(&mut self, change: &Change<'_>, store: &Store) {
         let Some((map, key)) = change.entry() else { return };
         let name = (Bytes::copy_from_slice(map), Bytes::copy_from_slice(key));
-        self.entries.entry(name).or_insert_with(|| store.records_of(map, key));
+        self.entries.entry(name).or_insert_with(|| store.save(map, key));
     }
 }
 
@@ -46,11 +46,8 @@ impl Replica {
 
     pub fn undo_changes(&mut self) {
         let Some(undo) = self.undo.take() else { return };
-        for ((map, key), records) in undo.entries {
-            self.store.apply(&Op::Remove { map, key, cause: Cause::Deleted }, undo.last);
-            for record in &records {
-                self.store.apply(&record.op, record.version);
-            }
+        for ((map, key), saved) in undo.entries {
+            self.store.restore(&map, &key, saved);
         }
         while self.log.back().is_some_and(|record| record.version.sequence > undo.last.sequence) {
             if let Some(record) = self.log.pop_back() {

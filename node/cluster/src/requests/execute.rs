@@ -360,12 +360,11 @@ impl Requests {
         let reply = commands::execute(command, args, &mut replica.store, &context, writer, &mut done);
         replica.served.count(&done);
         protection.count(&rules, &done);
+        cx.effects.work += done.work;
         if done.changes.is_empty() {
             return Done { reply, last_change: None, written: 0 };
         }
-        let has_elements = done.changes.iter().any(|change| matches!(change, Change::Edit { .. }));
-        if has_elements && !cx.shared.view.all_speak(ProtocolRange::COLLECTIONS) {
-            let reply = Reply::error("ERR hashes, sets and lists can be written once all nodes have the new release");
+        if let Some(reply) = done.changes.iter().find_map(|change| too_new(change, cx.shared)) {
             return Done { reply, last_change: None, written: 0 };
         }
         let written = done.changes.iter().map(Change::value_len).sum();
@@ -373,6 +372,19 @@ impl Requests {
         self.mirrors.tell_of_change(routed, cx);
         Done { reply, last_change: Some(sequence), written }
     }
+}
+
+/// The error for a change that some member wouldn't understand (rule T12, protocol versions).
+#[inline]
+fn too_new(change: &Change<'_>, shared: &Shared) -> Option<Reply> {
+    let Change::Edit { edit, .. } = change else { return None };
+    let (version, what) = if edit.has_deadlines() {
+        (ProtocolRange::FIELD_EXPIRY, "fields with a time to live")
+    } else {
+        (ProtocolRange::COLLECTIONS, "hashes, sets and lists")
+    };
+    (!shared.view.all_speak(version))
+        .then(|| Reply::error(format!("ERR {what} can be written once all nodes have the new release")))
 }
 
 /// Redis' answer when a command could never fit.

@@ -16,7 +16,10 @@
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
 use bytes::Bytes;
-use mizuya_store::{commands::command_table::Command, version::PartitionEpoch};
+use mizuya_store::{
+    commands::{Database, command_table::Command},
+    version::PartitionEpoch,
+};
 
 use super::{Request, Requests, later_writes::LaterWrites, overloaded};
 use crate::{
@@ -46,9 +49,9 @@ impl Room {
     }
 
     pub(super) fn reserve(&mut self, request: &Request) -> u32 {
-        // Another member waits for the reply, and has said what it has room for. Other replies than strings are needed as a whole.
-        let is_long_string = |command: &Command| command.is_about_strings();
-        if matches!(request.origin, Origin::Peer { .. }) || !request.command.is_some_and(is_long_string) {
+        // Another member waits for the reply, and has said what it has room for. Or this one needs the reply as a whole.
+        let is_plain = request.command.is_some_and(Command::has_plain_reply) && request.database != Database::SCRIPTS;
+        if matches!(request.origin, Origin::Peer { .. }) || !is_plain {
             return u32::MAX;
         }
         let room = (self.left / SHARE).clamp(self.least, *ROOM.end());

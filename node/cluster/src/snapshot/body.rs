@@ -22,6 +22,8 @@ const PARTITION_END: u8 = 4;
 const END: u8 = 5;
 /// As [`ENTRIES`], with hashes, sets or lists among them, which earlier versions would take for strings.
 const ENTRIES_OF_ALL_KINDS: u8 = 6;
+/// The same, with fields that expire, which earlier versions would keep for ever.
+const ENTRIES_WITH_FIELD_EXPIRY: u8 = 7;
 
 #[derive(Clone, PartialEq, Message)]
 struct HeaderBody {
@@ -124,8 +126,12 @@ pub(super) fn encode(section: &Section, clock: Clock) -> (u8, Vec<u8>) {
         }
         Section::Entries(records) => {
             let entries = records.iter().filter_map(|record| entry(record, clock)).collect();
-            let is_collection = |record: &Record| matches!(record.op, Op::Edit { .. });
-            let kind = if records.iter().any(is_collection) { ENTRIES_OF_ALL_KINDS } else { ENTRIES };
+            let needed = |record: &Record| match &record.op {
+                Op::Edit { edit, .. } if edit.has_deadlines() => ENTRIES_WITH_FIELD_EXPIRY,
+                Op::Edit { .. } => ENTRIES_OF_ALL_KINDS,
+                _ => ENTRIES,
+            };
+            let kind = records.iter().map(needed).max().unwrap_or(ENTRIES);
             (kind, EntriesBody { entries }.encode_to_vec())
         }
         Section::PartitionEnd { entries } => (PARTITION_END, CountBody { count: *entries }.encode_to_vec()),
@@ -134,7 +140,7 @@ pub(super) fn encode(section: &Section, clock: Clock) -> (u8, Vec<u8>) {
 }
 
 fn entry(record: &Record, clock: Clock) -> Option<EntryBody> {
-    let wall = |at: Millis| (clock.wall + at.0).saturating_sub(clock.now.0);
+    let wall = |at: Millis| clock.wall.saturating_add(at.0).saturating_sub(clock.now.0);
     let body = EntryBody { epoch: record.version.epoch.0, sequence: record.version.sequence, ..EntryBody::default() };
     match &record.op {
         Op::Put { map, key, value, expires, tags } => Some(EntryBody {
@@ -148,7 +154,7 @@ fn entry(record: &Record, clock: Clock) -> Option<EntryBody> {
         Op::Edit { map, key, edit, expires } => Some(EntryBody {
             map: map.clone(),
             key: key.clone(),
-            value: edit.elements.clone(),
+            value: edit.clone().map_deadlines(|at| wall(Millis(at))).elements,
             expires: expires.map(wall),
             kind: edit.kind as u32,
             continues: edit.base.is_some(),
@@ -181,7 +187,7 @@ pub(super) fn decode(kind: u8, body: Bytes, taken: u64, clock: Clock) -> Option<
                 exact: !body.changed,
             }
         }
-        ENTRIES | ENTRIES_OF_ALL_KINDS => {
+        ENTRIES | ENTRIES_OF_ALL_KINDS | ENTRIES_WITH_FIELD_EXPIRY => {
             let entries = EntriesBody::decode(body).ok()?.entries;
             let count = entries.len() as u64;
             let records = entries.into_iter().filter_map(|entry| record(entry, taken, clock)).collect();
@@ -210,6 +216,7 @@ fn record(entry: EntryBody, taken: u64, clock: Clock) -> Option<Record> {
     } else {
         let kind = u8::try_from(entry.kind).ok().and_then(Kind::from_number)?;
         let edit = CollectionEdit { kind, base: entry.continues.then_some(version), elements: value };
+        let edit = edit.map_deadlines(|at| left(at).map_or(0, |left| clock.now.0.saturating_add(left)));
         Op::Edit { map, key, edit, expires }
     };
     Some(Record { version, op })

@@ -251,6 +251,7 @@ fn totals_out(totals: Totals) -> wire::Totals {
         rejected_callers: totals.rejected_callers,
         compared_values: totals.compared_values,
         collections: totals.collections,
+        expiring_hashes: totals.expiring_hashes,
         differing_values: totals.differing_values,
         stored: totals.stored,
     }
@@ -275,6 +276,7 @@ fn totals_in(totals: wire::Totals) -> Totals {
         rejected_callers: totals.rejected_callers,
         compared_values: totals.compared_values,
         collections: totals.collections,
+        expiring_hashes: totals.expiring_hashes,
         differing_values: totals.differing_values,
         stored: totals.stored,
     }

@@ -7,7 +7,7 @@ use mizuya_cluster::message::{Append, Chunk, Confirm, Digests, Forward, Forwarde
 use mizuya_store::{
     clock::Millis,
     commands::Database,
-    entries::{Cause, CollectionEdit, Op, RangeDigest, Record, Tags, collection::Kind as CollectionKind},
+    entries::{Cause, CollectionEdit, Op, Piece, RangeDigest, Record, Tags, collection::Kind as CollectionKind},
     version::PartitionEpoch,
 };
 use mizuya_wire::peer as wire;
@@ -23,7 +23,8 @@ fn op_out(op: Op, now: Millis) -> wire::Op {
             let tags = Bytes::copy_from_slice(tags.as_bytes());
             Kind::Put(wire::Put { map, key, value, left_ms, ended_ms, tags })
         }
-        Op::Edit { map, key, edit: CollectionEdit { kind, base, elements }, expires } => {
+        Op::Edit { map, key, edit, expires } => {
+            let CollectionEdit { kind, base, elements } = edit.with_times_left(now);
             let left_ms = expires.map(|deadline| deadline.since(now));
             let ended_ms = expires.map_or(0, |deadline| now.since(deadline));
             let base = base.map(version_out);
@@ -52,7 +53,7 @@ fn op_in(op: wire::Op, now: Millis) -> Result<Op, Malformed> {
         Kind::Edit(wire::Edit { map, key, kind, base, elements, left_ms, ended_ms }) => {
             let number = u8::try_from(kind).ok().and_then(CollectionKind::from_number);
             let kind = number.ok_or(Malformed::Range("kind", kind.into()))?;
-            let edit = CollectionEdit { kind, base: base.map(version_in), elements };
+            let edit = CollectionEdit { kind, base: base.map(version_in), elements }.with_deadlines(now);
             Op::Edit { map, key, edit, expires: deadline_in(left_ms, ended_ms, now) }
         }
         Kind::Remove(wire::Remove { map, key, cause }) => {
@@ -118,6 +119,7 @@ pub(super) fn chunk_out(chunk: Chunk, now: Millis) -> wire::Chunk {
         from: chunk.from,
         next: chunk.next,
         entries: records_out(chunk.entries, now),
+        piece: chunk.piece.map(|Piece { from, next }| wire::Piece { from, next }),
     }
 }
 
@@ -129,6 +131,7 @@ pub(super) fn chunk_in(chunk: wire::Chunk, now: Millis) -> Result<Chunk, Malform
         from: chunk.from,
         next: chunk.next,
         entries: records_in(chunk.entries, now)?,
+        piece: chunk.piece.map(|wire::Piece { from, next }| Piece { from, next }),
     })
 }
 
@@ -162,6 +165,7 @@ pub(super) fn confirm_out(confirm: &Confirm) -> wire::Confirm {
         gap: confirm.gap,
         refused: confirm.refused,
         needs_from: confirm.needs_from,
+        needs_piece: confirm.needs_piece,
         read_barrier: confirm.read_barrier,
         pressure: confirm.pressure,
         urgent: confirm.urgent,
@@ -180,6 +184,7 @@ pub(super) fn confirm_in(confirm: wire::Confirm) -> Result<Confirm, Malformed> {
         gap: confirm.gap,
         refused: confirm.refused,
         needs_from: confirm.needs_from,
+        needs_piece: confirm.needs_piece,
         read_barrier: confirm.read_barrier,
         pressure: confirm.pressure,
         urgent: confirm.urgent,

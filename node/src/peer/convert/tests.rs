@@ -11,7 +11,7 @@ use mizuya_cluster::{
 };
 use mizuya_store::{
     commands::Database,
-    entries::{Cause, Op, RangeDigest, Record, Tags},
+    entries::{Cause, Op, Piece, RangeDigest, Record, Tags},
 };
 use mizuya_wire::quorum::MemberQuorum;
 use proptest::{collection::vec, option, prelude::*};
@@ -236,7 +236,8 @@ fn data() -> impl Strategy<Value = Message> {
         ),
         (numbers(), records(), any::<(u64, Option<u64>)>()).prop_map(
             |((partition, epoch, at), entries, (from, next))| {
-                Message::Chunk(Chunk { partition, epoch, at, from, next, entries })
+                let piece = next.map(|next| Piece { from: next, next: from.checked_sub(next) });
+                Message::Chunk(Chunk { partition, epoch, at, from, next, entries, piece })
             }
         ),
         (numbers(), any::<u64>(), vec(any::<(Option<u64>, u64)>(), 0..4)).prop_map(
@@ -248,6 +249,7 @@ fn data() -> impl Strategy<Value = Message> {
         (numbers(), any::<([bool; 6], u64, u64, Option<u64>)>()).prop_map(|((partition, epoch, version), rest)| {
             let ([gap, refused, pressure, urgent, has_entries, differs], since, read_barrier, needs_from) = rest;
             Message::Confirm(Confirm {
+                needs_piece: needs_from.map(|from| from / 2),
                 partition,
                 epoch,
                 since,
@@ -310,6 +312,7 @@ proptest! {
 fn put(expires: Option<Millis>) -> Message {
     let key = Bytes::from_static(b"k");
     Message::Chunk(Chunk {
+        piece: None,
         partition: Partition(0),
         epoch: PartitionEpoch(1),
         at: Version::default(),

@@ -12,6 +12,8 @@ use crate::resp::{Reply, integer};
 
 /// Redis' highest one: its strings have at most 512 MiB.
 const MAX_OFFSET: usize = u32::MAX as usize;
+/// See [`Outcome::work`](super::Outcome::work).
+const BITS_PER_WORK: usize = 32;
 
 fn offset(arg: &[u8]) -> Result<usize, Reply> {
     let offset = integer::parse(arg).and_then(|offset| usize::try_from(offset).ok());
@@ -104,6 +106,7 @@ pub(super) fn bit_count(call: &mut CommandCall<'_, '_>) -> CommandResult {
         }
         _ => return Err(errors::syntax()),
     };
+    call.outcome.work += bits.len() / BITS_PER_WORK;
     Ok(Reply::Integer(ones(value, bits)))
 }
 
@@ -111,10 +114,12 @@ pub(super) fn bit_count(call: &mut CommandCall<'_, '_>) -> CommandResult {
 fn ones(value: &[u8], bits: Range<usize>) -> i64 {
     let bytes = value.get(bits.start / 8..bits.end.div_ceil(8)).unwrap_or_default();
     let (Some(first), Some(last)) = (bytes.first(), bytes.last()) else { return 0 };
-    let in_bytes: u64 = bytes.iter().map(|byte| u64::from(byte.count_ones())).sum();
+    let (words, rest) = bytes.as_chunks();
+    let in_words = words.iter().map(|word| u64::from_ne_bytes(*word).count_ones());
+    let in_bytes: u32 = in_words.chain(rest.iter().map(|byte| byte.count_ones())).sum();
     let before = u16::from(*first) >> (8 - bits.start % 8);
     let behind = if bits.end.is_multiple_of(8) { 0 } else { last & (0xff >> (bits.end % 8)) };
-    in_bytes as i64 - i64::from(before.count_ones()) - i64::from(behind.count_ones())
+    i64::from(in_bytes) - i64::from(before.count_ones()) - i64::from(behind.count_ones())
 }
 
 /// `BITPOS key bit [start [end [BYTE | BIT]]]`
@@ -136,6 +141,7 @@ pub(super) fn bit_pos(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let has_end = call.args.len() > 4;
     let end = if has_end { call.integer(4)? } else { -1 };
     let bits = unit.bits(value.len(), start, end);
+    call.outcome.work += bits.len() / BITS_PER_WORK;
     let behind = bits.end;
     Ok(Reply::Integer(match find(value, bits.clone(), wanted) {
         Some(position) => position as i64,
@@ -181,6 +187,7 @@ pub(super) fn bit_op(call: &mut CommandCall<'_, '_>) -> CommandResult {
         values.push(found.as_ref().map(StoredValue::string).transpose()?.cloned().unwrap_or_default());
     }
     let length = values.iter().map(Bytes::len).max().unwrap_or_default();
+    call.outcome.work += length * values.len();
     if length == 0 {
         call.delete_existing(&[target]);
         return Ok(Reply::Integer(0));

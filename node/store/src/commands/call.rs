@@ -17,12 +17,17 @@ use crate::{
     clock::Millis,
     entries::{
         Cause, Change, CollectionEdit, DELETED, Entry, Key, LookupHint, NewValue, Store, Tags, Value,
-        collection::{CollectionView, Elements, Kind},
+        collection::{CollectionView, Elements, Excerpt, Kind},
     },
-    resp::{Reply, ReplyWriter, integer},
+    resp::{Listing, Reply, ReplyWriter, Shape, integer},
     rules::Visibility,
     version::Version,
 };
+
+/// [`Outcome::work`] to read one element.
+pub(super) const WORK_OF_ELEMENT: usize = 32;
+/// The same to change elements, for each of their bytes.
+const WORK_OF_EDITED_BYTE: usize = 4;
 
 /// The reply, or an error reply. After an error the command's changes are discarded.
 pub(super) type CommandResult = Result<Reply, Reply>;
@@ -81,6 +86,20 @@ pub(super) enum Served {
 pub(super) struct FoundCollection<'s> {
     pub(super) elements: CollectionView<'s>,
     pub(super) state: CollectionState,
+}
+
+impl<'s> FoundCollection<'s> {
+    fn of(entry: Option<Entry<'s>>, kind: Kind, now: Millis) -> Result<Option<Self>, Reply> {
+        let Some(entry) = entry else { return Ok(None) };
+        match entry.value() {
+            Value::Collection(elements) if elements.kind() == kind => {
+                let state =
+                    CollectionState { version: entry.version(), expires: entry.expires(), size: elements.size() };
+                Ok(Some(Self { elements: elements.at(now), state }))
+            }
+            _ => Err(errors::wrong_kind()),
+        }
+    }
 }
 
 /// What a change of a collection must know of it.
@@ -203,10 +222,36 @@ impl<'a> CommandCall<'a, '_> {
     /// The collection of a key, for a command that only reads. Counts a hit or a miss.
     pub(super) fn read_collection(&mut self, key: &'a [u8], kind: Kind) -> Result<Option<FoundCollection<'_>>, Reply> {
         let is_visible = self.visibility(key) == Visibility::Visible;
-        let key = self.key(key);
-        let is_there = is_visible && self.store.get(self.map, key, self.context.clock.now).is_some();
-        self.count(is_there);
-        if is_there { self.collection(key, kind) } else { Ok(None) }
+        let now = self.now();
+        let entry = self.store.get(self.map, self.key(key), now).filter(|_| is_visible);
+        self.outcome.hits += u32::from(entry.is_some());
+        self.outcome.misses += u32::from(entry.is_none());
+        FoundCollection::of(entry, kind, now)
+    }
+
+    /// Replies with elements of the first argument's collection.
+    pub(super) fn reply_elements(
+        &mut self,
+        kind: Kind,
+        shape: Shape,
+        select: impl FnOnce(CollectionView<'_>) -> Excerpt,
+    ) -> CommandResult {
+        let elements = self.read_collection(self.arg(1), kind)?.map(|found| select(found.elements)).unwrap_or_default();
+        self.outcome.work += elements.length() * WORK_OF_ELEMENT;
+        Ok(Reply::Listing(Box::new(Listing::new(elements, shape))))
+    }
+
+    #[allow(clippy::redundant_closure_for_method_calls)] // the method is for one lifetime, the closure for all
+    pub(super) fn reply_all_elements(&mut self, kind: Kind, shape: Shape) -> CommandResult {
+        self.reply_elements(kind, shape, |elements| elements.excerpt_of_all())
+    }
+
+    /// The command goes through all elements of this key's collection.
+    pub(super) fn count_search_of(&mut self, key: &[u8]) {
+        if let Some(Value::Collection(elements)) = self.store.peek(self.map, key, self.now()).map(|entry| entry.value())
+        {
+            self.outcome.work += elements.len() * WORK_OF_ELEMENT;
+        }
     }
 
     /// The collections of several keys, each of one of these kinds.
@@ -222,11 +267,15 @@ impl<'a> CommandCall<'a, '_> {
                 StoredData::String(_) => None,
             });
             let kind = kind.filter(|kind| kinds.contains(kind)).unwrap_or(kinds[0]);
+            self.count_search_of(key);
             kind_of_each.push(self.read_collection(key, kind)?.is_some().then_some(kind));
         }
         let call = &*self;
         let view = |(key, kind): (&&'a [u8], Option<Kind>)| match kind {
-            Some(kind) => Ok(call.collection((*key).into(), kind)?.map(|found| found.elements)),
+            Some(kind) => {
+                let entry = call.store.peek(call.map, *key, call.now());
+                Ok(FoundCollection::of(entry, kind, call.now())?.map(|found| found.elements))
+            }
             None => Ok(None),
         };
         keys.iter().zip(kind_of_each).map(view).collect()
@@ -238,21 +287,8 @@ impl<'a> CommandCall<'a, '_> {
         key: &'a [u8],
         kind: Kind,
     ) -> Result<Option<FoundCollection<'_>>, Reply> {
-        let key = self.key(key);
-        let is_there = self.store.get(self.map, key, self.context.clock.now).is_some();
-        if is_there { self.collection(key, kind) } else { Ok(None) }
-    }
-
-    fn collection(&self, key: Key<'a>, kind: Kind) -> Result<Option<FoundCollection<'_>>, Reply> {
-        let Some(entry) = self.store.peek(self.map, key, self.context.clock.now) else { return Ok(None) };
-        match entry.value() {
-            Value::Collection(elements) if elements.kind() == kind => {
-                let size = elements.size();
-                let state = CollectionState { version: entry.version(), expires: entry.expires(), size };
-                Ok(Some(FoundCollection { elements, state }))
-            }
-            _ => Err(errors::wrong_kind()),
-        }
+        let now = self.now();
+        FoundCollection::of(self.store.get(self.map, self.key(key), now), kind, now)
     }
 
     /// Changes elements of a collection, or begins a new one. `edits` are packed. At least one element must be left.
@@ -270,23 +306,27 @@ impl<'a> CommandCall<'a, '_> {
         }
         let expires = match old {
             Some(old) => old.expires,
-            None => self.context.rules.deadline(self.map, key, b"", None, self.context.clock, self.random()),
+            // `negativeTtl` is for strings, so this passes something that none of them means by nothing.
+            None => self.context.rules.deadline(
+                self.map,
+                key,
+                kind.name().as_bytes(),
+                None,
+                self.context.clock,
+                self.random(),
+            ),
         };
         let base = old.map(|old| old.version);
         self.edit_until(key, CollectionEdit { kind, base, elements: edits.into() }, expires);
         Ok(())
     }
 
-    fn edit_until(&mut self, key: &'a [u8], edit: CollectionEdit, expires: Option<Millis>) {
+    pub(super) fn edit_until(&mut self, key: &'a [u8], edit: CollectionEdit, expires: Option<Millis>) {
         if let Some(Admitted { expires }) = self.admit(key, &Tags::default(), expires) {
             let key = self.key(key);
+            self.outcome.work += edit.elements.len() * WORK_OF_EDITED_BYTE;
             self.outcome.changes.push(Change::Edit { map: self.map, key, edit, expires });
         }
-    }
-
-    /// A new collection of packed elements, whatever the key had.
-    pub(super) fn create_collection(&mut self, key: &'a [u8], kind: Kind, elements: Bytes, expires: Option<Millis>) {
-        self.edit_until(key, CollectionEdit { kind, base: None, elements }, expires);
     }
 
     /// Gives another key the value, tags and deadline of this one.
@@ -295,8 +335,7 @@ impl<'a> CommandCall<'a, '_> {
             StoredData::String(value) => self.put(target, found.tags, value, found.expires),
             StoredData::Collection { kind, .. } => {
                 let Some(found) = self.collection_to_change(source, kind)? else { return Ok(()) };
-                let pieces = found.elements.pieces();
-                let elements = if let [piece] = &pieces[..] { piece.clone() } else { pieces.concat().into() };
+                let elements = found.elements.to_packed();
                 let expires = found.state.expires;
                 self.edit_until(target, CollectionEdit { kind, base: None, elements }, expires);
             }
@@ -411,6 +450,8 @@ impl<'a> CommandCall<'a, '_> {
 
     /// Deletes all keys of a map, or of all maps.
     pub(super) fn clear(&mut self, map: Option<&'a [u8]>) {
+        // Unless all entries go, each has to be looked at.
+        self.outcome.work += self.store.len() * WORK_OF_ELEMENT;
         self.outcome.changes.push(Change::Clear { map });
     }
 
@@ -421,17 +462,6 @@ impl<'a> CommandCall<'a, '_> {
         let left = self.context.rules.jittered(self.map, key, left as u64, self.random());
         let now = mutant!("time_to_live_uses_the_wall_clock", self.now().0, self.context.clock.wall);
         Some(Millis(now.saturating_add(left).min(u64::MAX - 1)))
-    }
-
-    /// Converts a deadline to Unix time in milliseconds.
-    pub(super) fn to_unix(&self, deadline: Millis) -> i64 {
-        let clock = self.context.clock;
-        let unix = if deadline >= clock.now {
-            clock.wall.saturating_add(deadline.since(clock.now))
-        } else {
-            clock.wall.saturating_sub(clock.now.since(deadline))
-        };
-        i64::try_from(unix).unwrap_or(i64::MAX)
     }
 
     /// The current Unix time in milliseconds.

@@ -9,7 +9,7 @@ use super::{
     errors,
     numbers::parse_double,
     sets::Combination,
-    sorted_sets::{member, rank_of, score_of},
+    sorted_sets::member,
 };
 use crate::{
     entries::collection::{CollectionView, Edit, Element, Kind, pack},
@@ -27,7 +27,7 @@ struct Source<'s> {
 impl<'s> Source<'s> {
     fn score(&self, member: &Element<'_>) -> f64 {
         // A member of a plain set has no rank.
-        number_or_zero(self.weight * if member.rank.is_some() { score_of(member) } else { 1.0 })
+        number_or_zero(self.weight * if member.rank.is_some() { member.score() } else { 1.0 })
     }
 
     fn find(&self, name: &[u8]) -> Option<f64> {
@@ -167,7 +167,7 @@ fn reply(call: &mut CommandCall<'_, '_>, how: Combination) -> CommandResult {
     let (scores, options) = combined(call, &call.args[1..], how, Purpose::Reply)?;
     let mut members: Vec<(&[u8], f64)> = scores.into_iter().collect();
     // Those with the same score stay in the order of their names.
-    members.sort_by_key(|(_, score)| rank_of(*score));
+    members.sort_by_key(|(_, score)| Element::rank_of(*score));
     let bulk = |name: &[u8]| Reply::Bulk(Bytes::copy_from_slice(name));
     Ok(if options.with_scores {
         Reply::Pairs(members.iter().map(|(name, score)| (bulk(name), Reply::Double(*score))).collect())

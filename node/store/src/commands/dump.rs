@@ -3,8 +3,10 @@
 //! ```text
 //! "MZ" format 1 | kind 1 | length of the tags 2 | tags | the string, or packed elements | CRC-32 of all of it 4
 //! ```
+//!
+//! Fields of a hash have the time that is left in place of their deadlines.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, BytesMut};
 
 use super::{
     call::{CommandCall, CommandResult, StoredData},
@@ -12,8 +14,8 @@ use super::{
 };
 use crate::{
     entries::{
-        Tags,
-        collection::{Elements, Kind},
+        CollectionEdit, Tags,
+        collection::{Edit, Elements, Kind, pack},
     },
     resp::{Reply, integer},
     rules::CRC,
@@ -36,10 +38,11 @@ pub(super) fn dump(call: &mut CommandCall<'_, '_>) -> CommandResult {
         StoredData::String(value) => payload.put_slice(&value),
         StoredData::Collection { kind, .. } => {
             let collection = call.collection_to_change(key, kind)?;
-            let pieces = collection.map_or_else(Vec::new, |collection| collection.elements.pieces());
-            payload.put_slice(&pieces.concat());
+            let elements = collection.map(|collection| collection.elements.to_packed()).unwrap_or_default();
+            payload.put_slice(&CollectionEdit { kind, base: None, elements }.with_times_left(call.now()).elements);
         }
     }
+    call.outcome.work += payload.len();
     payload.put_u32(CRC.checksum(&payload));
     Ok(Reply::Bulk(payload.freeze()))
 }
@@ -84,10 +87,12 @@ pub(super) fn restore(call: &mut CommandCall<'_, '_>) -> CommandResult {
         call.put(key, Tags::from_bytes(tags), data, expires);
     } else {
         let kind = Kind::from_number(*kind).ok_or_else(wrong)?;
-        if Elements::new(data).next().is_none() {
-            return Err(wrong());
+        let elements = pack(Elements::new(data).filter(|element| kind.allows(element)).map(Edit::Put));
+        if elements.is_empty() || elements != data {
+            return Err(Reply::error("ERR Bad data format"));
         }
-        call.create_collection(key, kind, Bytes::copy_from_slice(data), expires);
+        let edit = CollectionEdit { kind, base: None, elements: elements.into() };
+        call.edit_until(key, edit.with_deadlines(call.now()), expires);
     }
     Ok(Reply::OK)
 }

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use super::{
-    Args,
-    call::{CommandCall, CommandResult, FoundCollection},
+    Args, Context,
+    call::{CommandCall, CommandResult, FoundCollection, WORK_OF_ELEMENT},
     errors, glob,
 };
 use crate::{
@@ -90,11 +90,15 @@ pub(super) fn scan(
     let mut next = None;
     if let Some(FoundCollection { elements, .. }) = found {
         let options = ScanOptions::parse(cursor, &args[3..], names_only)?;
-        let (page, position) = elements.scan(options.cursor, options.count);
-        next = position;
-        let is_wanted =
-            |element: &&Element<'_>| options.pattern.is_none_or(|pattern| glob::matches(pattern, element.name));
-        page.iter().filter(is_wanted).for_each(|element| shown(element, &options, &mut items));
+        let mut examined = 0;
+        next = elements.scan(options.cursor, |element| {
+            if options.pattern.is_none_or(|pattern| glob::matches(pattern, element.name)) {
+                shown(&element, &options, &mut items);
+            }
+            examined += 1;
+            examined < options.count
+        });
+        call.outcome.work += examined * WORK_OF_ELEMENT;
     }
     Ok(Reply::Array(vec![Reply::text(itoa::Buffer::new().format(next.unwrap_or(0))), Reply::Array(items)]))
 }
@@ -129,31 +133,38 @@ impl<'a, E> MultiPop<'a, E> {
 }
 
 /// Elements by chance: different ones or, if `count` is negative, the same one maybe several times.
-pub(super) fn random_elements(elements: CollectionView<'_>, count: i64, mut random: u64) -> Vec<Element<'_>> {
+pub(super) fn random_elements<'s>(
+    elements: Option<CollectionView<'s>>,
+    count: i64,
+    context: &Context<'_>,
+) -> Result<Vec<Element<'s>>, Reply> {
+    let Some(elements) = elements else { return Ok(Vec::new()) };
     let length = elements.len();
     let wanted = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
-    if length == 0 || wanted == 0 {
-        return Vec::new();
-    }
-    let mut next = |below: usize| {
+    let mut random = context.random;
+    let mut below = |end: usize| {
         random = mix(random);
-        (random % below as u64) as usize
+        (random % end as u64) as usize
     };
+    let at = |place| elements.elements_from(place).next();
     if count < 0 {
-        let all: Vec<_> = elements.elements().collect();
-        return (0..wanted.min(MAX_COUNT)).map(|_| all[next(length)]).collect();
+        if wanted > MAX_COUNT {
+            return Err(Reply::error(format!("ERR value is out of range; ask for at most {MAX_COUNT} elements")));
+        }
+        let chosen: Vec<_> = (0..wanted).filter_map(|_| at(below(length))).collect();
+        let is_long = chosen.iter().map(Element::size).sum::<usize>() > context.max_value;
+        return if is_long { Err(errors::reply_too_long(context.max_value)) } else { Ok(chosen) };
     }
-    // Reservoir sampling: each element has the same chance, and one pass is enough.
-    let mut chosen = Vec::with_capacity(wanted.min(length));
-    for (seen, element) in elements.elements().enumerate() {
-        if seen < wanted {
-            chosen.push(element);
-        } else {
-            let place = next(seen + 1);
-            if place < wanted {
-                chosen[place] = element;
-            }
+    // Floyd's algorithm: each place has the same chance.
+    let mut places = BTreeSet::new();
+    for last in length - wanted.min(length)..length {
+        if !places.insert(below(last + 1)) {
+            places.insert(last);
         }
     }
-    chosen
+    if elements.hides_fields() || wanted > length / 16 {
+        let all = elements.elements().enumerate();
+        return Ok(all.filter_map(|(place, element)| places.contains(&place).then_some(element)).collect());
+    }
+    Ok(places.into_iter().filter_map(at).collect())
 }

@@ -27,6 +27,10 @@ pub(super) fn collection_too_large(limit: usize) -> Reply {
     Reply::error(format!("ERR a hash, set or list has at most {limit} bytes here; use several keys"))
 }
 
+pub(super) fn reply_too_long(limit: usize) -> Reply {
+    Reply::error(format!("ERR the reply would have more than {limit} bytes; ask for fewer elements"))
+}
+
 pub(super) fn not_an_integer() -> Reply {
     Reply::error("ERR value is not an integer or out of range")
 }

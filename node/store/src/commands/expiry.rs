@@ -15,7 +15,7 @@ use crate::resp::Reply;
 
 /// Options that make `EXPIRE` depend on the present deadline.
 #[derive(Default)]
-struct Conditions {
+pub(super) struct Conditions {
     /// Whether there must be a deadline. NX: false, XX: true.
     present: Option<bool>,
     /// How the new deadline must compare to the old one. GT: greater, LT: less.
@@ -47,7 +47,7 @@ fn expire_at_time(call: &mut CommandCall<'_, '_>, form: TimeForm) -> CommandResu
     let unix = form.to_unix(call.integer(2)?, call)?;
     let key = call.arg(1);
     let Some(found) = call.lookup_write(key) else { return Ok(Reply::Integer(0)) };
-    if !conditions.allow(found.expires.map(|at| call.to_unix(at)), unix) {
+    if !conditions.allow(found.expires.map(|at| call.context.clock.to_unix(at)), unix) {
         return Ok(Reply::Integer(0));
     }
     match call.deadline(key, unix) {
@@ -58,7 +58,7 @@ fn expire_at_time(call: &mut CommandCall<'_, '_>, form: TimeForm) -> CommandResu
 }
 
 impl Conditions {
-    fn parse(args: &Args<'_>) -> Result<Self, Reply> {
+    pub(super) fn parse(args: &Args<'_>) -> Result<Self, Reply> {
         let options: Vec<Vec<u8>> = args.iter().map(|arg| arg.to_ascii_uppercase()).collect();
         let known = |option: &&Vec<u8>| [b"NX", b"XX", b"GT", b"LT"].iter().any(|name| name[..] == option[..]);
         if let Some(unknown) = options.iter().position(|option| !known(&option)) {
@@ -77,7 +77,7 @@ impl Conditions {
     }
 
     /// For GT and LT, a key without a deadline has an infinite one.
-    fn allow(&self, old: Option<i64>, new: i64) -> bool {
+    pub(super) fn allow(&self, old: Option<i64>, new: i64) -> bool {
         self.present.is_none_or(|present| present == old.is_some())
             && self.order.is_none_or(|order| old.map_or(Ordering::Less, |old| new.cmp(&old)) == order)
     }
@@ -95,12 +95,12 @@ pub(super) fn p_ttl(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// `EXPIRETIME key`
 pub(super) fn expire_time(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    Ok(reply_deadline(call, |call, found| found.expires.map(|at| seconds(call.to_unix(at)))))
+    Ok(reply_deadline(call, |call, found| found.expires.map(|at| seconds(call.context.clock.to_unix(at)))))
 }
 
 /// `PEXPIRETIME key`
 pub(super) fn p_expire_time(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    Ok(reply_deadline(call, |call, found| found.expires.map(|at| call.to_unix(at))))
+    Ok(reply_deadline(call, |call, found| found.expires.map(|at| call.context.clock.to_unix(at))))
 }
 
 /// Replies with a property of the key's deadline, -1 if it has none, or -2 if there is no such key.

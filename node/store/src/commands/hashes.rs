@@ -1,18 +1,17 @@
 //! Hashes: `HSET`, `HGET` and the like.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
+use smallvec::SmallVec;
 
 use super::{
-    call::{CollectionState, CommandCall, CommandResult},
+    call::{CommandCall, CommandResult},
     elements::{random_elements, scan},
     errors,
     long_double::LongDouble,
 };
 use crate::{
     entries::collection::{CollectionView, Edit, Element, Kind, pack},
-    resp::{Reply, integer},
+    resp::{Reply, Shape, integer},
 };
 
 fn field<'a>(name: &'a [u8], data: &'a [u8]) -> Element<'a> {
@@ -41,24 +40,15 @@ fn set_fields(call: &mut CommandCall<'_, '_>) -> Result<i64, Reply> {
         return Err(errors::arity(call.name));
     }
     let edits = pack(pairs.iter().map(|[name, value]| Edit::Put(field(name, value))));
-    let fields: BTreeSet<&[u8]> = pairs.iter().map(|[name, _]| *name).collect();
+    let mut fields: SmallVec<[&[u8]; 8]> = pairs.iter().map(|[name, _]| *name).collect();
+    fields.sort_unstable();
+    fields.dedup();
     let found = call.collection_to_change(key, Kind::Hash)?;
     let is_new = |name: &&&[u8]| found.as_ref().is_none_or(|found| found.elements.get(name).is_none());
     let added = fields.iter().filter(is_new).count();
     let state = found.map(|found| found.state);
     call.edit(key, Kind::Hash, state, edits)?;
     Ok(added as i64)
-}
-
-/// Sets one field of a hash that was found in this state.
-fn set_field<'a>(
-    call: &mut CommandCall<'a, '_>,
-    key: &'a [u8],
-    state: Option<CollectionState>,
-    name: &[u8],
-    value: &[u8],
-) -> Result<(), Reply> {
-    call.edit(key, Kind::Hash, state, pack([Edit::Put(field(name, value))]))
 }
 
 /// `HSETNX key field value`
@@ -70,7 +60,7 @@ pub(super) fn h_set_nx(call: &mut CommandCall<'_, '_>) -> CommandResult {
         return Ok(Reply::Integer(0));
     }
     let state = found.map(|found| found.state);
-    set_field(call, key, state, name, call.arg(3))?;
+    call.edit(key, Kind::Hash, state, pack([Edit::Put(field(name, call.arg(3)))]))?;
     Ok(Reply::Integer(1))
 }
 
@@ -78,41 +68,50 @@ pub(super) fn h_set_nx(call: &mut CommandCall<'_, '_>) -> CommandResult {
 pub(super) fn h_get(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let name = call.arg(2);
     let found = call.read_collection(call.arg(1), Kind::Hash)?;
-    Ok(found.and_then(|found| found.elements.get(name)).map_or(Reply::Nil, |field| bulk(field.data)))
+    Ok(value_of(found.map(|found| found.elements), name))
+}
+
+fn value_of(fields: Option<CollectionView<'_>>, name: &[u8]) -> Reply {
+    fields.and_then(|fields| Some(fields.value_of(&fields.get(name)?))).map_or(Reply::Nil, Reply::Bulk)
 }
 
 /// `HMGET key field [field ...]`
 pub(super) fn h_m_get(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let names = &call.args[2..];
-    let found = call.read_collection(call.arg(1), Kind::Hash)?;
-    let value = |name: &&[u8]| {
-        let field = found.as_ref().and_then(|found| found.elements.get(name));
-        field.map_or(Reply::Nil, |field| bulk(field.data))
-    };
-    Ok(Reply::Array(names.iter().map(value).collect()))
+    values_of(call, &call.args[2..]).map(Reply::Array)
 }
 
-/// Replies with something of each field.
-fn of_all_fields(call: &mut CommandCall<'_, '_>, of: impl Fn(Element<'_>) -> Reply) -> Result<Vec<Reply>, Reply> {
-    let found = call.read_collection(call.arg(1), Kind::Hash)?;
-    Ok(found.map_or_else(Vec::new, |found| found.elements.elements().map(of).collect()))
+pub(super) fn values_of(call: &mut CommandCall<'_, '_>, names: &[&[u8]]) -> Result<Vec<Reply>, Reply> {
+    let limit = call.context.max_value;
+    let fields = call.read_collection(call.arg(1), Kind::Hash)?.map(|found| found.elements);
+    let mut bytes = 0;
+    let mut values = Vec::with_capacity(names.len());
+    for name in names {
+        let value = value_of(fields, name);
+        if let Reply::Bulk(value) = &value {
+            bytes += value.len();
+        }
+        // Only by naming a field many times.
+        if bytes > limit {
+            return Err(errors::reply_too_long(limit));
+        }
+        values.push(value);
+    }
+    Ok(values)
 }
 
 /// `HGETALL key`
 pub(super) fn h_get_all(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let found = call.read_collection(call.arg(1), Kind::Hash)?;
-    let pair = |field: Element<'_>| (bulk(field.name), bulk(field.data));
-    Ok(Reply::Map(found.map_or_else(Vec::new, |found| found.elements.elements().map(pair).collect())))
+    call.reply_all_elements(Kind::Hash, Shape::Fields)
 }
 
 /// `HKEYS key`
 pub(super) fn h_keys(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    of_all_fields(call, |field| bulk(field.name)).map(Reply::Array)
+    call.reply_all_elements(Kind::Hash, Shape::Names)
 }
 
 /// `HVALS key`
 pub(super) fn h_vals(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    of_all_fields(call, |field| bulk(field.data)).map(Reply::Array)
+    call.reply_all_elements(Kind::Hash, Shape::Values)
 }
 
 /// `HLEN key`
@@ -141,6 +140,11 @@ pub(super) fn h_del(call: &mut CommandCall<'_, '_>) -> CommandResult {
     call.remove_elements(call.arg(1), Kind::Hash, &call.args[2..]).map(Reply::Integer)
 }
 
+/// The change that gives a field a new number. Unlike `HSET`, it keeps the field's deadline.
+fn incremented(name: &[u8], old: Option<Element<'_>>, data: &[u8]) -> Vec<u8> {
+    pack([Edit::Put(Element { name, rank: old.and_then(|old| old.rank), data })])
+}
+
 /// `HINCRBY key field increment`
 pub(super) fn h_incr_by(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.arg(1);
@@ -152,7 +156,8 @@ pub(super) fn h_incr_by(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let number = old.map_or(Some(0), |field| integer::parse(field.data)).ok_or_else(not_an_integer)?;
     let sum = number.checked_add(by).ok_or_else(|| Reply::error("ERR increment or decrement would overflow"))?;
     let state = found.map(|found| found.state);
-    set_field(call, key, state, name, itoa::Buffer::new().format(sum).as_bytes())?;
+    let edits = incremented(name, old, itoa::Buffer::new().format(sum).as_bytes());
+    call.edit(key, Kind::Hash, state, edits)?;
     Ok(Reply::Integer(sum))
 }
 
@@ -171,7 +176,8 @@ pub(super) fn h_incr_by_float(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let sum = number.add(by).ok_or_else(|| Reply::error("ERR increment would produce NaN or Infinity"))?;
     let text = sum.to_string();
     let state = found.map(|found| found.state);
-    set_field(call, key, state, name, text.as_bytes())?;
+    let edits = incremented(name, old, text.as_bytes());
+    call.edit(key, Kind::Hash, state, edits)?;
     Ok(Reply::text(&text))
 }
 
@@ -193,13 +199,12 @@ pub(super) fn h_rand_field(call: &mut CommandCall<'_, '_>) -> CommandResult {
         Some(_) => return Err(errors::syntax()),
     };
     let count = if call.args.len() > 2 { Some(call.integer(2)?) } else { None };
-    let random = call.context.random;
+    let context = call.context;
     let found = call.read_collection(call.arg(1), Kind::Hash)?.map(|found| found.elements);
-    let Some(count) = count else {
-        let any = found.and_then(|elements| random_elements(elements, 1, random).pop());
-        return Ok(any.map_or(Reply::Nil, |field| bulk(field.name)));
-    };
-    let chosen = found.map_or_else(Vec::new, |elements: CollectionView<'_>| random_elements(elements, count, random));
+    let chosen = random_elements(found, count.unwrap_or(1), context)?;
+    if count.is_none() {
+        return Ok(chosen.first().map_or(Reply::Nil, |field| bulk(field.name)));
+    }
     if with_values {
         return Ok(Reply::Pairs(chosen.iter().map(|field| (bulk(field.name), bulk(field.data))).collect()));
     }

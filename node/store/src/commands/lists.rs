@@ -13,8 +13,8 @@ use super::{
     errors,
 };
 use crate::{
-    entries::collection::{CollectionView, Edit, Element, Kind, pack, push},
-    resp::{Reply, integer},
+    entries::collection::{CollectionView, Edit, Element, Kind, Order, pack, push},
+    resp::{Reply, Shape, integer},
 };
 
 /// The place of a new list's first item.
@@ -40,17 +40,13 @@ impl End {
         let Some(items) = items else { return MIDDLE };
         let length = items.len();
         let (at, step) = if self == Self::Left { (0, u64::MAX) } else { (length - 1, 1) };
-        let last = items.range(at..at + 1).first().and_then(|item| item.rank);
+        let last = items.range(at..at + 1).next().and_then(|item| item.rank);
         last.map_or(MIDDLE, |place| place.wrapping_add(step))
     }
 }
 
 fn item(place: u64, data: &[u8]) -> Element<'_> {
     Element { name: &[], rank: Some(place), data }
-}
-
-fn bulk(item: &Element<'_>) -> Reply {
-    Reply::Bulk(Bytes::copy_from_slice(item.data))
 }
 
 /// `LPUSH key element [element ...]`
@@ -156,18 +152,18 @@ fn take<'a>(
     let length = elements.len();
     let count = count.min(length);
     let places = if end == End::Left { 0..count } else { length - count..length };
-    let taken = elements.range(places);
+    let taken: Vec<_> = elements.range(places).collect();
     let mut items: Vec<Bytes> = taken.iter().map(|item| Bytes::copy_from_slice(item.data)).collect();
     if end == End::Right {
         items.reverse();
     }
-    let edits = removals(&taken);
+    let edits = removals(taken);
     remove(call, key, state, length - count, edits)?;
     Ok(Some(items))
 }
 
-fn removals(items: &[Element<'_>]) -> Vec<u8> {
-    pack(items.iter().map(|item| Edit::Remove(Element { data: &[], ..*item })))
+fn removals<'e>(items: impl IntoIterator<Item = Element<'e>>) -> Vec<u8> {
+    pack(items.into_iter().map(|item| Edit::Remove(Element { data: &[], ..item })))
 }
 
 /// Removes items from a list, or the key if none is left.
@@ -204,7 +200,11 @@ pub(super) fn l_index(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let Some(found) = call.read_collection(call.arg(1), Kind::List)? else { return Ok(Reply::Nil) };
     let index = index?;
     let Some(index) = index_in(found.elements.len(), index) else { return Ok(Reply::Nil) };
-    Ok(found.elements.range(index..index + 1).first().map_or(Reply::Nil, bulk))
+    Ok(found
+        .elements
+        .range(index..index + 1)
+        .next()
+        .map_or(Reply::Nil, |item| Reply::Bulk(found.elements.value_of(&item))))
 }
 
 /// What a range from `start` to `stop`, inclusive, means in a collection of this length. Negative numbers count from the end.
@@ -220,9 +220,9 @@ pub(super) fn range_in(length: usize, start: i64, stop: i64) -> Range<usize> {
 pub(super) fn l_range(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let start = call.integer(2)?;
     let stop = call.integer(3)?;
-    let Some(found) = call.read_collection(call.arg(1), Kind::List)? else { return Ok(Reply::Array(Vec::new())) };
-    let range = range_in(found.elements.len(), start, stop);
-    Ok(Reply::Array(found.elements.range(range).iter().map(bulk).collect()))
+    call.reply_elements(Kind::List, Shape::Values, |items| {
+        items.excerpt(range_in(items.len(), start, stop), Order::Ascending)
+    })
 }
 
 /// `LSET key index element`
@@ -233,7 +233,7 @@ pub(super) fn l_set(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let found = call.collection_to_change(key, Kind::List)?;
     let FoundCollection { elements, state } = found.ok_or_else(|| Reply::error("ERR no such key"))?;
     let index = index_in(elements.len(), index?).ok_or_else(|| Reply::error("ERR index out of range"))?;
-    let edits = pack(elements.range(index..index + 1).into_iter().map(|old| Edit::Put(Element { data, ..old })));
+    let edits = pack(elements.range(index..index + 1).map(|old| Edit::Put(Element { data, ..old })));
     call.edit(key, Kind::List, Some(state), edits)?;
     Ok(Reply::OK)
 }
@@ -248,6 +248,7 @@ pub(super) fn l_insert(call: &mut CommandCall<'_, '_>) -> CommandResult {
     };
     let pivot = call.arg(3);
     let new = call.arg(4);
+    call.count_search_of(key);
     let Some(FoundCollection { elements, state }) = call.collection_to_change(key, Kind::List)? else {
         return Ok(Reply::Integer(0));
     };
@@ -281,6 +282,7 @@ fn inserted(items: &[Element<'_>], index: usize, new: &[u8]) -> Vec<u8> {
 /// `LREM key count element`
 pub(super) fn l_rem(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.arg(1);
+    call.count_search_of(key);
     let count = call.integer(2)?;
     let data = call.arg(3);
     let Some(FoundCollection { elements, state }) = call.collection_to_change(key, Kind::List)? else {
@@ -295,7 +297,7 @@ pub(super) fn l_rem(call: &mut CommandCall<'_, '_>) -> CommandResult {
     }
     let removed = same.len();
     let left = elements.len() - removed;
-    let edits = removals(&same);
+    let edits = removals(same);
     remove(call, key, state, left, edits)?;
     Ok(Reply::Integer(removed as i64))
 }
@@ -310,9 +312,7 @@ pub(super) fn l_trim(call: &mut CommandCall<'_, '_>) -> CommandResult {
     };
     let length = elements.len();
     let kept = range_in(length, start, stop);
-    let mut removed = elements.range(0..kept.start);
-    removed.extend(elements.range(kept.end..length));
-    let edits = removals(&removed);
+    let edits = removals(elements.range(0..kept.start).chain(elements.range(kept.end..length)));
     remove(call, key, state, kept.len(), edits)?;
     Ok(Reply::OK)
 }
@@ -347,6 +347,7 @@ pub(super) fn l_pos(call: &mut CommandCall<'_, '_>) -> CommandResult {
             _ => most = not_negative("MAXLEN")?,
         }
     }
+    call.count_search_of(call.arg(1));
     let found = call.read_collection(call.arg(1), Kind::List)?;
     let items: Vec<Element<'_>> = found.map_or_else(Vec::new, |found| found.elements.elements().collect());
     let examined = if most == 0 { items.len() } else { most.min(items.len()) };
@@ -402,11 +403,11 @@ fn rotate(call: &mut CommandCall<'_, '_>, from: End, to: End) -> CommandResult {
         return Ok(Reply::Nil);
     };
     let at = if from == End::Left { 0 } else { elements.len() - 1 };
-    let Some(old) = elements.range(at..at + 1).pop() else { return Ok(Reply::Nil) };
+    let Some(old) = elements.range(at..at + 1).next() else { return Ok(Reply::Nil) };
     let moved = Bytes::copy_from_slice(old.data);
     if from != to && elements.len() > 1 {
         let place = to.next_place(Some(elements));
-        let mut edits = removals(&[old]);
+        let mut edits = removals([old]);
         push(Edit::Put(item(place, &moved)), &mut edits);
         call.edit(key, Kind::List, Some(state), edits)?;
     }

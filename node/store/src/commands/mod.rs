@@ -27,6 +27,7 @@ mod dump;
 mod elements;
 mod errors;
 mod expiry;
+mod field_expiry;
 mod fill_budget;
 pub mod glob;
 mod hashes;
@@ -152,6 +153,8 @@ pub struct Outcome<'a> {
     pub drilled: u32,
     /// Readers that would renew a value if fewer others did.
     pub delayed_fills: u32,
+    /// About how many nanoseconds the command took to go through large values. Callers let others have their turn by it, without a clock.
+    pub work: usize,
 }
 
 /// Whether a request can change the partition. An unknown command counts as a read, because it only gets an error.
@@ -195,7 +198,7 @@ pub fn execute<'a>(
         tags: Tags::default(),
     };
     handler(&mut call).unwrap_or_else(|error| {
-        *outcome = Outcome::default();
+        *outcome = Outcome { work: outcome.work, ..Outcome::default() };
         error
     })
 }

@@ -128,7 +128,7 @@ fn encode_entry(call: &CommandCall<'_, '_>, key: &[u8], value: &[u8], expires: O
     let mut out = BytesMut::with_capacity(29 + key.len() + value.len());
     out.put_u8(key.len() as u8);
     out.put_slice(key);
-    out.put_i64(expires.map_or(0, |at| call.to_unix(at)));
+    out.put_i64(expires.map_or(0, |at| call.context.clock.to_unix(at)));
     out.put_u64(0);
     out.put_u64(0);
     out.put_u32(value.len() as u32);

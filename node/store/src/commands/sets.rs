@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     entries::collection::{CollectionView, Edit, Element, Kind, pack},
-    resp::{Reply, integer},
+    resp::{Reply, Shape, integer},
 };
 
 fn member(name: &[u8]) -> Element<'_> {
@@ -50,9 +50,7 @@ pub(super) fn s_rem(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// `SMEMBERS key`
 pub(super) fn s_members(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let found = call.read_collection(call.arg(1), Kind::Set)?;
-    let members = found.map_or_else(Vec::new, |found| found.elements.elements().map(|member| bulk(&member)).collect());
-    Ok(Reply::Set(members))
+    call.reply_all_elements(Kind::Set, Shape::Members)
 }
 
 /// `SISMEMBER key member`
@@ -83,9 +81,9 @@ pub(super) fn s_pop(call: &mut CommandCall<'_, '_>) -> CommandResult {
     if count.is_some_and(|count| count < 0) {
         return Err(errors::not_positive());
     }
-    let random = call.context.random;
+    let context = call.context;
     let found = call.collection_to_change(key, Kind::Set)?;
-    let chosen = found.map_or_else(Vec::new, |found| random_elements(found.elements, count.unwrap_or(1), random));
+    let chosen = random_elements(found.map(|found| found.elements), count.unwrap_or(1), context)?;
     let names: Vec<Bytes> = chosen.iter().map(|member| Bytes::copy_from_slice(member.name)).collect();
     let borrowed: Vec<&[u8]> = names.iter().map(|name| &name[..]).collect();
     call.remove_elements(key, Kind::Set, &borrowed)?;
@@ -96,9 +94,9 @@ pub(super) fn s_pop(call: &mut CommandCall<'_, '_>) -> CommandResult {
 /// `SRANDMEMBER key [count]`
 pub(super) fn s_rand_member(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let count = optional_count(call)?;
-    let random = call.context.random;
+    let context = call.context;
     let found = call.read_collection(call.arg(1), Kind::Set)?;
-    let chosen = found.map_or_else(Vec::new, |found| random_elements(found.elements, count.unwrap_or(1), random));
+    let chosen = random_elements(found.map(|found| found.elements), count.unwrap_or(1), context)?;
     let mut chosen = chosen.iter().map(bulk);
     Ok(if count.is_some() { Reply::Array(chosen.collect()) } else { chosen.next().unwrap_or(Reply::Nil) })
 }

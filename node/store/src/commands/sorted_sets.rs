@@ -13,25 +13,11 @@ use super::{
 };
 use crate::{
     entries::collection::{CollectionView, Edit, Element, Kind, Order, pack},
-    resp::{Reply, integer},
+    resp::{Reply, Shape, integer},
 };
 
-/// The rank of a score: a number that sorts like it.
-pub(super) fn rank_of(score: f64) -> u64 {
-    const SIGN: u64 = 1 << 63;
-    // Zero has two forms, which are equal.
-    let bits = (score + 0.0).to_bits();
-    if bits & SIGN == 0 { bits | SIGN } else { !bits }
-}
-
-pub(super) fn score_of(member: &Element<'_>) -> f64 {
-    const SIGN: u64 = 1 << 63;
-    let rank = member.rank.unwrap_or(SIGN);
-    f64::from_bits(if rank & SIGN == 0 { !rank } else { rank & !SIGN })
-}
-
 pub(super) fn member(name: &[u8], score: f64) -> Element<'_> {
-    Element { name, rank: Some(rank_of(score)), data: &[] }
+    Element { name, rank: Some(Element::rank_of(score)), data: &[] }
 }
 
 fn name(member: &Element<'_>) -> Reply {
@@ -39,7 +25,7 @@ fn name(member: &Element<'_>) -> Reply {
 }
 
 fn with_score(member: &Element<'_>) -> (Reply, Reply) {
-    (name(member), Reply::Double(score_of(member)))
+    (name(member), Reply::Double(member.score()))
 }
 
 fn read<'s>(call: &'s mut CommandCall<'_, '_>) -> Result<Option<CollectionView<'s>>, Reply> {
@@ -120,7 +106,7 @@ pub(super) fn z_incr_by(call: &mut CommandCall<'_, '_>) -> CommandResult {
 fn add(call: &mut CommandCall<'_, '_>, options: &AddOptions, scores: &[(f64, &[u8])]) -> CommandResult {
     let key = call.arg(1);
     let found = call.collection_to_change(key, Kind::SortedSet)?;
-    let old = |name: &[u8]| Some(score_of(&found.as_ref()?.elements.get(name)?));
+    let old = |name: &[u8]| Some(found.as_ref()?.elements.get(name)?.score());
     let mut changed: BTreeMap<&[u8], f64> = BTreeMap::new();
     let mut added = 0;
     let mut updated = 0;
@@ -162,7 +148,7 @@ pub(super) fn z_rem(call: &mut CommandCall<'_, '_>) -> CommandResult {
 pub(super) fn z_score(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let name = call.arg(2);
     let found = read(call)?.and_then(|members| members.get(name));
-    Ok(found.map_or(Reply::Nil, |member| Reply::Double(score_of(&member))))
+    Ok(found.map_or(Reply::Nil, |member| Reply::Double(member.score())))
 }
 
 /// `ZMSCORE key member [member ...]`
@@ -171,7 +157,7 @@ pub(super) fn z_m_score(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let members = read(call)?;
     let score = |name: &&[u8]| {
         let found = members.and_then(|members| members.get(name));
-        found.map_or(Reply::Nil, |member| Reply::Double(score_of(&member)))
+        found.map_or(Reply::Nil, |member| Reply::Double(member.score()))
     };
     Ok(Reply::Array(names.iter().map(score).collect()))
 }
@@ -204,7 +190,7 @@ fn position(call: &mut CommandCall<'_, '_>, order: Order) -> CommandResult {
     let before = members.count(|other| (other.rank, other.name) < (found.rank, found.name));
     let position = if order == Order::Descending { members.len() - 1 - before } else { before };
     let position = Reply::Integer(position as i64);
-    Ok(if with_score { Reply::Array(vec![position, Reply::Double(score_of(&found))]) } else { position })
+    Ok(if with_score { Reply::Array(vec![position, Reply::Double(found.score())]) } else { position })
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -250,7 +236,7 @@ impl<'a> Bound<'a> {
             Self::First => 0,
             Self::Last => members.len(),
             Self::Score { score, exclusive } => {
-                let rank = Some(rank_of(score));
+                let rank = Some(Element::rank_of(score));
                 members.count(|member| member.rank < rank || member.rank == rank && exclusive != is_end)
             }
             Self::Name { name, exclusive } => {
@@ -330,7 +316,7 @@ impl<'a> RangeQuery<'a> {
         Ok(Self { selection, order, limit, with_scores })
     }
 
-    fn find<'s>(&self, members: CollectionView<'s>) -> Vec<Element<'s>> {
+    fn places(&self, members: CollectionView<'_>) -> Range<usize> {
         let mut range = self.selection.range(members, self.order);
         if let Some((skipped, most)) = self.limit {
             let skipped = skipped.min(range.len());
@@ -341,20 +327,12 @@ impl<'a> RangeQuery<'a> {
                 range.start + skipped..range.start + skipped + kept
             };
         }
-        let mut found = members.range(range);
-        if self.order == Order::Descending {
-            found.reverse();
-        }
-        found
+        range
     }
 
     fn reply(&self, call: &mut CommandCall<'_, '_>) -> CommandResult {
-        let found = read(call)?.map_or_else(Vec::new, |members| self.find(members));
-        Ok(if self.with_scores {
-            Reply::Pairs(found.iter().map(with_score).collect())
-        } else {
-            Reply::Array(found.iter().map(name).collect())
-        })
+        let shape = if self.with_scores { Shape::Scores } else { Shape::Names };
+        call.reply_elements(Kind::SortedSet, shape, |members| members.excerpt(self.places(members), self.order))
     }
 }
 
@@ -413,7 +391,7 @@ pub(super) fn z_range_store(call: &mut CommandCall<'_, '_>) -> CommandResult {
         return Err(errors::syntax());
     }
     let found = call.read_collection(source, Kind::SortedSet)?;
-    let members = found.map_or_else(Vec::new, |found| query.find(found.elements));
+    let members = found.map_or_else(Vec::new, |found| found.elements.range(query.places(found.elements)).collect());
     let count = members.len();
     let edits = pack(members.into_iter().map(Edit::Put));
     if count == 0 {
@@ -487,43 +465,38 @@ pub(super) fn z_lex_count(call: &mut CommandCall<'_, '_>) -> CommandResult {
 /// `ZREMRANGEBYRANK key start stop`
 pub(super) fn z_rem_range_by_rank(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let selection = Selection::places(call.arg(2), call.arg(3))?;
-    remove_range(call, call.arg(1), |members| selection.range(members, Order::Ascending))
-        .map(|removed| Reply::Integer(removed.len() as i64))
+    remove_range(call, call.arg(1), |members| selection.range(members, Order::Ascending)).map(Reply::Integer)
 }
 
 /// `ZREMRANGEBYSCORE key min max`
 pub(super) fn z_rem_range_by_score(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let selection = Selection::scores(call.arg(2), call.arg(3))?;
-    remove_range(call, call.arg(1), |members| selection.range(members, Order::Ascending))
-        .map(|removed| Reply::Integer(removed.len() as i64))
+    remove_range(call, call.arg(1), |members| selection.range(members, Order::Ascending)).map(Reply::Integer)
 }
 
 /// `ZREMRANGEBYLEX key min max`
 pub(super) fn z_rem_range_by_lex(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let selection = Selection::names(call.arg(2), call.arg(3))?;
-    remove_range(call, call.arg(1), |members| selection.range(members, Order::Ascending))
-        .map(|removed| Reply::Integer(removed.len() as i64))
+    remove_range(call, call.arg(1), |members| selection.range(members, Order::Ascending)).map(Reply::Integer)
 }
 
-/// Removes the members at these places, and the key if none is left. Returns their names and scores.
+/// Removes the members at these places, and the key if none is left. Returns how many.
 fn remove_range<'a>(
     call: &mut CommandCall<'a, '_>,
     key: &'a [u8],
     range: impl FnOnce(CollectionView<'_>) -> Range<usize>,
-) -> Result<Vec<(Reply, Reply)>, Reply> {
+) -> Result<i64, Reply> {
     let found = call.collection_to_change(key, Kind::SortedSet)?;
-    let Some(FoundCollection { elements, state }) = found else { return Ok(Vec::new()) };
+    let Some(FoundCollection { elements, state }) = found else { return Ok(0) };
     let range = range(elements);
-    let removes_all = range.len() == elements.len();
-    let removed = elements.range(range);
-    let replies: Vec<(Reply, Reply)> = removed.iter().map(with_score).collect();
-    let edits = pack(removed.iter().map(|member| Edit::Remove(Element { rank: None, ..*member })));
-    if removes_all {
+    let count = range.len();
+    if count == elements.len() {
         call.delete(key);
-    } else if !edits.is_empty() {
+    } else if count > 0 {
+        let edits = pack(elements.range(range).map(|member| Edit::Remove(Element { rank: None, ..member })));
         call.edit(key, Kind::SortedSet, Some(state), edits)?;
     }
-    Ok(replies)
+    Ok(count as i64)
 }
 
 /// `ZPOPMIN key [count]`
@@ -560,10 +533,13 @@ fn take<'a>(
     order: Order,
     most: usize,
 ) -> Result<Vec<(Reply, Reply)>, Reply> {
-    let mut taken = remove_range(call, key, |members| {
+    let mut taken = Vec::new();
+    remove_range(call, key, |members| {
         let length = members.len();
         let most = most.min(length);
-        if order == Order::Descending { length - most..length } else { 0..most }
+        let places = if order == Order::Descending { length - most..length } else { 0..most };
+        taken.extend(members.range(places.clone()).map(|member| with_score(&member)));
+        places
     })?;
     if order == Order::Descending {
         taken.reverse();
@@ -596,8 +572,8 @@ pub(super) fn z_rand_member(call: &mut CommandCall<'_, '_>) -> CommandResult {
         _ => return Err(errors::syntax()),
     };
     let count = if call.args.len() > 2 { Some(call.integer(2)?) } else { None };
-    let random = call.context.random;
-    let chosen = read(call)?.map_or_else(Vec::new, |members| random_elements(members, count.unwrap_or(1), random));
+    let context = call.context;
+    let chosen = random_elements(read(call)?, count.unwrap_or(1), context)?;
     Ok(match count {
         None => chosen.first().map_or(Reply::Nil, name),
         Some(_) if with_scores => Reply::Pairs(chosen.iter().map(with_score).collect()),
@@ -610,7 +586,7 @@ pub(super) fn z_scan(call: &mut CommandCall<'_, '_>) -> CommandResult {
     // Scores are strings here, in RESP3 too.
     scan(call, Kind::SortedSet, None, |member, _, out| {
         out.push(name(member));
-        out.push(Reply::text(&crate::resp::double(score_of(member))));
+        out.push(Reply::text(&crate::resp::double(member.score())));
     })
 }
 
@@ -623,8 +599,8 @@ mod tests {
     proptest! {
         #[test]
         fn ranks_sort_like_scores(a: f64, b: f64) {
-            prop_assert_eq!(rank_of(a).cmp(&rank_of(b)), (a + 0.0).partial_cmp(&(b + 0.0)).unwrap());
-            prop_assert_eq!(score_of(&member(b"", a)).to_bits(), (a + 0.0).to_bits());
+            prop_assert_eq!(Element::rank_of(a).cmp(&Element::rank_of(b)), (a + 0.0).partial_cmp(&(b + 0.0)).unwrap());
+            prop_assert_eq!(Element::score(&member(b"", a)).to_bits(), (a + 0.0).to_bits());
         }
     }
 }

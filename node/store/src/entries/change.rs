@@ -8,7 +8,11 @@ use std::ops::Deref;
 
 use bytes::Bytes;
 
-use super::{collection::Kind, key::Key, tags::Tags};
+use super::{
+    collection::{Edit, Element, Elements, Kind, pack},
+    key::Key,
+    tags::Tags,
+};
 use crate::{clock::Millis, version::Version};
 
 /// Why an entry is removed.
@@ -31,6 +35,36 @@ pub struct CollectionEdit {
     pub base: Option<Version>,
     /// Packed: see [`collection`](super::collection).
     pub elements: Bytes,
+}
+
+impl CollectionEdit {
+    /// Whether it gives fields of a hash a deadline.
+    pub fn has_deadlines(&self) -> bool {
+        self.kind == Kind::Hash && Elements::new(&self.elements).any(|field| field.rank.is_some())
+    }
+
+    /// Converts the deadlines of fields, which mean nothing without this node's clock (rule W9, time left).
+    pub fn map_deadlines(self, convert: impl Fn(u64) -> u64) -> Self {
+        if !self.has_deadlines() {
+            return self;
+        }
+        let mut edits = Elements::new(&self.elements);
+        let converted = std::iter::from_fn(|| edits.next_edit()).map(|edit| match edit {
+            Edit::Put(field) => Edit::Put(Element { rank: field.rank.map(&convert), ..field }),
+            removal @ Edit::Remove(_) => removal,
+        });
+        Self { elements: pack(converted).into(), ..self }
+    }
+
+    /// For another node: deadlines of fields become milliseconds left, plus one. 0: the field has expired.
+    pub fn with_times_left(self, now: Millis) -> Self {
+        self.map_deadlines(|deadline| deadline.saturating_add(1).saturating_sub(now.0))
+    }
+
+    /// The reverse of [`Self::with_times_left`].
+    pub fn with_deadlines(self, now: Millis) -> Self {
+        self.map_deadlines(|left| now.0.saturating_add(left).saturating_sub(1))
+    }
 }
 
 /// A change that owns its data.

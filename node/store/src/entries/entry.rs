@@ -381,16 +381,16 @@ impl EntryBox {
     #[inline]
     fn value_at(&self, header: &ParsedHeader) -> Value<'_> {
         if header.flags & SHARED_VALUE == 0 {
-            let value = self.slice(header.key + header.key_length, header.value_length);
+            let value = self.embedded(header);
             return if is_collection(header.flags) {
-                Value::Collection(CollectionView::Packed(value))
+                Value::Collection(CollectionView::packed(value))
             } else {
                 Value::Embedded(value)
             };
         }
         if is_collection(header.flags) {
             // SAFETY: (4); the handle is as good as borrowed, because `self` is.
-            return Value::Collection(CollectionView::Large(unsafe { &*collection_handle(self.block()) }));
+            return Value::Collection(CollectionView::large(unsafe { &*collection_handle(self.block()) }));
         }
         // SAFETY: as above.
         Value::Shared(unsafe { &*handle(self.block()) })
@@ -398,17 +398,42 @@ impl EntryBox {
 
     /// Changes the elements of a collection, and returns it for [`EntryBox::replace`].
     pub(super) fn edited(&mut self, kind: Kind, edits: &[u8], order: HashOrder) -> Edited {
-        let flags = self.header().flags;
-        if flags & SHARED_VALUE != 0 && is_collection(flags) {
+        let header = self.header();
+        if is_large_collection(header.flags) {
             // SAFETY: (4); the handle is as good as borrowed mutably, because `self` is.
             let collection = unsafe { &mut *collection_handle(self.block()) };
             Arc::make_mut(collection).apply(edits);
             return Edited::Large(collection.clone());
         }
-        match self.value() {
-            Value::Collection(CollectionView::Packed(packed)) => edit_packed(kind, packed, edits, order),
-            _ => edit_packed(kind, &[], edits, order),
+        let packed = if is_collection(header.flags) { self.embedded(&header) } else { &[] };
+        edit_packed(kind, packed, edits, order)
+    }
+
+    #[inline]
+    pub(super) fn large_collection(&self) -> Option<&Arc<Collection>> {
+        is_large_collection(self.first_bytes()[0]).then(|| {
+            // SAFETY: (4); the handle is as good as borrowed, because `self` is.
+            unsafe { &*collection_handle(self.block()) }
+        })
+    }
+
+    /// The value on its own. Only a short one is copied.
+    pub(super) fn clone_value(&self) -> EntryValue<'static> {
+        match (self.value(), self.large_collection()) {
+            (Value::Embedded(value), _) => EntryValue::String(Bytes::copy_from_slice(value).into()),
+            (Value::Shared(value), _) => EntryValue::String(value.clone().into()),
+            (Value::Collection(_), Some(large)) => EntryValue::Collection(Edited::Large(large.clone())),
+            (Value::Collection(_), None) => {
+                EntryValue::Collection(Edited::Packed(self.embedded(&self.header()).to_vec()))
+            }
         }
+    }
+
+    /// The value, if it is in the block.
+    #[inline]
+    fn embedded(&self, header: &ParsedHeader) -> &[u8] {
+        let length = if header.flags & SHARED_VALUE == 0 { header.value_length } else { 0 };
+        self.slice(header.key + header.key_length, length)
     }
 
     pub(super) fn version(&self) -> Version {
@@ -457,7 +482,23 @@ impl EntryBox {
     #[inline]
     pub(super) fn view(&self, now: Millis) -> Option<Entry<'_>> {
         let header = self.header();
-        is_live(now, self.expires_at(&header)).then_some(Entry { entry: self, header })
+        let is_live = is_live(now, self.expires_at(&header))
+            && !(is_collection(header.flags) && self.all_fields_have_expired(now));
+        is_live.then_some(Entry { entry: self, header })
+    }
+
+    /// A hash ends with its last field (rule C11, field expiry).
+    #[inline(never)]
+    fn all_fields_have_expired(&self, now: Millis) -> bool {
+        self.fields().is_some_and(|fields| fields.at(now).is_empty())
+    }
+
+    /// The value, if it is a hash.
+    pub(super) fn fields(&self) -> Option<CollectionView<'_>> {
+        match self.value() {
+            Value::Collection(fields) if fields.kind() == Kind::Hash => Some(fields),
+            _ => None,
+        }
     }
 
     /// Accounted bytes: what the allocator uses for the block and a shared value, [`SLOT_BYTES`], and
@@ -698,6 +739,11 @@ fn collection_handle(block: *mut u8) -> *mut Arc<Collection> {
 #[inline]
 fn is_collection(flags: u8) -> bool {
     flags & COLLECTION == COLLECTION
+}
+
+#[inline]
+fn is_large_collection(flags: u8) -> bool {
+    flags & SHARED_VALUE != 0 && is_collection(flags)
 }
 
 /// The offset of the header.

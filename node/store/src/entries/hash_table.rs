@@ -194,11 +194,12 @@ impl<T: Tagged> HashTable<T> {
     }
 
     /// Drops about this many items, in whole buckets. Afterwards the table can't be used for anything else.
-    pub(super) fn drop_some(&mut self, items: usize) {
+    pub(super) fn drop_some(&mut self, items: usize, mut before_drop: impl FnMut(&T)) {
         let mut left = items;
         while left > 0 {
             let Some(bucket) = self.buckets.pop() else { break };
             bucket.iter().for_each(T::prefetch_head);
+            bucket.iter().for_each(&mut before_drop);
             left = left.saturating_sub(bucket.len().max(1));
             self.len -= bucket.len();
         }

@@ -7,7 +7,7 @@
 //!   seed only, so a position in this order means the same on every node. `SCAN` cursors (rule C2, cursors) and the
 //!   synchronisation of replicas are such positions;
 //! - one block of memory for each entry (`entry`), and the maps' names (`maps`);
-//! - the deadlines in order (`deadlines`), prefixes whose keys were invalidated (`invalidations`), and what eviction
+//! - the deadlines in order (`deadlines`, `field_deadlines`), prefixes whose keys were invalidated (`invalidations`), and what eviction
 //!   remembers (`eviction`);
 //! - the accounted bytes, also those of keys whose memory has a limit (`groups`), and a digest by which two stores are compared (`digest`).
 
@@ -18,12 +18,14 @@ mod deadlines;
 mod digest;
 mod entry;
 mod eviction;
+mod field_deadlines;
 mod groups;
 mod hash;
 mod hash_table;
 mod invalidations;
 mod key;
 mod maps;
+mod pieces;
 mod tags;
 
 use std::sync::Arc;
@@ -40,13 +42,15 @@ pub use self::{
     hash::{HASH_BITS, HashOrder, mix},
     key::{Key, LookupHint},
     maps::MAP_OVERHEAD,
+    pieces::{LargeEntry, Piece},
     tags::{MAX_TAG_BYTES, MAX_TAGS, Tags},
 };
 use self::{
-    collection::edit_packed,
+    collection::{Collection, DiscardedPages, Edit, Element, Kind, edit_packed, push},
     deadlines::{Deadlines, TickAndHash},
     entry::{EntryBox, EntryValue, MAX_USES, NewEntry},
     eviction::Evictions,
+    field_deadlines::FieldDeadlines,
     hash_table::{HashTable, Location, Tagged},
     invalidations::Invalidated,
     maps::{MapId, Maps},
@@ -83,23 +87,47 @@ const ELEMENTS: &[u8] = b"\0elements";
 const MIN_EVICTION: u64 = 1 << 10;
 /// An eviction that finds so many entries which are to go last gives up: there are hardly any others.
 const MAX_SPARED: usize = 16;
+/// A collection of more bytes is freed in steps.
+const MAX_FREED_AT_ONCE: usize = 256 << 10;
 
-/// Entries of a store that was cleared, to be freed in steps (Redis' lazy freeing). Freeing a million at once would
-/// block other commands.
-pub struct Discarded(HashTable<EntryBox>);
+/// The entries of a store that was cleared, or a large collection, to be freed in steps (Redis' lazy freeing). Freeing a million at
+/// once would block other commands.
+pub struct Discarded {
+    entries: HashTable<EntryBox>,
+    pages: DiscardedPages,
+}
 
 impl Discarded {
-    /// Frees about this many entries. Returns false once all are freed.
-    pub fn free(&mut self, entries: usize) -> bool {
-        self.0.drop_some(entries);
-        self.0.len() > 0
+    fn new(entries: HashTable<EntryBox>) -> Self {
+        Self { entries, pages: DiscardedPages::default() }
+    }
+
+    /// Frees about this many entries or pages. Returns false once all are freed.
+    pub fn free(&mut self, count: usize) -> bool {
+        if self.pages.free(count) {
+            return true;
+        }
+        self.entries.drop_some(count, |entry| {
+            if let Some(large) = entry.large_collection() {
+                Collection::clone(large).discard(&mut self.pages);
+            }
+        });
+        self.entries.len() > 0 || self.pages.free(count)
     }
 }
 
 impl std::fmt::Debug for Discarded {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Discarded({})", self.0.len())
+        write!(f, "Discarded({})", self.entries.len())
     }
+}
+
+/// An entry as it was, for [`Store::restore`].
+pub struct SavedEntry {
+    value: EntryValue<'static>,
+    tags: Tags,
+    expires: u64,
+    version: Version,
 }
 
 /// The entries of one partition.
@@ -109,6 +137,7 @@ pub struct Store {
     table: HashTable<EntryBox>,
     maps: Maps,
     deadlines: Deadlines,
+    field_deadlines: FieldDeadlines,
     evictions: Evictions,
     invalidated: Invalidated,
     /// Accounted bytes of all entries. `maps` accounts for the names of maps.
@@ -137,7 +166,7 @@ pub enum Victims {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Applied {
     Whole,
-    /// It is for a collection that this copy has in another version, or not at all. The copy's own was removed (rule W10, changes of
+    /// It is for a collection that this copy has in another version, or not at all. Nothing has changed (rule W10, changes of
     /// elements).
     NotForThisCopy,
 }
@@ -161,6 +190,7 @@ impl Store {
             table: HashTable::new(),
             maps: Maps::new(seed),
             deadlines: Deadlines::default(),
+            field_deadlines: FieldDeadlines::default(),
             evictions: Evictions::default(),
             invalidated: Invalidated::default(),
             bytes: 0,
@@ -180,7 +210,7 @@ impl Store {
         self.discarded = former.discarded;
         self.count_groups(&former.groups);
         if former.table.len() > 0 {
-            self.discarded.push(Discarded(former.table));
+            self.discarded.push(Discarded::new(former.table));
         }
     }
 
@@ -306,35 +336,46 @@ impl Store {
     /// the next page, or none after the last one. The first position is 0.
     ///
     /// A page has about `max_bytes`, and at least one entry if there is any. It includes expired entries that weren't
-    /// removed yet.
+    /// removed yet. It ends before a larger collection, even if it is empty then: see [`Store::large_entry_at`].
     pub fn read_from(&self, position: u64, max_bytes: usize) -> (Vec<Record>, Option<u64>) {
         let mut records = Vec::new();
         let mut bytes = 0;
         let mut last = None;
         for (hash, entry) in self.from(position) {
             // Entries with the same hash stay on one page, since the next one starts at a hash.
-            if bytes >= (max_bytes as u64).max(1) && last != Some(hash) {
+            let is_large = entry.large_collection().is_some_and(|large| large.bytes() > max_bytes);
+            if (bytes >= (max_bytes as u64).max(1) || is_large && hash > position) && last != Some(hash) {
                 return (records, Some(hash));
             }
             last = Some(hash);
             bytes = bytes.saturating_add(entry.bytes());
-            self.push_records_of(entry, &mut records);
+            records.push(self.record_of(entry));
         }
         (records, None)
     }
 
-    /// What recreates an entry as it is now. Empty: there is none.
-    pub fn records_of(&self, map: &[u8], key: &[u8]) -> Vec<Record> {
-        let mut records = Vec::new();
-        let location = self.find(map, key.into()).and_then(|(_, location)| location);
-        if let Some(entry) = location.and_then(|location| self.table.at(location)) {
-            self.push_records_of(entry, &mut records);
-        }
-        records
+    /// An entry as it is now, even if it has ended. This takes no longer for a large value.
+    pub fn save(&self, map: &[u8], key: &[u8]) -> Option<SavedEntry> {
+        let entry = self.stored(map, key)?;
+        let tags = Tags::from_bytes(entry.tags());
+        Some(SavedEntry { value: entry.clone_value(), tags, expires: entry.expires(), version: entry.version() })
     }
 
-    /// Adds the changes that recreate an entry: one, or one for each piece of a large collection.
-    fn push_records_of(&self, entry: &EntryBox, records: &mut Vec<Record>) {
+    /// Gives a key what [`Store::save`] has returned.
+    pub fn restore(&mut self, map: &[u8], key: &[u8], saved: Option<SavedEntry>) {
+        let Some(SavedEntry { value, tags, expires, version }) = saved else {
+            return self.remove(map, key.into(), Cause::Deleted);
+        };
+        self.put(map, key.into(), &tags, value, expires, version);
+        self.index_field_deadlines(map, key);
+    }
+
+    fn stored(&self, map: &[u8], key: &[u8]) -> Option<&EntryBox> {
+        self.table.at(self.find(map, key.into())?.1?)
+    }
+
+    /// The change that recreates an entry.
+    fn record_of(&self, entry: &EntryBox) -> Record {
         let version = entry.version();
         let map = self.maps.name(entry.map()).clone();
         let key = Bytes::copy_from_slice(entry.key());
@@ -343,17 +384,12 @@ impl Store {
             Value::Embedded(value) => Bytes::copy_from_slice(value),
             Value::Shared(value) => value.clone(),
             Value::Collection(collection) => {
-                let mut base = None;
-                records.extend(collection.pieces().into_iter().map(|elements| {
-                    let edit = CollectionEdit { kind: collection.kind(), base, elements };
-                    base = Some(version);
-                    Record { version, op: Op::Edit { map: map.clone(), key: key.clone(), edit, expires } }
-                }));
-                return;
+                let edit = CollectionEdit { kind: collection.kind(), base: None, elements: collection.to_packed() };
+                return Record { version, op: Op::Edit { map, key, edit, expires } };
             }
         };
         let tags = Tags::from_bytes(entry.tags());
-        records.push(Record { version, op: Op::Put { map, key, value, expires, tags } });
+        Record { version, op: Op::Put { map, key, value, expires, tags } }
     }
 
     /// One step of a `SCAN`: examines `count` entries of all maps from a position on and returns this map's keys among them that
@@ -420,6 +456,31 @@ impl Store {
         }
         self.next_expired = next;
         removed
+    }
+
+    /// The changes that remove expired fields of hashes: at most `limit` of them, with about `max_bytes` (rule C11, field expiry).
+    pub fn expired_fields(&self, now: Millis, limit: usize, mut max_bytes: usize) -> Vec<Op> {
+        let mut changes = Vec::new();
+        for entry in self.field_deadlines.due(now).flat_map(|position| self.with_hash(position)).take(limit) {
+            let Some(fields) = entry.fields().filter(|_| max_bytes > 0) else { continue };
+            let (map, key) = self.map_and_key(entry);
+            // A new version would make an invalidated hash valid again.
+            if self.peek(&map, &key[..], now).is_none() {
+                changes.push(Op::Remove { map, key, cause: Cause::Expired });
+                continue;
+            }
+            let mut removals = Vec::new();
+            for field in fields.expiring_fields() {
+                if field.rank >= Some(now.0) || removals.len() >= max_bytes {
+                    break;
+                }
+                push(Edit::Remove(Element { name: field.name, rank: None, data: &[] }), &mut removals);
+            }
+            max_bytes = max_bytes.saturating_sub(removals.len());
+            let edit = CollectionEdit { kind: Kind::Hash, base: Some(entry.version()), elements: removals.into() };
+            changes.push(Op::Edit { map, key, edit, expires: entry.deadline() });
+        }
+        changes
     }
 
     /// As [`Store::expired`], for entries that were invalidated with their prefix or tag, and at last for the invalidation itself.
@@ -633,6 +694,11 @@ impl Store {
         self.collections
     }
 
+    /// How many hashes have fields with a deadline.
+    pub fn expiring_hashes(&self) -> usize {
+        self.field_deadlines.len()
+    }
+
     /// Whether no map has an entry.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -669,7 +735,7 @@ impl Store {
     /// Accounted bytes: what the allocator uses for entries and names of maps, with their share of tables and indexes.
     #[inline]
     pub fn bytes(&self) -> u64 {
-        self.bytes + self.maps.bytes()
+        self.bytes + self.maps.bytes() + self.field_deadlines.bytes()
     }
 
     /// A checksum of all entries: two stores with the same one have the same entries, except with a chance of 2^-64.
@@ -696,7 +762,7 @@ impl Store {
         self.table.find(hash, key.hint.and_then(LookupHint::index), |entry| entry.is(map, &key))
     }
 
-    /// Changes a collection, unless this store has another one than the change is for: then that goes.
+    /// Changes a collection, unless this store has another one than the change is for.
     fn edit(
         &mut self,
         map: &[u8],
@@ -715,15 +781,36 @@ impl Store {
                 let is_same = |entry: &&mut EntryBox| entry.version() == *base;
                 let ignores_version = mutant!("elements_are_added_to_another_version");
                 let Some(entry) = entry.filter(|entry| is_same(entry) || ignores_version) else {
-                    self.remove(map, key, Cause::Deleted);
                     return Applied::NotForThisCopy;
                 };
                 entry.edited(*kind, elements, order)
             }
         };
         let expires = expires.map_or(entry::NEVER, |at| at.0);
+        let may_have_deadlines = *kind == Kind::Hash && (self.field_deadlines.len() > 0 || edit.has_deadlines());
         self.put(map, key, &Tags::default(), EntryValue::Collection(value), expires, version);
+        if may_have_deadlines {
+            self.index_field_deadlines(map, &key);
+        }
         Applied::Whole
+    }
+
+    fn index_field_deadlines(&mut self, map: &[u8], key: &[u8]) {
+        let Some(entry) = self.stored(map, key) else { return };
+        if let Some(next) = entry.fields().and_then(|fields| fields.expiring_fields().next()?.rank) {
+            self.field_deadlines.set(self.hash_of(entry), Millis(next));
+        }
+    }
+
+    /// The entry at this position doesn't have its collection any more.
+    fn collection_removed(&mut self, hash: u64, large: Option<Collection>) {
+        self.collections -= 1;
+        self.field_deadlines.remove(hash);
+        if let Some(large) = large.filter(|large| large.bytes() > MAX_FREED_AT_ONCE) {
+            let mut discarded = Discarded::new(HashTable::new());
+            large.discard(&mut discarded.pages);
+            self.discarded.push(discarded);
+        }
     }
 
     fn put(&mut self, map: &[u8], key: Key<'_>, tags: &Tags, value: EntryValue<'_>, expires: u64, version: Version) {
@@ -733,10 +820,15 @@ impl Store {
         let location = self.locate(map, key, hash);
         let new = NewEntry { map, key: &key, tags: tags.as_bytes(), value, expires, version };
         if let Some(entry) = location.and_then(|location| self.table.touch(location)) {
+            let former = entry.large_collection().cloned();
             let (before, after) = entry.replace(hash, &new);
             entry.set_uses(entry.uses() + 1);
             self.bytes = self.bytes - before.bytes + after.bytes;
-            self.collections = self.collections + usize::from(after.is_collection) - usize::from(before.is_collection);
+            self.collections += usize::from(after.is_collection);
+            if before.is_collection {
+                // After a change of some elements, the entry still has it.
+                self.collection_removed(hash, former.and_then(Arc::into_inner));
+            }
             self.count_in_group(map, &key, after.bytes as i64 - before.bytes as i64);
             self.digest = self.digest.wrapping_sub(before.digest).wrapping_add(after.digest);
             self.remove_deadline(before.expires, hash);
@@ -794,7 +886,9 @@ impl Store {
     fn entry_removed(&mut self, hash: u64, entry: &EntryBox) {
         let stats = entry.stats(hash);
         self.bytes -= stats.bytes;
-        self.collections -= usize::from(stats.is_collection);
+        if stats.is_collection {
+            self.collection_removed(hash, entry.large_collection().map(|large| Collection::clone(large)));
+        }
         self.digest = self.digest.wrapping_sub(stats.digest);
         self.remove_deadline(stats.expires, hash);
         self.count_in_group(entry.map(), entry.key(), -(stats.bytes as i64));
@@ -819,7 +913,7 @@ impl Store {
         let Some(map) = self.maps.find(map) else { return };
         let maps = &self.maps;
         let mut bytes = 0;
-        let mut collections = 0;
+        let mut collections = Vec::new();
         let mut digest = 0_u64;
         let mut deadlines = Vec::new();
         self.table.retain(|entry| {
@@ -828,14 +922,18 @@ impl Store {
                 let hash = maps.position(map, entry.key());
                 let stats = entry.stats(hash);
                 bytes += stats.bytes;
-                collections += usize::from(stats.is_collection);
+                if stats.is_collection {
+                    collections.push((hash, entry.large_collection().cloned()));
+                }
                 digest = digest.wrapping_add(stats.digest);
                 deadlines.extend(entry.deadline().map(|at| (at.0, hash)));
             }
             !removed
         });
         self.bytes -= bytes;
-        self.collections -= collections;
+        for (hash, large) in collections {
+            self.collection_removed(hash, large.and_then(Arc::into_inner));
+        }
         self.digest = self.digest.wrapping_sub(digest);
         for (expires, hash) in deadlines {
             self.remove_deadline(expires, hash);

@@ -78,7 +78,7 @@ fn all_records(store: &Store, max_bytes: usize) -> Vec<Record> {
     let mut position = Some(0);
     while let Some(from) = position {
         let (page, next) = store.read_from(from, max_bytes);
-        assert!(!page.is_empty() || next.is_none());
+        assert!(!page.is_empty() || next.is_none_or(|next| store.large_entry_at(next, max_bytes).is_some()));
         assert!(next.is_none_or(|next| next > from), "no progress");
         records.extend(page);
         position = next;
@@ -95,7 +95,7 @@ fn map_and_key(op: &Op) -> Option<(&Bytes, &Bytes)> {
 }
 
 #[test]
-fn a_change_for_another_version_of_a_collection_removes_it() {
+fn a_change_for_another_version_of_a_collection_changes_nothing() {
     let mut store = Store::new(1);
     let edit = |base: Option<u64>| {
         let mut elements = Vec::new();
@@ -108,11 +108,11 @@ fn a_change_for_another_version_of_a_collection_removes_it() {
     assert_eq!(store.apply(&edit(None), version(3)), Applied::Whole);
     assert_eq!(store.apply(&edit(Some(3)), version(4)), Applied::Whole);
     assert_eq!(store.apply(&edit(Some(3)), version(5)), Applied::NotForThisCopy);
-    assert!(store.is_empty());
+    assert_eq!(store.peek(b"m", b"k", Millis(0)).map(|entry| entry.version()), Some(version(4)));
     // A string isn't what the change is for, either.
     store.apply(&put("m", "k", "text", None), version(6));
     assert_eq!(store.apply(&edit(Some(5)), version(7)), Applied::NotForThisCopy);
-    assert!(store.is_empty());
+    assert_eq!(store.peek(b"m", b"k", Millis(0)).map(|entry| entry.version()), Some(version(6)));
 }
 
 /// The hint that prefetching returns for the key of a change.

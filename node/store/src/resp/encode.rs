@@ -5,10 +5,15 @@
 
 use bytes::{Bytes, BytesMut};
 
-use super::Reply;
+use super::{
+    Reply,
+    listing::{Listing, Shape},
+};
 
 /// Longest line with a number, such as `$5\r\n`: the type, a sign, 19 digits and the line's end, rounded up.
 const LONGEST_HEADER: usize = 24;
+/// Floating-point integers up to this are exact.
+const EXACT: f64 = 9_007_199_254_740_992.0;
 
 /// The output that a reply is written to.
 pub trait Sink {
@@ -18,6 +23,10 @@ pub trait Sink {
     fn put_string(&mut self, string: &[u8]);
     /// Appends a bulk string's content only. A sink may share it instead of copying it.
     fn put_value(&mut self, value: &Bytes);
+    /// Appends the items of a listing. A sink may encode them later.
+    fn put_items(&mut self, mut items: ItemEncoder) {
+        while items.write_page(self) {}
+    }
 }
 
 impl Sink for BytesMut {
@@ -55,12 +64,104 @@ pub enum Protocol {
 }
 
 /// What decides how a type is written.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Dialect {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Dialect {
     Resp2,
     Resp3,
     /// For another node: RESP3, but with `*-1` for [`Reply::NilArray`]. The node needs it if its client uses RESP2.
     Peer,
+}
+
+impl From<Protocol> for Dialect {
+    fn from(protocol: Protocol) -> Self {
+        if protocol == Protocol::Resp3 { Self::Resp3 } else { Self::Resp2 }
+    }
+}
+
+/// The items of a [`Listing`] that are not written yet.
+#[derive(Clone, Debug)]
+pub struct ItemEncoder {
+    listing: Listing,
+    dialect: Dialect,
+}
+
+impl ItemEncoder {
+    pub(super) fn size_hint(&self) -> usize {
+        self.listing.size_hint
+    }
+
+    /// The exact number of bytes that it will write.
+    pub(super) fn size(&self) -> usize {
+        let mut counter = ByteCounter(0);
+        counter.put_items(self.clone());
+        counter.0
+    }
+
+    /// Writes the next few. Returns false once all are written.
+    pub(super) fn write_page(&mut self, out: &mut (impl Sink + ?Sized)) -> bool {
+        let Listing { elements, shape, .. } = &mut self.listing;
+        elements.read_page(|element| match shape {
+            Shape::Names | Shape::Members => out.put_string(element.name),
+            Shape::Values => out.put_string(element.data),
+            Shape::Fields => {
+                out.put_string(element.name);
+                out.put_string(element.data);
+            }
+            Shape::Scores => {
+                begin_pair(self.dialect, out);
+                out.put_string(element.name);
+                write_double(element.score(), self.dialect, out);
+            }
+        })
+    }
+}
+
+struct ByteCounter(usize);
+
+impl Sink for ByteCounter {
+    fn put(&mut self, bytes: &[u8]) {
+        self.0 += bytes.len();
+    }
+
+    fn put_string(&mut self, string: &[u8]) {
+        header(b'$', string.len() as i64, self);
+        self.0 += string.len() + 2;
+    }
+
+    fn put_value(&mut self, value: &Bytes) {
+        self.put(value);
+    }
+}
+
+/// A type of reply that has others in it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Aggregate {
+    Array,
+    Set,
+    Map,
+    Pairs,
+}
+
+impl Aggregate {
+    /// `length`: of its items, or of their pairs.
+    pub(super) fn begin(self, length: usize, dialect: Dialect, out: &mut (impl Sink + ?Sized)) {
+        let length = length as i64;
+        match (self, dialect) {
+            (Self::Array, _) | (Self::Set, Dialect::Resp2) | (Self::Pairs, Dialect::Resp3) => header(b'*', length, out),
+            (Self::Map | Self::Pairs, Dialect::Resp2) => header(b'*', length * 2, out),
+            (Self::Set, _) => header(b'~', length, out),
+            (Self::Map, _) => header(b'%', length, out),
+            // No command replies with a push, so it can stand for these.
+            (Self::Pairs, Dialect::Peer) => header(b'>', length, out),
+        }
+    }
+}
+
+/// Before each of [`Reply::Pairs`].
+pub(super) fn begin_pair(dialect: Dialect, out: &mut (impl Sink + ?Sized)) {
+    if dialect == Dialect::Resp3 {
+        out.put(b"*2\r\n");
+    }
 }
 
 /// Writes values to a connection's output without building a [`Reply`].
@@ -102,7 +203,7 @@ impl ReplyWriter<'_> {
 impl Reply {
     /// Appends the reply in a client's protocol version.
     pub fn encode(&self, protocol: Protocol, out: &mut (impl Sink + ?Sized)) {
-        write(self, if protocol == Protocol::Resp3 { Dialect::Resp3 } else { Dialect::Resp2 }, out);
+        write(self, protocol.into(), out);
     }
 
     /// Encodes the reply for another node, which decodes it by [`Reply::from_resp3`].
@@ -132,6 +233,7 @@ impl Reply {
             Self::Map(pairs) | Self::Pairs(pairs) => {
                 16 + pairs.iter().map(|(key, value)| key.size_hint() + value.size_hint()).sum::<usize>()
             }
+            Self::Listing(listing) => listing.size_hint,
             _ => 24,
         }
     }
@@ -161,47 +263,52 @@ fn write(reply: &Reply, dialect: Dialect, out: &mut (impl Sink + ?Sized)) {
         Reply::Nil if dialect == Dialect::Resp2 => out.put(b"$-1\r\n"),
         Reply::NilArray if dialect != Dialect::Resp3 => out.put(b"*-1\r\n"),
         Reply::Nil | Reply::NilArray => out.put(b"_\r\n"),
-        Reply::Double(n) if dialect == Dialect::Resp2 => out.put_string(double(*n).as_bytes()),
-        Reply::Double(n) => line(b',', &double(*n), out),
+        Reply::Double(n) => write_double(*n, dialect, out),
         Reply::Boolean(b) if dialect == Dialect::Resp2 => header(b':', i64::from(*b), out),
         Reply::Boolean(b) => out.put(if *b { b"#t\r\n" } else { b"#f\r\n" }),
-        Reply::Array(items) => list(b'*', items, dialect, out),
+        Reply::Array(items) => list(Aggregate::Array, items, dialect, out),
         Reply::ArrayHeader(length) => header(b'*', *length as i64, out),
         Reply::NextItems(items) => items.iter().for_each(|item| write(item, dialect, out)),
-        Reply::Set(items) => list(if dialect == Dialect::Resp2 { b'*' } else { b'~' }, items, dialect, out),
-        Reply::Map(items) | Reply::Pairs(items) if dialect == Dialect::Resp2 => {
-            header(b'*', items.len() as i64 * 2, out);
-            pairs(items, dialect, out);
-        }
-        Reply::Map(items) => {
-            header(b'%', items.len() as i64, out);
-            pairs(items, dialect, out);
-        }
-        // No command replies with a push, so it can stand for these.
-        Reply::Pairs(items) if dialect == Dialect::Peer => {
-            header(b'>', items.len() as i64, out);
-            pairs(items, dialect, out);
-        }
-        Reply::Pairs(items) => {
-            header(b'*', items.len() as i64, out);
-            for (first, second) in items {
-                header(b'*', 2, out);
-                write(first, dialect, out);
-                write(second, dialect, out);
-            }
-        }
+        Reply::Set(items) => list(Aggregate::Set, items, dialect, out),
+        Reply::Map(items) => pairs(Aggregate::Map, items, dialect, out),
+        Reply::Pairs(items) => pairs(Aggregate::Pairs, items, dialect, out),
+        Reply::Listing(listing) => write_listing(listing, dialect, out),
     }
 }
 
-fn pairs(items: &[(Reply, Reply)], dialect: Dialect, out: &mut (impl Sink + ?Sized)) {
+#[inline(never)]
+fn write_listing(listing: &Listing, dialect: Dialect, out: &mut (impl Sink + ?Sized)) {
+    let kind = match listing.shape {
+        Shape::Names | Shape::Values => Aggregate::Array,
+        Shape::Members => Aggregate::Set,
+        Shape::Fields => Aggregate::Map,
+        Shape::Scores => Aggregate::Pairs,
+    };
+    kind.begin(listing.elements.length(), dialect, out);
+    out.put_items(ItemEncoder { listing: listing.clone(), dialect });
+}
+
+fn write_double(n: f64, dialect: Dialect, out: &mut (impl Sink + ?Sized)) {
+    let mut digits = itoa::Buffer::new();
+    // Most scores are whole numbers, which are much faster to write.
+    let is_whole = n.abs() < EXACT && (n as i64 as f64).to_bits() == n.to_bits();
+    let text = if is_whole { digits.format(n as i64) } else { &double(n) };
+    if dialect == Dialect::Resp2 { out.put_string(text.as_bytes()) } else { line(b',', text, out) }
+}
+
+fn pairs(kind: Aggregate, items: &[(Reply, Reply)], dialect: Dialect, out: &mut (impl Sink + ?Sized)) {
+    kind.begin(items.len(), dialect, out);
     for (first, second) in items {
+        if kind == Aggregate::Pairs {
+            begin_pair(dialect, out);
+        }
         write(first, dialect, out);
         write(second, dialect, out);
     }
 }
 
-fn list(kind: u8, items: &[Reply], dialect: Dialect, out: &mut (impl Sink + ?Sized)) {
-    header(kind, items.len() as i64, out);
+fn list(kind: Aggregate, items: &[Reply], dialect: Dialect, out: &mut (impl Sink + ?Sized)) {
+    kind.begin(items.len(), dialect, out);
     for item in items {
         write(item, dialect, out);
     }
@@ -247,8 +354,6 @@ fn line(kind: u8, text: &str, out: &mut (impl Sink + ?Sized)) {
 /// Formats a number as Redis does: `inf`, `-inf`, `nan`, or the shortest decimal that parses to the same number, with an exponent
 /// if that is much shorter.
 pub fn double(n: f64) -> String {
-    /// Integers up to this are exact.
-    const EXACT: f64 = 9_007_199_254_740_992.0;
     if n.is_nan() {
         "nan".to_owned()
     } else if n.is_infinite() {

@@ -7,12 +7,16 @@ pub mod decode;
 pub mod encode;
 pub mod inline;
 pub mod integer;
+mod listing;
 pub mod output_buffer;
+mod relay;
 pub mod reply;
 pub mod request;
 
 pub use decode::DecodeError;
 pub use encode::{Protocol, ReplyWriter, Sink, double};
+pub use listing::{Listing, Shape};
 pub use output_buffer::OutputBuffer;
+pub use relay::Relay;
 pub use reply::Reply;
 pub use request::{Limits, ProtocolError, Request, RequestParser};

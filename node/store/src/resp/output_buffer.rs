@@ -1,13 +1,13 @@
 //! The bytes of replies that wait until a client or another node takes them.
 //!
 //! Short values are copied into one buffer, so that most replies need a single write. Long values are shared with the store, and
-//! so are all that the store can share while much waits.
+//! so are all that the store can share while much waits. The elements of a large collection are encoded when their turn comes.
 
 use std::{collections::VecDeque, io::IoSlice, ops::RangeInclusive};
 
 use bytes::{Buf, Bytes, BytesMut};
 
-use super::Sink;
+use super::{Sink, encode::ItemEncoder};
 use crate::entries::MIN_SHARED_VALUE;
 
 /// Values of this size and above are not copied.
@@ -22,13 +22,25 @@ const CAPACITY: RangeInclusive<usize> = KEPT_BYTES..=(64 << 10);
 /// Replies in the order in which they go out.
 #[derive(Debug, Default)]
 pub struct OutputBuffer {
-    /// Bytes that go out before `tail`.
-    queue: VecDeque<Bytes>,
+    /// What goes out before `tail`. The first segment is always encoded, and no encoded one is empty.
+    queue: VecDeque<Segment>,
     queued: usize,
     tail: BytesMut,
     /// Size of the last write that emptied the buffer.
     last: u32,
     is_for_peer: bool,
+}
+
+#[derive(Debug)]
+enum Segment {
+    Encoded(Bytes),
+    Items(Box<ItemEncoder>),
+}
+
+impl Segment {
+    fn encoded(&self) -> Option<&[u8]> {
+        if let Self::Encoded(bytes) = self { Some(bytes) } else { None }
+    }
 }
 
 impl OutputBuffer {
@@ -51,15 +63,47 @@ impl OutputBuffer {
 
     /// Removes up to `max` bytes from the front, without copying them. Fewer if the next ones are elsewhere in memory.
     pub fn take_chunk(&mut self, max: usize) -> Bytes {
-        while self.queue.front().is_some_and(Bytes::is_empty) {
-            self.queue.pop_front();
-        }
-        let Some(first) = self.queue.front_mut() else {
+        let Some(Segment::Encoded(first)) = self.queue.front_mut() else {
             return self.tail.split_to(max.min(self.tail.len())).freeze();
         };
         let chunk = first.split_to(max.min(first.len()));
         self.queued -= chunk.len();
+        if first.is_empty() {
+            self.queue.pop_front();
+            self.encode_front();
+        }
         chunk
+    }
+
+    fn encode_front(&mut self) {
+        while let Some(Segment::Items(items)) = self.queue.front_mut() {
+            let mut encoded = BytesMut::with_capacity(items.size_hint().min(MUCH));
+            let mut has_more = true;
+            while has_more && encoded.len() < MUCH - MIN_SHARED_BYTES {
+                has_more = items.write_page(&mut encoded);
+            }
+            if !has_more {
+                self.queue.pop_front();
+            }
+            if !encoded.is_empty() {
+                self.queue.push_front(Segment::Encoded(encoded.freeze()));
+            }
+        }
+    }
+
+    /// Whether so many bytes are too many to copy.
+    fn shares(&self, bytes: usize) -> bool {
+        let shares_all = self.is_for_peer || self.remaining() >= MUCH;
+        bytes >= if shares_all { MIN_SHARED_VALUE } else { MIN_SHARED_BYTES }
+    }
+
+    fn push(&mut self, bytes: usize, segment: Segment) {
+        self.queued += self.tail.len() + bytes;
+        if !self.tail.is_empty() {
+            self.queue.push_back(Segment::Encoded(self.tail.split().freeze()));
+        }
+        self.queue.push_back(segment);
+        self.encode_front();
     }
 
     /// All bytes in one piece.
@@ -78,14 +122,19 @@ impl Sink for OutputBuffer {
     }
 
     fn put_value(&mut self, value: &Bytes) {
-        let shares_all = self.is_for_peer || self.remaining() >= MUCH;
-        if value.len() < if shares_all { MIN_SHARED_VALUE } else { MIN_SHARED_BYTES } {
+        if self.shares(value.len()) {
+            self.push(value.len(), Segment::Encoded(value.clone()));
+        } else {
             self.tail().put(value);
-            return;
         }
-        let before = self.tail.split().freeze();
-        self.queued += before.len() + value.len();
-        self.queue.extend([before, value.clone()].into_iter().filter(|bytes| !bytes.is_empty()));
+    }
+
+    fn put_items(&mut self, items: ItemEncoder) {
+        if self.shares(items.size_hint()) {
+            self.push(items.size(), Segment::Items(Box::new(items)));
+        } else {
+            self.tail().put_items(items);
+        }
     }
 }
 
@@ -95,25 +144,26 @@ impl Buf for OutputBuffer {
     }
 
     fn chunk(&self) -> &[u8] {
-        self.queue.front().map_or(&self.tail, |first| first)
+        self.queue.front().and_then(Segment::encoded).unwrap_or(&self.tail)
     }
 
     fn chunks_vectored<'a>(&'a self, slices: &mut [IoSlice<'a>]) -> usize {
-        let chunks =
-            self.queue.iter().map(|bytes| &bytes[..]).chain([&self.tail[..]]).filter(|chunk| !chunk.is_empty());
+        let chunks = self
+            .queue
+            .iter()
+            .map(Segment::encoded)
+            .chain([Some(&self.tail[..])])
+            .map_while(|chunk| chunk)
+            .filter(|chunk| !chunk.is_empty());
         slices.iter_mut().zip(chunks).map(|(slice, chunk)| *slice = IoSlice::new(chunk)).count()
     }
 
     fn advance(&mut self, mut count: usize) {
-        while let Some(first) = self.queue.front_mut() {
-            let step = count.min(first.len());
-            first.advance(step);
-            self.queued -= step;
-            count -= step;
-            if !first.is_empty() {
+        while !self.queue.is_empty() {
+            if count == 0 {
                 return;
             }
-            self.queue.pop_front();
+            count -= self.take_chunk(count).len();
         }
         self.tail.advance(count);
         if self.tail.is_empty() {
@@ -174,7 +224,7 @@ mod tests {
         let mut output = OutputBuffer::default();
         output.put(b"$");
         output.put_value(&value);
-        assert_eq!(output.queue[1].as_ptr(), value.as_ptr());
+        assert_eq!(output.queue[1].encoded().unwrap().as_ptr(), value.as_ptr());
     }
 
     #[test]
@@ -194,8 +244,8 @@ mod tests {
                 output.put(b"$16383\r\n");
                 output.put_value(&value);
             }
-            let is_copy = |bytes: &&Bytes| bytes.as_ptr() != value.as_ptr();
-            assert!(output.queue.iter().filter(is_copy).map(Bytes::len).sum::<usize>() < most);
+            let is_copy = |bytes: &&[u8]| bytes.as_ptr() != value.as_ptr();
+            assert!(output.queue.iter().filter_map(Segment::encoded).filter(is_copy).map(<[u8]>::len).sum::<usize>() < most);
         }
     }
 }

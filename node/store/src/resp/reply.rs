@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 
+use super::listing::{Listing, Shape};
+
 /// A reply. Types that only RESP3 has are written as the nearest RESP2 type to older clients.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
@@ -39,6 +41,8 @@ pub enum Reply {
     Map(Vec<(Reply, Reply)>),
     /// A list of pairs, such as members with their scores: an array of arrays in RESP3, a flat array in RESP2.
     Pairs(Vec<(Reply, Reply)>),
+    /// Elements of a collection: clients see an array, set, map or pairs.
+    Listing(Box<Listing>),
 }
 
 impl Reply {
@@ -58,5 +62,33 @@ impl Reply {
     /// Whether the command failed.
     pub fn is_error(&self) -> bool {
         matches!(self, Self::Error(_))
+    }
+}
+
+impl Listing {
+    /// The same as an ordinary reply, for those who look into it.
+    pub fn to_reply(&self) -> Reply {
+        let bulk = |bytes: &[u8]| Reply::Bulk(Bytes::copy_from_slice(bytes));
+        let mut items = Vec::new();
+        let mut pairs = Vec::new();
+        let mut elements = self.elements.clone();
+        while elements.read_page(|element| match self.shape {
+            Shape::Names | Shape::Members => items.push(bulk(element.name)),
+            Shape::Values => items.push(bulk(element.data)),
+            Shape::Fields => pairs.push((bulk(element.name), bulk(element.data))),
+            Shape::Scores => pairs.push((bulk(element.name), Reply::Double(element.score()))),
+        }) {}
+        match self.shape {
+            Shape::Names | Shape::Values => Reply::Array(items),
+            Shape::Members => Reply::Set(items),
+            Shape::Fields => Reply::Map(pairs),
+            Shape::Scores => Reply::Pairs(pairs),
+        }
+    }
+}
+
+impl PartialEq for Listing {
+    fn eq(&self, other: &Self) -> bool {
+        self.to_reply() == other.to_reply()
     }
 }

@@ -8,19 +8,58 @@
 
 use std::ops::Range;
 
+use bytes::Bytes;
+
+use crate::clock::Millis;
+
 const RANKED: u32 = 2;
 const REMOVED: u32 = 1;
 const FLAG_BITS: u32 = 2;
+const SIGN: u64 = 1 << 63;
 
 /// One element of a collection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Element<'a> {
     /// The field of a hash or the member of a set. Items of a list have none.
     pub name: &'a [u8],
-    /// By what a collection orders its elements: the score of a member or the place of an item, as numbers that sort like them.
+    /// By what a collection orders its elements: the score of a member, the place of an item, or the deadline of a field.
     pub rank: Option<u64>,
     /// The value of a field or an item.
     pub data: &'a [u8],
+}
+
+impl Element<'_> {
+    /// The rank for a score: a number that sorts like it.
+    pub fn rank_of(score: f64) -> u64 {
+        // Zero has two forms, which are equal.
+        let bits = (score + 0.0).to_bits();
+        if bits & SIGN == 0 { bits | SIGN } else { !bits }
+    }
+
+    /// Of a member of a sorted set.
+    pub fn score(&self) -> f64 {
+        let rank = self.rank.unwrap_or(SIGN);
+        f64::from_bits(if rank & SIGN == 0 { !rank } else { rank & !SIGN })
+    }
+
+    /// Bytes that it takes when it is packed.
+    pub fn size(&self) -> usize {
+        let varint = |number: usize| (number | 1).ilog2() as usize / 7 + 1;
+        let rank = if self.rank.is_some() { size_of::<u64>() } else { 0 };
+        varint(self.name.len() << FLAG_BITS) + rank + self.name.len() + varint(self.data.len()) + self.data.len()
+    }
+
+    /// Names of one collection mostly differ at their ends, which rules them out without a call of `memcmp`.
+    #[inline]
+    pub(super) fn is_named(&self, name: &[u8]) -> bool {
+        self.name.last() == name.last() && self.name == name
+    }
+
+    /// Whether a field of a hash has not expired. As with keys, it still exists in the millisecond of its deadline.
+    #[inline]
+    pub(super) fn is_live(&self, now: Millis) -> bool {
+        self.rank.is_none_or(|deadline| deadline >= now.0)
+    }
 }
 
 /// A change of one element.
@@ -38,6 +77,7 @@ pub fn push(edit: Edit<'_>, out: &mut Vec<u8>) {
         Edit::Put(element) => (element, 0),
         Edit::Remove(element) => (element, REMOVED),
     };
+    out.reserve(element.size());
     let ranked = if element.rank.is_some() { RANKED } else { 0 };
     push_varint((element.name.len() as u32) << FLAG_BITS | ranked | removed, out);
     if let Some(rank) = element.rank {
@@ -125,16 +165,22 @@ impl<'a> Iterator for Elements<'a> {
 }
 
 /// A copy of packed elements with one part replaced.
-pub(super) fn spliced(bytes: &[u8], replaced: Range<usize>, by: Option<Element<'_>>) -> Vec<u8> {
-    const HEADERS: usize = 18;
-    let more = by.map_or(0, |element| HEADERS + element.name.len() + element.data.len());
+pub(super) fn spliced(bytes: &[u8], replaced: Range<usize>, by: Option<Element<'_>>) -> Bytes {
+    let more = by.map_or(0, |element| element.size());
     let mut new = Vec::with_capacity(bytes.len() - replaced.len() + more);
     new.extend_from_slice(&bytes[..replaced.start]);
     if let Some(element) = by {
         push(Edit::Put(element), &mut new);
     }
     new.extend_from_slice(&bytes[replaced.end..]);
-    new
+    new.into()
+}
+
+/// Inserts an element among packed ones.
+pub(super) fn insert(element: Element<'_>, at: usize, packed: &mut Vec<u8>) {
+    let end = packed.len();
+    push(Edit::Put(element), packed);
+    packed[at..].rotate_left(end - at);
 }
 
 fn push_varint(mut number: u32, out: &mut Vec<u8>) {

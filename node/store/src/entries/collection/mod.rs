@@ -12,32 +12,37 @@
 //!
 //! A small collection is one piece of packed elements in the entry's own block, as Redis' listpacks are: it needs less memory than
 //! anything with pointers, and to search it is faster. A larger one is a [`Collection`] of pages, so that a change copies one page of
-//! at most 2 KiB, whatever the size of the whole. Pages are shared, never changed: to copy a collection of a million elements to
-//! another node or into a snapshot takes a list of its pages and no copy of them.
+//! about 1 KiB, whatever the size of the whole. It is copied to another node, saved, sent to a client and freed a few pages at a time
+//! (rule M3, short work).
 
 mod elements;
+mod excerpt;
 mod pages;
 mod ranking;
 mod table;
 #[cfg(test)]
 mod tests;
+mod view;
 
-use std::{cmp::Ordering, ops::Range, sync::Arc};
+use std::sync::Arc;
 
-use bytes::Bytes;
-
-pub use self::elements::{Edit, Element, Elements, pack, push};
+pub(super) use self::pages::DiscardedPages;
 use self::{
-    elements::spliced,
-    pages::MAX_PAGE,
+    elements::insert,
+    pages::PageTree,
     ranking::{Ranking, compare},
-    table::{Former, Table},
+    table::Table,
+};
+pub use self::{
+    elements::{Edit, Element, Elements, pack, push},
+    excerpt::Excerpt,
+    view::CollectionView,
 };
 use super::HashOrder;
 
 /// A collection of more bytes gets pages.
-const MAX_PACKED: usize = MAX_PAGE;
-/// Accounted bytes of a [`Collection`] without elements.
+const MAX_PACKED: usize = 2 << 10;
+/// Accounted bytes of a [`Collection`] without its pages.
 const FIXED_BYTES: usize = 192;
 
 /// What a collection is. The numbers are stored and sent.
@@ -65,6 +70,19 @@ impl Kind {
         }
     }
 
+    /// Whether an element that comes from a client has the parts that the table at the top of this module shows.
+    pub fn allows(self, element: &Element<'_>) -> bool {
+        match self {
+            Self::Hash => true,
+            Self::Set => element.rank.is_none() && element.data.is_empty(),
+            Self::SortedSet => element.rank.is_some() && !element.score().is_nan() && element.data.is_empty(),
+            // Far from both ends, so that new items find a place.
+            Self::List => {
+                element.name.is_empty() && element.rank.is_some_and(|place| (1 << 62..3 << 62).contains(&place))
+            }
+        }
+    }
+
     /// Whether its elements are in the order of their ranks.
     fn is_sorted(self) -> bool {
         matches!(self, Self::SortedSet | Self::List)
@@ -79,69 +97,84 @@ pub enum Order {
     Descending,
 }
 
-/// A large collection.
+/// A large collection. A clone shares its pages.
 #[derive(Clone, Debug)]
-pub struct Collection {
+pub(super) struct Collection {
     kind: Kind,
-    /// In which the names are.
-    order: HashOrder,
-    length: usize,
-    /// By name. A list has none.
+    /// Empty in a list.
     by_name: Table,
-    /// Those with a rank, by rank.
+    /// The elements that have a rank. Only those of a list have their data here.
     by_rank: Ranking,
 }
 
 impl Collection {
-    fn new(kind: Kind, order: HashOrder) -> Self {
-        Self { kind, order, length: 0, by_name: Table::default(), by_rank: Ranking::default() }
+    pub(super) fn new(kind: Kind, order: HashOrder) -> Self {
+        Self { kind, by_name: Table::new(order), by_rank: Ranking::default() }
+    }
+
+    pub(super) fn kind(&self) -> Kind {
+        self.kind
     }
 
     /// Accounted bytes.
     pub(super) fn bytes(&self) -> usize {
-        FIXED_BYTES + self.by_name.bytes() + self.by_rank.bytes()
+        FIXED_BYTES + self.by_name.pages.bytes() + self.by_rank.pages.bytes()
     }
 
     /// Makes packed changes.
     pub(super) fn apply(&mut self, edits: &[u8]) {
         let mut edits = Elements::new(edits);
         while let Some(edit) = edits.next_edit() {
-            self.edit(edit);
+            match edit {
+                Edit::Put(item) if self.kind == Kind::List => self.by_rank.put(item),
+                Edit::Remove(item) if self.kind == Kind::List => self.by_rank.remove(&item),
+                Edit::Put(element) => {
+                    let former = self.by_name.put(element);
+                    self.change_rank(element.name, former, element.rank);
+                }
+                Edit::Remove(element) => {
+                    let former = self.by_name.remove(element.name);
+                    self.change_rank(element.name, former, None);
+                }
+            }
         }
     }
 
-    fn edit(&mut self, edit: Edit<'_>) {
-        let (element, is_put) = match edit {
-            Edit::Put(element) => (element, true),
-            Edit::Remove(element) => (element, false),
+    fn change_rank(&mut self, name: &[u8], old: Option<u64>, new: Option<u64>) {
+        if old.is_some() && old != new {
+            self.by_rank.remove(&Element { name, rank: old, data: &[] });
+        }
+        if new.is_some() && old != new {
+            self.by_rank.put(Element { name, rank: new, data: &[] });
+        }
+    }
+
+    /// Packs about `max_bytes` of elements from a position on, and returns the next position. An element keeps its position, and has the
+    /// same one on every node: the hash of its name, or its rank in a list.
+    pub(super) fn read_from(&self, position: u64, max_bytes: usize) -> (Vec<u8>, Option<u64>) {
+        let mut packed = Vec::new();
+        let mut add = |element| {
+            push(Edit::Put(element), &mut packed);
+            packed.len() < max_bytes
         };
-        let was_there = if self.kind == Kind::List {
-            if is_put { self.by_rank.put(element) } else { self.by_rank.remove(&element) }
+        let next = if self.kind == Kind::List {
+            let mut items = self.by_rank.pages.elements_from(self.by_rank.count(|item| item.rank < Some(position)));
+            while items.next().is_some_and(&mut add) {}
+            items.next().and_then(|item| item.rank)
         } else {
-            let former = if is_put {
-                self.by_name.put(&self.order, element)
-            } else {
-                self.by_name.remove(&self.order, element.name)
-            };
-            let unranked = Element { data: &[], ..element };
-            if let Some(Former { rank: rank @ Some(_) }) = former {
-                self.by_rank.remove(&Element { rank, ..unranked });
-            }
-            if is_put && element.rank.is_some() {
-                self.by_rank.put(unranked);
-            }
-            former.is_some()
+            self.by_name.scan(position, add)
         };
-        match (is_put, was_there) {
-            (true, false) => self.length += 1,
-            (false, true) => self.length -= 1,
-            _ => {}
-        }
+        (packed, next)
     }
 
-    fn pages(&self) -> impl Iterator<Item = &Bytes> {
-        let of_list = (self.kind == Kind::List).then(|| self.by_rank.pages());
-        of_list.into_iter().flatten().chain(self.by_name.pages())
+    pub(super) fn discard(self, discarded: &mut DiscardedPages) {
+        discarded.add(self.by_name.pages);
+        discarded.add(self.by_rank.pages);
+    }
+
+    /// Those that have all elements.
+    fn pages(&self) -> &PageTree {
+        if self.kind == Kind::List { &self.by_rank.pages } else { &self.by_name.pages }
     }
 }
 
@@ -155,132 +188,37 @@ pub(super) enum Edited {
 /// Changes a collection that was packed until now. `old` is empty for a new one.
 pub(super) fn edit_packed(kind: Kind, old: &[u8], edits: &[u8], order: HashOrder) -> Edited {
     let old = old.get(1..).unwrap_or_default();
-    if old.len() + edits.len() <= MAX_PACKED {
-        let mut edited = old.to_vec();
-        let mut edits = Elements::new(edits);
-        while let Some(edit) = edits.next_edit() {
-            edited = edit_elements(kind, edited, edit);
-        }
-        edited.insert(0, kind as u8);
-        return Edited::Packed(edited);
+    if old.len() + edits.len() > MAX_PACKED {
+        let mut large = Collection::new(kind, order);
+        large.apply(old);
+        large.apply(edits);
+        return Edited::Large(Arc::new(large));
     }
-    let mut large = Collection::new(kind, order);
-    Elements::new(old).for_each(|element| large.edit(Edit::Put(element)));
-    large.apply(edits);
-    Edited::Large(Arc::new(large))
+    let mut packed = Vec::with_capacity(1 + old.len() + edits.len());
+    packed.extend_from_slice(old);
+    let mut edits = Elements::new(edits);
+    while let Some(edit) = edits.next_edit() {
+        edit_elements(kind, &mut packed, edit);
+    }
+    packed.insert(0, kind as u8);
+    Edited::Packed(packed)
 }
 
-fn edit_elements(kind: Kind, old: Vec<u8>, edit: Edit<'_>) -> Vec<u8> {
-    let (element, new) = match edit {
-        Edit::Put(element) => (element, Some(element)),
-        Edit::Remove(element) => (element, None),
-    };
+fn edit_elements(kind: Kind, packed: &mut Vec<u8>, edit: Edit<'_>) {
+    let (Edit::Put(element) | Edit::Remove(element)) = edit;
     let is_it = |other: &Element<'_>| match kind {
         Kind::List => other.rank == element.rank,
-        _ => other.name == element.name,
+        _ => other.is_named(element.name),
     };
-    let found = Elements::new(&old).locate(is_it).map(|(range, _)| range);
-    if !kind.is_sorted() {
-        let end = old.len()..old.len();
-        return if found.is_none() && new.is_none() { old } else { spliced(&old, found.unwrap_or(end), new) };
+    let mut at = packed.len();
+    if let Some((former, _)) = Elements::new(packed).locate(is_it) {
+        at = former.start;
+        packed.drain(former);
     }
-    let others = found.map_or_else(|| old.clone(), |range| spliced(&old, range, None));
-    if new.is_none() {
-        return others;
-    }
-    let place = Elements::new(&others).place(|other| compare(other, &element) == Ordering::Greater);
-    spliced(&others, place..place, new)
-}
-
-/// What a command sees of a collection.
-#[derive(Clone, Copy)]
-pub enum CollectionView<'a> {
-    /// With its kind before the elements.
-    Packed(&'a [u8]),
-    Large(&'a Collection),
-}
-
-impl<'a> CollectionView<'a> {
-    pub fn kind(self) -> Kind {
-        match self {
-            Self::Packed(bytes) => bytes.first().and_then(|number| Kind::from_number(*number)).unwrap_or(Kind::Hash),
-            Self::Large(collection) => collection.kind,
+    if matches!(edit, Edit::Put(_)) {
+        if kind.is_sorted() {
+            at = Elements::new(packed).place(|other| compare(other, &element).is_gt());
         }
-    }
-
-    pub fn len(self) -> usize {
-        match self {
-            Self::Packed(_) => self.elements().count(),
-            Self::Large(collection) => collection.length,
-        }
-    }
-
-    pub fn is_empty(self) -> bool {
-        self.len() == 0
-    }
-
-    /// About how many bytes its elements have.
-    pub fn size(self) -> usize {
-        match self {
-            Self::Packed(bytes) => bytes.len(),
-            Self::Large(collection) => collection.bytes(),
-        }
-    }
-
-    /// The element with this name.
-    pub fn get(self, name: &[u8]) -> Option<Element<'a>> {
-        match self {
-            Self::Packed(_) => self.elements().find(|element| element.name == name),
-            Self::Large(collection) => collection.by_name.get(&collection.order, name),
-        }
-    }
-
-    /// All elements. Those of a list are in order.
-    pub fn elements(self) -> impl Iterator<Item = Element<'a>> {
-        let (packed, large) = match self {
-            Self::Packed(bytes) => (bytes.get(1..), None),
-            Self::Large(collection) => (None, Some(collection.pages().map(|page| &page[..]))),
-        };
-        packed.into_iter().chain(large.into_iter().flatten()).flat_map(Elements::new)
-    }
-
-    /// The elements at these places in the order of their ranks. In a hash, only fields that end have one.
-    pub fn range(self, places: Range<usize>) -> Vec<Element<'a>> {
-        match self {
-            Self::Packed(_) => self.sorted().into_iter().skip(places.start).take(places.len()).collect(),
-            Self::Large(collection) => collection.by_rank.range(places),
-        }
-    }
-
-    /// How many elements `is_before` accepts. It must accept a first part of the order of ranks.
-    pub fn count(self, is_before: impl Fn(&Element<'_>) -> bool) -> usize {
-        match self {
-            Self::Packed(_) => self.sorted().into_iter().take_while(is_before).count(),
-            Self::Large(collection) => collection.by_rank.count(is_before),
-        }
-    }
-
-    fn sorted(self) -> Vec<Element<'a>> {
-        let mut elements: Vec<_> = self.elements().filter(|element| element.rank.is_some()).collect();
-        if !self.kind().is_sorted() {
-            elements.sort_unstable_by(compare);
-        }
-        elements
-    }
-
-    /// About `count` elements from a position in hash order on, and where to go on. A small collection comes as a whole.
-    pub fn scan(self, from: u64, count: usize) -> (Vec<Element<'a>>, Option<u64>) {
-        match self {
-            Self::Packed(_) => (self.elements().collect(), None),
-            Self::Large(collection) => collection.by_name.scan(&collection.order, from, count),
-        }
-    }
-
-    /// All elements, packed, in pieces. Those of a large collection are shared.
-    pub fn pieces(self) -> Vec<Bytes> {
-        match self {
-            Self::Packed(bytes) => vec![Bytes::copy_from_slice(bytes.get(1..).unwrap_or_default())],
-            Self::Large(collection) => collection.pages().cloned().collect(),
-        }
+        insert(element, at, packed);
     }
 }

@@ -1,23 +1,287 @@
-//! What both orders of a large collection share: how long its pages are, and what they cost.
+//! The pages of a large collection, in a B-tree that counts their elements.
+//!
+//! Finding a page by its contents or by the place of an element takes logarithmic time. Branches are shared and copied on write, so a
+//! clone takes no time at all: replies, snapshots and the undo log of a script keep one while the collection goes on changing.
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::elements::{Edit, Element, pack};
+use super::elements::{Edit, Element, Elements, pack};
 use crate::entries::allocation::allocated_size;
 
-/// A page with more bytes is split.
-pub(super) const MAX_PAGE: usize = 2 << 10;
-/// One with fewer is joined with another.
-pub(super) const MIN_PAGE: usize = MAX_PAGE / 4;
-/// Accounted bytes of a page besides its elements: its place in the list of pages, with a share of the list's spare room.
-const PAGE_OVERHEAD: usize = 64;
+/// A page with more bytes is split. Each lookup searches one, and each change copies one.
+pub(super) const MAX_PAGE: usize = 1 << 10;
+/// One with fewer is joined with a neighbour.
+const MIN_PAGE: usize = MAX_PAGE / 4;
+/// A branch with so many is split. Few in tests, so that their trees are deep.
+const MAX_CHILDREN: usize = if cfg!(test) { 4 } else { 32 };
+/// Accounted bytes of a page besides its elements: its node, with a share of the branch's spare room.
+const PAGE_OVERHEAD: usize = 2 * size_of::<Node>();
 
-pub(super) fn page_bytes(elements: &Bytes) -> usize {
-    PAGE_OVERHEAD + allocated_size(elements.len()) as usize
+#[derive(Clone, Debug, Default)]
+pub(super) struct Page {
+    /// In the order of names, the lowest hash that belongs here.
+    pub(super) first_hash: u64,
+    pub(super) length: u32,
+    pub(super) elements: Bytes,
 }
 
-pub(super) fn packed<'a>(elements: impl Iterator<Item = Element<'a>>) -> Vec<u8> {
-    let mut bytes = pack(elements.map(Edit::Put));
-    bytes.shrink_to_fit();
-    bytes
+impl Page {
+    pub(super) fn new<'a>(first_hash: u64, elements: impl Iterator<Item = Element<'a>>) -> Self {
+        let mut length = 0;
+        let packed = pack(elements.inspect(|_| length += 1).map(Edit::Put));
+        Self { first_hash, length, elements: packed.into_boxed_slice().into() }
+    }
+
+    pub(super) fn iter(&self) -> Elements<'_> {
+        Elements::new(&self.elements)
+    }
+
+    fn bytes(&self) -> usize {
+        PAGE_OVERHEAD + allocated_size(self.elements.len()) as usize
+    }
+}
+
+/// Sums over some pages.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Counts {
+    pub(super) pages: u32,
+    pub(super) elements: u32,
+    /// Bytes of the packed elements.
+    pub(super) size: u32,
+}
+
+impl Counts {
+    fn plus(self, node: &Node) -> Self {
+        let more = node.counts();
+        Self { pages: self.pages + more.pages, elements: self.elements + more.elements, size: self.size + more.size }
+    }
+}
+
+#[derive(Clone, Debug)]
+enum Node {
+    Leaf(Page),
+    /// Has at least one child.
+    Branch {
+        counts: Counts,
+        children: Arc<Vec<Node>>,
+    },
+}
+
+impl Node {
+    fn branch(children: Vec<Self>) -> Self {
+        Self::Branch { counts: children.iter().fold(Counts::default(), Counts::plus), children: Arc::new(children) }
+    }
+
+    fn counts(&self) -> Counts {
+        match self {
+            Self::Leaf(page) => Counts { pages: 1, elements: page.length, size: page.elements.len() as u32 },
+            Self::Branch { counts, .. } => *counts,
+        }
+    }
+
+    fn first_page(&self) -> &Page {
+        match self {
+            Self::Leaf(page) => page,
+            Self::Branch { children, .. } => children[0].first_page(),
+        }
+    }
+
+    /// Changes the page with this number. Returns what the parent has to do about this node.
+    fn change(&mut self, mut number: u32, change: impl FnOnce(&mut Page) -> Fate) -> Fate {
+        let (counts, children) = match self {
+            Self::Leaf(page) => return change(page),
+            Self::Branch { counts, children } => (counts, Arc::make_mut(children)),
+        };
+        let mut at = 0;
+        while number >= children[at].counts().pages {
+            number -= children[at].counts().pages;
+            at += 1;
+        }
+        match children[at].change(number, change) {
+            Fate::Stays => {}
+            Fate::IsRemoved => drop(children.remove(at)),
+            Fate::IsFollowedBy(sibling) => children.insert(at + 1, sibling),
+        }
+        let fate = match children.len() {
+            0 => Fate::IsRemoved,
+            1..MAX_CHILDREN => Fate::Stays,
+            _ => Fate::IsFollowedBy(Self::branch(children.split_off(MAX_CHILDREN / 2))),
+        };
+        *counts = children.iter().fold(Counts::default(), Counts::plus);
+        fate
+    }
+}
+
+enum Fate {
+    Stays,
+    IsRemoved,
+    IsFollowedBy(Node),
+}
+
+/// A page, and all that is before it.
+#[derive(Clone, Copy)]
+pub(super) struct Found<'a> {
+    pub(super) page: &'a Page,
+    pub(super) before: Counts,
+}
+
+/// At least one page. Only a single one can be empty.
+#[derive(Clone, Debug)]
+pub(super) struct PageTree {
+    root: Node,
+    /// Accounted bytes.
+    bytes: usize,
+}
+
+impl Default for PageTree {
+    fn default() -> Self {
+        Self::new(Page::default())
+    }
+}
+
+impl PageTree {
+    pub(super) fn new(page: Page) -> Self {
+        Self { bytes: page.bytes(), root: Node::Leaf(page) }
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    pub(super) fn counts(&self) -> Counts {
+        self.root.counts()
+    }
+
+    /// The number of elements.
+    pub(super) fn len(&self) -> usize {
+        self.counts().elements as usize
+    }
+
+    /// The last page that `starts_before` accepts, or the first one. It must accept a first part of the pages.
+    pub(super) fn search(&self, starts_before: impl Fn(&Page) -> bool) -> Found<'_> {
+        self.descend(|children, _| children[1..].partition_point(|child| starts_before(child.first_page())))
+    }
+
+    /// The page with the element at this place, or the last one.
+    pub(super) fn with_place(&self, place: usize) -> Found<'_> {
+        self.skip_while(|skipped| skipped.elements as usize <= place)
+    }
+
+    /// The pages from this number on.
+    pub(super) fn from(&self, number: u32) -> impl Iterator<Item = &Page> {
+        (number..self.counts().pages).map(|number| self.page(number))
+    }
+
+    /// The elements from this place on.
+    pub(super) fn elements_from(&self, place: usize) -> impl Iterator<Item = Element<'_>> {
+        let Found { page, before } = self.with_place(place);
+        page.iter().skip(place - before.elements as usize).chain(self.from(before.pages + 1).flat_map(Page::iter))
+    }
+
+    fn page(&self, number: u32) -> &Page {
+        self.skip_while(|skipped| skipped.pages <= number).page
+    }
+
+    fn skip_while(&self, may_skip: impl Fn(Counts) -> bool) -> Found<'_> {
+        self.descend(|children, mut skipped| {
+            let is_needed = |child| {
+                skipped = skipped.plus(child);
+                !may_skip(skipped)
+            };
+            children.iter().position(is_needed).unwrap_or(children.len() - 1)
+        })
+    }
+
+    fn descend(&self, choose_child: impl Fn(&[Node], Counts) -> usize) -> Found<'_> {
+        let mut node = &self.root;
+        let mut before = Counts::default();
+        loop {
+            match node {
+                Node::Leaf(page) => return Found { page, before },
+                Node::Branch { children, .. } => {
+                    let at = choose_child(children, before);
+                    before = children[..at].iter().fold(before, Counts::plus);
+                    node = &children[at];
+                }
+            }
+        }
+    }
+
+    pub(super) fn replace(&mut self, number: u32, new: Page) {
+        self.put(number, new, Fate::Stays);
+    }
+
+    /// Replaces a page by two.
+    pub(super) fn split(&mut self, number: u32, first: Page, second: Page) {
+        self.bytes += second.bytes();
+        self.put(number, first, Fate::IsFollowedBy(Node::Leaf(second)));
+    }
+
+    /// Replaces a page by a shorter one, and joins that with a neighbour if both are short.
+    pub(super) fn shrink(&mut self, number: u32, new: Page) {
+        let size = new.elements.len();
+        self.replace(number, new);
+        let pages = self.counts().pages;
+        if size >= MIN_PAGE || pages == 1 {
+            return;
+        }
+        let number = number.min(pages - 2);
+        let first = self.page(number);
+        let second = self.page(number + 1);
+        let elements = match (first.elements.len(), second.elements.len()) {
+            (0, _) => second.elements.clone(),
+            (_, 0) => first.elements.clone(),
+            (a, b) if a + b <= MAX_PAGE - MIN_PAGE => [&first.elements[..], &second.elements].concat().into(),
+            _ => return,
+        };
+        let joined = Page { first_hash: first.first_hash, length: first.length + second.length, elements };
+        self.bytes -= second.bytes();
+        self.change(number + 1, |_| Fate::IsRemoved);
+        self.replace(number, joined);
+    }
+
+    fn put(&mut self, number: u32, new: Page, fate: Fate) {
+        let mut bytes = self.bytes + new.bytes();
+        self.change(number, |page| {
+            bytes -= page.bytes();
+            *page = new;
+            fate
+        });
+        self.bytes = bytes;
+    }
+
+    fn change(&mut self, number: u32, change: impl FnOnce(&mut Page) -> Fate) {
+        if let Fate::IsFollowedBy(sibling) = self.root.change(number, change) {
+            self.root = Node::branch(vec![self.root.clone(), sibling]);
+        }
+        while let Node::Branch { children, .. } = &self.root
+            && let [only] = &children[..]
+        {
+            self.root = only.clone();
+        }
+    }
+}
+
+/// Pages that nobody needs any more, to be freed in steps.
+#[derive(Default)]
+pub(in crate::entries) struct DiscardedPages(Vec<Node>);
+
+impl DiscardedPages {
+    pub(super) fn add(&mut self, tree: PageTree) {
+        self.0.push(tree.root);
+    }
+
+    /// Frees about so many. Returns false once all are freed.
+    pub(in crate::entries) fn free(&mut self, pages: usize) -> bool {
+        for _ in 0..pages {
+            match self.0.pop() {
+                Some(Node::Branch { children, .. }) => self.0.extend(Arc::into_inner(children).unwrap_or_default()),
+                Some(Node::Leaf(_)) => {}
+                None => break,
+            }
+        }
+        !self.0.is_empty()
+    }
 }

@@ -3,6 +3,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 
 use super::*;
+use crate::clock::Millis;
 
 const KINDS: [Kind; 4] = [Kind::Hash, Kind::Set, Kind::SortedSet, Kind::List];
 
@@ -39,8 +40,8 @@ impl Tested {
 
     fn view(&self) -> CollectionView<'_> {
         match &self.stored {
-            Stored::Packed(bytes) => CollectionView::Packed(bytes),
-            Stored::Large(collection) => CollectionView::Large(collection),
+            Stored::Packed(bytes) => CollectionView::packed(bytes),
+            Stored::Large(collection) => CollectionView::large(collection),
         }
     }
 
@@ -94,30 +95,45 @@ impl Tested {
             let mut scanned = Vec::new();
             let mut from = Some(0);
             while let Some(position) = from {
-                let (elements, next) = view.scan(position, 10);
-                scanned.extend(elements.into_iter().map(owned));
-                from = next;
+                from = view.scan(position, |element| {
+                    scanned.push(owned(element));
+                    scanned.len() % 10 != 0
+                });
             }
             scanned.sort();
             assert_eq!(scanned, expected);
         }
         expected.retain(|(_, rank, _)| rank.is_some());
         expected.sort_by(|a, b| (a.1, &a.0).cmp(&(b.1, &b.0)));
-        let ranked: Vec<_> =
-            view.range(0..usize::MAX / 2).into_iter().map(|element| (owned(element).0, element.rank)).collect();
-        assert!(
-            ranked.iter().eq(expected.iter().map(|(key, rank, _)| (key.clone(), *rank)).collect::<Vec<_>>().iter())
-        );
+        if self.kind == Kind::Hash {
+            assert!(view.expiring_fields().map(|field| field.rank).eq(expected.iter().map(|field| field.1)));
+            let live = view.at(Millis(500));
+            let expired = expected.iter().filter(|field| field.1 < Some(500)).count();
+            assert_eq!(live.len(), view.len() - expired);
+            assert_eq!(read(live.excerpt_of_all(), owned).len(), live.len());
+        }
+        if !self.kind.is_sorted() {
+            return;
+        }
         for rank in [0, 500, 1000] {
             let before = expected.iter().filter(|element| element.1 < Some(rank)).count();
             assert_eq!(view.count(|element| element.rank < Some(rank)), before);
-            assert_eq!(view.range(before..before + 2).len(), (expected.len() - before).min(2));
-        }
-        if let Stored::Large(collection) = &self.stored {
-            let bytes: usize = collection.pages().map(Bytes::len).sum();
-            assert!(collection.bytes() >= bytes);
+            let places = before / 3..before;
+            let mut wanted = expected[places.clone()].to_vec();
+            assert_eq!(view.range(places.clone()).map(owned).collect::<Vec<_>>(), wanted);
+            let excerpt = view.excerpt(places.clone(), Order::Ascending);
+            assert_eq!(excerpt.size(), pack(view.range(places.clone()).map(Edit::Put)).len());
+            assert_eq!(read(excerpt, owned), wanted);
+            wanted.reverse();
+            assert_eq!(read(view.excerpt(places, Order::Descending), owned), wanted);
         }
     }
+}
+
+fn read<T>(mut excerpt: Excerpt, owned: impl Fn(Element<'_>) -> T) -> Vec<T> {
+    let mut all = Vec::new();
+    while excerpt.read_page(|element| all.push(owned(element))) {}
+    all
 }
 
 proptest! {
@@ -136,11 +152,18 @@ proptest! {
         tested.check();
         // Rebuilt from its pieces it is the same.
         let mut copy = Tested::new(kind);
-        for piece in tested.view().pieces() {
+        let mut position = Some(0);
+        while let Some(from) = position {
+            let (piece, next) = match &tested.stored {
+                Stored::Packed(packed) => (packed.get(1..).unwrap_or_default().to_vec(), None),
+                Stored::Large(collection) => collection.read_from(from, 300),
+            };
             copy.edit(&piece);
+            position = next;
         }
         copy.expected = std::mem::take(&mut tested.expected);
         copy.check();
+        let excerpt = copy.view().excerpt_of_all();
         // And nothing is left after everything was removed.
         for (key, (rank, _)) in std::mem::take(&mut copy.expected) {
             let mut edits = Vec::new();
@@ -149,6 +172,8 @@ proptest! {
             copy.edit(&edits);
         }
         copy.check();
+        prop_assert!(copy.view().size() < 500);
+        prop_assert_eq!(read(excerpt, |_| ()).len(), tested.view().len(), "an excerpt doesn't change");
     }
 
     #[test]

@@ -1,0 +1,191 @@
+//! Reads a collection, whether it is small or large.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use either::Either;
+
+use super::{
+    Collection, Kind, Order,
+    elements::{Element, Elements},
+    excerpt::Excerpt,
+    pages::{MAX_PAGE, Page, PageTree},
+};
+use crate::clock::Millis;
+
+/// What a command sees of a collection.
+#[derive(Clone, Copy)]
+pub struct CollectionView<'a> {
+    kind: Kind,
+    stored: Stored<'a>,
+    /// Fields of a hash that have expired by then are hidden (rule C11, field expiry). 0 for other kinds, whose ranks are no deadlines.
+    now: Millis,
+}
+
+#[derive(Clone, Copy)]
+enum Stored<'a> {
+    Packed(&'a [u8]),
+    Large(&'a Collection),
+}
+
+impl<'a> CollectionView<'a> {
+    /// `bytes` has the kind before the elements.
+    pub(in crate::entries) fn packed(bytes: &'a [u8]) -> Self {
+        let kind = bytes.first().and_then(|number| Kind::from_number(*number)).unwrap_or(Kind::Hash);
+        Self { kind, stored: Stored::Packed(bytes.get(1..).unwrap_or_default()), now: Millis(0) }
+    }
+
+    pub(in crate::entries) fn large(collection: &'a Collection) -> Self {
+        Self { kind: collection.kind, stored: Stored::Large(collection), now: Millis(0) }
+    }
+
+    /// Without the fields that have expired.
+    pub fn at(self, now: Millis) -> Self {
+        if self.kind == Kind::Hash { Self { now, ..self } } else { self }
+    }
+
+    pub fn kind(self) -> Kind {
+        self.kind
+    }
+
+    pub fn len(self) -> usize {
+        match self.stored {
+            Stored::Packed(_) => self.elements().count(),
+            Stored::Large(collection) if self.kind == Kind::Hash => {
+                collection.pages().len() - collection.by_rank.count(|field| !field.is_live(self.now))
+            }
+            Stored::Large(collection) => collection.pages().len(),
+        }
+    }
+
+    pub fn is_empty(self) -> bool {
+        match self.stored {
+            Stored::Packed(_) => self.elements().next().is_none(),
+            Stored::Large(_) => self.len() == 0,
+        }
+    }
+
+    /// Whether it has fields that have expired and are not removed yet.
+    pub fn hides_fields(self) -> bool {
+        self.len() != Self { now: Millis(0), ..self }.len()
+    }
+
+    /// About how many bytes it takes.
+    pub fn size(self) -> usize {
+        match self.stored {
+            Stored::Packed(bytes) => bytes.len(),
+            Stored::Large(collection) => collection.bytes(),
+        }
+    }
+
+    /// The element with this name.
+    pub fn get(self, name: &[u8]) -> Option<Element<'a>> {
+        let mut candidates = match self.stored {
+            Stored::Packed(bytes) => Elements::new(bytes),
+            Stored::Large(collection) => collection.by_name.page_of(name).page.iter(),
+        };
+        candidates.find(|element| element.is_named(name)).filter(|element| element.is_live(self.now))
+    }
+
+    /// The value of a field or item that was found here. A long one is shared.
+    pub fn value_of(self, element: &Element<'a>) -> Bytes {
+        match self.stored {
+            Stored::Large(collection) if element.data.len() > MAX_PAGE => {
+                let found = if self.kind == Kind::List {
+                    collection.by_rank.page_of(element)
+                } else {
+                    collection.by_name.page_of(element.name)
+                };
+                found.page.elements.slice_ref(element.data)
+            }
+            _ => Bytes::copy_from_slice(element.data),
+        }
+    }
+
+    /// All elements. Those of a list are in order.
+    pub fn elements(self) -> impl Iterator<Item = Element<'a>> {
+        self.elements_from(0)
+    }
+
+    /// As [`Self::elements`], without the first so many. Hidden fields count among those.
+    pub fn elements_from(self, place: usize) -> impl Iterator<Item = Element<'a>> {
+        let stored = match self.stored {
+            Stored::Packed(bytes) => Either::Left(Elements::new(bytes).skip(place)),
+            Stored::Large(collection) => Either::Right(collection.pages().elements_from(place)),
+        };
+        stored.filter(move |element| element.is_live(self.now))
+    }
+
+    /// The elements of a sorted set or list at these places.
+    pub fn range(self, places: Range<usize>) -> impl Iterator<Item = Element<'a>> {
+        let from_start = match self.stored {
+            Stored::Packed(bytes) => Either::Left(Elements::new(bytes).skip(places.start)),
+            Stored::Large(collection) => Either::Right(collection.by_rank.pages.elements_from(places.start)),
+        };
+        from_start.take(places.len())
+    }
+
+    /// How many elements of a sorted set or list `is_before` accepts. It must accept a first part of them.
+    pub fn count(self, is_before: impl Fn(&Element<'_>) -> bool) -> usize {
+        match self.stored {
+            Stored::Packed(bytes) => Elements::new(bytes).take_while(is_before).count(),
+            Stored::Large(collection) => collection.by_rank.count(is_before),
+        }
+    }
+
+    /// Visits the elements of a hash or set from a position in hash order on, until soon after `visit` has returned false. Returns where to
+    /// go on. A small collection comes as a whole.
+    pub fn scan(self, from: u64, mut visit: impl FnMut(Element<'a>) -> bool) -> Option<u64> {
+        if let Stored::Large(collection) = self.stored {
+            return collection.by_name.scan(from, |element| !element.is_live(self.now) || visit(element));
+        }
+        for element in self.elements() {
+            visit(element);
+        }
+        None
+    }
+
+    /// All fields of a hash or members of a set.
+    pub fn excerpt_of_all(self) -> Excerpt {
+        let pages = self.share(Collection::pages);
+        Excerpt { places: 0..pages.len(), pages, order: Order::Ascending, now: self.now, length: self.len() }
+    }
+
+    /// As [`Self::range`].
+    pub fn excerpt(self, places: Range<usize>, order: Order) -> Excerpt {
+        let pages = self.share(|collection| &collection.by_rank.pages);
+        Excerpt { pages, length: places.len(), places, order, now: self.now }
+    }
+
+    fn share(self, pages_of: impl Fn(&Collection) -> &PageTree) -> PageTree {
+        match self.stored {
+            Stored::Packed(bytes) => {
+                let length = Elements::new(bytes).count() as u32;
+                PageTree::new(Page { first_hash: 0, length, elements: Bytes::copy_from_slice(bytes) })
+            }
+            Stored::Large(collection) => pages_of(collection).clone(),
+        }
+    }
+
+    /// A copy of all elements, packed. Hidden fields are among them.
+    pub fn to_packed(self) -> Bytes {
+        match self.stored {
+            Stored::Packed(bytes) => Bytes::copy_from_slice(bytes),
+            Stored::Large(collection) => {
+                collection.pages().from(0).map(|page| &page.elements[..]).collect::<Vec<_>>().concat().into()
+            }
+        }
+    }
+
+    /// The fields of a hash that have a deadline, the soonest first.
+    pub(in crate::entries) fn expiring_fields(self) -> impl Iterator<Item = Element<'a>> {
+        match self.stored {
+            Stored::Packed(bytes) => {
+                let mut fields: Vec<_> = Elements::new(bytes).filter(|field| field.rank.is_some()).collect();
+                fields.sort_unstable_by_key(|field| field.rank);
+                Either::Left(fields.into_iter())
+            }
+            Stored::Large(collection) => Either::Right(collection.by_rank.pages.elements_from(0)),
+        }
+    }
+}
