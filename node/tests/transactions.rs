@@ -142,3 +142,29 @@ async fn a_transaction_can_be_finished_while_the_port_closes() {
     }
     panic!("no client could finish its transaction");
 }
+
+#[tokio::test]
+async fn slow_commands_go_on_one_by_one_unless_keys_are_watched() {
+    let port = Port::single().await;
+    let mut client = port.client().await;
+    assert_eq!(text(&mut client, "SETBIT {t}bits 50000000 1").await, ":0\r\n");
+    let mut commands = vec!["INCR {t}n"];
+    commands.extend(["BITCOUNT {t}bits"; 40]);
+    assert_eq!(transaction(&mut client, &commands).await, format!("*41\r\n{}", ":1\r\n".repeat(41)));
+    assert_eq!(text(&mut client, "WATCH {t}n").await, "+OK\r\n");
+    assert!(transaction(&mut client, &commands).await.starts_with("-EXECABORT"));
+    assert_eq!(text(&mut client, "INCR {t}n").await, ":2\r\n");
+}
+
+#[tokio::test]
+async fn a_script_that_passes_a_limit_changes_nothing() {
+    let port = Port::single().await;
+    let mut client = port.client().await;
+    for (endless, error) in
+        [("while true do end", "took longer"), ("local s = 'x' while true do s = s .. s end", "memory")]
+    {
+        let reply = text(&mut client, &format!("EVAL \"redis.call('INCR', KEYS[1]) {endless}\" 1 n")).await;
+        assert!(reply.contains(error), "{reply}");
+        assert_eq!(text(&mut client, "EXISTS n").await, ":0\r\n");
+    }
+}

@@ -139,19 +139,19 @@ impl Node {
         self.shared.view.routing().epoch
     }
 
-    /// Whether all members can execute a transaction as one request. Those with protocol version 1 can't (rule T12,
-    /// protocol versions).
-    pub fn all_execute_transactions(&self) -> bool {
-        self.all_speak(ProtocolRange::TRANSACTIONS)
-    }
-
     /// How cursors of `SCAN` are written, so that every member can read them (rule C2, cursors; rule T12, protocol
     /// versions).
     pub fn cursor_form(&self) -> CursorForm {
         if self.all_speak(ProtocolRange::SHORT_CURSORS) { CursorForm::Short } else { CursorForm::Long }
     }
 
-    fn all_speak(&self, version: u32) -> bool {
+    /// The longest value (rule M2, longest value).
+    pub fn max_value(&self) -> usize {
+        self.shared.partitions.max_value
+    }
+
+    /// Whether all members speak this version of the peer protocol (rule T12, protocol versions).
+    pub fn all_speak(&self, version: u32) -> bool {
         self.shared.view.all_speak(version)
     }
 

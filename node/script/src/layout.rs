@@ -164,6 +164,7 @@ fn pack(format: &[u8], values: &Items) -> mlua::Result<Vec<u8>> {
                     Value::String(text) => text.as_bytes().to_vec(),
                     _ => crate::values::arguments(&[value.clone()].into_iter().collect())
                         .and_then(|mut words| words.pop())
+                        .map(|word| word.as_ref().to_vec())
                         .ok_or_else(|| mlua::Error::runtime("bad argument to 'pack' (string expected)"))?,
                 };
                 match item {

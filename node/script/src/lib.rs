@@ -1,7 +1,7 @@
 //! Lua scripts as Redis runs them: `EVAL` and its relatives.
 //!
-//! An [`Interpreter`] runs one script at a time. It has no files, no clock and no network: whatever a script wants of the cache goes
-//! through the function that the caller gives to [`Interpreter::run`]. Scripts can't change what later ones see: globals and libraries are
+//! Each thread has an interpreter, which runs one script at a time. It has no files, no clock and no network: whatever a script wants of the cache goes
+//! through the function that the caller gives to [`run`]. Scripts can't change what later ones see: globals and libraries are
 //! read-only, as in Redis.
 //!
 //! | module | what is there |
@@ -22,29 +22,38 @@ mod patterns;
 mod tests;
 mod values;
 
-use std::{cell::Cell, collections::HashMap, fmt::Write, rc::Rc};
+use std::{
+    cell::{Cell, RefCell},
+    rc::Rc,
+};
 
+use hashbrown::{HashMap, hash_map::EntryRef};
 use mizuya_store::{
     commands::Args,
     resp::{Protocol, Reply},
 };
 use mlua::{Function, Lua, LuaOptions, MultiValue, StdLib, Table, Value};
 use sha1::{Digest, Sha1};
+use smallvec::SmallVec;
 
 pub use self::limits::Limits;
 use self::{limits::Watch, values::Conversion};
 
-/// Scripts that an interpreter keeps compiled. Then it forgets all of them.
+/// An interpreter that has more bytes of compiled scripts and garbage after a script is replaced by a new one.
+const MAX_KEPT_BYTES: usize = 4 << 20;
+/// The same for the number of scripts, each of which takes a place on a stack of Lua.
 const MAX_COMPILED: usize = 500;
+/// See [`Ran::work`].
+const WORK_OF_SHORT_SCRIPT: usize = 10_000;
 const PRELUDE: &str = include_str!("prelude.lua");
 
 /// The name by which `EVALSHA` calls a script.
 pub fn sha(text: &[u8]) -> String {
-    let mut name = String::with_capacity(40);
-    for byte in Sha1::digest(text) {
-        let _ = write!(name, "{byte:02x}");
-    }
-    name
+    Sha1::digest(text)
+        .iter()
+        .flat_map(|byte| [byte >> 4, byte & 15])
+        .filter_map(|digit| char::from_digit(digit.into(), 16))
+        .collect()
 }
 
 /// One call of a script.
@@ -58,25 +67,55 @@ pub struct Call<'a> {
     pub random: u64,
 }
 
-pub struct Interpreter {
+#[derive(Debug)]
+pub struct Ran {
+    /// What the script returned, which may be an error. `Err`: it was stopped, by a limit or by the caller.
+    pub result: Result<Reply, Reply>,
+    /// About how many nanoseconds it took.
+    pub work: usize,
+}
+
+thread_local! {
+    static INTERPRETER: RefCell<Option<Box<Interpreter>>> = const { RefCell::new(None) };
+}
+
+/// Runs a script. `execute` carries out its commands. The script can catch an error that is a reply, but an `Err` stops it.
+pub fn run(call: Call<'_>, mut execute: impl FnMut(&Args<'_>) -> Result<Reply, Reply>) -> Ran {
+    let mut interpreter = match INTERPRETER.take().map_or_else(|| Interpreter::new().map(Box::new), Ok) {
+        Ok(interpreter) => interpreter,
+        Err(error) => return Ran { result: Err(Reply::error(format!("ERR no memory for scripts: {error}"))), work: 0 },
+    };
+    let result = interpreter.run(call, &mut execute);
+    let work = WORK_OF_SHORT_SCRIPT + interpreter.watch.elapsed().as_nanos() as usize;
+    let result = match interpreter.watch.end(&interpreter.lua) {
+        Some(reason) => Err(reason),
+        None => result.map_err(|error| Reply::error(format!("ERR {}", first_line(&error.to_string())))),
+    };
+    if interpreter.lua.used_memory() + interpreter.compiled_bytes <= MAX_KEPT_BYTES
+        && interpreter.compiled.len() < MAX_COMPILED
+    {
+        INTERPRETER.set(Some(interpreter));
+    }
+    Ran { result, work }
+}
+
+struct Interpreter {
     lua: Lua,
-    compiled: HashMap<String, Function>,
-    /// Functions of the prelude: runs a compiled script, and sets a global.
-    run: Function,
-    set_global: Function,
-    /// Where the prelude looks for the function that executes commands.
-    host: Table,
+    /// By their texts.
+    compiled: HashMap<Vec<u8>, Function>,
+    compiled_bytes: usize,
+    /// The function of the prelude that wraps a compiled script.
+    prepare: Function,
     watch: Rc<Watch>,
     protocol: Rc<Cell<Protocol>>,
 }
 
 impl Interpreter {
     /// Fails only without memory.
-    pub fn new() -> mlua::Result<Self> {
+    fn new() -> mlua::Result<Self> {
         let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
         let lua = Lua::new_with(libraries, LuaOptions::new().catch_rust_panics(false))?;
         let watch = Rc::new(Watch::default());
-        watch.attach(&lua)?;
         let protocol = Rc::new(Cell::new(Protocol::Resp2));
         let host = lua.create_table()?;
         host.set("cjson", json::library(&lua, &watch)?)?;
@@ -93,80 +132,59 @@ impl Interpreter {
             Ok(())
         };
         host.set("set_protocol", lua.create_function(set_protocol)?)?;
-        let (run, set_global) = lua.load(PRELUDE).set_name("=prelude").call((host.clone(), lua.globals()))?;
-        Ok(Self { lua, compiled: HashMap::new(), run, set_global, host, watch, protocol })
+        let prepare = lua.load(PRELUDE).set_name("=prelude").call((host, lua.globals()))?;
+        watch.attach(&lua)?;
+        Ok(Self { lua, compiled: HashMap::new(), compiled_bytes: 0, prepare, watch, protocol })
     }
 
-    /// The interpreter in this place, which is made for the first script. Otherwise the error for its client.
-    pub fn get_or_create(place: &mut Option<Self>) -> Result<&mut Self, Reply> {
-        match place {
-            Some(interpreter) => Ok(interpreter),
-            none => match Self::new() {
-                Ok(new) => Ok(none.insert(new)),
-                Err(error) => Err(Reply::error(format!("ERR no memory for scripts: {error}"))),
-            },
-        }
-    }
-
-    /// Runs a script. `execute` carries out its commands; an error of it can be caught by the script.
-    pub fn run(&mut self, call: Call<'_>, mut execute: impl FnMut(&Args<'_>) -> Reply) -> Reply {
+    fn run(
+        &mut self,
+        call: Call<'_>,
+        execute: &mut dyn FnMut(&Args<'_>) -> Result<Reply, Reply>,
+    ) -> mlua::Result<Reply> {
+        let keys = self.list(call.keys)?;
+        let args = self.list(call.args)?;
         self.protocol.set(Protocol::Resp2);
         self.watch.begin(&self.lua, call.limits);
-        let reply = self.run_limited(call, &mut execute);
-        self.watch.end(&self.lua);
-        reply.unwrap_or_else(|error| Reply::error(format!("ERR {}", first_line(&error.to_string()))))
-    }
-
-    fn run_limited(&mut self, call: Call<'_>, execute: &mut dyn FnMut(&Args<'_>) -> Reply) -> mlua::Result<Reply> {
-        let sha = sha(call.text);
-        let function = match self.compiled.get(&sha) {
-            Some(function) => function.clone(),
-            None => match self.compile(&sha, call.text) {
-                Ok(function) => function,
-                Err(error) => return Ok(compile_error(&error)),
-            },
+        let script = match self.compiled.entry_ref(call.text) {
+            EntryRef::Occupied(known) => known.into_mut(),
+            EntryRef::Vacant(place) => {
+                let function = match compile(&self.lua, call.text) {
+                    Ok(function) => function,
+                    Err(error) => return Ok(error),
+                };
+                self.compiled_bytes += call.text.len();
+                place.insert(self.prepare.call((function, sha(call.text)))?)
+            }
         };
-        self.set_global.call::<()>(("KEYS", self.list(call.keys)?))?;
-        self.set_global.call::<()>(("ARGV", self.list(call.args)?))?;
         let conversion = Conversion { protocol: self.protocol.clone() };
-        let watch = self.watch.clone();
         self.lua.scope(|scope| {
             let execute = scope.create_function_mut(|lua, args: MultiValue| {
-                watch.check()?;
+                self.watch.check()?;
                 let Some(args) = values::arguments(&args) else {
-                    let text = "ERR Lua redis lib command arguments must be strings or integers";
-                    return conversion.to_lua(lua, &Reply::error(text));
+                    return conversion
+                        .to_lua(lua, &Reply::error("ERR Lua redis lib command arguments must be strings or integers"));
                 };
-                let args: Vec<&[u8]> = args.iter().map(|arg| &arg[..]).collect();
-                conversion.to_lua(lua, &execute(&args))
+                let args: SmallVec<[&[u8]; 8]> = args.iter().map(AsRef::as_ref).collect();
+                // A few long arguments can be named thousands of times.
+                self.watch.check_output(args.iter().map(|arg| arg.len()).sum::<usize>() / 2)?;
+                let reply = execute(&args).map_err(|reason| self.watch.stop(reason))?;
+                self.watch.check_output(reply.size_hint())?;
+                conversion.to_lua(lua, &reply)
             })?;
-            self.host.set("execute", execute)?;
-            let result: Value = self.run.call((function, sha, call.random as u32))?;
-            values::to_reply(&result, &watch)
+            let result: Value = script.call((execute, keys, args, call.random as u32))?;
+            values::to_reply(&result, &self.watch)
         })
     }
 
-    fn compile(&mut self, sha: &str, text: &[u8]) -> mlua::Result<Function> {
-        let function = self
-            .lua
-            .load(source(text))
-            .set_name("=user_script")
-            .set_mode(mlua::chunk::ChunkMode::Text)
-            .into_function()?;
-        if self.compiled.len() >= MAX_COMPILED {
-            self.compiled.clear();
-        }
-        self.compiled.insert(sha.to_owned(), function.clone());
-        Ok(function)
-    }
-
     fn list(&self, items: &Args<'_>) -> mlua::Result<Table> {
-        let list = self.lua.create_table_with_capacity(items.len(), 0)?;
-        for item in items {
-            list.raw_push(self.lua.create_string(item)?)?;
-        }
-        Ok(list)
+        self.lua.create_sequence_from(items.iter().map(mlua::LuaString::wrap))
     }
+}
+
+fn compile(lua: &Lua, text: &[u8]) -> Result<Function, Reply> {
+    let chunk = lua.load(source(text)).set_name("=user_script").set_mode(mlua::chunk::ChunkMode::Text);
+    chunk.into_function().map_err(|error| compile_error(&error))
 }
 
 /// Newer versions of Redis let the first line say how a script is meant. All of it is allowed here.
@@ -180,14 +198,9 @@ fn source(text: &[u8]) -> &[u8] {
 
 /// Whether a script can be compiled; otherwise the error for its client.
 pub fn check(text: &[u8]) -> Result<(), Reply> {
-    let error = |error: mlua::Error| compile_error(&error);
-    let lua = Lua::new_with(StdLib::NONE, LuaOptions::new()).map_err(error)?;
-    lua.load(source(text))
-        .set_name("=user_script")
-        .set_mode(mlua::chunk::ChunkMode::Text)
-        .into_function()
-        .map(drop)
-        .map_err(error)
+    let lua = Lua::new_with(StdLib::NONE, LuaOptions::new()).map_err(|error| compile_error(&error))?;
+    let _ = lua.set_memory_limit(MAX_KEPT_BYTES);
+    compile(&lua, text).map(drop)
 }
 
 fn compile_error(error: &mlua::Error) -> Reply {

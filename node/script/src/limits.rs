@@ -1,33 +1,43 @@
-//! What ends a script that takes too long or too much: a check after every few thousand instructions, and a limit on memory.
+//! What ends a script that takes too long or too much: a check after every thousand instructions, and a limit on memory.
 
 use std::{
-    cell::Cell,
+    cell::{Cell, RefCell},
     rc::Rc,
     time::{Duration, Instant},
 };
 
+use mizuya_store::resp::Reply;
 use mlua::{HookTriggers, Lua, VmState};
 
-/// Instructions between two looks at the time.
-const CHECK_EVERY: u32 = 10_000;
-
-/// Values that are written between two looks at the time.
+/// Instructions between two checks.
+const CHECK_EVERY: u32 = 1000;
+/// The clock starts after so many checks. Most scripts end before, so they don't fail when the container waits for its CPU quota.
+const UNTIMED_CHECKS: u32 = 16;
+/// Values that are written between two checks.
 const VALUES_PER_CHECK: u32 = 1000;
-/// Longest text or reply that is made of tables. They are small in Lua's memory if they contain one table many times.
-const MAX_OUTPUT: usize = 32 << 20;
 
 /// For one run of a script.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Limits {
     pub time: Duration,
-    /// Bytes that all of its values may take.
+    /// Bytes that all of its values may take, besides its arguments. The same for its result.
     pub memory: usize,
+}
+
+impl Limits {
+    /// With about this much memory: 4 MiB at least, and 32 MiB at most.
+    pub fn new(time: Duration, memory: usize) -> Self {
+        Self { time, memory: memory.clamp(4 << 20, 32 << 20) }
+    }
 }
 
 #[derive(Default)]
 pub(crate) struct Watch {
-    until: Cell<Option<(Instant, Duration)>>,
-    is_over: Cell<bool>,
+    limits: Cell<Limits>,
+    checks: Cell<u32>,
+    started: Cell<Option<Instant>>,
+    /// Why the script has to end, whatever it catches.
+    stopped: RefCell<Option<Reply>>,
     values_written: Cell<u32>,
 }
 
@@ -41,40 +51,58 @@ impl Watch {
 
     /// Fails once the time is over. Whatever can take long asks this now and then.
     pub(crate) fn check(&self) -> mlua::Result<()> {
-        match self.until.get() {
-            Some((until, time)) if Instant::now() >= until => {
-                self.is_over.set(true);
-                let time = time.as_millis();
-                Err(mlua::Error::runtime(format!("the script took longer than {time} ms, and was ended")))
-            }
-            _ => Ok(()),
+        self.checks.set(self.checks.get().saturating_add(1));
+        if self.checks.get() == UNTIMED_CHECKS {
+            self.started.set(Some(Instant::now()));
         }
+        let time = self.limits.get().time;
+        if self.is_over() || self.elapsed() > time {
+            return Err(self.stop(Reply::error(format!(
+                "ERR the script took longer than {} ms, and was ended",
+                time.as_millis()
+            ))));
+        }
+        Ok(())
     }
 
-    /// For each value that is written to a text or reply of so many bytes.
+    /// For each value that is written to a text or reply of so many bytes. That may be much more than Lua's memory has, if a table contains
+    /// another one many times.
     pub(crate) fn check_output(&self, bytes: usize) -> mlua::Result<()> {
-        if bytes > MAX_OUTPUT {
-            return Err(mlua::Error::runtime(format!("the result is longer than {} MiB", MAX_OUTPUT >> 20)));
+        let most = self.limits.get().memory;
+        if bytes > most {
+            return Err(self.stop(Reply::error(format!("ERR the result is longer than {} MiB", most >> 20))));
         }
         let written = self.values_written.get().wrapping_add(1);
         self.values_written.set(written);
         if written.is_multiple_of(VALUES_PER_CHECK) { self.check() } else { Ok(()) }
     }
 
-    /// Whether the script has to end, whatever it catches.
+    /// The error that ends the script. The first reason counts.
+    pub(crate) fn stop(&self, reason: Reply) -> mlua::Error {
+        self.stopped.borrow_mut().get_or_insert(reason);
+        mlua::Error::runtime("the script was ended")
+    }
+
     pub(crate) fn is_over(&self) -> bool {
-        self.is_over.get()
+        self.stopped.borrow().is_some()
+    }
+
+    /// Since the clock started.
+    pub(crate) fn elapsed(&self) -> Duration {
+        self.started.get().map_or(Duration::ZERO, |started| started.elapsed())
     }
 
     pub(crate) fn begin(&self, lua: &Lua, limits: Limits) {
-        self.is_over.set(false);
-        self.until.set(Some((Instant::now() + limits.time, limits.time)));
+        self.limits.set(limits);
+        self.checks.set(0);
         // What earlier scripts have left counts until it is collected.
         let _ = lua.set_memory_limit(lua.used_memory() + limits.memory);
     }
 
-    pub(crate) fn end(&self, lua: &Lua) {
-        self.until.set(None);
+    /// Returns why the script was stopped, if it was.
+    pub(crate) fn end(&self, lua: &Lua) -> Option<Reply> {
+        self.started.set(None);
         let _ = lua.set_memory_limit(0);
+        self.stopped.take()
     }
 }

@@ -1,5 +1,5 @@
--- What a script sees besides Lua itself. Called once, with what the host offers and the table of globals. Returns the function that runs a
--- script, and the one that sets a global.
+-- What a script sees besides Lua itself. Called once, with what the host offers and the table of globals. Returns the function that makes a
+-- compiled script ready to run.
 local host, globals = ...
 local error, pcall, xpcall, type, tostring, tonumber, select, setmetatable, rawget, rawset, pairs =
     error, pcall, xpcall, type, tostring, tonumber, select, setmetatable, rawget, rawset, pairs
@@ -32,15 +32,15 @@ local redis = {
     REDIS_VERSION_NUM = 0x0007000f,
 }
 
+-- Of the present run: the host's function for commands, and the seed for `math.random` unless it was used.
+local execute, unused_seed
+
 function redis.pcall(...)
-    if select("#", ...) == 0 then
-        return { err = "ERR Please specify at least one argument for this redis.call()" }
-    end
-    return host.execute(...)
+    return execute(...)
 end
 
 function redis.call(...)
-    local reply = redis.pcall(...)
+    local reply = execute(...)
     if type(reply) == "table" and rawget(reply, "err") then
         error(reply, 0)
     end
@@ -152,10 +152,12 @@ local maths = {}
 for name, value in pairs(math) do maths[name] = value end
 local high, low
 local function seed(number)
+    unused_seed = nil
     number = math.floor(number) % 4294967296
     high, low = math.floor(number / 256), (number % 256) * 65536 + 0x330E
 end
 local function next_number()
+    if unused_seed then seed(unused_seed) end
     -- 0x5DEECE66D is 0x5DE * 2^24 + 0xECE66D.
     local product = low * 0xECE66D + 0xB
     local carry = math.floor(product / 16777216)
@@ -177,7 +179,7 @@ end
 
 -- A script that catches errors would otherwise catch the one that is to end it, again and again.
 local function unless_over(...)
-    if host.is_over() then error("the script took too long, and was ended", 0) end
+    if host.is_over() then error("the script was ended", 0) end
     return ...
 end
 local coroutines = {}
@@ -232,33 +234,33 @@ metatable.__index = visible.string
 metatable.__metatable = false
 
 for name in pairs(globals) do globals[name] = nil end
-setmetatable(globals, {
+setmetatable(visible, {
     __index = function(_, name)
-        local value = visible[name]
-        if value == nil then
-            error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
-        end
-        return value
+        error("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'", 2)
     end,
-    __newindex = modified,
-    __metatable = false,
 })
+setmetatable(globals, { __index = visible, __newindex = modified, __metatable = false })
 protected[globals] = visible
 visible._G = globals
 
-local function set_global(name, value) visible[name] = value end
-
-local function run(script, sha, random)
-    seed(random)
-    local ok, result = pcall(script)
-    if ok then return result end
+local function error_reply(result, sha)
     local where = format(" script: %s, on @user_script:", sha)
     if type(result) == "table" then
         return { err = tostring(rawget(result, "err") or "ERR unknown error") .. where .. "1." }
     end
     result = tostring(result)
+    -- The host undoes a script that has passed a limit.
+    if result:find("not enough memory", 1, true) then error("not enough memory for the script", 0) end
     local line = result:match("^user_script:(%d+):") or "1"
     return { err = "ERR " .. gsub(result, "\n.*", "") .. where .. line .. "." }
 end
 
-return run, set_global
+return function(script, sha)
+    return function(host_execute, keys, args, random)
+        execute, unused_seed = host_execute, random
+        visible.KEYS, visible.ARGV = keys, args
+        local ok, result = pcall(script)
+        if ok then return result end
+        return error_reply(result, sha)
+    end
+end

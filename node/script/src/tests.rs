@@ -5,14 +5,16 @@ use super::*;
 const LIMITS: Limits = Limits { time: Duration::from_millis(300), memory: 2 << 20 };
 
 fn run(text: &str) -> Reply {
-    let mut interpreter = Interpreter::new().unwrap();
     let call = Call { text: text.as_bytes(), keys: &[b"k1", b"k2"], args: &[b"a", b"7"], limits: LIMITS, random: 1 };
-    interpreter.run(call, |args| match args {
-        [b"fail"] => Reply::error("WRONGTYPE it fails"),
-        [b"map"] => Reply::Map(vec![(Reply::text("f"), Reply::text("v"))]),
-        [b"nil"] => Reply::Nil,
-        words => Reply::Array(words.iter().map(|word| Reply::Bulk(bytes::Bytes::copy_from_slice(word))).collect()),
-    })
+    let ran = super::run(call, |args| {
+        Ok(match args {
+            [b"fail"] => Reply::error("WRONGTYPE it fails"),
+            [b"map"] => Reply::Map(vec![(Reply::text("f"), Reply::text("v"))]),
+            [b"nil"] => Reply::Nil,
+            words => Reply::Array(words.iter().map(|word| Reply::Bulk(bytes::Bytes::copy_from_slice(word))).collect()),
+        })
+    });
+    ran.result.unwrap_or_else(|reason| reason)
 }
 
 fn text(text: &str) -> String {
@@ -47,10 +49,9 @@ fn errors_of_commands_can_be_caught() {
 
 #[test]
 fn no_script_changes_what_later_ones_see() {
-    let mut interpreter = Interpreter::new().unwrap();
-    let mut run = |text: &str| {
+    let run = |text: &str| {
         let call = Call { text: text.as_bytes(), keys: &[], args: &[], limits: LIMITS, random: 1 };
-        interpreter.run(call, |_| Reply::OK)
+        super::run(call, |_| Ok(Reply::OK)).result.unwrap()
     };
     for attack in [
         "x = 1",
@@ -76,7 +77,7 @@ fn no_script_changes_what_later_ones_see() {
 #[test]
 fn a_script_ends_that_takes_too_long_or_too_much() {
     assert!(text("while true do end").contains("took longer than 300 ms"));
-    assert!(text("while true do pcall(function() while true do end end) end").contains("took too long"));
+    assert!(text("while true do pcall(function() while true do end end) end").contains("took longer than"));
     assert!(text("return string.rep('x', 1e9)").contains("memory"));
     assert!(text("local t = {} for i = 1, 1e9 do t[i] = 'x' .. i end").contains("memory"));
 }
@@ -115,7 +116,6 @@ fn patterns_match_as_in_lua() {
         "return s:gsub(p, function(one) return one ~= 'a' and '!' end, 2)",
     ];
     let lua = Lua::new();
-    let mut interpreter = Interpreter::new().unwrap();
     let mut random = 1_u64;
     let mut next = |below: usize| {
         random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -135,7 +135,7 @@ fn patterns_match_as_in_lua() {
         );
         let theirs: String = lua.load(&script).eval().unwrap();
         let call = Call { text: script.as_bytes(), keys: &[], args: &[], limits: LIMITS, random: 1 };
-        let ours = interpreter.run(call, |_| Reply::OK);
+        let ours = super::run(call, |_| Ok(Reply::OK)).result.unwrap();
         assert_eq!(ours, Reply::text(&theirs), "{script}");
         matches += usize::from(theirs != "an error" && theirs != "true|nil");
     }

@@ -3,13 +3,13 @@
 use std::{cell::Cell, rc::Rc};
 
 use bytes::Bytes;
-use mizuya_store::resp::{Protocol, Reply, double};
+use mizuya_store::resp::{Protocol, Reply, decode, double};
 use mlua::{IntoLua, Lua, MultiValue, Table, Value};
 
 use crate::limits::Watch;
 
-/// Deepest list that a script can return.
-const MAX_DEPTH: usize = 30;
+/// Deepest list that a script can return: another node has to read it, maybe as a part of a transaction's reply.
+const MAX_DEPTH: usize = decode::MAX_DEPTH - 1;
 
 /// How replies look to a script: `redis.setresp` chooses.
 pub(crate) struct Conversion {
@@ -77,12 +77,27 @@ fn field(lua: &Lua, name: &str, value: impl IntoLua) -> mlua::Result<Value> {
     Ok(Value::Table(table))
 }
 
-/// The words of a command. None: one of them is neither a string nor a number.
-pub(crate) fn arguments(args: &MultiValue) -> Option<Vec<Vec<u8>>> {
+/// A word of a command.
+pub(crate) enum Word {
+    Text(mlua::BorrowedBytes),
+    Number(String),
+}
+
+impl AsRef<[u8]> for Word {
+    fn as_ref(&self) -> &[u8] {
+        match self {
+            Self::Text(text) => text,
+            Self::Number(digits) => digits.as_bytes(),
+        }
+    }
+}
+
+/// None: one of them is neither a string nor a number.
+pub(crate) fn arguments(args: &MultiValue) -> Option<Vec<Word>> {
     let word = |arg: &Value| match arg {
-        Value::String(text) => Some(text.as_bytes().to_vec()),
-        Value::Integer(number) => Some(number.to_string().into_bytes()),
-        Value::Number(number) => Some(number_text(*number).into_bytes()),
+        Value::String(text) => Some(Word::Text(text.as_bytes())),
+        Value::Integer(number) => Some(Word::Number(number.to_string())),
+        Value::Number(number) => Some(Word::Number(number_text(*number))),
         _ => None,
     };
     args.iter().map(word).collect()

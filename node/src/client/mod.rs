@@ -32,6 +32,7 @@ mod scripts;
 mod session;
 mod step;
 mod stream;
+mod transaction_steps;
 mod walk;
 
 pub use self::{access::AccessError, listener::serve, port::ClientPort, session::MAX_IN_FLIGHT};

@@ -9,7 +9,7 @@
 use bytes::Bytes;
 use mizuya_store::{
     commands::{
-        command_table,
+        MAX_KEY_BYTES, command_table,
         transaction::{self, WatchedKey},
     },
     partition::partition_of,
@@ -18,9 +18,10 @@ use mizuya_store::{
 
 use super::step::{Step, StepKind};
 
+const RESTORE: usize = command_table::position("restore");
+
 #[derive(Debug)]
 pub(super) struct MoveSteps {
-    partitions: u16,
     source: Bytes,
     target: Bytes,
     keeps_source: bool,
@@ -38,8 +39,8 @@ enum Stage {
 }
 
 impl MoveSteps {
-    /// None: its options are those of another command.
-    pub(super) fn parse(args: &[&[u8]], partitions: u16) -> Option<Self> {
+    /// None: its arguments are wrong.
+    pub(super) fn parse(args: &[&[u8]]) -> Option<Self> {
         let [name, source, target, options @ ..] = args else { return None };
         let is_rename = name.eq_ignore_ascii_case(b"rename");
         let keeps_source = name.eq_ignore_ascii_case(b"copy");
@@ -48,16 +49,18 @@ impl MoveSteps {
             [option] if keeps_source && option.eq_ignore_ascii_case(b"replace") => true,
             _ => return None,
         };
+        if source.len().max(target.len()) > MAX_KEY_BYTES {
+            return None;
+        }
         let source = Bytes::copy_from_slice(source);
         let target = Bytes::copy_from_slice(target);
-        Some(Self { partitions, source, target, keeps_source, replaces, is_rename, stage: Stage::Read })
+        Some(Self { source, target, keeps_source, replaces, is_rename, stage: Stage::Read })
     }
 
-    pub(super) fn next_step(&self) -> Option<Step> {
-        let exec = command_table::find(b"exec")?;
+    pub(super) fn next_step(&self, partitions: u16) -> Step {
         let of_source = |args| {
-            let partition = partition_of(&self.source, self.partitions);
-            Some(Step { command: exec, partition, args, kind: StepKind::Command })
+            let partition = partition_of(&self.source, partitions);
+            Step { command: command_table::exec(), partition, args, kind: StepKind::Command }
         };
         let source = &self.source[..];
         match &self.stage {
@@ -69,8 +72,8 @@ impl MoveSteps {
                 let mut args = vec![Bytes::from_static(b"restore"), self.target.clone()];
                 args.extend([Bytes::from(ttl.to_string()), payload.clone()]);
                 args.extend(self.replaces.then(|| Bytes::from_static(b"replace")));
-                let partition = partition_of(&self.target, self.partitions);
-                Some(Step { command: command_table::find(b"restore")?, partition, args, kind: StepKind::Command })
+                let partition = partition_of(&self.target, partitions);
+                Step { command: &command_table::all()[RESTORE], partition, args, kind: StepKind::Command }
             }
             Stage::Delete { version } => {
                 let watched = WatchedKey { key: self.source.clone(), version: version.clone() };

@@ -22,6 +22,8 @@ use crate::engine::reply_router::LateReply;
 
 /// Larger collections are freed when all requests are answered, so that an idle connection takes little memory.
 const KEPT_CAPACITY: usize = 4;
+/// A command that may take long counts as so many in flight, so that a pipeline of them doesn't hold up the stream to another node.
+pub(super) const SLOW_COMMAND_WEIGHT: u32 = 32;
 const KIB: u64 = 1 << 10;
 
 /// A request that is unanswered, or whose reply waits for earlier ones.
@@ -36,15 +38,29 @@ enum State {
     Parts(Parts),
     /// All parts are answered, and other members hold some of the replies.
     Long(Box<LongReply>),
-    /// A `SCAN`, which visits one partition after the other and waits for this one.
-    Scan {
-        walk: Walk,
-        database: Database,
-        /// What the present steps ask, and what was answered.
-        asked: Vec<(Partition, Option<Reply>)>,
-        /// Number of the first of them.
-        step: u32,
-    },
+    Walking(Box<Walking>),
+}
+
+/// A command that takes several steps.
+pub(super) struct Walking {
+    pub(super) walk: Walk,
+    pub(super) database: Database,
+    /// Number of the first of the present steps.
+    pub(super) step: u32,
+    /// Where they went, and what was answered.
+    asked: Vec<(Partition, Option<Reply>)>,
+    request_bytes: u32,
+}
+
+impl Walking {
+    /// The replies to the present steps, once all are there.
+    fn take_replies(&mut self) -> Option<Vec<Reply>> {
+        if self.asked.iter().any(|(_, reply)| reply.is_none()) {
+            return None;
+        }
+        self.step += self.asked.len() as u32;
+        self.asked.drain(..).map(|(_, reply)| reply).collect()
+    }
 }
 
 /// The parts of a request. A partition with many keys or long values has several.
@@ -54,7 +70,7 @@ pub(super) struct Parts {
     pub(super) replies: SmallVec<[Option<PartReply>; 1]>,
     /// How their replies become one. None: there is only one part.
     pub(super) merge: Option<ReplyMerge>,
-    /// Most values that the reply has.
+    /// Most values that the reply has, or [`SLOW_COMMAND_WEIGHT`].
     pub(super) values: u32,
     /// Bytes of the request, which other members may keep until it is answered.
     pub(super) request_bytes: u32,
@@ -93,8 +109,8 @@ impl Parts {
 /// What to do after a reply was received.
 pub(super) enum Received {
     Nothing,
-    /// The scan of this request visits its next partition.
-    ContinueScan(u64),
+    /// All present steps of a command that takes several have these replies.
+    Steps(Vec<Reply>),
     /// Replies that other members hold are not needed, because another part of their request has failed.
     Forget(Vec<u64>),
     Close,
@@ -122,7 +138,7 @@ impl Entry {
         match &self.state {
             State::Parts(parts) => parts.replies.iter().flatten().map(PartReply::held_bytes).sum(),
             State::Long(long) => long.held_bytes(),
-            State::Ready(_) | State::Scan { .. } => 0,
+            State::Ready(_) | State::Walking(_) => 0,
         }
     }
 }
@@ -209,45 +225,44 @@ impl ReplyQueue {
         self.awaited.sent(partition, epoch);
     }
 
-    /// Adds a `SCAN`, whose first step has number 0.
-    pub(super) fn push_scan(&mut self, walk: Walk, database: Database, protocol: Protocol) {
-        self.queue.push_back(Entry { protocol, state: State::Scan { walk, database, asked: Vec::new(), step: 0 } });
-        self.unanswered += 1;
+    /// Adds a command that takes several steps, and returns the number of its request.
+    pub(super) fn push_walk(&mut self, walk: Walk, database: Database, protocol: Protocol) -> u64 {
+        let request_bytes = walk.request_bytes() as u32;
+        self.request_bytes = self.request_bytes.saturating_add(request_bytes);
+        self.unanswered += SLOW_COMMAND_WEIGHT;
+        let walking = Walking { walk, database, step: 0, asked: Vec::new(), request_bytes };
+        self.queue.push_back(Entry { protocol, state: State::Walking(Box::new(walking)) });
+        self.next_request() - 1
     }
 
-    /// The state of a `SCAN` and the number of its current step.
-    pub(super) fn scan(&mut self, request: u64) -> Option<(&mut Walk, Database, u32)> {
-        match &mut self.entry(request)?.state {
-            State::Scan { walk, database, step, .. } => Some((walk, *database, *step)),
-            _ => None,
-        }
+    pub(super) fn walking(&mut self, request: u64) -> Option<&mut Walking> {
+        if let State::Walking(walking) = &mut self.entry(request)?.state { Some(walking) } else { None }
     }
 
     /// The present steps were sent to these partitions, and some are answered already. Returns the replies, if all are.
-    pub(super) fn set_scan_sent(
+    pub(super) fn set_steps_sent(
         &mut self,
         request: u64,
         sent: Vec<(Partition, Option<Reply>)>,
         epoch: u64,
     ) -> Option<Vec<Reply>> {
-        let pending: Vec<Partition> =
-            sent.iter().filter(|(_, reply)| reply.is_none()).map(|(partition, _)| *partition).collect();
-        let State::Scan { asked, step, .. } = &mut self.entry(request)?.state else { return None };
-        if pending.is_empty() {
-            *step += sent.len() as u32;
-            return sent.into_iter().map(|(_, reply)| reply).collect();
+        for (partition, _) in sent.iter().filter(|(_, reply)| reply.is_none()) {
+            self.awaited.sent(*partition, epoch);
         }
-        *asked = sent;
-        for partition in pending {
-            self.awaited.sent(partition, epoch);
-        }
-        None
+        let walking = self.walking(request)?;
+        walking.asked = sent;
+        walking.take_replies()
     }
 
-    pub(super) fn finish_scan(&mut self, request: u64, reply: Reply, out: &mut OutputBuffer) {
-        self.unanswered -= 1;
-        self.answer(request, reply);
+    pub(super) fn finish_walk(&mut self, request: u64, reply: Reply, out: &mut OutputBuffer) -> Option<Walk> {
+        self.waiting_bytes += reply.size_hint();
+        let State::Walking(walking) = std::mem::replace(&mut self.entry(request)?.state, State::Ready(reply)) else {
+            return None;
+        };
+        self.unanswered -= SLOW_COMMAND_WEIGHT;
+        self.request_bytes = self.request_bytes.saturating_sub(walking.request_bytes);
         self.flush(out);
+        Some(walking.walk)
     }
 
     /// Stores the reply to a part. One that was received before, or is unknown, is ignored.
@@ -295,22 +310,15 @@ impl ReplyQueue {
                 self.unanswered -= parts.weight();
                 self.request_bytes = self.request_bytes.saturating_sub(parts.request_bytes);
             }
-            State::Scan { walk, asked, step, .. } => {
-                let place = request_id.part.checked_sub(*step).and_then(|at| asked.get_mut(at as usize));
-                // A page is always sent as a whole.
+            State::Walking(walking) => {
+                let place = request_id.part.checked_sub(walking.step).and_then(|at| walking.asked.get_mut(at as usize));
+                // The reply to a step is always sent as a whole.
                 let (Some((partition, answer @ None)), PartReply::Here(reply)) = (place, reply) else {
                     return Received::Nothing;
                 };
                 *answer = Some(reply);
                 self.awaited.answered(*partition);
-                if asked.iter().any(|(_, reply)| reply.is_none()) {
-                    return Received::Nothing;
-                }
-                *step += asked.len() as u32;
-                let replies = std::mem::take(asked).into_iter().filter_map(|(_, reply)| reply).collect();
-                let Some(reply) = walk.on_replies(replies) else { return Received::ContinueScan(request_id.request) };
-                self.finish_scan(request_id.request, reply, out);
-                return Received::Nothing;
+                return walking.take_replies().map_or(Received::Nothing, Received::Steps);
             }
         }
         self.merge(index, out)
@@ -354,13 +362,6 @@ impl ReplyQueue {
             self.flush(out);
         }
         Some(progress)
-    }
-
-    fn answer(&mut self, request: u64, reply: Reply) {
-        self.waiting_bytes += reply.size_hint();
-        if let Some(entry) = self.entry(request) {
-            entry.state = State::Ready(reply);
-        }
     }
 
     /// Writes the replies at the front of the queue.

@@ -1,27 +1,23 @@
 //! Scripts that use several partitions: each runs on a thread of its own, where it may wait for other nodes. Its commands run one by one.
 
-use std::{cell::RefCell, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use mizuya_cluster::{effects::Effects, origin::RequestId};
-use mizuya_script::{Call, Interpreter, Limits};
+use mizuya_script::{Call, Limits};
 use mizuya_store::{
-    commands::{Args, Database, borrow_args, command_table::Command, script},
+    commands::{Args, Database, borrow_args, command_table::Command, script, transaction::only_partition},
     resp::Reply,
 };
 use tokio::{runtime::Handle, sync::Semaphore, task::spawn_blocking};
 
-use super::access::authorize_script;
+use super::{access::authorize_script, moving::MoveSteps};
 use crate::engine::{Engine, local_client::LocalClient};
 
-const LIMITS: Limits = Limits { time: Duration::from_secs(5), memory: 32 << 20 };
-/// So many run at a time. Others wait.
-const MAX_THREADS: usize = 8;
+const MAX_TIME: Duration = Duration::from_secs(5);
+/// So many run at a time. Others wait. Together they may take as much memory as two of the longest values.
+const MAX_THREADS: usize = 4;
 static THREADS: Semaphore = Semaphore::const_new(MAX_THREADS);
-
-thread_local! {
-    static INTERPRETER: RefCell<Option<Interpreter>> = const { RefCell::new(None) };
-}
 
 /// Runs a script, and answers this request with its reply.
 pub(super) fn run(
@@ -46,22 +42,32 @@ fn run_here(client: &LocalClient, runtime: &Handle, runs: &Command, args: &Args<
         Ok(request) => request,
         Err(error) => return error,
     };
-    let call =
-        Call { text: request.text, keys: request.keys, args: request.args, limits: LIMITS, random: rand::random() };
-    INTERPRETER.with_borrow_mut(|interpreter| {
-        let interpreter = match Interpreter::get_or_create(interpreter) {
-            Ok(interpreter) => interpreter,
-            Err(error) => return error,
-        };
-        interpreter.run(call, |args| {
-            if let Some(reply) = script::answer_at_once(args, client.clock()) {
-                return reply;
-            }
-            let authorize: script::Authorize = authorize_script;
-            match script::command(request.permissions, runs, args, Some(&authorize)) {
-                Ok(command) => runtime.block_on(client.execute(database, command, args)),
-                Err(error) => error,
-            }
+    let limits = Limits::new(MAX_TIME, 2 * client.engine().node().max_value() / MAX_THREADS);
+    let call = Call { text: request.text, keys: request.keys, args: request.args, limits, random: rand::random() };
+    let ran = mizuya_script::run(call, |args| {
+        if let Some(reply) = script::answer_at_once(args, client.engine().clock()) {
+            return Ok(reply);
+        }
+        let authorize: script::Authorize = authorize_script;
+        Ok(match script::command(request.permissions, runs, args, Some(&authorize)) {
+            Ok(command) => runtime.block_on(execute(client, database, command, args)),
+            Err(error) => error,
         })
-    })
+    });
+    ran.result.unwrap_or_else(|reason| reason)
+}
+
+async fn execute(client: &LocalClient, database: Database, command: &'static Command, args: &Args<'_>) -> Reply {
+    let partitions = client.engine().partitions();
+    let moves = command.moves_value() && only_partition(command, args, partitions).is_none();
+    let Some(mut steps) = moves.then(|| MoveSteps::parse(args)).flatten() else {
+        return client.execute(database, command, args).await;
+    };
+    loop {
+        let step = steps.next_step(partitions);
+        let reply = client.call_database(database, step.command, step.partition, &borrow_args(&step.args)).await;
+        if let Some(reply) = steps.on_reply(reply) {
+            return reply;
+        }
+    }
 }

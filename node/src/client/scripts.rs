@@ -1,29 +1,69 @@
 //! Scripts by name: `EVALSHA` and `SCRIPT`.
 //!
-//! A node remembers the scripts that its clients have sent. Those of `SCRIPT LOAD` are also entries of a hidden map, where every node finds
-//! them: behind one address, a client's next command may reach another node.
+//! Scripts are entries of a hidden map, where every node finds them: behind one address, a client's next command may reach another node.
+//! Each node also remembers those that its clients use.
 
-use std::collections::HashMap;
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
 
 use bytes::Bytes;
 use mizuya_script::sha;
 use mizuya_store::{
     commands::{
+        Access, Args, borrow_args,
         command_table::{self, Command},
-        script,
+        copy_args, script,
     },
     partition::{Partition, partition_of},
     resp::Reply,
 };
 use parking_lot::Mutex;
+use smallvec::SmallVec;
 
 use super::step::{Step, StepKind};
 
-/// Bytes of scripts that a node remembers. Then it forgets all of them: their clients send them again.
+/// Bytes of scripts that a node remembers. Then it forgets all of them, and finds them in the hidden map again.
 const MAX_REMEMBERED: usize = 8 << 20;
+/// Bytes of each beside its text.
+const SCRIPT_OVERHEAD: usize = 200;
+/// For how many seconds the hidden map has a script that came with `EVAL`. Some applications make a new one for each call.
+const EVAL_TTL: &[u8] = b"3600";
 const GET: usize = command_table::position("get");
 const SET: usize = command_table::position("set");
 const EXISTS: usize = command_table::position("exists");
+const EVAL: usize = command_table::position("eval");
+const EVAL_RO: usize = command_table::position("eval_ro");
+
+#[derive(Debug)]
+pub(super) struct Script {
+    pub(super) name: Bytes,
+    pub(super) text: Bytes,
+    has_stayed: AtomicBool,
+    has_left: AtomicBool,
+}
+
+impl Script {
+    /// Whether it has always stayed in the partition of its keys. Then later commands of a pipeline need not wait for it.
+    pub(super) fn stays_in_its_partition(&self) -> bool {
+        self.has_stayed.load(Ordering::Relaxed) && !self.has_left.load(Ordering::Relaxed)
+    }
+
+    /// Learns from the reply of that partition. Returns whether the script has to run again, on a thread of its own.
+    pub(super) fn needs_other_partitions(&self, reply: &Reply) -> bool {
+        let needs_others = script::is_elsewhere(reply);
+        if needs_others {
+            self.has_left.store(true, Ordering::Relaxed);
+        } else if !reply.is_error() {
+            self.has_stayed.store(true, Ordering::Relaxed);
+        }
+        needs_others
+    }
+}
 
 /// The scripts that this node remembers.
 #[derive(Debug, Default)]
@@ -31,28 +71,32 @@ pub(super) struct Scripts(Mutex<Remembered>);
 
 #[derive(Debug, Default)]
 struct Remembered {
-    texts: HashMap<Bytes, Bytes>,
+    by_name: HashMap<Bytes, Arc<Script>>,
     bytes: usize,
 }
 
 impl Scripts {
-    /// Returns the name of a script.
-    pub(super) fn remember(&self, text: &[u8]) -> Bytes {
+    pub(super) fn remember(&self, text: &[u8]) -> Arc<Script> {
         let name = Bytes::from(sha(text));
         let mut remembered = self.0.lock();
-        if remembered.bytes + text.len() > MAX_REMEMBERED {
+        if remembered.bytes > MAX_REMEMBERED {
             *remembered = Remembered::default();
         }
-        let Remembered { texts, bytes } = &mut *remembered;
-        texts.entry(name.clone()).or_insert_with(|| {
-            *bytes += text.len();
-            Bytes::copy_from_slice(text)
-        });
-        name
+        let Remembered { by_name, bytes } = &mut *remembered;
+        let new = || {
+            *bytes += text.len() + SCRIPT_OVERHEAD;
+            Arc::new(Script {
+                name: name.clone(),
+                text: Bytes::copy_from_slice(text),
+                has_stayed: false.into(),
+                has_left: false.into(),
+            })
+        };
+        by_name.entry(name.clone()).or_insert_with(new).clone()
     }
 
-    pub(super) fn find(&self, name: &[u8]) -> Option<Bytes> {
-        self.0.lock().texts.get(&name.to_ascii_lowercase()[..]).cloned()
+    pub(super) fn find(&self, name: &[u8]) -> Option<Arc<Script>> {
+        self.0.lock().by_name.get(&name.to_ascii_lowercase()[..]).cloned()
     }
 
     pub(super) fn forget_all(&self) {
@@ -60,125 +104,114 @@ impl Scripts {
     }
 }
 
-/// What a command about scripts still has to do.
-#[derive(Debug)]
-pub(super) struct ScriptSteps {
-    partitions: u16,
-    purpose: Purpose,
+/// Gives `send` a client's call of a script as a partition takes it: with the text, and with the permissions of a user who may not do
+/// everything.
+pub(super) fn with_text<T>(
+    command: &Command,
+    args: &Args<'_>,
+    text: &[u8],
+    permissions: Option<&str>,
+    send: impl FnOnce(&'static Command, &Args<'_>) -> T,
+) -> T {
+    let command = &command_table::all()[if command.access == Access::Read { EVAL_RO } else { EVAL }];
+    let restricted = permissions.map(|permissions| script::restricted(text, permissions));
+    let mut args = SmallVec::<[&[u8]; 8]>::from_slice(args);
+    args[0] = command.name.as_bytes();
+    args[1] = restricted.as_deref().unwrap_or(text);
+    send(command, &args)
 }
 
+/// The step that reads a script's text from the hidden map.
+pub(super) fn find_text(name: &[u8], partitions: u16) -> Step {
+    in_hidden_map(GET, name, &[], partitions)
+}
+
+fn in_hidden_map(command: usize, name: &[u8], more: &Args<'_>, partitions: u16) -> Step {
+    let command = &command_table::all()[command];
+    let name = name.to_ascii_lowercase();
+    let args = copy_args(&[&[command.name.as_bytes(), &name], more].concat());
+    Step { command, partition: partition_of(&name, partitions), args, kind: StepKind::AboutScripts }
+}
+
+/// `SCRIPT LOAD` and `SCRIPT EXISTS`.
 #[derive(Debug)]
-enum Purpose {
-    /// `SCRIPT LOAD`
-    Load { name: Bytes, text: Bytes },
-    /// `SCRIPT EXISTS`
+pub(super) enum ScriptControl {
+    Load(Arc<Script>),
     Exists { names: Vec<Bytes>, found: Vec<Reply> },
-    /// `EVALSHA`: finds the text.
-    Find { name: Bytes, call: ScriptCall },
-    /// And runs it.
-    Run { text: Bytes, call: ScriptCall },
-    /// On a thread of its own, because it uses several partitions.
-    RunElsewhere { text: Bytes, call: ScriptCall },
 }
 
-/// A script that is to be run once its text is known.
-#[derive(Clone, Debug)]
-pub(super) struct ScriptCall {
-    /// `EVAL` or `EVAL_RO`.
-    pub(super) command: &'static Command,
-    pub(super) partition: Partition,
-    /// What follows the text.
-    pub(super) args: Vec<Bytes>,
-    /// Of a user who may not do everything.
-    pub(super) permissions: Option<String>,
-}
-
-impl ScriptCall {
-    /// The arguments with the text.
-    pub(super) fn request(&self, text: &Bytes) -> Vec<Bytes> {
-        let text = match &self.permissions {
-            Some(permissions) => script::restricted(text, permissions).into(),
-            None => text.clone(),
-        };
-        let name = Bytes::from_static(self.command.name.as_bytes());
-        [name, text].into_iter().chain(self.args.iter().cloned()).collect()
-    }
-}
-
-pub(super) fn no_script() -> Reply {
-    Reply::error("NOSCRIPT No matching script. Please use EVAL.")
-}
-
-impl ScriptSteps {
-    pub(super) fn load(partitions: u16, name: Bytes, text: Bytes) -> Self {
-        Self { partitions, purpose: Purpose::Load { name, text } }
-    }
-
-    pub(super) fn exists(partitions: u16, names: Vec<Bytes>) -> Self {
-        Self { partitions, purpose: Purpose::Exists { names, found: Vec::new() } }
-    }
-
-    pub(super) fn find(partitions: u16, name: Bytes, call: ScriptCall) -> Self {
-        Self { partitions, purpose: Purpose::Find { name, call } }
-    }
-
-    pub(super) fn run(partitions: u16, text: Bytes, call: ScriptCall) -> Self {
-        Self { partitions, purpose: Purpose::Run { text, call } }
-    }
-
-    pub(super) fn next_step(&self) -> Option<Step> {
-        let about_script = |command: usize, name: &Bytes, value: Option<&Bytes>| {
-            let command = &command_table::all()[command];
-            let mut args = vec![Bytes::from_static(command.name.as_bytes()), name.clone()];
-            args.extend(value.cloned());
-            Some(Step { command, partition: partition_of(name, self.partitions), args, kind: StepKind::AboutScripts })
-        };
-        match &self.purpose {
-            Purpose::Load { name, text } => about_script(SET, name, Some(text)),
-            Purpose::Exists { names, found } => about_script(EXISTS, names.get(found.len())?, None),
-            Purpose::Find { name, .. } => about_script(GET, name, None),
-            Purpose::Run { text, call } | Purpose::RunElsewhere { text, call } => Some(Step {
-                command: call.command,
-                partition: call.partition,
-                args: call.request(text),
-                kind: if matches!(self.purpose, Purpose::Run { .. }) {
-                    StepKind::Command
-                } else {
-                    StepKind::ScriptThread
-                },
-            }),
+impl ScriptControl {
+    pub(super) fn next_step(&self, partitions: u16) -> Step {
+        match self {
+            Self::Load(script) => in_hidden_map(SET, &script.name, &[&script.text], partitions),
+            Self::Exists { names, found } => in_hidden_map(EXISTS, &names[found.len()], &[], partitions),
         }
     }
 
     pub(super) fn on_reply(&mut self, reply: Reply) -> Option<Reply> {
-        if let Purpose::Run { text, call } = &self.purpose
-            && script::is_elsewhere(&reply)
-        {
-            self.purpose = Purpose::RunElsewhere { text: text.clone(), call: call.clone() };
-            return None;
-        }
-        if reply.is_error() {
-            return Some(reply);
-        }
-        match &mut self.purpose {
-            Purpose::Load { name, .. } => Some(Reply::Bulk(name.clone())),
-            Purpose::Exists { names, found } => {
+        match self {
+            _ if reply.is_error() => Some(reply),
+            Self::Load(script) => Some(Reply::Bulk(script.name.clone())),
+            Self::Exists { names, found } => {
                 found.push(reply);
-                (found.len() == names.len()).then(|| self.reply())
+                (found.len() == names.len()).then(|| Reply::Array(std::mem::take(found)))
             }
-            Purpose::Find { call, .. } => {
-                let Reply::Bulk(text) = reply else { return Some(no_script()) };
-                self.purpose = Purpose::Run { text, call: call.clone() };
-                None
+        }
+    }
+}
+
+/// `EVAL` or a relative, on its way.
+#[derive(Debug)]
+pub(super) struct ScriptCall {
+    pub(super) command: &'static Command,
+    pub(super) args: Vec<Bytes>,
+    pub(super) permissions: Option<String>,
+    /// Of all its keys. None: it runs on a thread of its own.
+    pub(super) partition: Option<Partition>,
+    pub(super) stage: Stage,
+}
+
+#[derive(Debug)]
+pub(super) enum Stage {
+    /// This node doesn't know the name.
+    Find,
+    /// This node didn't know the text, so the others may not either.
+    Store(Arc<Script>),
+    Run(Arc<Script>),
+}
+
+impl ScriptCall {
+    pub(super) fn next_step(&self, partitions: u16) -> Step {
+        match &self.stage {
+            Stage::Find => find_text(&self.args[1], partitions),
+            Stage::Store(script) => {
+                in_hidden_map(SET, &script.name, &[&script.text, b"NX", b"EX", EVAL_TTL], partitions)
             }
-            Purpose::Run { .. } | Purpose::RunElsewhere { .. } => Some(reply),
+            Stage::Run(script) => {
+                let kind = if self.partition.is_some() { StepKind::Command } else { StepKind::ScriptThread };
+                let partition = self.partition.unwrap_or(Partition(0));
+                with_text(
+                    self.command,
+                    &borrow_args(&self.args),
+                    &script.text,
+                    self.permissions.as_deref(),
+                    |command, args| Step { command, partition, args: copy_args(args), kind },
+                )
+            }
         }
     }
 
-    pub(super) fn reply(&mut self) -> Reply {
-        match &mut self.purpose {
-            Purpose::Exists { found, .. } => Reply::Array(std::mem::take(found)),
-            _ => no_script(),
+    pub(super) fn on_reply(&mut self, reply: Reply, scripts: &Scripts) -> Option<Reply> {
+        match (&self.stage, reply) {
+            (Stage::Find, Reply::Bulk(text)) => self.stage = Stage::Run(scripts.remember(&text)),
+            (Stage::Find, Reply::Nil) => return Some(script::no_script()),
+            // If that has failed, a client sends the text again when it needs to.
+            (Stage::Store(script), _) => self.stage = Stage::Run(script.clone()),
+            (Stage::Run(script), reply) if self.partition.is_some() && script.needs_other_partitions(&reply) => {
+                self.partition = None
+            }
+            (_, reply) => return Some(reply),
         }
+        None
     }
 }

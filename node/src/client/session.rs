@@ -14,6 +14,7 @@ mod parsing;
 mod permissions;
 mod scripts;
 mod transactions;
+mod walks;
 
 use std::{io, sync::Arc};
 
@@ -34,7 +35,8 @@ use self::{
     long_list::is_long_list,
     many_keys::Unsent,
     parsing::{Group, KeyCommand, Kind, Parsed, limits},
-    transactions::{Transaction, TransactionPart, Watch},
+    transactions::{TransactionPart, TransactionState},
+    walks::Barrier,
 };
 use super::{
     access::{CommandRate, Login},
@@ -42,6 +44,7 @@ use super::{
     long_reply::Progress,
     port::PortContext,
     reply_queue::{Received, ReplyQueue},
+    walk::Walk,
 };
 use crate::{
     engine::{Batch, reply_router::LateReply},
@@ -102,29 +105,27 @@ pub(super) struct Session {
     parser: RequestParser,
     replies: ReplyQueue,
     output: OutputBuffer,
-    held: Option<Box<Held>>,
-    unsent: Option<Box<Unsent>>,
-    /// None for nearly all clients, because an idle connection should take little memory.
-    unfinished: Option<Box<Unfinished>>,
-    transaction: Option<Box<Transaction>>,
+    backlog: Backlog,
+    transaction: TransactionState,
     login: Login,
     end: End,
+    charged: Charged,
+}
+
+/// What can't be done now. Boxed, because an idle connection should take little memory.
+#[derive(Default)]
+struct Backlog {
+    held: Option<Box<Held>>,
+    unsent: Option<Box<Unsent>>,
+    barrier: Barrier,
     /// A long reply goes on when the client has read what is written of it.
     waits_for_reader: bool,
     /// The limits did not allow to execute all of the input.
     is_stopped: bool,
-    charged: Charged,
+    /// The last commands took long, so other clients of this thread go first.
+    yields: bool,
     /// A drill makes the client wait for its replies.
     delayed_until: Option<Box<Instant>>,
-}
-
-/// What goes on later.
-#[derive(Default)]
-struct Unfinished {
-    /// Requests for all keys, which go on after other clients of this thread.
-    paused_scans: Vec<u64>,
-    /// Keys that must not change before `EXEC`.
-    watched: Vec<Watch>,
 }
 
 impl Session {
@@ -140,15 +141,10 @@ impl Session {
             login,
             replies: ReplyQueue::default(),
             output: OutputBuffer::default(),
-            held: None,
-            unsent: None,
-            unfinished: None,
-            transaction: None,
+            backlog: Backlog::default(),
+            transaction: TransactionState::default(),
             end: End::Open,
-            waits_for_reader: false,
-            is_stopped: false,
             charged: Charged::default(),
-            delayed_until: None,
         }
     }
 
@@ -171,26 +167,26 @@ impl Session {
 
     /// Whether every command has its reply; replies may still wait to be written.
     pub(super) fn is_answered(&self) -> bool {
-        self.replies.is_empty() && self.held.is_none()
+        self.replies.is_empty() && self.backlog.held.is_none()
     }
 
     pub(super) fn wants_input(&self) -> bool {
-        self.accepts_commands() && self.held.is_none()
+        self.accepts_commands() && self.backlog.held.is_none()
     }
 
     /// Whether the last call of [`Session::process`] has left commands in the input.
     pub(super) fn is_stopped(&self) -> bool {
-        self.is_stopped
+        self.backlog.is_stopped
     }
 
     /// Whether [`Session::process`] can do more now: the client has read its replies, or there is memory again.
     pub(super) fn can_go_on(&self) -> bool {
-        self.is_stopped && self.wants_input() || self.waits_for_reader && !self.has_output()
+        self.backlog.is_stopped && self.wants_input() || self.backlog.waits_for_reader && !self.has_output()
     }
 
     /// Bytes of commands that were taken from the input and are not answered.
     pub(super) fn kept_bytes(&self) -> usize {
-        let held = self.held.as_ref().map_or(0, |held| held.bytes);
+        let held = self.backlog.held.as_ref().map_or(0, |held| held.bytes);
         self.queued_bytes() + held + self.replies.request_bytes()
     }
 
@@ -219,18 +215,18 @@ impl Session {
 
     /// Whether a long reply goes on only when the client has read more.
     pub(super) fn waits_for_reader(&self) -> bool {
-        self.waits_for_reader
+        self.backlog.waits_for_reader
     }
 
     /// Whether a drill holds back replies.
     #[inline]
     pub(super) fn is_delayed(&mut self) -> bool {
-        self.delayed_until.take_if(|until| **until <= Instant::now());
-        self.delayed_until.is_some()
+        self.backlog.delayed_until.take_if(|until| **until <= Instant::now());
+        self.backlog.delayed_until.is_some()
     }
 
     pub(super) fn delayed_until(&self) -> Option<Instant> {
-        self.delayed_until.as_deref().copied()
+        self.backlog.delayed_until.as_deref().copied()
     }
 
     #[cold]
@@ -241,7 +237,7 @@ impl Session {
         let delay = self.port.engine.node().protection().read_delay(command, &group.args[args.clone()]);
         if !delay.is_zero() {
             // Not longer because of later commands: they could hold back the first reply for ever.
-            self.delayed_until.get_or_insert_with(|| Box::new(Instant::now() + delay));
+            self.backlog.delayed_until.get_or_insert_with(|| Box::new(Instant::now() + delay));
         }
     }
 
@@ -282,7 +278,8 @@ impl Session {
     pub(super) fn accepts_commands(&self) -> bool {
         let unread = self.unread_bytes();
         self.end == End::Open
-            && self.unsent.is_none()
+            && self.backlog.unsent.is_none()
+            && self.backlog.barrier == Barrier::None
             && self.replies.in_flight() < MAX_IN_FLIGHT
             && unread + self.replies.held_bytes() < self.port.memory.replies.most()
             && (unread < MAX_UNREAD_BEFORE_LOGIN || self.login.is_authenticated())
@@ -292,14 +289,18 @@ impl Session {
     /// Executes the commands in `input` as far as limits allow. Returns how many bytes they took.
     pub(super) fn process(&mut self, input: &[u8]) -> usize {
         self.continue_long_reply();
-        self.continue_paused_scans();
+        self.backlog.yields = false;
         self.charge_memory();
         if !self.login.refresh(&self.port.access) {
             self.end = End::AfterReplies;
         }
-        if input.is_empty() && self.held.is_none() && self.unsent.is_none() {
+        if input.is_empty()
+            && self.backlog.held.is_none()
+            && self.backlog.unsent.is_none()
+            && self.backlog.barrier != Barrier::Paused
+        {
             self.client.set_buffered(0, self.output.remaining());
-            self.is_stopped = false;
+            self.backlog.is_stopped = false;
             return 0;
         }
         let mut batch = self.port.engine.batch();
@@ -308,14 +309,16 @@ impl Session {
         let mut taken = 0;
         let delays_reads = self.port.engine.node().protection().delays_reads();
         let mut group = Group { commands: SmallVec::new(), args: SmallVec::new(), inline: Vec::new() };
+        self.resume_paused_walk(&mut batch);
         self.send_next_parts(&mut batch);
         loop {
             if let Some(command) = self.execute_held(&mut batch) {
                 last = Some(command);
-                executed += u64::from(self.held.is_none());
+                executed += u64::from(self.backlog.held.is_none());
             }
-            self.is_stopped = self.held.is_some() || !self.accepts_commands();
-            if self.is_stopped {
+            self.backlog.is_stopped =
+                self.backlog.held.is_some() || !self.accepts_commands() || batch.effects.took_long();
+            if self.backlog.is_stopped {
                 break;
             }
             self.parse_group(&input[taken..], &mut group);
@@ -324,7 +327,7 @@ impl Session {
             }
             self.prefetch(&mut group.commands);
             for parsed in &group.commands {
-                if self.held.is_some() || !self.accepts_commands() {
+                if self.backlog.held.is_some() || !self.accepts_commands() || batch.effects.took_long() {
                     // The rest of the group is parsed again later.
                     self.parser.reset();
                     break;
@@ -335,7 +338,7 @@ impl Session {
                 let command = self.execute_parsed(&mut batch, &group, parsed);
                 taken += parsed.length;
                 let is_command = !matches!(parsed.kind, Kind::Empty | Kind::ProtocolError(_));
-                executed += u64::from(is_command && self.held.is_none());
+                executed += u64::from(is_command && self.backlog.held.is_none());
                 last = command.or(last);
             }
         }
@@ -348,13 +351,14 @@ impl Session {
         }
         self.client.set_buffered(input.len() - taken, self.output.remaining());
         self.charge_memory();
+        self.backlog.yields = batch.effects.took_long();
         self.port.engine.apply(batch.effects);
         taken
     }
 
     /// Executes a command of a group, or holds it if it must wait. Returns its entry in the command table, if it has one.
     fn execute_parsed(&mut self, batch: &mut Batch, group: &Group<'_>, parsed: &Parsed) -> Option<&'static Command> {
-        let is_special = !self.login.may_do_everything() || self.transaction.is_some();
+        let is_special = !self.login.may_do_everything() || self.is_in_transaction();
         if is_special
             && let Kind::OneKey(KeyCommand { command, .. }, args) | Kind::Other(command, args) = &parsed.kind
             && self.refuses_or_queues(batch, command, &group.args[args.clone()])
@@ -396,7 +400,7 @@ impl Session {
     fn hold(&mut self, command: &'static Command, args: &Args<'_>) {
         let bytes = size(args) as usize;
         let args = if is_long_list(command, args.len()) { copy_together(args) } else { copy_args(args) };
-        self.held = Some(Box::new(Held { command, args, read: 0, part: TransactionPart::None, bytes }));
+        self.backlog.held = Some(Box::new(Held { command, args, read: 0, part: TransactionPart::None, bytes }));
     }
 
     /// Executes the command that is held, or a part of it, if it need not wait any longer. The same for those after it in a
@@ -404,12 +408,16 @@ impl Session {
     fn execute_held(&mut self, batch: &mut Batch) -> Option<&'static Command> {
         let mut last = None;
         let mut executed = 0;
-        while self.held.is_some() && self.unsent.is_none() {
+        while self.backlog.held.is_some()
+            && self.backlog.unsent.is_none()
+            && self.backlog.barrier == Barrier::None
+            && !batch.effects.took_long()
+        {
             if self.end == End::Open && !self.accepts_commands() {
-                self.waits_for_reader |= self.has_output();
+                self.backlog.waits_for_reader |= self.has_output();
                 break;
             }
-            let Some(mut held) = self.held.take() else { break };
+            let Some(mut held) = self.backlog.held.take() else { break };
             if self.end != End::Open && !matches!(held.part, TransactionPart::None) {
                 // The user is gone, and the client may have a part of the reply.
                 self.end = End::Broken;
@@ -417,30 +425,41 @@ impl Session {
             }
             let command = held.command;
             last = Some(command);
-            if self.refuses_held(batch, &held) {
-                self.held = held.part.next();
+            if let TransactionPart::OneOf(remaining) = &mut held.part
+                && let Some(reply) = remaining.take_reply()
+            {
+                self.answer(reply);
+                self.backlog.held = held.part.next();
                 continue;
             }
-            let outcome = if let TransactionPart::Whole(partition) = held.part {
-                self.execute_on_partition(
+            if self.refuses_held(batch, &held) {
+                self.backlog.held = held.part.next();
+                continue;
+            }
+            let outcome = match held.part {
+                TransactionPart::First(_) if !self.may_begin_walk() => Outcome::MustWait,
+                TransactionPart::First(first) => {
+                    // At its end, it leaves the next command here.
+                    self.begin_walk(batch, Walk::Transaction(first));
+                    continue;
+                }
+                TransactionPart::Whole(partition) => self.execute_on_partition(
                     batch,
                     KeyCommand { command, partition, hint: None },
                     &borrow_args(&held.args),
-                )
-            } else if is_long_list(command, held.args.len()) {
-                self.read_list(batch, &mut held)
-            } else {
-                self.execute(batch, command, &borrow_args(&held.args))
+                ),
+                _ if is_long_list(command, held.args.len()) => self.read_list(batch, &mut held),
+                _ => self.execute(batch, command, &borrow_args(&held.args)),
             };
             if outcome == Outcome::MustWait {
-                self.held = Some(held);
+                self.backlog.held = Some(held);
                 break;
             }
-            self.held = held.part.next();
+            self.backlog.held = held.part.next();
             executed += 1;
             if executed == MAX_IN_FLIGHT {
                 // Other clients of this thread go first.
-                self.waits_for_reader = self.held.is_some();
+                self.backlog.waits_for_reader = self.backlog.held.is_some();
                 break;
             }
         }
@@ -474,11 +493,7 @@ impl Session {
     /// A reply that was not ready at once has arrived.
     pub(super) fn receive_reply(&mut self, request_id: RequestId, reply: LateReply) {
         match self.replies.receive(request_id, reply, &mut self.output) {
-            Received::ContinueScan(request) => {
-                let mut batch = self.port.engine.batch();
-                self.continue_scan(&mut batch, request);
-                self.port.engine.apply(batch.effects);
-            }
+            Received::Steps(replies) => self.continue_walk(request_id.request, replies),
             Received::Forget(held) => held.into_iter().for_each(|id| self.port.engine.fetch_reply(id, 0)),
             Received::Close if self.output.remaining() > MAX_UNREAD_WHEN_FULL => self.end = End::Broken,
             // A client that was to lose its connection may have read its replies meanwhile.
@@ -488,28 +503,18 @@ impl Session {
 
     /// Whether a command goes on after other clients of this thread.
     pub(super) fn goes_on_later(&self) -> bool {
-        self.has_next_step() || self.unfinished.as_ref().is_some_and(|unfinished| !unfinished.paused_scans.is_empty())
-    }
-
-    fn continue_paused_scans(&mut self) {
-        let paused = self.unfinished.as_mut().map(|unfinished| std::mem::take(&mut unfinished.paused_scans));
-        let Some(paused) = paused.filter(|paused| !paused.is_empty()) else { return };
-        let mut batch = self.port.engine.batch();
-        for request in paused {
-            self.continue_scan(&mut batch, request);
-        }
-        self.port.engine.apply(batch.effects);
+        self.has_next_step() || self.backlog.yields || self.backlog.barrier == Barrier::Paused
     }
 
     /// Writes more of a long reply if the client has read what was written, and asks for more of it.
     fn continue_long_reply(&mut self) {
-        self.waits_for_reader = false;
+        self.backlog.waits_for_reader = false;
         while let Some(progress) = self.replies.write_long(&mut self.output, self.port.memory.window()) {
             match progress {
                 Progress::Done => {}
                 Progress::Wait => return,
                 Progress::Full => {
-                    self.waits_for_reader = true;
+                    self.backlog.waits_for_reader = true;
                     return;
                 }
                 Progress::Fetch { id, bytes } => return self.port.engine.fetch_reply(id, bytes),

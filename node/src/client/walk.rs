@@ -1,19 +1,18 @@
 //! Commands that take several steps, one after the other. Each is in one partition, or in some at the same time.
+//!
+//! Nobody knows in advance which partitions they visit. So such a command begins when the earlier ones of its connection are answered, and
+//! later ones wait for it (rule F2, order of commands). Otherwise `RENAME a b` and `GET b` in one pipeline would find nothing.
 
-use std::sync::Arc;
-
-use bytes::Bytes;
 use mizuya_store::{
     commands::{command_table, scan::ClusterScan},
-    partition::partition_of,
     resp::Reply,
 };
-use parking_lot::Mutex;
 
 use super::{
     moving::MoveSteps,
-    scripts::ScriptSteps,
+    scripts::{ScriptCall, ScriptControl, Scripts},
     step::{Step, StepKind},
+    transaction_steps::{FirstPart, WatchSteps},
 };
 
 /// A command on its way. Each step's reply decides on the next one.
@@ -21,56 +20,17 @@ use super::{
 pub(super) enum Walk {
     /// `SCAN` and `KEYS`.
     Scan(ClusterScan),
-    /// `EVALSHA` and `SCRIPT`, if this node doesn't know the script.
-    Script(ScriptSteps),
+    Script(ScriptCall),
+    ScriptControl(ScriptControl),
     Watch(WatchSteps),
+    Transaction(FirstPart),
     /// `RENAME` and the like, between partitions.
     Move(MoveSteps),
 }
 
-/// Versions of keys, in their order.
-pub(super) type Versions = Arc<Mutex<Vec<Bytes>>>;
-
-/// `WATCH`: asks for the version of each key.
-#[derive(Debug)]
-pub(super) struct WatchSteps {
-    partitions: u16,
-    keys: Vec<Bytes>,
-    versions: Versions,
-}
-
-impl WatchSteps {
-    pub(super) fn new(partitions: u16, keys: Vec<Bytes>) -> Self {
-        Self { partitions, keys, versions: Versions::default() }
-    }
-
-    pub(super) fn versions(&self) -> Versions {
-        self.versions.clone()
-    }
-
-    fn next_step(&self) -> Option<Step> {
-        let key = self.keys.get(self.versions.lock().len())?;
-        let command = command_table::watch();
-        let args = vec![Bytes::from_static(command.name.as_bytes()), key.clone()];
-        Some(Step { command, partition: partition_of(key, self.partitions), args, kind: StepKind::Command })
-    }
-
-    fn on_reply(&self, reply: Reply) -> Option<Reply> {
-        let mut versions = self.versions.lock();
-        let found = if let Reply::Array(items) = &reply { items.first() } else { None };
-        let Some(Reply::Bulk(version)) = found else {
-            // No key ever has this version, so `EXEC` will execute nothing.
-            versions.resize(self.keys.len(), Bytes::from_static(b"unknown"));
-            return Some(reply);
-        };
-        versions.push(version.clone());
-        (versions.len() == self.keys.len()).then_some(Reply::OK)
-    }
-}
-
 impl Walk {
-    /// What is to be done at the same time. Nothing: [`Walk::reply`] has the reply.
-    pub(super) fn next_steps(&self) -> Vec<Step> {
+    /// What is to be done at the same time.
+    pub(super) fn next_steps(&self, partitions: u16) -> Vec<Step> {
         match self {
             Self::Scan(scan) => {
                 let step = |(partition, args)| Step {
@@ -81,32 +41,38 @@ impl Walk {
                 };
                 scan.next_requests().into_iter().map(step).collect()
             }
-            Self::Script(steps) => steps.next_step().into_iter().collect(),
-            Self::Watch(steps) => steps.next_step().into_iter().collect(),
-            Self::Move(steps) => steps.next_step().into_iter().collect(),
+            Self::Script(call) => vec![call.next_step(partitions)],
+            Self::ScriptControl(control) => vec![control.next_step(partitions)],
+            Self::Watch(steps) => vec![steps.next_step(partitions)],
+            Self::Transaction(part) => vec![part.next_step(partitions)],
+            Self::Move(steps) => vec![steps.next_step(partitions)],
         }
     }
 
     /// Returns the client's reply once it is complete.
-    pub(super) fn on_replies(&mut self, mut replies: Vec<Reply>) -> Option<Reply> {
+    pub(super) fn on_replies(&mut self, mut replies: Vec<Reply>, scripts: &Scripts) -> Option<Reply> {
         match self {
+            Self::Scan(scan) if replies.is_empty() => Some(scan.reply()),
             Self::Scan(scan) => scan.on_replies(replies),
-            Self::Script(steps) => steps.on_reply(replies.pop()?),
+            Self::Script(call) => call.on_reply(replies.pop()?, scripts),
+            Self::ScriptControl(control) => control.on_reply(replies.pop()?),
             Self::Watch(steps) => steps.on_reply(replies.pop()?),
+            Self::Transaction(part) => part.on_reply(replies.pop()?, scripts),
             Self::Move(steps) => steps.on_reply(replies.pop()?),
-        }
-    }
-
-    pub(super) fn reply(&mut self) -> Reply {
-        match self {
-            Self::Scan(scan) => scan.reply(),
-            Self::Script(steps) => steps.reply(),
-            Self::Watch(_) | Self::Move(_) => Reply::OK,
         }
     }
 
     /// Whether other clients should have their turn before the next step.
     pub(super) fn pauses(&mut self) -> bool {
         if let Self::Scan(scan) = self { scan.pauses() } else { false }
+    }
+
+    /// About how many bytes of the client's request it keeps.
+    pub(super) fn request_bytes(&self) -> usize {
+        match self {
+            Self::Script(call) => call.args.iter().map(bytes::Bytes::len).sum(),
+            Self::Transaction(part) => part.remaining.commands.bytes(),
+            _ => 0,
+        }
     }
 }

@@ -14,7 +14,6 @@ use bytes::Bytes;
 use futures::{StreamExt, channel::mpsc, future::join_all};
 use mizuya_cluster::{RoutedCommand, origin::RequestId};
 use mizuya_store::{
-    clock::Clock,
     commands::{
         self, Args, Database, Route, borrow_args,
         command_table::{self, Command},
@@ -81,21 +80,17 @@ impl LocalClient {
         let partitions = self.engine.partitions();
         match commands::route(command, args, partitions) {
             Err(error) => error,
-            Ok(Route::Connection | Route::Script(_)) => Reply::error("ERR this command isn't about keys"),
+            Ok(Route::Connection | Route::Script) => Reply::error("ERR this command isn't about keys"),
             Ok(Route::Partition(partition)) => self.call_database(database, command, partition, args).await,
             Ok(Route::Split(parts, merge)) => {
-                let mut replies = Vec::with_capacity(parts.len());
-                for (partition, args) in &parts {
-                    replies.push(self.call_database(database, command, *partition, args).await);
-                }
-                merge.merge(replies)
+                let calls =
+                    parts.iter().map(|(partition, args)| self.call_database(database, command, *partition, args));
+                merge.merge(join_all(calls).await)
             }
             Ok(Route::AllPartitions(merge)) => {
-                let mut replies = Vec::with_capacity(partitions.into());
-                for partition in (0..partitions).map(Partition) {
-                    replies.push(self.call_database(database, command, partition, args).await);
-                }
-                merge.merge(replies)
+                let calls =
+                    (0..partitions).map(|number| self.call_database(database, command, Partition(number), args));
+                merge.merge(join_all(calls).await)
             }
             Ok(Route::Scan(mut scan)) => loop {
                 let requests = scan.next_requests();
@@ -113,7 +108,7 @@ impl LocalClient {
         }
     }
 
-    async fn call_database(
+    pub(crate) async fn call_database(
         &self,
         database: Database,
         command: &'static Command,
@@ -138,8 +133,8 @@ impl LocalClient {
         reply
     }
 
-    pub(crate) fn clock(&self) -> Clock {
-        self.engine.clock()
+    pub(crate) fn engine(&self) -> &Engine {
+        &self.engine
     }
 
     /// Ends calls that wait.

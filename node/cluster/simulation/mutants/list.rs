@@ -24,6 +24,11 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "changes_between_two_pieces_are_lost",
         "scenarios::collections::large_collections_that_change_are_copied_in_pieces",
     ),
+    // C6: scripts
+    mutant(
+        "stopped_script_keeps_its_changes",
+        "scenarios::transactions::a_script_that_needs_another_partition_leaves_no_trace",
+    ),
     // R: refills
     mutant("miss_is_answered_before_a_copy_knows_of_it", "scenarios::refills::a_new_primary_knows_who_renews_a_value"),
     mutant(

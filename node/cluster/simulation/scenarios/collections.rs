@@ -9,12 +9,13 @@ use super::{failures::hosts_of, transactions::words};
 use crate::{cluster::Cluster, invariants::copies_are_equal, spec::ClusterSpec, world::PARTITIONS};
 
 impl Cluster {
-/// Other clusters have members of older releases, which know no collections.
-pub(super) fn of_this_release(spec: ClusterSpec, seed: u64) -> Self {
-let mut cluster = Self::seeded(spec, seed);
-cluster.newest_protocol = Some(ProtocolRange::SUPPORTED.newest);
-cluster.wait_until_healthy();
-cluster }
+    /// Other clusters have members of older releases, which know no collections.
+    pub(super) fn of_this_release(spec: ClusterSpec, seed: u64) -> Self {
+        let mut cluster = Self::seeded(spec, seed);
+        cluster.newest_protocol = Some(ProtocolRange::SUPPORTED.newest);
+        cluster.wait_until_healthy();
+        cluster
+    }
 
     #[track_caller]
     pub(super) fn ask(&mut self, host: usize, line: &str) -> Reply {
@@ -29,7 +30,8 @@ cluster }
 #[test]
 fn large_collections_that_change_are_copied_in_pieces() {
     for seed in 800..804 {
-        let mut cluster = Cluster::of_this_release(ClusterSpec { max_bytes: 64 << 20, ..ClusterSpec::THREE_NODES }, seed);
+        let mut cluster =
+            Cluster::of_this_release(ClusterSpec { max_bytes: 64 << 20, ..ClusterSpec::THREE_NODES }, seed);
         let (primary, replica) = hosts_of(&cluster, partition_of(b"c", PARTITIONS).index());
         let pairs = (0..2000).fold(String::new(), |mut pairs, n| {
             write!(pairs, " {n} {n:040}").unwrap();

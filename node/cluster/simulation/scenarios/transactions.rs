@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use mizuya_store::{
-    commands::transaction::{self, WatchedKey},
+    commands::{
+        script,
+        transaction::{self, WatchedKey},
+    },
     partition::partition_of,
     resp::Reply,
 };
@@ -39,7 +42,7 @@ fn an_answered_transaction_survives_its_primary() {
     }
 }
 
-/// The first value alone fills a frame between nodes, and the primary crashes after that frame.
+/// The first value alone fills a frame between nodes, and the primary crashes after that frame. The same for a script.
 #[test]
 fn a_replica_that_takes_over_has_all_of_a_transaction_or_nothing() {
     let mut found = BTreeSet::new();
@@ -48,7 +51,13 @@ fn a_replica_that_takes_over_has_all_of_a_transaction_or_nothing() {
         let (primary, replica) = hosts_of(&cluster, partition_of(b"t", PARTITIONS).index());
         cluster.faults.no_automatic_restarts = true;
         cluster.crash_after_next_changes(primary);
-        cluster.begin(primary, &words(&format!("EXEC 3 SET {{t}}1 {} 3 SET {{t}}2 x", "x".repeat(300 << 10))));
+        let long = "x".repeat(300 << 10);
+        let changes = if seed % 2 == 0 {
+            format!("EXEC 3 SET {{t}}1 {long} 3 SET {{t}}2 x")
+        } else {
+            format!("EVAL redis.call('SET',KEYS[1],ARGV[1]);redis.call('SET',KEYS[2],1) 2 {{t}}1 {{t}}2 {long}")
+        };
+        cluster.begin(primary, &words(&changes));
         cluster.run_for(3000);
         cluster.answers.clear();
         cluster.begin(replica, &words("EXISTS {t}1 {t}2"));
@@ -77,4 +86,18 @@ fn a_transaction_does_nothing_once_a_watched_key_has_changed() {
         assert_eq!(ask(0, &transaction), Reply::NilArray, "seed {seed}");
         assert_eq!(ask(2, &words("GET visits")), Reply::Bulk(Bytes::from_static(b"1")), "seed {seed}");
     }
+}
+
+/// It runs again command by command, so it would count twice (rule C6, scripts).
+#[test]
+fn a_script_that_needs_another_partition_leaves_no_trace() {
+    let mut cluster = Cluster::of_this_release(ClusterSpec::THREE_NODES, 720);
+    let (primary, replica) = hosts_of(&cluster, partition_of(b"visits", PARTITIONS).index());
+    cluster.ask(replica, "HSET visits home 1");
+    let script = "redis.call('HINCRBY',KEYS[1],'home',1);pcall(redis.call,'DBSIZE')";
+    assert_eq!(cluster.ask(replica, &format!("EVAL {script} 1 visits")), script::elsewhere());
+    assert_eq!(cluster.ask(replica, "HINCRBY visits home 1"), Reply::Integer(2));
+    cluster.crash(primary);
+    cluster.run_for(3000);
+    assert_eq!(cluster.ask(replica, "HGET visits home"), Reply::text("2"));
 }

@@ -13,7 +13,6 @@ use mizuya_store::{
 use super::{Replica, record_bytes};
 
 /// The entries before the first change of each.
-#[derive(Default)]
 pub(super) struct Undo {
     last: Version,
     base: Version,

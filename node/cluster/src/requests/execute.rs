@@ -11,11 +11,10 @@
 use bytes::Bytes;
 use mizuya_store::{
     clock::Millis,
-    commands::{self, Access, Args, Context, Lookup, Outcome, borrow_args, command_table, transaction},
-    entries::{Change, Key, LookupHint, mix},
+    commands::{self, Access, Args, Context, Lookup, Outcome, borrow_args, command_table},
+    entries::{Change, Key, LookupHint},
     partition::Partition,
     resp::{OutputBuffer, Protocol, Reply, ReplyWriter},
-    version,
 };
 use parking_lot::MutexGuard;
 use smallvec::SmallVec;
@@ -39,12 +38,12 @@ pub(super) enum Execution {
 }
 
 /// A command has made its changes, and copies may not have them yet.
-struct Done {
-    reply: Reply,
+pub(super) struct Done {
+    pub(super) reply: Reply,
     /// Sequence of its last change, if it made any.
     last_change: Option<u64>,
     /// Bytes of the values that it stored.
-    written: usize,
+    pub(super) written: usize,
 }
 
 /// Whether this member may answer for a partition now. At no time two members may (rule T2, commits; rule W7, leases).
@@ -235,7 +234,7 @@ impl Requests {
             return self.execute_transaction(replica, origin, routed, cx);
         }
         if command.is_script() {
-            return self.run_script(replica, origin, routed, cx);
+            return self.execute_script(replica, origin, routed, cx);
         }
         let Done { reply, last_change, .. } = self.execute_on_store(replica, origin, routed, writer, cx);
         if let Some(sequence) = last_change {
@@ -262,70 +261,8 @@ impl Requests {
         reply
     }
 
-    /// Executes the commands between `MULTI` and `EXEC` under one lock, so nobody sees a state between them.
-    fn execute_transaction(
-        &self,
-        replica: &mut Replica,
-        origin: &Origin,
-        routed: RoutedCommand<'_>,
-        cx: &mut CallContext<'_>,
-    ) -> Option<Reply> {
-        let Some(commands) = transaction::commands_in(routed.args) else { return Some(transaction::malformed()) };
-        let map = cx.shared.partitions.map_of(routed.database);
-        let (watched, _) = transaction::watched_in(routed.args).unwrap_or_default();
-        let has_changed = |[key, version]: &[&[u8]; 2]| {
-            let entry = replica.store.peek(map, *key, cx.clock.now);
-            version::watched(entry.map(|entry| entry.version())) != **version
-        };
-        if watched.iter().any(has_changed) && !mutant!("transaction_ignores_changes_of_watched_keys") {
-            return replica.answer_read(origin, Reply::NilArray, cx.now());
-        }
-        let before = replica.last().sequence;
-        let mut bytes = 0;
-        let mut replies = Vec::with_capacity(commands.len());
-        for (command, args) in commands {
-            let one = RoutedCommand { command, args, hint: None, ..routed };
-            let reply = self.execute_in_transaction(replica, origin, one, &mut bytes, cx);
-            replies.push(reply.unwrap_or_else(transaction::too_long));
-        }
-        cx.shared.outboxes.mark_copies_of(replica, cx.effects);
-        replica.mark_atomic_since(before);
-        let last = mutant!("transaction_is_answered_before_a_copy_has_it", replica.last().sequence, before);
-        replica.answer_write(origin, Reply::Array(replies), last, cx.now())
-    }
-
-    /// Executes a command of a transaction or script unless those before it took too many `bytes`.
-    pub(super) fn execute_in_transaction(
-        &self,
-        replica: &mut Replica,
-        origin: &Origin,
-        routed: RoutedCommand<'_>,
-        bytes: &mut usize,
-        cx: &mut CallContext<'_>,
-    ) -> Option<Reply> {
-        let RoutedCommand { command, args, .. } = routed;
-        if *bytes > transaction::MAX_PROCESSED_BYTES {
-            return None;
-        }
-        if let Some(get) = command_table::find(b"get").filter(|_| command.is_mget()) {
-            // One by one, because it may name a long value many times.
-            let read = |key: &&[u8]| {
-                let one = RoutedCommand { command: get, args: &[&b"get"[..], *key], ..routed };
-                self.execute_in_transaction(replica, origin, one, bytes, cx)
-            };
-            return args[1..].iter().map(read).collect::<Option<_>>().map(Reply::Array);
-        }
-        // Each command needs its own random number.
-        cx.random = mix(cx.random);
-        let hint = cx.shared.partitions.hint_for(command, routed.database, args);
-        let done = self.execute_on_store(replica, origin, RoutedCommand { hint, ..routed }, None, cx);
-        let sent: usize = args.iter().map(|arg| arg.len()).sum();
-        *bytes += done.reply.size_hint() + done.written.saturating_sub(sent);
-        Some(done.reply)
-    }
-
     /// Runs a command, and makes the changes that it wants. Copies are not waited for.
-    fn execute_on_store(
+    pub(super) fn execute_on_store(
         &self,
         replica: &mut Replica,
         origin: &Origin,
@@ -368,6 +305,7 @@ impl Requests {
             return Done { reply, last_change: None, written: 0 };
         }
         let written = done.changes.iter().map(Change::value_len).sum();
+        cx.effects.work += written / 4;
         let sequence = partitions.apply_within_budget(replica, done.changes, random);
         self.mirrors.tell_of_change(routed, cx);
         Done { reply, last_change: Some(sequence), written }

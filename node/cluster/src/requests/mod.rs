@@ -20,6 +20,7 @@ mod long_replies;
 pub mod mirror;
 mod queue;
 mod scripts;
+mod transactions;
 
 use std::sync::{
     Arc,

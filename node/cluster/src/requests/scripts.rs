@@ -2,90 +2,86 @@
 //!
 //! Its changes go to the copies as those of a transaction do: all or none. It must not wait for another member meanwhile. So if it wants
 //! something of another partition, what it has changed is undone, and the reply is [`script::ELSEWHERE`]: the node whose client has sent it
-//! runs it again, command by command.
+//! runs it again, command by command. A script that passes a limit is undone, too.
 
-use std::{cell::RefCell, time::Duration};
+use std::time::Duration;
 
-use mizuya_script::{Call, Interpreter, Limits};
+use mizuya_script::{Call, Limits};
 use mizuya_store::{
-    commands::{Access, Args, command_table::Command, script, transaction},
-    partition::partition_of,
+    commands::{Access, script, transaction::only_partition},
     resp::Reply,
 };
 
-use super::{Requests, RoutedCommand};
+use super::{
+    Requests, RoutedCommand,
+    transactions::{Allowance, answer_together},
+};
 use crate::{call::CallContext, origin::Origin, replica::Replica};
 
 /// Other clients of the partition wait meanwhile.
-const LIMITS: Limits = Limits { time: Duration::from_millis(100), memory: 32 << 20 };
-
-thread_local! {
-    static INTERPRETER: RefCell<Option<Interpreter>> = const { RefCell::new(None) };
-}
+const MAX_TIME: Duration = Duration::from_millis(100);
 
 impl Requests {
-    pub(super) fn run_script(
+    pub(super) fn execute_script(
         &self,
         replica: &mut Replica,
         origin: &Origin,
         routed: RoutedCommand<'_>,
         cx: &mut CallContext<'_>,
     ) -> Option<Reply> {
+        let before = replica.last().sequence;
+        match self.run_script(replica, origin, routed, &mut Allowance::new(cx), cx) {
+            Err(reason) => Some(reason),
+            Ok(reply) if replica.last().sequence == before && routed.command.access == Access::Read => {
+                cx.shared.outboxes.mark_copies_of(replica, cx.effects);
+                replica.answer_read(origin, reply, cx.now())
+            }
+            Ok(reply) => answer_together(replica, origin, reply, before, cx),
+        }
+    }
+
+    /// Fails with the reason why the script was stopped. Then its changes are undone: here, or by a caller that has begun to record them.
+    pub(super) fn run_script(
+        &self,
+        replica: &mut Replica,
+        origin: &Origin,
+        routed: RoutedCommand<'_>,
+        allowance: &mut Allowance,
+        cx: &mut CallContext<'_>,
+    ) -> Result<Reply, Reply> {
         let request = match script::Request::parse(routed.args) {
             Ok(request) => request,
-            Err(error) => return Some(error),
+            Err(error) => return Ok(error),
         };
-        if request.keys.iter().any(|key| partition_of(key, cx.shared.config.partitions) != routed.partition) {
-            return Some(script::elsewhere());
+        let limits = Limits::new(MAX_TIME, cx.shared.partitions.max_value);
+        let call = Call { text: request.text, keys: request.keys, args: request.args, limits, random: cx.random };
+        let caller_undoes = replica.is_undoable();
+        if !caller_undoes {
+            replica.begin_undoable();
         }
-        let call =
-            Call { text: request.text, keys: request.keys, args: request.args, limits: LIMITS, random: cx.random };
-        let before = replica.last().sequence;
-        let mut bytes = 0;
-        let mut wants_others = false;
-        replica.begin_undoable();
-        let reply = INTERPRETER.with_borrow_mut(|interpreter| {
-            let interpreter = match Interpreter::get_or_create(interpreter) {
-                Ok(interpreter) => interpreter,
-                Err(error) => return error,
+        let ran = mizuya_script::run(call, |args| {
+            if let Some(reply) = script::answer_at_once(args, cx.clock) {
+                return Ok(reply);
+            }
+            let command = match script::command(request.permissions, routed.command, args, cx.shared.authorize.get()) {
+                Ok(command) => command,
+                Err(error) => return Ok(error),
             };
-            interpreter.run(call, |args| {
-                if wants_others {
-                    return script::elsewhere();
-                }
-                if let Some(reply) = script::answer_at_once(args, cx.clock) {
-                    return reply;
-                }
-                let command =
-                    match script::command(request.permissions, routed.command, args, cx.shared.authorize.get()) {
-                        Ok(command) => command,
-                        Err(error) => return error,
-                    };
-                wants_others = !is_here(command, routed, args, cx);
-                if wants_others {
-                    return script::elsewhere();
-                }
-                let one = RoutedCommand { command, args, hint: None, ..routed };
-                self.execute_in_transaction(replica, origin, one, &mut bytes, cx).unwrap_or_else(transaction::too_long)
-            })
+            if only_partition(command, args, cx.shared.config.partitions) != Some(routed.partition) {
+                return Err(script::elsewhere());
+            }
+            let one = RoutedCommand { command, args, hint: None, ..routed };
+            let too_much = || Reply::error("ERR the script has read or rewritten too much, and was ended");
+            self.execute_in_transaction(replica, origin, one, allowance, cx).ok_or_else(too_much)
         });
-        if wants_others {
-            cx.shared.partitions.accounted(replica, Replica::undo_changes);
-            return Some(script::elsewhere());
+        cx.effects.work += ran.work;
+        match ran.result {
+            _ if caller_undoes => {}
+            Err(_) if !mutant!("stopped_script_keeps_its_changes") => {
+                cx.shared.partitions.accounted(replica, Replica::undo_changes)
+            }
+            _ => replica.keep_changes(),
         }
-        replica.keep_changes();
-        cx.shared.outboxes.mark_copies_of(replica, cx.effects);
-        replica.mark_atomic_since(before);
-        if replica.last().sequence == before && routed.command.access == Access::Read {
-            return replica.answer_read(origin, reply, cx.now());
-        }
-        let last = replica.last().sequence;
-        replica.answer_write(origin, reply, last, cx.now())
+        ran.result
     }
-}
-
-/// Whether a command needs this partition only.
-fn is_here(command: &Command, routed: RoutedCommand<'_>, args: &Args<'_>, cx: &CallContext<'_>) -> bool {
-    let partitions = cx.shared.config.partitions;
-    command.concerns_keys() && command.keys_in(args).all(|key| partition_of(key, partitions) == routed.partition)
 }

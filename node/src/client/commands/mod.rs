@@ -69,11 +69,13 @@ pub(super) fn answer(command: &Command, args: &[Bytes], context: &mut CommandCon
         "hello" => hello::hello(args, context),
         "info" => info::answer(args, context),
         "ping" => ping(args),
+        // Nobody can subscribe. Locks of some libraries announce their release all the same.
+        "publish" => Reply::Integer(0),
         "quit" => {
             context.is_over = true;
             Reply::OK
         }
-        "readonly" | "readwrite" => Reply::OK,
+        "readonly" | "readwrite" | "unwatch" => Reply::OK,
         "reset" => {
             context.set_protocol(Protocol::Resp2);
             context.select(Database::default());

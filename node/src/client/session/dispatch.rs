@@ -1,12 +1,9 @@
 //! Executes a command where it belongs: on the connection, on one partition, on several at once, or on one after the other.
 
 use bytes::Bytes;
-use mizuya_cluster::{ListPart, RoutedCommand, origin::RequestId};
+use mizuya_cluster::{ListPart, RoutedCommand};
 use mizuya_store::{
-    commands::{
-        self, Args, Database, MAX_KEYS_AT_ONCE, ReplyMerge, Route, borrow_args, command_table::Command, copy_args,
-        partition,
-    },
+    commands::{self, Access, Args, MAX_KEYS_AT_ONCE, ReplyMerge, Route, command_table::Command, copy_args, partition},
     partition::Partition,
     resp::{Reply, ReplyWriter},
 };
@@ -17,16 +14,14 @@ use super::{
     long_list::is_long_list,
     parsing::{KeyCommand, limits},
     size,
-    transactions::is_control,
+    transactions::{TransactionState, is_control},
 };
 use crate::{
     client::{
         commands::{self as connection_commands, CommandContext},
         long_reply::PartReply,
         moving::MoveSteps,
-        reply_queue::Parts,
-        script_thread,
-        step::{Step, StepKind},
+        reply_queue::{Parts, SLOW_COMMAND_WEIGHT},
         walk::Walk,
     },
     engine::Batch,
@@ -41,14 +36,11 @@ impl Session {
         if command.is_watch() {
             return self.watch(batch, args);
         }
-        if self.awaits_watch(command) {
-            return Outcome::MustWait;
-        }
         if command.is_mget() && self.read_all(batch, args, ListPart::Whole) {
             return Outcome::Accepted;
         }
         match commands::route(command, args, self.port.engine.partitions()) {
-            Err(_) if command.moves_value() => match MoveSteps::parse(args, self.port.engine.partitions()) {
+            Err(_) if command.moves_value() => match MoveSteps::parse(args) {
                 Some(steps) => return self.begin_walk(batch, Walk::Move(steps)),
                 None => self.answer(Reply::error("ERR syntax error")),
             },
@@ -69,6 +61,12 @@ impl Session {
                 let (partitions, requests): (Vec<_>, Vec<_>) = parts.into_iter().unzip();
                 return self.execute_in_parts(batch, command, &partitions, merge, |part| &requests[part]);
             }
+            // `FLUSHDB` has to look at each entry where a partition has several databases.
+            Ok(Route::AllPartitions(merge)) if command.access == Access::Write => {
+                let parts: Vec<_> =
+                    (0..self.port.engine.partitions()).map(|number| (Partition(number), args.to_vec())).collect();
+                self.begin_steps(batch, command, &parts, merge);
+            }
             Ok(Route::AllPartitions(merge)) => {
                 let all: Vec<_> = (0..self.port.engine.partitions()).map(Partition).collect();
                 return self.execute_in_parts(batch, command, &all, merge, |_| args);
@@ -77,7 +75,7 @@ impl Session {
                 scan.set_form(self.port.engine.node().cursor_form());
                 return self.begin_walk(batch, Walk::Scan(scan));
             }
-            Ok(Route::Script(partition)) => return self.execute_script(batch, command, partition, args),
+            Ok(Route::Script) => return self.execute_script(batch, command, args),
         }
         Outcome::Accepted
     }
@@ -97,9 +95,8 @@ impl Session {
         let reply = connection_commands::answer(command, args, &mut context);
         self.protocol = context.protocol;
         self.database = context.database;
-        if command.name == "reset" {
-            self.transaction = None;
-            self.unfinished = None;
+        if matches!(command.name, "reset" | "unwatch") {
+            self.transaction = TransactionState::default();
         }
         if context.is_over && self.end == End::Open {
             self.end = End::AfterReplies;
@@ -161,7 +158,7 @@ impl Session {
             let merge = values.map(|values| ReplyMerge::InOrder(vec![(0..values).collect()]));
             let partitions = smallvec![partition];
             let replies = smallvec![None];
-            let values = values.unwrap_or(1) as u32;
+            let values = if command.may_take_long() { SLOW_COMMAND_WEIGHT } else { values.unwrap_or(1) as u32 };
             let request_bytes = size(args);
             let parts = Parts { partitions, replies, merge, values, request_bytes };
             self.replies.push_pending(parts, self.protocol, batch.context.epoch());
@@ -204,62 +201,5 @@ impl Session {
             self.replies.push_pending(parts, self.protocol, batch.context.epoch());
         }
         Outcome::Accepted
-    }
-
-    pub(super) fn begin_walk(&mut self, batch: &mut Batch, mut walk: Walk) -> Outcome {
-        let partitions: Vec<Partition> = walk.next_steps().iter().map(|step| step.partition).collect();
-        if partitions.is_empty() {
-            let reply = walk.reply();
-            self.answer(reply);
-            return Outcome::Accepted;
-        }
-        if !self.may_send(&partitions) {
-            return Outcome::MustWait;
-        }
-        let request = self.replies.next_request();
-        self.replies.push_scan(walk, self.database, self.protocol);
-        self.continue_scan(batch, request);
-        Outcome::Accepted
-    }
-
-    /// Takes one step after the other, until the command is complete or a partition answers later.
-    pub(super) fn continue_scan(&mut self, batch: &mut Batch, request: u64) {
-        loop {
-            let Some((walk, database, first)) = self.replies.scan(request) else { return };
-            let steps = walk.next_steps();
-            if steps.is_empty() {
-                let reply = walk.reply();
-                return self.replies.finish_scan(request, reply, &mut self.output);
-            }
-            let mut sent = Vec::with_capacity(steps.len());
-            for (at, step) in steps.into_iter().enumerate() {
-                let request_id = RequestId { connection: self.client.id, request, part: first + at as u32 };
-                let partition = step.partition;
-                sent.push((partition, self.take_step(batch, request_id, database, step)));
-            }
-            let Some(replies) = self.replies.set_scan_sent(request, sent, batch.context.epoch()) else { return };
-            if let Some(reply) = self.replies.scan(request).and_then(|(walk, ..)| walk.on_replies(replies)) {
-                return self.replies.finish_scan(request, reply, &mut self.output);
-            }
-            if self.replies.scan(request).is_some_and(|(walk, ..)| walk.pauses()) {
-                return self.unfinished.get_or_insert_default().paused_scans.push(request);
-            }
-        }
-    }
-
-    /// None: the reply comes later.
-    fn take_step(&self, batch: &mut Batch, request_id: RequestId, database: Database, step: Step) -> Option<Reply> {
-        let Step { command, partition, args, kind } = step;
-        let database = match kind {
-            StepKind::ScriptThread => {
-                script_thread::run(self.port.engine.clone(), request_id, command, args, database);
-                return None;
-            }
-            StepKind::AboutScripts => Database::SCRIPTS,
-            StepKind::Command => database,
-        };
-        let args: &Args<'_> = &borrow_args(&args);
-        let request = RoutedCommand { command, partition, database, args, hint: None, may_use_mirror: false };
-        self.port.engine.submit_in(batch, request_id, request, None)
     }
 }

@@ -31,7 +31,7 @@ impl Session {
                 return Outcome::MustWait;
             }
             if !self.accepts_commands() {
-                self.waits_for_reader = true;
+                self.backlog.waits_for_reader = true;
                 return Outcome::MustWait;
             }
             if *read == 0 {

@@ -45,26 +45,26 @@ impl Session {
         );
         let copy = |(partition, args): &(Partition, Vec<&[u8]>)| (*partition, copy_args(args));
         let parts: Vec<_> = parts.iter().map(copy).collect();
-        self.unsent = Some(Box::new(Unsent { command, request, next: 0, parts: parts.into_iter() }));
+        self.backlog.unsent = Some(Box::new(Unsent { command, request, next: 0, parts: parts.into_iter() }));
         self.send_next_parts(batch);
     }
 
     /// Whether a command that has begun can go on at once.
     pub(in crate::client) fn has_next_step(&self) -> bool {
-        let next = self.unsent.as_ref().and_then(|unsent| unsent.parts.as_slice().first());
+        let next = self.backlog.unsent.as_ref().and_then(|unsent| unsent.parts.as_slice().first());
         next.is_some_and(|(partition, _)| self.may_send(&[*partition]))
     }
 
     pub(super) fn send_next_parts(&mut self, batch: &mut Batch) {
         let mut args_sent = 0;
-        while args_sent < MAX_KEYS_AT_ONCE && self.has_next_step() {
-            let Some(unsent) = &mut self.unsent else { return };
+        while args_sent < MAX_KEYS_AT_ONCE && !batch.effects.took_long() && self.has_next_step() {
+            let Some(unsent) = &mut self.backlog.unsent else { return };
             let Some((partition, args)) = unsent.parts.next() else { return };
             let request_id = RequestId { connection: self.client.id, request: unsent.request, part: unsent.next };
             let command = unsent.command;
             unsent.next += 1;
             if unsent.parts.as_slice().is_empty() {
-                self.unsent = None;
+                self.backlog.unsent = None;
             }
             self.replies.set_part_sent(partition, batch.context.epoch());
             let args: &Args<'_> = &borrow_args(&args);

@@ -12,7 +12,10 @@ impl Session {
             return false;
         }
         let args = borrow_args(&held.args);
-        match held.part {
+        match &held.part {
+            TransactionPart::First(first) => {
+                first.remaining.commands.iter().any(|(command, args)| self.refuses(batch, command, &args))
+            }
             TransactionPart::Whole(_) => {
                 let mut commands = transaction::commands_in(&args).into_iter().flatten();
                 commands.any(|(command, args)| self.refuses(batch, command, args))

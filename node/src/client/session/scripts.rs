@@ -1,11 +1,13 @@
 //! Runs scripts: in the partition of their keys, wherever that is.
 
-use bytes::Bytes;
+use mizuya_cluster::RoutedCommand;
+use mizuya_script::sha;
 use mizuya_store::{
     commands::{
         Args, Database, ReplyMerge,
         command_table::{self, Command},
         copy_args,
+        transaction::only_partition,
     },
     partition::Partition,
     resp::Reply,
@@ -14,7 +16,7 @@ use mizuya_store::{
 use super::{Outcome, Session};
 use crate::{
     client::{
-        scripts::{ScriptCall, ScriptSteps, no_script},
+        scripts::{ScriptCall, ScriptControl, Stage, with_text},
         walk::Walk,
     },
     engine::Batch,
@@ -22,34 +24,52 @@ use crate::{
 
 impl Session {
     /// `EVAL`, `EVALSHA` and their read-only forms.
-    pub(super) fn execute_script(
-        &mut self,
-        batch: &mut Batch,
-        command: &'static Command,
-        partition: Partition,
-        args: &Args<'_>,
-    ) -> Outcome {
-        let is_by_name = command.name.starts_with("evalsha");
-        let sent =
-            if is_by_name { self.port.clients.scripts.find(args[1]) } else { Some(Bytes::copy_from_slice(args[1])) };
-        let runs = if command.name.ends_with("_ro") { &b"eval_ro"[..] } else { b"eval" };
-        let Some(command) = command_table::find(runs) else { return Outcome::Accepted };
-        let permissions = self.login.permissions().map(str::to_owned);
-        let call = ScriptCall { command, partition, args: copy_args(&args[2..]), permissions };
-        let Some(text) = sent else {
-            let name = Bytes::from(args[1].to_ascii_lowercase());
-            if name.len() != 40 {
-                self.answer(no_script());
+    pub(super) fn execute_script(&mut self, batch: &mut Batch, command: &'static Command, args: &Args<'_>) -> Outcome {
+        let scripts = &self.port.clients.scripts;
+        let known = if command.names_script() { scripts.find(args[1]) } else { scripts.find(sha(args[1]).as_bytes()) };
+        let partition = only_partition(command, args, self.port.engine.partitions());
+        let permissions = self.login.permissions();
+        let walk = |stage| {
+            Walk::Script(ScriptCall {
+                command,
+                args: copy_args(args),
+                permissions: permissions.map(str::to_owned),
+                partition,
+                stage,
+            })
+        };
+        // The usual case takes one step, and holds up no later command.
+        if let Some(script) = known.as_ref().filter(|script| script.stays_in_its_partition())
+            && let Some(partition) = partition.filter(|partition| self.may_send(&[*partition]))
+        {
+            let reply = with_text(command, args, &script.text, permissions, |command, args| {
+                let request = RoutedCommand {
+                    command,
+                    partition,
+                    database: self.database,
+                    args,
+                    hint: None,
+                    may_use_mirror: false,
+                };
+                self.port.engine.submit_in(batch, self.request_id(0), request, None)
+            });
+            let Some(reply) = reply else {
+                let request = self.replies.push_walk(walk(Stage::Run(script.clone())), self.database, self.protocol);
+                self.replies.set_steps_sent(request, vec![(partition, None)], batch.context.epoch());
+                return Outcome::Accepted;
+            };
+            if !script.needs_other_partitions(&reply) {
+                self.answer(reply);
                 return Outcome::Accepted;
             }
-            let steps = ScriptSteps::find(self.port.engine.partitions(), name, call);
-            return self.begin_walk(batch, Walk::Script(steps));
-        };
-        if !is_by_name {
-            self.port.clients.scripts.remember(&text);
         }
-        let steps = ScriptSteps::run(self.port.engine.partitions(), text, call);
-        self.begin_walk(batch, Walk::Script(steps))
+        let stage = match known {
+            _ if !self.may_begin_walk() => return Outcome::MustWait,
+            Some(script) => Stage::Run(script),
+            None if command.names_script() => Stage::Find,
+            None => Stage::Store(scripts.remember(args[1])),
+        };
+        self.begin_walk(batch, walk(stage))
     }
 
     /// `SCRIPT LOAD | EXISTS | FLUSH | HELP`
@@ -61,13 +81,12 @@ impl Session {
                     self.answer(error);
                     return Outcome::Accepted;
                 }
-                let name = self.port.clients.scripts.remember(args[2]);
-                let steps = ScriptSteps::load(partitions, name, Bytes::copy_from_slice(args[2]));
-                return self.begin_walk(batch, Walk::Script(steps));
+                let script = self.port.clients.scripts.remember(args[2]);
+                return self.begin_walk(batch, Walk::ScriptControl(ScriptControl::Load(script)));
             }
             b"exists" => {
-                let names = args[2..].iter().map(|name| Bytes::from(name.to_ascii_lowercase())).collect();
-                return self.begin_walk(batch, Walk::Script(ScriptSteps::exists(partitions, names)));
+                let exists = ScriptControl::Exists { names: copy_args(&args[2..]), found: Vec::new() };
+                return self.begin_walk(batch, Walk::ScriptControl(exists));
             }
             b"flush" => {
                 self.port.clients.scripts.forget_all();

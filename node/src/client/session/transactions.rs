@@ -1,15 +1,15 @@
 //! `MULTI`, `EXEC`, `DISCARD` and `WATCH` (rule C3, several keys).
 //!
-//! If all keys are in one partition, the commands run there together, and nobody sees a state between them. Otherwise, or if they
-//! only read, they run one after the other as if they had been sent without `MULTI`.
+//! If all keys are in one partition, the commands run there together, and nobody sees a state between them. Otherwise they run one
+//! after the other as if they had been sent without `MULTI`: see [`Plan`].
 
-use bytes::Bytes;
+use mizuya_cluster::membership::member::ProtocolRange;
 use mizuya_store::{
     commands::{
         Args, Database,
         command_table::{self, Command},
         copy_args,
-        transaction::{CommandQueue, WatchedKey},
+        transaction::{self, CommandQueue, Plan, WatchedKey},
     },
     partition::Partition,
     resp::Reply,
@@ -17,37 +17,53 @@ use mizuya_store::{
 
 use super::{Held, Outcome, Session, parsing::limits};
 use crate::{
-    client::walk::{Versions, Walk, WatchSteps},
+    client::{
+        transaction_steps::{FirstPart, Remaining, WatchSteps},
+        walk::Walk,
+    },
     engine::Batch,
 };
 
 /// So that the whole transaction fits a frame between nodes.
 const MAX_QUEUED_BYTES: usize = 64 << 20;
+/// Of the keys that one client watches, with so many more for each.
+const MAX_WATCHED_BYTES: usize = 256 << 10;
+const WATCHED_KEY_OVERHEAD: usize = 100;
 
-/// Keys that a client watches, and their versions as far as they are known yet.
-pub(super) struct Watch {
-    database: Database,
-    keys: Vec<Bytes>,
-    versions: Versions,
+/// Boxed, because nearly all connections have neither.
+#[derive(Default)]
+pub(super) struct TransactionState {
+    open: Option<Box<Transaction>>,
+    watched: Option<Box<Watched>>,
 }
 
-impl Watch {
-    fn is_complete(&self) -> bool {
-        self.versions.lock().len() == self.keys.len()
-    }
-
-    fn into_keys(self) -> impl Iterator<Item = WatchedKey> {
-        let versions = std::mem::take(&mut *self.versions.lock());
-        self.keys.into_iter().zip(versions).map(|(key, version)| WatchedKey { key, version })
-    }
+/// Keys that must not change before `EXEC`.
+#[derive(Default)]
+struct Watched {
+    keys: Vec<WatchedKey>,
+    /// None: they are in several, or too many. Then `EXEC` fails.
+    database: Option<Database>,
 }
 
 /// The commands since `MULTI`.
 #[derive(Default)]
-pub(super) struct Transaction {
+struct Transaction {
     queue: CommandQueue,
     /// One of its commands was refused, so none will be executed.
     is_refused: bool,
+}
+
+impl TransactionState {
+    pub(super) fn add_watched(&mut self, database: Database, keys: Vec<WatchedKey>) {
+        let watched =
+            self.watched.get_or_insert_with(|| Box::new(Watched { keys: Vec::new(), database: Some(database) }));
+        watched.database.take_if(|former| *former != database);
+        for new in keys {
+            if !watched.keys.iter().any(|known| known.key == new.key) {
+                watched.keys.push(new);
+            }
+        }
+    }
 }
 
 /// How a held command belongs to a transaction.
@@ -57,23 +73,25 @@ pub(super) enum TransactionPart {
     None,
     /// The whole transaction, for this partition.
     Whole(Partition),
+    /// The commands that run together before the others.
+    First(FirstPart),
     /// One of its commands. These follow.
-    OneOf(CommandQueue),
+    OneOf(Remaining),
 }
 
 impl Session {
     /// Memory of commands that wait for `EXEC`.
     pub(in crate::client) fn queued_bytes(&self) -> usize {
-        self.transaction.as_ref().map_or(0, |transaction| transaction.queue.bytes())
+        self.transaction.open.as_ref().map_or(0, |transaction| transaction.queue.bytes())
     }
 
     pub(in crate::client) fn is_in_transaction(&self) -> bool {
-        self.transaction.is_some()
+        self.transaction.open.is_some()
     }
 
     /// A command was answered with an error, so a transaction that it belongs to cannot be executed.
     pub(super) fn refuse_transaction(&mut self) {
-        if let Some(transaction) = &mut self.transaction {
+        if let Some(transaction) = &mut self.transaction.open {
             **transaction = Transaction { is_refused: true, ..Transaction::default() };
         }
     }
@@ -82,7 +100,7 @@ impl Session {
     #[cold]
     pub(super) fn queue(&mut self, command: &Command, args: &Args<'_>) -> bool {
         let most = limits(&self.login, &self.port).request.min(MAX_QUEUED_BYTES);
-        let Some(Transaction { queue, is_refused }) = self.transaction.as_deref_mut() else { return false };
+        let Some(Transaction { queue, is_refused }) = self.transaction.open.as_deref_mut() else { return false };
         if is_control(command) || command.is_watch() || matches!(command.name, "quit" | "reset") {
             return false;
         }
@@ -100,47 +118,36 @@ impl Session {
 
     /// `WATCH key [key ...]`
     pub(super) fn watch(&mut self, batch: &mut Batch, args: &Args<'_>) -> Outcome {
-        if self.transaction.is_some() {
+        if self.transaction.open.is_some() {
             self.answer(Reply::error("ERR WATCH inside MULTI is not allowed"));
             return Outcome::Accepted;
         }
-        let keys = copy_args(&args[1..]);
-        let steps = WatchSteps::new(self.port.engine.partitions(), keys.clone());
-        let watch = Watch { database: self.database, keys, versions: steps.versions() };
-        let outcome = self.begin_walk(batch, Walk::Watch(steps));
-        if matches!(outcome, Outcome::Accepted) {
-            self.unfinished.get_or_insert_default().watched.push(watch);
+        let known = self.transaction.watched.iter().flat_map(|watched| &watched.keys).map(|watched| &watched.key[..]);
+        let bytes: usize = known.chain(args[1..].iter().copied()).map(|key| key.len() + WATCHED_KEY_OVERHEAD).sum();
+        if bytes > MAX_WATCHED_BYTES {
+            // A client that pipelines doesn't see the error in time, so its transaction has to fail, too.
+            self.transaction.watched.get_or_insert_default().database = None;
+            self.answer(Reply::error("ERR too many keys are watched; send UNWATCH, and watch fewer"));
+            return Outcome::Accepted;
         }
-        outcome
+        self.begin_walk(batch, Walk::Watch(WatchSteps::new(copy_args(&args[1..]))))
     }
 
-    /// Whether `EXEC` has to wait, because a `WATCH` before it isn't answered yet.
-    pub(super) fn awaits_watch(&self, command: &Command) -> bool {
-        command.is_exec()
-            && self.unfinished.as_ref().is_some_and(|unfinished| !unfinished.watched.iter().all(Watch::is_complete))
-    }
-
-    /// Answers `MULTI`, `EXEC`, `DISCARD` and `UNWATCH`.
+    /// Answers `MULTI`, `EXEC` and `DISCARD`.
     pub(super) fn control_transaction(&mut self, batch: &mut Batch, command: &Command, args: &Args<'_>) {
-        if command.name == "unwatch" {
-            self.unfinished = None;
-            return self.answer(Reply::OK);
-        }
-        let watched = match &mut self.unfinished {
-            Some(unfinished) if command.name != "multi" => std::mem::take(&mut unfinished.watched),
-            _ => Vec::new(),
-        };
-        let error = match (command.name, self.transaction.take()) {
+        let ends = command.name != "multi" && self.is_in_transaction();
+        let watched = self.transaction.watched.take_if(|_| ends);
+        let error = match (command.name, self.transaction.open.take()) {
             ("exec", Some(_)) if args.len() > 1 => {
                 "EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command"
             }
             ("exec", None) if args.len() > 1 => "ERR wrong number of arguments for 'exec' command",
             ("multi", None) => {
-                self.transaction = Some(Box::default());
+                self.transaction.open = Some(Box::default());
                 return self.answer(Reply::OK);
             }
             ("multi", open) => {
-                self.transaction = open;
+                self.transaction.open = open;
                 "ERR MULTI calls can not be nested"
             }
             ("discard", Some(_)) => return self.answer(Reply::OK),
@@ -154,33 +161,44 @@ impl Session {
         self.answer(Reply::error(error));
     }
 
-    fn execute_transaction(&mut self, batch: &mut Batch, queue: CommandQueue, watched: Vec<Watch>) {
+    /// None: the watched keys can't be protected.
+    fn plan(&self, queue: &CommandQueue, watched: Option<&Watched>) -> Option<Plan> {
+        let node = self.port.engine.node();
+        let partitions = self.port.engine.partitions();
+        // Rule T12, protocol versions.
+        let is_understood = node.all_speak(ProtocolRange::FIELD_EXPIRY)
+            || node.all_speak(ProtocolRange::TRANSACTIONS) && !queue.iter().any(|(command, _)| command.is_script());
+        match watched {
+            None if is_understood => Some(queue.plan(partitions)),
+            None => Some(Plan::OneByOne),
+            Some(watched) if is_understood && watched.database == Some(self.database) => {
+                queue.plan_with(&watched.keys, partitions)
+            }
+            Some(_) => None,
+        }
+    }
+
+    fn execute_transaction(&mut self, batch: &mut Batch, queue: CommandQueue, watched: Option<Box<Watched>>) {
         // Permissions may have changed meanwhile.
         if !self.login.may_do_everything() && queue.iter().any(|(command, args)| self.refuses(batch, command, &args)) {
             return;
         }
-        let is_elsewhere = watched.iter().any(|watch| watch.database != self.database);
-        let watched: Vec<WatchedKey> = watched.into_iter().flat_map(Watch::into_keys).collect();
-        let partitions = self.port.engine.partitions();
-        let partition = if watched.is_empty() || queue.is_empty() {
-            queue.atomic_partition(partitions)
-        } else if let Some(partition) = queue.partition_with(&watched, partitions).filter(|_| !is_elsewhere) {
-            Some(partition)
-        } else {
-            return self.answer(Reply::error(
-                "EXECABORT Transaction discarded because its keys and those of WATCH are in different slots; give them a common {hash tag}",
-            ));
+        let Some(plan) = self.plan(&queue, watched.as_deref()) else { return self.answer(transaction::not_atomic()) };
+        let bytes = queue.bytes();
+        let held = |args, part| Some(Box::new(Held { command: command_table::exec(), args, read: 0, part, bytes }));
+        self.backlog.held = match plan {
+            Plan::Together(partition) => held(queue.into_request(&[]), TransactionPart::Whole(partition)),
+            Plan::FirstTogether { partition, places } => {
+                let watched = watched.map(|watched| watched.keys).unwrap_or_default();
+                let permissions = self.login.permissions().map(str::to_owned);
+                let first = FirstPart::new(queue, partition, places, watched, permissions, &self.port.clients.scripts);
+                held(Vec::new(), TransactionPart::First(first))
+            }
+            Plan::OneByOne => {
+                self.answer(Reply::ArrayHeader(queue.len()));
+                TransactionPart::OneOf(Remaining::new(queue)).next()
+            }
         };
-        if let Some(partition) = partition.filter(|_| self.port.engine.node().all_execute_transactions())
-            && let Some(command) = command_table::find(b"exec")
-        {
-            let part = TransactionPart::Whole(partition);
-            let bytes = queue.bytes();
-            self.held = Some(Box::new(Held { command, args: queue.into_request(&watched), read: 0, part, bytes }));
-        } else {
-            self.answer(Reply::ArrayHeader(queue.len()));
-            self.held = TransactionPart::OneOf(queue).next();
-        }
         self.execute_held(batch);
     }
 }
@@ -188,13 +206,13 @@ impl Session {
 impl TransactionPart {
     /// The command after this one.
     pub(super) fn next(self) -> Option<Box<Held>> {
-        let Self::OneOf(mut queue) = self else { return None };
-        let bytes = queue.bytes();
-        let (command, args) = queue.pop()?;
-        Some(Box::new(Held { command, args, read: 0, part: Self::OneOf(queue), bytes }))
+        let Self::OneOf(mut remaining) = self else { return None };
+        let bytes = remaining.commands.bytes();
+        let (command, args) = remaining.commands.pop()?;
+        Some(Box::new(Held { command, args, read: 0, part: Self::OneOf(remaining), bytes }))
     }
 }
 
 pub(super) fn is_control(command: &Command) -> bool {
-    matches!(command.name, "multi" | "exec" | "discard" | "unwatch")
+    matches!(command.name, "multi" | "exec" | "discard")
 }

@@ -160,6 +160,11 @@ impl Command {
         matches!(self.request_policy, RequestPolicy::Script)
     }
 
+    /// Whether this is `EVALSHA` or `EVALSHA_RO`.
+    pub fn names_script(&self) -> bool {
+        self.name.starts_with("evalsha")
+    }
+
     /// Whether a script can call it: it works on entries.
     pub fn is_for_scripts(&self) -> bool {
         !matches!(self.request_policy, RequestPolicy::Connection | RequestPolicy::Script)
@@ -171,6 +176,18 @@ impl Command {
     pub fn concerns_keys(&self) -> bool {
         use RequestPolicy::{EachKey, OnePartition, SingleKey};
         matches!(self.request_policy, SingleKey(_) | OnePartition(_) | EachKey(..))
+    }
+
+    /// How it behaves in a cluster, for the documentation.
+    pub fn scope(&self) -> &'static str {
+        match self.request_policy {
+            RequestPolicy::Connection => "none",
+            RequestPolicy::SingleKey(_) => "one",
+            RequestPolicy::OnePartition(_) if !self.moves_value() => "of one slot",
+            RequestPolicy::EachKey(..) if self.is_watch() => "of one slot",
+            RequestPolicy::OnePartition(_) | RequestPolicy::EachKey(..) | RequestPolicy::Script => "any",
+            RequestPolicy::AllPartitions(..) | RequestPolicy::Scan(_) => "all",
+        }
     }
 
     /// Whether its first argument is the name of a map, as for Olric's commands.
@@ -209,6 +226,7 @@ impl Command {
             (own("hash"), "hash"),
             (own("string"), "string"),
             (own("bitmap"), "bitmap"),
+            (own("pubsub"), "pubsub"),
             (is_admin, "admin"),
             (has("fast"), "fast"),
             (!has("fast"), "slow"),
@@ -336,6 +354,10 @@ pub const fn position(name: &str) -> usize {
         Some(index) => index,
         None => panic!("no command has this name"),
     }
+}
+
+pub fn exec() -> &'static Command {
+    &ALL[EXEC]
 }
 
 pub fn watch() -> &'static Command {
@@ -619,6 +641,7 @@ const COMMANDS: &[Command] = &[
     connection("ping", -1, &["fast"], "connection"),
     string("psetex", 4, WRITE_MEMORY, ONE_KEY, RequestPolicy::SingleKey(strings::p_set_ex)),
     key("pttl", 2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::p_ttl)),
+    connection("publish", 3, &["pubsub", "loading", "stale", "fast"], "pubsub"),
     connection("quit", -1, HANDSHAKE, "connection"),
     connection("readonly", 1, &["loading", "stale", "fast"], "connection"),
     connection("readwrite", 1, &["loading", "stale", "fast"], "connection"),

@@ -63,7 +63,25 @@ pub(super) fn unknown_command(args: &Args<'_>) -> Reply {
         arguments.extend(["'", &printable(shown), "' "]);
     }
     let name = args.first().map(|name| printable(&name[..name.len().min(MAX_REPEATED)])).unwrap_or_default();
+    // Clients recognise the first words, and then do without the command.
+    if let Some(advice) = advice(&name.to_ascii_lowercase()) {
+        return Reply::error(format!("ERR unknown command '{name}': {advice}"));
+    }
     Reply::error(format!("ERR unknown command '{name}', with args beginning with: {arguments}"))
+}
+
+/// What to use in place of a command of Redis that is left out on purpose.
+fn advice(name: &str) -> Option<&'static str> {
+    match name {
+        "blmove" | "blmpop" | "blpop" | "brpop" | "brpoplpush" | "bzmpop" | "bzpopmax" | "bzpopmin" | "xack"
+        | "xadd" | "xautoclaim" | "xclaim" | "xdel" | "xgroup" | "xinfo" | "xlen" | "xpending" | "xrange" | "xread"
+        | "xreadgroup" | "xrevrange" | "xtrim" => {
+            Some("a cache evicts data, so it has no streams or blocking commands; use a queue such as NATS")
+        }
+        "fcall" | "fcall_ro" | "function" => Some("functions aren't supported; use EVAL or EVALSHA"),
+        "psubscribe" | "ssubscribe" | "subscribe" => Some("pub/sub isn't supported; use a message broker"),
+        _ => None,
+    }
 }
 
 pub(super) fn unknown_subcommand(command: &str, sub: &[u8]) -> Reply {

@@ -40,8 +40,8 @@ pub enum Route<'a> {
     AllPartitions(ReplyMerge),
     /// In one partition after the other.
     Scan(ClusterScan),
-    /// A script, in the partition of its keys.
-    Script(Partition),
+    /// A script, which says only while it runs what it needs.
+    Script,
 }
 
 /// Routes a request in a cluster of `partitions`. `args` must have passed [`command_table::lookup`].
@@ -50,11 +50,7 @@ pub fn route<'a>(command: &Command, args: &Args<'a>, partitions: u16) -> Result<
         RequestPolicy::Connection => Ok(Route::Connection),
         RequestPolicy::SingleKey(_) => Ok(Route::Partition(partition(args[command.keys.first], partitions)?)),
         RequestPolicy::OnePartition(_) => partition_of_all_keys(command, args, partitions).map(Route::Partition),
-        // Where its first key is. Without keys, it can run anywhere.
-        RequestPolicy::Script => {
-            let first = command.keys_in(args).next().map(|key| partition(key, partitions)).transpose()?;
-            Ok(Route::Script(first.unwrap_or(Partition(0))))
-        }
+        RequestPolicy::Script => Ok(Route::Script),
         RequestPolicy::EachKey(_, policy) => split(command, policy, args, partitions),
         // Each partition gets a copy.
         RequestPolicy::AllPartitions(..) if is_long(args) => Err(errors::syntax()),
@@ -72,7 +68,8 @@ fn partition_of_all_keys(command: &Command, args: &Args<'_>, partitions: u16) ->
             return Err(errors::several_partitions());
         }
     }
-    common.ok_or_else(errors::syntax)
+    // Any partition can say what is wrong with a command without keys.
+    Ok(common.unwrap_or(Partition(0)))
 }
 
 /// Whether these arguments are too long for a copy in each partition.

@@ -58,8 +58,12 @@ pub fn elsewhere() -> Reply {
     Reply::error(ELSEWHERE)
 }
 
+pub fn no_script() -> Reply {
+    Reply::error("NOSCRIPT No matching script. Please use EVAL.")
+}
+
 pub fn is_elsewhere(reply: &Reply) -> bool {
-    matches!(reply, Reply::Error(text) if text.starts_with(ELSEWHERE))
+    matches!(reply, Reply::Error(text) if text == ELSEWHERE)
 }
 
 /// The command that a script gives, if it may. `runs`: `EVAL` or `EVAL_RO`.
@@ -69,10 +73,12 @@ pub fn command(
     args: &Args<'_>,
     authorize: Option<&Authorize>,
 ) -> Result<&'static Command, Reply> {
-    let found = command_table::find(args.first().copied().unwrap_or_default());
-    let command = found.ok_or_else(|| Reply::error("ERR Unknown Redis command called from script"))?;
-    command_table::lookup(args)
-        .map_err(|_| Reply::error("ERR Wrong number of args calling Redis command from script"))?;
+    let command =
+        command_table::lookup(args).map_err(|_| match args.first().map(|name| command_table::find(name)) {
+            None => Reply::error("ERR Please specify at least one argument for this redis lib call"),
+            Some(None) => Reply::error("ERR Unknown Redis command called from script"),
+            Some(Some(_)) => Reply::error("ERR Wrong number of args calling Redis command from script"),
+        })?;
     if !command.is_for_scripts() {
         return Err(Reply::error("ERR This Redis command is not allowed from script"));
     }
@@ -87,12 +93,13 @@ pub fn command(
     }
 }
 
-/// The reply to a command that needs no entries: `TIME`, `PING` and `ECHO`.
+/// The reply to a command that needs no entries: `TIME`, `PING`, `ECHO` and `PUBLISH`.
 pub fn answer_at_once(args: &Args<'_>, clock: Clock) -> Option<Reply> {
     match args {
         [name] if name.eq_ignore_ascii_case(b"time") => Some(time(clock)),
         [name] if name.eq_ignore_ascii_case(b"ping") => Some(Reply::Simple("PONG")),
         [name, text] if name.eq_ignore_ascii_case(b"echo") => Some(Reply::Bulk(Bytes::copy_from_slice(text))),
+        [name, _, _] if name.eq_ignore_ascii_case(b"publish") => Some(Reply::Integer(0)),
         _ => None,
     }
 }

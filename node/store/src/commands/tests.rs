@@ -91,7 +91,7 @@ impl World {
         let partitions = self.stores.len() as u16;
         match routed(args, partitions) {
             Err(error) => error,
-            Ok(Route::Connection | Route::Script(_)) => panic!("{args:?} is not executed by partitions"),
+            Ok(Route::Connection | Route::Script) => panic!("{args:?} is not executed by partitions"),
             Ok(Route::Partition(partition)) => self.on(partition, args),
             Ok(Route::Split(parts, merge)) => {
                 let replies = parts.iter().map(|(partition, args)| self.on(*partition, args)).collect();

@@ -4,13 +4,15 @@
 //! That request is `EXEC`, followed by the number of its arguments and the arguments of each command. Keys that the client watches come
 //! before them, each with the version that it had: if one has changed since, nothing is executed.
 
+use std::collections::BTreeSet;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use smallvec::SmallVec;
 
 use super::{
-    Access, Args, RequestPolicy, Route, borrow_args,
+    Access, Args, borrow_args,
     command_table::{self, Command},
-    route,
+    partition,
 };
 use crate::{
     partition::{Partition, partition_of},
@@ -20,6 +22,11 @@ use crate::{
 /// After so many bytes of replies and rewritten values, the remaining commands are refused. One more value of the longest size still fits
 /// a frame between nodes.
 pub const MAX_PROCESSED_BYTES: usize = 7 << 20;
+
+/// The same for a transaction that only reads. Longer replies go to the client in pieces.
+pub const MAX_READ_BYTES: usize = 256 << 10;
+/// The same for the [`work`](super::Outcome::work) of its commands: about 50 ms.
+pub const MAX_WORK: usize = 50_000_000;
 
 /// Most arguments of an atomic transaction: other clients wait for the partition meanwhile (rule M3, short work).
 const MAX_ATOMIC_ARGS: usize = 20_000;
@@ -82,40 +89,51 @@ impl CommandQueue {
         })
     }
 
-    /// The partition that can execute all commands as one request. None if that would take long, or if they only read: then replies can
-    /// go to the client in pieces.
-    pub fn atomic_partition(&self, partitions: u16) -> Option<Partition> {
-        self.common_partition(partitions, None)
-    }
-
-    /// As [`CommandQueue::atomic_partition`], for commands that may only run if these keys have not changed. That has to be found out in
-    /// any case.
-    pub fn partition_with(&self, watched: &[WatchedKey], partitions: u16) -> Option<Partition> {
-        let mut of_keys = watched.iter().map(|watched| partition_of(&watched.key, partitions));
-        let first = of_keys.next()?;
-        if of_keys.all(|partition| partition == first) { self.common_partition(partitions, Some(first)) } else { None }
-    }
-
-    fn common_partition(&self, partitions: u16, mut common: Option<Partition>) -> Option<Partition> {
-        let mut changes = common.is_some();
+    /// How the commands run if the client watches no key.
+    pub fn plan(&self, partitions: u16) -> Plan {
+        let mut common = None;
         let mut count = 0;
+        let mut writes = false;
+        let mut may_take_long = false;
         for (command, args) in self.iter() {
             count += args.len();
-            if count > MAX_ATOMIC_ARGS {
-                return None;
+            let Some(partition) = only_partition(command, &args, partitions) else { return Plan::OneByOne };
+            if count > MAX_ATOMIC_ARGS || *common.get_or_insert(partition) != partition {
+                return Plan::OneByOne;
             }
-            let partition = match route(command, &args, partitions) {
-                Ok(Route::Partition(partition)) => partition,
-                // It has many keys.
-                Ok(Route::Split(parts, _)) if parts.iter().all(|(partition, _)| *partition == parts[0].0) => parts[0].0,
-                _ => return None,
-            };
-            if *common.get_or_insert(partition) != partition {
-                return None;
-            }
-            changes |= command.access == Access::Write;
+            writes |= command.access == Access::Write;
+            may_take_long |= command.may_take_long();
         }
-        common.filter(|_| changes)
+        match common {
+            Some(partition) if writes && !may_take_long => Plan::Together(partition),
+            Some(partition) if self.len() > 1 => Plan::FirstTogether { partition, places: (0..self.len()).collect() },
+            _ => Plan::OneByOne,
+        }
+    }
+
+    /// How they run if these keys must not have changed. None: nothing could keep others from changing one of them meanwhile.
+    pub fn plan_with(&self, watched: &[WatchedKey], partitions: u16) -> Option<Plan> {
+        let keys: BTreeSet<&[u8]> = watched.iter().map(|watched| &watched.key[..]).collect();
+        let partition = partition_of(keys.first()?, partitions);
+        let is_here = |key: &&[u8]| partition_of(key, partitions) == partition;
+        let mut places = Vec::new();
+        let mut count = 0;
+        // A command may overtake those that have nothing to do with its partition.
+        let mut may_overtake = true;
+        for (place, (command, args)) in self.iter().enumerate() {
+            if may_overtake
+                && count + args.len() <= MAX_ATOMIC_ARGS
+                && only_partition(command, &args, partitions) == Some(partition)
+            {
+                count += args.len();
+                places.push(place);
+            } else if command.keys_in(&args).any(|key| keys.contains(key)) {
+                return None;
+            } else if !matches!(command.name, "ping" | "echo" | "time" | "publish" | "unwatch") {
+                may_overtake &= command.concerns_keys() && !command.keys_in(&args).any(is_here);
+            }
+        }
+        keys.iter().all(is_here).then_some(Plan::FirstTogether { partition, places })
     }
 
     /// The request for all of these commands, if none of these keys has changed.
@@ -131,6 +149,25 @@ impl CommandQueue {
         }
         request
     }
+}
+
+/// How the commands of a transaction run (rule C3, several keys).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Plan {
+    /// As one request to this partition.
+    Together(Partition),
+    /// Those at these places as one request. The others follow one by one, and so do those for which the partition had no time.
+    FirstTogether { partition: Partition, places: Vec<usize> },
+    /// As if they had been sent without `MULTI`.
+    OneByOne,
+}
+
+/// The partition of a command's keys, if all are in one and the command needs no others.
+pub fn only_partition(command: &Command, args: &Args<'_>, partitions: u16) -> Option<Partition> {
+    let mut of_keys = command.keys_in(args).map(|key| partition(key, partitions).ok());
+    let first = of_keys.next()?;
+    let is_complete = (args.len() - command.keys.first).is_multiple_of(command.keys.step);
+    if is_complete && of_keys.all(|other| other == first) { first } else { None }
 }
 
 /// Before the number of watched keys.
@@ -170,10 +207,7 @@ pub fn commands_in<'r, 'a>(request: &'r Args<'a>) -> Option<Vec<(&'static Comman
     while let Some((count, args)) = rest.split_first() {
         let (args, others) = args.split_at_checked(usize::try_from(integer::parse(count)?).ok()?)?;
         let command = command_table::lookup(args).ok()?;
-        if !matches!(
-            command.request_policy,
-            RequestPolicy::SingleKey(_) | RequestPolicy::OnePartition(_) | RequestPolicy::EachKey(..)
-        ) {
+        if !command.concerns_keys() && !command.is_script() {
             return None;
         }
         commands.push((command, args));
@@ -187,12 +221,23 @@ pub fn malformed() -> Reply {
     Reply::error("ERR the transaction cannot be read")
 }
 
-/// The error for commands after [`MAX_PROCESSED_BYTES`].
+const NOT_EXECUTED: &str =
+    "ERR not executed: the commands before it in this transaction have read or rewritten too much; send it on its own";
+
+/// The error for commands after [`MAX_PROCESSED_BYTES`] or [`MAX_WORK`].
 pub fn too_long() -> Reply {
-    Reply::error(format!(
-        "ERR not executed: the commands before it in this transaction have read or rewritten more than {} MiB; send it without MULTI",
-        MAX_PROCESSED_BYTES >> 20
-    ))
+    Reply::error(NOT_EXECUTED)
+}
+
+pub fn is_too_long(reply: &Reply) -> bool {
+    matches!(reply, Reply::Error(text) if text == NOT_EXECUTED)
+}
+
+/// The error for a transaction that can't protect its watched keys. Nothing of it was done.
+pub fn not_atomic() -> Reply {
+    Reply::error(
+        "EXECABORT Transaction discarded because it is too long for WATCH, or uses a watched key together with keys of other slots; give those a common {hash tag}",
+    )
 }
 
 #[cfg(test)]
@@ -217,13 +262,30 @@ mod tests {
             (&["SET {a}1 x", &many], true),
             (&["SET b x", &many], false),
             (&["SET {a}1 x", &too_many], false),
-            (&["GET a", "MGET a a"], false),
+            (&["GET a", "MGET a a"], true),
+            (&["INCR a", "EVAL text 1 a"], true),
+            (&["INCR a", "EVAL text 2 a b"], false),
             (&["SET a 1", "SET b 2"], false),
             (&["SET a 1", "PING"], false),
             (&["SET a 1", "DBSIZE"], false),
             (&[], false),
         ] {
-            assert_eq!(queue(lines).atomic_partition(271).is_some(), runs_together, "{:.30}", lines.concat());
+            assert_eq!(queue(lines).plan(271) != Plan::OneByOne, runs_together, "{:.30}", lines.concat());
+        }
+    }
+
+    #[test]
+    fn commands_for_the_partition_of_watched_keys_go_first() {
+        let watched = [WatchedKey { key: "a".into(), version: Bytes::new() }];
+        for (lines, first) in [
+            (&["SET b 1", "PING", "SET a 1", "DEL b c", "DEL {a}1"][..], Some(vec![2, 4])),
+            (&["SET a 1", "DEL {a}1 b", "SET {a}1 1"], Some(vec![0])),
+            (&["SET b 1"], Some(vec![])),
+            (&["MSET a 1 b 1"], None),
+            (&["SELECT 1", "SET a 1"], None),
+        ] {
+            let expected = first.map(|places| Plan::FirstTogether { partition: partition_of(b"a", 271), places });
+            assert_eq!(queue(lines).plan_with(&watched, 271), expected, "{lines:?}");
         }
     }
 
