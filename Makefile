@@ -64,13 +64,14 @@ images: cluster-up ## Build the images of the node and the operator, and load th
 install: images ## Build and install the operator of this source tree.
 	@$(BIN)/demo install
 
-generate: build ## Regenerate the CRD and the install manifests from the code.
+generate: build ## Regenerate the CRD, the install manifests and the reference pages from the code.
 	@$(BIN)/mizuya-operator crd > $(CRD).new && mv $(CRD).new $(CRD)
 	@$(BIN)/mizuya-operator manifests > manifests/install.yaml.new && mv manifests/install.yaml.new manifests/install.yaml
 	@$(BIN)/mizuya-operator manifests --without-crd > manifests/install/operator.yaml.new && \
 		mv manifests/install/operator.yaml.new manifests/install/operator.yaml
 	@$(BIN)/mizuya-operator chart operator/chart
 	@$(BIN)/mizuya-operator reference > docs/reference.md.new && mv docs/reference.md.new docs/reference.md
+	@GENERATE=1 cargo test --quiet $(CI_PROFILE) --workspace --test command_reference >/dev/null
 
 picture: images ## Run the demo, and write what it prints as a picture to docs/demo.svg.
 	@$(BIN)/demo show | .ci/picture docs/demo.svg

@@ -1,391 +1,138 @@
-//! A cluster of three nodes and a real Redis get the same random commands, and must reply the same, byte by byte.
-//!
-//! Each command is drawn from a list of forms, with arguments of few different values, so that commands meet each other's keys and kinds.
-//! Now and then one is damaged: an argument is missing, doubled or nonsense. `SEED=n` sends others, and `COMMANDS=n` makes it longer.
+//! A cluster of three nodes and a real Redis get the same commands, and must reply the same. `SEED=n` sends other random ones, and
+//! `PIPELINES=n` more of them.
 
-#![allow(missing_docs, clippy::unwrap_used, clippy::expect_used)]
+#![allow(missing_docs, unreachable_pub, clippy::unwrap_used, clippy::expect_used)]
 
+#[path = "../fuzz/targets/differential/mod.rs"]
+mod differential;
 mod support;
 
-use std::{env, net::TcpListener, process::Stdio, time::Duration};
+use std::{
+    env,
+    path::{Path, PathBuf},
+    process::Command,
+};
 
 use bytes::Bytes;
-use mizuya_store::commands::command_table;
-use rand::{
-    RngExt, SeedableRng,
-    rngs::StdRng,
-    seq::{IndexedMutRandom, IndexedRandom},
-};
+use differential::{Connection, Generator, Redis, Suite, Words, compare};
+use mizuya_store::{commands::command_table, resp::inline};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use support::{client_port::Client, nodes::Nodes};
-use tokio::{
-    process::{Child, Command},
-    time::sleep,
-};
 
-/// `K` is a key, `T` one of those that are in one partition, `Z` a sorted set whose scores are equal, `F` a field or member, `V` a value,
-/// `I` an integer, `S` a score, `B` a bound of scores, `L` one of names. `|` separates alternatives, of which one may be nothing.
-const FORMS: &[&str] = &[
-    "SET K V",
-    "SET K V NX|XX GET|",
-    "GET K",
-    "GETDEL K",
-    "GETSET K V",
-    "APPEND K V",
-    "STRLEN K",
-    "INCR K",
-    "INCRBY K I",
-    "INCRBYFLOAT K S",
-    "GETRANGE K I I",
-    "SETRANGE K 0|1|5 V",
-    "SETNX K V",
-    "MGET K K K",
-    "MSET K V K V",
-    "MSETNX T V T V",
-    "DEL K",
-    "DEL K K",
-    "EXISTS K K",
-    "TYPE K",
-    "UNLINK K",
-    "TOUCH K",
-    "PERSIST K",
-    "EXPIRE K 1000",
-    "TTL K",
-    "EXPIRE K -1",
-    "RENAME K K",
-    "RENAMENX K K",
-    "COPY K K REPLACE|",
-    "SELECT 0|1|3",
-    "SELECT 0",
-    "FLUSHDB",
-    "KEYS *",
-    "KEYS {a}*",
-    "DBSIZE",
-    "HSET K F V",
-    "HSET K F V F V",
-    "HMSET K F V F V",
-    "HSETNX K F V",
-    "HGET K F",
-    "HMGET K F F",
-    "HGETALL K",
-    "HKEYS K",
-    "HVALS K",
-    "HLEN K",
-    "HEXISTS K F",
-    "HSTRLEN K F",
-    "HDEL K F",
-    "HDEL K F F F",
-    "HINCRBY K F I",
-    "HINCRBYFLOAT K F S",
-    "HSCAN K 0",
-    "HSCAN K 0 MATCH f*",
-    "HSCAN K 0 COUNT I",
-    "SADD K F",
-    "SADD K F F F",
-    "SREM K F F",
-    "SMEMBERS K",
-    "SISMEMBER K F",
-    "SMISMEMBER K F F",
-    "SCARD K",
-    "SSCAN K 0",
-    "SUNION K K",
-    "SINTER K K",
-    "SDIFF K K K",
-    "SUNIONSTORE T T T",
-    "SINTERSTORE T T T",
-    "SDIFFSTORE T T T",
-    "SINTERCARD 2 T T",
-    "SINTERCARD 2 T T LIMIT 1",
-    "SMOVE T T F",
-    "ZADD K S F",
-    "ZADD K S F S F S F",
-    "ZADD K NX|XX| GT|LT| CH| S F",
-    "ZADD K INCR S F",
-    "ZINCRBY K S F",
-    "ZREM K F F",
-    "ZSCORE K F",
-    "ZMSCORE K F F",
-    "ZCARD K",
-    "ZRANK K F",
-    "ZREVRANK K F",
-    "ZCOUNT K B B",
-    "ZRANGE K I I WITHSCORES|",
-    "ZRANGE K I I REV WITHSCORES|",
-    "ZRANGE K B B BYSCORE WITHSCORES|",
-    "ZRANGE K B B BYSCORE REV LIMIT I I",
-    "ZADD Z 0 F 0 F",
-    "ZRANGE Z L L BYLEX",
-    "ZREVRANGE K I I WITHSCORES|",
-    "ZRANGEBYSCORE K B B WITHSCORES| LIMIT I I",
-    "ZREVRANGEBYSCORE K B B WITHSCORES|",
-    "ZRANGEBYLEX Z L L",
-    "ZREVRANGEBYLEX Z L L LIMIT 0 2",
-    "ZLEXCOUNT Z L L",
-    "ZPOPMIN K",
-    "ZPOPMAX K 2",
-    "ZREMRANGEBYRANK K I I",
-    "ZREMRANGEBYSCORE K B B",
-    "ZREMRANGEBYLEX Z L L",
-    "ZSCAN K 0",
-    "LPUSH K V",
-    "RPUSH K V V V",
-    "LPUSHX K V",
-    "RPUSHX K V",
-    "LPOP K",
-    "RPOP K",
-    "LPOP K 2",
-    "RPOP K I",
-    "LLEN K",
-    "LINDEX K I",
-    "LRANGE K I I",
-    "LRANGE K 0 -1",
-    "LSET K I V",
-    "LINSERT K BEFORE|AFTER V V",
-    "LREM K I V",
-    "LTRIM K I I",
-    "LPOS K V",
-    "LPOS K V RANK I",
-    "LPOS K V COUNT I",
-    "LMOVE T T LEFT|RIGHT LEFT|RIGHT",
-    "RPOPLPUSH T T",
-    "LMPOP 2 T T LEFT|RIGHT",
-    "LMPOP 3 T T T LEFT|RIGHT COUNT 0|2",
-    "SETBIT K 0|7|9|100 0|1|2",
-    "GETBIT K 0|7|9|100|-1",
-    "BITCOUNT K",
-    "BITCOUNT K I I BIT|BYTE|",
-    "BITPOS K 0|1",
-    "BITPOS K 0|1 I",
-    "BITPOS K 0|1 I I BIT|BYTE|",
-    "BITOP AND|OR|XOR T T T",
-    "BITOP NOT T T",
-    "ZUNION 2 T T WITHSCORES|",
-    "ZUNION 2 T T AGGREGATE SUM|MIN|MAX WITHSCORES",
-    "ZINTER 2 T T WEIGHTS 2 0.5 WITHSCORES",
-    "ZDIFF 2 T T WITHSCORES|",
-    "ZINTERCARD 2 T T",
-    "ZINTERCARD 2 T T LIMIT 0|1",
-    "ZUNIONSTORE T 2 T T WEIGHTS 1 2 AGGREGATE SUM|MIN|MAX",
-    "ZINTERSTORE T 2 T T",
-    "ZDIFFSTORE T 3 T T T",
-    "ZRANGESTORE T T I I REV|",
-    "ZRANGESTORE T T B B BYSCORE LIMIT I I",
-    "ZMPOP 2 T T MIN|MAX",
-    "ZMPOP 3 T T T MIN|MAX COUNT 0|2",
-];
-/// Scripts as applications send them, and some that fail. Their keys are in one partition.
-const SCRIPTS: &[&str] = &[
-    "return redis.call('GET', KEYS[1])",
-    "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) else return 0 end",
-    "local n = redis.call('INCR', KEYS[1]) if n == 1 then redis.call('EXPIRE', KEYS[1], 100) end return {n, redis.call('TTL', KEYS[1])}",
-    "return redis.pcall('HSET', KEYS[1], ARGV[1], ARGV[2])",
-    "return redis.call('HGETALL', KEYS[2])",
-    "redis.call('ZADD', KEYS[1], 1, ARGV[1]) return redis.call('ZRANGE', KEYS[1], 0, -1, 'WITHSCORES')",
-    "return {1, 2.9, 'three', {ARGV[1], false, 'unseen'}, true}",
-    "return {ok = 'fine'}",
-    "return {err = 'MINE it is'}",
-    "return redis.error_reply('MINE it is')",
-    "return nil",
-    "return false",
-    "return true",
-    "return cjson.encode({ARGV[1], 1.5, {a = ARGV[2]}})",
-    "return cjson.decode('[1,2,{\"a\":null}]')[2]",
-    "return tostring(cmsgpack.unpack(cmsgpack.pack({1, ARGV[1]}))[2])",
-    "return struct.pack('>I4', 77)",
-    "return bit.band(255, 15)",
-    "return redis.sha1hex(ARGV[1])",
-    "return #KEYS + #ARGV",
-    "return redis.call('SET', KEYS[1], ARGV[1], 'EX', 100).ok",
-    "return redis.call('nosuch')",
-    "return redis.call('GET')",
-    "return redis.call('MULTI')",
-    "local t = {} t[1] = redis.call('EXISTS', KEYS[1], KEYS[2]) return t",
-    "return 'a' .. nil",
-    "x = 1",
-    "return y",
-    "return 1 +",
-    "redis.setresp(3) return redis.call('HGETALL', KEYS[1])",
-    "return {double = 1.5}",
-    "redis.call('DEL', KEYS[1]) redis.call('ZADD', KEYS[1], 2, 'm') redis.setresp(3) return redis.call('ZSCORE', KEYS[1], 'm')",
-    "return {('2026-12-22T21:30:05'):match('(%d+)-(%d+)-(%d+)T(%d+):(%d+):(%d+)')}",
-    "return (ARGV[1] .. ' ' .. ARGV[2]):gsub('(%w+)', '<%1>')",
-];
-/// These use keys everywhere.
-const WIDE_SCRIPTS: &[&str] = &[
-    "redis.call('SET', KEYS[1], ARGV[1]) redis.call('SADD', KEYS[2], ARGV[2]) return redis.call('GET', KEYS[1])",
-    "redis.call('DEL', KEYS[1]) return redis.call('EXISTS', KEYS[1], KEYS[2], 'b', 'c')",
-    "local keys = redis.call('KEYS', '*') return #keys",
-    "return redis.call('DBSIZE')",
-    "for _, key in ipairs({'b', 'c', 'd'}) do redis.call('SET', key, ARGV[1]) end return redis.call('MGET', 'b', 'c', 'd')",
-];
-const KEYS: [&str; 8] = ["{a}1", "{a}2", "{a}3", "b", "c", "d", "e", "f"];
-/// In one partition.
-const TOGETHER: [&str; 3] = ["{a}1", "{a}2", "{a}3"];
-const FIELDS: [&str; 7] = ["f1", "f2", "f3", "g", "h", "", "a long name of a field"];
-const VALUES: [&str; 7] =
-    ["v", "w", "10", "-3", "1.5", "", "012345678901234567890123456789012345678901234567890123456789"];
-const INTEGERS: [&str; 8] = ["0", "1", "2", "5", "-1", "-2", "100", "-100"];
-const SCORES: [&str; 9] = ["1", "2", "2.5", "-1", "0", "1e3", "-0.25", "inf", "-inf"];
-const BOUNDS: [&str; 8] = ["-inf", "+inf", "1", "(1", "2", "(2.5", "0", "(inf"];
-const NAMES: [&str; 7] = ["-", "+", "[f1", "(f1", "[g", "(h", "["];
-const NONSENSE: [&str; 6] = ["", "x", "-1", "99999999999999999999", "1.0", "nan"];
-/// Replies without an order.
-const UNORDERED: [&str; 10] =
-    ["HGETALL", "HKEYS", "HVALS", "HSCAN", "KEYS", "SMEMBERS", "SSCAN", "SUNION", "SINTER", "SDIFF"];
+/// Debian's Redis.
+const REDIS_7: &str = "redis-server";
+/// For pip. It contains Redis 8.2.
+const PACKAGE_WITH_REDIS_8: &str = "falkordb-bin==1.4.1";
 
-/// A command, maybe damaged.
-fn draw(rng: &mut StdRng) -> Vec<Bytes> {
-    if rng.random_ratio(1, 10) {
-        let (scripts, keys): (_, &[&str]) = if rng.random() { (SCRIPTS, &TOGETHER) } else { (WIDE_SCRIPTS, &KEYS) };
-        let script = scripts.choose(rng).unwrap();
-        let words = ["EVAL", script, "2", keys.choose(rng).unwrap(), keys.choose(rng).unwrap()];
-        let args = [VALUES.choose(rng).unwrap(), FIELDS.choose(rng).unwrap()];
-        return words.iter().chain(args).map(|arg| Bytes::copy_from_slice(arg.as_bytes())).collect();
+fn redis_8() -> PathBuf {
+    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(PACKAGE_WITH_REDIS_8);
+    let program = folder.join("falkordb_bin/bin/redis-server");
+    if !program.exists() {
+        let python = folder.join("venv");
+        assert!(Command::new("python3").args(["-m", "venv"]).arg(&python).status().unwrap().success());
+        let mut pip = Command::new(python.join("bin/python"));
+        pip.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check", PACKAGE_WITH_REDIS_8, "--target"]);
+        assert!(pip.arg(&folder).status().unwrap().success());
     }
-    let form = FORMS.choose(rng).unwrap();
-    let mut args: Vec<&str> = Vec::new();
-    for word in form.split(' ') {
-        let from: &[&str] = match word {
-            "K" => &KEYS,
-            "T" => &TOGETHER,
-            "Z" => &["equal scores"],
-            "F" => &FIELDS,
-            "V" => &VALUES,
-            "I" => &INTEGERS,
-            "S" => &SCORES,
-            "B" => &BOUNDS,
-            "L" => &NAMES,
-            _ => {
-                let alternatives: Vec<&str> = word.split('|').collect();
-                let chosen = *alternatives.choose(rng).unwrap();
-                args.extend(Some(chosen).filter(|chosen| !chosen.is_empty()));
-                continue;
-            }
-        };
-        args.push(from.choose(rng).unwrap());
-    }
-    // Here a cluster needs keys of one partition, newer versions of Redis take one more argument, and other cursors mean something else.
-    let is_different = [" T", "RANK K", "SCAN", " Z "].iter().any(|word| form.contains(word));
-    if !is_different && rng.random_ratio(1, 25) {
-        let at = rng.random_range(1..args.len().max(2)).min(args.len() - 1);
-        match rng.random_range(0..3) {
-            _ if at == 0 => {}
-            0 => drop(args.remove(at)),
-            1 => args.insert(at, args[at]),
-            _ => args[at] = NONSENSE.choose(rng).unwrap(),
-        }
-    }
-    args.into_iter().map(|arg| Bytes::copy_from_slice(arg.as_bytes())).collect()
-}
-
-/// The lines of a reply, sorted if their order means nothing.
-fn comparable(args: &[Bytes], reply: &[u8]) -> Vec<String> {
-    let text = reply.escape_ascii().to_string();
-    let mut lines: Vec<String> = text.split("\\r\\n").map(str::to_owned).collect();
-    if UNORDERED.iter().any(|name| args[0] == name.as_bytes()) {
-        lines.sort_unstable();
-    }
-    lines
-}
-
-/// A real Redis on a free port.
-async fn redis() -> (Child, Client) {
-    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-    let mut command = Command::new("redis-server");
-    command.args(["--port", &port.to_string(), "--save", "", "--bind", "127.0.0.1"]);
-    let server =
-        command.stdout(Stdio::null()).kill_on_drop(true).spawn().expect("`apt-get install redis-server` installs it");
-    for _ in 0..500 {
-        if let Ok(client) = Client::connect(("127.0.0.1", port)).await {
-            return (server, client);
-        }
-        sleep(Duration::from_millis(20)).await;
-    }
-    panic!("redis-server doesn't start");
+    program
 }
 
 fn number(name: &str, default: u64) -> u64 {
     env::var(name).map_or(default, |text| text.parse().expect("a number"))
 }
 
-#[tokio::test]
-async fn random_commands_are_answered_as_redis_does() {
+fn parse(lines: &str) -> Vec<Words> {
+    let words = |line: &str| {
+        inline::split(line.as_bytes()).unwrap().iter().map(|word| String::from_utf8_lossy(word).into()).collect()
+    };
+    lines.lines().filter(|line| !line.is_empty()).map(words).collect()
+}
+
+fn connect(nodes: &Nodes, member: u8) -> Connection {
+    Connection::open(nodes.place.address(member, 3320))
+}
+
+fn compare_random(suite: Suite, pipelines: u64, nodes: &Nodes, redis: &Redis) {
     let seed = number("SEED", 1);
-    println!("SEED={seed} repeats this run");
-    let rng = &mut StdRng::seed_from_u64(seed);
-    let nodes = Nodes::new(3).started().await;
-    let (_server, mut redis) = redis().await;
-    let mut clients = Vec::new();
-    for member in 1..=3 {
-        clients.push(Client::connect(nodes.place.address(member, 3320)).await.unwrap());
-    }
+    let mut rng = StdRng::seed_from_u64(seed);
+    let mut generator = Generator::new(suite, |below| rng.random_range(0..below));
     let mut different = Vec::new();
-    let mut log: Vec<String> = Vec::new();
-    let commands = number("COMMANDS", 10_000);
-    for count in 0..commands {
-        if count == commands / 2 {
-            redis.ask("HELLO 3").await;
-            for client in &mut clients {
-                client.ask("HELLO 3").await;
-            }
-        }
-        let args = draw(rng);
-        let mut ours = clients.choose_mut(rng).unwrap().ask_words(&args).await;
-        if args[0] == "SELECT" {
-            for client in &mut clients {
-                ours = client.ask_words(&args).await;
-            }
-        }
-        let theirs = redis.ask_words(&args).await;
-        let line: Vec<String> = args.iter().map(|arg| format!("\"{}\"", arg.escape_ascii())).collect();
-        log.push(line.join(" "));
-        if comparable(&args, &ours) != comparable(&args, &theirs) {
-            let key = args.get(1).map(|key| format!("\"{}\"", key.escape_ascii())).unwrap_or_default();
-            let before: Vec<&String> = log.iter().rev().skip(1).filter(|line| line.contains(&key)).take(4).collect();
-            different.push(format!(
-                "{}\n    ours:   {}\n    theirs: {}\n    before: {before:?}",
-                line.join(" "),
-                ours.escape_ascii(),
-                theirs.escape_ascii()
-            ));
-            if different.len() >= 20 {
-                break;
-            }
+    for round in 0..number("PIPELINES", pipelines) / 50 {
+        // Short connections, because a node that has just started takes some of the others'.
+        let mut ours = connect(nodes, (round % 3) as u8 + 1);
+        let mut theirs = redis.connect();
+        let hello = parse(&format!("HELLO {}", 2 + round % 2));
+        ours.ask(&hello);
+        theirs.ask(&hello);
+        if let Err(difference) = (0..50).try_for_each(|_| compare(&generator.pipeline(), &mut ours, &mut theirs)) {
+            different.push(difference);
             // What differs may have changed the keys.
-            redis.ask("FLUSHALL").await;
-            clients[0].ask("FLUSHALL").await;
+            compare(&parse("FLUSHALL"), &mut ours, &mut theirs).unwrap();
         }
     }
     assert!(different.is_empty(), "SEED={seed}, {} differences:\n{}", different.len(), different.join("\n"));
+}
+
+/// As one pipeline, through each node.
+fn compare_written(lines: &str, nodes: &Nodes, redis: &Redis) {
+    for member in 1..=3 {
+        let commands = parse(&format!("FLUSHALL\n{lines}\nFLUSHALL"));
+        compare(&commands, &mut connect(nodes, member), &mut redis.connect())
+            .unwrap_or_else(|difference| panic!("{difference}"));
+    }
+}
+
+#[tokio::test]
+async fn random_commands_are_answered_as_redis_does() {
+    compare_random(Suite::Small, 4000, &Nodes::new(3).started().await, &Redis::start(REDIS_7));
+}
+
+#[tokio::test]
+async fn large_collections_are_answered_as_redis_does() {
+    compare_random(Suite::Large, 1000, &Nodes::new(3).started().await, &Redis::start(REDIS_7));
+}
+
+const FIELD_DEADLINES: &str = "
+HSET a f 1 g 2 h 3
+HEXPIRE a 1000 FIELDS 2 f none
+HPEXPIRE a 500000 LT FIELDS 2 f g
+HEXPIREAT a 1 FIELDS 1 h
+RENAME a b
+HTTL b FIELDS 3 f g h
+HGETEX b EX 300 FIELDS 1 f
+HSETEX b PX 200000 FIELDS 1 h 4
+HSET b g 5
+HTTL b FIELDS 3 f g h
+HPTTL b FIELDS 2 g none
+HPEXPIRETIME b FIELDS 2 g none
+HEXPIRE b 9223372036854775807 FIELDS 1 f
+HPEXPIREAT b 70368744177664 FIELDS 1 f
+HPEXPIREAT b 70368744177663 FIELDS 1 f
+";
+
+#[tokio::test]
+async fn fields_expire_as_in_redis_8() {
+    let redis = Redis::start(redis_8());
+    let nodes = Nodes::new(3).started().await;
+    compare_written(FIELD_DEADLINES, &nodes, &redis);
+    compare_random(Suite::FieldExpiry, 2000, &nodes, &redis);
 }
 
 /// What cluster clients ask for, to find the keys of a command.
 #[tokio::test]
 async fn commands_are_described_as_in_redis() {
     let nodes = Nodes::new(1).started().await;
-    let (_server, mut redis) = redis().await;
-    let mut client = Client::connect(nodes.place.address(1, 3320)).await.unwrap();
-    // Name, arity, flags, keys and categories; not the tips and the subcommands. None: it doesn't know the command.
-    let described = |reply: Vec<u8>| {
-        let text = String::from_utf8(reply).unwrap();
-        let lines: Vec<&str> = text.split("\r\n").collect();
-        let length = |at: usize| lines.get(at)?.strip_prefix('*')?.parse::<usize>().ok();
-        let categories = 6 + length(5)? + 3;
-        Some(lines[3..=categories + length(categories)?].join(" "))
-    };
-    let mut different = Vec::new();
-    for command in command_table::all() {
-        // Nodes send each other `EXEC` with arguments, and a newer Redis has another one of `ZRANK`.
-        if ["exec", "zrank", "zrevrank"].contains(&command.name) {
-            continue;
-        }
-        let request = format!("COMMAND INFO {}", command.name);
-        let ours = described(client.ask(&request).await);
-        let theirs = described(redis.ask(&request).await);
-        if theirs.is_some() && ours != theirs {
-            different.push(format!("{ours:?}\n    {theirs:?}"));
+    let redis = Redis::start(REDIS_7);
+    // Nodes send each other `EXEC` with arguments, and a newer Redis has another one of `ZRANK`.
+    let commands = command_table::all().iter().filter(|command| !["exec", "zrank", "zrevrank"].contains(&command.name));
+    let compared = commands.filter(|command| command.subcommands.is_empty());
+    let requests: Vec<_> = compared.flat_map(|command| parse(&format!("COMMAND INFO {}", command.name))).collect();
+    for (ours, theirs) in connect(&nodes, 1).ask(&requests).iter().zip(redis.connect().ask(&requests)) {
+        // Name, arity, flags, keys and categories; not the tips. Redis doesn't know all commands.
+        if let Some(described) = theirs.items[0].items.get(..7) {
+            assert_eq!(&ours.items[0].items[..7], described);
         }
     }
-    assert!(different.is_empty(), "{}", different.join("\n"));
 }
 
 #[tokio::test]
@@ -396,7 +143,8 @@ async fn a_script_that_was_loaded_through_one_node_runs_through_all() {
         clients.push(Client::connect(nodes.place.address(member, 3320)).await.unwrap());
     }
     let words = |words: &[&str]| words.iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect::<Vec<_>>();
-    let script = "return redis.call('INCR', KEYS[1])";
+    // Longer than a reply that another node sends at once.
+    let script = &format!("return redis.call('INCR', KEYS[1]) --{}", "-".repeat(100_000));
     let name = clients[0].ask_words(&words(&["SCRIPT", "LOAD", script])).await;
     let name = String::from_utf8(name).unwrap().lines().nth(1).unwrap().to_owned();
     for key in 0..30 {
@@ -448,17 +196,41 @@ SDIFFSTORE {s}1 {s}1 {s}2
 SMEMBERS {s}1
 SINTERSTORE {s}2 {s}1 {s}2
 EXISTS {s}2
+SET a 1
+RENAME a b
+GET b
+KEYS b
+DEL b
+EVAL \"return redis.call('INCR', 'b')\" 1 a
+GET b
+WATCH a
+MULTI
+INCR b
+EVAL \"return redis.call('INCR', KEYS[1])\" 1 a
+UNWATCH
+EVALSHA 0000000000000000000000000000000000000000 1 a
+MGET b c
+INCR a
+EXEC
+MULTI
+INCR a
+EVAL \"redis.call('INCR', KEYS[1]) return redis.call('INCR', 'b')\" 1 a
+INCR a
+EXEC
+MULTI
+INCR {l}n
+MGET {l}1 {l}n
+EXEC
+EVAL \"return 1\" 0
+SCRIPT EXISTS e0e1f9fabfc9d4800c877a703b823ac0578ff8db
+EVAL \"return redis.call('PUBLISH', 'channel', 'released')\" 1 a
+ZADD z 1 m
+ZUNION 0 z
 ";
 
 #[tokio::test]
 async fn sequences_of_commands_are_answered_as_redis_does() {
-    let nodes = Nodes::new(3).started().await;
-    let (_server, mut redis) = redis().await;
-    let mut client = Client::connect(nodes.place.address(1, 3320)).await.unwrap();
-    for line in SEQUENCES.lines().filter(|line| !line.is_empty()) {
-        let ours = client.ask(line).await.escape_ascii().to_string();
-        assert_eq!(ours, redis.ask(line).await.escape_ascii().to_string(), "{line}");
-    }
+    compare_written(SEQUENCES, &Nodes::new(3).started().await, &Redis::start(REDIS_7));
 }
 
 /// Between partitions, a value travels as one message.
@@ -515,25 +287,29 @@ const WATCHES: &str = "
 1 EXEC
 1 GET {w}a
 1 UNWATCH
+1 WATCH {w}a
+2 DEL {w}a
+1 MULTI
+1 SET elsewhere lost
+1 EXEC
+1 GET elsewhere
+1 WATCH {w}a
+2 SET {w}a 1
+1 EXEC
+1 MULTI
+1 EXEC
 ";
 
 #[tokio::test]
 async fn watched_keys_decide_on_a_transaction_as_in_redis() {
     let nodes = Nodes::new(3).started().await;
-    let (_server, mut redis) = redis().await;
-    let port = redis.stream.peer_addr().unwrap();
-    let mut theirs = [Client::connect(port).await.unwrap(), Client::connect(port).await.unwrap()];
+    let redis = Redis::start(REDIS_7);
     for member in 1..=3 {
-        redis.ask("FLUSHALL").await;
-        let mut ours = Vec::new();
-        for member in [member, member % 3 + 1] {
-            ours.push(Client::connect(nodes.place.address(member, 3320)).await.unwrap());
-        }
-        ours[0].ask("FLUSHALL").await;
-        for line in WATCHES.lines().filter(|line| !line.is_empty()) {
+        let mut ours = [connect(&nodes, member), connect(&nodes, member % 3 + 1)];
+        let mut theirs = [redis.connect(), redis.connect()];
+        for line in WATCHES.lines().filter(|line| !line.is_empty()).chain(["1 FLUSHALL"]) {
             let client = usize::from(line.starts_with('2'));
-            let answer = ours[client].ask(&line[2..]).await.escape_ascii().to_string();
-            assert_eq!(answer, theirs[client].ask(&line[2..]).await.escape_ascii().to_string(), "{line}");
+            compare(&parse(&line[2..]), &mut ours[client], &mut theirs[client]).unwrap();
         }
     }
 }

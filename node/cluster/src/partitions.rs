@@ -12,7 +12,7 @@ use bytes::Bytes;
 use mizuya_store::{
     clock::Clock,
     commands::{Args, Database, command_table::Command, max_value_bytes},
-    entries::{Cause, Change, Discarded, HashOrder, LookupHint, Op, SCRIPTS},
+    entries::{Cause, Change, Discarded, HashOrder, LookupHint, Op},
     partition::Partition,
 };
 use mizuya_wire::settings::Eviction;
@@ -48,8 +48,6 @@ pub(crate) struct Partitions {
     replicas: Box<[Mutex<Replica>]>,
     /// Map of the commands that name none, such as `GET`.
     pub(crate) default_map: Bytes,
-    /// By their numbers.
-    databases: Vec<Bytes>,
     pub(crate) max_value: usize,
     pub(crate) protection: Protection,
     /// Where the keys of that map are in the hash order.
@@ -98,7 +96,6 @@ impl Partitions {
             order: HashOrder::new(seed, &default_map),
             protection: Protection::new(&default_map),
             default_map,
-            databases: Database::maps(&config.identity.default_map),
             max_value: max_value_bytes(config.max_bytes),
             account: Account::new(config.max_bytes),
             max_bytes: config.max_bytes,
@@ -131,11 +128,6 @@ impl Partitions {
     }
 
     // ---- lookups
-
-    pub(crate) fn map_of(&self, database: Database) -> &Bytes {
-        static HIDDEN: Bytes = Bytes::from_static(SCRIPTS);
-        self.databases.get(usize::from(database.number())).unwrap_or(&HIDDEN)
-    }
 
     /// Where the first argument is, if that is a key of the default map.
     pub(crate) fn hint_for(&self, command: &Command, database: Database, args: &Args<'_>) -> Option<LookupHint> {

@@ -125,15 +125,20 @@ fn execute_scan(args: &Args<'_>, store: &mut Store, context: &Context<'_>) {
 
 /// What a client sends to a node with users and TLS. The user `default` has the password `one`.
 pub fn connections(data: &[u8]) {
-    static NODE: LazyLock<(u16, Server, Runtime)> = LazyLock::new(start_node);
     static COUNT: AtomicU32 = AtomicU32::new(0);
     // Another address each time, because the kernel remembers closed connections for a minute.
     let host = Ipv4Addr::from_bits(Ipv4Addr::LOCALHOST.to_bits() + COUNT.fetch_add(1, Ordering::Relaxed) % 60_000);
-    let mut client = TcpStream::connect((host, NODE.0)).expect("a connection");
+    let mut client = TcpStream::connect((host, port_of_node())).expect("a connection");
     // The node may close it first.
     let _ = client.write_all(data);
     let _ = client.shutdown(Shutdown::Write);
     let _ = client.read_to_end(&mut Vec::new());
+}
+
+/// Starts that node at the first call.
+pub fn port_of_node() -> u16 {
+    static NODE: LazyLock<(u16, Server, Runtime)> = LazyLock::new(start_node);
+    NODE.0
 }
 
 fn start_node() -> (u16, Server, Runtime) {

@@ -149,7 +149,7 @@ pub struct Run {
     /// Memory that entries may take, such as 256Mi
     #[arg(long, value_name = "SIZE", value_parser = bytes)]
     pub max_memory: Option<u64>,
-    /// Which entries are evicted when that is full: auto, lru or lfu
+    /// Which entries are evicted when that is full: auto, lru, lfu or volatile-lru
     #[arg(long, value_name = "HOW", value_parser = eviction)]
     pub eviction: Option<Eviction>,
     /// Folder on a persistent volume, for the topology and snapshots
@@ -284,7 +284,8 @@ fn eviction(text: &str) -> Result<Eviction, String> {
         "auto" => Ok(Eviction::Auto),
         "lru" => Ok(Eviction::Lru),
         "lfu" => Ok(Eviction::Lfu),
-        _ => Err("write auto, lru or lfu".to_owned()),
+        "volatile-lru" => Ok(Eviction::VolatileLru),
+        _ => Err("write auto, lru, lfu or volatile-lru".to_owned()),
     }
 }
 
@@ -353,7 +354,7 @@ mod tests {
             (["--environment", "moon"], "local, lan or wan"),
             (["--leave-timeout", "soon"], "5s"),
             (["--member-count-quorum", "0"], "auto"),
-            (["--eviction", "fifo"], "auto, lru or lfu"),
+            (["--eviction", "fifo"], "auto, lru, lfu or volatile-lru"),
         ] {
             let error = Arguments::try_parse_from(["mizuya-node"].iter().chain(&flags)).unwrap_err().to_string();
             assert!(error.contains(expected), "{error}");

@@ -11,23 +11,11 @@ use mizuya_wire::settings::{Drill, KeyRule, MapSettings};
 
 use crate::{
     clock::{Clock, Millis},
-    entries::{GroupRule, Groups, mix},
+    entries::{Database, GroupRule, Groups, mix},
+    nothing::means_nothing,
 };
 
 pub(crate) const CRC: Crc<u32> = Crc::<u32>::new(&CRC_32_ISO_HDLC);
-
-/// How applications write that there is nothing: an empty value, JSON, Python's pickle (Django writes protocols 4 and 5, Flask-Caching one byte
-/// before it), PHP's `serialize`, its igbinary, and Java's serialised null value of Spring.
-const NOTHING: [&[u8]; 8] = [
-    b"",
-    b"null",
-    b"\x80\x04N.",
-    b"\x80\x05N.",
-    b"!\x80\x05N.",
-    b"N;",
-    b"\0\0\0\x02\0",
-    b"\xac\xed\0\x05sr\0+org.springframework.cache.support.NullValue\0\0\0\0\0\0\0\x01\x02\0\0xp",
-];
 
 /// No rules.
 pub static NONE: Rules = Rules {
@@ -46,7 +34,7 @@ pub struct Rules {
     /// The longest `serve_stale` and `fill_window` of all rules.
     longest_stale: Duration,
     longest_window: Duration,
-    /// Of the default map; no other is refilled. 0: any number.
+    /// Of all databases together. 0: any number.
     max_concurrent_fills: u32,
     /// Some keys are not there for readers.
     hide_keys: bool,
@@ -77,7 +65,8 @@ pub(crate) enum Visibility {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Map {
-    name: Bytes,
+    /// Settings without a name hold in all databases that have none of their own.
+    names: Vec<Bytes>,
     /// In milliseconds; 0: none.
     default_ttl: u64,
     /// Those with longer prefixes first.
@@ -87,15 +76,18 @@ struct Map {
 impl Rules {
     /// `default_map`: the one that settings without a name are for.
     pub fn new(settings: &[MapSettings], default_map: &str) -> Self {
+        let is_named =
+            |name: &[u8]| settings.iter().any(|map| map.name.as_ref().is_some_and(|own| own.as_bytes() == name));
         let map = |settings: &MapSettings| {
             let mut rules = settings.rules.clone();
             rules.sort_by_key(|rule| std::cmp::Reverse(rule.prefix.len()));
             let name = settings.name.as_deref().unwrap_or(default_map);
-            Map {
-                name: Bytes::copy_from_slice(name.as_bytes()),
-                default_ttl: settings.default_ttl.as_millis() as u64,
-                rules,
+            let mut names = vec![Bytes::copy_from_slice(name.as_bytes())];
+            if name == default_map {
+                let others = Database::all().skip(1).map(|database| database.map(name.as_bytes()));
+                names.extend(others.filter(|other| !is_named(other)).map(Bytes::copy_from_slice));
             }
+            Map { names, default_ttl: settings.default_ttl.as_millis() as u64, rules }
         };
         let maps: Vec<Map> = settings.iter().map(map).collect();
         let rules = || maps.iter().flat_map(|map| &map.rules);
@@ -129,9 +121,9 @@ impl Rules {
 
     /// What they say about eviction.
     pub fn eviction_rules(&self) -> EvictionRules {
-        let all = || self.maps.iter().flat_map(|map| map.rules.iter().map(|rule| (map.name.clone(), rule)));
-        let groups = all().map(|(map, rule)| GroupRule {
-            map,
+        let all = || self.maps.iter().flat_map(|map| map.rules.iter().map(|rule| (&map.names, rule)));
+        let groups = all().map(|(maps, rule)| GroupRule {
+            maps: maps.clone(),
             prefix: Bytes::from(rule.prefix.clone()),
             is_limited: rule.max_memory > 0,
             evict_last: rule.evict_last,
@@ -243,13 +235,13 @@ impl Rules {
             let jitter = rule.map_or(0, |rule| rule.jitter);
             (default_ttl > 0).then(|| Millis(clock.now.0 + shortened(default_ttl, jitter, random).max(1)))
         });
-        let negative = rule.filter(|rule| !rule.negative_ttl.is_zero() && NOTHING.contains(&value));
+        let negative = rule.filter(|rule| !rule.negative_ttl.is_zero() && means_nothing(value));
         let latest = negative.map(|rule| clock + rule.negative_ttl);
         expires.into_iter().chain(latest).min()
     }
 
     fn find(&self, map: &[u8], key: &[u8]) -> (Option<&Map>, Option<&KeyRule>) {
-        let map = self.maps.iter().find(|candidate| candidate.name == map);
+        let map = self.maps.iter().find(|candidate| candidate.names.iter().any(|name| name == map));
         (map, map.and_then(|map| map.rules.iter().find(|rule| key.starts_with(rule.prefix.as_bytes()))))
     }
 }

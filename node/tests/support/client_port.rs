@@ -108,11 +108,6 @@ impl Client {
 
     pub async fn ask_words(&mut self, args: &[Bytes]) -> Vec<u8> {
         self.stream.write_all(&frame(args)).await.unwrap();
-        self.reply().await
-    }
-
-    /// The bytes of the next reply.
-    pub async fn reply(&mut self) -> Vec<u8> {
         let mut length = None;
         while length.is_none() {
             length = whole(&self.buffer, 0);

@@ -66,13 +66,16 @@ pub enum Restore {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Eviction {
-    /// Whichever of the other two causes fewer misses at present.
+    /// Whichever of the next two causes fewer misses at present.
     #[default]
     Auto,
     /// The least recently used.
     Lru,
     /// The least frequently used.
     Lfu,
+    /// The least recently used of those with a time to live. Others only if hardly any of those are left.
+    #[serde(rename = "volatile-lru")]
+    VolatileLru,
 }
 
 /// A preset of the failure detector's times, by the distance between members. [`Environment::timing`] has the numbers.

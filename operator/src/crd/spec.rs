@@ -326,7 +326,8 @@ pub struct Memory {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_memory: Option<String>,
     /// Which entries a node evicts when its memory is full: `lru` the least recently used, `lfu` the least frequently
-    /// used, `auto` whichever currently has the better hit ratio. A change restarts the nodes one by one.
+    /// used, `auto` whichever currently has the better hit ratio. `volatile-lru` is `lru`, but keys without a time to
+    /// live go last. A change restarts the nodes one by one.
     pub eviction: Eviction,
 }
 
@@ -341,6 +342,9 @@ pub enum Eviction {
     Lru,
     /// Least frequently used.
     Lfu,
+    /// Least recently used, and keys without a time to live last.
+    #[serde(rename = "volatile-lru")]
+    VolatileLru,
 }
 
 impl From<Eviction> for settings::Eviction {
@@ -349,6 +353,7 @@ impl From<Eviction> for settings::Eviction {
             Eviction::Auto => Self::Auto,
             Eviction::Lru => Self::Lru,
             Eviction::Lfu => Self::Lfu,
+            Eviction::VolatileLru => Self::VolatileLru,
         }
     }
 }
@@ -466,7 +471,8 @@ impl Default for ClientLimits {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct MapRules {
-    /// Name of a map that Olric clients use. Leave it out for the keys of Redis clients.
+    /// Name of a map that Olric clients use. Leave it out for the keys of Redis clients, in all databases. `db1` to
+    /// `db15` give one of those databases settings of its own.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
     /// Time to live of keys that are written without one, such as `1h`. If it is unset, they stay until they are evicted.

@@ -285,7 +285,7 @@ impl Requests {
             clock,
             random,
             database: routed.database,
-            default_map: partitions.map_of(routed.database),
+            default_map: &partitions.default_map,
             max_value: partitions.max_value,
             hint,
             rules: &rules,

@@ -43,7 +43,7 @@ impl Requests {
         cx: &mut CallContext<'_>,
     ) -> Option<Reply> {
         let Some(commands) = transaction::commands_in(routed.args) else { return Some(transaction::malformed()) };
-        let map = cx.shared.partitions.map_of(routed.database);
+        let map = routed.database.map(&cx.shared.partitions.default_map);
         let (watched, _) = transaction::watched_in(routed.args).unwrap_or_default();
         let has_changed = |[key, version]: &[&[u8]; 2]| {
             let entry = replica.store.peek(map, *key, cx.clock.now);

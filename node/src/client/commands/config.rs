@@ -38,6 +38,7 @@ pub(super) fn policy(eviction: Eviction) -> &'static str {
     match eviction {
         Eviction::Auto | Eviction::Lru => "allkeys-lru",
         Eviction::Lfu => "allkeys-lfu",
+        Eviction::VolatileLru => "volatile-lru",
     }
 }
 

@@ -16,7 +16,7 @@ use super::{Args, Context, Lookup, Outcome, errors, write_value};
 use crate::{
     clock::Millis,
     entries::{
-        Cause, Change, CollectionEdit, DELETED, Entry, Key, LookupHint, NewValue, Store, Tags, Value,
+        Cause, Change, CollectionEdit, DELETED, Database, Entry, Key, LookupHint, NewValue, Store, Tags, Value,
         collection::{CollectionView, Elements, Excerpt, Kind},
     },
     resp::{Listing, Reply, ReplyWriter, Shape, integer},
@@ -127,6 +127,7 @@ pub(super) struct CommandCall<'a, 's> {
     pub(super) store: &'s mut Store,
     /// The map that all lookups and changes use.
     pub(super) map: &'a [u8],
+    pub(super) database: Database,
     pub(super) outcome: &'s mut Outcome<'a>,
     pub(super) writer: Option<ReplyWriter<'s>>,
     /// What it writes was read from the database after the key was last deleted.
@@ -139,6 +140,12 @@ impl<'a> CommandCall<'a, '_> {
     /// Switches from the default map to another one.
     pub(super) fn select_map(&mut self, map: &'a [u8]) {
         self.map = mutant!("maps_share_their_keys", map, self.map);
+        self.hint = None;
+    }
+
+    pub(super) fn select_database(&mut self, database: Database) {
+        self.database = database;
+        self.map = database.map(self.context.default_map);
         self.hint = None;
     }
 
@@ -428,7 +435,7 @@ impl<'a> CommandCall<'a, '_> {
     pub(super) fn delete_existing(&mut self, keys: &[&'a [u8]]) -> i64 {
         let mut deleted = BTreeSet::new();
         for key in keys {
-            self.begin_fill_window(Some(key), DELETED);
+            self.begin_fill_window(key, DELETED);
             if self.lookup_write(key).is_none() {
                 self.delete_expired(key);
             } else if deleted.insert(key) {

@@ -5,7 +5,7 @@ use super::{
     errors,
 };
 use crate::{
-    entries::{DELETED, REFILLS, SCRIPTS},
+    entries::SCRIPTS,
     resp::{Reply, integer},
     version,
 };
@@ -103,23 +103,24 @@ pub(super) fn db_size(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(Reply::Integer(call.store.map_len(call.map) as i64))
 }
 
-/// `FLUSHDB [ASYNC | SYNC]`. A database is the default map.
+/// `FLUSHDB [ASYNC | SYNC]`.
 pub(super) fn flush_db(call: &mut CommandCall<'_, '_>) -> CommandResult {
     check_flush(call)?;
     let map = call.map;
-    if map != SCRIPTS && call.store.map_len(map) == call.store.visible_len() {
-        // There is no other map, and to clear everything takes no time.
+    if map != SCRIPTS && call.store.map_len(map) == call.store.visible_len() && !call.store.has_deletions() {
+        // There is nothing else to keep, and to clear everything takes no time.
         if !call.store.is_empty() {
             call.clear(None);
         }
     } else {
-        for map in [map, REFILLS] {
-            if call.store.map_len(map) > 0 && (map != REFILLS || call.is_protected()) {
-                call.clear(Some(map));
-            }
+        if call.store.map_len(map) > 0 {
+            call.clear(Some(map));
+        }
+        if call.has_refills() {
+            call.clear(Some(call.database.refills()));
         }
     }
-    call.begin_fill_window(None, DELETED);
+    call.begin_fill_window_of_all(map);
     Ok(Reply::OK)
 }
 
@@ -129,7 +130,7 @@ pub(super) fn flush_all(call: &mut CommandCall<'_, '_>) -> CommandResult {
     if !call.store.is_empty() {
         call.clear(None);
     }
-    call.begin_fill_window(None, DELETED);
+    call.begin_fill_window_of_all(b"");
     Ok(Reply::OK)
 }
 

@@ -22,7 +22,6 @@ mod bits;
 mod call;
 mod combined_scores;
 pub mod command_table;
-mod database;
 mod dump;
 mod elements;
 mod errors;
@@ -57,13 +56,13 @@ use self::{
     command_table::{Command, RequestPolicy},
 };
 pub use self::{
-    database::Database,
     fill_budget::{Fill, FillBudget},
     merge::ReplyMerge,
     refill::{fetch_patience, is_wait_reply, wait_reply},
     route::{MAX_KEY_BYTES, MAX_KEYS_AT_ONCE, Route, partition, partition_of_only_key, route},
     samples::Samples,
 };
+pub use crate::entries::Database;
 use crate::{
     clock::{Clock, Millis},
     entries::{Change, Key, LookupHint, Store, Tags, Value},
@@ -89,7 +88,7 @@ pub struct Context<'a> {
     pub random: u64,
     /// The database that the command is for.
     pub database: Database,
-    /// Name of its map, which Redis commands use; `DM.*` commands name theirs.
+    /// Name of the map of database 0.
     pub default_map: &'a Bytes,
     /// Longest value that a command may build.
     pub max_value: usize,
@@ -184,7 +183,7 @@ pub fn execute<'a>(
         | Scan(handler) => handler,
         Connection | Script => return errors::not_for_a_partition(command.name),
     };
-    let map = context.default_map;
+    let map = context.database.map(context.default_map);
     let mut call = CommandCall {
         name: command.name,
         args,
@@ -192,6 +191,7 @@ pub fn execute<'a>(
         context,
         store,
         map,
+        database: context.database,
         outcome,
         writer,
         is_up_to_date: false,

@@ -6,7 +6,7 @@
 //!
 //! `INVALIDATE` lets values end early, so that the same holds for them.
 //!
-//! Who refills a key is an entry in the map [`REFILLS`]. So it is replicated before the reader has its answer, moves with the
+//! Who refills a key is an entry in the map [`Database::refills`]. So it is replicated before the reader has its answer, moves with the
 //! partition, and ends by itself. Whatever changes the key ends it too: then a `FILL` comes too late.
 
 use std::{collections::BTreeSet, time::Duration};
@@ -25,7 +25,7 @@ use super::{
 use crate::{
     clock::Millis,
     entries::{
-        Cause, Change, DELETED, DELETIONS, FLUSHES, INVALIDATED, INVALIDATED_TAGS, INVALIDATIONS, REFILLS, Tags,
+        Cause, Change, DELETED, DELETIONS, Database, FLUSHES, INVALIDATED, INVALIDATED_TAGS, INVALIDATIONS, Tags,
         invalidation, mix,
     },
     resp::Reply,
@@ -51,7 +51,7 @@ pub(super) struct FillWindow {
     deleted: Option<Version>,
 }
 
-/// What [`REFILLS`] has for a key.
+/// What [`Database::refills`] has for a key.
 enum Marker {
     /// The database has no such value.
     Absent,
@@ -118,7 +118,6 @@ pub fn is_wait_reply(reply: &Reply) -> bool {
 
 /// `FETCH key [WAIT milliseconds]`: state, role, token and value. The cluster does the waiting.
 pub(super) fn fetch(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    call.require_protection()?;
     if call.args.len() > 2 && fetch_patience(call.args).is_none() {
         return Err(errors::syntax());
     }
@@ -160,7 +159,6 @@ pub(super) fn fetch(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// `FILL key token value [EX s | PX ms | EXAT unix-s | PXAT unix-ms] [ABSENT] [TAGS tag ...]`
 pub(super) fn fill(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    call.require_protection()?;
     let key = call.arg(1);
     let token = call.arg(2);
     let value = call.arg(3);
@@ -210,12 +208,26 @@ pub(super) fn fill(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(Reply::OK)
 }
 
-/// `INVALIDATE key [key ...]`: the values have ended now. Rules may let old ones be served until they are renewed.
+/// `INVALIDATE key [key ...]`: the values have ended now, in all databases. Rules may let old ones be served until they are renewed.
 pub(super) fn invalidate(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    call.require_protection()?;
-    let keys = &call.args[1..];
+    let mut ended = 0;
+    for database in Database::all() {
+        call.select_database(database);
+        if call.store.map_len(call.map) > 0 || call.has_refills() {
+            ended += invalidate_in_database(call);
+        }
+    }
+    call.select_database(Database::default());
+    for key in &call.args[1..] {
+        call.begin_fill_window(key, INVALIDATED);
+    }
+    Ok(Reply::Integer(ended as i64))
+}
+
+/// Returns how many of the keys had a value.
+fn invalidate_in_database(call: &mut CommandCall<'_, '_>) -> usize {
     let mut ended = BTreeSet::new();
-    for key in keys {
+    for key in &call.args[1..] {
         let found = call.lookup_write(key);
         let a_moment_ago = call.now() - Duration::from_millis(1);
         let is_served = call.context.rules.stale_until(call.map, key, a_moment_ago) > call.now();
@@ -232,9 +244,8 @@ pub(super) fn invalidate(call: &mut CommandCall<'_, '_>) -> CommandResult {
             None if call.stale_value(key).is_none() => call.delete_expired(key),
             None => call.end_refill(key),
         }
-        call.begin_fill_window(Some(key), INVALIDATED);
     }
-    Ok(Reply::Integer(ended.len() as i64))
+    ended.len()
 }
 
 /// `INVALIDATEPREFIX prefix`: as `INVALIDATE`, for all keys with this prefix. It takes as long for a million keys as for one.
@@ -248,7 +259,6 @@ pub(super) fn invalidate_tag(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 fn invalidate_all(call: &mut CommandCall<'_, '_>, kind: &'static [u8]) -> CommandResult {
-    call.require_protection()?;
     // A `FILL` may come until its token ends, with tags that nobody has named before.
     let least = if kind == INVALIDATED_TAGS { REFILL_TIMEOUT } else { Duration::ZERO };
     let name = call.arg(1);
@@ -268,22 +278,20 @@ fn invalidate_all(call: &mut CommandCall<'_, '_>, kind: &'static [u8]) -> Comman
     } else {
         call.context.samples.invalidated_prefix(name);
     }
-    call.outcome.changes.push(invalidation(kind, name, call.map, first, call.now(), lasts));
+    call.outcome.changes.push(invalidation(kind, name, call.context.default_map, first, call.now(), lasts));
     Ok(Reply::OK)
 }
 
 impl<'a> CommandCall<'a, '_> {
-    /// Whether it is remembered who renews keys of this map, and which ones were deleted: only in the default map.
+    /// Whether it is remembered who renews keys of this map, and which ones were deleted: only in databases, not in maps of Olric.
     pub(super) fn is_protected(&self) -> bool {
-        self.context.database.is_default() && self.map == &self.context.default_map[..]
+        self.database != Database::SCRIPTS && self.map == self.database.map(self.context.default_map)
     }
 
-    /// The error for commands about renewing values in another database.
-    fn require_protection(&self) -> Result<(), Reply> {
-        if self.is_protected() {
-            return Ok(());
-        }
-        Err(Reply::error(format!("ERR {} works in database 0 only", self.name.to_ascii_uppercase())))
+    /// Whether somebody renews a value of this map.
+    #[inline]
+    pub(super) fn has_refills(&self) -> bool {
+        self.store.map_len(self.database.refills()) > 0 && self.is_protected()
     }
 
     /// The value that `GET` returns.
@@ -356,7 +364,7 @@ impl<'a> CommandCall<'a, '_> {
             Some(Marker::Refill(_)) => Role::Wait,
             _ => {
                 let Some(fills) = self.context.fills else { return Role::Refresh(None) };
-                if self.store.has_refills() {
+                if self.has_refills() {
                     self.free_place(key);
                 }
                 let ends = self.now() + REFILL_TIMEOUT;
@@ -376,7 +384,7 @@ impl<'a> CommandCall<'a, '_> {
 
     /// Frees the place of a key's former refiller. False: the key has no marker.
     fn free_place(&mut self, key: &'a [u8]) -> bool {
-        let Some((entry, _)) = self.store.get_including_expired(REFILLS, key) else { return false };
+        let Some((entry, _)) = self.store.get_including_expired(self.database.refills(), key) else { return false };
         if let (Some(fills), Marker::Refill(refill)) =
             (self.context.fills, Marker::decode(entry.string().unwrap_or_default()))
         {
@@ -387,44 +395,53 @@ impl<'a> CommandCall<'a, '_> {
 
     /// Whether one of these tags was invalidated since somebody began to refill the key.
     fn was_overtaken(&self, key: &[u8], tags: &Tags) -> bool {
-        let begun = self.store.peek(REFILLS, key, self.now()).map(|marker| marker.version());
+        let begun = self.store.peek(self.database.refills(), key, self.now()).map(|marker| marker.version());
         self.store.last_invalidation_of(tags).is_some_and(|(_, version)| Some(version) > begun)
     }
 
     fn marker(&self, key: &[u8]) -> Option<Marker> {
-        if !self.store.has_refills() {
+        if !self.has_refills() {
             return None;
         }
-        Some(Marker::decode(self.store.peek(REFILLS, key, self.now())?.string()?))
+        Some(Marker::decode(self.store.peek(self.database.refills(), key, self.now())?.string()?))
     }
 
     fn mark(&mut self, key: &'a [u8], tags: Tags, marker: Bytes, expires: Millis) {
         let value = marker.into();
         let expires = Some(expires);
-        let change = Change::Put { map: REFILLS, key: key.into(), value, expires, tags };
+        let change = Change::Put { map: self.database.refills(), key: key.into(), value, expires, tags };
         self.outcome.changes.push(change);
     }
 
     /// A key is deleted or invalidated, maybe because its row has changed. A client may have read the old row before, and write it now.
-    /// None: all keys are deleted.
-    pub(super) fn begin_fill_window(&mut self, key: Option<&'a [u8]>, kind: &'static [u8]) {
-        let rules = self.context.rules;
-        if !self.context.database.is_default() {
+    pub(super) fn begin_fill_window(&mut self, key: &'a [u8], kind: &'static [u8]) {
+        if self.context.rules.fill_window(self.map, key).is_zero() {
             return;
         }
-        if key.is_none() {
-            self.context.samples.invalidated_prefix(b"");
+        if self.store.map_len(DELETIONS) < MAX_DELETIONS {
+            self.remember_deletion(DELETIONS, key, kind);
+        } else {
+            self.remember_deletion(FLUSHES, b"", kind);
         }
-        let lasts = rules.deletions_last();
-        if lasts.is_zero() || key.is_some_and(|key| rules.fill_window(self.map, key).is_zero()) {
-            return;
+    }
+
+    /// The same for all keys of a map. The empty name stands for all databases.
+    pub(super) fn begin_fill_window_of_all(&mut self, map: &'a [u8]) {
+        self.context.samples.invalidated_prefix(b"");
+        if self.is_protected() && !self.context.rules.deletions_last().is_zero() {
+            self.remember_deletion(FLUSHES, map, DELETED);
         }
-        let one = key.filter(|_| self.store.map_len(DELETIONS) < MAX_DELETIONS);
-        let (map, key) = one.map_or((FLUSHES, &b""[..]), |key| (DELETIONS, key));
-        let expires = Some(self.now() + lasts);
-        let value = kind.into();
-        let tags = Tags::default();
-        self.outcome.changes.push(Change::Put { map, key: key.into(), value, expires, tags });
+    }
+
+    fn remember_deletion(&mut self, map: &'static [u8], key: &'a [u8], kind: &'static [u8]) {
+        let expires = Some(self.now() + self.context.rules.deletions_last());
+        self.outcome.changes.push(Change::Put {
+            map,
+            key: key.into(),
+            value: kind.into(),
+            expires,
+            tags: Tags::default(),
+        });
     }
 
     /// Times in which what is written to a key doesn't stay, because it was deleted or invalidated just before. Some may be over.
@@ -439,7 +456,8 @@ impl<'a> CommandCall<'a, '_> {
             let is_deletion = entry.string() == Some(DELETED);
             Some((entry.expires()? - rules.deletions_last(), is_deletion.then(|| entry.version())))
         };
-        let markers = (!lasts.is_zero()).then(|| [deleted(DELETIONS, key), deleted(FLUSHES, b"")]);
+        let markers =
+            (!lasts.is_zero()).then(|| [deleted(DELETIONS, key), deleted(FLUSHES, b""), deleted(FLUSHES, self.map)]);
         let prefixes = (!lasts.is_zero()).then(|| store.invalidations_of(self.map, key).map(|at| (at, None)));
         let all = markers.into_iter().flatten().flatten().chain(prefixes.into_iter().flatten());
         all.map(move |(start, deleted)| FillWindow { end: start + lasts, deleted })
@@ -457,8 +475,12 @@ impl<'a> CommandCall<'a, '_> {
         if !self.is_up_to_date {
             self.context.samples.invalidated(key);
         }
-        if self.store.has_refills() && self.is_protected() && self.free_place(key) {
-            self.outcome.changes.push(Change::Remove { map: REFILLS, key: key.into(), cause: Cause::Deleted });
+        if self.has_refills() && self.free_place(key) {
+            self.outcome.changes.push(Change::Remove {
+                map: self.database.refills(),
+                key: key.into(),
+                cause: Cause::Deleted,
+            });
         }
     }
 }

@@ -106,7 +106,7 @@ pub(super) fn get_set(call: &mut CommandCall<'_, '_>) -> CommandResult {
 pub(super) fn get_del(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let old = call.lookup_read(call.arg(1));
     let value = value_or_nil(old.as_ref())?;
-    call.begin_fill_window(Some(call.arg(1)), DELETED);
+    call.begin_fill_window(call.arg(1), DELETED);
     match old {
         Some(_) => call.delete(call.arg(1)),
         None => call.delete_expired(call.arg(1)),

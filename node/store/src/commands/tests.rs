@@ -33,6 +33,7 @@ struct World {
     rules: Rules,
     fills: FillBudget,
     samples: Samples,
+    database: Database,
     reader: u64,
     changes: u64,
 }
@@ -47,6 +48,7 @@ impl World {
             rules: Rules::default(),
             fills: FillBudget::default(),
             samples: Samples::default(),
+            database: Database::default(),
             reader: 0,
             changes: 0,
         }
@@ -64,10 +66,10 @@ impl World {
         let context = Context {
             clock: self.clock,
             random: 1 + self.reader,
-            database: Database::default(),
+            database: self.database,
             default_map,
             max_value: MAX_VALUE_BYTES,
-            hint,
+            hint: hint.filter(|_| self.database.is_default()),
             rules: &self.rules,
             reader: self.reader,
             fills: Some(&self.fills),
@@ -901,5 +903,93 @@ proptest::proptest! {
         let context = Context { clock: Clock::default(), random: 0, database: Database::default(), default_map: &Bytes::new(), max_value: 1000, hint: None, rules: &rules::NONE, reader: 0, fills: Some(&FillBudget::default()), samples: &Samples::default() };
         let slices = borrow_args(&args);
         let _ = (checked(&slices, &mut Store::new(0), &context), routed(&slices, 16), access(&args));
+    }
+}
+
+impl World {
+    /// Each line has a command, an arrow, and the lines of the reply. Or it selects a database, or lets milliseconds pass.
+    #[track_caller]
+    fn play(&mut self, story: &str) {
+        for line in story.lines().map(str::trim).filter(|line| !line.is_empty()) {
+            if let Some(number) = line.strip_prefix("SELECT ") {
+                self.database = Database::new(number.parse().unwrap()).unwrap();
+            } else if let Some(millis) = line.strip_prefix("wait ") {
+                self.pass(millis.parse().unwrap());
+            } else {
+                let (command, reply) = line.split_once(" → ").unwrap();
+                self.reader += 1;
+                assert_eq!(self.line(command).replace("\\r\\n", " ").trim_end(), reply, "{command}");
+            }
+        }
+    }
+}
+
+#[test]
+fn rules_and_invalidations_hold_in_all_databases() {
+    let mut world = World::new(1);
+    let seconds = Duration::from_secs;
+    let rule =
+        KeyRule { serve_stale: seconds(60), fill_window: seconds(5), negative_ttl: seconds(1), ..KeyRule::default() };
+    let own = MapSettings { name: Some("db3".to_owned()), ..MapSettings::default() };
+    world.rules = Rules::new(&[MapSettings { rules: vec![rule], ..MapSettings::default() }, own], "cc-relay");
+    world.play(
+        "SET page a → +OK
+        SELECT 1
+        SET page b → +OK
+        HSET user:1 name c → :1
+        TTL user:1 → :-1
+        SELECT 3
+        SET page d → +OK
+        SELECT 0
+        INVALIDATE page → :3
+        INVALIDATEPREFIX user: → +OK
+        GET page → $-1
+        GET page → $1 a
+        SELECT 3
+        GET page → $-1
+        GET page → $-1
+        SELECT 1
+        EXISTS user:1 → :0
+        GET page → $-1
+        GET page → $1 b
+        SET page late → +OK
+        TTL page → :5
+        FLUSHDB → +OK
+        SET other late → +OK
+        TTL other → :5
+        SELECT 0
+        GET page → $1 a
+        SET session e → +OK
+        TTL session → :-1",
+    );
+}
+
+/// Each of these has gone wrong in Redis, Valkey or Kvrocks.
+#[test]
+fn an_expired_field_is_gone_for_every_command_before_it_is_removed() {
+    for value in ["v".to_owned(), "v".repeat(3000)] {
+        World::new(1).play(&format!(
+            "HSET h old {value} text x live 1 → :3
+            HPEXPIRE h 10 FIELDS 2 old text → *2 :1 :1
+            HEXPIRE h 20 FIELDS 1 live → *1 :1
+            EXPIRE h 60 → :1
+            wait 11
+            HGETALL h → *2 $4 live $1 1
+            HRANDFIELD h -2 → *2 $4 live $4 live
+            HRANDFIELD h 3 → *1 $4 live
+            HSCAN h 0 → *2 $1 0 *2 $4 live $1 1
+            HPERSIST h FIELDS 1 old → *1 :-2
+            HEXPIRE h 100 FIELDS 1 old → *1 :-2
+            HDEL h old → :0
+            HINCRBY h text 1 → :1
+            HINCRBYFLOAT h live 1 → $1 2
+            RENAME h g → +OK
+            HTTL g FIELDS 3 old text live → *3 :-2 :-1 :20
+            HDEL g text → :1
+            wait 20000
+            EXISTS g → :0
+            HSET g new 1 → :1
+            TTL g → :-1"
+        ));
     }
 }

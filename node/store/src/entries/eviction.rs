@@ -205,7 +205,7 @@ impl Evictions {
 
     fn policy(&self, bucket: usize, eviction: Eviction) -> Policy {
         match (eviction, self.place_in_duel(bucket)) {
-            (Eviction::Lru, _) | (Eviction::Auto, 0) => Policy::Lru,
+            (Eviction::Lru | Eviction::VolatileLru, _) | (Eviction::Auto, 0) => Policy::Lru,
             (Eviction::Lfu, _) | (Eviction::Auto, 1) => Policy::Lfu,
             (Eviction::Auto, _) if self.lfu_lead + self.lead_elsewhere < 0 => Policy::Lru,
             (Eviction::Auto, _) => Policy::Lfu,

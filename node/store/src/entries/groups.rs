@@ -2,10 +2,12 @@
 
 use bytes::Bytes;
 
-/// How the keys of a map that begin with a prefix are evicted.
+use super::map_names::is_hidden;
+
+/// How the keys of some maps that begin with a prefix are evicted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupRule {
-    pub map: Bytes,
+    pub maps: Vec<Bytes>,
     pub prefix: Bytes,
     /// Their memory has a limit, so it is counted.
     pub is_limited: bool,
@@ -56,10 +58,10 @@ impl Groups {
 
     /// Hidden maps say how to treat entries, so they stay as long as those.
     pub(super) fn evicts_last(&self, map: &[u8], key: &[u8]) -> bool {
-        map.starts_with(b"\0") || self.find(map, key).is_some_and(|(rule, _)| rule.evict_last)
+        is_hidden(map) || self.find(map, key).is_some_and(|(rule, _)| rule.evict_last)
     }
 
     fn find(&self, map: &[u8], key: &[u8]) -> Option<&(GroupRule, Option<usize>)> {
-        self.rules.iter().find(|(rule, _)| rule.map == map && key.starts_with(&rule.prefix))
+        self.rules.iter().find(|(rule, _)| key.starts_with(&rule.prefix) && rule.maps.iter().any(|name| name == map))
     }
 }

@@ -13,7 +13,11 @@ use std::{collections::BTreeMap, time::Duration};
 use bytes::{BufMut, Bytes, BytesMut};
 use smallvec::{SmallVec, smallvec};
 
-use super::{Change, Entry, INVALIDATED_TAGS, REFILLS, Tags, tags};
+use super::{
+    Change, Entry, INVALIDATED_TAGS, Tags,
+    map_names::{is_numbered, is_refills},
+    tags,
+};
 use crate::{clock::Millis, version::Version};
 
 /// Accounted bytes of each beside its prefix.
@@ -108,7 +112,7 @@ impl Invalidated {
 /// Those of a store's prefixes, or of its tags, read from their entries.
 #[derive(Default)]
 pub(super) struct Invalidations {
-    /// The map whose keys they are about.
+    /// The default map. They are about its keys, and those of the other databases.
     map: Bytes,
     by_name: BTreeMap<Bytes, Invalidation>,
     /// How many prefixes have each length.
@@ -218,7 +222,7 @@ impl Invalidations {
 
     /// Those of a key's prefixes.
     pub(super) fn of(&self, map: &[u8], key: &[u8]) -> impl Iterator<Item = &Invalidation> {
-        let is_about = !self.is_empty() && (self.map == map || map == REFILLS);
+        let is_about = !self.is_empty() && (self.map == map || is_refills(map) || is_numbered(map));
         let lengths = if is_about { self.lengths.range(..=key.len()) } else { self.lengths.range(0..0) };
         lengths.filter_map(|(length, _)| self.by_name.get(&key[..*length]))
     }

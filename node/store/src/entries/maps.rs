@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::{hash::HashOrder, key::bytes_equal};
+use super::{hash::HashOrder, key::bytes_equal, map_names::is_hidden};
 
 /// A map's number within its partition, of no meaning elsewhere.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,6 +98,16 @@ impl Maps {
     #[inline]
     pub(super) fn position(&self, id: MapId, key: &[u8]) -> u64 {
         self.maps[id.0 as usize].as_ref().map_or(0, |map| map.order.position(key))
+    }
+
+    pub(super) fn hidden_entries(&self) -> usize {
+        // Their names sort first.
+        self.ids
+            .keys()
+            .skip_while(|name| name.is_empty())
+            .take_while(|name| is_hidden(name))
+            .map(|name| self.entries(name))
+            .sum()
     }
 
     pub(super) fn entries(&self, name: &[u8]) -> usize {

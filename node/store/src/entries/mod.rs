@@ -24,6 +24,7 @@ mod hash;
 mod hash_table;
 mod invalidations;
 mod key;
+mod map_names;
 mod maps;
 mod pieces;
 mod tags;
@@ -41,6 +42,9 @@ pub use self::{
     groups::{GroupRule, Groups},
     hash::{HASH_BITS, HashOrder, mix},
     key::{Key, LookupHint},
+    map_names::{
+        DELETED, DELETIONS, Database, FLUSHES, INVALIDATED, INVALIDATED_TAGS, INVALIDATIONS, SCRIPTS, is_invalidation,
+    },
     maps::MAP_OVERHEAD,
     pieces::{LargeEntry, Piece},
     tags::{MAX_TAG_BYTES, MAX_TAGS, Tags},
@@ -53,6 +57,7 @@ use self::{
     field_deadlines::FieldDeadlines,
     hash_table::{HashTable, Location, Tagged},
     invalidations::Invalidated,
+    map_names::{is_hidden, is_refills},
     maps::{MapId, Maps},
 };
 use crate::{clock::Millis, version::Version};
@@ -61,21 +66,6 @@ use crate::{clock::Millis, version::Version};
 /// are there only in a partition with millions.
 pub const SCAN_STEP_BITS: u32 = 24;
 
-/// A hidden map: who renews the value of each key (rule R1, refills).
-pub const REFILLS: &[u8] = b"\0refills";
-/// A hidden map: keys that were deleted a moment ago (rule R2, writes after deletions).
-pub const DELETIONS: &[u8] = b"\0deletions";
-/// What it has for a key: whether that was deleted or invalidated.
-pub const DELETED: &[u8] = b"";
-pub const INVALIDATED: &[u8] = b"i";
-/// A hidden map with one entry, if all keys were deleted a moment ago.
-pub const FLUSHES: &[u8] = b"\0flushes";
-/// A hidden map: prefixes whose keys were invalidated (rule R3, groups of keys).
-pub const INVALIDATIONS: &[u8] = b"\0invalidations";
-/// A hidden map: tags whose keys were invalidated (rule R3, groups of keys).
-pub const INVALIDATED_TAGS: &[u8] = b"\0invalidated-tags";
-/// A hidden map: the texts of scripts.
-pub const SCRIPTS: &[u8] = b"\0scripts";
 /// Entries that a search for invalidated ones looks at.
 const SWEPT_AT_ONCE: usize = 2000;
 /// Expired entries that a search looks at and leaves, for each that it may remove.
@@ -220,7 +210,7 @@ impl Store {
             return self.clear_all();
         }
         for map in self.maps.names() {
-            if !map.starts_with(b"\0") || map == REFILLS {
+            if !is_hidden(&map) || is_refills(&map) {
                 self.clear_map(&map);
             }
         }
@@ -556,7 +546,7 @@ impl Store {
                     kept += 1;
                     continue;
                 }
-                let victim = if victims == Victims::NotLast { self.not_last(victim) } else { Some(victim) };
+                let victim = if victims == Victims::NotLast { self.not_last(victim, eviction) } else { Some(victim) };
                 let Some(victim) = victim else {
                     kept += 1;
                     spared += 1;
@@ -685,8 +675,7 @@ impl Store {
 
     /// As [`Store::len`], without hidden maps.
     pub fn visible_len(&self) -> usize {
-        const HIDDEN: [&[u8]; 6] = [REFILLS, DELETIONS, FLUSHES, INVALIDATIONS, INVALIDATED_TAGS, SCRIPTS];
-        self.len() - HIDDEN.map(|map| self.map_len(map)).iter().sum::<usize>()
+        self.len() - self.maps.hidden_entries()
     }
 
     /// How many entries of all maps are hashes, sets or lists.
@@ -707,12 +696,6 @@ impl Store {
     /// The number of entries of one map.
     pub fn map_len(&self, map: &[u8]) -> usize {
         self.maps.entries(map)
-    }
-
-    /// Whether the map [`REFILLS`] has entries.
-    #[inline]
-    pub fn has_refills(&self) -> bool {
-        self.map_len(REFILLS) > 0
     }
 
     /// Whether it is remembered that keys were deleted or invalidated.
@@ -858,9 +841,13 @@ impl Store {
     }
 
     /// The victim, or another one of its bucket if it is to go last. The newest entry may have been written just now.
-    fn not_last(&self, victim: Location) -> Option<Location> {
-        let is_last = |entry: &EntryBox| self.groups.evicts_last(self.maps.name(entry.map()), entry.key());
-        if !self.groups.any_is_last() || !self.table.at(victim).is_some_and(is_last) {
+    fn not_last(&self, victim: Location, eviction: Eviction) -> Option<Location> {
+        let is_volatile = eviction == Eviction::VolatileLru;
+        let is_last = |entry: &EntryBox| {
+            is_volatile && entry.deadline().is_none()
+                || self.groups.evicts_last(self.maps.name(entry.map()), entry.key())
+        };
+        if !(is_volatile || self.groups.any_is_last()) || !self.table.at(victim).is_some_and(is_last) {
             return Some(victim);
         }
         let (_, entries) = self.table.bucket(victim.bucket).split_last()?;
@@ -959,11 +946,6 @@ impl Store {
     fn map_and_key(&self, entry: &EntryBox) -> (Bytes, Bytes) {
         (self.maps.name(entry.map()).clone(), Bytes::copy_from_slice(entry.key()))
     }
-}
-
-/// Whether a hidden map has invalidations.
-pub fn is_invalidation(map: &[u8]) -> bool {
-    map == INVALIDATIONS || map == INVALIDATED_TAGS
 }
 
 #[cfg(test)]

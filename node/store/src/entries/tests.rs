@@ -422,7 +422,7 @@ fn scan(store: &mut Store, count: u64, how: Eviction) {
 }
 
 fn group_rule(map: &str, prefix: &str) -> GroupRule {
-    GroupRule { map: bytes(map), prefix: bytes(prefix), is_limited: false, evict_last: false }
+    GroupRule { maps: vec![bytes(map)], prefix: bytes(prefix), is_limited: false, evict_last: false }
 }
 
 #[test]
@@ -612,4 +612,20 @@ fn an_invalidation_is_never_evicted() {
         assert_eq!(store.evict(u64::MAX, policy, 7, |_, _| {}), 300);
         assert_eq!((store.len(), store.map_len(INVALIDATIONS)), (300, 300));
     }
+}
+
+#[test]
+fn with_volatile_lru_keys_without_a_deadline_go_last() {
+    let mut store = Store::new(7);
+    for number in 0..4000_u32 {
+        let key = Bytes::copy_from_slice(&number.to_be_bytes());
+        let expires = (number >= 400).then_some(Millis(1000));
+        store.apply(
+            &Op::Put { map: bytes("m"), key, value: bytes("v"), expires, tags: Tags::default() },
+            Version::default(),
+        );
+    }
+    store.evict(store.bytes() / 2, Eviction::VolatileLru, 7, |_, _| ());
+    assert!(store.len() < 2500);
+    assert_eq!(store.len() - store.expiring(), 400);
 }

@@ -1,0 +1,35 @@
+//! The input chooses commands for a node and for a real Redis, whose replies must be the same.
+
+#![no_main]
+
+#[allow(dead_code)] // the test of the same name uses the rest
+mod differential;
+
+use std::{
+    cell::Cell,
+    sync::{LazyLock, Mutex},
+};
+
+use differential::{Connection, Generator, Redis, Suite, compare};
+
+static SERVERS: LazyLock<Mutex<(Connection, Connection, Redis)>> = LazyLock::new(|| {
+    let mut ours = Connection::open(("127.0.0.1", mizuya_fuzz::port_of_node()));
+    ours.ask(&[vec!["AUTH".into(), "one".into()]]);
+    let redis = Redis::start("redis-server");
+    Mutex::new((ours, redis.connect(), redis))
+});
+
+libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+    let Some((first, data)) = data.split_first() else { return };
+    let (ours, theirs, _) = &mut *SERVERS.lock().unwrap();
+    let version = (2 + first % 2).to_string();
+    let start = [vec!["HELLO".into(), version], vec!["FLUSHALL".into()], vec!["SELECT".into(), "0".into()]];
+    ours.ask(&start);
+    theirs.ask(&start);
+    let used = Cell::new(0);
+    let choose = |below| usize::from(data.get(used.replace(used.get() + 1)).copied().unwrap_or(2)) % below;
+    let mut generator = Generator::new(if *first < 250 { Suite::Small } else { Suite::Large }, choose);
+    while used.get() < data.len() {
+        compare(&generator.pipeline(), ours, theirs).unwrap_or_else(|difference| panic!("{difference}"));
+    }
+});

@@ -1,0 +1,106 @@
+//! The maps that have a meaning: Redis' numbered databases, and hidden maps, whose entries say how to treat others.
+
+/// A hidden map: keys that were deleted a moment ago, in whichever database (rule R2, writes after deletions).
+pub const DELETIONS: &[u8] = b"\0deletions";
+/// What it has for a key: whether that was deleted or invalidated.
+pub const DELETED: &[u8] = b"";
+pub const INVALIDATED: &[u8] = b"i";
+/// A hidden map: databases that were emptied a moment ago, by their maps' names. The empty name stands for all.
+pub const FLUSHES: &[u8] = b"\0flushes";
+/// A hidden map: prefixes whose keys were invalidated (rule R3, groups of keys).
+pub const INVALIDATIONS: &[u8] = b"\0invalidations";
+/// A hidden map: tags whose keys were invalidated (rule R3, groups of keys).
+pub const INVALIDATED_TAGS: &[u8] = b"\0invalidated-tags";
+/// A hidden map: the texts of scripts.
+pub const SCRIPTS: &[u8] = b"\0scripts";
+/// Hidden maps, one for each database: who renews the value of each key (rule R1, refills).
+const REFILLS: [&str; COUNT] = [
+    "\0refills",
+    "\0refills1",
+    "\0refills2",
+    "\0refills3",
+    "\0refills4",
+    "\0refills5",
+    "\0refills6",
+    "\0refills7",
+    "\0refills8",
+    "\0refills9",
+    "\0refills10",
+    "\0refills11",
+    "\0refills12",
+    "\0refills13",
+    "\0refills14",
+    "\0refills15",
+];
+/// The maps of the databases from 1 on. Number 0 is the default map, whose name is a setting.
+const NUMBERED: [&str; COUNT - 1] =
+    ["db1", "db2", "db3", "db4", "db5", "db6", "db7", "db8", "db9", "db10", "db11", "db12", "db13", "db14", "db15"];
+const COUNT: usize = Database::COUNT as usize;
+
+/// The number that `SELECT` takes (rule C7, databases).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Database(u8);
+
+impl Database {
+    /// A hidden one: the texts of scripts, by the names that `EVALSHA` uses. As entries, they are on every node and outlive restarts.
+    pub const SCRIPTS: Self = Self(u8::MAX);
+
+    /// As many as Redis has by default.
+    pub const COUNT: u8 = 16;
+
+    /// One that clients can select.
+    pub fn new(number: u8) -> Option<Self> {
+        (number < Self::COUNT).then_some(Self(number))
+    }
+
+    /// All that clients can select.
+    pub fn all() -> impl Iterator<Item = Self> {
+        (0..Self::COUNT).map(Self)
+    }
+
+    /// Also the hidden one.
+    pub fn of_member(number: u8) -> Option<Self> {
+        if number == Self::SCRIPTS.0 { Some(Self::SCRIPTS) } else { Self::new(number) }
+    }
+
+    pub fn number(self) -> u8 {
+        self.0
+    }
+
+    /// Whether it is the one that every connection begins with.
+    #[inline]
+    pub fn is_default(self) -> bool {
+        self.0 == 0
+    }
+
+    /// The map that has its keys.
+    #[inline]
+    pub fn map(self, default_map: &[u8]) -> &[u8] {
+        let numbered = |index: u8| NUMBERED.get(usize::from(index)).map_or(SCRIPTS, |name| name.as_bytes());
+        self.0.checked_sub(1).map_or(default_map, numbered)
+    }
+
+    /// The hidden map that says who renews its values.
+    #[inline]
+    pub fn refills(self) -> &'static [u8] {
+        REFILLS[usize::from(self.0) % COUNT].as_bytes()
+    }
+}
+
+pub(super) fn is_hidden(map: &[u8]) -> bool {
+    map.starts_with(b"\0")
+}
+
+pub(super) fn is_refills(map: &[u8]) -> bool {
+    map.starts_with(REFILLS[0].as_bytes())
+}
+
+/// Whether it is the map of another database than 0.
+pub(super) fn is_numbered(map: &[u8]) -> bool {
+    NUMBERED.iter().any(|name| name.as_bytes() == map)
+}
+
+/// Whether a hidden map has invalidations.
+pub fn is_invalidation(map: &[u8]) -> bool {
+    map == INVALIDATIONS || map == INVALIDATED_TAGS
+}

@@ -1,0 +1,64 @@
+//! The table in `docs/commands.md` is made from the command table. `make generate` writes it.
+
+#![allow(missing_docs, clippy::unwrap_used)]
+
+use std::{env, fmt::Write, fs};
+
+use mizuya_store::commands::command_table::{self, Command};
+
+const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/commands.md");
+const HEADER: &str = "| command | keys | ACL categories | notes |\n|---|---|---|---|\n";
+
+fn note(command: &Command) -> &'static str {
+    match command.name {
+        "acl" => "Users are changed in the CacheCluster: see [security](security.md).",
+        "copy" => "Within one database.",
+        "dm.del" | "dm.get" | "dm.put" => "For [Olric's clients](migration.md#from-olric).",
+        "dump" | "restore" => "The format is not that of Redis.",
+        "eval" | "eval_ro" | "evalsha" | "evalsha_ro" | "script" => "See [scripts](#scripts).",
+        "exec" | "multi" | "watch" => "See [transactions](#transactions).",
+        "fetch" | "fill" => "Not in Redis: see [FETCH](fetch.md).",
+        "hexpire" | "hexpireat" | "hexpiretime" | "hgetdel" | "hgetex" | "hpersist" | "hpexpire" | "hpexpireat"
+        | "hpexpiretime" | "hpttl" | "hsetex" | "httl" => "As in Redis 8.",
+        "hrandfield" | "srandmember" | "zrandmember" => "A negative count goes down to -10,000.",
+        "info" => "About the node that answers. Fields with `mizuya_cluster_` are sums over all nodes.",
+        "invalidate" | "invalidateprefix" | "invalidatetag" => {
+            "Not in Redis: see [invalidation](invalidation.md). For all databases."
+        }
+        "keys" => "Replies with up to 32 MiB. Other clients get their turn meanwhile.",
+        "publish" => "Replies 0, because nobody can subscribe.",
+        "rename" | "renamenx" => "Between slots, both keys have the value for a moment.",
+        "select" => "0 to 15.",
+        "set" => "Also takes [`TAGS`](invalidation.md#keys-that-depend-on-several-things-tags).",
+        _ => "",
+    }
+}
+
+#[test]
+fn the_documentation_has_the_table_of_all_commands() {
+    let page = fs::read_to_string(PAGE).unwrap();
+    let mut generated = page.split(HEADER).next().unwrap().to_owned() + HEADER;
+    for command in command_table::all() {
+        let categories = command.categories("").collect::<Vec<_>>().join(", ");
+        let subcommands: Vec<_> =
+            command.subcommands.iter().map(|sub| format!("`{}`", sub.name.to_uppercase())).collect();
+        let notes = if subcommands.is_empty() {
+            note(command).to_owned()
+        } else {
+            format!("{}. {}", subcommands.join(", "), note(command))
+        };
+        writeln!(
+            generated,
+            "| `{}` | {} | {categories} | {} |",
+            command.name.to_uppercase(),
+            command.scope(),
+            notes.trim_end()
+        )
+        .unwrap();
+    }
+    if env::var_os("GENERATE").is_some() {
+        fs::write(PAGE, generated).unwrap();
+    } else {
+        assert!(page == generated, "docs/commands.md is outdated: run `make generate`");
+    }
+}
