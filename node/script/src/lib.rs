@@ -87,7 +87,7 @@ pub fn run(call: Call<'_>, mut execute: impl FnMut(&Args<'_>) -> Result<Reply, R
     };
     let result = interpreter.run(call, &mut execute);
     let work = WORK_OF_SHORT_SCRIPT + interpreter.watch.elapsed().as_nanos() as usize;
-    let result = match interpreter.watch.end(&interpreter.lua) {
+    let result = match interpreter.watch.end() {
         Some(reason) => Err(reason),
         None => result.map_err(|error| Reply::error(format!("ERR {}", first_line(&error.to_string())))),
     };
@@ -149,7 +149,7 @@ impl Interpreter {
         let script = match self.compiled.entry_ref(call.text) {
             EntryRef::Occupied(known) => known.into_mut(),
             EntryRef::Vacant(place) => {
-                let function = match compile(&self.lua, call.text) {
+                let function = match self.watch.in_script(&self.lua, || compile(&self.lua, call.text)) {
                     Ok(function) => function,
                     Err(error) => return Ok(error),
                 };
@@ -170,9 +170,10 @@ impl Interpreter {
                 self.watch.check_output(args.iter().map(|arg| arg.len()).sum::<usize>() / 2)?;
                 let reply = execute(&args).map_err(|reason| self.watch.stop(reason))?;
                 self.watch.check_output(reply.size_hint())?;
-                conversion.to_lua(lua, &reply)
+                self.watch.in_host(lua, || conversion.to_lua(lua, &reply))
             })?;
-            let result: Value = script.call((execute, keys, args, call.random as u32))?;
+            let result: Value =
+                self.watch.in_script(&self.lua, || script.call((execute, keys, args, call.random as u32)))?;
             values::to_reply(&result, &self.watch)
         })
     }

@@ -34,6 +34,8 @@ impl Limits {
 #[derive(Default)]
 pub(crate) struct Watch {
     limits: Cell<Limits>,
+    /// What the interpreter may have in all.
+    max_memory: Cell<usize>,
     checks: Cell<u32>,
     started: Cell<Option<Instant>>,
     /// Why the script has to end, whatever it catches.
@@ -96,13 +98,31 @@ impl Watch {
         self.limits.set(limits);
         self.checks.set(0);
         // What earlier scripts have left counts until it is collected.
-        let _ = lua.set_memory_limit(lua.used_memory() + limits.memory);
+        self.max_memory.set(lua.used_memory() + limits.memory);
+    }
+
+    /// Runs code of the script. Only that has a limit on memory: with one, `mlua` guards each of our calls, which takes longer than they do.
+    pub(crate) fn in_script<T>(&self, lua: &Lua, run: impl FnOnce() -> T) -> T {
+        let _ = lua.set_memory_limit(self.max_memory.get());
+        let result = run();
+        let _ = lua.set_memory_limit(0);
+        result
+    }
+
+    /// Runs our code that the script has called, and checks the memory afterwards.
+    pub(crate) fn in_host<T>(&self, lua: &Lua, run: impl FnOnce() -> mlua::Result<T>) -> mlua::Result<T> {
+        let _ = lua.set_memory_limit(0);
+        let result = run();
+        let _ = lua.set_memory_limit(self.max_memory.get());
+        if lua.used_memory() > self.max_memory.get() {
+            return Err(self.stop(Reply::error("ERR not enough memory for the script")));
+        }
+        result
     }
 
     /// Returns why the script was stopped, if it was.
-    pub(crate) fn end(&self, lua: &Lua) -> Option<Reply> {
+    pub(crate) fn end(&self) -> Option<Reply> {
         self.started.set(None);
-        let _ = lua.set_memory_limit(0);
         self.stopped.take()
     }
 }

@@ -72,7 +72,7 @@ impl Conversion {
 }
 
 fn field(lua: &Lua, name: &str, value: impl IntoLua) -> mlua::Result<Value> {
-    let table = lua.create_table()?;
+    let table = lua.create_table_with_capacity(0, 1)?;
     table.raw_set(name, value)?;
     Ok(Value::Table(table))
 }

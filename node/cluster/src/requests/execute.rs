@@ -316,6 +316,9 @@ impl Requests {
 #[inline]
 fn too_new(change: &Change<'_>, shared: &Shared) -> Option<Reply> {
     let Change::Edit { edit, .. } = change else { return None };
+    if shared.view.all_speak(ProtocolRange::FIELD_EXPIRY) {
+        return None;
+    }
     let (version, what) = if edit.has_deadlines() {
         (ProtocolRange::FIELD_EXPIRY, "fields with a time to live")
     } else {

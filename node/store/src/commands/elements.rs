@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use smallvec::SmallVec;
+
 use super::{
     Args, Context,
     call::{CommandCall, CommandResult, FoundCollection, WORK_OF_ELEMENT},
@@ -24,7 +26,7 @@ impl<'a> CommandCall<'a, '_> {
     /// Removes the elements with these names, and the key if none is left. Returns how many there were.
     pub(super) fn remove_elements(&mut self, key: &'a [u8], kind: Kind, names: &[&[u8]]) -> Result<i64, Reply> {
         let Some(FoundCollection { elements, state }) = self.collection_to_change(key, kind)? else { return Ok(0) };
-        let removed: BTreeSet<&[u8]> = names.iter().copied().filter(|name| elements.get(name).is_some()).collect();
+        let removed = distinct(names.iter().copied().filter(|name| elements.get(name).is_some()));
         let is_last = removed.len() == elements.len();
         if is_last {
             self.delete(key);
@@ -34,6 +36,16 @@ impl<'a> CommandCall<'a, '_> {
         }
         Ok(removed.len() as i64)
     }
+}
+
+/// Each name once, in the order in which they came.
+pub(super) fn distinct<'n>(names: impl Iterator<Item = &'n [u8]>) -> SmallVec<[&'n [u8]; 4]> {
+    let mut names: SmallVec<_> = names.collect();
+    if names.len() > 1 {
+        let mut seen = BTreeSet::new();
+        names.retain(|name| seen.insert(*name));
+    }
+    names
 }
 
 /// Redis parses cursors with `strtoul`: an empty one is 0, and negative ones wrap.

@@ -1,11 +1,10 @@
 //! Hashes: `HSET`, `HGET` and the like.
 
 use bytes::Bytes;
-use smallvec::SmallVec;
 
 use super::{
     call::{CommandCall, CommandResult},
-    elements::{random_elements, scan},
+    elements::{distinct, random_elements, scan},
     errors,
     long_double::LongDouble,
 };
@@ -40,9 +39,7 @@ fn set_fields(call: &mut CommandCall<'_, '_>) -> Result<i64, Reply> {
         return Err(errors::arity(call.name));
     }
     let edits = pack(pairs.iter().map(|[name, value]| Edit::Put(field(name, value))));
-    let mut fields: SmallVec<[&[u8]; 8]> = pairs.iter().map(|[name, _]| *name).collect();
-    fields.sort_unstable();
-    fields.dedup();
+    let fields = distinct(pairs.iter().map(|[name, _]| *name));
     let found = call.collection_to_change(key, Kind::Hash)?;
     let is_new = |name: &&&[u8]| found.as_ref().is_none_or(|found| found.elements.get(name).is_none());
     let added = fields.iter().filter(is_new).count();

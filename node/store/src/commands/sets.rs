@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use super::{
     call::{CommandCall, CommandResult},
-    elements::{random_elements, scan},
+    elements::{distinct, random_elements, scan},
     errors,
 };
 use crate::{
@@ -27,14 +27,8 @@ pub(super) fn s_add(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.arg(1);
     let names = &call.args[2..];
     let found = call.collection_to_change(key, Kind::Set)?;
-    let mut seen = BTreeSet::new();
-    let mut added = Vec::new();
-    for name in names {
-        let is_new = found.as_ref().is_none_or(|found| found.elements.get(name).is_none());
-        if is_new && seen.insert(*name) {
-            added.push(*name);
-        }
-    }
+    let is_new = |name: &&[u8]| found.as_ref().is_none_or(|found| found.elements.get(name).is_none());
+    let added = distinct(names.iter().copied().filter(is_new));
     let state = found.map(|found| found.state);
     if !added.is_empty() {
         let edits = pack(added.iter().map(|name| Edit::Put(member(name))));

@@ -87,8 +87,9 @@ impl Database {
     }
 }
 
+#[inline]
 pub(super) fn is_hidden(map: &[u8]) -> bool {
-    map.starts_with(b"\0")
+    map.first() == Some(&0)
 }
 
 pub(super) fn is_refills(map: &[u8]) -> bool {

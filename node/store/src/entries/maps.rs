@@ -28,13 +28,15 @@ pub(super) struct Maps {
     #[allow(clippy::struct_field_names)] // they are the maps
     maps: Vec<Option<Map>>,
     free: Vec<MapId>,
+    /// How many are hidden. Each write asks for some of those, and mostly there are none.
+    hidden: usize,
     bytes: u64,
 }
 
 impl Maps {
     /// `seed` is the one of [`HashOrder`].
     pub(super) fn new(seed: u64) -> Self {
-        Self { seed, ids: BTreeMap::new(), maps: Vec::new(), free: Vec::new(), bytes: 0 }
+        Self { seed, ids: BTreeMap::new(), maps: Vec::new(), free: Vec::new(), hidden: 0, bytes: 0 }
     }
 
     #[inline]
@@ -56,6 +58,7 @@ impl Maps {
         if id.0 as usize == self.maps.len() {
             self.maps.push(None);
         }
+        self.hidden += usize::from(is_hidden(&name));
         self.bytes += name.len() as u64 + MAP_OVERHEAD;
         let order = HashOrder::new(self.seed, &name);
         self.maps[id.0 as usize] = Some(Map { order, name: name.clone(), entries: 0 });
@@ -84,6 +87,7 @@ impl Maps {
     /// Removes a map whose entries were all removed.
     pub(super) fn remove(&mut self, id: MapId) {
         let Some(map) = self.maps[id.0 as usize].take() else { return };
+        self.hidden -= usize::from(is_hidden(&map.name));
         self.bytes -= map.name.len() as u64 + MAP_OVERHEAD;
         self.ids.remove(&map.name);
         self.free.push(id);
@@ -110,7 +114,11 @@ impl Maps {
             .sum()
     }
 
+    #[inline]
     pub(super) fn entries(&self, name: &[u8]) -> usize {
+        if self.hidden == 0 && is_hidden(name) {
+            return 0;
+        }
         let map = self.find(name).and_then(|id| self.maps[id.0 as usize].as_ref());
         map.map_or(0, |map| map.entries)
     }

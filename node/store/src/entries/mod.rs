@@ -694,6 +694,7 @@ impl Store {
     }
 
     /// The number of entries of one map.
+    #[inline]
     pub fn map_len(&self, map: &[u8]) -> usize {
         self.maps.entries(map)
     }

@@ -245,7 +245,9 @@ mod tests {
                 output.put_value(&value);
             }
             let is_copy = |bytes: &&[u8]| bytes.as_ptr() != value.as_ptr();
-            assert!(output.queue.iter().filter_map(Segment::encoded).filter(is_copy).map(<[u8]>::len).sum::<usize>() < most);
+            assert!(
+                output.queue.iter().filter_map(Segment::encoded).filter(is_copy).map(<[u8]>::len).sum::<usize>() < most
+            );
         }
     }
 }

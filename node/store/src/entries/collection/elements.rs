@@ -112,7 +112,8 @@ impl<'a> Elements<'a> {
     }
 
     /// The next change.
-    #[inline]
+    #[allow(clippy::inline_always)] // each lookup loops over it, and needs only a part of what it returns
+    #[inline(always)]
     pub fn next_edit(&mut self) -> Option<Edit<'a>> {
         let (head, mut at) = varint(self.bytes, self.at)?;
         let mut rank = None;
@@ -130,6 +131,12 @@ impl<'a> Elements<'a> {
         let data = self.bytes.get(start..start + length as usize)?;
         self.at = start + data.len();
         Some(Edit::Put(Element { name, rank, data }))
+    }
+
+    /// The next change, and how it is packed.
+    pub(super) fn next_with_bytes(&mut self) -> Option<(Edit<'a>, &'a [u8])> {
+        let start = self.at;
+        self.next_edit().map(|edit| (edit, &self.bytes[start..self.at]))
     }
 
     /// The first element that `is_it` accepts, and where it is.
@@ -176,13 +183,6 @@ pub(super) fn spliced(bytes: &[u8], replaced: Range<usize>, by: Option<Element<'
     new.into()
 }
 
-/// Inserts an element among packed ones.
-pub(super) fn insert(element: Element<'_>, at: usize, packed: &mut Vec<u8>) {
-    let end = packed.len();
-    push(Edit::Put(element), packed);
-    packed[at..].rotate_left(end - at);
-}
-
 fn push_varint(mut number: u32, out: &mut Vec<u8>) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
@@ -194,6 +194,9 @@ fn push_varint(mut number: u32, out: &mut Vec<u8>) {
 /// A number of seven bits in each byte, the lowest first, and where it ends.
 #[inline]
 fn varint(bytes: &[u8], mut at: usize) -> Option<(u32, usize)> {
+    if let Some(byte @ ..0x80) = bytes.get(at) {
+        return Some(((*byte).into(), at + 1));
+    }
     let mut number = 0;
     let mut shift = 0;
     loop {

@@ -24,19 +24,18 @@ mod table;
 mod tests;
 mod view;
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
 pub(super) use self::pages::DiscardedPages;
-use self::{
-    elements::insert,
-    pages::PageTree,
-    ranking::{Ranking, compare},
-    table::Table,
-};
 pub use self::{
     elements::{Edit, Element, Elements, pack, push},
     excerpt::Excerpt,
     view::CollectionView,
+};
+use self::{
+    pages::PageTree,
+    ranking::{Ranking, compare},
+    table::Table,
 };
 use super::HashOrder;
 
@@ -195,30 +194,42 @@ pub(super) fn edit_packed(kind: Kind, old: &[u8], edits: &[u8], order: HashOrder
         return Edited::Large(Arc::new(large));
     }
     let mut packed = Vec::with_capacity(1 + old.len() + edits.len());
+    packed.push(kind as u8);
     packed.extend_from_slice(old);
     let mut edits = Elements::new(edits);
-    while let Some(edit) = edits.next_edit() {
-        edit_elements(kind, &mut packed, edit);
+    while let Some((edit, bytes)) = edits.next_with_bytes() {
+        edit_elements(kind, &mut packed, edit, bytes);
     }
-    packed.insert(0, kind as u8);
     Edited::Packed(packed)
 }
 
-fn edit_elements(kind: Kind, packed: &mut Vec<u8>, edit: Edit<'_>) {
+/// `packed` has the kind before its elements. `bytes` are those of the change.
+fn edit_elements(kind: Kind, packed: &mut Vec<u8>, edit: Edit<'_>, bytes: &[u8]) {
     let (Edit::Put(element) | Edit::Remove(element)) = edit;
     let is_it = |other: &Element<'_>| match kind {
         Kind::List => other.rank == element.rank,
         _ => other.is_named(element.name),
     };
-    let mut at = packed.len();
-    if let Some((former, _)) = Elements::new(packed).locate(is_it) {
-        at = former.start;
-        packed.drain(former);
-    }
-    if matches!(edit, Edit::Put(_)) {
-        if kind.is_sorted() {
-            at = Elements::new(packed).place(|other| compare(other, &element).is_gt());
+    let end = packed.len();
+    let former = Elements::new(&packed[1..]).locate(is_it).map_or(end..end, |(at, _)| at.start + 1..at.end + 1);
+    match edit {
+        Edit::Remove(_) => replace(packed, former, &[]),
+        Edit::Put(_) if !kind.is_sorted() => replace(packed, former, bytes),
+        Edit::Put(_) => {
+            replace(packed, former, &[]);
+            let at = 1 + Elements::new(&packed[1..]).place(|other| compare(other, &element).is_gt());
+            replace(packed, at..at, bytes);
         }
-        insert(element, at, packed);
     }
+}
+
+/// As `Vec::splice`, which would copy byte by byte.
+fn replace(bytes: &mut Vec<u8>, old: Range<usize>, new: &[u8]) {
+    let end = bytes.len();
+    if old.len() != new.len() {
+        bytes.extend_from_slice(new);
+        bytes.copy_within(old.end..end, old.start + new.len());
+        bytes.truncate(end - old.len() + new.len());
+    }
+    bytes[old.start..][..new.len()].copy_from_slice(new);
 }
