@@ -36,15 +36,13 @@ use mlua::{Function, Lua, LuaOptions, MultiValue, StdLib, Table, Value};
 use sha1::{Digest, Sha1};
 use smallvec::SmallVec;
 
-pub use self::limits::Limits;
+pub use self::limits::{Limits, Timer};
 use self::{limits::Watch, values::Conversion};
 
 /// An interpreter that has more bytes of compiled scripts and garbage after a script is replaced by a new one.
 const MAX_KEPT_BYTES: usize = 4 << 20;
 /// The same for the number of scripts, each of which takes a place on a stack of Lua.
 const MAX_COMPILED: usize = 500;
-/// See [`Ran::work`].
-const WORK_OF_SHORT_SCRIPT: usize = 10_000;
 const PRELUDE: &str = include_str!("prelude.lua");
 
 /// The name by which `EVALSHA` calls a script.
@@ -86,7 +84,7 @@ pub fn run(call: Call<'_>, mut execute: impl FnMut(&Args<'_>) -> Result<Reply, R
         Err(error) => return Ran { result: Err(Reply::error(format!("ERR no memory for scripts: {error}"))), work: 0 },
     };
     let result = interpreter.run(call, &mut execute);
-    let work = WORK_OF_SHORT_SCRIPT + interpreter.watch.elapsed().as_nanos() as usize;
+    let work = interpreter.watch.elapsed().as_nanos() as usize;
     let result = match interpreter.watch.end() {
         Some(reason) => Err(reason),
         None => result.map_err(|error| Reply::error(format!("ERR {}", first_line(&error.to_string())))),

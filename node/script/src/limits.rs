@@ -1,4 +1,4 @@
-//! What ends a script that takes too long or too much: a check after every thousand instructions, and a limit on memory.
+//! What ends a script that takes too long or too much: a check after every few hundred instructions, and a limit on memory.
 
 use std::{
     cell::{Cell, RefCell},
@@ -8,26 +8,38 @@ use std::{
 
 use mizuya_store::resp::Reply;
 use mlua::{HookTriggers, Lua, VmState};
+use nix::time::ClockId;
 
 /// Instructions between two checks.
-const CHECK_EVERY: u32 = 1000;
-/// The clock starts after so many checks. Most scripts end before, so they don't fail when the container waits for its CPU quota.
-const UNTIMED_CHECKS: u32 = 16;
+const CHECK_EVERY: u32 = 250;
+/// Up to this time, the wall clock stands for the CPU time, which takes a system call to read.
+const SHORT: Duration = Duration::from_millis(1);
 /// Values that are written between two checks.
 const VALUES_PER_CHECK: u32 = 1000;
+
+/// Which time counts.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Timer {
+    /// So a short script doesn't fail when its container waits for its CPU quota.
+    #[default]
+    Cpu,
+    /// For a script that waits for other nodes.
+    Wall,
+}
 
 /// For one run of a script.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Limits {
     pub time: Duration,
+    pub timer: Timer,
     /// Bytes that all of its values may take, besides its arguments. The same for its result.
     pub memory: usize,
 }
 
 impl Limits {
     /// With about this much memory: 4 MiB at least, and 32 MiB at most.
-    pub fn new(time: Duration, memory: usize) -> Self {
-        Self { time, memory: memory.clamp(4 << 20, 32 << 20) }
+    pub fn new(time: Duration, timer: Timer, memory: usize) -> Self {
+        Self { time, timer, memory: memory.clamp(4 << 20, 32 << 20) }
     }
 }
 
@@ -36,7 +48,7 @@ pub(crate) struct Watch {
     limits: Cell<Limits>,
     /// What the interpreter may have in all.
     max_memory: Cell<usize>,
-    checks: Cell<u32>,
+    cpu_before: Cell<Duration>,
     started: Cell<Option<Instant>>,
     /// Why the script has to end, whatever it catches.
     stopped: RefCell<Option<Reply>>,
@@ -53,12 +65,8 @@ impl Watch {
 
     /// Fails once the time is over. Whatever can take long asks this now and then.
     pub(crate) fn check(&self) -> mlua::Result<()> {
-        self.checks.set(self.checks.get().saturating_add(1));
-        if self.checks.get() == UNTIMED_CHECKS {
-            self.started.set(Some(Instant::now()));
-        }
         let time = self.limits.get().time;
-        if self.is_over() || self.elapsed() > time {
+        if self.is_over() || self.wall_time() > time && self.elapsed() > time {
             return Err(self.stop(Reply::error(format!(
                 "ERR the script took longer than {} ms, and was ended",
                 time.as_millis()
@@ -89,14 +97,23 @@ impl Watch {
         self.stopped.borrow().is_some()
     }
 
-    /// Since the clock started.
     pub(crate) fn elapsed(&self) -> Duration {
+        let wall = self.wall_time();
+        if wall < SHORT || self.limits.get().timer == Timer::Wall {
+            wall
+        } else {
+            cpu_time().saturating_sub(self.cpu_before.get())
+        }
+    }
+
+    fn wall_time(&self) -> Duration {
         self.started.get().map_or(Duration::ZERO, |started| started.elapsed())
     }
 
     pub(crate) fn begin(&self, lua: &Lua, limits: Limits) {
         self.limits.set(limits);
-        self.checks.set(0);
+        self.started.set(Some(Instant::now()));
+        self.cpu_before.set(cpu_time());
         // What earlier scripts have left counts until it is collected.
         self.max_memory.set(lua.used_memory() + limits.memory);
     }
@@ -125,4 +142,9 @@ impl Watch {
         self.started.set(None);
         self.stopped.take()
     }
+}
+
+/// Of this thread.
+fn cpu_time() -> Duration {
+    ClockId::CLOCK_THREAD_CPUTIME_ID.now().map(Duration::from).unwrap_or_default()
 }

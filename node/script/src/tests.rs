@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use super::*;
 
-const LIMITS: Limits = Limits { time: Duration::from_millis(300), memory: 2 << 20 };
+const LIMITS: Limits = Limits { time: Duration::from_millis(300), timer: Timer::Cpu, memory: 2 << 20 };
 
 fn run(text: &str) -> Reply {
     let call = Call { text: text.as_bytes(), keys: &[b"k1", b"k2"], args: &[b"a", b"7"], limits: LIMITS, random: 1 };
@@ -78,6 +78,7 @@ fn no_script_changes_what_later_ones_see() {
 fn a_script_ends_that_takes_too_long_or_too_much() {
     assert!(text("while true do end").contains("took longer than 300 ms"));
     assert!(text("while true do pcall(function() while true do end end) end").contains("took longer than"));
+    assert!(text("local s = string.rep('x', 100000) for i = 1, 1e6 do s:upper() end").contains("took longer than"));
     assert!(text("return string.rep('x', 1e9)").contains("memory"));
     assert!(text("local t = {} for i = 1, 1e9 do t[i] = 'x' .. i end").contains("memory"));
 }

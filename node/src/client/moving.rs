@@ -18,6 +18,8 @@ use mizuya_store::{
 
 use super::step::{Step, StepKind};
 
+/// How often it begins again.
+const MAX_ATTEMPTS: u32 = 100;
 const RESTORE: usize = command_table::position("restore");
 
 #[derive(Debug)]
@@ -29,6 +31,7 @@ pub(super) struct MoveSteps {
     /// `RENAME` replies with `OK`, the others with a number.
     is_rename: bool,
     stage: Stage,
+    attempts: u32,
 }
 
 #[derive(Debug)]
@@ -54,7 +57,7 @@ impl MoveSteps {
         }
         let source = Bytes::copy_from_slice(source);
         let target = Bytes::copy_from_slice(target);
-        Some(Self { source, target, keeps_source, replaces, is_rename, stage: Stage::Read })
+        Some(Self { source, target, keeps_source, replaces, is_rename, stage: Stage::Read, attempts: 0 })
     }
 
     pub(super) fn next_step(&self, partitions: u16) -> Step {
@@ -109,7 +112,8 @@ impl MoveSteps {
             (Stage::Delete { .. }, Reply::NilArray | Reply::Nil) => {
                 self.replaces = true;
                 self.stage = Stage::Read;
-                None
+                self.attempts += 1;
+                (self.attempts == MAX_ATTEMPTS).then(|| Reply::error("ERR the key changes too often to be renamed, and was only copied; give both keys a common {hash tag}"))
             }
             (Stage::Delete { .. }, _) => Some(done),
             (Stage::Read, _) => Some(Reply::error("ERR unexpected reply from a partition")),

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use mizuya_cluster::{effects::Effects, origin::RequestId};
-use mizuya_script::{Call, Limits};
+use mizuya_script::{Call, Limits, Timer};
 use mizuya_store::{
     commands::{Args, Database, borrow_args, command_table::Command, script, transaction::only_partition},
     resp::Reply,
@@ -42,7 +42,7 @@ fn run_here(client: &LocalClient, runtime: &Handle, runs: &Command, args: &Args<
         Ok(request) => request,
         Err(error) => return error,
     };
-    let limits = Limits::new(MAX_TIME, 2 * client.engine().node().max_value() / MAX_THREADS);
+    let limits = Limits::new(MAX_TIME, Timer::Wall, 2 * client.engine().node().max_value() / MAX_THREADS);
     let call = Call { text: request.text, keys: request.keys, args: request.args, limits, random: rand::random() };
     let ran = mizuya_script::run(call, |args| {
         if let Some(reply) = script::answer_at_once(args, client.engine().clock()) {

@@ -92,7 +92,11 @@ impl FirstPart {
     ) -> Self {
         let mut texts = BTreeMap::new();
         let mut unknown = BTreeSet::new();
-        for (_, args) in commands.iter().filter(|(command, _)| command.names_script()) {
+        for (command, args) in commands.iter().filter(|(command, _)| command.is_script()) {
+            if !command.names_script() {
+                scripts.remember(args[1]);
+                continue;
+            }
             let name = Bytes::copy_from_slice(args[1]);
             match scripts.find(&name) {
                 Some(script) => drop(texts.insert(name, script.text.clone())),

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
+use mizuya_store::entries::Op;
 use parking_lot::Mutex;
 
 use super::Control;
@@ -56,7 +57,8 @@ impl<'a> Recovery<'a> {
             }
             Section::Entries(records) => {
                 let Some(open) = &mut self.open else { return };
-                open.entries += records.len() as u64;
+                // A removal stands for an entry that was left out.
+                open.entries += records.iter().filter(|record| !matches!(record.op, Op::Remove { .. })).count() as u64;
                 partitions.change(open.saved.partition, |replica| replica.recover_entries(&records));
             }
             Section::PartitionEnd { entries } => {

@@ -287,11 +287,12 @@ impl Replica {
         };
         // Otherwise the next confirmation asks for the first piece again.
         let Some(entry) = entry else { return false };
-        match piece.next {
+        let next = entry.needs_after(piece);
+        match next {
             Some(next_piece) => following.incomplete = Some(Box::new(IncompleteEntry { entry, next_piece })),
             None => self.store.insert_large_entry(entry),
         }
-        piece.next.is_none()
+        next.is_none()
     }
 
     /// This copy equals the primary's but for what is missing.

@@ -525,3 +525,19 @@ fn a_large_hash_is_saved_in_pieces_as_it_was_at_the_first_one() {
     assert!(read.entries.iter().all(|record| record.op.size() < 2 * CHUNK_BYTES));
     assert_eq!(fields_of(&keeper(&read, false)), Some(5000));
 }
+
+#[test]
+fn a_list_that_grows_faster_than_its_pieces_travel_is_copied() {
+    let push = |round: u64, items: u64| {
+        let item = |at| Edit::Put(Element { name: &[], rank: Some(round * 1000 + at), data: &[7; 500] });
+        let base = (round > 0).then_some(Version { epoch: PartitionEpoch(1), sequence: round });
+        let edit = CollectionEdit { kind: Kind::List, base, elements: pack((0..items).map(item)).into() };
+        Op::Edit { map: Bytes::from_static(b"m"), key: Bytes::from_static(b"list"), edit, expires: None }
+    };
+    let mut primary = primary();
+    commit(&mut primary, [push(0, 200)]);
+    let mut copy = Replica::new(Partition(0), 7);
+    follow(&mut primary, &mut copy, (1..100).rev().map(|round| push(round, 50)).collect());
+    assert_eq!(copy.store.read_from(0, usize::MAX), primary.store.read_from(0, usize::MAX));
+    assert!(primary.moved.1 < primary.store.bytes() / 4, "the pieces went on as long as the list grew");
+}

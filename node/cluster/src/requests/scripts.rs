@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use mizuya_script::{Call, Limits};
+use mizuya_script::{Call, Limits, Timer};
 use mizuya_store::{
     commands::{Access, script, transaction::only_partition},
     resp::Reply,
@@ -53,7 +53,7 @@ impl Requests {
             Ok(request) => request,
             Err(error) => return Ok(error),
         };
-        let limits = Limits::new(MAX_TIME, cx.shared.partitions.max_value);
+        let limits = Limits::new(MAX_TIME, Timer::Cpu, cx.shared.partitions.max_value);
         let call = Call { text: request.text, keys: request.keys, args: request.args, limits, random: cx.random };
         let caller_undoes = replica.is_undoable();
         if !caller_undoes {
@@ -82,6 +82,9 @@ impl Requests {
             }
             _ => replica.keep_changes(),
         }
-        ran.result
+        // Otherwise it would run again.
+        ran.result.map(|reply| {
+            if script::is_elsewhere(&reply) { Reply::error(format!("ERR {}", script::ELSEWHERE)) } else { reply }
+        })
     }
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use mizuya_store::{
     clock::{Clock, Millis},
-    entries::{CollectionEdit, Op, Record, Tags, collection::Kind, is_invalidation},
+    entries::{Cause, CollectionEdit, Op, Record, Tags, collection::Kind, is_invalidation},
     partition::Partition,
     version::{PartitionEpoch, Version},
 };
@@ -216,6 +216,10 @@ fn record(entry: EntryBody, taken: u64, clock: Clock) -> Option<Record> {
     } else {
         let kind = u8::try_from(entry.kind).ok().and_then(Kind::from_number)?;
         let edit = CollectionEdit { kind, base: entry.continues.then_some(version), elements: value };
+        if clock.wall < taken && edit.has_deadlines() {
+            // Earlier pieces of it may be in the store.
+            return Some(Record { version, op: Op::Remove { map, key, cause: Cause::Expired } });
+        }
         let edit = edit.map_deadlines(|at| left(at).map_or(0, |left| clock.now.0.saturating_add(left)));
         Op::Edit { map, key, edit, expires }
     };

@@ -158,3 +158,25 @@ fn other_formats_are_named() {
     assert_eq!(read(b"REDIS0011", 64, CLOCK), Err(Unreadable::NoSnapshot));
     assert_eq!(read(b"", 64, CLOCK), Err(Unreadable::Torn(0)));
 }
+
+#[test]
+fn fields_keep_their_deadlines_unless_the_wall_clock_went_back() {
+    use mizuya_store::entries::{
+        CollectionEdit,
+        collection::{Edit, Element, Kind, pack},
+    };
+    let hash = |deadline: u64| {
+        let elements = pack([Edit::Put(Element { name: b"f", rank: Some(deadline), data: b"v" })]).into();
+        let edit = CollectionEdit { kind: Kind::Hash, base: None, elements };
+        vec![Record {
+            version: version(1),
+            op: Op::Edit { map: "map".into(), key: "hash".into(), edit, expires: None },
+        }]
+    };
+    let file = file(&sections(&[hash(CLOCK.now.0 + 5000)]));
+    let entries_at = |wall| read(&file, 100, Clock { now: Millis(7), wall }).unwrap().remove(2);
+    assert_eq!(entries_at(CLOCK.wall + 1000), Section::Entries(hash(4007)));
+    assert!(
+        matches!(entries_at(CLOCK.wall - 1), Section::Entries(records) if matches!(records[0].op, Op::Remove { .. }))
+    );
+}

@@ -162,7 +162,7 @@ pub struct Connection(BufReader<TcpStream>);
 impl Connection {
     pub fn open(address: impl ToSocketAddrs) -> Self {
         let stream = TcpStream::connect(address).expect("a connection");
-        stream.set_read_timeout(Some(Duration::from_secs(60))).expect("a timeout");
+        stream.set_read_timeout(Some(Duration::from_mins(1))).expect("a timeout");
         Self(BufReader::new(stream))
     }
 

@@ -119,7 +119,7 @@ pub(super) fn chunk_out(chunk: Chunk, now: Millis) -> wire::Chunk {
         from: chunk.from,
         next: chunk.next,
         entries: records_out(chunk.entries, now),
-        piece: chunk.piece.map(|Piece { from, next }| wire::Piece { from, next }),
+        piece: chunk.piece.map(|Piece { from, next, length }| wire::Piece { from, next, length }),
     }
 }
 
@@ -131,7 +131,7 @@ pub(super) fn chunk_in(chunk: wire::Chunk, now: Millis) -> Result<Chunk, Malform
         from: chunk.from,
         next: chunk.next,
         entries: records_in(chunk.entries, now)?,
-        piece: chunk.piece.map(|wire::Piece { from, next }| Piece { from, next }),
+        piece: chunk.piece.map(|wire::Piece { from, next, length }| Piece { from, next, length }),
     })
 }
 

@@ -236,7 +236,7 @@ fn data() -> impl Strategy<Value = Message> {
         ),
         (numbers(), records(), any::<(u64, Option<u64>)>()).prop_map(
             |((partition, epoch, at), entries, (from, next))| {
-                let piece = next.map(|next| Piece { from: next, next: from.checked_sub(next) });
+                let piece = next.map(|next| Piece { from: next, next: from.checked_sub(next), length: from });
                 Message::Chunk(Chunk { partition, epoch, at, from, next, entries, piece })
             }
         ),

@@ -248,9 +248,10 @@ impl<'a> CommandCall<'a, '_> {
         Ok(Reply::Listing(Box::new(Listing::new(elements, shape))))
     }
 
-    #[allow(clippy::redundant_closure_for_method_calls)] // the method is for one lifetime, the closure for all
     pub(super) fn reply_all_elements(&mut self, kind: Kind, shape: Shape) -> CommandResult {
-        self.reply_elements(kind, shape, |elements| elements.excerpt_of_all())
+        self.reply_elements(kind, shape, |elements| {
+            if shape == Shape::Names { elements.excerpt_of_names() } else { elements.excerpt_of_all() }
+        })
     }
 
     /// The command goes through all elements of this key's collection.

@@ -158,7 +158,11 @@ pub(super) fn random_elements<'s>(
         random = mix(random);
         (random % end as u64) as usize
     };
-    let at = |place| elements.elements_from(place).next();
+    // Hidden fields have places, too.
+    let live: Option<Vec<_>> = elements.hides_fields().then(|| elements.elements().collect());
+    let at = |place: usize| {
+        live.as_ref().map_or_else(|| elements.elements_from(place).next(), |live| live.get(place).copied())
+    };
     if count < 0 {
         if wanted > MAX_COUNT {
             return Err(Reply::error(format!("ERR value is out of range; ask for at most {MAX_COUNT} elements")));
@@ -174,7 +178,7 @@ pub(super) fn random_elements<'s>(
             places.insert(last);
         }
     }
-    if elements.hides_fields() || wanted > length / 16 {
+    if wanted > length / 16 {
         let all = elements.elements().enumerate();
         return Ok(all.filter_map(|(place, element)| places.contains(&place).then_some(element)).collect());
     }

@@ -22,6 +22,8 @@ pub struct Piece {
     pub from: u64,
     /// None in the last one.
     pub next: Option<u64>,
+    /// How many elements the whole collection has.
+    pub length: u64,
 }
 
 /// An entry with a large collection, outside of a store.
@@ -41,7 +43,12 @@ impl LargeEntry {
         let base = (from > 0).then_some(self.version);
         let edit = CollectionEdit { kind: self.collection.kind(), base, elements: elements.into() };
         let op = Op::Edit { map: self.map.clone(), key: self.key.clone(), edit, expires: self.expires };
-        (Record { version: self.version, op }, Piece { from, next })
+        (Record { version: self.version, op }, Piece { from, next, length: self.collection.len() as u64 })
+    }
+
+    /// Where the piece after this one starts. None: all elements are here, maybe by changes. A list can grow faster than its pieces travel.
+    pub fn needs_after(&self, piece: Piece) -> Option<u64> {
+        piece.next.filter(|_| (self.collection.len() as u64) < piece.length)
     }
 
     /// Applies a further piece, or a change. False: it is for another entry or version.

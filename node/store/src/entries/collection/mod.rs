@@ -115,6 +115,10 @@ impl Collection {
         self.kind
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.pages().len()
+    }
+
     /// Accounted bytes.
     pub(super) fn bytes(&self) -> usize {
         FIXED_BYTES + self.by_name.pages.bytes() + self.by_rank.pages.bytes()

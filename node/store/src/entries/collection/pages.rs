@@ -3,7 +3,7 @@
 //! Finding a page by its contents or by the place of an element takes logarithmic time. Branches are shared and copied on write, so a
 //! clone takes no time at all: replies, snapshots and the undo log of a script keep one while the collection goes on changing.
 
-use std::sync::Arc;
+use std::{ops::Range, sync::Arc};
 
 use bytes::Bytes;
 
@@ -88,6 +88,25 @@ impl Node {
         }
     }
 
+    /// Only the elements at these places, of which there is at least one.
+    fn slice(&self, places: Range<usize>) -> Self {
+        let children = match self {
+            _ if places.len() == self.counts().elements as usize => return self.clone(),
+            Self::Leaf(page) => return Self::Leaf(Page::new(0, page.iter().take(places.end).skip(places.start))),
+            Self::Branch { children, .. } => children,
+        };
+        let mut kept = Vec::new();
+        let mut start = 0;
+        for child in children.iter() {
+            let end = start + child.counts().elements as usize;
+            if places.start < end && start < places.end {
+                kept.push(child.slice(places.start.saturating_sub(start)..places.end.min(end) - start));
+            }
+            start = end;
+        }
+        Self::branch(kept)
+    }
+
     /// Changes the page with this number. Returns what the parent has to do about this node.
     fn change(&mut self, mut number: u32, change: impl FnOnce(&mut Page) -> Fate) -> Fate {
         let (counts, children) = match self {
@@ -159,13 +178,18 @@ impl PageTree {
         self.counts().elements as usize
     }
 
+    /// The elements at these places, to be read. It shares their pages, and keeps no others in memory.
+    pub(super) fn slice(&self, places: Range<usize>) -> Self {
+        if places.is_empty() { Self::default() } else { Self { root: self.root.slice(places), bytes: 0 } }
+    }
+
     /// The last page that `starts_before` accepts, or the first one. It must accept a first part of the pages.
     pub(super) fn search(&self, starts_before: impl Fn(&Page) -> bool) -> Found<'_> {
         self.descend(|children, _| children[1..].partition_point(|child| starts_before(child.first_page())))
     }
 
     /// The page with the element at this place, or the last one.
-    pub(super) fn with_place(&self, place: usize) -> Found<'_> {
+    fn with_place(&self, place: usize) -> Found<'_> {
         self.skip_while(|skipped| skipped.elements as usize <= place)
     }
 
@@ -180,7 +204,7 @@ impl PageTree {
         page.iter().skip(place - before.elements as usize).chain(self.from(before.pages + 1).flat_map(Page::iter))
     }
 
-    fn page(&self, number: u32) -> &Page {
+    pub(super) fn page(&self, number: u32) -> &Page {
         self.skip_while(|skipped| skipped.pages <= number).page
     }
 

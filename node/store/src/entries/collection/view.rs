@@ -147,14 +147,21 @@ impl<'a> CollectionView<'a> {
 
     /// All fields of a hash or members of a set.
     pub fn excerpt_of_all(self) -> Excerpt {
-        let pages = self.share(Collection::pages);
-        Excerpt { places: 0..pages.len(), pages, order: Order::Ascending, now: self.now, length: self.len() }
+        Excerpt::new(self.share(Collection::pages), Order::Ascending).without_expired(self.now, self.len())
+    }
+
+    /// The same, if only the names are wanted. They are copied where the excerpt would keep much longer values in memory.
+    pub fn excerpt_of_names(self) -> Excerpt {
+        let names = || self.elements().map(|field| Element { rank: None, data: &[], ..field });
+        if names().map(|name| name.size()).sum::<usize>() > self.size() / 8 {
+            return self.excerpt_of_all();
+        }
+        Excerpt::new(PageTree::new(Page::new(0, names())), Order::Ascending)
     }
 
     /// As [`Self::range`].
     pub fn excerpt(self, places: Range<usize>, order: Order) -> Excerpt {
-        let pages = self.share(|collection| &collection.by_rank.pages);
-        Excerpt { pages, length: places.len(), places, order, now: self.now }
+        Excerpt::new(self.share(|collection| &collection.by_rank.pages).slice(places), order)
     }
 
     fn share(self, pages_of: impl Fn(&Collection) -> &PageTree) -> PageTree {
