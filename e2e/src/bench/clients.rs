@@ -3,7 +3,7 @@
 //! batch.
 
 use super::server_kind::ServerKind;
-use super::workload::{Request, Workload};
+use super::workload::Workload;
 use anyhow::{Context, Result, ensure};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
@@ -74,14 +74,14 @@ impl Clients {
             let workload = self.workload.clone();
             let kind = self.kind;
             running.spawn(async move {
-                let (mut stream, mut buffer) = (stream.lock().await, vec![0; 64 << 10]);
+                let mut stream = stream.lock().await;
+                let mut buffer = vec![0; 64 << 10];
                 let all = workload.keys.count();
                 let mut indexes = (index * all / count)..((index + 1) * all / count);
                 while !indexes.is_empty() {
                     let mut batch = Batch { requests: Vec::new(), reply_bytes: 0 };
                     for index in indexes.by_ref() {
-                        let mut key = || workload.keys.at(index);
-                        batch.reply_bytes += workload.write(kind, Request::Set, &mut key, &mut batch.requests);
+                        batch.reply_bytes += workload.write_fill(kind, workload.keys.at(index), &mut batch.requests);
                         if batch.requests.len() >= FILL_BATCH {
                             break;
                         }
@@ -111,7 +111,8 @@ impl Clients {
             let kind = self.kind;
             let mut random = SmallRng::seed_from_u64(self.next_seed.fetch_add(1, Ordering::Relaxed));
             running.spawn(async move {
-                let (mut stream, mut buffer) = (stream.lock().await, vec![0; 64 << 10]);
+                let mut stream = stream.lock().await;
+                let mut buffer = vec![0; 64 << 10];
                 let own = &batches[index * BATCHES..(index + 1) * BATCHES];
                 for batch in own.iter().cycle() {
                     if over.load(Ordering::Relaxed) {
@@ -149,7 +150,7 @@ async fn exchange(stream: &mut TcpStream, batch: &Batch, buffer: &mut [u8]) -> R
                 let count = reader.read(&mut buffer[..length]).await?;
                 ensure!(count > 0, "the server closed the connection");
                 ensure!(
-                    missing != batch.reply_bytes || b"+$*VS".contains(&buffer[0]),
+                    missing != batch.reply_bytes || b"+:$*VS".contains(&buffer[0]),
                     "an unexpected reply: {}",
                     String::from_utf8_lossy(&buffer[..count.min(80)])
                 );

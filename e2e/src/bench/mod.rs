@@ -7,11 +7,13 @@
 
 mod baseline;
 mod clients;
+mod collections;
 mod goal;
 mod open_loop;
 mod plot;
 mod pods;
 mod report;
+mod resp;
 mod run;
 mod server;
 mod server_kind;
@@ -23,7 +25,7 @@ use self::report::{BYTES, CPU, Cell, Row};
 use self::run::{Run, pin};
 use self::server::Server;
 use self::server_kind::ServerKind;
-use self::workload::Workload;
+use self::workload::{Request, Workload};
 use anyhow::{Context, Result};
 use std::fs;
 
@@ -68,10 +70,14 @@ async fn measure_all(run: &Run<'_>) -> Result<Vec<Row>> {
         rows.extend(open_loop::measure(run, rate, None).await?);
     }
     if run.options.entries > 0 && run.wants("memory") {
-        rows.push(memory(run, run.options.entries, &run.servers).await?);
+        rows.push(memory(run, &Workload::memory(run.options.entries), &run.servers).await?);
         for entries in MEMORY_SIZES {
-            rows.push(memory(run, entries, &[ServerKind::Mizuya]).await?);
+            rows.push(memory(run, &Workload::memory(entries), &[ServerKind::Mizuya]).await?);
         }
+    }
+    let hashes = Workload::memory_of_hashes();
+    if run.options.entries > 0 && run.wants(&hashes.name) {
+        rows.push(memory(run, &hashes, &run.servers).await?);
     }
     Ok(rows)
 }
@@ -116,18 +122,18 @@ async fn connect(server: &Server, kind: ServerKind, workload: &Workload) -> Resu
 }
 
 /// Bytes of resident memory for each entry, without its key and value.
-async fn memory(run: &Run<'_>, entries: u64, servers: &[ServerKind]) -> Result<Row> {
-    let workload = Workload::memory(entries);
+async fn memory(run: &Run<'_>, workload: &Workload, servers: &[ServerKind]) -> Result<Row> {
+    let entries = workload.keys.count();
     let mut cells = Vec::new();
     for kind in servers.iter().filter(|kind| workload.suits(**kind)) {
-        let server = run.start(*kind, &workload).await?;
-        let clients = Clients::connect(&server.addresses, *kind, &workload).await?;
+        let server = run.start(*kind, workload).await?;
+        let clients = Clients::connect(&server.addresses, *kind, workload).await?;
         let before = server.memory()?;
         clients.fill().await?;
-        let payload = entries * workload::ENTRY_BYTES;
+        let payload = entries * workload.entry_bytes();
         let overhead = (server.memory()? - before).saturating_sub(payload) as f64 / entries as f64;
         cells.push(Cell::new(*kind, vec![overhead]));
     }
-    let curve = Some(("memory by entries".to_owned(), entries as f64));
-    Ok(Row { name: format!("memory, {entries} entries"), unit: BYTES, goal: None, curve, cells })
+    let curve = (workload.request == Request::Set).then(|| ("memory by entries".to_owned(), entries as f64));
+    Ok(Row { name: workload.name.clone(), unit: BYTES, goal: workload.goal, curve, cells })
 }

@@ -146,7 +146,8 @@ impl OpenLoopClients {
                 let at = idle.swap_remove(random.random_range(0..idle.len()));
                 let writes = random.random_ratio(WRITE_RATIO.0, WRITE_RATIO.1);
                 let due = start + interval * next;
-                self.send(at, due, writes, &mut random)?;
+                let request = if writes { Request::Set } else { Request::Get };
+                self.send(at, due, request, &mut random)?;
                 if due >= warm {
                     latencies.sending.push((now - due).as_nanos() as f64 / 1_000.0);
                 }
@@ -168,14 +169,13 @@ impl OpenLoopClients {
         Ok(latencies)
     }
 
-    fn send(&mut self, at: usize, due: Instant, writes: bool, random: &mut SmallRng) -> Result<()> {
+    fn send(&mut self, at: usize, due: Instant, request: Request, random: &mut SmallRng) -> Result<()> {
         let connection = &mut self.connections[at];
         let mut bytes = Vec::new();
-        let request = if writes { Request::Set } else { Request::Get };
         let mut any = || self.workload.keys.at(random.random_range(0..self.workload.keys.count()));
         connection.missing = self.workload.write(ServerKind::Redis, request, &mut any, &mut bytes);
         connection.due = due;
-        connection.writes = writes;
+        connection.writes = request == Request::Set;
         // This doesn't block, because the send buffer of an idle connection is empty.
         Ok(connection.stream.write_all(&bytes)?)
     }

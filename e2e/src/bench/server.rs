@@ -73,7 +73,7 @@ impl Server {
                 addresses.iter().map(command).collect()
             }
             ServerKind::Memcached => vec![memcached(port, workload.limit)],
-            ServerKind::Baseline => vec![baseline(addresses[0], workload.batch_bytes(kind))?],
+            ServerKind::Baseline => vec![baseline(addresses[0], workload)?],
         };
         let mut server = Self { kind, processes: Vec::new(), addresses, _folder: folder };
         for mut command in commands {
@@ -239,7 +239,8 @@ fn redis(kind: ServerKind, address: &SocketAddr, limit: u64, cluster: Option<&Pa
     command
 }
 
-fn baseline(address: SocketAddr, (requests, replies): (usize, usize)) -> Result<Command> {
+fn baseline(address: SocketAddr, workload: &Workload) -> Result<Command> {
+    let (requests, replies) = workload.batch_bytes(ServerKind::Baseline);
     let mut command = Command::new(std::env::current_exe().context("this program has a path")?);
     command.args(["baseline", "--address", &address.to_string()]);
     command.args(["--requests", &requests.to_string(), "--replies", &replies.to_string()]);

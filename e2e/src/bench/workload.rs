@@ -1,14 +1,14 @@
 //! The workloads, and their requests in the protocols of Redis and memcached.
 
+use super::collections::{CollectionRequest, HASH_BYTES};
 use super::goal::Goal;
+use super::resp::{array_bytes, bulk_bytes, command};
 use super::server_kind::ServerKind;
 use std::sync::Arc;
 
 const KEY_BYTES: u64 = 16;
 const VALUE_BYTES: usize = 100;
 const LONG_VALUE_BYTES: usize = 1 << 20;
-/// Bytes of a key and its value.
-pub(super) const ENTRY_BYTES: u64 = KEY_BYTES + VALUE_BYTES as u64;
 /// Number of keys in most workloads.
 const KEYS: u64 = 100_000;
 /// Number of nodes of a usual cluster.
@@ -28,6 +28,7 @@ pub(super) enum Request {
     Set,
     /// Reads this many keys with one command.
     GetMany(usize),
+    Collection(CollectionRequest),
 }
 
 /// The keys that requests use, by their numbers.
@@ -99,6 +100,13 @@ impl Workload {
         all.push(short("MGET of 50", Request::GetMany(50), 1, 2.0));
         let long = short("GET of 1 MiB", Request::Get, 1, 1.0 / 1.1);
         all.push(Self { keys: Keys::First(100), value: LONG_VALUE_BYTES, connections: 4, ..long });
+        for request in CollectionRequest::ALL {
+            all.push(Self {
+                name: format!("collections: {}, pipeline 16", request.name()),
+                goal: Some(Goal::Ratio(1.0)),
+                ..Self::short(Request::Collection(request), 16 / request.commands())
+            });
+        }
         // All nodes together may cost 2.5 (GET) and 4 (SET) times as much as one Redis, and 3 and 5 times in batches.
         for (pipeline, get, set) in [(1, 1.0 / 2.5, 1.0 / 4.0), (16, 1.0 / 3.0, 1.0 / 5.0)] {
             for (name, request, goal) in [("GET", Request::Get, get), ("SET", Request::Set, set)] {
@@ -161,13 +169,32 @@ impl Workload {
 
     /// For measurements of memory: every key is written once.
     pub(super) fn memory(keys: u64) -> Self {
-        Self { keys: Keys::First(keys), ..Self::short(Request::Set, 64) }
+        Self { name: format!("memory, {keys} entries"), keys: Keys::First(keys), ..Self::short(Request::Set, 64) }
+    }
+
+    /// The same with small hashes.
+    pub(super) fn memory_of_hashes() -> Self {
+        Self {
+            name: "collections: memory of small hashes".to_owned(),
+            keys: Keys::First(10 * KEYS),
+            value: HASH_BYTES,
+            goal: Some(Goal::Ratio(1.0)),
+            ..Self::short(Request::Collection(CollectionRequest::Hset), 64)
+        }
+    }
+
+    /// Bytes of a key and its value.
+    pub(super) fn entry_bytes(&self) -> u64 {
+        KEY_BYTES + self.value as u64
     }
 
     /// Whether to measure this kind of server.
     pub(super) fn suits(&self, kind: ServerKind) -> bool {
         if self.two_cores || kind == ServerKind::MizuyaOneThread {
             return self.two_cores && matches!(kind, ServerKind::Mizuya | ServerKind::MizuyaOneThread);
+        }
+        if matches!(self.request, Request::Collection(_)) {
+            return matches!(kind, ServerKind::Mizuya | ServerKind::Redis | ServerKind::Valkey);
         }
         if kind == ServerKind::Baseline {
             return self.nodes == 1 && self.goal.is_some() && !self.evicts();
@@ -188,7 +215,11 @@ impl Workload {
     /// For workloads that show how costs grow: the name of the curve, and the number of nodes.
     pub(super) fn curve(&self) -> Option<(String, f64)> {
         let is_one = self.pipeline == 16 && !self.evicts() && !self.two_cores && !self.knows_slots;
-        let name = if self.request == Request::Get { "GET" } else { "SET" };
+        let name = match self.request {
+            Request::Get => "GET",
+            Request::Set => "SET",
+            Request::GetMany(_) | Request::Collection(_) => return None,
+        };
         is_one.then(|| (format!("{name} at pipeline 16 by nodes"), self.nodes as f64))
     }
 
@@ -196,6 +227,7 @@ impl Workload {
     pub(super) fn keys_of_request(&self) -> u64 {
         match self.request {
             Request::GetMany(keys) => keys as u64,
+            Request::Collection(request) => request.commands() as u64,
             Request::Get | Request::Set => 1,
         }
     }
@@ -208,6 +240,14 @@ impl Workload {
             replies += self.write(kind, self.request, &mut || 0, &mut requests);
         }
         (requests.len(), replies)
+    }
+
+    /// Appends the request that creates the key with this number, and returns the length of its reply.
+    pub(super) fn write_fill(&self, kind: ServerKind, number: u64, out: &mut Vec<u8>) -> usize {
+        match self.request {
+            Request::Collection(request) => request.write_fill(&key(number), out),
+            _ => self.write(kind, Request::Set, &mut || number, out),
+        }
     }
 
     /// Appends a request to `out` and returns the length of its reply. `any` chooses the keys.
@@ -232,8 +272,9 @@ impl Workload {
                 let keys: Vec<Vec<u8>> = (0..count).map(|_| key(any())).collect();
                 let args: Vec<&[u8]> = [&b"MGET"[..]].into_iter().chain(keys.iter().map(Vec::as_slice)).collect();
                 command(out, &args);
-                format!("*{count}\r\n").len() + count * bulk_bytes(self.value)
+                array_bytes(count, self.value)
             }
+            (true, Request::Collection(request)) => request.write(&key(any()), out),
             (false, Request::Set) => {
                 out.extend_from_slice(b"set ");
                 out.extend_from_slice(&key(any()));
@@ -260,17 +301,4 @@ pub(super) fn key(number: u64) -> Vec<u8> {
 
 fn value(bytes: usize) -> Vec<u8> {
     vec![b'v'; bytes]
-}
-
-fn bulk_bytes(value: usize) -> usize {
-    format!("${value}\r\n\r\n").len() + value
-}
-
-fn command(out: &mut Vec<u8>, args: &[&[u8]]) {
-    out.extend_from_slice(format!("*{}\r\n", args.len()).as_bytes());
-    for arg in args {
-        out.extend_from_slice(format!("${}\r\n", arg.len()).as_bytes());
-        out.extend_from_slice(arg);
-        out.extend_from_slice(b"\r\n");
-    }
 }
