@@ -1,7 +1,7 @@
 //! Real frameworks from package registries, each in a small program that does what an application does: it caches values, keeps
-//! sessions, takes locks and counts requests.
+//! sessions, takes locks and counts requests. Programs named `replay-…` only send the commands of a framework.
 //!
-//! A program gets the address of the cache. It prints what failed and how many checks passed. All run twice: with a quiet cache, and
+//! A program gets the address of the cache. It prints what failed and how many checks passed. All run with a quiet cache, and again
 //! while one pod after the other is replaced.
 
 use anyhow::{Context, Result, ensure};
@@ -11,6 +11,7 @@ use mizuya_e2e::testbed::program::{run, run_successfully};
 use mizuya_e2e::testbed::{Cache, Scenario, scenario};
 use mizuya_local_kubernetes::cache_folder;
 use serde_json::json;
+use std::cell::Cell;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -29,6 +30,13 @@ enum Language {
     Java,
 }
 
+struct Program {
+    language: Language,
+    /// Where its packages are installed.
+    folder: PathBuf,
+    name: &'static str,
+}
+
 /// The programs, by the names of their files without an ending. Those of Go are one program that gets the name.
 const PROGRAMS: [(Language, &[&str]); 6] = [
     (
@@ -41,6 +49,9 @@ const PROGRAMS: [(Language, &[&str]); 6] = [
             "dogpile-cache",
             "flask-caching",
             "flask-limiter",
+            "replay-dotnet",
+            "replay-gitlab",
+            "replay-reports",
         ],
     ),
     (Language::Node, &["cache-manager", "connect-redis", "rate-limiter-flexible"]),
@@ -57,50 +68,57 @@ fn frameworks_work_unchanged_also_while_pods_are_replaced() {
         cache.apply(&json!({ "replicas": 3 })).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
         let service = cache.service_address().await?;
-        let mut installed = Vec::new();
-        for (language, programs) in PROGRAMS {
-            installed.push((language, install(language).await?, programs));
+        let mut programs = Vec::new();
+        for (language, names) in PROGRAMS {
+            let folder = install(language).await?;
+            programs.extend(names.iter().map(|name| Program { language, folder: folder.clone(), name }));
         }
 
-        let quiet = run_all(scenario, &installed, service).await?;
-        let mut disturbed = Vec::new();
-        let programs = async {
-            disturbed = run_all(scenario, &installed, service).await?;
+        let mut failed = run_all(scenario, &programs, service).await?;
+        // Each side goes on until the other has had its turn: no program runs with a quiet cache, and no pod goes without clients.
+        let all_replaced = Cell::new(false);
+        let all_ran = Cell::new(false);
+        let clients = async {
+            while !all_replaced.get() {
+                failed.extend(run_all(scenario, &programs, service).await?);
+            }
+            all_ran.set(true);
             anyhow::Ok(())
         };
-        tokio::try_join!(programs, replace_each_pod(&cache, scenario))?;
-        let failed = [quiet, disturbed].concat();
+        let replacements = async {
+            let pods = cache.pod_names().await?;
+            for (done, pod) in (1..).zip(pods.iter().cycle()).take_while(|_| !all_ran.get()) {
+                replace(&cache, scenario, pod).await?;
+                all_replaced.set(done >= pods.len());
+            }
+            anyhow::Ok(())
+        };
+        tokio::try_join!(clients, replacements)?;
         ensure!(failed.is_empty(), "these frameworks don't work:\n{}", failed.join("\n"));
         Ok(())
     });
 }
 
-async fn replace_each_pod(cache: &Cache, scenario: &Scenario) -> Result<()> {
-    for pod in cache.pod_names().await? {
-        let before = cache.pod_uid(&pod).await?;
-        scenario.kubectl(&["delete", "pod", &pod, "--wait=false"]).await?;
-        cache.wait_for_replacement(&pod, &before, REPLACEMENT_LIMIT).await?;
-        cache.wait_until_ready(REPLACEMENT_LIMIT).await?;
-    }
+async fn replace(cache: &Cache, scenario: &Scenario, pod: &str) -> Result<()> {
+    scenario.log(format!("replacing {pod}"));
+    let before = cache.pod_uid(pod).await?;
+    scenario.kubectl(&["delete", "pod", pod, "--wait=false"]).await?;
+    cache.wait_for_replacement(pod, &before, REPLACEMENT_LIMIT).await?;
+    cache.wait_until_ready(REPLACEMENT_LIMIT).await?;
     Ok(())
 }
 
 /// Returns what failed.
-async fn run_all(
-    scenario: &Scenario,
-    installed: &[(Language, PathBuf, &[&str])],
-    service: SocketAddr,
-) -> Result<Vec<String>> {
+async fn run_all(scenario: &Scenario, programs: &[Program], service: SocketAddr) -> Result<Vec<String>> {
     let mut failed = Vec::new();
-    for (language, folder, programs) in installed {
-        for name in *programs {
-            let mut command = program(*language, folder, name);
-            command.args([service.ip().to_string(), service.port().to_string()]);
-            let output = run(command, "").await?;
-            scenario.log(format!("{name}: {}", output.stdout.lines().last().unwrap_or("nothing")));
-            if !output.success {
-                failed.push(format!("{name}:\n{}{}", output.stdout, output.stderr));
-            }
+    for Program { language, folder, name } in programs {
+        let mut command = program(*language, folder, name);
+        command.args([service.ip().to_string(), service.port().to_string()]);
+        command.env("PYTHONDONTWRITEBYTECODE", "1").kill_on_drop(true);
+        let output = run(command, "").await?;
+        scenario.log(format!("{name}: {}", output.stdout.lines().last().unwrap_or("nothing")));
+        if !output.success {
+            failed.push(format!("{name}:\n{}{}", output.stdout, output.stderr));
         }
     }
     Ok(failed)

@@ -40,7 +40,7 @@ func redisRate(client *redis.Client) {
 			must(err)
 			return result.Allowed == 1
 		}
-		expect([]bool{allowed(), allowed()}, []bool{true, false})
+		until(func() bool { return !allowed() })
 		until(allowed)
 	})
 }

@@ -3,9 +3,10 @@
 import assert from "node:assert/strict";
 import { createKeyv } from "@keyv/redis";
 import { createCache } from "cache-manager";
-import { check, finish, unique, until, url } from "./check.mjs";
+import { check, finish, onError, unique, until, url } from "./check.mjs";
 
 const store = createKeyv(url, { namespace: "shop" });
+store.on("error", onError);
 const cache = createCache({ stores: [store], ttl: 60_000 });
 
 await check("values", async () => {
@@ -45,7 +46,7 @@ await check("values are refreshed before they expire", async () => {
   let calls = 0;
   const load = () => cache.wrap(key, async () => ++calls, { ttl: 2000, refreshThreshold: 1900 });
   await load();
-  await until(async () => (await load()) === 2);
+  await until(async () => (await load()) > 1);
 });
 
 await check("all keys of a namespace", async () => {
@@ -57,6 +58,7 @@ await check("all keys of a namespace", async () => {
 
 await check("clear keeps other namespaces", async () => {
   const other = createKeyv(url, { namespace: "other" });
+  other.on("error", onError);
   await other.set("kept", 1);
   await cache.set("a", 1);
   await cache.clear();

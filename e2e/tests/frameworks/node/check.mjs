@@ -2,11 +2,24 @@
 
 export const [host, port] = process.argv.slice(2);
 export const url = `redis://${host}:${port}`;
-const counts = { passed: 0, failed: 0 };
+const counts = { passed: 0, failed: 0, repeated: 0 };
+let closedConnections = 0;
+
+/** The listener for errors of node-redis. Without one, the process ends when a pod closes the connection. */
+export function onError(error) {
+  if (/Socket closed unexpectedly|ECONNRESET|EPIPE/.test(error.message)) closedConnections++;
+  else console.error(error);
+}
 
 export async function check(name, run) {
+  const closedBefore = closedConnections;
   try {
-    await run();
+    await run().catch((error) => {
+      if (closedConnections === closedBefore) throw error;
+      // node-redis doesn't repeat a command that it sent before it noticed the end of the connection. Applications have to.
+      counts.repeated++;
+      return run();
+    });
     counts.passed++;
   } catch (error) {
     counts.failed++;
@@ -27,6 +40,7 @@ export const pause = (milliseconds) => new Promise((resolve) => setTimeout(resol
 export const unique = (name) => `${name}-${Math.random().toString(36).slice(2, 10)}`;
 
 export function finish() {
-  console.log(`${counts.passed} passed, ${counts.failed} failed`);
+  const repeated = counts.repeated ? `, ${counts.repeated} repeated after a closed connection` : "";
+  console.log(`${counts.passed} passed, ${counts.failed} failed${repeated}`);
   process.exit(counts.failed > 0 ? 1 : 0);
 }

@@ -5,9 +5,9 @@ import { RedisStore } from "connect-redis";
 import express from "express";
 import session from "express-session";
 import { createClient } from "redis";
-import { check, finish, unique, url } from "./check.mjs";
+import { check, finish, onError, unique, url } from "./check.mjs";
 
-const client = await createClient({ url }).connect();
+const client = await createClient({ url }).on("error", onError).connect();
 const store = new RedisStore({ client, prefix: `${unique("session")}:`, ttl: 60 });
 const app = express();
 app.use(session({ store, secret: "secret", resave: false, saveUninitialized: false }));
@@ -53,6 +53,7 @@ await check("a new session id", async () => {
 });
 
 await check("all sessions are listed, counted and removed", async () => {
+  for (let visitor = 0; visitor < 3; visitor++) await browser()("/visit");
   assert.ok((await call("length")) >= 3);
   assert.equal((await call("ids")).length, await call("length"));
   assert.equal((await call("all")).length, await call("length"));

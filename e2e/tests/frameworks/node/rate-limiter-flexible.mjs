@@ -4,11 +4,11 @@ import assert from "node:assert/strict";
 import { Redis } from "ioredis";
 import { BurstyRateLimiter, RateLimiterQueue, RateLimiterRedis } from "rate-limiter-flexible";
 import { createClient } from "redis";
-import { check, finish, host, port, unique, until, url } from "./check.mjs";
+import { check, finish, host, onError, port, unique, until, url } from "./check.mjs";
 
 const clients = {
   ioredis: { storeClient: new Redis({ host, port }) },
-  redis: { storeClient: await createClient({ url }).connect(), useRedisPackage: true },
+  redis: { storeClient: await createClient({ url }).on("error", onError).connect(), useRedisPackage: true },
 };
 
 async function allowed(limiter, key, points) {
@@ -21,17 +21,21 @@ async function allowed(limiter, key, points) {
 }
 
 for (const [name, client] of Object.entries(clients)) {
-  const limiter = new RateLimiterRedis({ ...client, keyPrefix: unique("limit"), points: 3, duration: 1 });
+  const limiterFor = (duration) => new RateLimiterRedis({ ...client, keyPrefix: unique("limit"), points: 3, duration });
 
   await check(`${name}: requests over the limit are refused until its time ends`, async () => {
+    const limiter = limiterFor(60);
     assert.equal((await allowed(limiter, "ann")).remainingPoints, 2);
     assert.equal((await allowed(limiter, "ann", 2)).remainingPoints, 0);
     assert.equal(await allowed(limiter, "ann"), null);
     assert.ok(await allowed(limiter, "bob"));
-    await until(() => allowed(limiter, "ann"));
+    const brief = limiterFor(1);
+    assert.equal(await allowed(brief, "ann", 4), null);
+    await until(() => allowed(brief, "ann"));
   });
 
   await check(`${name}: points are given, taken, set, read and deleted`, async () => {
+    const limiter = limiterFor(60);
     await limiter.penalty("eve", 2);
     await limiter.reward("eve", 1);
     assert.equal((await limiter.get("eve")).consumedPoints, 1);
@@ -42,7 +46,7 @@ for (const [name, client] of Object.entries(clients)) {
   });
 
   await check(`${name}: a key is blocked`, async () => {
-    const strict = new RateLimiterRedis({ ...client, keyPrefix: unique("strict"), points: 1, duration: 1, blockDuration: 60 });
+    const strict = new RateLimiterRedis({ ...client, keyPrefix: unique("strict"), points: 1, duration: 30, blockDuration: 60 });
     await allowed(strict, "ann");
     assert.equal(await allowed(strict, "ann"), null);
     assert.ok((await strict.get("ann")).msBeforeNext > 50_000);

@@ -13,11 +13,11 @@ use Illuminate\Redis\RedisManager;
 use Illuminate\Session\CacheBasedSessionHandler;
 use Illuminate\Session\Store;
 
-// As in config/database.php: the cache in database 0, sessions and everything else in database 1.
+// As in config/database.php: the cache in database 1, sessions and everything else in database 0.
 $redis = new RedisManager(null, 'phpredis', [
     'options' => ['prefix' => 'shop_database_'],
-    'default' => ['host' => $host, 'port' => $port, 'database' => 1],
-    'cache' => ['host' => $host, 'port' => $port, 'database' => 0],
+    'default' => ['host' => $host, 'port' => $port, 'database' => 0],
+    'cache' => ['host' => $host, 'port' => $port, 'database' => 1],
 ]);
 $cache = new Repository(new RedisStore($redis, 'shop_cache', 'cache'));
 $sessions = new Repository(new RedisStore($redis, 'shop_cache', 'default'));

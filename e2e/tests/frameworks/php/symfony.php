@@ -7,6 +7,7 @@ require 'Symfony/Component/Lock/autoload.php';
 require 'Symfony/Component/RateLimiter/autoload.php';
 require 'Symfony/Component/HttpFoundation/autoload.php';
 
+use Psr\Log\NullLogger;
 use Symfony\Component\Cache\Adapter\RedisAdapter;
 use Symfony\Component\Cache\Adapter\RedisTagAwareAdapter;
 use Symfony\Component\Cache\Adapter\TagAwareAdapter;
@@ -55,21 +56,36 @@ check('clear by prefix', function () use ($cache) {
     expect([$cache->hasItem('user.1'), $cache->hasItem('page.1')], [false, true]);
 });
 
-foreach (['RedisTagAwareAdapter' => fn () => new RedisTagAwareAdapter($redis, 'tagged', 60),
-    'TagAwareAdapter' => fn () => new TagAwareAdapter(new RedisAdapter($redis, 'aware', 60))] as $name => $create) {
-    check("tags of $name", function () use ($create) {
-        $tagged = $create();
-        $save = fn ($key, $tags) => $tagged->save($tagged->getItem($key)->set(1)->tag($tags));
-        $save('one', ['red', 'small']);
-        $save('two', ['red']);
-        $save('three', ['blue']);
-        expect($tagged->invalidateTags(['red']), true);
-        expect(array_map(fn ($key) => $create()->hasItem($key), ['one', 'two', 'three']), [false, false, true]);
-        $save('one', ['red']);
-        expect($create()->hasItem('one'), true);
-        expect($tagged->deleteItem('one'), true);
-    });
-}
+// A new one each time, because it remembers the versions of tags for a moment.
+$tagged = fn () => new TagAwareAdapter(new RedisAdapter($redis, 'app', 60));
+$save = fn ($key, $tags) => $tagged()->save($tagged()->getItem($key)->set(1)->tag($tags));
+
+check('tags', function () use ($tagged, $save) {
+    $save('one', ['red', 'small']);
+    $save('two', ['red']);
+    $save('three', ['blue']);
+    expect($tagged()->invalidateTags(['red']), true);
+    expect(array_map(fn ($key) => $tagged()->hasItem($key), ['one', 'two', 'three']), [false, false, true]);
+    $save('one', ['red']);
+    expect($tagged()->hasItem('one'), true);
+    expect($tagged()->deleteItem('one'), true);
+});
+
+check('an invalidated item stays gone when its tag is evicted', function () use ($redis, $tagged, $save) {
+    $tag = unique('tag');
+    expect($save('four', [$tag]), true);
+    $tagged()->invalidateTags([$tag]);
+    $save('five', [$tag]);
+    expect($redis->del("app:$tag\0tags\0"), 1);
+    expect([$tagged()->hasItem('four'), $tagged()->hasItem('five')], [false, false]);
+});
+
+// It would serve invalidated items after the eviction of a tag's set. So INFO must not hide that any key can be evicted.
+check('RedisTagAwareAdapter refuses to store', function () use ($redis) {
+    $adapter = new RedisTagAwareAdapter($redis, 'app', 60);
+    $adapter->setLogger(new NullLogger());
+    expect($adapter->save($adapter->getItem('refused')->set(1)), false);
+});
 
 check('locks', function () use ($redis) {
     $locks = new LockFactory(new RedisStore($redis));

@@ -68,11 +68,11 @@ def add_sets_only_missing_keys():
 @check
 def values_expire_and_are_touched():
     cache.set("short", 1, timeout=0.2)
-    cache.set("touched", 1, timeout=1)
+    cache.set("touched", 1, timeout=30)
     assert cache.touch("touched", 60)
     until(lambda: cache.get("short") is None)
-    assert 55 < cache.ttl("touched") <= 60
-    assert 55_000 < cache.pttl("touched") <= 60_000
+    assert 30 < cache.ttl("touched") <= 60
+    assert 30_000 < cache.pttl("touched") <= 60_000
     assert cache.persist("touched")
     assert cache.ttl("touched") is None
     assert cache.expire("touched", 20) and cache.pexpire("touched", 30_000)

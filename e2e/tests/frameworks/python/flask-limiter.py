@@ -20,8 +20,10 @@ def statuses(strategy, limit, requests):
 
 
 def limits(strategy):
-    client, answers = statuses(strategy, "3 per 2 seconds", 5)
+    _, answers = statuses(strategy, "3 per hour", 5)
     assert answers == [200, 200, 200, 429, 429], answers
+    client, _ = statuses(strategy, "1 per second", 1)
+    until(lambda: client.get("/").status_code == 429)
     until(lambda: client.get("/").status_code == 200)
 
 

@@ -7,8 +7,9 @@ require_relative "check"
 
 CACHE = ActiveSupport::Cache::RedisCacheStore.new(
   url: "redis://#{HOST}:#{PORT}/8", namespace: "shop", expires_in: 60,
-  # By default an error is a miss, which no check would notice.
-  error_handler: ->(method:, returning:, exception:) { raise exception }
+  read_timeout: 5, reconnect_attempts: 1,
+  # By default an error is a miss, which no check would notice. Rails also ignores what this handler raises.
+  error_handler: ->(method:, returning:, exception:) { abort "failed: #{method}: #{exception}" }
 )
 
 check "values" do
