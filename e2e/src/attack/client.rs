@@ -56,10 +56,13 @@ impl RawClient {
         Ok(())
     }
 
-    /// Reads until the end of a line.
-    pub(super) async fn read_line(&mut self) -> Result<()> {
-        while timeout(REPLY_LIMIT, self.0.read_u8()).await.context("no reply in time")?? != b'\n' {}
-        Ok(())
+    /// Returns the next line without its end.
+    pub(super) async fn read_line(&mut self) -> Result<String> {
+        let mut line = Vec::new();
+        while !line.ends_with(b"\n") {
+            line.push(timeout(REPLY_LIMIT, self.0.read_u8()).await.context("no reply in time")??);
+        }
+        Ok(String::from_utf8_lossy(line.trim_ascii_end()).into_owned())
     }
 
     /// Sends a command and checks the beginning of its reply.

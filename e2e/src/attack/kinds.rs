@@ -1,7 +1,8 @@
 //! The attacks, from the worst to the silliest.
 
 use super::client::{RawClient, command};
-use super::{NAME, Target};
+use super::collections::{self, Collection, ScriptKeys};
+use super::{HOLD, MIB, NAME, Target};
 use crate::load::connection::{Connection, Reply};
 use anyhow::{Result, bail, ensure};
 use futures::future::{BoxFuture, join_all, try_join_all};
@@ -13,11 +14,13 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 use tokio::time::{sleep, timeout};
 
-const MIB: usize = 1 << 20;
-/// How long clients hold what they have.
-const HOLD: Duration = Duration::from_secs(5);
-
 const WRONG_PASSWORD: &str = "-WRONGPASS invalid username-password pair or user is disabled.\r\n";
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Replies {
+    Read,
+    Unread,
+}
 
 pub(super) struct Attack {
     pub(super) name: &'static str,
@@ -27,9 +30,12 @@ pub(super) struct Attack {
 pub(super) const ALL: &[Attack] = &[
     Attack {
         name: "16 clients of one pod pipeline 1,024 GETs of 1 MiB",
-        run: |target| pipelined_reads(target, false).boxed(),
+        run: |target| pipelined_reads(target, Replies::Read).boxed(),
     },
-    Attack { name: "the same, and never read the replies", run: |target| pipelined_reads(target, true).boxed() },
+    Attack {
+        name: "the same, and never read the replies",
+        run: |target| pipelined_reads(target, Replies::Unread).boxed(),
+    },
     Attack { name: "a client sends 150,000 GETs of 1 KiB, and then reads", run: |target| late_reads(target).boxed() },
     Attack { name: "a transaction of 100,000 commands", run: |target| long_transaction(target).boxed() },
     Attack { name: "300 requests for /healthz whose headers never end", run: |target| endless_headers(target).boxed() },
@@ -77,6 +83,50 @@ pub(super) const ALL: &[Attack] = &[
     Attack { name: "32 clients write keys of one list of the hash table", run: |target| one_hash_list(target).boxed() },
     Attack { name: "FLUSHDB of 1.6 million keys", run: |target| large_flush(target).boxed() },
     Attack { name: "noise at the ports of the other nodes", run: |target| peer_port_noise(target).boxed() },
+    Attack {
+        name: "collections: 30 clients read a hash of 100,000 fields",
+        run: |target| collections::read_whole(target, Collection::Hash).boxed(),
+    },
+    Attack {
+        name: "collections: 30 clients read a sorted set of 100,000 members",
+        run: |target| collections::read_whole(target, Collection::SortedSet).boxed(),
+    },
+    Attack {
+        name: "collections: 60 clients pipeline HGETALL and never read",
+        run: |target| collections::unread_replies(target).boxed(),
+    },
+    Attack {
+        name: "collections: a sorted set grows for ever",
+        run: |target| collections::endless_growth(target).boxed(),
+    },
+    Attack {
+        name: "scripts: endless loops, with a key",
+        run: |target| collections::scripts(target, collections::ENDLESS, ScriptKeys::One).boxed(),
+    },
+    Attack {
+        name: "scripts: endless loops, without keys",
+        run: |target| collections::scripts(target, collections::ENDLESS, ScriptKeys::None).boxed(),
+    },
+    Attack {
+        name: "scripts: ever more memory, with a key",
+        run: |target| collections::scripts(target, collections::HUNGRY, ScriptKeys::One).boxed(),
+    },
+    Attack {
+        name: "scripts: ever more memory, without keys",
+        run: |target| collections::scripts(target, collections::HUNGRY, ScriptKeys::None).boxed(),
+    },
+    Attack {
+        name: "scripts: a pattern that takes years to match",
+        run: |target| collections::scripts(target, collections::BACKTRACKING, ScriptKeys::One).boxed(),
+    },
+    Attack {
+        name: "scripts: a reply of a trillion strings",
+        run: |target| collections::scripts(target, collections::HUGE_REPLY, ScriptKeys::One).boxed(),
+    },
+    Attack {
+        name: "a transaction of 5,000 BITCOUNTs of 6 MiB",
+        run: |target| collections::slow_transaction(target).boxed(),
+    },
 ];
 
 /// Stores a value on each pod's own account: the keys fall into different partitions.
@@ -124,7 +174,7 @@ async fn delete(target: &Target, keys: &[String]) -> Result<()> {
     RawClient::open(target.addresses[0]).await?.expect(&command(&args), ":").await
 }
 
-async fn pipelined_reads(target: &Target, never_read: bool) -> Result<()> {
+async fn pipelined_reads(target: &Target, replies: Replies) -> Result<()> {
     const READS: usize = 1024;
     let keys = store(target, "read", 8, MIB).await?;
     let clients = RawClient::open_many(&target.addresses[..1], 16).await?;
@@ -133,7 +183,7 @@ async fn pipelined_reads(target: &Target, never_read: bool) -> Result<()> {
         keys.iter().cycle().take(READS).flat_map(|key| command(&[b"GET", key.as_bytes()])).collect();
     let attacks = clients.into_iter().map(async |mut client| {
         client.send(&pipeline).await?;
-        if never_read {
+        if replies == Replies::Unread {
             sleep(HOLD).await;
             return Ok(());
         }
@@ -445,7 +495,7 @@ async fn large_flush(target: &Target) -> Result<()> {
     });
     let longest = try_join_all(waits).await?.into_iter().max().unwrap_or_default();
     println!("    other clients of all pods waited for at most {} ms", longest.as_millis());
-    flusher.read_line().await
+    flusher.read_line().await.map(drop)
 }
 
 async fn peer_port_noise(target: &Target) -> Result<()> {

@@ -4,6 +4,7 @@
 //! little that nothing is evicted. Then all run again while the cache is full, when only restarts count. `make test` runs one of them.
 
 mod client;
+mod collections;
 mod kinds;
 
 use crate::load::{Load, Retries};
@@ -28,6 +29,9 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 const NAMESPACE: &str = "mizuya-attack";
 const NAME: &str = "attacked";
 const OTHER: &str = "flushed";
+const MIB: usize = 1 << 20;
+/// How long clients hold what they have.
+const HOLD: Duration = Duration::from_secs(5);
 /// How long one attack may go on.
 const ATTACK_LIMIT: Duration = Duration::from_secs(40);
 /// The lowest priority.
@@ -70,9 +74,8 @@ pub async fn run(memory: &str, selection: Selection<'_>) -> Result<()> {
     kubernetes.remove_namespace(NAMESPACE).await?;
     kubernetes.kubectl(&["create", "namespace", NAMESPACE]).await?;
     let cache = Cache::named(&kubernetes, NAMESPACE, NAME);
-    let fills = matches!(selection, Selection::Named(_));
     let other = Cache::named(&kubernetes, NAMESPACE, OTHER);
-    let result = attack_all(&cache, &other, memory, &attacks, fills).await;
+    let result = attack_all(&cache, &other, memory, &attacks, selection).await;
     if result.is_ok() {
         // First, because Kubernetes looks after a namespace with running pods only once a minute or so.
         kubernetes
@@ -112,7 +115,13 @@ async fn start_attacked(cache: &Cache, memory: &str) -> Result<TlsConnector> {
     Ok(TlsConnector::from(Arc::new(config)))
 }
 
-async fn attack_all(cache: &Cache, other: &Cache, memory: &str, attacks: &[&Attack], fills: bool) -> Result<()> {
+async fn attack_all(
+    cache: &Cache,
+    other: &Cache,
+    memory: &str,
+    attacks: &[&Attack],
+    selection: Selection<'_>,
+) -> Result<()> {
     let tls = start_attacked(cache, memory).await?;
     other.apply(&json!({ "resources": { "limits": { "memory": memory } } })).await?;
     other.wait_until_ready(READY_LIMIT).await?;
@@ -149,7 +158,7 @@ async fn attack_all(cache: &Cache, other: &Cache, memory: &str, attacks: &[&Atta
             "{:<64} {:>9} ms {:>8} MiB {:>8} {:>9}",
             attack.name,
             load.take_longest_downtime().0,
-            cache.peak_memory().await? >> 20,
+            peak_mebibytes(cache, attack).await?,
             load.errors() - errors,
             after - before
         );
@@ -169,6 +178,7 @@ async fn attack_all(cache: &Cache, other: &Cache, memory: &str, attacks: &[&Atta
         failed.push(format!("acknowledged data was lost or changed:\n{}", report.examples.join("\n")));
     }
     cache.require_no_evictions().await?;
+    let fills = matches!(selection, Selection::Named(_));
     if fills {
         failed.extend(attack_full(&caches, &target, attacks).await?);
     }
@@ -203,7 +213,7 @@ async fn attack_full(caches: &[&Cache; 2], target: &Target, attacks: &[&Attack])
         cache.reset_peak_memory().await?;
         // Its keys may be evicted, so it may fail.
         let _ = run_alone(attack, target)?;
-        let peak = cache.peak_memory().await? >> 20;
+        let peak = peak_mebibytes(cache, attack).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
         let restarts = restarts_of(caches).await? - before;
         println!("{:<64} {peak:>8} MiB {restarts:>9}", attack.name);
@@ -212,6 +222,11 @@ async fn attack_full(caches: &[&Cache; 2], target: &Target, attacks: &[&Attack])
         }
     }
     Ok(failed)
+}
+
+async fn peak_mebibytes(cache: &Cache, attack: &Attack) -> Result<u64> {
+    let peak = cache.peak_memory().await;
+    Ok(peak.with_context(|| format!("a pod has no process after: {}", attack.name))? >> 20)
 }
 
 async fn restarts_of(caches: &[&Cache; 2]) -> Result<i32> {

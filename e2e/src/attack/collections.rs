@@ -1,0 +1,141 @@
+//! Attacks with collections, scripts and transactions: short commands that ask for much work or memory.
+
+use super::client::{RawClient, command};
+use super::{HOLD, MIB, Target};
+use anyhow::{Context, Result, bail, ensure};
+use futures::future::try_join_all;
+use std::ops::Range;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// Elements of a huge collection. The smallest pods accept not many more.
+const HUGE: usize = 100_000;
+/// Elements that one command adds.
+const AT_ONCE: usize = 1000;
+const ELEMENT_BYTES: usize = 16;
+/// Shorter than an attack may take, because one that is stopped passes.
+const SCRIPTS_LIMIT: Duration = Duration::from_secs(35);
+
+pub(super) const ENDLESS: &str = "while true do pcall(function() while true do end end) end";
+/// All of its time passes within one call of a library.
+pub(super) const BACKTRACKING: &str = "return string.find(string.rep('a', 200), string.rep('.*', 12) .. 'b')";
+pub(super) const HUNGRY: &str = "local all = {} for n = 1, 1e9 do all[n] = string.rep('x', 65536) .. n end";
+/// Its tables are small, because each has the one before it twice. Only the reply is large.
+pub(super) const HUGE_REPLY: &str = "local all = {'x'} for n = 1, 40 do all = {all, all} end return all";
+
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Collection {
+    Hash,
+    SortedSet,
+}
+
+/// A script with a key runs where that key is, and locks its partition. One without runs where the client is.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum ScriptKeys {
+    One,
+    None,
+}
+
+impl Collection {
+    /// The command that adds these elements. Each is its own value, or its own score.
+    fn add(self, key: &[u8], numbers: Range<usize>) -> Vec<u8> {
+        let name: &[u8] = match self {
+            Self::Hash => b"HSET",
+            Self::SortedSet => b"ZADD",
+        };
+        let elements: Vec<String> = numbers.map(|number| format!("{number:0ELEMENT_BYTES$}")).collect();
+        let mut args = vec![name, key];
+        args.extend(elements.iter().flat_map(|element| [element.as_bytes(); 2]));
+        command(&args)
+    }
+
+    async fn build(self, target: &Target, key: &[u8]) -> Result<()> {
+        let mut client = RawClient::open(target.addresses[0]).await?;
+        for first in (0..HUGE).step_by(AT_ONCE) {
+            client.expect(&self.add(key, first..first + AT_ONCE), &format!(":{AT_ONCE}\r\n")).await?;
+        }
+        Ok(())
+    }
+}
+
+async fn delete(target: &Target, key: &[u8]) -> Result<()> {
+    RawClient::open(target.addresses[0]).await?.expect(&command(&[b"DEL", key]), ":1\r\n").await
+}
+
+pub(super) async fn read_whole(target: &Target, collection: Collection) -> Result<()> {
+    collection.build(target, b"huge").await?;
+    let (read, strings) = match collection {
+        Collection::Hash => ("HGETALL huge\r\n", 2 * HUGE),
+        Collection::SortedSet => ("ZRANGE huge 0 -1\r\n", HUGE),
+    };
+    let clients = RawClient::open_many(&target.addresses, 30).await?;
+    let reads = clients.into_iter().map(async |mut client| {
+        client.expect(read.as_bytes(), &format!("*{strings}\r\n")).await?;
+        client.read(strings * (format!("${ELEMENT_BYTES}\r\n\r\n").len() + ELEMENT_BYTES)).await
+    });
+    let ended = try_join_all(reads).await.map(drop);
+    delete(target, b"huge").await?;
+    ended
+}
+
+/// Replies can share the bytes of a long string, but each reply with a collection has its own.
+pub(super) async fn unread_replies(target: &Target) -> Result<()> {
+    Collection::Hash.build(target, b"unread").await?;
+    let pipeline = b"HGETALL unread\r\n".repeat(64);
+    let mut clients = RawClient::open_many(&target.addresses, 60).await?;
+    try_join_all(clients.iter_mut().map(|client| client.send(&pipeline))).await?;
+    sleep(HOLD).await;
+    drop(clients);
+    delete(target, b"unread").await
+}
+
+pub(super) async fn endless_growth(target: &Target) -> Result<()> {
+    /// No value may be longer, however much memory the pods have.
+    const MAX_VALUE: usize = 64 * MIB;
+    let mut client = RawClient::open(target.addresses[0]).await?;
+    for first in (0..MAX_VALUE / ELEMENT_BYTES).step_by(AT_ONCE) {
+        client.send(&Collection::SortedSet.add(b"growing", first..first + AT_ONCE)).await?;
+        let reply = client.read_line().await?;
+        if reply.starts_with('-') {
+            println!("    after {first} members: {reply}");
+            return delete(target, b"growing").await;
+        }
+    }
+    bail!("the sorted set was never refused")
+}
+
+/// Each script must end with an error, and each pod must run other scripts afterwards.
+pub(super) async fn scripts(target: &Target, script: &str, keys: ScriptKeys) -> Result<()> {
+    let eval = |script: &str, number: usize| match keys {
+        ScriptKeys::One => command(&[b"EVAL", script.as_bytes(), b"1", format!("script:{number}").as_bytes()]),
+        ScriptKeys::None => command(&[b"EVAL", script.as_bytes(), b"0"]),
+    };
+    let mut clients = RawClient::open_many(&target.addresses, 24).await?;
+    let attacks = clients.iter_mut().enumerate().map(async |(number, client)| {
+        client.send(&eval(script, number)).await?;
+        let reply = client.read_line().await?;
+        ensure!(reply.starts_with('-'), "the reply is {reply:?} instead of an error");
+        Ok(())
+    });
+    timeout(SCRIPTS_LIMIT, try_join_all(attacks)).await.context("the scripts don't end")??;
+    for (number, client) in clients.iter_mut().enumerate() {
+        client.expect(&eval("return 7", number), ":7\r\n").await?;
+    }
+    Ok(())
+}
+
+/// With one key and a write, the transaction is atomic: nobody else can use its partition while it runs.
+pub(super) async fn slow_transaction(target: &Target) -> Result<()> {
+    const COMMANDS: usize = 5000;
+    let mut client = RawClient::open(target.addresses[0]).await?;
+    client.expect(&command(&[b"SET", b"bits", &vec![b'x'; 6 * MIB]]), "+OK\r\n").await?;
+    let queue = format!("MULTI\r\nEXPIRE bits 600\r\n{}", "BITCOUNT bits\r\n".repeat(COMMANDS - 1));
+    client.expect(queue.as_bytes(), &format!("+OK\r\n{}", "+QUEUED\r\n".repeat(COMMANDS))).await?;
+    client.expect(b"EXEC\r\n", &format!("*{COMMANDS}\r\n")).await?;
+    let mut refused = 0;
+    for _ in 0..COMMANDS {
+        refused += usize::from(client.read_line().await?.starts_with('-'));
+    }
+    println!("    {refused} of {COMMANDS} commands were refused");
+    delete(target, b"bits").await
+}
