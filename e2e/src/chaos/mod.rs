@@ -1,9 +1,10 @@
-//! Injects faults into a cache, sometimes two at once, while clients write, delete and read.
+//! Injects faults into a cache, sometimes two at once, while clients write, delete and read strings and collections.
 //!
 //! At most one copy of a key is lost at a time, which a cache with `factor: 2, writeQuorum: 2` must survive. So the
 //! next fault is only injected when the cache has recovered. After a power cut of all pods the cache may be empty, but must
 //! answer again: then the load begins anew.
 
+mod collections;
 mod fault;
 mod summary;
 
@@ -11,6 +12,7 @@ use crate::load::{Load, Retries};
 use crate::testbed::cache::READY_LIMIT;
 use crate::testbed::{Cache, Kubernetes, Wait, operator};
 use anyhow::{Context, Result, bail, ensure};
+use collections::CollectionLoad;
 use fault::{Fault, FaultInjector};
 use mizuya_local_kubernetes::faults::heal_partitions;
 use rand::rngs::StdRng;
@@ -50,6 +52,7 @@ async fn inject_faults(cache: &Cache, kinds: Vec<Fault>, seed: u64, duration: Du
     let replication = json!({ "factor": 2, "writeQuorum": 2 });
     cache.apply(&json!({ "replicas": 3, "replication": replication, "storage": {} })).await?;
     cache.wait_until_ready(READY_LIMIT).await?;
+    let mut collections = CollectionLoad::start(cache.service_address().await?);
     let mut load = Load::start(cache.load_options(Retries::Once).await?).await?;
     let start = Instant::now();
     load.wait_for_writes(WRITES_BETWEEN).await?;
@@ -58,11 +61,12 @@ async fn inject_faults(cache: &Cache, kinds: Vec<Fault>, seed: u64, duration: Du
     while start.elapsed() < duration {
         let fault = injector.choose(summary.faults());
         if fault.loses_all() {
-            finish(cache, load).await?;
+            finish(cache, load, collections).await?;
             let start = Instant::now();
             let description = inject_and_recover(cache, &mut injector, fault).await?;
             println!("{description}: recovered after {:.1} s", start.elapsed().as_secs_f64());
             summary.add(fault, start.elapsed(), 0);
+            collections = CollectionLoad::start(cache.service_address().await?);
             load = Load::start(cache.load_options(Retries::Once).await?).await?;
             load.wait_for_writes(WRITES_BETWEEN).await?;
             continue;
@@ -87,20 +91,22 @@ async fn inject_faults(cache: &Cache, kinds: Vec<Fault>, seed: u64, duration: Du
         for text in texts {
             println!("    {text}");
         }
+        collections.require_correct()?;
         summary.add(fault, injected.elapsed(), errors);
     }
     println!("\n{summary}");
-    finish(cache, load).await
+    finish(cache, load, collections).await
 }
 
 /// Reads every key once more, and fails if acknowledged data was lost.
-async fn finish(cache: &Cache, load: Load) -> Result<()> {
+async fn finish(cache: &Cache, load: Load, collections: CollectionLoad) -> Result<()> {
     let report = load.finish(&cache.pod_addresses().await?).await?;
     cache.require_no_evictions().await?;
     println!("{report}");
     if !report.is_correct() {
         bail!("acknowledged data was lost or changed:\n{}", report.examples.join("\n"));
     }
+    println!("{}", collections.finish(&cache.pod_addresses().await?).await?);
     Ok(())
 }
 
