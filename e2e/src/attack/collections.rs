@@ -8,13 +8,13 @@ use std::ops::Range;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
-/// Elements of a huge collection. The smallest pods accept not many more.
+/// Elements of a huge collection. Pods with 256 MiB accept about three times as many.
 const HUGE: usize = 100_000;
 /// Elements that one command adds.
 const AT_ONCE: usize = 1000;
 const ELEMENT_BYTES: usize = 16;
-/// Shorter than an attack may take, because one that is stopped passes.
-const SCRIPTS_LIMIT: Duration = Duration::from_secs(35);
+/// How long to wait for scripts or a transaction. Shorter than an attack may take, because one that is stopped passes.
+const WORK_LIMIT: Duration = Duration::from_secs(35);
 
 pub(super) const ENDLESS: &str = "while true do pcall(function() while true do end end) end";
 /// All of its time passes within one call of a library.
@@ -117,7 +117,7 @@ pub(super) async fn scripts(target: &Target, script: &str, keys: ScriptKeys) -> 
         ensure!(reply.starts_with('-'), "the reply is {reply:?} instead of an error");
         Ok(())
     });
-    timeout(SCRIPTS_LIMIT, try_join_all(attacks)).await.context("the scripts don't end")??;
+    timeout(WORK_LIMIT, try_join_all(attacks)).await.context("the scripts don't end")??;
     for (number, client) in clients.iter_mut().enumerate() {
         client.expect(&eval("return 7", number), ":7\r\n").await?;
     }
@@ -131,7 +131,8 @@ pub(super) async fn slow_transaction(target: &Target) -> Result<()> {
     client.expect(&command(&[b"SET", b"bits", &vec![b'x'; 6 * MIB]]), "+OK\r\n").await?;
     let queue = format!("MULTI\r\nEXPIRE bits 600\r\n{}", "BITCOUNT bits\r\n".repeat(COMMANDS - 1));
     client.expect(queue.as_bytes(), &format!("+OK\r\n{}", "+QUEUED\r\n".repeat(COMMANDS))).await?;
-    client.expect(b"EXEC\r\n", &format!("*{COMMANDS}\r\n")).await?;
+    let replies = format!("*{COMMANDS}\r\n");
+    timeout(WORK_LIMIT, client.expect(b"EXEC\r\n", &replies)).await.context("the transaction doesn't end")??;
     let mut refused = 0;
     for _ in 0..COMMANDS {
         refused += usize::from(client.read_line().await?.starts_with('-'));
