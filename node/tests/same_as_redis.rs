@@ -313,3 +313,13 @@ async fn watched_keys_decide_on_a_transaction_as_in_redis() {
         }
     }
 }
+
+/// As plugins of `WordPress` flush the keys of one site.
+#[tokio::test]
+async fn a_script_without_keys_scans_all_partitions() {
+    let script = "local at, gone = '0', 0 repeat local page = redis.call('SCAN', at, 'MATCH', 'site:1*') at = page[1] \
+        for _, key in ipairs(page[2]) do gone = gone + redis.call('DEL', key) end until at == '0' return gone";
+    let keys = (0..2000).map(|number| format!("site:{number} x")).collect::<Vec<_>>().join(" ");
+    let lines = format!("MSET {keys}\nEVAL \"{script}\" 0\nDBSIZE");
+    compare_written(&lines, &Nodes::new(3).started().await, &Redis::start(REDIS_7));
+}

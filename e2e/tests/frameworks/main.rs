@@ -65,7 +65,7 @@ const PROGRAMS: [(Language, &[&str]); 6] = [
 fn frameworks_work_unchanged_also_while_pods_are_replaced() {
     scenario("frameworks", LIMIT, async |scenario| {
         let cache = scenario.cache("frameworks");
-        cache.apply(&json!({ "replicas": 3 })).await?;
+        cache.apply(&json!({ "replicas": 3, "memory": { "eviction": "volatile-lru" } })).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
         let service = cache.service_address().await?;
         let mut programs = Vec::new();

@@ -166,7 +166,7 @@ impl Interpreter {
                 let args: SmallVec<[&[u8]; 8]> = args.iter().map(AsRef::as_ref).collect();
                 // A few long arguments can be named thousands of times.
                 self.watch.check_output(args.iter().map(|arg| arg.len()).sum::<usize>() / 2)?;
-                let reply = execute(&args).map_err(|reason| self.watch.stop(reason))?;
+                let reply = self.watch.in_command(|| execute(&args)).map_err(|reason| self.watch.stop(reason))?;
                 self.watch.check_output(reply.size_hint())?;
                 self.watch.in_host(lua, || conversion.to_lua(lua, &reply))
             })?;

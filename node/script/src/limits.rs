@@ -23,7 +23,7 @@ pub enum Timer {
     /// So a short script doesn't fail when its container waits for its CPU quota.
     #[default]
     Cpu,
-    /// For a script that waits for other nodes.
+    /// Without the time of its commands, which may wait for other nodes.
     Wall,
 }
 
@@ -123,6 +123,16 @@ impl Watch {
         let _ = lua.set_memory_limit(self.max_memory.get());
         let result = run();
         let _ = lua.set_memory_limit(0);
+        result
+    }
+
+    pub(crate) fn in_command<T>(&self, run: impl FnOnce() -> T) -> T {
+        if self.limits.get().timer == Timer::Cpu {
+            return run();
+        }
+        let before = self.wall_time();
+        let result = run();
+        self.started.set(Instant::now().checked_sub(before));
         result
     }
 

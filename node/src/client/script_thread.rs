@@ -1,6 +1,9 @@
 //! Scripts that use several partitions: each runs on a thread of its own, where it may wait for other nodes. Its commands run one by one.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use bytes::Bytes;
 use mizuya_cluster::{effects::Effects, origin::RequestId};
@@ -15,6 +18,8 @@ use super::{access::authorize_script, moving::MoveSteps};
 use crate::engine::{Engine, local_client::LocalClient};
 
 const MAX_TIME: Duration = Duration::from_secs(5);
+/// Together with its commands. A script that deletes a site's keys one by one waits for other nodes most of the time.
+const MAX_TOTAL_TIME: Duration = Duration::from_mins(1);
 /// So many run at a time. Others wait. Together they may take as much memory as two of the longest values.
 const MAX_THREADS: usize = 4;
 static THREADS: Semaphore = Semaphore::const_new(MAX_THREADS);
@@ -44,7 +49,11 @@ fn run_here(client: &LocalClient, runtime: &Handle, runs: &Command, args: &Args<
     };
     let limits = Limits::new(MAX_TIME, Timer::Wall, 2 * client.engine().node().max_value() / MAX_THREADS);
     let call = Call { text: request.text, keys: request.keys, args: request.args, limits, random: rand::random() };
+    let began = Instant::now();
     let ran = mizuya_script::run(call, |args| {
+        if began.elapsed() > MAX_TOTAL_TIME {
+            return Err(Reply::error(format!("ERR the script took longer than {MAX_TOTAL_TIME:?}, and was ended")));
+        }
         if let Some(reply) = script::answer_at_once(args, client.engine().clock()) {
             return Ok(reply);
         }

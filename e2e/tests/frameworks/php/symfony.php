@@ -7,7 +7,6 @@ require 'Symfony/Component/Lock/autoload.php';
 require 'Symfony/Component/RateLimiter/autoload.php';
 require 'Symfony/Component/HttpFoundation/autoload.php';
 
-use Psr\Log\NullLogger;
 use Symfony\Component\Cache\Adapter\RedisAdapter;
 use Symfony\Component\Cache\Adapter\RedisTagAwareAdapter;
 use Symfony\Component\Cache\Adapter\TagAwareAdapter;
@@ -80,11 +79,16 @@ check('an invalidated item stays gone when its tag is evicted', function () use 
     expect([$tagged()->hasItem('four'), $tagged()->hasItem('five')], [false, false]);
 });
 
-// It would serve invalidated items after the eviction of a tag's set. So INFO must not hide that any key can be evicted.
-check('RedisTagAwareAdapter refuses to store', function () use ($redis) {
+// It stores nothing unless the cache has the policy volatile-lru.
+check('tags of RedisTagAwareAdapter', function () use ($redis) {
     $adapter = new RedisTagAwareAdapter($redis, 'app', 60);
-    $adapter->setLogger(new NullLogger());
-    expect($adapter->save($adapter->getItem('refused')->set(1)), false);
+    foreach (['rose' => ['red', 'small'], 'fire' => ['red'], 'sky' => ['blue']] as $key => $tags) {
+        expect($adapter->save($adapter->getItem($key)->set(1)->tag($tags)), true);
+    }
+    expect($adapter->invalidateTags(['red']), true);
+    expect(array_map([$adapter, 'hasItem'], ['rose', 'fire', 'sky']), [false, false, true]);
+    expect($adapter->deleteItem('sky'), true);
+    expect($adapter->hasItem('sky'), false);
 });
 
 check('locks', function () use ($redis) {
