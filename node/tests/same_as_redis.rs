@@ -226,6 +226,8 @@ SCRIPT EXISTS e0e1f9fabfc9d4800c877a703b823ac0578ff8db
 EVAL \"return redis.call('PUBLISH', 'channel', 'released')\" 1 a
 ZADD z 1 m
 ZUNION 0 z
+ZREVRANGE z 0 -1 WITHSCORES WITHSCORES
+COPY z b REPLACE REPLACE
 ";
 
 #[tokio::test]

@@ -49,7 +49,7 @@ impl MoveSteps {
         let keeps_source = name.eq_ignore_ascii_case(b"copy");
         let replaces = match options {
             [] => is_rename,
-            [option] if keeps_source && option.eq_ignore_ascii_case(b"replace") => true,
+            _ if keeps_source && options.iter().all(|option| option.eq_ignore_ascii_case(b"replace")) => true,
             _ => return None,
         };
         if source.len().max(target.len()) > MAX_KEY_BYTES {

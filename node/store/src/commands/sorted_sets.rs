@@ -404,11 +404,11 @@ pub(super) fn z_range_store(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// `ZREVRANGE key start stop [WITHSCORES]`
 pub(super) fn z_rev_range(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let with_scores = match call.args.get(4..).unwrap_or_default() {
-        [] => false,
-        [option] if option.eq_ignore_ascii_case(b"withscores") => true,
-        _ => return Err(errors::syntax()),
-    };
+    let options = &call.args[4..];
+    if !options.iter().all(|option| option.eq_ignore_ascii_case(b"withscores")) {
+        return Err(errors::syntax());
+    }
+    let with_scores = !options.is_empty();
     let selection = Selection::places(call.arg(2), call.arg(3))?;
     RangeQuery { selection, order: Order::Descending, limit: None, with_scores }.reply(call)
 }
