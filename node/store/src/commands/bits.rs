@@ -12,6 +12,8 @@ use crate::resp::{Reply, integer};
 
 /// Redis' highest one: its strings have at most 512 MiB.
 const MAX_OFFSET: usize = u32::MAX as usize;
+/// The longest value of a `BITOP` times the number of its keys. The node does nothing else meanwhile.
+const MAX_COMBINED_BYTES: usize = 256 << 20;
 /// See [`Outcome::work`](super::Outcome::work).
 const BITS_PER_WORK: usize = 32;
 
@@ -187,6 +189,12 @@ pub(super) fn bit_op(call: &mut CommandCall<'_, '_>) -> CommandResult {
         values.push(found.as_ref().map(StoredValue::string).transpose()?.cloned().unwrap_or_default());
     }
     let length = values.iter().map(Bytes::len).max().unwrap_or_default();
+    if length * values.len() > MAX_COMBINED_BYTES {
+        return Err(Reply::error(format!(
+            "ERR BITOP combines at most {} MiB; do it in parts",
+            MAX_COMBINED_BYTES >> 20
+        )));
+    }
     call.outcome.work += length * values.len();
     if length == 0 {
         call.delete_existing(&[target]);

@@ -29,6 +29,18 @@ pub(super) const WORK_OF_ELEMENT: usize = 32;
 /// The same to change elements, for each of their bytes.
 const WORK_OF_EDITED_BYTE: usize = 4;
 
+/// Most elements that one command changes or combines. More would stop the node for so long that the others take it for dead.
+const MAX_ELEMENTS_AT_ONCE: usize = 500_000;
+
+pub(super) fn check_elements_at_once(count: usize) -> Result<(), Reply> {
+    if count <= MAX_ELEMENTS_AT_ONCE {
+        return Ok(());
+    }
+    Err(Reply::error(format!(
+        "ERR a command can change, copy or combine at most {MAX_ELEMENTS_AT_ONCE} elements; do it in parts"
+    )))
+}
+
 /// The reply, or an error reply. After an error the command's changes are discarded.
 pub(super) type CommandResult = Result<Reply, Reply>;
 /// The function that implements a command.
@@ -307,6 +319,9 @@ impl<'a> CommandCall<'a, '_> {
         old: Option<CollectionState>,
         edits: Vec<u8>,
     ) -> Result<(), Reply> {
+        if edits.len() > MAX_ELEMENTS_AT_ONCE {
+            check_elements_at_once(Elements::new(&edits).count_edits())?;
+        }
         let is_long = old.map_or(0, |old| old.size) + edits.len() > self.context.max_value;
         // What only removes is always allowed.
         if is_long && Elements::new(&edits).next().is_some() {
@@ -343,6 +358,7 @@ impl<'a> CommandCall<'a, '_> {
             StoredData::String(value) => self.put(target, found.tags, value, found.expires),
             StoredData::Collection { kind, .. } => {
                 let Some(found) = self.collection_to_change(source, kind)? else { return Ok(()) };
+                check_elements_at_once(found.elements.len())?;
                 let elements = found.elements.to_packed();
                 let expires = found.state.expires;
                 self.edit_until(target, CollectionEdit { kind, base: None, elements }, expires);

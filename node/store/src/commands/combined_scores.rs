@@ -202,6 +202,7 @@ fn combined<'s, 'a>(
     let too_few = || Reply::error(format!("ERR at least 1 input key is needed for '{}' command", call.name));
     let (keys, options) = args.split_at_checked(count.ok_or_else(too_few)?).ok_or_else(errors::syntax)?;
     let sets = call.read_collections(keys, &[Kind::SortedSet, Kind::Set])?;
+    how.check_sizes(&sets)?;
     let options = Options::parse(options, keys.len(), how, purpose)?;
     let source = |(members, weight): (_, &f64)| Source { members, weight: *weight };
     let sources: Vec<Source<'s>> = sets.into_iter().zip(&options.weights).map(source).collect();

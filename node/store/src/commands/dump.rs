@@ -9,7 +9,7 @@
 use bytes::{BufMut, BytesMut};
 
 use super::{
-    call::{CommandCall, CommandResult, StoredData},
+    call::{CommandCall, CommandResult, StoredData, check_elements_at_once},
     errors,
 };
 use crate::{
@@ -87,6 +87,7 @@ pub(super) fn restore(call: &mut CommandCall<'_, '_>) -> CommandResult {
         call.put(key, Tags::from_bytes(tags), data, expires);
     } else {
         let kind = Kind::from_number(*kind).ok_or_else(wrong)?;
+        check_elements_at_once(Elements::new(data).count())?;
         let elements = pack(Elements::new(data).filter(|element| kind.allows(element)).map(Edit::Put));
         if elements.is_empty() || elements != data {
             return Err(Reply::error("ERR Bad data format"));

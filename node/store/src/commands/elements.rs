@@ -6,7 +6,7 @@ use smallvec::SmallVec;
 
 use super::{
     Args, Context,
-    call::{CommandCall, CommandResult, FoundCollection, WORK_OF_ELEMENT},
+    call::{CommandCall, CommandResult, FoundCollection, WORK_OF_ELEMENT, check_elements_at_once},
     errors, glob,
 };
 use crate::{
@@ -171,6 +171,7 @@ pub(super) fn random_elements<'s>(
         let is_long = chosen.iter().map(Element::size).sum::<usize>() > context.max_value;
         return if is_long { Err(errors::reply_too_long(context.max_value)) } else { Ok(chosen) };
     }
+    check_elements_at_once(wanted.min(length))?;
     // Floyd's algorithm: each place has the same chance.
     let mut places = BTreeSet::new();
     for last in length - wanted.min(length)..length {

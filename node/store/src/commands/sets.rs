@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::{
-    call::{CommandCall, CommandResult},
+    call::{CommandCall, CommandResult, check_elements_at_once},
     elements::{distinct, random_elements, scan},
     errors,
 };
@@ -118,6 +118,16 @@ pub enum Combination {
 }
 
 impl Combination {
+    /// Fails if it takes too many steps to combine these.
+    pub(super) fn check_sizes(self, sets: &[Option<CollectionView<'_>>]) -> Result<(), Reply> {
+        let mut lengths = sets.iter().map(|set| set.map_or(0, CollectionView::len));
+        check_elements_at_once(match self {
+            Self::Union => lengths.sum(),
+            Self::Intersection => lengths.min().unwrap_or(0) * sets.len(),
+            Self::Difference => lengths.next().unwrap_or(0) * sets.len(),
+        })
+    }
+
     /// Combines sets in their order.
     pub(super) fn of<T: Ord>(self, sets: impl IntoIterator<Item = BTreeSet<T>>) -> BTreeSet<T> {
         let mut sets = sets.into_iter();
@@ -191,6 +201,7 @@ fn combined<'s, 'a>(
     how: Combination,
 ) -> Result<Vec<&'s [u8]>, Reply> {
     let sets = call.read_collections(keys, &[Kind::Set])?;
+    how.check_sizes(&sets)?;
     let contains = |set: &Option<CollectionView<'_>>, name| set.is_some_and(|set| set.get(name).is_some());
     let names =
         |set: Option<CollectionView<'s>>| set.into_iter().flat_map(CollectionView::elements).map(|member| member.name);

@@ -993,3 +993,14 @@ fn an_expired_field_is_gone_for_every_command_before_it_is_removed() {
         ));
     }
 }
+
+#[test]
+fn a_short_request_cannot_make_a_node_work_for_seconds() {
+    let mut world = World::new(1);
+    let members = (0..1000).map(|number| number.to_string()).collect::<Vec<_>>().join(" ");
+    world.play(&format!("SADD s {members} → :1000\nSETBIT b 8000000 1 → :0"));
+    for command in ["SUNION", "SINTER", "SDIFF", "ZUNION 501"] {
+        assert!(world.line(&format!("{command}{}", " s".repeat(501))).contains("do it in parts"), "{command}");
+    }
+    assert!(world.line(&format!("BITOP OR c{}", " b".repeat(501))).contains("do it in parts"));
+}

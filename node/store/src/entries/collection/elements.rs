@@ -133,6 +133,11 @@ impl<'a> Elements<'a> {
         Some(Edit::Put(Element { name, rank, data }))
     }
 
+    /// How many changes there are, removals included.
+    pub fn count_edits(mut self) -> usize {
+        std::iter::from_fn(|| self.next_edit()).count()
+    }
+
     /// The next change, and how it is packed.
     pub(super) fn next_with_bytes(&mut self) -> Option<(Edit<'a>, &'a [u8])> {
         let start = self.at;

@@ -15,6 +15,7 @@
 //! about 1 KiB, whatever the size of the whole. It is copied to another node, saved, sent to a client and freed a few pages at a time
 //! (rule M3, short work).
 
+mod bulk;
 mod elements;
 mod excerpt;
 mod pages;
@@ -27,20 +28,24 @@ mod view;
 use std::{ops::Range, sync::Arc};
 
 pub(super) use self::pages::DiscardedPages;
+use self::{
+    bulk::Sorted,
+    pages::PageTree,
+    ranking::{Ranking, compare},
+    table::Table,
+};
 pub use self::{
     elements::{Edit, Element, Elements, pack, push},
     excerpt::Excerpt,
     view::CollectionView,
 };
-use self::{
-    pages::PageTree,
-    ranking::{Ranking, compare},
-    table::Table,
-};
 use super::HashOrder;
 
 /// A collection of more bytes gets pages.
 const MAX_PACKED: usize = 2 << 10;
+/// A change of more than one in so many elements, and of at least so many, builds all pages anew.
+const REBUILT_FROM: usize = 6;
+const MIN_REBUILT: usize = 100;
 /// Accounted bytes of a [`Collection`] without its pages.
 const FIXED_BYTES: usize = 192;
 
@@ -126,6 +131,12 @@ impl Collection {
 
     /// Makes packed changes.
     pub(super) fn apply(&mut self, edits: &[u8]) {
+        // Not if few long values would be copied for that.
+        if edits.len() > MAX_PACKED.max(self.bytes() / 64)
+            && Elements::new(edits).count_edits() > (self.len() / REBUILT_FROM).max(MIN_REBUILT)
+        {
+            return self.rebuild(edits);
+        }
         let mut edits = Elements::new(edits);
         while let Some(edit) = edits.next_edit() {
             match edit {
@@ -141,6 +152,21 @@ impl Collection {
                 }
             }
         }
+    }
+
+    fn rebuild(&mut self, edits: &[u8]) {
+        let with_old =
+            || self.pages().from(0).map(|page| &page.elements[..]).chain([edits]).collect::<Vec<_>>().concat();
+        let all = if self.len() == 0 { edits } else { &with_old() };
+        // So that the old and the new pages are not in memory together.
+        *self = Self::new(self.kind, self.by_name.order);
+        if self.kind == Kind::List {
+            self.by_rank.pages = Sorted::new(all, |item| item.rank.unwrap_or_default()).to_ranking(|item| item);
+            return;
+        }
+        let sorted = Sorted::new(all, |element| self.by_name.order.position(element.name));
+        self.by_name.pages = sorted.to_table();
+        self.by_rank.pages = sorted.by_rank().to_ranking(|element| Element { data: &[], ..element });
     }
 
     fn change_rank(&mut self, name: &[u8], old: Option<u64>, new: Option<u64>) {

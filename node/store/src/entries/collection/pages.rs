@@ -165,6 +165,17 @@ impl PageTree {
         Self { bytes: page.bytes(), root: Node::Leaf(page) }
     }
 
+    pub(super) fn of_pages(pages: Vec<Page>) -> Self {
+        let bytes = pages.iter().map(Page::bytes).sum();
+        let mut level: Vec<_> = pages.into_iter().map(Node::Leaf).collect();
+        while level.len() > 1 {
+            let branches = level.len().div_ceil(MAX_CHILDREN / 2);
+            let mut children = level.into_iter();
+            level = (0..branches).map(|_| Node::branch(children.by_ref().take(MAX_CHILDREN / 2).collect())).collect();
+        }
+        level.pop().map_or_else(Self::default, |root| Self { root, bytes })
+    }
+
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }

@@ -11,7 +11,7 @@ use crate::entries::HashOrder;
 
 #[derive(Clone, Debug)]
 pub(super) struct Table {
-    order: HashOrder,
+    pub(super) order: HashOrder,
     pub(super) pages: PageTree,
 }
 

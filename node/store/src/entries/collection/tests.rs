@@ -45,8 +45,8 @@ impl Tested {
         }
     }
 
-    /// Makes a change here and in what is expected.
-    fn change(&mut self, name: u16, rank: u64, length: usize, is_put: bool) {
+    /// Makes a change in what is expected, and returns it.
+    fn change(&mut self, name: u16, rank: u64, length: usize, is_put: bool) -> Vec<u8> {
         let name = format!("name {name}").into_bytes();
         let is_list = self.kind == Kind::List;
         let ranked = match self.kind {
@@ -66,7 +66,7 @@ impl Tested {
             push(Edit::Remove(element), &mut edits);
             self.expected.remove(&key);
         }
-        self.edit(&edits);
+        edits
     }
 
     fn check(&self) {
@@ -137,17 +137,20 @@ fn read<T>(mut excerpt: Excerpt, owned: impl Fn(Element<'_>) -> T) -> Vec<T> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 256, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
     fn a_collection_has_what_was_put_and_not_removed(
         kind in prop::sample::select(KINDS.to_vec()),
+        together in prop_oneof![Just(1_usize), Just(7), Just(250)],
         most in prop_oneof![Just(8_u16), Just(60), Just(2000)],
         changes in prop::collection::vec((any::<u16>(), 0..1000_u64, 0..90_usize, 0..4_u8), 0..600))
     {
         let mut tested = Tested::new(kind);
-        for (name, rank, length, put) in changes {
-            tested.change(name % most, rank, length, put > 0);
+        for changes in changes.chunks(together) {
+            let change = |&(name, rank, length, put): &(u16, u64, usize, u8)| tested.change(name % most, rank, length, put > 0);
+            let edits: Vec<u8> = changes.iter().flat_map(change).collect();
+            tested.edit(&edits);
         }
         tested.check();
         // Rebuilt from its pieces it is the same.
