@@ -10,9 +10,15 @@ use world::{Dice, World};
 
 const SEEDS: u64 = 100;
 
+#[derive(Clone, Copy, PartialEq)]
+enum Disturbances {
+    Users,
+    UsersAndCrashes,
+}
+
 /// One random action of a user, or a crash.
-fn disturb(world: &mut World, dice: &mut Dice, crashes: bool) {
-    match dice.roll(if crashes { 11 } else { 8 }) {
+fn disturb(world: &mut World, dice: &mut Dice, disturbances: Disturbances) {
+    match dice.roll(if disturbances == Disturbances::UsersAndCrashes { 11 } else { 8 }) {
         0 | 1 => {
             let replicas = 2 + dice.roll(4) as i32;
             world.edit(|spec| spec.replicas = replicas);
@@ -57,13 +63,13 @@ fn disturb(world: &mut World, dice: &mut Dice, crashes: bool) {
     }
 }
 
-fn run_history(seed: u64, crashes: bool) -> World {
+fn run_history(seed: u64, disturbances: Disturbances) -> World {
     let mut dice = Dice::new(seed);
     let mut world = World::settled(2 + dice.roll(3) as i32);
     let mut drained_by_user: Option<u32> = None;
     for _ in 0..dice.roll(250) + 50 {
         if dice.roll(25) == 0 {
-            disturb(&mut world, &mut dice, crashes);
+            disturb(&mut world, &mut dice, disturbances);
         }
         if dice.roll(30) == 0 {
             drained_by_user = Some(dice.roll(5) as u32);
@@ -97,7 +103,7 @@ fn run_history(seed: u64, crashes: bool) -> World {
 fn whatever_users_do_nothing_is_lost_and_the_cluster_becomes_healthy() {
     for seed in 0..SEEDS {
         println!("seed {seed}");
-        let world = run_history(seed, false);
+        let world = run_history(seed, Disturbances::Users);
         world.assert_healthy();
         assert!(world.nodes.lost.is_empty(), "seed {seed} lost {:?}:\n{}", world.nodes.lost, world.story.join("\n"));
     }
@@ -107,7 +113,7 @@ fn whatever_users_do_nothing_is_lost_and_the_cluster_becomes_healthy() {
 fn after_crashes_the_cluster_still_becomes_healthy() {
     for seed in 0..SEEDS {
         println!("seed {seed}");
-        let world = run_history(seed, true);
+        let world = run_history(seed, Disturbances::UsersAndCrashes);
         world.assert_healthy();
     }
 }

@@ -204,7 +204,7 @@ fn a_pod_that_a_quota_forbids_is_explained_by_the_event() {
 /// One of three nodes runs.
 fn without_quorum(world: &World) -> Observed {
     let mut observed = world.observe();
-    let mut reply: StatusReply = world.nodes.reply(0, &world.cluster, true);
+    let mut reply: StatusReply = world.nodes.reply(0, &world.cluster, world.kubernetes.is_ready(0, &world.nodes));
     reply.voters_reachable = 1;
     reply.member_quorum = 2;
     reply.partitions_unavailable = 12;

@@ -12,11 +12,18 @@ use serde_json::Value;
 
 use super::world::{NAME, World};
 
-/// A cluster on Kubernetes nodes of three zones. The operator can read them or not.
-fn cluster_in_zones(placement: Placement, reads_nodes: bool) -> World {
+/// Whether the operator may read them.
+#[derive(Clone, Copy, PartialEq)]
+enum KubernetesNodes {
+    Readable,
+    Forbidden,
+}
+
+/// A cluster on Kubernetes nodes of three zones.
+fn cluster_in_zones(placement: Placement, nodes: KubernetesNodes) -> World {
     let mut world = World::new(CacheClusterSpec { placement, ..CacheClusterSpec::default() });
-    world.operator.reads_nodes = reads_nodes;
-    if reads_nodes {
+    world.operator.reads_nodes = nodes == KubernetesNodes::Readable;
+    if world.operator.reads_nodes {
         let zones = [("machine-0", "a"), ("machine-1", "b"), ("machine-2", "c")];
         world.zones = zones.map(|(machine, zone)| (machine.to_owned(), zone.to_owned())).into();
     }
@@ -48,7 +55,7 @@ fn zone_field(world: &World) -> (Option<String>, String) {
 
 #[test]
 fn each_pod_is_annotated_once_with_the_zone_of_its_kubernetes_node() {
-    let mut world = cluster_in_zones(Placement::default(), true);
+    let mut world = cluster_in_zones(Placement::default(), KubernetesNodes::Readable);
     let name = |ordinal: u32| format!("{NAME}-{ordinal}");
     let expected: Vec<String> =
         (0..3).zip(["a", "b", "c"]).map(|(pod, zone)| format!("annotate {} with zone {zone}", name(pod))).collect();
@@ -64,7 +71,7 @@ fn each_pod_is_annotated_once_with_the_zone_of_its_kubernetes_node() {
 
 #[test]
 fn kubernetes_nodes_without_a_zone_are_reported() {
-    let mut world = cluster_in_zones(Placement::default(), true);
+    let mut world = cluster_in_zones(Placement::default(), KubernetesNodes::Readable);
     for machine in 0..3 {
         world.zones.insert(format!("machine-{machine}"), "-".to_owned());
     }
@@ -76,16 +83,16 @@ fn kubernetes_nodes_without_a_zone_are_reported() {
 
 #[test]
 fn without_the_right_to_read_kubernetes_nodes_zones_come_from_a_label_or_are_off() {
-    let world = cluster_in_zones(Placement::default(), false);
+    let world = cluster_in_zones(Placement::default(), KubernetesNodes::Forbidden);
     assert_eq!((zone_annotations(&world).len(), zone_field(&world)), (0, (None, "NodesNotReadable".to_owned())));
     let label = Placement { zone_label: Some("example.com/zone".to_owned()), ..Placement::default() };
-    for reads_nodes in [false, true] {
-        let mut world = cluster_in_zones(label.clone(), reads_nodes);
+    for nodes in [KubernetesNodes::Forbidden, KubernetesNodes::Readable] {
+        let mut world = cluster_in_zones(label.clone(), nodes);
         let field = Some("metadata.labels['example.com/zone']".to_owned());
         assert_eq!(zone_field(&world), (field.clone(), "PodsWithoutZone".to_owned()));
         world.nodes.zone = "a".to_owned();
         assert_eq!((zone_annotations(&world).len(), zone_field(&world)), (0, (field, "ZonesAssigned".to_owned())));
     }
-    let world = cluster_in_zones(Placement { zones: Zones::Off, ..Placement::default() }, true);
+    let world = cluster_in_zones(Placement { zones: Zones::Off, ..Placement::default() }, KubernetesNodes::Readable);
     assert_eq!((zone_annotations(&world).len(), zone_field(&world)), (0, (None, "ZonesOff".to_owned())));
 }

@@ -28,6 +28,13 @@ use crate::{
     },
 };
 
+/// The object that a manifest is applied to.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Target {
+    New,
+    Existing,
+}
+
 /// Writes children and pods.
 pub struct KubernetesWriter {
     /// All writes have [`MANAGER`] as their field manager.
@@ -49,12 +56,13 @@ impl KubernetesWriter {
             }
             KubernetesWrite::ApplyChild { child, manifest, changed_field } => {
                 info!(%cluster, %namespace, object = child.describe(cluster), changed_field, "applying");
-                self.apply(&id, *child, manifest, changed_field.is_some()).await
+                let target = if changed_field.is_some() { Target::Existing } else { Target::New };
+                self.apply(&id, *child, manifest, target).await
             }
             KubernetesWrite::LowerReplicas { to, manifest } => {
                 info!(%cluster, %namespace, to, "lowering replicas");
                 self.require_unchanged_spec(observed).await?;
-                self.apply(&id, Child::StatefulSet, manifest, true).await
+                self.apply(&id, Child::StatefulSet, manifest, Target::Existing).await
             }
             KubernetesWrite::AdoptChild { child, uid } => {
                 info!(%cluster, %namespace, object = child.describe(cluster), "taking over");
@@ -92,7 +100,8 @@ impl KubernetesWriter {
     /// Server-side apply can fail after a manual change of a port: the API server keeps the changed port as an item of
     /// the other manager, adds ours, and finds two ports of the same name. In this case the rendered lists replace the
     /// live ones.
-    async fn apply(&self, id: &Identity, child: Child, manifest: &Value, exists: bool) -> Result<(), StepError> {
+    async fn apply(&self, id: &Identity, child: Child, manifest: &Value, target: Target) -> Result<(), StepError> {
+        let exists = target == Target::Existing;
         let name = child.name(&id.name);
         let api = child_api(&self.client, child, &id.namespace);
         let params = PatchParams { force: exists, ..PatchParams::apply(MANAGER) };

@@ -260,7 +260,8 @@ pub fn restart_hash(desired: &DesiredState<'_>) -> Result<String, RenderError> {
     };
     let json =
         |settings: &Settings| serde_json::to_value(settings).map_err(|e| RenderError::Json("settings", e.to_string()));
-    let (mut json, defaults) = (json(&settings)?, json(&constant)?);
+    let defaults = json(&constant)?;
+    let mut json = json(&settings)?;
     if let Some(fields) = json.as_object_mut() {
         fields.retain(|name, value| defaults.get(name) != Some(value));
     }

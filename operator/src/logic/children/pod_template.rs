@@ -149,15 +149,15 @@ fn zone_field(desired: &DesiredState<'_>) -> Option<String> {
 }
 
 fn mounts(desired: &DesiredState<'_>) -> Vec<VolumeMount> {
-    let mount = |name: &str, path: &str, read_only: bool| VolumeMount {
+    let writable = |name: &str, path: &str| VolumeMount {
         name: name.to_owned(),
         mount_path: path.to_owned(),
-        read_only: read_only.then_some(true),
         ..VolumeMount::default()
     };
-    let data = desired.cluster.spec.storage.as_ref().map(|_| mount(DATA_VOLUME, config_map::DATA_FOLDER, false));
-    let secrets = user_secrets(desired).map(|(name, folder, _)| mount(name, folder, true));
-    std::iter::once(mount(CONFIG_VOLUME, config_map::FOLDER, true)).chain(secrets).chain(data).collect()
+    let read_only = |name: &str, path: &str| VolumeMount { read_only: Some(true), ..writable(name, path) };
+    let data = desired.cluster.spec.storage.as_ref().map(|_| writable(DATA_VOLUME, config_map::DATA_FOLDER));
+    let secrets = user_secrets(desired).map(|(name, folder, _)| read_only(name, folder));
+    std::iter::once(read_only(CONFIG_VOLUME, config_map::FOLDER)).chain(secrets).chain(data).collect()
 }
 
 fn environment(desired: &DesiredState<'_>) -> Vec<EnvVar> {

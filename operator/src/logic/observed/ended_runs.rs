@@ -57,10 +57,17 @@ mod tests {
         logic::names::Identity,
     };
 
-    /// What a node replies: its generation, and for each member the generation, the state and whether it is heard.
+    struct Member {
+        ordinal: u32,
+        generation: u64,
+        state: MemberState,
+        is_heard: bool,
+    }
+
+    /// What a node replies.
     struct Reply {
         generation: u64,
-        members: Vec<(u32, u64, MemberState, bool)>,
+        members: Vec<Member>,
         has_quorum: bool,
     }
 
@@ -68,11 +75,11 @@ mod tests {
         let mut cluster = CacheCluster::new("a", CacheClusterSpec::default());
         cluster.metadata.namespace = Some("b".to_owned());
         let id = Identity::of(&cluster);
-        let summary = |(member, generation, state, reachable): &(u32, u64, MemberState, bool)| MemberSummary {
-            name: id.member(*member),
-            generation: *generation,
-            state: (*state).into(),
-            reachable: *reachable,
+        let summary = |member: &Member| MemberSummary {
+            name: id.member(member.ordinal),
+            generation: member.generation,
+            state: member.state.into(),
+            reachable: member.is_heard,
             ..MemberSummary::default()
         };
         let replies: BTreeMap<u32, _> = replies
@@ -101,34 +108,35 @@ mod tests {
     fn a_run_is_silent_if_no_node_hears_it() {
         use MemberState::{Active, Away, Down};
         let reply = |generation, members| Reply { generation, members, has_quorum: true };
-        let heard = |member, generation| (member, generation, Active, true);
+        let heard = |ordinal, generation| Member { ordinal, generation, state: Active, is_heard: true };
+        let unheard = |ordinal, generation, state| Member { ordinal, generation, state, is_heard: false };
         let cases = [
-            ("it crashed", vec![(0, reply(10, vec![heard(0, 10), (1, 11, Active, false)]))], vec![(1, 11)]),
+            ("it crashed", vec![(0, reply(10, vec![heard(0, 10), unheard(1, 11, Active)]))], vec![(1, 11)]),
             (
                 "another node hears it",
                 vec![
-                    (0, reply(10, vec![heard(0, 10), (1, 11, Active, false), heard(2, 12)])),
+                    (0, reply(10, vec![heard(0, 10), unheard(1, 11, Active), heard(2, 12)])),
                     (2, reply(12, vec![heard(0, 10), heard(1, 11), heard(2, 12)])),
                 ],
                 vec![],
             ),
             (
                 "it replied itself",
-                vec![(0, reply(10, vec![heard(0, 10), (1, 11, Active, false)])), (1, reply(11, vec![]))],
+                vec![(0, reply(10, vec![heard(0, 10), unheard(1, 11, Active)])), (1, reply(11, vec![]))],
                 vec![],
             ),
             (
                 "only the run after it replied",
-                vec![(0, reply(10, vec![heard(0, 10), (1, 11, Down, false)])), (1, reply(21, vec![]))],
+                vec![(0, reply(10, vec![heard(0, 10), unheard(1, 11, Down)])), (1, reply(21, vec![]))],
                 vec![(1, 11)],
             ),
-            ("it left for a restart", vec![(0, reply(10, vec![heard(0, 10), (1, 11, Away, false)]))], vec![]),
-            ("it has never started", vec![(0, reply(10, vec![heard(0, 10), (1, 0, Down, false)]))], vec![]),
+            ("it left for a restart", vec![(0, reply(10, vec![heard(0, 10), unheard(1, 11, Away)]))], vec![]),
+            ("it has never started", vec![(0, reply(10, vec![heard(0, 10), unheard(1, 0, Down)]))], vec![]),
         ];
         for (what, replies, expected) in cases {
             assert_eq!(silent(replies), expected, "{what}");
         }
-        let waiting = Reply { generation: 10, members: vec![heard(0, 10), (1, 11, Away, false)], has_quorum: false };
+        let waiting = Reply { generation: 10, members: vec![heard(0, 10), unheard(1, 11, Away)], has_quorum: false };
         assert_eq!(
             silent(vec![(0, waiting)]),
             [(1, 11)],

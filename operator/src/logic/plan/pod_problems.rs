@@ -135,8 +135,13 @@ fn does_not_start(observed: &Observed, ordinal: u32, pod: &PodState) -> Option<P
         }
         _ => (message.clone(), format!("see kubectl describe pod {name}")),
     };
-    let (pod, since) = (name.clone(), pod.ready_changed_at);
-    Some(PodProblem { pod, reason: reason.clone(), cause: format!("{reason}: {cause}"), way_out, since })
+    Some(PodProblem {
+        pod: name.clone(),
+        reason: reason.clone(),
+        cause: format!("{reason}: {cause}"),
+        way_out,
+        since: pod.ready_changed_at,
+    })
 }
 
 /// Only the pod with the highest ordinal can be removed, and only if the others don't need it (rule O5).

@@ -52,8 +52,14 @@ struct Finding {
 }
 
 impl Finding {
-    fn new(kind: &'static str, holds: bool, reason: &str, message: impl Into<String>) -> Self {
-        Self { kind, holds, reason: reason.to_owned(), message: message.into() }
+    /// With the status `True`.
+    fn yes(kind: &'static str, reason: &str, message: impl Into<String>) -> Self {
+        Self { kind, holds: true, reason: reason.to_owned(), message: message.into() }
+    }
+
+    /// With the status `False`.
+    fn no(kind: &'static str, reason: &str, message: impl Into<String>) -> Self {
+        Self { holds: false, ..Self::yes(kind, reason, message) }
     }
 
     /// The time of the last transition stays while the status does.
@@ -100,22 +106,22 @@ fn users_known(observed: &Observed) -> Option<Finding> {
     let credentials = Some(&observed.credentials).filter(|credentials| credentials.problem.is_none())?;
     let differences = users::differences(&observed.kubernetes.cluster.spec, &credentials.users)?;
     Some(if differences.is_empty() {
-        Finding::new(KIND, true, "AllKnown", "the spec names only users that exist, and forgets none")
+        Finding::yes(KIND, "AllKnown", "the spec names only users that exist, and forgets none")
     } else {
-        Finding::new(KIND, false, "UsersDiffer", differences.join("; "))
+        Finding::no(KIND, "UsersDiffer", differences.join("; "))
     })
 }
 
 fn reads_changes(observed: &Observed) -> Option<Finding> {
     const KIND: &str = "ReadsChanges";
     if observed.kubernetes.reads_changes()? {
-        return Some(Finding::new(KIND, true, "Reading", "changes in the database invalidate their keys"));
+        return Some(Finding::yes(KIND, "Reading", "changes in the database invalidate their keys"));
     }
     let pod = Child::Invalidation.name(&observed.id().name);
     let message = format!(
         "the pod of Deployment {pod} is not ready; status.problems or its log says why: kubectl logs deploy/{pod}"
     );
-    Some(Finding::new(KIND, false, "NotReading", message))
+    Some(Finding::no(KIND, "NotReading", message))
 }
 
 /// None if there are no volumes yet.
@@ -128,7 +134,7 @@ fn volumes_large_enough(observed: &Observed) -> Option<Finding> {
         return None;
     }
     let Some(TooSmall { claims, has, needs, enough }) = volumes::too_small(spec, claims) else {
-        return Some(Finding::new(KIND, true, "LargeEnough", "two snapshots of a full node fit on each volume"));
+        return Some(Finding::yes(KIND, "LargeEnough", "two snapshots of a full node fit on each volume"));
     };
     let more = if claims.len() > MAX_CLAIMS { " and so on" } else { "" };
     let claims = claims[..claims.len().min(MAX_CLAIMS)].join(" ");
@@ -141,7 +147,7 @@ fn volumes_large_enough(observed: &Observed) -> Option<Finding> {
          kubectl patch pvc {claims} --patch '{{\"spec\":{{\"resources\":{{\"requests\":{{\"storage\":\"{enough}\"}}}}}}}}'. Then \
          kubectl delete statefulset {cluster} --cascade=orphan makes the operator create it again, so that new pods get as much"
     );
-    Some(Finding::new(KIND, false, "TooSmall", message))
+    Some(Finding::no(KIND, "TooSmall", message))
 }
 
 /// None if there are no credentials.
@@ -158,7 +164,7 @@ fn credentials_in_sync(observed: &Observed) -> Option<Finding> {
     let differs = observed.nodes.successful().any(|(_, reply)| !uses_it(reply));
     if !differs && nodes > 0 && (is_confirmed || are_up_to_date == nodes) {
         let message = format!("every node uses the Secrets in these versions: {}", credentials.versions);
-        return Some(Finding::new(credentials::CONDITION, true, "InSync", message));
+        return Some(Finding::yes(credentials::CONDITION, "InSync", message));
     }
     let is_behind = |ordinal: &u32| !matches!(observed.nodes.get(*ordinal), Some(Ok(reply)) if uses_it(reply));
     let behind: Vec<String> = running.into_iter().filter(is_behind).map(|ordinal| observed.id().pod(ordinal)).collect();
@@ -169,7 +175,7 @@ fn credentials_in_sync(observed: &Observed) -> Option<Finding> {
             format!("not every node uses the newest passwords and certificates yet; missing: {}", behind.join(", "))
         }
     };
-    Some(Finding::new(credentials::CONDITION, false, "WaitingForNodes", message))
+    Some(Finding::no(credentials::CONDITION, "WaitingForNodes", message))
 }
 
 fn available(reconciled: &Reconciled<'_>) -> Finding {
@@ -178,35 +184,35 @@ fn available(reconciled: &Reconciled<'_>) -> Finding {
     let is_serving = observed.kubernetes.pods.values().any(PodState::is_serving);
     if !observed.kubernetes.is_clustered() {
         return if is_serving {
-            Finding::new(KIND, true, "Serving", "the node is ready")
+            Finding::yes(KIND, "Serving", "the node is ready")
         } else {
-            Finding::new(KIND, false, "NoNodeReady", "no node is ready")
+            Finding::no(KIND, "NoNodeReady", "no node is ready")
         };
     }
     let is_unavailable = |old: &&Condition| old.type_ == KIND && old.status == "False";
     let since = reconciled.previous.conditions.iter().find(is_unavailable).map(|old| old.last_transition_time.0);
     if let Some(message) = quorum_wait(observed, since.unwrap_or(observed.now)) {
-        return Finding::new(KIND, false, "WaitingForQuorum", message);
+        return Finding::no(KIND, "WaitingForQuorum", message);
     }
     if let Some((_, reply)) = observed.nodes.best_informed() {
         return match reply.partitions_unavailable {
-            0 => Finding::new(KIND, true, "Serving", "every key is served"),
+            0 => Finding::yes(KIND, "Serving", "every key is served"),
             n => {
                 let message = format!("{n} of {} unavailable", counted(reply.partitions, "partition"));
-                Finding::new(KIND, false, "PartitionsUnavailable", message)
+                Finding::no(KIND, "PartitionsUnavailable", message)
             }
         };
     }
     if let Some((ordinal, reply)) = observed.nodes.successful().next() {
         let message = format!("{}: {}", observed.id().pod(ordinal), reply.not_ready_because);
-        return Finding::new(KIND, false, "NoNodeReady", message);
+        return Finding::no(KIND, "NoNodeReady", message);
     }
     let was_available = reconciled.previous.conditions.iter().any(|old| old.type_ == KIND && old.status == "True");
     if is_serving && was_available {
         let message = "the pods are ready, but no node replies to the operator; this is the last known state";
-        return Finding::new(KIND, true, "NodesUnreachable", message);
+        return Finding::yes(KIND, "NodesUnreachable", message);
     }
-    Finding::new(KIND, false, "NoNodeReady", "no node is ready")
+    Finding::no(KIND, "NoNodeReady", "no node is ready")
 }
 
 fn ready_reconciling_stalled(reconciled: &Reconciled<'_>) -> [Finding; 3] {
@@ -221,15 +227,15 @@ fn ready_reconciling_stalled(reconciled: &Reconciled<'_>) -> [Finding; 3] {
     let reason = text_limits::reason(reason);
     let unless_true = |kind, false_reason: &str, otherwise: &str| {
         if condition == kind {
-            Finding::new(kind, true, &reason, message)
+            Finding::yes(kind, &reason, message)
         } else {
-            Finding::new(kind, false, false_reason, otherwise)
+            Finding::no(kind, false_reason, otherwise)
         }
     };
     let idle = if condition == "Stalled" { "somebody has to act first: see Stalled" } else { "nothing is left to do" };
     [
         // It explains itself in any case: `kubectl get` shows its reason, and `kubectl wait` waits for it.
-        Finding::new("Ready", condition == "Ready", &reason, message),
+        unless_true("Ready", &reason, message),
         unless_true("Reconciling", "NothingToDo", idle),
         unless_true("Stalled", "NotStalled", "nothing waits for a person"),
     ]
@@ -249,14 +255,14 @@ fn config_accepted(reconciled: &Reconciled<'_>) -> Finding {
     let refused_by_api_server = reconciled.outcome.failure.as_ref().filter(|failure| failure.is_invalid);
     let error = reconciled.plan.invalid_spec.as_ref().or(refused_by_api_server.map(|failure| &failure.message));
     match error {
-        Some(message) => Finding::new("ConfigAccepted", false, "ConfigRefused", message),
-        None => Finding::new("ConfigAccepted", true, "Accepted", "the spec is valid"),
+        Some(message) => Finding::no("ConfigAccepted", "ConfigRefused", message),
+        None => Finding::yes("ConfigAccepted", "Accepted", "the spec is valid"),
     }
 }
 
 fn degraded(problems: &[ProblemStatus]) -> Finding {
     let Some(first) = problems.first() else {
-        return Finding::new("Degraded", false, "NoProblems", "no node reports a problem");
+        return Finding::no("Degraded", "NoProblems", "no node reports a problem");
     };
     let describe = |problem: &ProblemStatus| {
         if problem.subject.is_empty() {
@@ -266,15 +272,15 @@ fn degraded(problems: &[ProblemStatus]) -> Finding {
         }
     };
     let all: Vec<String> = problems.iter().map(describe).collect();
-    Finding::new("Degraded", true, &text_limits::reason(&first.code), all.join("; "))
+    Finding::yes("Degraded", &text_limits::reason(&first.code), all.join("; "))
 }
 
 fn paused(observed: &Observed) -> Finding {
     if observed.kubernetes.cluster.spec.paused {
         let message = "the operator changes nothing except the disruption budget until spec.paused is false";
-        return Finding::new("Paused", true, "SpecPaused", message);
+        return Finding::yes("Paused", "SpecPaused", message);
     }
-    Finding::new("Paused", false, "NotPaused", "changes of the spec are applied")
+    Finding::no("Paused", "NotPaused", "changes of the spec are applied")
 }
 
 fn update_available(reconciled: &Reconciled<'_>) -> Finding {
@@ -283,18 +289,18 @@ fn update_available(reconciled: &Reconciled<'_>) -> Finding {
     if uses_default_image && &reconciled.plan.image != newest {
         let message =
             format!("to update the nodes to {newest}, set spec.image to it, or set spec.update.automatic to true");
-        Finding::new("UpdateAvailable", true, "NewerImage", message)
+        Finding::yes("UpdateAvailable", "NewerImage", message)
     } else {
         let message =
             if uses_default_image { "the nodes run the newest image" } else { "spec.image says which image runs" };
-        Finding::new("UpdateAvailable", false, "UpToDate", message)
+        Finding::no("UpdateAvailable", "UpToDate", message)
     }
 }
 
 fn replicas_unmanaged(reconciled: &Reconciled<'_>) -> Finding {
     const KIND: &str = "ReplicasUnmanaged";
     if reconciled.observed.kubernetes.cluster.spec.mode == Mode::Single {
-        return Finding::new(KIND, false, "SingleNode", "mode single has one node");
+        return Finding::no(KIND, "SingleNode", "mode single has one node");
     }
     match reconciled.observed.kubernetes.replicas_from() {
         ReplicasFrom::Default => {
@@ -303,11 +309,11 @@ fn replicas_unmanaged(reconciled: &Reconciled<'_>) -> Finding {
                 "spec.replicas is not set, so the cluster keeps its {}. To scale, set it with kubectl apply; kubectl scale only works for other numbers than {DEFAULT_REPLICAS}",
                 counted(replicas, "node")
             );
-            Finding::new(KIND, true, "ReplicasNotSet", message)
+            Finding::yes(KIND, "ReplicasNotSet", message)
         }
-        ReplicasFrom::Spec => Finding::new(KIND, false, "SetInSpec", "spec.replicas is set"),
+        ReplicasFrom::Spec => Finding::no(KIND, "SetInSpec", "spec.replicas is set"),
         ReplicasFrom::Scale => {
-            Finding::new(KIND, false, "SetByScale", "an autoscaler or kubectl scale has set the number of nodes")
+            Finding::no(KIND, "SetByScale", "an autoscaler or kubectl scale has set the number of nodes")
         }
     }
 }
@@ -315,22 +321,22 @@ fn replicas_unmanaged(reconciled: &Reconciled<'_>) -> Finding {
 fn resilient(reconciled: &Reconciled<'_>) -> Finding {
     const KIND: &str = "Resilient";
     if !reconciled.observed.kubernetes.is_clustered() {
-        return Finding::new(KIND, false, "SingleNode", "in this mode no other node has a copy of the keys");
+        return Finding::no(KIND, "SingleNode", "in this mode no other node has a copy of the keys");
     }
     let warnings = validation::warnings(&reconciled.observed.kubernetes.cluster, reconciled.plan.replicas);
     if warnings.is_empty() {
-        return Finding::new(KIND, true, "SurvivesNodeLoss", "no key is lost with one node");
+        return Finding::yes(KIND, "SurvivesNodeLoss", "no key is lost with one node");
     }
-    Finding::new(KIND, false, "QuorumWarning", warnings.join("; "))
+    Finding::no(KIND, "QuorumWarning", warnings.join("; "))
 }
 
 fn zones_known(observed: &Observed) -> Finding {
     const KIND: &str = "ZonesKnown";
     let kubernetes = &observed.kubernetes;
     let placement = &kubernetes.cluster.spec.placement;
-    let assigned = || Finding::new(KIND, true, "ZonesAssigned", "the copies of a key are kept in different zones");
+    let assigned = || Finding::yes(KIND, "ZonesAssigned", "the copies of a key are kept in different zones");
     if !kubernetes.is_clustered() || placement.zones == Zones::Off {
-        return Finding::new(KIND, false, "ZonesOff", "copies are placed without regard to zones");
+        return Finding::no(KIND, "ZonesOff", "copies are placed without regard to zones");
     }
     if let Some(label) = &placement.zone_label {
         let lacks_zone = |member: &MemberSummary| member.zone.is_empty() && !is_stopped(member);
@@ -338,19 +344,19 @@ fn zones_known(observed: &Observed) -> Finding {
             let message = format!(
                 "a pod had no label {label} when it started, so it counts as a zone of its own: see docs/pods.md for who can set the label"
             );
-            return Finding::new(KIND, false, "PodsWithoutZone", message);
+            return Finding::no(KIND, "PodsWithoutZone", message);
         }
         return assigned();
     }
     if !observed.operator.reads_nodes {
         let message = "the operator is installed for one namespace and cannot read Kubernetes nodes: set \
                        placement.zoneLabel to a label of the pods that has their zone, or set placement.zones to off";
-        return Finding::new(KIND, false, "NodesNotReadable", message);
+        return Finding::no(KIND, "NodesNotReadable", message);
     }
     if kubernetes.pods.values().any(|pod| pod.zone.as_deref() == Some(NO_ZONE)) {
         let message =
             format!("a Kubernetes node has no label {ZONE_LABEL}, so each of its pods counts as a zone: add the label");
-        return Finding::new(KIND, false, "NodesWithoutZone", message);
+        return Finding::no(KIND, "NodesWithoutZone", message);
     }
     assigned()
 }

@@ -20,6 +20,13 @@ use crate::{
 const MIN_INTERVAL_SECONDS: i64 = 60;
 const MIN_CHANGE_PERCENT: u64 = 5;
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Occasion {
+    /// Just now, so the status is written in any case.
+    SpecReached,
+    Routine,
+}
+
 /// The new statistics if they are worth a write, else the previous ones. The first ones are those of a complete
 /// cluster.
 pub(super) fn statistics(reconciled: &Reconciled<'_>) -> Option<Statistics> {
@@ -28,10 +35,10 @@ pub(super) fn statistics(reconciled: &Reconciled<'_>) -> Option<Statistics> {
     let totals = totals(reconciled.observed).filter(|_| previous.is_some() || is_complete);
     let Some(totals) = totals else { return previous.cloned() };
     let current = sum(&totals, Time(reconciled.observed.now));
-    // When the spec has just been reached, the status is written in any case.
     let completes_now = is_complete && reconciled.previous.progress.is_some();
+    let occasion = if completes_now { Occasion::SpecReached } else { Occasion::Routine };
     match previous {
-        Some(previous) if !is_worth_writing(previous, &current, completes_now) => Some(previous.clone()),
+        Some(previous) if !is_worth_writing(previous, &current, occasion) => Some(previous.clone()),
         _ => Some(current),
     }
 }
@@ -82,7 +89,7 @@ fn accuracy(compared: u64, differing: u64) -> Option<Accuracy> {
     })
 }
 
-fn is_worth_writing(old: &Statistics, new: &Statistics, completes_now: bool) -> bool {
+fn is_worth_writing(old: &Statistics, new: &Statistics, occasion: Occasion) -> bool {
     let has_changed = |old: i64, new: i64| {
         let old = old.max(0) as u64;
         let new = new.max(0) as u64;
@@ -92,7 +99,7 @@ fn is_worth_writing(old: &Statistics, new: &Statistics, completes_now: bool) -> 
     let compared =
         |accuracy: &Option<Accuracy>| accuracy.as_ref().map_or([0; 2], |known| [known.compared, known.differing]);
     // A user who has just written the first keys wants to see them.
-    let is_due = completes_now
+    let is_due = occasion == Occasion::SpecReached
         || (old.keys == 0 && new.keys > 0)
         || new.at.0.as_second() - old.at.0.as_second() >= MIN_INTERVAL_SECONDS;
     is_due
@@ -135,12 +142,12 @@ mod tests {
             at: Time(Timestamp::from_second(second).unwrap()),
         };
         let old = statistics(1_000, 0);
-        assert!(!is_worth_writing(&old, &statistics(2_000, 59), false));
-        assert!(is_worth_writing(&old, &statistics(2_000, 60), false));
-        assert!(!is_worth_writing(&old, &statistics(1_050, 3_600), false));
-        assert!(is_worth_writing(&old, &statistics(2_000, 1), true));
-        assert!(!is_worth_writing(&old, &statistics(1_000, 1), true));
-        assert!(is_worth_writing(&statistics(0, 0), &statistics(1, 1), false));
+        assert!(!is_worth_writing(&old, &statistics(2_000, 59), Occasion::Routine));
+        assert!(is_worth_writing(&old, &statistics(2_000, 60), Occasion::Routine));
+        assert!(!is_worth_writing(&old, &statistics(1_050, 3_600), Occasion::Routine));
+        assert!(is_worth_writing(&old, &statistics(2_000, 1), Occasion::SpecReached));
+        assert!(!is_worth_writing(&old, &statistics(1_000, 1), Occasion::SpecReached));
+        assert!(is_worth_writing(&statistics(0, 0), &statistics(1, 1), Occasion::Routine));
     }
 
     #[test]
