@@ -98,7 +98,8 @@ fn is_pod(member: &MemberSummary, pod: &str) -> bool {
 mod tests {
     use super::*;
 
-    fn sample(at: Instant, state: MemberState, drained: bool, primaries: u32) -> Sample {
+    fn sample(at: Instant, state: MemberState, primaries: u32) -> Sample {
+        let drained = primaries == 0;
         let name = "q-2.q-peers.default.svc".to_owned();
         let member = MemberSummary { name, state: state.into(), drained, primaries, ..MemberSummary::default() };
         Sample { at, members: vec![member] }
@@ -109,10 +110,10 @@ mod tests {
         let start = Instant::now();
         let at = |millis| start + Duration::from_millis(millis);
         let samples = [
-            sample(at(0), MemberState::Active, false, 80),
-            sample(at(10), MemberState::Leaving, false, 40),
-            sample(at(17), MemberState::Leaving, false, 1),
-            sample(at(20), MemberState::Leaving, true, 0),
+            sample(at(0), MemberState::Active, 80),
+            sample(at(10), MemberState::Leaving, 40),
+            sample(at(17), MemberState::Leaving, 1),
+            sample(at(20), MemberState::Leaving, 0),
         ];
         assert!(!handed_over(&samples, "q-2", at(15)));
         assert!(!was_empty(&samples, "q-2", at(15)));

@@ -13,21 +13,20 @@ pub fn is_up(pod: &Pod) -> bool {
 mod tests {
     use super::*;
 
-    fn pod(ready: &str, deleting: bool) -> Pod {
-        let mut pod = serde_json::json!({
+    fn pod(ready: &str) -> Pod {
+        let pod = serde_json::json!({
             "metadata": { "name": "a" },
             "status": { "conditions": [{ "type": "Ready", "status": ready }] },
         });
-        if deleting {
-            pod["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
-        }
         serde_json::from_value(pod).unwrap()
     }
 
     #[test]
     fn a_pod_that_is_being_deleted_is_down_although_it_is_ready() {
-        assert!(is_up(&pod("True", false)));
-        assert!(!is_up(&pod("True", true)));
-        assert!(!is_up(&pod("False", false)));
+        assert!(is_up(&pod("True")));
+        let mut deleted = pod("True");
+        deleted.metadata.deletion_timestamp = serde_json::from_value("2026-01-01T00:00:00Z".into()).unwrap();
+        assert!(!is_up(&deleted));
+        assert!(!is_up(&pod("False")));
     }
 }

@@ -18,17 +18,26 @@ const CONDITION_LIMIT: Duration = Duration::from_secs(20);
 /// Keys whose primary was the pod that is cut off, as in [`Cache::load_options_by_primary`].
 const CUT_OFF: usize = 1;
 
+/// Which packets of a pod are lost.
+#[derive(Clone, Copy, PartialEq)]
+enum Direction {
+    Outgoing,
+    Both,
+}
+
 #[test]
 fn network_that_loses_some_packets_makes_no_key_unavailable() {
     scenario("half-cut", LIMIT, async |scenario| {
         let cache = scenario.cache("cut");
         cache.apply(&json!({ "replicas": 3, "replication": { "writeQuorum": 2 } })).await?;
-        for (lost, protocol, back) in
-            [("TCP", "tcp", true), ("UDP", "udp", true), ("everything it sends", "all", false)]
-        {
+        for (lost, protocol, direction) in [
+            ("TCP", "tcp", Direction::Both),
+            ("UDP", "udp", Direction::Both),
+            ("everything it sends", "all", Direction::Outgoing),
+        ] {
             cache.wait_until_ready(READY_LIMIT).await?;
             let load = Load::start(cache.load_options_by_primary(&cache.pod(1)).await?).await?;
-            let cut = cut_off(scenario, &cache, &load, protocol, back).await;
+            let cut = cut_off(scenario, &cache, &load, protocol, direction).await;
             heal_partitions()?;
             cut?;
             cache.wait_until_ready(READY_LIMIT).await?;
@@ -41,13 +50,13 @@ fn network_that_loses_some_packets_makes_no_key_unavailable() {
 }
 
 /// Returns when its keys are written again, while the packets are still lost.
-async fn cut_off(scenario: &Scenario, cache: &Cache, load: &Load, protocol: &str, back: bool) -> Result<()> {
+async fn cut_off(scenario: &Scenario, cache: &Cache, load: &Load, protocol: &str, direction: Direction) -> Result<()> {
     let pod = address(cache, 1).await?;
     load.wait_for_write_in(CUT_OFF).await?;
     for other in [0, 2] {
         let other = address(cache, other).await?;
         drop_packets(pod, other, protocol)?;
-        if back {
+        if direction == Direction::Both {
             drop_packets(other, pod, protocol)?;
         }
     }

@@ -21,7 +21,7 @@ const SOURCES: [(&str, &str); 3] =
     [("GitRepository", "gitrepositories"), ("OCIRepository", "ocirepositories"), ("Bucket", "buckets")];
 
 /// The definition of a kind of source, with as much of its schema as the controller needs.
-fn source_crd((kind, plural): (&str, &str)) -> Value {
+fn source_crd(kind: &str, plural: &str) -> Value {
     json!({
         "apiVersion": "apiextensions.k8s.io/v1",
         "kind": "CustomResourceDefinition",
@@ -52,8 +52,11 @@ pub(crate) struct Flux<'a> {
 impl<'a> Flux<'a> {
     pub(crate) async fn start(scenario: &'a Scenario) -> Result<Self> {
         let program = tokio::task::spawn_blocking(|| test_program("kustomize-controller")).await??;
-        for source in SOURCES {
-            scenario.kubernetes.kubectl_with_input(&["apply", "-f", "-"], &source_crd(source).to_string()).await?;
+        for (kind, plural) in SOURCES {
+            scenario
+                .kubernetes
+                .kubectl_with_input(&["apply", "-f", "-"], &source_crd(kind, plural).to_string())
+                .await?;
         }
         let crd = module_folder().await?.join("config/crd/bases/kustomize.toolkit.fluxcd.io_kustomizations.yaml");
         let crd = crd.to_str().context("the path is not UTF-8")?;

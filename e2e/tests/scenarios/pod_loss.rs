@@ -111,21 +111,23 @@ fn pod_loss_by_a_crash_with_a_single_copy_is_found_by_the_load() {
 /// factor, read quorum and write quorum. With two nodes this needs a member quorum of 1, which `auto` chooses.
 #[test]
 fn pod_loss_is_survived_by_the_layout_2_nodes_2_1_1() {
-    scenario("layout-2-211", LIMIT, async |scenario| survived(scenario, 2, (2, 1, 1)).await);
+    let replication = json!({ "factor": 2, "readQuorum": 1, "writeQuorum": 1 });
+    scenario("layout-2-211", LIMIT, async |scenario| survived(scenario, 2, replication).await);
 }
 
 #[test]
 fn pod_loss_is_survived_by_the_layout_3_nodes_2_1_1() {
-    scenario("layout-3-211", LIMIT, async |scenario| survived(scenario, 3, (2, 1, 1)).await);
+    let replication = json!({ "factor": 2, "readQuorum": 1, "writeQuorum": 1 });
+    scenario("layout-3-211", LIMIT, async |scenario| survived(scenario, 3, replication).await);
 }
 
 #[test]
 fn pod_loss_is_survived_by_the_layout_3_nodes_3_2_2() {
-    scenario("layout-3-322", LIMIT, async |scenario| survived(scenario, 3, (3, 2, 2)).await);
+    let replication = json!({ "factor": 3, "readQuorum": 2, "writeQuorum": 2 });
+    scenario("layout-3-322", LIMIT, async |scenario| survived(scenario, 3, replication).await);
 }
 
-async fn survived(scenario: &Scenario, nodes: u32, (factor, read, write): (u32, u32, u32)) -> Result<()> {
-    let replication = json!({ "factor": factor, "readQuorum": read, "writeQuorum": write });
+async fn survived(scenario: &Scenario, nodes: u32, replication: Value) -> Result<()> {
     lose_pod(scenario, nodes, replication, crash).await?.require_correct()
 }
 

@@ -54,7 +54,8 @@ fn zones_keep_the_copies_of_each_key_apart() {
 /// The zone of the Kubernetes node of each pod.
 async fn zones_of_pods(cache: &Cache) -> Result<BTreeMap<String, String>> {
     let nodes: Api<Node> = Api::all(cache.kubernetes.client.clone());
-    let (pods, mut zones): (Api<Pod>, _) = (cache.api(), BTreeMap::new());
+    let pods: Api<Pod> = cache.api();
+    let mut zones = BTreeMap::new();
     for pod in pods.list(&ListParams::default().labels(&cache.selector())).await? {
         let node = pod.spec.as_ref().and_then(|spec| spec.node_name.as_deref()).context("a pod without a node")?;
         let zone = nodes.get(node).await?.labels().get(LABEL).cloned();

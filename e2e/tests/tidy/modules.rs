@@ -23,12 +23,19 @@ pub struct Module {
     pub test_only: bool,
 }
 
+impl Module {
+    fn of(source: &Source) -> Self {
+        let items = syn::parse_file(&source.text).map(|file| file.items).unwrap_or_default();
+        Self { file: source.path.clone(), items, test_only: false }
+    }
+}
+
 /// All crates. Manifests are needed for crates whose root has an unusual path.
 pub fn crates(sources: &[Source], manifests: &[Source]) -> Vec<Crate> {
     let roots = sources.iter().filter(|source| is_root(&source.path, manifests));
     let crate_of = |root: &Source| {
         let mut search = Search { sources, modules: BTreeMap::new() };
-        search.add_file(root, &[], false);
+        search.add_file(Module::of(root), &[]);
         Crate { root: root.path.clone(), modules: search.modules }
     };
     roots.map(crate_of).collect()
@@ -66,14 +73,13 @@ struct Search<'a> {
 }
 
 impl Search<'_> {
-    fn add_file(&mut self, source: &Source, path: &[String], test_only: bool) {
-        let items = syn::parse_file(&source.text).map(|file| file.items).unwrap_or_default();
-        let (folder, name) = source.path.rsplit_once('/').unwrap_or(("", &source.path));
+    fn add_file(&mut self, module: Module, path: &[String]) {
+        let (folder, name) = module.file.rsplit_once('/').unwrap_or(("", &module.file));
         let is_folder_itself = path.is_empty() || name == "mod.rs";
         let own =
             if is_folder_itself { folder.to_owned() } else { format!("{folder}/{}", name.trim_end_matches(".rs")) };
-        let module = Module { file: source.path.clone(), items, test_only };
-        self.add(module, path, &Folders { own, beside: folder.to_owned() });
+        let folders = Folders { own, beside: folder.to_owned() };
+        self.add(module, path, &folders);
     }
 
     fn add(&mut self, module: Module, path: &[String], folders: &Folders) {
@@ -103,7 +109,7 @@ impl Search<'_> {
                 None => vec![format!("{}/{name}.rs", folders.own), format!("{}/{name}/mod.rs", folders.own)],
             };
             for found in self.sources.iter().filter(|source| places.contains(&source.path)) {
-                self.add_file(found, &child_path, test_only);
+                self.add_file(Module { test_only, ..Module::of(found) }, &child_path);
             }
         }
     }
