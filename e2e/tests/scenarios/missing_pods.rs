@@ -12,8 +12,6 @@ use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
 const LIMIT: Duration = Duration::from_mins(6);
-/// For several changes, one after the other.
-const LONG_LIMIT: Duration = Duration::from_mins(12);
 /// The same node with another tag. `make test` builds both.
 const OTHER_IMAGE: &str = "localhost/mizuya/node:next";
 
@@ -86,9 +84,8 @@ fn missing_pods_of_a_new_cache_are_explained_with_what_to_change() {
 
 /// The last pod of each cache waits for its volume for ever.
 #[test]
-#[ignore = "takes five minutes or more; --ignored runs it"]
 fn missing_pods_keep_no_change_from_those_that_run() {
-    scenario("without-one", LONG_LIMIT, async |scenario| {
+    scenario("without-one", LIMIT, async |scenario| {
         scenario.apply_secret("users", json!({ "default": "first" })).await?;
         let four = scenario.cache("four");
         let three = scenario.cache("three");
@@ -102,11 +99,20 @@ fn missing_pods_keep_no_change_from_those_that_run() {
             connection.call(&["SET", "kept", "value"]).await?;
         }
 
+        scenario.log("both serve without their last pod");
         scenario.apply_secret("users", json!({ "default": "second" })).await?;
+        let first_pods = three.pod_uids().await?;
+        for cache in [&four, &three] {
+            cache.patch(&json!({ "image": OTHER_IMAGE })).await?;
+        }
+        let look = async || Ok((images(&four).await?[..3] == [OTHER_IMAGE; 3]).then_some(()));
+        Wait::new("the new image on every pod that runs", LIMIT).by_polling(look).await?;
+        scenario.log("the pods that run have the new image");
         for (cache, running) in [(&four, 3), (&three, 2)] {
             let look = async || {
                 for ordinal in 0..running {
-                    if log_in(cache, ordinal, "second").await?.is_none() {
+                    // A pod that was just replaced may not listen yet.
+                    if !matches!(log_in(cache, ordinal, "second").await, Ok(Some(_))) {
                         return Ok(None);
                     }
                 }
@@ -116,13 +122,6 @@ fn missing_pods_keep_no_change_from_those_that_run() {
         }
         scenario.log("the pods that run have the new password");
 
-        let first_pods = three.pod_uids().await?;
-        for cache in [&four, &three] {
-            cache.patch(&json!({ "image": OTHER_IMAGE })).await?;
-        }
-        let look = async || Ok((images(&four).await?[..3] == [OTHER_IMAGE; 3]).then_some(()));
-        Wait::new("the new image on every pod that runs", LIMIT).by_polling(look).await?;
-        scenario.log("the pods that run have the new image");
         let says = async |cache: &Cache, text: &str| {
             let explained = |object: &_| {
                 condition(object, "Ready").filter(|ready| is_current(object) && ready.message.contains(text))
@@ -136,8 +135,9 @@ fn missing_pods_keep_no_change_from_those_that_run() {
         ensure!(three.pod_uids().await?[..2] == first_pods[..2], "a pod with the last copies of keys was restarted");
 
         // Without the missing pod, nothing has to wait.
-        for (cache, replicas) in [(&four, 3), (&three, 2)] {
-            cache.scale(replicas).await?;
+        four.scale(3).await?;
+        three.scale(2).await?;
+        for cache in [&four, &three] {
             cache.wait_until_ready(LIMIT).await?;
             let images = images(cache).await?;
             ensure!(images.iter().all(|image| image == OTHER_IMAGE), "{} runs {images:?}", cache.name);

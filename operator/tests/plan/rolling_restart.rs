@@ -95,6 +95,8 @@ fn a_pod_without_room_does_not_keep_the_others_from_a_new_image() {
     world.run(200);
     world.story.clear();
     world.edit(|spec| spec.image = Some("good:2".into()));
+    world.run(15);
+    assert!(world.story.contains(&"drain 2 restart".to_owned()), "it waits for the pod again: {:?}", world.story);
     world.run(300);
     let images: Vec<&str> = world.kubernetes.pods.values().map(|pod| pod.image.as_str()).collect();
     assert_eq!(images, ["good:2"; 4], "{:?}", world.story);

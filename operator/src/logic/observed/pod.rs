@@ -95,6 +95,11 @@ impl PodState {
         self.waiting.as_ref().is_some_and(|(reason, _)| reason == "ContainerCreating")
     }
 
+    /// The scheduler has found no Kubernetes node for it.
+    pub fn is_unschedulable(&self) -> bool {
+        self.waiting.as_ref().is_some_and(|(reason, _)| reason == "Unschedulable")
+    }
+
     /// Kubernetes can't pull its image.
     pub fn lacks_its_image(&self) -> bool {
         self.waiting.as_ref().is_some_and(|(reason, _)| IMAGE_ERRORS.contains(&reason.as_str()))

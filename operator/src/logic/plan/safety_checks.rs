@@ -67,10 +67,14 @@ fn needed_pods(observed: &Observed, except: u32) -> Vec<u32> {
     if hold_all_copies && keep_the_quorum { left } else { others().collect() }
 }
 
-/// Whether a pod has been away for long, and the nodes have declared its member down. Its copies were then built elsewhere.
+/// Whether a pod is not expected back soon, and the nodes have declared its member down. Its copies were then built elsewhere.
+///
+/// The age of a pod that can't be scheduled says nothing: a roll begins by replacing it, however long it has waited.
 fn is_lost(observed: &Observed, ordinal: u32) -> bool {
-    let is_away =
-        |pod: &PodState| !pod.is_serving() && pod.seconds_since_ready_changed(observed.now) >= LOST_AFTER_SECONDS;
+    let is_away = |pod: &PodState| {
+        !pod.is_serving()
+            && (pod.is_unschedulable() || pod.seconds_since_ready_changed(observed.now) >= LOST_AFTER_SECONDS)
+    };
     let replied = matches!(observed.nodes.get(ordinal), Some(Ok(_)));
     let is_down = |reply: &StatusReply| {
         observed.nodes.member_in(reply, ordinal).is_none_or(|member| member.state() == MemberState::Down)
