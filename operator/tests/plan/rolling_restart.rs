@@ -68,6 +68,19 @@ fn a_wrong_image_stops_at_the_first_pod_and_the_correct_one_continues_there() {
 }
 
 #[test]
+fn a_wrong_image_stops_at_the_first_pod_although_the_cluster_could_do_without_more() {
+    let mut world = World::settled(5);
+    world.edit(|spec| spec.image = Some("bad:2".into()));
+    world.run(600);
+    assert_eq!(world.story.iter().filter(|step| step.starts_with("evict")).count(), 1, "{:?}", world.story);
+    let (_, decided) = world.decide();
+    assert!(message(&decided.progress).contains("the others keep the old one"), "{:?}", decided.progress);
+    world.edit(|spec| spec.image = Some("good:3".into()));
+    world.run_until_rest(600);
+    world.assert_healthy();
+}
+
+#[test]
 fn a_wrong_image_that_is_removed_again_returns_to_the_last_one_that_ran() {
     for replicas in [1, 3] {
         let mut world = World::settled(replicas);

@@ -123,7 +123,8 @@ impl Restart<'_> {
         if !self.observed.kubernetes.is_clustered() {
             return self.next_unclustered();
         }
-        if let Err(reason) = safety_checks::others_are_healthy(self.observed, self.ordinal) {
+        let healthy = safety_checks::others_are_healthy(self.observed, self.ordinal);
+        if let Err(reason) = healthy.and_then(|()| safety_checks::newest_template_can_run(self.observed)) {
             let waiting = self.wait(&format!("waiting to replace {name}: {reason}"));
             if current_pod(self.observed) == Some(self.ordinal) {
                 return waiting;

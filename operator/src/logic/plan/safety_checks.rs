@@ -50,6 +50,24 @@ pub fn others_are_healthy(observed: &Observed, except: u32) -> Result<(), Waitin
     Ok(())
 }
 
+/// Fails while the newest template has failed in a pod and serves in none. That pod soon counts as lost, so a wrong image would take one
+/// pod after the other. A pod that waits for a machine or a volume has not tried the template.
+pub fn newest_template_can_run(observed: &Observed) -> Result<(), WaitingFor> {
+    let kubernetes = &observed.kubernetes;
+    let outdated = kubernetes.outdated_pods().unwrap_or_default();
+    let mut updated = kubernetes.pods.iter().filter(|(ordinal, _)| !outdated.contains(ordinal)).map(|(_, pod)| pod);
+    if updated.clone().any(PodState::is_serving) {
+        return Ok(());
+    }
+    let has_tried = |pod: &&PodState| {
+        pod.kubernetes_node.is_some() && !pod.waits_for_its_container() && !observed.is_on_lost_node(pod)
+    };
+    match updated.find(has_tried) {
+        Some(pod) => Err(format!("{} is not ready with the new spec, so the others keep the old one", pod.name)),
+        None => Ok(()),
+    }
+}
+
 fn is_serving(observed: &Observed, ordinal: u32) -> bool {
     observed.kubernetes.pods.get(&ordinal).is_some_and(PodState::is_serving)
 }
