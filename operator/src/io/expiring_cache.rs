@@ -38,7 +38,8 @@ impl<K: Eq + Hash, V: Clone> ExpiringCache<K, V> {
     /// Stores a value that was just read, and drops old ones.
     pub async fn insert(&self, cluster_uid: &str, key: K, value: V) {
         let mut entries = self.entries.lock().await;
-        entries.retain(|_, (since, _)| since.elapsed() < self.max_age);
-        entries.insert((cluster_uid.to_owned(), key), (Instant::now(), value));
+        let now = Instant::now();
+        entries.retain(|_, (since, _)| now.duration_since(*since) < self.max_age);
+        entries.insert((cluster_uid.to_owned(), key), (now, value));
     }
 }

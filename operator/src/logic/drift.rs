@@ -67,6 +67,8 @@ fn hash_value(value: &Value, hasher: &mut Sha256) {
 
 /// Path of the first rendered field that is missing or different in the live object, such as `.spec.ports[redis].port`.
 pub fn first_difference(rendered: &Value, live: &Value) -> Option<String> {
+    // Nearly always nothing differs, and that is known without a copy of the manifest.
+    compare(rendered, live, "")?;
     let rendered_hash =
         |value: &Value| value.get("metadata")?.get("annotations")?.get(RENDERED_HASH_ANNOTATION).cloned();
     let without_hash = |value: &Value| {
@@ -112,10 +114,11 @@ fn with_values_of(stored: &Value, rendered: &Value) -> Value {
 fn compare(rendered: &Value, live: &Value, path: &str) -> Option<String> {
     match (rendered, live) {
         (Value::Object(fields), _) => fields.iter().find_map(|(name, value)| {
-            let path = format!("{path}.{name}");
+            let path = || format!("{path}.{name}");
             match live.get(name) {
-                Some(live) => compare(value, live, &path),
-                None => (!is_empty(value)).then_some(path),
+                Some(live) if live == value => None,
+                Some(live) => compare(value, live, &path()),
+                None => (!is_empty(value)).then(path),
             }
         }),
         (Value::Array(items), Value::Array(live_items)) => compare_lists(items, live_items, path),
