@@ -27,7 +27,7 @@ const ALARMS_AFTER_REMOVAL: u64 = 15;
 const INTERVAL: Duration = Duration::from_secs(1);
 const METRICS_LIMIT: Duration = Duration::from_secs(5);
 /// Conditions, and their status when all is well. The others say what the spec itself means, such as `Resilient`.
-const NORMAL: [(&str, &str); 10] = [
+const NORMAL: [(&str, &str); 11] = [
     ("Available", "True"),
     ("Ready", "True"),
     ("Reconciling", "False"),
@@ -36,6 +36,7 @@ const NORMAL: [(&str, &str); 10] = [
     ("Paused", "False"),
     ("UpdateAvailable", "False"),
     ("CredentialsInSync", "True"),
+    ("UsersKnown", "True"),
     ("VolumesLargeEnough", "True"),
     ("ReadsChanges", "True"),
 ];
@@ -135,6 +136,9 @@ fn signs_in_status(cache: &DynamicObject) -> Vec<Sign> {
     }
     for condition in status["conditions"].as_array().into_iter().flatten() {
         let kind = text(&condition["type"]);
+        if text(&condition["message"]).is_empty() {
+            signs.push(Sign { name: "message".to_owned(), text: format!("{kind} of {name} has none") });
+        }
         if NORMAL.iter().any(|(normal, status)| kind == *normal && condition["status"] != *status) {
             let message = text(&condition["message"]);
             signs.push(Sign { name: kind, text: format!("{} for {name}: {message}", condition["status"]) });

@@ -14,6 +14,8 @@ use tokio::process::Command;
 const LIMIT: Duration = Duration::from_mins(8);
 /// The kubelet updates mounted Secrets after up to 90 s.
 const CHANGE_LIMIT: Duration = Duration::from_mins(3);
+/// The password `first`, as `ACL LIST` prints it.
+const HASH_OF_FIRST: &str = "a7937b64b8caa58f03721bb6bacf5c78cb235febe0e70b1b84cd99541461a08e";
 
 #[test]
 fn access_needs_tls_and_a_password_and_both_change_without_a_restart() {
@@ -21,7 +23,7 @@ fn access_needs_tls_and_a_password_and_both_change_without_a_restart() {
         let cache = scenario.cache("guarded");
         let spec = json!({
             "auth": { "secretName": "users", "permissions": {
-                "default": "user default on sanitize-payload ~* &* +@all",
+                "default": format!("user default on sanitize-payload #{HASH_OF_FIRST} ~* &* +@all"),
                 "shopp": "~shop:* +@read +@write -@dangerous",
             } },
             "tls": { "secretName": "certificate" },

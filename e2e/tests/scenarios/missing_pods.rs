@@ -63,11 +63,14 @@ fn missing_pods_of_a_new_cache_are_explained_with_what_to_change() {
             "spec": { "limits": [{ "type": "Container", "max": { "memory": "256Mi" } }] },
         });
         scenario.apply(&limits.to_string()).await?;
+        demand_a_team_label(scenario, "unlabelled").await?;
+        let labelled = json!({ "podTemplate": { "metadata": { "labels": { "team": "shop" } } } });
         let memory = |limit: &str| json!({ "resources": { "limits": { "memory": limit } } });
         let class = |name: Value| json!({ "placement": { "priorityClassName": name } });
         for (name, wrong, right, expected) in [
             ("large", memory("300Mi"), memory("200Mi"), "a LimitRange of the namespace"),
             ("urgent", class(json!("no-such-class")), class(Value::Null), "spec.placement.priorityClassName"),
+            ("unlabelled", json!({}), labelled, "pods need the label team; ask who has set this policy"),
         ] {
             let cache = scenario.cache(name);
             cache.apply(&wrong).await?;
@@ -146,6 +149,30 @@ fn missing_pods_keep_no_change_from_those_that_run() {
         }
         Ok(())
     });
+}
+
+/// An admission policy for the pods of one cache. The test's namespace owns it.
+async fn demand_a_team_label(scenario: &Scenario, cache: &str) -> Result<()> {
+    let name = &scenario.namespace;
+    let uid = scenario.kubectl(&["get", "namespace", name, "-o", "jsonpath={.metadata.uid}"]).await?;
+    let owner = json!([{ "apiVersion": "v1", "kind": "Namespace", "name": name, "uid": uid.trim() }]);
+    let policy = json!({
+        "matchConstraints": {
+            "namespaceSelector": { "matchLabels": { "kubernetes.io/metadata.name": name } },
+            "objectSelector": { "matchLabels": { "app.kubernetes.io/instance": cache } },
+            "resourceRules": [{ "apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["pods"] }],
+        },
+        "validations": [{ "expression": "'team' in object.metadata.labels", "message": "pods need the label team" }],
+    });
+    let binding = json!({ "policyName": name, "validationActions": ["Deny"] });
+    for (kind, spec) in [("ValidatingAdmissionPolicy", policy), ("ValidatingAdmissionPolicyBinding", binding)] {
+        let object = json!({
+            "apiVersion": "admissionregistration.k8s.io/v1", "kind": kind,
+            "metadata": { "name": name, "ownerReferences": owner }, "spec": spec,
+        });
+        scenario.apply(&object.to_string()).await?;
+    }
+    Ok(())
 }
 
 /// The claim of a pod, for a storage class that doesn't exist.

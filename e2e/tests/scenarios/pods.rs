@@ -28,11 +28,14 @@ fn pods_get_labels_and_sidecars_and_a_change_of_what_belongs_to_the_operator_is_
             "resources": { "limits": { "memory": "32Mi", "cpu": 1 } },
             "securityContext": { "allowPrivilegeEscalation": false, "capabilities": { "drop": ["ALL"] } },
         });
+        let additions = json!({
+            "containers": [sidecar], "imagePullSecrets": [{ "name": "registry" }], "securityContext": { "runAsUser": 4711 },
+        });
         let metadata =
             json!({ "labels": { "example.com/zone": "west" }, "annotations": { "example.com/mesh": "off" } });
         let template = |spec: Value| json!({ "podTemplate": { "metadata": metadata, "spec": spec } });
         cache.patch(&json!({ "placement": { "zoneLabel": "example.com/zone" } })).await?;
-        cache.patch(&template(json!({ "containers": [sidecar] }))).await?;
+        cache.patch(&template(additions.clone())).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
         let adapted = pods(&cache).await?.remove(0);
         let metadata = adapted.metadata;
@@ -40,6 +43,8 @@ fn pods_get_labels_and_sidecars_and_a_change_of_what_belongs_to_the_operator_is_
         ensure!(metadata.labels.unwrap_or_default()["example.com/zone"] == "west", "the label is missing");
         ensure!(metadata.annotations.unwrap_or_default()["example.com/mesh"] == "off", "the annotation is missing");
         ensure!(spec.containers.len() == 2, "the sidecar is missing");
+        ensure!(json!(spec.image_pull_secrets) == additions["imagePullSecrets"], "the pull secret is missing");
+        ensure!(spec.security_context.unwrap_or_default().run_as_user == Some(4711), "it runs as another user");
         let mut node = cache.admin_client(&cache.pod(0), Credentials::Operator).await?;
         let members = node.status(StatusRequest {}).await?.into_inner().members;
         ensure!(members.iter().all(|member| member.zone == "west"), "the node does not know its zone: {members:?}");
@@ -48,7 +53,7 @@ fn pods_get_labels_and_sidecars_and_a_change_of_what_belongs_to_the_operator_is_
         cache.patch(&template(json!({ "containers": [{ "name": "node", "command": ["sh"] }] }))).await?;
         let refused = cache.wait_for_condition("ConfigAccepted", "False", READY_LIMIT).await?;
         ensure!(refused.message.contains("podTemplate.spec.containers[node].command"), "{}", refused.message);
-        cache.patch(&template(json!({ "containers": [sidecar] }))).await?;
+        cache.patch(&template(additions.clone())).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
         ensure!(cache.pod_uids().await? == uids, "a pod was replaced for a template that was refused");
         Ok(())

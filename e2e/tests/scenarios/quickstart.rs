@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use mizuya_e2e::load::connection::Connection;
 use mizuya_e2e::source_tree;
 use mizuya_e2e::testbed::cache::READY_LIMIT;
-use mizuya_e2e::testbed::{Scenario, scenario};
+use mizuya_e2e::testbed::{Cache, Scenario, Wait, scenario};
 use serde_json::{Value, json};
 use std::time::{Duration, Instant};
 
@@ -25,7 +25,8 @@ fn quickstart_is_ready_after_one_apply() {
         let cache = scenario.cache("quickstart");
         cache.wait_until_ready(READY_LIMIT).await?;
         scenario.log(format!("from apply to Ready: {:.1} s", start.elapsed().as_secs_f64()));
-        kubectl_shows_the_state(scenario).await
+        kubectl_shows_the_state(scenario).await?;
+        hits_are_those_of_all_pods(&cache).await
     });
 }
 
@@ -45,6 +46,31 @@ fn quickstart_of_a_single_node_needs_only_its_mode() {
         );
         Ok(())
     });
+}
+
+async fn hits_are_those_of_all_pods(cache: &Cache) -> Result<()> {
+    let mut connection = Connection::open(cache.service_address().await?).await?;
+    // Each key is missed once and found three times, so the share is the same on each pod, but the number is not.
+    for number in 0..30 {
+        let key = format!("key-{number}");
+        connection.get(&key).await?;
+        connection.call(&["SET", &key, "value"]).await?;
+        for _ in 0..3 {
+            connection.get(&key).await?;
+        }
+    }
+    for address in cache.pod_addresses().await? {
+        let look = async || {
+            let info = Connection::open(address).await?.call(&["INFO", "stats"]).await?;
+            Ok(format!("{info:?}").contains("mizuya_cluster_keyspace_hits:90").then_some(()))
+        };
+        Wait::new("the hits of all pods in INFO", READY_LIMIT).by_polling(look).await?;
+    }
+    // A change of less than 5 % is not written.
+    let shows_them = |object: &kube::core::DynamicObject| {
+        object.data.pointer("/status/figures/hitPercent")?.as_i64().filter(|percent| (70..=80).contains(percent))
+    };
+    cache.wait_for("the share of hits in its status", LIMIT, shows_them).await.map(drop)
 }
 
 async fn kubectl_shows_the_state(scenario: &Scenario) -> Result<()> {

@@ -164,7 +164,19 @@ async fn rolled(scenario: &Scenario, start: impl AsyncFnOnce(&Cache) -> Result<(
     outcome.require_service_addresses(2)?;
     outcome.require_handover(&pods)?;
     require_evictions_by_the_operator(&audit, &cache, &pods)?;
+    require_one_event_for_each(scenario, &pods).await?;
     Ok(cache)
+}
+
+async fn require_one_event_for_each(scenario: &Scenario, pods: &[String]) -> Result<()> {
+    // An event that was repeated has a count after its message.
+    let format = r#"--output=jsonpath={range .items[*]}{.message}{.series.count}{"\n"}{end}"#;
+    let events = scenario.kubectl(&["get", "events", "--field-selector=reason=PodRestarted", format]).await?;
+    let mut found: Vec<&str> = events.lines().collect();
+    found.sort_unstable();
+    let expected = pods.iter().map(|pod| format!("{pod} restarts; the other nodes serve its keys meanwhile"));
+    ensure!(expected.eq(found), "events: {events}");
+    Ok(())
 }
 
 /// The operator evicted each pod once, and nobody else removed one.
