@@ -76,6 +76,8 @@ fn access_needs_tls_and_a_password_and_both_change_without_a_restart() {
         let plain = self::call(service, None, "default:first", &["PING"]).await?;
         ensure!(plain.contains("accepts only TLS connections"), "{plain}");
 
+        has_a_wrong_key_for_a_while(scenario, &cache, &issuer, &authority).await?;
+
         let pods = cache.pod_uids().await?;
         set_users(scenario, "first\nthird", "second").await?;
         wait_for_password(&cache, &authority, "third").await?;
@@ -97,12 +99,17 @@ fn access_needs_tls_and_a_password_and_both_change_without_a_restart() {
         }
         needs_client_certificate(&cache, &issuer, &authority).await?;
         ensure!(cache.pod_uids().await? == pods, "a pod was replaced");
-        has_a_wrong_key_for_a_while(scenario, &cache, &issuer).await
+        Ok(())
     });
 }
 
-/// The status names it, and a pod that starts meanwhile still keeps copies for the others.
-async fn has_a_wrong_key_for_a_while(scenario: &Scenario, cache: &Cache, issuer: &Authority) -> Result<()> {
+/// The status names it, pods that run keep the old certificate, and a pod that starts meanwhile still keeps copies for the others.
+async fn has_a_wrong_key_for_a_while(
+    scenario: &Scenario,
+    cache: &Cache,
+    issuer: &Authority,
+    authority: &Path,
+) -> Result<()> {
     let mut certificate = issuer.sign("guarded")?;
     certificate["ca.crt"] = json!(issuer.pem());
     let mut wrong = certificate.clone();
@@ -110,6 +117,13 @@ async fn has_a_wrong_key_for_a_while(scenario: &Scenario, cache: &Cache, issuer:
     scenario.apply_secret("certificate", wrong).await?;
     let stalled = cache.wait_for_condition("Stalled", "True", CHANGE_LIMIT).await?;
     ensure!(stalled.message.contains("tls.key does not fit tls.crt"), "{}", stalled.message);
+    let running = cache.pod(0);
+    // A change of the pod makes the kubelet update its files at once.
+    scenario.kubectl(&["annotate", "pod", &running, "example.com/changed=yes"]).await?;
+    let look = async || Ok(scenario.kubectl(&["logs", &running]).await?.contains("the old ones stay").then_some(()));
+    Wait::new("a node to see the wrong key", CHANGE_LIMIT).by_polling(look).await?;
+    let reply = call(cache.pod_addresses().await?[0], Some(authority), "default:first", &["PING"]).await?;
+    ensure!(reply.trim() == "PONG", "{running} has not kept the old certificate: {reply}");
     let restarted = cache.pod(2);
     scenario.kubectl(&["delete", "pod", &restarted]).await?;
     let keeps_copies = async || {
