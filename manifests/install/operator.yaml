@@ -325,8 +325,8 @@ spec:
           limits:
             memory: 256Mi
           requests:
-            cpu: 20m
-            memory: 32Mi
+            cpu: 200m
+            memory: 64Mi
         securityContext:
           allowPrivilegeEscalation: false
           capabilities:

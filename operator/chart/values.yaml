@@ -21,7 +21,7 @@ crds:
 
 # Of the operator. Caches have their own in the CacheCluster.
 resources:
-  requests: {cpu: 20m, memory: 32Mi}
+  requests: {cpu: 200m, memory: 64Mi}
   limits: {memory: 256Mi}
 podLabels: {}
 podAnnotations: {}

@@ -85,6 +85,9 @@ fn deployment(install: &Install) -> Value {
     }
     let mut pod = program_pod::spec(CONTAINER, &install.image, MANAGER, 8080);
     pod["containers"][0]["env"] = json!(env);
+    // At rest it needs far less. But on a busy machine a pod gets only the share that it requests, and with 20m each step of a roll
+    // took 20 seconds.
+    pod["containers"][0]["resources"]["requests"] = json!({ "cpu": "200m", "memory": "64Mi" });
     json!({
         "apiVersion": "apps/v1",
         "kind": "Deployment",
