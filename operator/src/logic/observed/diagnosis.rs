@@ -18,6 +18,8 @@ use crate::logic::names::Child;
 
 /// A container that has not been created after this time needs an explanation.
 const CREATION_SECONDS: i64 = 30;
+/// In a warning about two controllers that wrote at the same time. Kubernetes tries again, so this explains nothing.
+const CONFLICT: &str = "the object has been modified";
 
 /// What was found.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -56,7 +58,7 @@ impl Subject {
 }
 
 impl Warning {
-    /// The newest of these events.
+    /// The newest of these events that explains something.
     pub fn newest(events: impl IntoIterator<Item = Event>) -> Option<Self> {
         let warnings = events.into_iter().filter_map(|event| {
             let repeated = event.series.as_ref().map(|series| series.last_observed_time.0);
@@ -65,7 +67,7 @@ impl Warning {
             let at = repeated.or_else(older).or_else(|| event.event_time.as_ref().map(|at| at.0))?;
             Some(Self { at, message: event.note.unwrap_or_default() })
         });
-        warnings.max_by_key(|warning| warning.at)
+        warnings.filter(|warning| !warning.message.contains(CONFLICT)).max_by_key(|warning| warning.at)
     }
 }
 
@@ -91,4 +93,21 @@ pub fn lost_since(node: &Node) -> Option<Timestamp> {
     let mut conditions = node.status.as_ref()?.conditions.iter().flatten();
     let ready = conditions.find(|condition| condition.type_ == "Ready" && condition.status != "True")?;
     ready.last_transition_time.as_ref().map(|at| at.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_conflict_between_controllers_does_not_hide_the_reason() {
+        let event = |at: &str, note: &str| -> Event {
+            serde_json::from_value(json!({ "metadata": {}, "deprecatedLastTimestamp": at, "note": note })).unwrap()
+        };
+        let quota = event("2026-01-01T00:00:00Z", "exceeded quota");
+        let conflict = event("2026-01-01T00:00:01Z", "data-a-0: the object has been modified; please try again");
+        assert_eq!(Warning::newest([quota, conflict]).unwrap().message, "exceeded quota");
+    }
 }
