@@ -20,10 +20,10 @@ const NAMESPACE: &str = "mizuya-scale";
 const OTHER_NAMESPACE: &str = "mizuya-scale-new";
 /// Caches that are created at the same time.
 const CONCURRENCY: usize = 16;
-/// How long the operator may take for all of them.
-const CREATION_LIMIT: Duration = Duration::from_mins(8);
+/// How long the operator and Kubernetes may take for all of them.
+const CREATION_LIMIT: Duration = Duration::from_mins(20);
 /// After five minutes without its pods a cache is reported as stalled. The operator writes nothing after that.
-const REST_LIMIT: Duration = Duration::from_mins(8);
+const REST_LIMIT: Duration = Duration::from_mins(20);
 
 /// One part of the measurement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -97,8 +97,9 @@ async fn measure(kubernetes: &Kubernetes, time: Duration) -> Result<()> {
             Ok((!caches.is_empty() && caches.values().all(is_stalled)).then_some(caches.len()))
         })
         .await?;
-    let audit = AuditLog::from_now()?;
     let before = Usage::of_operator(kubernetes).await?;
+    // Not earlier, because an event follows the last status.
+    let audit = AuditLog::from_now()?;
     tokio::time::sleep(time).await;
     let usage = Usage::of_operator(kubernetes).await?.since(&before);
     let writes: Vec<String> = audit.operator_writes(NAMESPACE)?.iter().map(Write::summary).collect();
