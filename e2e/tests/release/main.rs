@@ -117,6 +117,8 @@ async fn values_of_the_chart_reach_the_operators_pod() -> Result<()> {
 async fn deployment_with(values: &Value) -> Result<Value> {
     let mut helm = Command::new(test_program("helm")?);
     helm.args(["template", "mizuya", "operator/chart", "--values", "-"]).current_dir(source_tree());
+    // Without a cluster, a Helm that was built from its source assumes Kubernetes 1.20.
+    helm.arg("--kube-version=1.30");
     let rendered = run_successfully(helm, &values.to_string()).await?;
     let objects = serde_yaml_ng::Deserializer::from_str(&rendered).map(Value::deserialize);
     let objects = objects.collect::<Result<Vec<_>, _>>()?;

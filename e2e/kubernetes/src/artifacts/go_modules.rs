@@ -8,6 +8,7 @@ use sha2::{Digest, Sha256};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::{Mutex, PoisonError};
 
 /// Clients can't parse the API server's `/version` without these.
 const VERSION_FLAGS: &str = "-s -w -X k8s.io/component-base/version.gitVersion=v1.34.4 \
@@ -79,6 +80,9 @@ const FOR_TESTS: [Module; 4] = [
 
 /// The path of a program for tests: `helm`, `registry`, `kustomize-controller`, `metrics-server` or `health`. The first call builds it.
 pub fn test_program(name: &str) -> Result<PathBuf> {
+    // Of two tests that build the same module at once, the second would find its folder taken.
+    static BUILDING: Mutex<()> = Mutex::new(());
+    let _building = BUILDING.lock().unwrap_or_else(PoisonError::into_inner);
     let has_it = |module: &&Module| module.programs.iter().any(|(program, _)| *program == name);
     let module = FOR_TESTS.iter().find(has_it).with_context(|| format!("there is no program {name}"))?;
     Ok(module.build()?.join(name))
