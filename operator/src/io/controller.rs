@@ -36,7 +36,7 @@ use crate::{
         observed::Observed,
         operator_facts::OperatorFacts,
         plan::{Plan, plan, step::Step},
-        queue::{Cause, Findings, Queue},
+        queue::{Cause, Findings, Outlook, Queue},
         report::report,
     },
 };
@@ -156,7 +156,7 @@ impl Reconciler {
         // Numbers always change. They are no reason to look again soon.
         let status = CacheClusterStatus { statistics: None, ..report.status };
         let text = serde_json::to_string(&status).unwrap_or_default();
-        Ok(Findings { is_at_rest: plan.is_at_rest(), ..unfinished(&text) })
+        Ok(Findings { outlook: plan.outlook(&observed), ..unfinished(&text) })
     }
 
     /// The stores of the watches are enough to decide that there is nothing to do. None if the cluster no longer exists.
@@ -192,7 +192,7 @@ impl Reconciler {
 fn unfinished(found: &impl ToString) -> Findings {
     let mut hasher = DefaultHasher::new();
     found.to_string().hash(&mut hasher);
-    Findings { fingerprint: hasher.finish(), is_at_rest: false }
+    Findings { fingerprint: hasher.finish(), outlook: Outlook::Unfinished }
 }
 
 /// Runs until `stop` resolves. Reconciles that have begun are finished first.

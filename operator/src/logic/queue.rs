@@ -4,8 +4,8 @@
 //! rounds that only a timer starts. A round that finds something new is followed by a look after a second. While looks find the same, each
 //! waits twice as long as the one before, up to a minute, or longer if there are many clusters.
 //!
-//! Example: a quota keeps the pods of 1,000 clusters from being created. They are looked at in turn, five a second. A user creates another
-//! cluster. It goes first, and there is a free place for it even if each look takes seconds.
+//! Example: a quota keeps the pods of 1,000 clusters from being created. They are looked at in turn, five a second, and less often once
+//! they are stalled. A user creates another cluster. It goes first, and there is a free place for it even if each look takes seconds.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -17,6 +17,8 @@ use std::{
 const FIRST_WAIT: Duration = Duration::from_secs(1);
 /// Between two looks at a cluster that stays as it is, unless there are many.
 const LONGEST_WAIT: Duration = Duration::from_mins(1);
+/// Between two looks at a stalled cluster that has no node to ask. They only find changed Secrets and events of pods.
+const WAIT_WITHOUT_NODES: Duration = Duration::from_mins(10);
 /// Between two looks at any clusters that stay as they are. So a large fleet needs no more CPU than one of 300.
 const SPACING: Duration = Duration::from_millis(200);
 /// Changes of objects come in groups, such as all that a round has written. One round is enough for them.
@@ -57,8 +59,18 @@ impl Cause {
 pub struct Findings {
     /// Differs if the status or the error does.
     pub fingerprint: u64,
+    pub outlook: Outlook,
+}
+
+/// What the next look may find.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Outlook {
+    /// Something is under way.
+    Unfinished,
     /// The cluster matches its spec.
-    pub is_at_rest: bool,
+    AtRest,
+    /// No node runs, and the status says why. Only a pod can change that, which a watch shows.
+    StalledWithoutNodes,
 }
 
 /// All clusters. Times are counted from the start of the process.
@@ -138,9 +150,10 @@ impl<C: Clone + Eq + Hash + Ord> Queue<C> {
         let longest = LONGEST_WAIT.max(SPACING * self.clusters.len() as u32);
         let Some(entry) = self.clusters.get_mut(&cluster) else { return };
         entry.wait = match entry.found {
+            _ if found.outlook == Outlook::StalledWithoutNodes => WAIT_WITHOUT_NODES.max(longest),
             Some(before) if before == found => (entry.wait * 2).min(longest),
             // It was at rest before this process started.
-            None if found.is_at_rest => longest,
+            None if found.outlook == Outlook::AtRest => longest,
             _ => FIRST_WAIT,
         };
         entry.found = Some(found);
@@ -172,7 +185,7 @@ fn spread(wait: Duration, random: u32) -> Duration {
 mod tests {
     use super::*;
 
-    const SAME: Findings = Findings { fingerprint: 1, is_at_rest: false };
+    const SAME: Findings = Findings { fingerprint: 1, outlook: Outlook::Unfinished };
 
     fn seconds(seconds: u64) -> Duration {
         Duration::from_secs(seconds)
@@ -200,6 +213,19 @@ mod tests {
             now = queue.next_at().unwrap();
         }
         assert_eq!(waits, [1, 2, 4, 8, 16, 32, 60, 60, 1, 2]);
+    }
+
+    #[test]
+    fn a_stalled_cluster_without_nodes_waits_for_a_watch() {
+        let mut queue = Queue::default();
+        queue.wake('a', Cause::Spec, Duration::ZERO);
+        assert_eq!(queue.next(Duration::ZERO), Some('a'));
+        queue.ended('a', Findings { outlook: Outlook::StalledWithoutNodes, ..SAME }, Duration::ZERO, 0);
+        assert_eq!(queue.next(seconds(400)), None);
+        queue.wake('a', Cause::Objects, seconds(400));
+        assert_eq!(queue.next(seconds(401)), Some('a'));
+        queue.ended('a', SAME, seconds(401), 0);
+        assert_eq!(queue.next(seconds(402)), Some('a'));
     }
 
     #[test]

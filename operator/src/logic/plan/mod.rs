@@ -48,6 +48,7 @@ use super::{
     children::{DesiredState, RenderError, config_map},
     names::Child,
     observed::{Observed, Run},
+    queue::Outlook,
     validation,
 };
 
@@ -133,6 +134,19 @@ impl Plan {
     /// Whether the cluster matches its spec, and there is nothing to do.
     pub fn is_at_rest(&self) -> bool {
         self.progress == Progress::Complete && self.steps.is_empty()
+    }
+
+    /// Decides how soon the cluster is looked at again.
+    pub fn outlook(&self, observed: &Observed) -> Outlook {
+        let is_stalled_by_pods =
+            matches!(self.progress, Progress::Blocked { .. }) && pod_problem(observed).as_ref() == Some(&self.progress);
+        if is_stalled_by_pods && self.steps.is_empty() && observed.kubernetes.running_nodes().is_empty() {
+            Outlook::StalledWithoutNodes
+        } else if self.is_at_rest() {
+            Outlook::AtRest
+        } else {
+            Outlook::Unfinished
+        }
     }
 
     /// Children come first, then what cancels a former operation, then the operation itself. If the pod template
