@@ -278,7 +278,7 @@ spec:
                       format: int32
                       type: integer
                     name:
-                      description: Name of a map that Olric clients use. Leave it out for the keys of Redis clients.
+                      description: Name of a map that Olric clients use. Leave it out for the keys of Redis clients, in all databases. `db1` to `db15` give one of those databases settings of its own.
                       maxLength: 1024
                       type: string
                     rules:
@@ -362,11 +362,12 @@ spec:
                 properties:
                   eviction:
                     default: auto
-                    description: 'Which entries a node evicts when its memory is full: `lru` the least recently used, `lfu` the least frequently used, `auto` whichever currently has the better hit ratio. A change restarts the nodes one by one. Default: `auto`.'
+                    description: 'Which entries a node evicts when its memory is full: `lru` the least recently used, `lfu` the least frequently used, `auto` whichever currently has the better hit ratio. `volatile-lru` is `lru`, but keys without a time to live go last. A change restarts the nodes one by one. Default: `auto`.'
                     enum:
                     - auto
                     - lru
                     - lfu
+                    - volatile-lru
                     type: string
                   maxMemory:
                     description: Memory that the entries of one node may use, such as `180Mi`. The default is 70 % of the memory limit, or the limit less 96Mi if that is lower.
