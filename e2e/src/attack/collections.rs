@@ -20,8 +20,9 @@ pub(super) const ENDLESS: &str = "while true do pcall(function() while true do e
 /// All of its time passes within one call of a library.
 pub(super) const BACKTRACKING: &str = "return string.find(string.rep('a', 200), string.rep('.*', 12) .. 'b')";
 pub(super) const HUNGRY: &str = "local all = {} for n = 1, 1e9 do all[n] = string.rep('x', 65536) .. n end";
-/// Its tables are small, because each has the one before it twice. Only the reply is large.
-pub(super) const HUGE_REPLY: &str = "local all = {'x'} for n = 1, 40 do all = {all, all} end return all";
+/// Its tables are small, because each has the one before it ten times. Only the reply is large.
+pub(super) const HUGE_REPLY: &str =
+    "local all = {'x'} for n = 1, 12 do all = {all, all, all, all, all, all, all, all, all, all} end return all";
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Collection {

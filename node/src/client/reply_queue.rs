@@ -23,7 +23,7 @@ use crate::engine::reply_router::LateReply;
 /// Larger collections are freed when all requests are answered, so that an idle connection takes little memory.
 const KEPT_CAPACITY: usize = 4;
 /// A command that may take long counts as so many in flight, so that a pipeline of them doesn't hold up the stream to another node.
-pub(super) const SLOW_COMMAND_WEIGHT: u32 = 32;
+pub(super) const SLOW_COMMAND_WEIGHT: u32 = 64;
 const KIB: u64 = 1 << 10;
 
 /// A request that is unanswered, or whose reply waits for earlier ones.

@@ -124,8 +124,8 @@ impl Sink for ByteCounter {
     }
 
     fn put_string(&mut self, string: &[u8]) {
-        header(b'$', string.len() as i64, self);
-        self.0 += string.len() + 2;
+        let digits = (string.len() as u32 | 1).ilog10() as usize + 1;
+        self.0 += "$\r\n\r\n".len() + digits + string.len();
     }
 
     fn put_value(&mut self, value: &Bytes) {
