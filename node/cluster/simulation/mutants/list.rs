@@ -19,7 +19,10 @@ const fn mutant(name: &'static str, caught_by: &'static str) -> Mutant {
 
 pub(crate) const MUTANTS: &[Mutant] = &[
     // W10: changes of elements
-    mutant("elements_are_added_to_another_version", linearizable::NAME),
+    mutant(
+        "elements_are_added_to_another_version",
+        "scenarios::volumes::a_returning_node_adds_no_field_to_its_older_version_of_a_hash",
+    ),
     mutant(
         "changes_between_two_pieces_are_lost",
         "scenarios::collections::large_collections_that_change_are_copied_in_pieces",
@@ -197,11 +200,11 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     ),
     mutant(
         "topology_is_confirmed_before_it_is_on_disk",
-        "scenarios::volumes::a_topology_is_on_disk_before_writes_depend_on_it",
+        "scenarios::volumes::keys_that_were_deleted_after_a_final_snapshot_stay_deleted",
     ),
     mutant(
         "outdated_final_snapshot_is_restored",
-        "scenarios::volumes::a_final_snapshot_is_not_restored_if_the_others_went_on_without_its_node",
+        "scenarios::volumes::keys_that_were_deleted_after_a_final_snapshot_stay_deleted",
     ),
     mutant("oldest_snapshot_is_restored", "scenarios::volumes::the_newest_snapshot_is_restored_if_losses_are_allowed"),
     mutant(

@@ -30,8 +30,7 @@ impl Cluster {
 #[test]
 fn large_collections_that_change_are_copied_in_pieces() {
     for seed in 800..804 {
-        let mut cluster =
-            Cluster::of_this_release(ClusterSpec { max_bytes: 64 << 20, ..ClusterSpec::THREE_NODES }, seed);
+        let mut cluster = Cluster::of_this_release(ClusterSpec::THREE_NODES, seed);
         let (primary, replica) = hosts_of(&cluster, partition_of(b"c", PARTITIONS).index());
         let pairs = (0..2000).fold(String::new(), |mut pairs, n| {
             write!(pairs, " {n} {n:040}").unwrap();

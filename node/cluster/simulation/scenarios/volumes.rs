@@ -9,6 +9,7 @@ use mizuya_store::resp::Reply;
 use mizuya_wire::{admin::Totals, settings::Restore};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
+use super::transactions::words;
 use crate::{
     cluster::Cluster,
     histories::play_with,
@@ -76,6 +77,26 @@ impl Cluster {
     fn run_for_up_to(&mut self, millis: u64) {
         let millis = self.world.rng.random_range(0..millis);
         self.run_for(millis);
+    }
+
+    /// Deletes the keys of [`Cluster::write_keys`] through a node, and lets all nodes crash as soon as that is acknowledged. None of the keys may
+    /// come back.
+    fn delete_keys_and_crash(&mut self, keys: Range<u64>, host: usize) {
+        let delete = |number| [Bytes::from_static(b"DEL"), Bytes::from(format!("filled:{number}"))];
+        // Writes are refused while a partition lacks a copy.
+        loop {
+            self.answers.clear();
+            keys.clone().for_each(|number| self.begin(host, &delete(number)));
+            self.wait_until("all answers", |c| c.answers.len() == keys.clone().count());
+            if !self.answers.iter().any(Reply::is_error) {
+                break;
+            }
+            self.run_for(50);
+        }
+        self.crash_all();
+        self.world.disks.max_write_time = 20;
+        self.start_all(0..3);
+        assert_eq!(self.keys(), 0, "{}", self.trace());
     }
 
     fn crash_all(&mut self) {
@@ -389,6 +410,47 @@ fn a_topology_is_on_disk_before_writes_depend_on_it() {
         cluster.world.disks.max_write_time = 20;
         cluster.start_all(0..3);
         cluster.check();
+    }
+}
+
+/// Only the node that left has a snapshot, and the others need long to write the topologies without it.
+#[test]
+fn keys_that_were_deleted_after_a_final_snapshot_stay_deleted() {
+    for seed in 0..24 {
+        let mut cluster = Cluster::with_volumes(FaultModel::Unlimited, ClusterSpec::THREE_NODES, seed, Restore::Strict);
+        cluster.write_keys(0..40, "1");
+        let left = seed as usize % 3;
+        cluster.world.disks.max_write_time = if seed % 2 == 0 { 2500 } else { 5 };
+        cluster.shut_down_gracefully(left);
+        cluster.delete_keys_and_crash(0..40, (left + 1) % 3);
+    }
+}
+
+/// Rule W10, changes of elements.
+#[test]
+fn a_returning_node_adds_no_field_to_its_older_version_of_a_hash() {
+    for seed in 0..6 {
+        let spec = ClusterSpec { members: 2, ..ClusterSpec::THREE_NODES };
+        let mut cluster = Cluster::with_volumes(FaultModel::PlannedOnly, spec, seed, Restore::Strict);
+        // Each is a range of its own, so most are compared late.
+        let set_all = |cluster: &mut Cluster, pair: &str| {
+            cluster.answers.clear();
+            (0..8).for_each(|number| cluster.begin(0, &words(&format!("HSET {{h}}{number} {pair}"))));
+            cluster.wait_until("all answers", |c| c.answers.len() == 8);
+            cluster.run_for(1);
+        };
+        set_all(&mut cluster, &format!("a old long {}", "x".repeat(20_000)));
+        cluster.run_for(500);
+        cluster.shut_down_gracefully(1);
+        set_all(&mut cluster, "a new");
+        cluster.run_for(1000);
+        cluster.start(1);
+        for round in 0..1500 {
+            set_all(&mut cluster, &format!("b {round}"));
+        }
+        cluster.wait_until_healthy();
+        cluster.run_for(1000);
+        assert!(copies_are_equal::check(&cluster.nodes).is_none(), "seed {seed}: the copies differ");
     }
 }
 
