@@ -1,8 +1,10 @@
 //! The library `struct`: binary data by a format, such as `>I2s`.
 
+use std::rc::Rc;
+
 use mlua::{Lua, Table, Value};
 
-use crate::bits::Items;
+use crate::{bits::Items, limits::Watch, values::add_result};
 
 const MAX_INTEGER: usize = 32;
 
@@ -90,12 +92,13 @@ fn gap(item: Item, at: usize, align: usize) -> usize {
     if wanted.is_power_of_two() { at.next_multiple_of(wanted) - at } else { 0 }
 }
 
-pub(crate) fn library(lua: &Lua) -> mlua::Result<Table> {
+pub(crate) fn library(lua: &Lua, watch: &Rc<Watch>) -> mlua::Result<Table> {
     let library = lua.create_table()?;
+    let watch = watch.clone();
     library.set(
         "pack",
-        lua.create_function(|lua, (format, values): (mlua::LuaString, Items)| {
-            let packed = pack(&format.as_bytes(), &values)?;
+        lua.create_function(move |lua, (format, values): (mlua::LuaString, Items)| {
+            let packed = pack(&format.as_bytes(), &values, &watch)?;
             lua.create_string(packed)
         })?,
     )?;
@@ -122,10 +125,11 @@ pub(crate) fn library(lua: &Lua) -> mlua::Result<Table> {
     Ok(library)
 }
 
-fn pack(format: &[u8], values: &Items) -> mlua::Result<Vec<u8>> {
+fn pack(format: &[u8], values: &Items, watch: &Watch) -> mlua::Result<Vec<u8>> {
     let mut out = Vec::new();
     let mut values = values.iter();
     items(format, |item, is_little, align| {
+        watch.check_output(out.len())?;
         out.resize(out.len() + gap(item, out.len(), align), 0);
         if let Item::Padding = item {
             out.push(0);
@@ -196,7 +200,7 @@ fn unpack(lua: &Lua, format: &[u8], data: &[u8], mut at: usize) -> mlua::Result<
             let rest = data.get(at..).ok_or_else(too_short)?;
             let length = rest.iter().position(|byte| *byte == 0);
             let length = length.ok_or_else(|| mlua::Error::runtime("unfinished string in data"))?;
-            values.push(Value::String(lua.create_string(&rest[..length])?));
+            add_result(&mut values, Value::String(lua.create_string(&rest[..length])?))?;
             at += length + 1;
             return Ok(());
         }
@@ -211,7 +215,7 @@ fn unpack(lua: &Lua, format: &[u8], data: &[u8], mut at: usize) -> mlua::Result<
         let mut bytes = at.checked_add(length).and_then(|end| data.get(at..end)).ok_or_else(too_short)?.to_vec();
         at += length;
         if let Item::Fixed(_) = item {
-            values.push(Value::String(lua.create_string(bytes)?));
+            add_result(&mut values, Value::String(lua.create_string(bytes)?))?;
             return Ok(());
         }
         if !is_little {
@@ -221,18 +225,18 @@ fn unpack(lua: &Lua, format: &[u8], data: &[u8], mut at: usize) -> mlua::Result<
         match item {
             Item::Integer { bytes: length, is_signed: true } => {
                 let unused = 64 - 8 * length.min(8) as u32;
-                values.push(Value::Number(((u64::from_le_bytes(low) << unused) as i64 >> unused) as f64));
+                add_result(&mut values, Value::Number(((u64::from_le_bytes(low) << unused) as i64 >> unused) as f64))?;
             }
-            Item::Integer { .. } => values.push(Value::Number(u64::from_le_bytes(low) as f64)),
+            Item::Integer { .. } => add_result(&mut values, Value::Number(u64::from_le_bytes(low) as f64))?,
             Item::Float => {
                 let [a, b, c, d, ..] = low;
-                values.push(Value::Number(f32::from_le_bytes([a, b, c, d]).into()));
+                add_result(&mut values, Value::Number(f32::from_le_bytes([a, b, c, d]).into()))?;
             }
-            Item::Double => values.push(Value::Number(f64::from_le_bytes(low))),
+            Item::Double => add_result(&mut values, Value::Number(f64::from_le_bytes(low)))?,
             _ => {}
         }
         Ok(())
     })?;
-    values.push(Value::Number((at + 1) as f64));
+    add_result(&mut values, Value::Number((at + 1) as f64))?;
     Ok(values)
 }

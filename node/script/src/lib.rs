@@ -118,7 +118,7 @@ impl Interpreter {
         let host = lua.create_table()?;
         host.set("cjson", json::library(&lua, &watch)?)?;
         host.set("cmsgpack", msgpack::library(&lua, &watch)?)?;
-        host.set("struct", layout::library(&lua)?)?;
+        host.set("struct", layout::library(&lua, &watch)?)?;
         host.set("bit", bits::library(&lua)?)?;
         host.set("sha1hex", lua.create_function(|_, text: mlua::LuaString| Ok(sha(&text.as_bytes())))?)?;
         host.set("patterns", patterns::library(&lua, &watch)?)?;

@@ -4,7 +4,7 @@ use std::rc::Rc;
 
 use mlua::{Lua, Table, Value};
 
-use crate::{bits::Items, limits::Watch};
+use crate::{bits::Items, limits::Watch, values::add_result};
 
 /// Deeper tables are packed as nil, as in Redis.
 const MAX_DEPTH: usize = 16;
@@ -60,7 +60,7 @@ fn unpack_some(lua: &Lua, text: &mlua::LuaString, from: usize, limit: usize) -> 
     let mut reader = Reader { lua, rest: &text[from..] };
     let mut values = Items::new();
     while !reader.rest.is_empty() && values.len() < limit {
-        values.push(reader.value(0)?);
+        add_result(&mut values, reader.value(0)?)?;
     }
     let next = text.len() - reader.rest.len();
     Ok((values, (next < text.len()).then_some(next)))
@@ -93,15 +93,17 @@ fn pack(value: &Value, depth: usize, out: &mut Vec<u8>, watch: &Watch) -> mlua::
 
 fn pack_table(table: &Table, depth: usize, out: &mut Vec<u8>, watch: &Watch) -> mlua::Result<()> {
     let length = table.raw_len();
-    let pairs: Vec<(Value, Value)> = table.pairs().collect::<mlua::Result<_>>()?;
-    if length == pairs.len() && length > 0 {
+    // Not collected: Lua can only lend about 8,000 strings and tables at a time.
+    let count = table.pairs::<Value, Value>().count();
+    if length == count && length > 0 {
         pack_length(length, 0x90..0xa0, [None, Some(0xdc), Some(0xdd)], out);
         return (1..=length).try_for_each(|index| pack(&table.raw_get(index)?, depth + 1, out, watch));
     }
-    pack_length(pairs.len(), 0x80..0x90, [None, Some(0xde), Some(0xdf)], out);
-    pairs.iter().try_for_each(|(key, value)| {
-        pack(key, depth + 1, out, watch)?;
-        pack(value, depth + 1, out, watch)
+    pack_length(count, 0x80..0x90, [None, Some(0xde), Some(0xdf)], out);
+    table.pairs().try_for_each(|pair| {
+        let (key, value) = pair?;
+        pack(&key, depth + 1, out, watch)?;
+        pack(&value, depth + 1, out, watch)
     })
 }
 

@@ -145,7 +145,13 @@ function strings.gsub(text, pattern, replacement, most)
     parts[2 * count + 1] = sub(text, copied + 1)
     return concat(parts), count
 end
-strings.dump = nil
+strings.dump, strings.gfind = nil, strings.gmatch
+
+-- The limit on time isn't checked within Lua's own functions. Only the limit on memory ends this one.
+local rep = string.rep
+function strings.rep(text, count)
+    return text == "" and "" or rep(text, count)
+end
 
 -- A generator of 48 bits, in two halves, as Redis has it: with one seed it gives the same numbers everywhere.
 local maths = {}
@@ -187,15 +193,29 @@ for name, value in pairs(coroutine) do coroutines[name] = value end
 local resume = coroutine.resume
 function coroutines.resume(...) return unless_over(resume(...)) end
 
--- These write without asking the tables' protection.
+-- These write without asking the tables' protection, and run in one step from a position to the table's length. With a few gaps in the
+-- right places, a small table has a length of a billion.
+local MAX_LENGTH = 4e6
+local function checked(target)
+    if protected[target] then modified() end
+    if type(target) == "table" and #target > MAX_LENGTH then error("the table has too many gaps", 3) end
+    return target
+end
 local tables = {}
 for name, value in pairs(table) do tables[name] = value end
-for _, name in pairs({ "insert", "remove", "sort" }) do
-    local original = table[name]
-    tables[name] = function(target, ...)
-        if protected[target] then modified() end
-        return original(target, ...)
+local insert, remove, sort, foreachi = table.insert, table.remove, table.sort, table.foreachi
+function tables.insert(target, ...)
+    if select("#", ...) == 2 and (tonumber((...)) or 0) % 2 ^ 32 > MAX_LENGTH then
+        error("bad argument #2 to 'insert' (position out of bounds)", 2)
     end
+    return insert(checked(target), ...)
+end
+function tables.remove(target, ...) return remove(checked(target), ...) end
+function tables.foreachi(target, visit) return foreachi(checked(target), visit) end
+-- Each comparison is a call of Lua code, where the time is checked.
+local function is_less(a, b) return a < b end
+function tables.sort(target, less)
+    return sort(checked(target), less and function(a, b) return less(a, b) end or is_less)
 end
 
 local visible = {

@@ -151,6 +151,9 @@ fn nothing_outlives_its_time_or_memory() {
         "while true do pcall(function() while true do end end) end",
         "while true do redis.call('x') end",
         "return ('a'):rep(100000):find('a*a*a*b')",
+        "return ('a'):rep(200):gfind(('.*'):rep(12) .. 'b')()",
+        "while true do string.rep('', 2^31 - 1) end",
+        "local s, t = ('x'):rep(3e5), {} for i = 1, 5e4 do t[i] = s end table.sort(t)",
     ] {
         assert!(text(endless).contains("the script took"), "{endless}: {}", text(endless));
     }
@@ -158,11 +161,34 @@ fn nothing_outlives_its_time_or_memory() {
         "local t = {} for i = 1, 25 do t = {t, t} end return t",
         "local t = {} for i = 1, 40 do t = {t, t} end return cjson.encode(t)",
         "cjson.encode_sparse_array(false, 0) return cjson.encode({[2^40] = 1})",
+        "local s, t = ('x'):rep(2e5), {} for i = 1, 7000 do t[i] = s end return #struct.pack(('c0'):rep(7000), unpack(t))",
+        "local e, t = {ok = ('x'):rep(2e5)}, {} for i = 1, 1000 do t[i] = e end return t",
     ] {
         // On a slow machine the time ends first.
         let error = text(large);
         assert!(error.contains("the result is longer than") || error.contains("the script took"), "{large}: {error}");
     }
+}
+
+#[test]
+fn functions_of_libraries_refuse_what_they_could_not_interrupt() {
+    for (script, error) in [
+        ("table.insert({}, -2147483647, 1)", "position out of bounds"),
+        ("table.insert({}, 2^32 - 2147483647, 1)", "position out of bounds"),
+        (
+            "local t = {} for i = 1, 64 do t['k' .. i] = 1 end t.k0 = 1 for i = 29, 0, -1 do t[2^i] = 1 end table.remove(t, 1)",
+            "gaps",
+        ),
+        ("cmsgpack.unpack(('\\0'):rep(1e4))", "too many results"),
+        ("struct.unpack(('b'):rep(1e4), ('x'):rep(1e4))", "too many results"),
+    ] {
+        assert!(text(script).contains(error), "{script}: {}", text(script));
+    }
+    assert_eq!(text("local t = {'c', 'a'} table.insert(t, 2, 'b') table.sort(t) return table.concat(t)"), "abc");
+    assert_eq!(
+        run("local t = {} for i = 1, 9000 do t[i] = 'k' .. i end return #cmsgpack.unpack(cmsgpack.pack(t))"),
+        Reply::Integer(9000)
+    );
 }
 
 #[test]

@@ -6,10 +6,21 @@ use bytes::Bytes;
 use mizuya_store::resp::{Protocol, Reply, decode, double};
 use mlua::{IntoLua, Lua, MultiValue, Table, Value};
 
-use crate::limits::Watch;
+use crate::{bits::Items, limits::Watch};
 
 /// Deepest list that a script can return: another node has to read it, maybe as a part of a transaction's reply.
 const MAX_DEPTH: usize = decode::MAX_DEPTH - 1;
+
+/// What one function of a library returns at most. Lua's stack takes no more.
+const MAX_RESULTS: usize = 8000;
+
+pub(crate) fn add_result(results: &mut Items, value: Value) -> mlua::Result<()> {
+    if results.len() >= MAX_RESULTS {
+        return Err(mlua::Error::runtime("too many results"));
+    }
+    results.push(value);
+    Ok(())
+}
 
 /// How replies look to a script: `redis.setresp` chooses.
 pub(crate) struct Conversion {
@@ -168,13 +179,18 @@ impl ReplyBuilder<'_> {
         })
     }
 
+    fn text(&mut self, text: &mlua::LuaString) -> mlua::Result<String> {
+        let text = String::from_utf8_lossy(&text.as_bytes()).into_owned();
+        self.bytes += text.len();
+        self.watch.check_output(self.bytes).map(|()| text)
+    }
+
     fn reply_of_table(&mut self, table: &Table, depth: usize) -> mlua::Result<Reply> {
-        let text = |value: &mlua::LuaString| String::from_utf8_lossy(&value.as_bytes()).into_owned();
         if let Value::String(error) = table.raw_get("err")? {
-            return Ok(Reply::Error(text(&error)));
+            return self.text(&error).map(Reply::Error);
         }
         if let Value::String(status) = table.raw_get("ok")? {
-            return Ok(Reply::Status(text(&status)));
+            return self.text(&status).map(Reply::Status);
         }
         match table.raw_get("double")? {
             Value::Number(number) => return Ok(Reply::Double(number)),
