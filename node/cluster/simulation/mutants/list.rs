@@ -46,6 +46,10 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "scenarios::transactions::a_replica_that_takes_over_has_all_of_a_transaction_or_nothing",
     ),
     mutant(
+        "copy_gets_a_part_of_a_command",
+        "scenarios::transactions::a_replica_that_takes_over_has_a_moved_member_in_one_of_the_sets",
+    ),
+    mutant(
         "transaction_is_answered_before_a_copy_has_it",
         "scenarios::transactions::an_answered_transaction_survives_its_primary",
     ),

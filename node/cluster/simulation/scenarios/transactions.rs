@@ -68,6 +68,35 @@ fn a_replica_that_takes_over_has_all_of_a_transaction_or_nothing() {
     assert!(found.is_subset(&[0, 2].into()) && found.contains(&2), "{found:?}");
 }
 
+/// The removal alone fills a frame between nodes, and the primary crashes after that frame.
+#[test]
+fn a_replica_that_takes_over_has_a_moved_member_in_one_of_the_sets() {
+    for seed in 640..650 {
+        let mut cluster = Cluster::of_this_release(ClusterSpec::THREE_NODES, seed);
+        let (primary, replica) = hosts_of(&cluster, partition_of(b"t", PARTITIONS).index());
+        let long = "x".repeat(300 << 10);
+        assert_eq!(cluster.ask(primary, &format!("SADD {{t}}1 short {long}")), Reply::Integer(2));
+        cluster.faults.no_automatic_restarts = true;
+        cluster.crash_after_next_changes(primary);
+        cluster.begin(primary, &words(&format!("SMOVE {{t}}1 {{t}}2 {long}")));
+        cluster.run_for(3000);
+        let sizes = [cluster.ask(replica, "SCARD {t}1"), cluster.ask(replica, "SCARD {t}2")];
+        let is_whole = [[2, 0], [1, 1]].iter().any(|expected| expected.map(Reply::Integer) == sizes);
+        assert!(is_whole, "seed {seed}: {sizes:?}");
+    }
+}
+
+/// It would pass the budget, and its changes would not fit one message to a copy (rule W11, batches).
+#[test]
+fn a_script_that_writes_much_more_than_it_was_sent_is_undone() {
+    let mut cluster = Cluster::of_this_release(ClusterSpec::THREE_NODES, 650);
+    let (primary, _) = hosts_of(&cluster, partition_of(b"t", PARTITIONS).index());
+    let writes = (1..=30).map(|key| ["redis.call('SET',KEYS[1]..", &key.to_string(), ",ARGV[1]);"].concat());
+    let reply = cluster.ask(primary, &format!("EVAL {} 1 {{t}} {}", writes.collect::<String>(), "x".repeat(300 << 10)));
+    assert!(matches!(&reply, Reply::Error(text) if text.contains("too much")), "{reply:?}");
+    assert_eq!(cluster.ask(primary, "EXISTS {t}1"), Reply::Integer(0));
+}
+
 /// Somebody else writes the key through another node, after the client has read its version.
 #[test]
 fn a_transaction_does_nothing_once_a_watched_key_has_changed() {

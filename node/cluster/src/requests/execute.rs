@@ -41,9 +41,16 @@ pub(super) enum Execution {
 pub(super) struct Done {
     pub(super) reply: Reply,
     /// Sequence of its last change, if it made any.
-    last_change: Option<u64>,
+    pub(super) last_change: Option<u64>,
+    changes: usize,
     /// Bytes of the values that it stored.
     pub(super) written: usize,
+}
+
+impl Done {
+    fn unchanged(reply: Reply) -> Self {
+        Self { reply, last_change: None, changes: 0, written: 0 }
+    }
 }
 
 /// Whether this member may answer for a partition now. At no time two members may (rule T2, commits; rule W7, leases).
@@ -236,8 +243,13 @@ impl Requests {
         if command.is_script() {
             return self.execute_script(replica, origin, routed, cx);
         }
-        let Done { reply, last_change, .. } = self.execute_on_store(replica, origin, routed, writer, cx);
+        let before = replica.last().sequence;
+        let Done { reply, last_change, changes, .. } = self.execute_on_store(replica, origin, routed, writer, cx);
         if let Some(sequence) = last_change {
+            // `SMOVE` removes and adds: a copy must not take over with one of the two (rule W11, batches).
+            if changes > 1 && !mutant!("copy_gets_a_part_of_a_command") {
+                replica.mark_atomic_since(before);
+            }
             cx.shared.outboxes.mark_copies_of(replica, cx.effects);
             if command.access == Access::Read && mutant!("miss_is_answered_before_a_copy_knows_of_it")
                 || command.name == "del" && mutant!("deletion_is_answered_before_a_copy_knows_of_it")
@@ -299,16 +311,17 @@ impl Requests {
         protection.count(&rules, &done);
         cx.effects.work += done.work;
         if done.changes.is_empty() {
-            return Done { reply, last_change: None, written: 0 };
+            return Done::unchanged(reply);
         }
         if let Some(reply) = done.changes.iter().find_map(|change| too_new(change, cx.shared)) {
-            return Done { reply, last_change: None, written: 0 };
+            return Done::unchanged(reply);
         }
         let written = done.changes.iter().map(Change::value_len).sum();
         cx.effects.work += written / 4;
+        let changes = done.changes.len();
         let sequence = partitions.apply_within_budget(replica, done.changes, random);
         self.mirrors.tell_of_change(routed, cx);
-        Done { reply, last_change: Some(sequence), written }
+        Done { reply, last_change: Some(sequence), changes, written }
     }
 }
 

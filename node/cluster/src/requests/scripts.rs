@@ -30,7 +30,7 @@ impl Requests {
         cx: &mut CallContext<'_>,
     ) -> Option<Reply> {
         let before = replica.last().sequence;
-        match self.run_script(replica, origin, routed, &mut Allowance::new(cx), cx) {
+        match self.run_script(replica, origin, routed, &mut Allowance::new(routed.args, cx), cx) {
             Err(reason) => Some(reason),
             Ok(reply) if replica.last().sequence == before && routed.command.access == Access::Read => {
                 cx.shared.outboxes.mark_copies_of(replica, cx.effects);

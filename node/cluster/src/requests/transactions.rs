@@ -2,7 +2,7 @@
 
 use mizuya_store::{
     commands::{
-        Access, command_table, script,
+        Access, Args, command_table, script,
         transaction::{self, MAX_PROCESSED_BYTES, MAX_READ_BYTES, MAX_WORK},
     },
     entries::mix,
@@ -15,23 +15,30 @@ use crate::{call::CallContext, origin::Origin, replica::Replica};
 
 /// What a transaction or script has used so far. Other clients of the partition wait for it (rule M3, short work).
 pub(super) struct Allowance {
-    /// Of replies and rewritten values.
-    bytes: usize,
+    reply_bytes: usize,
+    written_bytes: usize,
+    /// As many as the request has may be written without counting: the client's own values are in memory already.
+    request_bytes: usize,
     work_before: usize,
 }
 
 impl Allowance {
-    pub(super) fn new(cx: &CallContext<'_>) -> Self {
-        Self { bytes: 0, work_before: cx.effects.work }
+    pub(super) fn new(request: &Args<'_>, cx: &CallContext<'_>) -> Self {
+        Self { reply_bytes: 0, written_bytes: 0, request_bytes: size(request), work_before: cx.effects.work }
     }
 
     fn add_reply(&mut self, reply: &Reply) {
-        self.bytes += reply.size_hint();
+        self.reply_bytes += reply.size_hint();
     }
 
     fn is_used_up(&self, cx: &CallContext<'_>) -> bool {
-        self.bytes > MAX_PROCESSED_BYTES || cx.effects.work - self.work_before > MAX_WORK
+        let bytes = self.reply_bytes + self.written_bytes.saturating_sub(self.request_bytes);
+        bytes > MAX_PROCESSED_BYTES || cx.effects.work - self.work_before > MAX_WORK
     }
+}
+
+fn size(args: &Args<'_>) -> usize {
+    args.iter().map(|arg| arg.len()).sum()
 }
 
 impl Requests {
@@ -59,12 +66,12 @@ impl Requests {
         if !watched.is_empty() {
             replica.begin_undoable();
         }
-        let mut allowance = Allowance::new(cx);
+        let mut allowance = Allowance::new(routed.args, cx);
         let mut replies = Vec::with_capacity(commands.len());
         for (command, args) in &commands {
             let one = RoutedCommand { command, args, hint: None, ..routed };
             let reply = self.execute_in_transaction(replica, origin, one, &mut allowance, cx);
-            let Some(reply) = reply.filter(|_| !only_reads || allowance.bytes <= MAX_READ_BYTES) else { break };
+            let Some(reply) = reply.filter(|_| !only_reads || allowance.reply_bytes <= MAX_READ_BYTES) else { break };
             replies.push(reply);
         }
         if replies.len() < commands.len() && !watched.is_empty() {
@@ -113,8 +120,10 @@ impl Requests {
         }
         let hint = cx.shared.partitions.hint_for(command, routed.database, args);
         let done = self.execute_on_store(replica, origin, RoutedCommand { hint, ..routed }, None, cx);
-        let sent: usize = args.iter().map(|arg| arg.len()).sum();
-        allowance.bytes += done.written.saturating_sub(sent);
+        if done.last_change.is_some() {
+            // Keys take memory, too.
+            allowance.written_bytes += done.written.max(size(args));
+        }
         allowance.add_reply(&done.reply);
         Some(done.reply)
     }
