@@ -95,3 +95,18 @@ fn fields_expire_only_once_all_members_know_how_and_then_an_older_node_stays_out
     assert_eq!(cluster.nodes.topology().unwrap().live().count(), 2);
     assert!(cluster.trace().contains("the cache has hashes whose fields expire"), "{}", cluster.trace());
 }
+
+/// Rule T12, protocol versions.
+#[test]
+fn a_node_that_knows_no_collections_is_refused_by_name_once_there_are_some() {
+    let mut cluster = Cluster::of_this_release(ClusterSpec::THREE_NODES, 831);
+    assert_eq!(cluster.ask(0, "SADD set member"), Reply::Integer(1));
+    cluster.run_for(3000);
+    cluster.newest_protocol = Some(ProtocolRange::SHORT_CURSORS);
+    let name = cluster.nodes.processes().nth(2).unwrap().node.config().identity.name.clone();
+    cluster.crash(2);
+    cluster.run_for(20_000);
+    assert_eq!(cluster.nodes.topology().unwrap().live().count(), 2);
+    let refusal = format!("the cache has hashes, sets or lists, which the release of {name} doesn't know");
+    assert!(cluster.trace().contains(&refusal), "{}", cluster.trace());
+}

@@ -200,7 +200,7 @@ impl Clients {
         self.ledger.operations += 1;
         let key = EntryKey { map: 0, key: id.0 };
         let request = Request { client, via: via(nodes, host), key, kind: Kind::Registers(vec![id]), sent: world.now };
-        self.send(request, registers::partition(id.0), registers::args(id.0, command), world, nodes);
+        self.send(request, registers::partition(id.0), self.registers.request(id, command), world, nodes);
     }
 
     /// Sends several commands, whether earlier ones are answered or not.

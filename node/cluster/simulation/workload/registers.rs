@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, ops::Range};
 
 use bytes::Bytes;
 use mizuya_store::{
+    commands::{borrow_args, copy_args, transaction},
     partition::{Partition, partition_of},
     resp::Reply,
 };
@@ -174,6 +175,19 @@ impl Registers {
         &mut self.keys.get_mut(&key).expect("the key of an operation")[index]
     }
 
+    /// The arguments of an operation. Where all members know how, some writes are sent as a script or as a transaction.
+    pub(super) fn request(&self, (key, index): OperationId, command: Command) -> Vec<Bytes> {
+        const SCRIPT: &[u8] = b"return redis.call(ARGV[1], KEYS[1], unpack(ARGV, 2))";
+        let args = args(key, command);
+        let args = borrow_args(&args);
+        match index % 4 {
+            _ if !self.has_hashes || command == Command::Get => copy_args(&args),
+            0 => copy_args(&[&[b"EVAL", SCRIPT, b"1", args[1], args[0]], &args[2..]].concat()),
+            1 => transaction::request_for(&[], &[&args]),
+            _ => copy_args(&args),
+        }
+    }
+
     /// The answer to a command for these keys.
     pub(super) fn complete(&mut self, ids: &[OperationId], now: u64, reply: &Reply) {
         for (at, id) in ids.iter().enumerate() {
@@ -188,6 +202,10 @@ impl Registers {
                         Some(i64::from(matches!(keys, Reply::Array(keys) if keys.contains(&name))))
                     })
                 }
+                // Of a transaction.
+                (_, Reply::Array(replies)) if replies.len() == 1 => return self.complete(ids, now, &replies[0]),
+                // Of a script.
+                (Command::Set(_), Reply::Status(status)) if status == "OK" => None,
                 // The number of new fields.
                 (Command::Set(_), Reply::Integer(0 | 1)) if FIELDS.contains(&id.0) => None,
                 (command, reply) => answer(command, reply),
@@ -220,7 +238,7 @@ fn keys_beside(key: u32) -> impl Iterator<Item = u32> {
     PAIRS.filter(move |other| partition(*other) == partition(key))
 }
 
-pub(super) fn args(key: u32, command: Command) -> Vec<Bytes> {
+fn args(key: u32, command: Command) -> Vec<Bytes> {
     let word = |text: &'static str| Bytes::from_static(text.as_bytes());
     let number = |value: i64| Bytes::from(value.to_string());
     if FIELDS.contains(&key) {

@@ -158,7 +158,8 @@ fn keys_with_a_limit_make_room_for_each_other_only() {
     let write = |net: &mut Net, count: usize| {
         for number in 0..count {
             let partition = Partition(number as u16 % PARTITIONS);
-            net.call(0, partition, &["SET", &format!("noisy:{number}"), &value]);
+            let key = format!("noisy:{number}");
+            net.call(0, partition, &[if number % 2 == 0 { "SET" } else { "SADD" }, &key, &value]);
         }
     };
     let noisy = |net: &Net| net.nodes[0].0.bytes() - others;
