@@ -844,11 +844,14 @@ impl Store {
     /// The victim, or another one of its bucket if it is to go last. The newest entry may have been written just now.
     fn not_last(&self, victim: Location, eviction: Eviction) -> Option<Location> {
         let is_volatile = eviction == Eviction::VolatileLru;
+        let has_rules = is_volatile || self.groups.any_is_last();
         let is_last = |entry: &EntryBox| {
-            is_volatile && entry.deadline().is_none()
-                || self.groups.evicts_last(self.maps.name(entry.map()), entry.key())
+            let map = self.maps.name(entry.map());
+            // Nodes run a loaded script from their own memory, so its entry looks unused.
+            (is_volatile || map == SCRIPTS) && entry.deadline().is_none()
+                || has_rules && self.groups.evicts_last(map, entry.key())
         };
-        if !(is_volatile || self.groups.any_is_last()) || !self.table.at(victim).is_some_and(is_last) {
+        if !self.table.at(victim).is_some_and(is_last) {
             return Some(victim);
         }
         let (_, entries) = self.table.bucket(victim.bucket).split_last()?;

@@ -450,6 +450,18 @@ fn entries_that_are_to_be_evicted_last_stay_until_there_are_hardly_any_others() 
 
 #[test]
 #[cfg_attr(miri, ignore = "minutes of steps")]
+fn a_loaded_script_is_evicted_last() {
+    let mut store = Store::new(2);
+    store.apply(&put("\0scripts", "loaded", "return 1", None), version(0));
+    for key in 0..2000 {
+        store.apply(&put("m", &format!("n{key}"), "v", None), version(0));
+    }
+    store.evict(u64::MAX, Eviction::Auto, 7, |_, _| ());
+    assert!(store.map_len(SCRIPTS) == 1 && store.len() < 100, "{} entries are left", store.len());
+}
+
+#[test]
+#[cfg_attr(miri, ignore = "minutes of steps")]
 fn recently_used_entries_stay() {
     for how in [Eviction::Auto, Eviction::Lru, Eviction::Lfu] {
         let mut store = full();
