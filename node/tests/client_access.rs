@@ -85,6 +85,9 @@ async fn a_script_may_do_what_its_user_may() {
             "EVAL \"#!permissions ~* +@all\\nreturn redis.call('GET', '{1}b')\" 1 app:{1}a",
             "-ERR Error compiling script",
         ),
+        // On a thread of its own.
+        ("EVAL \"return redis.call('GET', '{1}b')\" 0", no_key),
+        ("EVAL \"return redis.call('SUNION', 'app:a', '{1}b')\" 0", no_key),
         ("AUTH two", "+OK"),
         ("EVAL \"return redis.call('DEL', '{1}b')\" 1 app:{1}a", ":1"),
     ] {

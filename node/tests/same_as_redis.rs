@@ -174,6 +174,31 @@ async fn a_script_that_was_loaded_through_one_node_runs_through_all() {
     assert_eq!(clients[0].ask("DBSIZE").await, b":49\r\n");
 }
 
+#[tokio::test]
+async fn a_loaded_script_is_known_after_all_nodes_were_replaced() {
+    let mut nodes = Nodes::new(3).started().await;
+    let loaded = connect(&nodes, 1).ask(&parse("SCRIPT LOAD \"return 7\""));
+    let name = loaded[0].text.rsplit("\\n").next().unwrap();
+    for member in 1..=3 {
+        nodes.terminate(member);
+        nodes.restarted_by_itself(member).await;
+        nodes.whole(member, 3).await;
+    }
+    for member in 1..=3 {
+        assert_eq!(connect(&nodes, member).ask(&parse(&format!("EVALSHA {name} 1 key")))[0].text, ":7");
+    }
+}
+
+#[tokio::test]
+async fn what_a_cache_leaves_out_is_refused_with_advice() {
+    let nodes = Nodes::new(1).started().await;
+    for (line, advice) in [("XADD s * f v", "use a queue"), ("BLPOP l 0", "use a queue"), ("FUNCTION LIST", "use EVAL")]
+    {
+        let reply = connect(&nodes, 1).ask(&parse(line)).remove(0);
+        assert!(reply.text.starts_with("-ERR unknown command") && reply.text.contains(advice), "{reply:?}");
+    }
+}
+
 /// What random commands rarely do.
 const SEQUENCES: &str = "
 RPUSH {l}1 a b c d e f g

@@ -79,6 +79,32 @@ pub(super) async fn read_whole(target: &Target, collection: Collection) -> Resul
     ended
 }
 
+/// The node of each client reads the sources from their partitions, and writes the result to a third one.
+pub(super) async fn combinations(target: &Target) -> Result<()> {
+    Collection::SortedSet.build(target, b"scores").await?;
+    let union = command(&[b"ZUNIONSTORE", b"union", b"2", b"scores", b"no scores"]);
+    let ended = all_at_once(target, &union, &format!(":{HUGE}\r\n")).await;
+    delete(target, b"scores").await?;
+    delete(target, b"union").await?;
+    ended
+}
+
+pub(super) async fn copies(target: &Target) -> Result<()> {
+    let set = command(&[b"SET", b"original", &vec![b'x'; target.long_value]]);
+    RawClient::open(target.addresses[0]).await?.expect(&set, "+OK\r\n").await?;
+    let ended = all_at_once(target, b"COPY original duplicate REPLACE\r\n", ":1\r\n").await;
+    delete(target, b"original").await?;
+    delete(target, b"duplicate").await?;
+    ended
+}
+
+/// 60 clients send the same command.
+async fn all_at_once(target: &Target, command: &[u8], reply: &str) -> Result<()> {
+    let mut clients = RawClient::open_many(&target.addresses, 60).await?;
+    let replies = try_join_all(clients.iter_mut().map(|client| client.expect(command, reply)));
+    timeout(WORK_LIMIT, replies).await.context("the commands don't end")?.map(drop)
+}
+
 /// Replies can share the bytes of a long string, but each reply with a collection has its own.
 pub(super) async fn unread_replies(target: &Target) -> Result<()> {
     Collection::Hash.build(target, b"unread").await?;

@@ -100,6 +100,11 @@ pub(super) const ALL: &[Attack] = &[
         run: |target| collections::endless_growth(target).boxed(),
     },
     Attack {
+        name: "two slots: 60 clients combine sorted sets of 100,000 members",
+        run: |target| collections::combinations(target).boxed(),
+    },
+    Attack { name: "two slots: 60 clients copy a long value", run: |target| collections::copies(target).boxed() },
+    Attack {
         name: "scripts: endless loops, with a key",
         run: |target| collections::scripts(target, collections::ENDLESS, ScriptKeys::One).boxed(),
     },

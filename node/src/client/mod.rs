@@ -10,8 +10,8 @@
 //! 4. [`commands`] answers the others, which are about the connection or the whole server.
 //! 5. [`reply_queue`] holds replies until all earlier ones are there. [`long_reply`] passes on what other members hold for a
 //!    client, piece by piece.
-//! 6. [`walk`] takes commands from one partition to the next that can't ask all at once. [`moving`] is one of them. [`scripts`] finds the texts of scripts,
-//!    and [`script_thread`] runs those that use several partitions.
+//! 6. [`walk`] drives commands that take several steps, such as `SCAN`. [`cross_slot`] has `RENAME`, `SUNION` and the like between partitions.
+//!    [`scripts`] finds the texts of scripts, and [`script_thread`] runs those that use several partitions.
 //!
 //! [`access`] decides who may connect and which commands a user may send. [`draining`] is how a connection ends when the node
 //! closes it, and [`balance`] closes some so that clients go to other nodes.
@@ -21,10 +21,10 @@ pub(crate) mod balance;
 mod clients;
 mod commands;
 mod connection;
+mod cross_slot;
 mod draining;
 mod listener;
 mod long_reply;
-mod moving;
 mod port;
 mod reply_queue;
 mod script_thread;

@@ -6,15 +6,15 @@ use std::{
 };
 
 use bytes::Bytes;
-use mizuya_cluster::{effects::Effects, origin::RequestId};
+use mizuya_cluster::origin::RequestId;
 use mizuya_script::{Call, Limits, Timer};
 use mizuya_store::{
-    commands::{Args, Database, borrow_args, command_table::Command, script, transaction::only_partition},
+    commands::{Args, Database, borrow_args, command_table::Command, script},
     resp::Reply,
 };
 use tokio::{runtime::Handle, sync::Semaphore, task::spawn_blocking};
 
-use super::{access::authorize_script, moving::MoveSteps};
+use super::{access::authorize_script, cross_slot};
 use crate::engine::{Engine, local_client::LocalClient};
 
 const MAX_TIME: Duration = Duration::from_secs(5);
@@ -38,7 +38,7 @@ pub(super) fn run(
         let runtime = Handle::current();
         let running = spawn_blocking(move || run_here(&client, &runtime, command, &borrow_args(&args), database));
         let reply = running.await.unwrap_or_else(|error| Reply::error(format!("ERR the script failed: {error}")));
-        engine.apply(Effects { replies: vec![(request_id, reply)], ..Effects::default() });
+        engine.answer(request_id, reply);
     });
 }
 
@@ -59,24 +59,9 @@ fn run_here(client: &LocalClient, runtime: &Handle, runs: &Command, args: &Args<
         }
         let authorize: script::Authorize = authorize_script;
         Ok(match script::command(request.permissions, runs, args, Some(&authorize)) {
-            Ok(command) => runtime.block_on(execute(client, database, command, args)),
+            Ok(command) => runtime.block_on(cross_slot::execute(client, database, command, args)),
             Err(error) => error,
         })
     });
     ran.result.unwrap_or_else(|reason| reason)
-}
-
-async fn execute(client: &LocalClient, database: Database, command: &'static Command, args: &Args<'_>) -> Reply {
-    let partitions = client.engine().partitions();
-    let moves = command.moves_value() && only_partition(command, args, partitions).is_none();
-    let Some(mut steps) = moves.then(|| MoveSteps::parse(args)).flatten() else {
-        return client.execute(database, command, args).await;
-    };
-    loop {
-        let step = steps.next_step(partitions);
-        let reply = client.call_database(database, step.command, step.partition, &borrow_args(&step.args)).await;
-        if let Some(reply) = steps.on_reply(reply) {
-            return reply;
-        }
-    }
 }

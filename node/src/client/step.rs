@@ -19,4 +19,6 @@ pub(super) enum StepKind {
     AboutScripts,
     /// A script, on a thread of its own.
     ScriptThread,
+    /// A command about several partitions, in a task of its own.
+    CrossSlot,
 }

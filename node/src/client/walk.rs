@@ -3,13 +3,17 @@
 //! Nobody knows in advance which partitions they visit. So such a command begins when the earlier ones of its connection are answered, and
 //! later ones wait for it (rule F2, order of commands). Otherwise `RENAME a b` and `GET b` in one pipeline would find nothing.
 
+use bytes::Bytes;
 use mizuya_store::{
-    commands::{command_table, scan::ClusterScan},
+    commands::{
+        command_table::{self, Command},
+        scan::ClusterScan,
+    },
+    partition::Partition,
     resp::Reply,
 };
 
 use super::{
-    moving::MoveSteps,
     scripts::{ScriptCall, ScriptControl, Scripts},
     step::{Step, StepKind},
     transaction_steps::{FirstPart, WatchSteps},
@@ -24,8 +28,8 @@ pub(super) enum Walk {
     ScriptControl(ScriptControl),
     Watch(WatchSteps),
     Transaction(FirstPart),
-    /// `RENAME` and the like, between partitions.
-    Move(MoveSteps),
+    /// See [`cross_slot`](super::cross_slot).
+    CrossSlot(&'static Command, Vec<Bytes>),
 }
 
 impl Walk {
@@ -45,7 +49,9 @@ impl Walk {
             Self::ScriptControl(control) => vec![control.next_step(partitions)],
             Self::Watch(steps) => vec![steps.next_step(partitions)],
             Self::Transaction(part) => vec![part.next_step(partitions)],
-            Self::Move(steps) => vec![steps.next_step(partitions)],
+            Self::CrossSlot(command, args) => {
+                vec![Step { command, partition: Partition(0), args: args.clone(), kind: StepKind::CrossSlot }]
+            }
         }
     }
 
@@ -58,7 +64,7 @@ impl Walk {
             Self::ScriptControl(control) => control.on_reply(replies.pop()?),
             Self::Watch(steps) => steps.on_reply(replies.pop()?),
             Self::Transaction(part) => part.on_reply(replies.pop()?, scripts),
-            Self::Move(steps) => steps.on_reply(replies.pop()?),
+            Self::CrossSlot(..) => replies.pop(),
         }
     }
 
@@ -70,7 +76,7 @@ impl Walk {
     /// About how many bytes of the client's request it keeps.
     pub(super) fn request_bytes(&self) -> usize {
         match self {
-            Self::Script(call) => call.args.iter().map(bytes::Bytes::len).sum(),
+            Self::Script(ScriptCall { args, .. }) | Self::CrossSlot(_, args) => args.iter().map(Bytes::len).sum(),
             Self::Transaction(part) => part.remaining.commands.bytes(),
             _ => 0,
         }

@@ -75,12 +75,13 @@ impl LocalClient {
         self.call_database(Database::default(), command, partition, &with_name).await
     }
 
-    /// Executes any command, wherever its keys are, as a client's session does.
+    /// Executes a command in the partitions of its keys, as a client's session does.
     pub(crate) async fn execute(&self, database: Database, command: &'static Command, args: &Args<'_>) -> Reply {
         let partitions = self.engine.partitions();
         match commands::route(command, args, partitions) {
             Err(error) => error,
             Ok(Route::Connection | Route::Script) => Reply::error("ERR this command isn't about keys"),
+            Ok(Route::CrossSlot(_)) => Reply::error("ERR this command needs keys of one slot"),
             Ok(Route::Partition(partition)) => self.call_database(database, command, partition, args).await,
             Ok(Route::Split(parts, merge)) => {
                 let calls =

@@ -187,6 +187,11 @@ impl Engine {
         self.call(|node, _, _, effects| node.fetch_reply(id, bytes, effects));
     }
 
+    /// Answers a request that a task of this node has executed.
+    pub(crate) fn answer(&self, request_id: RequestId, reply: Reply) {
+        self.apply(Effects { replies: vec![(request_id, reply)], ..Effects::default() });
+    }
+
     /// Drops replies that this node holds for others, if they are many.
     pub(crate) fn drop_held_replies(&self) {
         self.call(|node, _, _, effects| node.drop_held_replies(effects));

@@ -12,7 +12,6 @@ const HEADER: &str = "| command | keys | ACL categories | notes |\n|---|---|---|
 fn note(command: &Command) -> &'static str {
     match command.name {
         "acl" => "Users are changed in the CacheCluster: see [security](security.md).",
-        "copy" => "Within one database.",
         "dm.del" | "dm.get" | "dm.put" => "For [Olric's clients](migration.md#from-olric).",
         "dump" | "restore" => "The format is not that of Redis.",
         "eval" | "eval_ro" | "evalsha" | "evalsha_ro" | "script" => "See [scripts](#scripts).",
@@ -21,13 +20,15 @@ fn note(command: &Command) -> &'static str {
         "hexpire" | "hexpireat" | "hexpiretime" | "hgetdel" | "hgetex" | "hpersist" | "hpexpire" | "hpexpireat"
         | "hpexpiretime" | "hpttl" | "hsetex" | "httl" => "As in Redis 8.",
         "hrandfield" | "srandmember" | "zrandmember" => "A negative count goes down to -10,000.",
-        "info" => "About the node that answers. Fields with `mizuya_cluster_` are sums over all nodes.",
+        "info" => {
+            "About the node that answers: `db0` counts its keys of all databases. Fields with `mizuya_cluster_` are sums over all nodes."
+        }
         "invalidate" | "invalidateprefix" | "invalidatetag" => {
             "Not in Redis: see [invalidation](invalidation.md). For all databases."
         }
         "keys" => "Replies with up to 32 MiB. Other clients get their turn meanwhile.",
         "publish" => "Replies 0, because nobody can subscribe.",
-        "rename" | "renamenx" => "Between slots, both keys have the value for a moment.",
+        _ if command.spans_slots_in_steps() => "See [several keys](#several-keys).",
         "select" => "0 to 15.",
         "set" => "Also takes [`TAGS`](invalidation.md#keys-that-depend-on-several-things-tags).",
         _ => "",

@@ -143,6 +143,9 @@ def operations_on_several_sets():
     assert cache.sinter("odd", "prime") == {3, 5}
     assert cache.sdiff("odd", "prime") == {1, 9}
     assert cache.sunion("odd", "prime") == {1, 2, 3, 5, 9}
+    assert cache.sinterstore("both", "odd", "prime") == 2
+    assert cache.smove("odd", "both", 9)
+    assert cache.smembers("both") == {3, 5, 9}
 
 
 @check

@@ -133,6 +133,11 @@ impl Protection {
         }
     }
 
+    /// For a command that runs outside of the partitions.
+    pub fn shared_rules(&self) -> Arc<Rules> {
+        self.rules.load_full()
+    }
+
     /// Whether [`Self::read_delay`] has to be asked.
     #[inline]
     pub fn delays_reads(&self) -> bool {

@@ -14,8 +14,8 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use mizuya_store::{
-    commands::{Database, command_table::Command, script},
-    resp::{Protocol, Reply, integer},
+    commands::{Database, command_table::Command, parse_database, script},
+    resp::{Protocol, Reply},
 };
 
 use super::{
@@ -101,20 +101,13 @@ fn ping(args: &[Bytes]) -> Reply {
 
 /// SELECT index
 fn select(args: &[Bytes], context: &mut CommandContext<'_>) -> Reply {
-    let database = match integer::parse(&args[1]).map(i32::try_from) {
-        None => return Reply::error("ERR value is not an integer or out of range"),
-        Some(Err(_)) => {
-            return Reply::error(format!(
-                "ERR value is out of range, value must between {} and {}",
-                i32::MIN,
-                i32::MAX
-            ));
+    match parse_database(&args[1]) {
+        Ok(database) => {
+            context.select(database);
+            Reply::OK
         }
-        Some(Ok(number)) => u8::try_from(number).ok().and_then(Database::new),
-    };
-    let Some(database) = database else { return Reply::error("ERR DB index is out of range") };
-    context.select(database);
-    Reply::OK
+        Err(error) => error,
+    }
 }
 
 /// The name of the subcommand in lower case; empty if there is none.

@@ -20,7 +20,6 @@ use crate::{
     client::{
         commands::{self as connection_commands, CommandContext},
         long_reply::PartReply,
-        moving::MoveSteps,
         reply_queue::{Parts, SLOW_COMMAND_WEIGHT},
         walk::Walk,
     },
@@ -40,10 +39,6 @@ impl Session {
             return Outcome::Accepted;
         }
         match commands::route(command, args, self.port.engine.partitions()) {
-            Err(_) if command.moves_value() => match MoveSteps::parse(args) {
-                Some(steps) => return self.begin_walk(batch, Walk::Move(steps)),
-                None => self.answer(Reply::error("ERR syntax error")),
-            },
             Err(error) => self.answer(error),
             Ok(Route::Connection) if is_control(command) => self.control_transaction(batch, command, args),
             Ok(Route::Connection) if command.name == "script" => return self.control_scripts(batch, args),
@@ -75,6 +70,7 @@ impl Session {
                 scan.set_form(self.port.engine.node().cursor_form());
                 return self.begin_walk(batch, Walk::Scan(scan));
             }
+            Ok(Route::CrossSlot(_)) => return self.begin_walk(batch, Walk::CrossSlot(command, copy_args(args))),
             Ok(Route::Script) => return self.execute_script(batch, command, args),
         }
         Outcome::Accepted

@@ -9,7 +9,7 @@ use mizuya_store::{
 use super::{Outcome, Session, transactions::TransactionPart};
 use crate::{
     client::{
-        script_thread,
+        cross_slot, script_thread,
         step::{Step, StepKind},
         walk::Walk,
     },
@@ -98,6 +98,10 @@ impl Session {
         let database = match kind {
             StepKind::ScriptThread => {
                 script_thread::run(self.port.engine.clone(), request_id, command, args, database);
+                return None;
+            }
+            StepKind::CrossSlot => {
+                cross_slot::spawn(self.port.engine.clone(), request_id, command, args, database);
                 return None;
             }
             StepKind::AboutScripts => Database::SCRIPTS,

@@ -17,13 +17,13 @@ const MAX_COMBINED_BYTES: usize = 256 << 20;
 /// See [`Outcome::work`](super::Outcome::work).
 const BITS_PER_WORK: usize = 32;
 
-fn offset(arg: &[u8]) -> Result<usize, Reply> {
+pub(super) fn offset(arg: &[u8]) -> Result<usize, Reply> {
     let offset = integer::parse(arg).and_then(|offset| usize::try_from(offset).ok());
     let error = || Reply::error("ERR bit offset is not an integer or out of range");
     offset.filter(|offset| *offset <= MAX_OFFSET).ok_or_else(error)
 }
 
-fn is_set(value: &[u8], bit: usize) -> bool {
+pub(super) fn is_set(value: &[u8], bit: usize) -> bool {
     value.get(bit / 8).is_some_and(|byte| byte & (0x80 >> (bit % 8)) != 0)
 }
 

@@ -161,6 +161,14 @@ impl<'a> CommandCall<'a, '_> {
         self.hint = None;
     }
 
+    pub(super) fn in_database<T>(&mut self, database: Database, run: impl FnOnce(&mut Self) -> T) -> T {
+        let selected = self.database;
+        self.select_database(database);
+        let result = run(self);
+        self.select_database(selected);
+        result
+    }
+
     /// An argument; 0 is the command's name. Empty if there is none, which the command's arity rules out.
     pub(super) fn arg(&self, index: usize) -> &'a [u8] {
         self.args.get(index).copied().unwrap_or_default()
@@ -352,16 +360,24 @@ impl<'a> CommandCall<'a, '_> {
         }
     }
 
-    /// Gives another key the value, tags and deadline of this one.
-    pub(super) fn copy(&mut self, source: &'a [u8], found: StoredValue, target: &'a [u8]) -> Result<(), Reply> {
+    /// Gives a key of this or another database the value, tags and deadline of `source`.
+    pub(super) fn copy(
+        &mut self,
+        source: &'a [u8],
+        found: StoredValue,
+        database: Database,
+        target: &'a [u8],
+    ) -> Result<(), Reply> {
         match found.data {
-            StoredData::String(value) => self.put(target, found.tags, value, found.expires),
+            StoredData::String(value) => {
+                self.in_database(database, |call| call.put(target, found.tags, value, found.expires));
+            }
             StoredData::Collection { kind, .. } => {
                 let Some(found) = self.collection_to_change(source, kind)? else { return Ok(()) };
                 check_elements_at_once(found.elements.len())?;
-                let elements = found.elements.to_packed();
+                let edit = CollectionEdit { kind, base: None, elements: found.elements.to_packed() };
                 let expires = found.state.expires;
-                self.edit_until(target, CollectionEdit { kind, base: None, elements }, expires);
+                self.in_database(database, |call| call.edit_until(target, edit, expires));
             }
         }
         Ok(())

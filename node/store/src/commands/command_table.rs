@@ -7,9 +7,8 @@
 use std::ptr;
 
 use super::{
-    Access, Args, bits, call::Handler, combined_scores, dump, errors, expiry, field_expiry, hashes, keys, lists,
-    merge::ResponsePolicy, name_index::NameIndex, named_maps, numbers, refill, scan, sets, sets::Combination,
-    sorted_sets, strings,
+    Access, Args, bit_fields, bits, call::Handler, combined_scores, dump, errors, expiry, field_expiry, hashes, keys,
+    lists, merge::ResponsePolicy, name_index::NameIndex, named_maps, numbers, refill, scan, sets, sorted_sets, strings,
 };
 use crate::resp::{Reply, integer};
 
@@ -89,8 +88,8 @@ pub(super) enum RequestPolicy {
     Connection,
     /// The partition of its key.
     SingleKey(Handler),
-    /// The partition of all its keys.
-    OnePartition(Handler),
+    /// The partition of all its keys, if they are in one.
+    OnePartition(Handler, CrossSlot),
     /// The partitions of its keys.
     EachKey(Handler, ResponsePolicy),
     /// All of them.
@@ -99,6 +98,24 @@ pub(super) enum RequestPolicy {
     Scan(Handler),
     /// The partition of its keys, if it has any. It runs other commands there.
     Script,
+}
+
+/// What a command that can't be split by key does if its keys are in several partitions (rule C3, several keys).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CrossSlot {
+    /// It gets the error `CROSSSLOT`, because it is of no use unless it is atomic.
+    Refuse,
+    /// `SUNION`, `ZINTERSTORE` and the like run on copies of their sources.
+    Combine,
+    /// `RENAME` and `RENAMENX`.
+    Rename,
+    Copy,
+    /// `SMOVE`.
+    MoveMember,
+    /// `LMOVE` and `RPOPLPUSH`.
+    MoveItem,
+    /// `LMPOP` and `ZMPOP`.
+    PopFirst,
 }
 
 impl Command {
@@ -134,7 +151,7 @@ impl Command {
     /// Whether the node of the client passes a partition's reply on without looking into it, so that a long one can go in pieces.
     pub fn has_plain_reply(&self) -> bool {
         match self.request_policy {
-            RequestPolicy::SingleKey(_) | RequestPolicy::OnePartition(_) => self.name != "restore",
+            RequestPolicy::SingleKey(_) | RequestPolicy::OnePartition(..) => self.name != "restore",
             _ => self.category == "string",
         }
     }
@@ -150,9 +167,9 @@ impl Command {
         ptr::eq(self, &raw const ALL[WATCH])
     }
 
-    /// Whether it gives a key's value to another one, which may be in another partition.
-    pub fn moves_value(&self) -> bool {
-        matches!(self.name, "copy" | "rename" | "renamenx")
+    /// Whether it becomes several commands if its keys are in several partitions: see [`CrossSlot`].
+    pub fn spans_slots_in_steps(&self) -> bool {
+        matches!(self.request_policy, RequestPolicy::OnePartition(_, cross_slot) if cross_slot != CrossSlot::Refuse)
     }
 
     /// Whether this is `EVAL` or a relative.
@@ -175,7 +192,7 @@ impl Command {
     /// Whether it works on the keys that it names, and on no others.
     pub fn concerns_keys(&self) -> bool {
         use RequestPolicy::{EachKey, OnePartition, SingleKey};
-        matches!(self.request_policy, SingleKey(_) | OnePartition(_) | EachKey(..))
+        matches!(self.request_policy, SingleKey(_) | OnePartition(..) | EachKey(..))
     }
 
     /// How it behaves in a cluster, for the documentation.
@@ -183,9 +200,10 @@ impl Command {
         match self.request_policy {
             RequestPolicy::Connection => "none",
             RequestPolicy::SingleKey(_) => "one",
-            RequestPolicy::OnePartition(_) if !self.moves_value() => "of one slot",
+            RequestPolicy::OnePartition(..) if self.keys == SECOND_IS_KEY => "one",
+            RequestPolicy::OnePartition(_, CrossSlot::Refuse) => "of one slot",
             RequestPolicy::EachKey(..) if self.is_watch() => "of one slot",
-            RequestPolicy::OnePartition(_) | RequestPolicy::EachKey(..) | RequestPolicy::Script => "any",
+            RequestPolicy::OnePartition(..) | RequestPolicy::EachKey(..) | RequestPolicy::Script => "any",
             RequestPolicy::AllPartitions(..) | RequestPolicy::Scan(_) => "all",
         }
     }
@@ -248,13 +266,13 @@ impl Command {
     /// length is data.
     pub fn key_access(&self, args: &Args<'_>) -> KeyAccess {
         let reads = match self.name {
-            "exists" | "hexists" | "hlen" | "hstrlen" | "llen" | "scard" | "sismember" | "strlen" | "touch"
-            | "type" | "zcard" => false,
-            "bitop" | "copy" | "decr" | "decrby" | "getdel" | "getex" | "getset" | "hgetdel" | "hgetex" | "hincrby"
-            | "hincrbyfloat" | "incr" | "incrby" | "incrbyfloat" | "lmove" | "lmpop" | "lpop" | "rename"
-            | "renamenx" | "rpop" | "rpoplpush" | "sdiffstore" | "setbit" | "sinterstore" | "smove" | "spop"
-            | "sunionstore" | "zdiffstore" | "zincrby" | "zinterstore" | "zmpop" | "zpopmax" | "zpopmin"
-            | "zrangestore" | "zunionstore" => true,
+            "exists" | "hexists" | "hlen" | "hstrlen" | "llen" | "memory" | "scard" | "sismember" | "strlen"
+            | "touch" | "type" | "zcard" => false,
+            "bitfield" | "bitop" | "copy" | "decr" | "decrby" | "getdel" | "getex" | "getset" | "hgetdel"
+            | "hgetex" | "hincrby" | "hincrbyfloat" | "incr" | "incrby" | "incrbyfloat" | "lmove" | "lmpop"
+            | "lpop" | "move" | "rename" | "renamenx" | "rpop" | "rpoplpush" | "sdiffstore" | "setbit"
+            | "sinterstore" | "smove" | "spop" | "sunionstore" | "zdiffstore" | "zincrby" | "zinterstore" | "zmpop"
+            | "zpopmax" | "zpopmin" | "zrangestore" | "zunionstore" => true,
             // What it does is checked when it does it.
             "eval" | "evalsha" | "eval_ro" | "evalsha_ro" => return KeyAccess { reads: false, writes: false },
             "set" => {
@@ -381,8 +399,8 @@ const NO_KEYS: Keys = Keys { first: 0, last: 0, step: 0 };
 const ONE_KEY: Keys = Keys { first: 1, last: 1, step: 1 };
 const ALL_KEYS: Keys = Keys { first: 1, last: -1, step: 1 };
 const PAIRS: Keys = Keys { first: 1, last: -1, step: 2 };
-const MAP_AND_KEY: Keys = Keys { first: 2, last: 2, step: 1 };
-const MAP_AND_KEYS: Keys = Keys { first: 2, last: -1, step: 1 };
+const SECOND_IS_KEY: Keys = Keys { first: 2, last: 2, step: 1 };
+const KEYS_FROM_SECOND: Keys = Keys { first: 2, last: -1, step: 1 };
 
 type Flags = &'static [&'static str];
 
@@ -436,7 +454,7 @@ const fn of_key(name: &'static str, arity: i8, flags: Flags, category: &'static 
     Command { keys: ONE_KEY, request_policy, ..connection(name, arity, flags, category) }
 }
 
-/// A command about several keys that must be in one partition.
+/// A command about several keys that can't be split by key.
 const fn of_keys(
     name: &'static str,
     arity: i8,
@@ -444,14 +462,22 @@ const fn of_keys(
     category: &'static str,
     keys: Keys,
     handler: Handler,
+    cross_slot: CrossSlot,
 ) -> Command {
-    Command { keys, request_policy: RequestPolicy::OnePartition(handler), ..connection(name, arity, flags, category) }
+    let request_policy = RequestPolicy::OnePartition(handler, cross_slot);
+    Command { keys, request_policy, ..connection(name, arity, flags, category) }
 }
 
-/// `SUNION`, `SINTER` or `SDIFF`.
-const fn combine(name: &'static str, handler: Handler, how: Combination) -> Command {
-    let request_policy = RequestPolicy::EachKey(handler, ResponsePolicy::Combine(how));
-    Command { keys: ALL_KEYS, request_policy, ..connection(name, -2, READ, "set") }
+/// A command that computes something from its keys. If it writes, its first key is the destination.
+const fn combine(
+    name: &'static str,
+    arity: i8,
+    flags: Flags,
+    category: &'static str,
+    keys: Keys,
+    handler: Handler,
+) -> Command {
+    of_keys(name, arity, flags, category, keys, handler, CrossSlot::Combine)
 }
 
 const fn key(name: &'static str, arity: i8, flags: Flags, keys: Keys, policy: RequestPolicy) -> Command {
@@ -504,6 +530,7 @@ const SCRIPT: &[Subcommand] =
     &[sub("debug", 3), sub("exists", -3), sub("flush", -2), sub("help", 2), sub("kill", 2), sub("load", 3)];
 const SCRIPTS: Flags = &["noscript", "stale", "skip_monitor", "no_mandatory_keys", "movablekeys"];
 const READING_SCRIPTS: Flags = &["readonly", "noscript", "stale", "skip_monitor", "no_mandatory_keys", "movablekeys"];
+const MEMORY: &[Subcommand] = &[sub("help", 2), sub("usage", -3)];
 const CONFIG: &[Subcommand] = &[sub("get", -3), sub("help", 2)];
 
 /// A static, so that each command has one address by which [`Command`]s are compared.
@@ -531,21 +558,23 @@ const COMMANDS: &[Command] = &[
     string("append", 3, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::append)),
     connection("auth", -2, HANDSHAKE, "connection"),
     of_key("bitcount", -2, READ, "bitmap", bits::bit_count),
-    of_keys("bitop", -4, WRITE_MEMORY, "bitmap", MAP_AND_KEYS, bits::bit_op),
+    of_key("bitfield", -2, WRITE_MEMORY, "bitmap", bit_fields::bit_field),
+    of_key("bitfield_ro", -2, READ_FAST, "bitmap", bit_fields::bit_field_ro),
+    combine("bitop", -4, WRITE_MEMORY, "bitmap", KEYS_FROM_SECOND, bits::bit_op),
     of_key("bitpos", -3, READ, "bitmap", bits::bit_pos),
     parent("client", -2, "connection", CLIENT),
     parent("cluster", -2, "keyspace", CLUSTER),
     parent("command", -1, "connection", COMMAND),
     parent("config", -2, "admin", CONFIG),
-    of_keys("copy", -3, WRITE_MEMORY, "keyspace", TWO_KEYS, keys::copy),
+    of_keys("copy", -3, WRITE_MEMORY, "keyspace", TWO_KEYS, keys::copy, CrossSlot::Copy),
     key("dbsize", 1, READ_FAST, NO_KEYS, RequestPolicy::AllPartitions(keys::db_size, ResponsePolicy::Sum)),
     string("decr", 2, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(numbers::decr)),
     string("decrby", 3, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(numbers::decr_by)),
     key("del", -2, WRITE, ALL_KEYS, RequestPolicy::EachKey(keys::del, ResponsePolicy::Sum)),
     connection("discard", 1, TRANSACTION, "transaction"),
-    string("dm.del", -3, WRITE, MAP_AND_KEYS, RequestPolicy::EachKey(named_maps::del, ResponsePolicy::Sum)),
-    string("dm.get", -3, READ_FAST, MAP_AND_KEY, RequestPolicy::SingleKey(named_maps::get)),
-    string("dm.put", -4, WRITE_MEMORY, MAP_AND_KEY, RequestPolicy::SingleKey(named_maps::put)),
+    string("dm.del", -3, WRITE, KEYS_FROM_SECOND, RequestPolicy::EachKey(named_maps::del, ResponsePolicy::Sum)),
+    string("dm.get", -3, READ_FAST, SECOND_IS_KEY, RequestPolicy::SingleKey(named_maps::get)),
+    string("dm.put", -4, WRITE_MEMORY, SECOND_IS_KEY, RequestPolicy::SingleKey(named_maps::put)),
     key("dump", 2, READ, ONE_KEY, RequestPolicy::SingleKey(dump::dump)),
     connection("echo", 2, &["loading", "stale", "fast"], "connection"),
     script("eval", Access::Write, SCRIPTS),
@@ -620,8 +649,8 @@ const COMMANDS: &[Command] = &[
     of_key("lindex", 3, READ, "list", lists::l_index),
     of_key("linsert", 5, WRITE_MEMORY, "list", lists::l_insert),
     of_key("llen", 2, READ_FAST, "list", lists::l_len),
-    of_keys("lmove", 5, WRITE_MEMORY, "list", TWO_KEYS, lists::l_move),
-    of_keys("lmpop", -4, WRITE_COUNTED, "list", COUNTED_KEYS, lists::l_m_pop),
+    of_keys("lmove", 5, WRITE_MEMORY, "list", TWO_KEYS, lists::l_move, CrossSlot::MoveItem),
+    of_keys("lmpop", -4, WRITE_COUNTED, "list", COUNTED_KEYS, lists::l_m_pop, CrossSlot::PopFirst),
     of_key("lpop", -2, WRITE_FAST, "list", lists::l_pop),
     of_key("lpos", -3, READ, "list", lists::l_pos),
     of_key("lpush", -3, WRITE_MEMORY_FAST, "list", lists::l_push),
@@ -630,9 +659,11 @@ const COMMANDS: &[Command] = &[
     of_key("lrem", 4, WRITE, "list", lists::l_rem),
     of_key("lset", 4, WRITE_MEMORY, "list", lists::l_set),
     of_key("ltrim", 4, WRITE, "list", lists::l_trim),
+    Command { subcommands: MEMORY, ..of_keys("memory", -2, READ, "", SECOND_IS_KEY, keys::memory, CrossSlot::Refuse) },
     string("mget", -2, READ_FAST, ALL_KEYS, RequestPolicy::EachKey(strings::m_get, ResponsePolicy::InOrder)),
+    key("move", 3, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(keys::r#move)),
     string("mset", -3, WRITE_MEMORY, PAIRS, RequestPolicy::EachKey(strings::m_set, ResponsePolicy::AllOk)),
-    of_keys("msetnx", -3, WRITE_MEMORY, "string", PAIRS, strings::m_set_nx),
+    of_keys("msetnx", -3, WRITE_MEMORY, "string", PAIRS, strings::m_set_nx, CrossSlot::Refuse),
     connection("multi", 1, TRANSACTION, "transaction"),
     key("persist", 2, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::persist)),
     key("pexpire", -3, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::p_expire)),
@@ -645,41 +676,41 @@ const COMMANDS: &[Command] = &[
     connection("quit", -1, HANDSHAKE, "connection"),
     connection("readonly", 1, &["loading", "stale", "fast"], "connection"),
     connection("readwrite", 1, &["loading", "stale", "fast"], "connection"),
-    of_keys("rename", 3, WRITE, "keyspace", TWO_KEYS, keys::rename),
-    of_keys("renamenx", 3, WRITE_FAST, "keyspace", TWO_KEYS, keys::rename_nx),
+    of_keys("rename", 3, WRITE, "keyspace", TWO_KEYS, keys::rename, CrossSlot::Rename),
+    of_keys("renamenx", 3, WRITE_FAST, "keyspace", TWO_KEYS, keys::rename_nx, CrossSlot::Rename),
     connection("reset", 1, HANDSHAKE, "connection"),
     key("restore", -4, WRITE_MEMORY, ONE_KEY, RequestPolicy::SingleKey(dump::restore)),
     of_key("rpop", -2, WRITE_FAST, "list", lists::r_pop),
-    of_keys("rpoplpush", 3, WRITE_MEMORY, "list", TWO_KEYS, lists::r_pop_l_push),
+    of_keys("rpoplpush", 3, WRITE_MEMORY, "list", TWO_KEYS, lists::r_pop_l_push, CrossSlot::MoveItem),
     of_key("rpush", -3, WRITE_MEMORY_FAST, "list", lists::r_push),
     of_key("rpushx", -3, WRITE_MEMORY_FAST, "list", lists::r_push_x),
     of_key("sadd", -3, WRITE_MEMORY_FAST, "set", sets::s_add),
     key("scan", -2, &["readonly"], NO_KEYS, RequestPolicy::Scan(scan::scan)),
     of_key("scard", 2, READ_FAST, "set", sets::s_card),
     parent("script", -2, "scripting", SCRIPT),
-    combine("sdiff", sets::s_diff, Combination::Difference),
-    of_keys("sdiffstore", -3, WRITE_MEMORY, "set", ALL_KEYS, sets::s_diff_store),
+    combine("sdiff", -2, READ, "set", ALL_KEYS, sets::s_diff),
+    combine("sdiffstore", -3, WRITE_MEMORY, "set", ALL_KEYS, sets::s_diff_store),
     connection("select", 2, &["loading", "stale", "fast"], "connection"),
     string("set", -3, WRITE_MEMORY, ONE_KEY, RequestPolicy::SingleKey(strings::set)),
     of_key("setbit", 4, WRITE_MEMORY, "bitmap", bits::set_bit),
     string("setex", 4, WRITE_MEMORY, ONE_KEY, RequestPolicy::SingleKey(strings::set_ex)),
     string("setnx", 3, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::set_nx)),
     of_key("setrange", 4, WRITE_MEMORY, "string", strings::set_range),
-    combine("sinter", sets::s_inter, Combination::Intersection),
-    of_keys("sintercard", -3, READ_COUNTED, "set", COUNTED_KEYS, sets::s_inter_card),
-    of_keys("sinterstore", -3, WRITE_MEMORY, "set", ALL_KEYS, sets::s_inter_store),
+    combine("sinter", -2, READ, "set", ALL_KEYS, sets::s_inter),
+    combine("sintercard", -3, READ_COUNTED, "set", COUNTED_KEYS, sets::s_inter_card),
+    combine("sinterstore", -3, WRITE_MEMORY, "set", ALL_KEYS, sets::s_inter_store),
     of_key("sismember", 3, READ_FAST, "set", sets::s_is_member),
     of_key("smembers", 2, READ, "set", sets::s_members),
     of_key("smismember", -3, READ_FAST, "set", sets::s_m_is_member),
-    of_keys("smove", 4, WRITE_FAST, "set", TWO_KEYS, sets::s_move),
+    of_keys("smove", 4, WRITE_FAST, "set", TWO_KEYS, sets::s_move, CrossSlot::MoveMember),
     of_key("spop", -2, WRITE_FAST, "set", sets::s_pop),
     of_key("srandmember", -2, READ, "set", sets::s_rand_member),
     of_key("srem", -3, WRITE_FAST, "set", sets::s_rem),
     of_key("sscan", -3, READ, "set", sets::s_scan),
     string("strlen", 2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::str_len)),
     of_key("substr", 4, READ, "string", strings::get_range),
-    combine("sunion", sets::s_union, Combination::Union),
-    of_keys("sunionstore", -3, WRITE_MEMORY, "set", ALL_KEYS, sets::s_union_store),
+    combine("sunion", -2, READ, "set", ALL_KEYS, sets::s_union),
+    combine("sunionstore", -3, WRITE_MEMORY, "set", ALL_KEYS, sets::s_union_store),
     connection("time", 1, &["loading", "stale", "fast"], ""),
     key("touch", -2, READ_FAST, ALL_KEYS, RequestPolicy::EachKey(keys::touch, ResponsePolicy::Sum)),
     key("ttl", 2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::ttl)),
@@ -694,14 +725,14 @@ const COMMANDS: &[Command] = &[
     of_key("zadd", -4, WRITE_MEMORY_FAST, "sortedset", sorted_sets::z_add),
     of_key("zcard", 2, READ_FAST, "sortedset", sorted_sets::z_card),
     of_key("zcount", 4, READ_FAST, "sortedset", sorted_sets::z_count),
-    of_keys("zdiff", -3, READ_COUNTED, "sortedset", COUNTED_KEYS, combined_scores::z_diff),
-    of_keys("zdiffstore", -4, STORE_COUNTED, "sortedset", ONE_AND_COUNTED_KEYS, combined_scores::z_diff_store),
+    combine("zdiff", -3, READ_COUNTED, "sortedset", COUNTED_KEYS, combined_scores::z_diff),
+    combine("zdiffstore", -4, STORE_COUNTED, "sortedset", ONE_AND_COUNTED_KEYS, combined_scores::z_diff_store),
     of_key("zincrby", 4, WRITE_MEMORY_FAST, "sortedset", sorted_sets::z_incr_by),
-    of_keys("zinter", -3, READ_COUNTED, "sortedset", COUNTED_KEYS, combined_scores::z_inter),
-    of_keys("zintercard", -3, READ_COUNTED, "sortedset", COUNTED_KEYS, combined_scores::z_inter_card),
-    of_keys("zinterstore", -4, STORE_COUNTED, "sortedset", ONE_AND_COUNTED_KEYS, combined_scores::z_inter_store),
+    combine("zinter", -3, READ_COUNTED, "sortedset", COUNTED_KEYS, combined_scores::z_inter),
+    combine("zintercard", -3, READ_COUNTED, "sortedset", COUNTED_KEYS, combined_scores::z_inter_card),
+    combine("zinterstore", -4, STORE_COUNTED, "sortedset", ONE_AND_COUNTED_KEYS, combined_scores::z_inter_store),
     of_key("zlexcount", 4, READ_FAST, "sortedset", sorted_sets::z_lex_count),
-    of_keys("zmpop", -4, WRITE_COUNTED, "sortedset", COUNTED_KEYS, sorted_sets::z_m_pop),
+    of_keys("zmpop", -4, WRITE_COUNTED, "sortedset", COUNTED_KEYS, sorted_sets::z_m_pop, CrossSlot::PopFirst),
     of_key("zmscore", -3, READ_FAST, "sortedset", sorted_sets::z_m_score),
     of_key("zpopmax", -2, WRITE_FAST, "sortedset", sorted_sets::z_pop_max),
     of_key("zpopmin", -2, WRITE_FAST, "sortedset", sorted_sets::z_pop_min),
@@ -709,7 +740,7 @@ const COMMANDS: &[Command] = &[
     of_key("zrange", -4, READ, "sortedset", sorted_sets::z_range),
     of_key("zrangebylex", -4, READ, "sortedset", sorted_sets::z_range_by_lex),
     of_key("zrangebyscore", -4, READ, "sortedset", sorted_sets::z_range_by_score),
-    of_keys("zrangestore", -5, WRITE_MEMORY, "sortedset", TWO_KEYS, sorted_sets::z_range_store),
+    combine("zrangestore", -5, WRITE_MEMORY, "sortedset", TWO_KEYS, sorted_sets::z_range_store),
     of_key("zrank", -3, READ_FAST, "sortedset", sorted_sets::z_rank),
     of_key("zrem", -3, WRITE_FAST, "sortedset", sorted_sets::z_rem),
     of_key("zremrangebylex", 4, WRITE, "sortedset", sorted_sets::z_rem_range_by_lex),
@@ -721,8 +752,8 @@ const COMMANDS: &[Command] = &[
     of_key("zrevrank", -3, READ_FAST, "sortedset", sorted_sets::z_rev_rank),
     of_key("zscan", -3, READ, "sortedset", sorted_sets::z_scan),
     of_key("zscore", 3, READ_FAST, "sortedset", sorted_sets::z_score),
-    of_keys("zunion", -3, READ_COUNTED, "sortedset", COUNTED_KEYS, combined_scores::z_union),
-    of_keys("zunionstore", -4, STORE_COUNTED, "sortedset", ONE_AND_COUNTED_KEYS, combined_scores::z_union_store),
+    combine("zunion", -3, READ_COUNTED, "sortedset", COUNTED_KEYS, combined_scores::z_union),
+    combine("zunionstore", -4, STORE_COUNTED, "sortedset", ONE_AND_COUNTED_KEYS, combined_scores::z_union_store),
 ];
 
 #[cfg(test)]
@@ -738,8 +769,9 @@ mod tests {
             let is_script = command.is_script() && !command.flags.contains(&"readonly");
             let is_write = command.flags.contains(&"write") || command.is_exec() || is_script;
             assert_eq!(command.access == Access::Write, is_write, "{}", command.name);
-            // There may be no key if another argument counts them.
-            let needed = command.keys.first + usize::from(command.keys.last != BY_COUNT);
+            // There may be no key if another argument counts them, or is a subcommand.
+            let has_key = command.keys.last != BY_COUNT && command.subcommands.is_empty();
+            let needed = command.keys.first + usize::from(has_key);
             assert!(command.keys.first == 0 || usize::from(command.arity.unsigned_abs()) >= needed, "{}", command.name);
         }
         for other in [&b"nothing"[..], &[b'x'; 300], b"\0get", b"get\0", b"", b"dm\x0eget", b"g\xc5t", b"g%t"] {

@@ -1,6 +1,7 @@
 //! Commands about keys of any kind: whether they exist, how many there are, and deleting them.
 
 use super::{
+    Args, Database,
     call::{CommandCall, CommandResult, StoredData},
     errors,
 };
@@ -41,7 +42,7 @@ pub(super) fn rename(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let target = call.arg(2);
     let found = call.lookup_write(source).ok_or_else(|| Reply::error("ERR no such key"))?;
     if source != target {
-        call.copy(source, found, target)?;
+        call.copy(source, found, call.database, target)?;
         call.delete(source);
     }
     Ok(Reply::OK)
@@ -55,38 +56,91 @@ pub(super) fn rename_nx(call: &mut CommandCall<'_, '_>) -> CommandResult {
     if source == target || call.lookup_write(target).is_some() {
         return Ok(Reply::Integer(0));
     }
-    call.copy(source, found, target)?;
+    call.copy(source, found, call.database, target)?;
     call.delete(source);
     Ok(Reply::Integer(1))
 }
 
-/// `COPY source destination [DB number] [REPLACE]`, within one database.
-pub(super) fn copy(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let source = call.arg(1);
-    let target = call.arg(2);
-    let mut replaces = false;
-    let mut options = call.args[3..].iter();
-    while let Some(option) = options.next() {
-        if option.eq_ignore_ascii_case(b"replace") {
-            replaces = true;
-        } else if option.eq_ignore_ascii_case(b"db") {
-            let database = options.next().ok_or_else(errors::syntax)?;
-            if integer::parse(database) != Some(call.context.database.number().into()) {
-                return Err(Reply::error("ERR COPY works within one database; use DUMP and RESTORE"));
-            }
-        } else {
-            return Err(errors::syntax());
-        }
+/// The number of a database, as `SELECT`, `MOVE` and `COPY` take it.
+pub fn parse_database(arg: &[u8]) -> Result<Database, Reply> {
+    let number = integer::parse(arg).ok_or_else(errors::not_an_integer)?;
+    if i32::try_from(number).is_err() {
+        return Err(Reply::error(format!(
+            "ERR value is out of range, value must between {} and {}",
+            i32::MIN,
+            i32::MAX
+        )));
     }
-    if source == target {
+    u8::try_from(number).ok().and_then(Database::new).ok_or_else(|| Reply::error("ERR DB index is out of range"))
+}
+
+/// What follows the keys of `COPY`.
+#[derive(Clone, Copy, Debug)]
+pub struct CopyOptions {
+    /// Of the destination.
+    pub database: Database,
+    pub replaces: bool,
+}
+
+impl CopyOptions {
+    pub fn parse(args: &Args<'_>, selected: Database) -> Result<Self, Reply> {
+        let mut options = Self { database: selected, replaces: false };
+        let mut args = args.iter();
+        while let Some(option) = args.next() {
+            match &option.to_ascii_lowercase()[..] {
+                b"replace" => options.replaces = true,
+                b"db" => options.database = parse_database(args.next().ok_or_else(errors::syntax)?)?,
+                _ => return Err(errors::syntax()),
+            }
+        }
+        Ok(options)
+    }
+}
+
+/// `COPY source destination [DB number] [REPLACE]`
+pub(super) fn copy(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    let options = CopyOptions::parse(&call.args[3..], call.database)?;
+    copy_to(call, call.arg(2), options).map(|is_copied| Reply::Integer(is_copied.into()))
+}
+
+/// `MOVE key database`. A key is in the same partition in all databases, so this is atomic.
+pub(super) fn r#move(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    let key = call.arg(1);
+    let options = CopyOptions { database: parse_database(call.arg(2))?, replaces: false };
+    let is_copied = copy_to(call, key, options)?;
+    if is_copied {
+        call.delete(key);
+    }
+    Ok(Reply::Integer(is_copied.into()))
+}
+
+/// Copies the first argument's value. False: there is none, or the target exists.
+fn copy_to<'a>(call: &mut CommandCall<'a, '_>, target: &'a [u8], options: CopyOptions) -> Result<bool, Reply> {
+    let source = call.arg(1);
+    if source == target && options.database == call.database {
         return Err(Reply::error("ERR source and destination objects are the same"));
     }
-    let Some(found) = call.lookup_write(source) else { return Ok(Reply::Integer(0)) };
-    if !replaces && call.lookup_write(target).is_some() {
-        return Ok(Reply::Integer(0));
+    let Some(found) = call.lookup_write(source) else { return Ok(false) };
+    if !options.replaces && call.in_database(options.database, |call| call.lookup_write(target)).is_some() {
+        return Ok(false);
     }
-    call.copy(source, found, target)?;
-    Ok(Reply::Integer(1))
+    call.copy(source, found, options.database, target)?;
+    Ok(true)
+}
+
+/// `MEMORY USAGE key [SAMPLES count]` and `MEMORY HELP`. Sizes are known exactly, so nothing is sampled.
+pub(super) fn memory(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    match call.args {
+        [_, _] => {
+            let lines = ["MEMORY <subcommand> [<arg> [value] [opt] ...]. Subcommands are:", "USAGE <key>", "HELP"];
+            return Ok(Reply::Array(lines.map(Reply::Simple).into()));
+        }
+        [_, _, _] => {}
+        [_, _, _, option, _] if option.eq_ignore_ascii_case(b"samples") => drop(call.integer(4)?),
+        _ => return Err(errors::syntax()),
+    }
+    let entry = call.store.peek(call.map, call.arg(2), call.now());
+    Ok(entry.map_or(Reply::Nil, |entry| Reply::Integer(entry.bytes() as i64)))
 }
 
 /// `WATCH key [key ...]`: the version of each. The connection keeps them until `EXEC`.

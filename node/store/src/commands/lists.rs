@@ -6,6 +6,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
+use either::Either;
 
 use super::{
     call::{CollectionState, CommandCall, CommandResult, FoundCollection},
@@ -349,21 +350,22 @@ pub(super) fn l_pos(call: &mut CommandCall<'_, '_>) -> CommandResult {
     }
     call.count_search_of(call.arg(1));
     let found = call.read_collection(call.arg(1), Kind::List)?;
-    let items: Vec<Element<'_>> = found.map_or_else(Vec::new, |found| found.elements.elements().collect());
-    let examined = if most == 0 { items.len() } else { most.min(items.len()) };
+    let items = found.map(|found| found.elements);
+    let length = items.map_or(0, CollectionView::len);
+    let examined = if most == 0 { length } else { most.min(length) };
+    let places = if rank > 0 { 0..examined } else { length - examined..length };
     let skipped = usize::try_from(rank.unsigned_abs() - 1).unwrap_or(usize::MAX);
     let wanted = match count {
         None => 1,
         Some(0) => usize::MAX,
         Some(count) => count,
     };
-    let is_it = |index: &usize| items[*index].data == data;
-    let reply = |index: usize| Reply::Integer(index as i64);
-    let mut matches: Vec<Reply> = if rank > 0 {
-        (0..examined).filter(is_it).skip(skipped).take(wanted).map(reply).collect()
-    } else {
-        (items.len() - examined..items.len()).rev().filter(is_it).skip(skipped).take(wanted).map(reply).collect()
-    };
+    let numbered = places.clone().zip(items.into_iter().flat_map(|items| items.range(places.clone())));
+    let equal = numbered.filter(|(_, item)| item.data == data).map(|(index, _)| index);
+    let in_order =
+        if rank > 0 { Either::Left(equal) } else { Either::Right(equal.collect::<Vec<_>>().into_iter().rev()) };
+    let mut matches: Vec<Reply> =
+        in_order.skip(skipped).take(wanted).map(|index| Reply::Integer(index as i64)).collect();
     Ok(if count.is_some() { Reply::Array(matches) } else { matches.pop().unwrap_or(Reply::Nil) })
 }
 

@@ -4,11 +4,6 @@
 //! `[1, 3]` and `[2]` become `[1, 2, 3]`: [`ReplyMerge::InOrder`] holds the original positions of each part's keys,
 //! here `[0, 2]` and `[1]`. Redis Cluster leaves this to clients and documents it as the command tip `response_policy`.
 
-use std::collections::BTreeSet;
-
-use bytes::Bytes;
-
-use super::sets::Combination;
 use crate::resp::Reply;
 
 /// How a command's partial replies are combined, as the command table lists it.
@@ -20,8 +15,6 @@ pub(super) enum ResponsePolicy {
     AllOk,
     /// `MGET`: one item for each key, in the order of the request.
     InOrder,
-    /// `SUNION` and the like: each part has one key, and replies with its members.
-    Combine(Combination),
 }
 
 impl ResponsePolicy {
@@ -31,13 +24,7 @@ impl ResponsePolicy {
             Self::Sum => ReplyMerge::Sum,
             Self::AllOk => ReplyMerge::AllOk,
             Self::InOrder => ReplyMerge::InOrder(positions),
-            Self::Combine(how) => ReplyMerge::Combine { how, order: positions.into_iter().flatten().collect() },
         }
-    }
-
-    /// Whether each part has only one key.
-    pub(super) fn needs_single_keys(self) -> bool {
-        matches!(self, Self::Combine(_))
     }
 }
 
@@ -50,8 +37,6 @@ pub enum ReplyMerge {
     AllOk,
     /// Sorts the items of lists. For each part, the positions of its items in the merged list.
     InOrder(Vec<Vec<usize>>),
-    /// Combines sets. For each part, the place of its key in the request.
-    Combine { how: Combination, order: Vec<usize> },
     /// As [`ReplyMerge::InOrder`], for the next items of a list that the client is reading already.
     NextItems(Vec<Vec<usize>>),
 }
@@ -61,7 +46,7 @@ impl ReplyMerge {
     pub fn positions(&self) -> Option<&[Vec<usize>]> {
         match self {
             Self::InOrder(positions) | Self::NextItems(positions) => Some(positions),
-            Self::Sum | Self::AllOk | Self::Combine { .. } => None,
+            Self::Sum | Self::AllOk => None,
         }
     }
 
@@ -74,7 +59,6 @@ impl ReplyMerge {
         match self {
             Self::Sum => parts.iter().try_fold(0_i64, add).map_or_else(|| unexpected(&parts), Reply::Integer),
             Self::AllOk => Reply::OK,
-            Self::Combine { how, order } => combine(how, &order, parts).unwrap_or_else(|error| error),
             Self::InOrder(positions) => in_order(&positions, parts).map_or_else(|error| error, Reply::Array),
             Self::NextItems(positions) => in_order(&positions, parts).map_or_else(|error| error, Reply::NextItems),
         }
@@ -83,19 +67,6 @@ impl ReplyMerge {
 
 fn add(sum: i64, part: &Reply) -> Option<i64> {
     if let Reply::Integer(n) = part { sum.checked_add(*n) } else { None }
-}
-
-fn combine(how: Combination, order: &[usize], parts: Vec<Reply>) -> Result<Reply, Reply> {
-    let mut sets: Vec<(usize, BTreeSet<Bytes>)> = Vec::with_capacity(parts.len());
-    for (place, part) in order.iter().zip(parts) {
-        let Reply::Set(members) = part else { return Err(unexpected(&[part])) };
-        let names =
-            members.into_iter().filter_map(|member| if let Reply::Bulk(name) = member { Some(name) } else { None });
-        sets.push((*place, names.collect()));
-    }
-    sets.sort_unstable_by_key(|(place, _)| *place);
-    let members = how.of(sets.into_iter().map(|(_, set)| set));
-    Ok(Reply::Set(members.into_iter().map(Reply::Bulk).collect()))
 }
 
 fn in_order(positions: &[Vec<usize>], parts: Vec<Reply>) -> Result<Vec<Reply>, Reply> {

@@ -4,7 +4,7 @@
 //!
 //! 1. [`command_table::lookup`] finds the command by name and checks the number of its arguments.
 //! 2. [`route()`] finds the partition that has its key. `MGET`, `DEL` and the like may need several partitions, and
-//!    [`ReplyMerge`] combines their replies. Commands about the connection or the server (`PING`, `HELLO`, `INFO`) are
+//!    [`ReplyMerge`] combines their replies. `SUNION` may need [`scratch`]. Commands about the connection or the server (`PING`, `HELLO`, `INFO`) are
 //!    only listed in the command table; the server implements them.
 //! 3. [`execute`] runs it on one partition.
 //!
@@ -18,6 +18,7 @@
 // All commands have one signature, including those that can't fail.
 #![allow(clippy::unnecessary_wraps)]
 
+mod bit_fields;
 mod bits;
 mod call;
 mod combined_scores;
@@ -41,6 +42,7 @@ mod refill;
 pub mod route;
 mod samples;
 pub mod scan;
+pub mod scratch;
 pub mod script;
 mod set_options;
 mod sets;
@@ -57,6 +59,7 @@ use self::{
 };
 pub use self::{
     fill_budget::{Fill, FillBudget},
+    keys::{CopyOptions, parse_database},
     merge::ReplyMerge,
     refill::{fetch_patience, is_wait_reply, wait_reply},
     route::{MAX_KEY_BYTES, MAX_KEYS_AT_ONCE, Route, partition, partition_of_only_key, route},
@@ -177,7 +180,7 @@ pub fn execute<'a>(
     use RequestPolicy::{AllPartitions, Connection, EachKey, OnePartition, Scan, Script, SingleKey};
     let handler = match command.request_policy {
         SingleKey(handler)
-        | OnePartition(handler)
+        | OnePartition(handler, _)
         | EachKey(handler, _)
         | AllPartitions(handler, _)
         | Scan(handler) => handler,

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 
 use super::{
     Args, MAX_VALUE_BYTES,
-    command_table::{Command, RequestPolicy},
+    command_table::{Command, CrossSlot, RequestPolicy},
     errors,
     merge::{ReplyMerge, ResponsePolicy},
     scan::ClusterScan,
@@ -36,6 +36,8 @@ pub enum Route<'a> {
     Partition(Partition),
     /// In several partitions, each with its own arguments. One with many keys or long values is there several times.
     Split(Vec<(Partition, Vec<&'a [u8]>)>, ReplyMerge),
+    /// As several commands about one key each.
+    CrossSlot(CrossSlot),
     /// In all partitions, unchanged.
     AllPartitions(ReplyMerge),
     /// In one partition after the other.
@@ -49,7 +51,7 @@ pub fn route<'a>(command: &Command, args: &Args<'a>, partitions: u16) -> Result<
     match command.request_policy {
         RequestPolicy::Connection => Ok(Route::Connection),
         RequestPolicy::SingleKey(_) => Ok(Route::Partition(partition(args[command.keys.first], partitions)?)),
-        RequestPolicy::OnePartition(_) => partition_of_all_keys(command, args, partitions).map(Route::Partition),
+        RequestPolicy::OnePartition(_, cross_slot) => together(command, cross_slot, args, partitions),
         RequestPolicy::Script => Ok(Route::Script),
         RequestPolicy::EachKey(_, policy) => split(command, policy, args, partitions),
         // Each partition gets a copy.
@@ -60,16 +62,24 @@ pub fn route<'a>(command: &Command, args: &Args<'a>, partitions: u16) -> Result<
     }
 }
 
-fn partition_of_all_keys(command: &Command, args: &Args<'_>, partitions: u16) -> Result<Partition, Reply> {
-    let mut common = None;
+fn together<'a>(
+    command: &Command,
+    cross_slot: CrossSlot,
+    args: &Args<'_>,
+    partitions: u16,
+) -> Result<Route<'a>, Reply> {
+    let mut first = None;
+    let mut is_one_partition = true;
     for key in command.keys_in(args) {
         let of_key = partition(key, partitions)?;
-        if *common.get_or_insert(of_key) != of_key {
-            return Err(errors::several_partitions());
-        }
+        is_one_partition &= *first.get_or_insert(of_key) == of_key;
     }
-    // Any partition can say what is wrong with a command without keys.
-    Ok(common.unwrap_or(Partition(0)))
+    match cross_slot {
+        // Any partition can say what is wrong with a command without keys.
+        _ if is_one_partition => Ok(Route::Partition(first.unwrap_or(Partition(0)))),
+        CrossSlot::Refuse => Err(errors::several_partitions()),
+        _ => Ok(Route::CrossSlot(cross_slot)),
+    }
 }
 
 /// Whether these arguments are too long for a copy in each partition.
@@ -120,9 +130,8 @@ fn split<'a>(command: &Command, policy: ResponsePolicy, args: &Args<'a>, partiti
     let mut requests = Vec::with_capacity(positions_in.len());
     let mut positions = Vec::with_capacity(positions_in.len());
     let group = |position: usize| &keyed[position * command.keys.step..][..command.keys.step];
-    let most = if policy.needs_single_keys() { 1 } else { MAX_KEYS_AT_ONCE };
     for (partition, of_partition) in positions_in {
-        for of_part in parts(&of_partition, most, |position| bytes(group(position))) {
+        for of_part in parts(&of_partition, |position| bytes(group(position))) {
             let groups = of_part.iter().flat_map(|position| group(*position));
             requests.push((partition, common.iter().chain(groups).copied().collect()));
             positions.push(of_part);
@@ -132,13 +141,13 @@ fn split<'a>(command: &Command, policy: ResponsePolicy, args: &Args<'a>, partiti
 }
 
 /// Cuts the keys of a partition into parts that are short enough.
-fn parts(positions: &[usize], most: usize, bytes_of: impl Fn(usize) -> usize) -> Vec<Vec<usize>> {
+fn parts(positions: &[usize], bytes_of: impl Fn(usize) -> usize) -> Vec<Vec<usize>> {
     let mut parts: Vec<Vec<usize>> = Vec::new();
     let mut bytes = 0;
     for position in positions {
         bytes += bytes_of(*position);
         match parts.last_mut() {
-            Some(part) if part.len() < most && bytes <= MAX_BYTES_AT_ONCE => part.push(*position),
+            Some(part) if part.len() < MAX_KEYS_AT_ONCE && bytes <= MAX_BYTES_AT_ONCE => part.push(*position),
             _ => {
                 parts.push(vec![*position]);
                 bytes = bytes_of(*position);

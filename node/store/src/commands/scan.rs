@@ -43,6 +43,9 @@ const MAX_EXAMINED: usize = MAX_COUNT;
 const MAX_BYTES_OF_KEYS: usize = 32 << 20;
 /// Partitions that are asked at the same time, if those before had no keys: each answer may come from another node.
 const MAX_WIDTH: u16 = 32;
+/// While too few keys match, each request examines this many times as many entries as the one before, up to a limit.
+const STEP_GROWTH: usize = 4;
+const MAX_GROWN_STEP: usize = 1000;
 /// Most requests to partitions for one `SCAN`, which otherwise could visit thousands of empty ones.
 const MAX_REQUESTS: usize = 256;
 
@@ -138,9 +141,12 @@ pub struct ClusterScan {
     partition: u16,
     partitions: u16,
     position: u64,
-    /// The arguments after the cursor.
+    /// The arguments after the cursor, without `COUNT`.
     options: Vec<Bytes>,
+    /// Keys that the client wants.
     count: usize,
+    /// Entries that a partition examines for the next request.
+    step: usize,
     keys: Vec<Reply>,
     requests: usize,
     examined: usize,
@@ -172,14 +178,16 @@ impl ClusterScan {
     /// Parses a client's `SCAN`. The reply has a long cursor, unless [`ClusterScan::set_form`] changes that.
     pub(super) fn begin(args: &Args<'_>, partitions: u16) -> Result<Self, Reply> {
         let cursor = args.get(1).and_then(|arg| parse_cursor(arg)).ok_or_else(|| Reply::error("ERR invalid cursor"))?;
-        let count = Options::parse(&args[2..])?.count;
+        let Options { count, pattern, kind } = Options::parse(&args[2..])?;
+        let filters = [pattern.map(|pattern| [&b"MATCH"[..], pattern]), kind.map(|kind| [&b"TYPE"[..], kind])];
         let Cursor { partition, position } = Cursor::decode(cursor);
         Ok(Self {
             partition,
             partitions,
             position,
-            options: copy_args(&args[2..]),
+            options: filters.iter().flatten().flat_map(|option| copy_args(option)).collect(),
             count,
+            step: count,
             keys: Vec::new(),
             requests: 0,
             examined: 0,
@@ -201,6 +209,7 @@ impl ClusterScan {
             let position = if partition == self.partition { self.position } else { 0 };
             let mut args = vec![Bytes::from_static(b"SCAN"), Bytes::from(position.to_string())];
             args.extend_from_slice(&self.options);
+            args.extend([Bytes::from_static(b"COUNT"), Bytes::from(self.step.to_string())]);
             (Partition(partition), args)
         };
         (self.partition..end).map(request).collect()
@@ -216,8 +225,10 @@ impl ClusterScan {
                 return done;
             }
             if self.partition == partition {
-                // It has more. Those behind it are asked again later.
-                break;
+                // It has more, and too few of its keys match. Those behind it are asked again later.
+                self.step = (STEP_GROWTH * self.step).min(MAX_GROWN_STEP).max(self.step);
+                self.width = 1;
+                return None;
             }
         }
         let is_sparse = self.keys.len() == keys || self.purpose != Purpose::Page;

@@ -110,7 +110,7 @@ pub(super) fn s_scan(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// How sets are combined.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Combination {
+pub(super) enum Combination {
     Union,
     Intersection,
     /// The first without the others.
@@ -126,20 +126,6 @@ impl Combination {
             Self::Intersection => lengths.min().unwrap_or(0) * sets.len(),
             Self::Difference => lengths.next().unwrap_or(0) * sets.len(),
         })
-    }
-
-    /// Combines sets in their order.
-    pub(super) fn of<T: Ord>(self, sets: impl IntoIterator<Item = BTreeSet<T>>) -> BTreeSet<T> {
-        let mut sets = sets.into_iter();
-        let mut result = sets.next().unwrap_or_default();
-        for set in sets {
-            match self {
-                Self::Union => result.extend(set),
-                Self::Intersection => result.retain(|member| set.contains(member)),
-                Self::Difference => result.retain(|member| !set.contains(member)),
-            }
-        }
-        result
     }
 }
 

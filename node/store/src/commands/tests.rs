@@ -93,7 +93,9 @@ impl World {
         let partitions = self.stores.len() as u16;
         match routed(args, partitions) {
             Err(error) => error,
-            Ok(Route::Connection | Route::Script) => panic!("{args:?} is not executed by partitions"),
+            Ok(Route::Connection | Route::Script | Route::CrossSlot(_)) => {
+                panic!("{args:?} is not executed by partitions")
+            }
             Ok(Route::Partition(partition)) => self.on(partition, args),
             Ok(Route::Split(parts, merge)) => {
                 let replies = parts.iter().map(|(partition, args)| self.on(*partition, args)).collect();
@@ -1003,4 +1005,24 @@ fn a_short_request_cannot_make_a_node_work_for_seconds() {
         assert!(world.line(&format!("{command}{}", " s".repeat(501))).contains("do it in parts"), "{command}");
     }
     assert!(world.line(&format!("BITOP OR c{}", " b".repeat(501))).contains("do it in parts"));
+}
+
+/// As `WordPress` looks for the keys of a group. Each request may be a round trip to another node.
+#[test]
+fn a_scan_that_matches_little_takes_few_requests() {
+    let mut world = World::new(16);
+    for key in 0..16_000 {
+        world.line(&format!("SET key:{key} x"));
+    }
+    let mut scan = scan::ClusterScan::begin(&[b"SCAN", b"0", b"MATCH", b"group:*"], 16).unwrap();
+    let mut sent = 0;
+    loop {
+        let requests = scan.next_requests();
+        sent += requests.len();
+        let replies = requests.iter().map(|(partition, args)| world.on(*partition, &borrow_args(args))).collect();
+        if scan.on_replies(replies).is_some() {
+            break;
+        }
+    }
+    assert!(sent < 50, "{sent} requests for 10,000 entries");
 }

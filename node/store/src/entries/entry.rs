@@ -171,6 +171,11 @@ impl<'a> Entry<'a> {
         self.entry.version_at(&self.header)
     }
 
+    /// The memory that it is accounted with.
+    pub(crate) fn bytes(&self) -> u64 {
+        self.entry.bytes()
+    }
+
     pub(super) fn key(&self) -> &'a [u8] {
         self.entry.key_and_tags(&self.header).0
     }

@@ -63,6 +63,11 @@ impl Reply {
     pub fn is_error(&self) -> bool {
         matches!(self, Self::Error(_))
     }
+
+    /// For callers that pass an error on with `?`.
+    pub fn into_result(self) -> Result<Self, Self> {
+        if self.is_error() { Err(self) } else { Ok(self) }
+    }
 }
 
 impl Listing {
