@@ -17,7 +17,7 @@
 //! it over the peer stream.
 //!
 //! In `mizuya_cluster` the way is `requests/execute.rs` → `replica/acknowledge.rs` → `replica/stream.rs`, and on the replica
-//! `replica/following.rs`. Confirmations come back to `Replica::confirmed`, which releases the reply.
+//! `replica/following.rs`. Confirmations come back to `Replica::on_confirm`, which releases the reply.
 //!
 //! # Where to look
 //!

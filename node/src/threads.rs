@@ -24,11 +24,11 @@ use tokio::{
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// There is at most one thread per so many bytes of entries, because each keeps some free memory for itself.
+/// There is at most one thread per this many bytes of entries, because each keeps some free memory for itself.
 const BYTES_PER_THREAD: u64 = 256 << 20;
-/// A busy thread checks for new tasks from other threads after so many tasks of its own.
+/// A busy thread checks for new tasks from other threads after this many tasks of its own.
 const GLOBAL_QUEUE_INTERVAL: u32 = 2;
-/// It looks at its sockets after so many tasks: a client that reads large values can take a millisecond.
+/// It looks at its sockets after this many tasks: a client that reads large values can take a millisecond.
 const EVENT_INTERVAL: u32 = 8;
 /// Clients that may wait to be accepted. If there are more, their connections take a second longer.
 const BACKLOG: u32 = 4096;
@@ -261,7 +261,7 @@ mod tests {
         assert_eq!(TURNS.load(Ordering::Relaxed), 0b111);
     }
 
-    /// Returns when the thread hangs. It goes on when something is sent.
+    /// Returns when the thread hangs. It continues when something is sent.
     async fn hang(thread: &Thread) -> mpsc::Sender<()> {
         let (started, has_started) = oneshot::channel();
         let (go, wait) = mpsc::channel();

@@ -170,7 +170,7 @@ pub(crate) enum FaultModel {
     Linearizable,
     /// Any number of members fail. Partitions may start empty, but only if the topology says so.
     Unlimited,
-    /// M is at most half, and the network splits. Both sides go on, and one of them wins when they meet.
+    /// M is at most half, and the network splits. Both sides continue, and one of them wins when they meet.
     SplitBrain,
 }
 

@@ -121,7 +121,7 @@ impl<'a> CallContext<'a> {
     }
 
     pub(crate) fn schedule_send(&mut self, to: &MemberName, partition: Partition) {
-        self.shared.outboxes.mark(to, partition, self.effects);
+        self.shared.outboxes.schedule_send(to, partition, self.effects);
     }
 
     pub(crate) fn reply(&mut self, origin: Origin, reply: Reply) {

@@ -100,7 +100,7 @@ impl Identity {
 pub struct Mirroring {
     /// How long a mirror lives; zero: there are none.
     pub lasts: Duration,
-    /// A key is hot from so many reads on in this window and the one before.
+    /// A key is hot from this many reads on in this window and the one before.
     pub hot_reads: u32,
 }
 

@@ -34,7 +34,7 @@ pub struct Effects {
 }
 
 impl Effects {
-    /// Whether the caller should let other tasks of its thread run before it goes on (rule M3, short work).
+    /// Whether the caller should let other tasks of its thread run before it continues (rule M3, short work).
     #[inline]
     pub fn took_long(&self) -> bool {
         /// About a millisecond.
@@ -57,7 +57,7 @@ impl Effects {
 /// replies).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LongReply {
-    /// It has so many bytes, to be asked for by [`Node::fetch_reply`](crate::Node::fetch_reply) with this id. A second one for
+    /// It has this many bytes, to be asked for by [`Node::fetch_reply`](crate::Node::fetch_reply) with this id. A second one for
     /// the same request, with a higher id, replaces the first.
     Held { id: u64, bytes: u64 },
     /// The next bytes, in RESP3.

@@ -175,8 +175,8 @@ impl Node {
     fn tick_partitions(&self, clock: Clock, random: u64, effects: &mut Effects) {
         let Shared { config, partitions, outboxes, .. } = &self.shared;
         let mut due = Vec::new();
-        let mut claims = Vec::new();
-        let hears_quorum = self.control.lock().reachability.hears_quorum;
+        let mut reports = Vec::new();
+        let quorum_reachable_since = self.control.lock().reachability.quorum_reachable_since;
         let mut log_bytes = 0;
         let mut held = 0;
         let mut counted = 0;
@@ -193,17 +193,17 @@ impl Node {
                 continue;
             }
             let partition = replica.partition();
-            let claimed = replica.tick(clock.now, config.timing.replica_timeout, hears_quorum);
+            let report = replica.tick(clock.now, config.timing.replica_timeout, quorum_reachable_since);
             if replica.is_waiting() {
-                replica.settle(&mut due);
+                replica.release_replies(&mut due);
                 replica.overdue(clock.now, &mut due);
             }
             drop(replica);
-            for name in &claimed.wake {
-                outboxes.mark(name, partition, effects);
+            for name in &report.wake {
+                outboxes.schedule_send(name, partition, effects);
             }
-            if !claimed.in_sync.is_empty() || !claimed.lost.is_empty() {
-                claims.push(claimed);
+            if !report.in_sync.is_empty() || !report.lost.is_empty() {
+                reports.push(report);
             }
         }
         partitions.set_log_bytes(log_bytes);
@@ -212,7 +212,7 @@ impl Node {
         partitions.evict_excess(&mut room);
         partitions.keep_quotas(held, &mut room);
         outboxes.reply_all(due, effects);
-        self.control.lock().report_copies(claims);
+        self.control.lock().report_copies(reports);
     }
 
     // ---- clients
@@ -267,13 +267,13 @@ impl Node {
     }
 
     /// This member is about to close its clients' connections: those that wait for a value (`FETCH … WAIT`) get an answer now.
-    pub fn end_waits(&self) {
-        self.requests.end_waits();
+    pub fn unblock_fetches(&self) {
+        self.requests.unblock_fetches();
     }
 
     /// The same for a connection whose client sends no more, and may be gone. Nobody would renew the value for it.
-    pub fn end_waits_of(&self, connection: u64, clock: Clock, effects: &mut Effects) {
-        self.requests.end_waits_of(connection, &mut self.call(clock, 0, effects));
+    pub fn unblock_fetches_of(&self, connection: u64, clock: Clock, effects: &mut Effects) {
+        self.requests.unblock_fetches_of(connection, &mut self.call(clock, 0, effects));
     }
 
     /// A client is gone: replies that other members hold for it are not needed any more.
@@ -449,12 +449,12 @@ impl Node {
                 self.receive_append(from, append, &mut cx);
             }
             Message::Chunk(chunk) if partitions.get(chunk.partition).is_some() => {
-                if partitions.change(chunk.partition, |replica| replica.chunk(&chunk)) {
+                if partitions.change(chunk.partition, |replica| replica.apply_chunk(&chunk)) {
                     cx.schedule_send(from, chunk.partition);
                 }
             }
             Message::Digests(digests) if partitions.get(digests.partition).is_some() => {
-                if partitions.lock(digests.partition).digests(&digests) {
+                if partitions.lock(digests.partition).compare_digests(&digests) {
                     cx.schedule_send(from, digests.partition);
                 }
             }
@@ -498,7 +498,7 @@ impl Node {
         let Shared { partitions, outboxes, .. } = &self.shared;
         let mut due = Vec::new();
         let mut replica = partitions.lock(confirm.partition);
-        let more = replica.confirmed(member, confirm, cx.now(), &mut due);
+        let more = replica.on_confirm(member, confirm, cx.now(), &mut due);
         if !replica.awaits_chunk(member) {
             outboxes.outbox(from).pace(|pace| pace.answered(confirm.partition, cx.now()));
         }
@@ -544,7 +544,7 @@ impl Node {
         self.control.lock().absences.report_ended(name, generation, clock.now);
     }
 
-    /// Starts to leave: hands over what `intent` says. A drain that already runs goes on.
+    /// Starts to leave: hands over what `intent` says. A drain that already runs continues.
     pub fn begin_leave(&self, intent: Intent, clock: Clock) {
         self.control.lock().begin_leave(intent, &self.shared, clock.now);
     }
@@ -583,7 +583,7 @@ impl Node {
         self.control.lock().topology_written(number, &mut self.call(clock, 0, effects))
     }
 
-    /// Topologies can't be written: this member goes on as one without a volume, until [`Node::volume_returned`].
+    /// Topologies can't be written: this member continues as one without a volume, until [`Node::volume_returned`].
     pub fn volume_failed(&self, why: &str, clock: Clock, effects: &mut Effects) {
         self.control.lock().volume_failed(why, &mut self.call(clock, 0, effects));
     }
@@ -675,7 +675,7 @@ impl Node {
         self.shared.partitions.budget()
     }
 
-    /// Entries may take so many bytes from now on, at most what is configured. The excess is evicted little by little.
+    /// Entries may take this many bytes from now on, at most what is configured. The excess is evicted little by little.
     pub fn set_budget(&self, bytes: u64) {
         self.shared.partitions.set_budget(bytes);
     }

@@ -258,7 +258,7 @@ pub enum Forwarded {
     },
     /// It was certainly not executed. Best sent again once the topology with this counter is known.
     NotExecuted(u64),
-    /// The command was executed. Its reply has so many bytes, for which the sender had no room: it asks for them by `Fetch`.
+    /// The command was executed. Its reply has this many bytes, for which the sender had no room: it asks for them by `Fetch`.
     Held(u64),
     /// The next bytes of a held reply, in RESP3.
     Piece(Bytes),

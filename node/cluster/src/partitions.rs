@@ -1,6 +1,6 @@
 //! This member's part in every partition, and the one account of their memory.
 //!
-//! Each partition has a lock of its own. What a change adds or frees is booked with the [`Account`]; a primary that would pass
+//! Each partition has a lock of its own. What a change adds or frees is charged with the [`Account`]; a primary that would pass
 //! the budget evicts first (rule W4, expiry and eviction): see [`room`]. Copies never evict by themselves: they ask
 //! their primary.
 
@@ -36,12 +36,12 @@ const INVALIDATED_BATCH: usize = 256;
 const EXPIRED_FIELDS_BATCH: usize = 4 << 10;
 /// How many such batches one partition may have in a tick if it had more to remove than others.
 const BATCHES_IF_BEHIND: usize = 16;
-/// Part of the budget that the logs of all partitions may take, and at least so many bytes.
+/// Part of the budget that the logs of all partitions may take, and at least this many bytes.
 const LOGS_SHARE: u64 = 16;
 const MIN_LOGS_BYTES: usize = 4 << 20;
 /// What each of them may take when that is used up.
 const MIN_LOG_BYTES: usize = 64 << 10;
-/// After so many entries, a tick counts no further partitions for new quotas, and looks for no further victims.
+/// After this many entries, a tick counts no further partitions for new quotas, and looks for no further victims.
 pub(crate) const TICK_LOOKS_AT: usize = 20_000;
 
 pub(crate) struct Partitions {
@@ -196,7 +196,7 @@ impl Partitions {
         if self.log_bytes() > most { MIN_LOG_BYTES } else { MAX_LOG_BYTES.min(most / 2) }
     }
 
-    /// Locks a partition, changes it, and books the bytes that this added or freed.
+    /// Locks a partition, changes it, and charges the bytes that this added or freed.
     pub(crate) fn change<T>(&self, partition: Partition, change: impl FnOnce(&mut Replica) -> T) -> T {
         self.accounted(&mut self.lock(partition), change)
     }
@@ -204,9 +204,9 @@ impl Partitions {
     /// As [`Partitions::change`], for a partition that is locked already.
     pub(crate) fn accounted<T>(&self, replica: &mut Replica, change: impl FnOnce(&mut Replica) -> T) -> T {
         let before = replica.store.bytes();
-        let result = self.protection.booked(replica, change);
+        let result = self.protection.charged(replica, change);
         self.collect_discarded(replica);
-        self.account.book(replica.store.bytes() as i64 - before as i64);
+        self.account.charge(replica.store.bytes() as i64 - before as i64);
         result
     }
 
@@ -241,7 +241,7 @@ impl Partitions {
                 removed += self.remove_batch(&mut replica, clock) + self.remove_expired_fields(&mut replica, clock);
             }
             if removed > 0 {
-                outboxes.mark_copies_of(&replica, effects);
+                outboxes.schedule_replication(&replica, effects);
             }
             drop(replica);
             if removed > 0 && removed >= limit {

@@ -58,7 +58,7 @@ pub(crate) fn take_messages(shared: &Shared, peer: &MemberName, max_bytes: usize
 /// Adds a partition's messages to a frame. Returns their bytes.
 fn add(next: Outgoing, partition: Partition, outbox: &Outbox, frame: &mut Vec<Message>) -> usize {
     if next.more {
-        outbox.mark(partition);
+        outbox.schedule(partition);
     }
     let mut bytes = 0;
     for message in next.messages {

@@ -245,7 +245,7 @@ fn a_member_that_all_lost_answers_no_more_before_its_successors_do() {
     let mut net = Net::new(3, MemberQuorum::Auto);
     let all = || (0..PARTITIONS).map(Partition);
     net.until("whole", |net| all().all(|partition| net.serving(partition).len() == 1));
-    // The coordinator loses the last member first. As long as the second one hears and confirms it, it goes on.
+    // The coordinator loses the last member first. As long as the second one hears and confirms it, it continues.
     net.cut(0, 2);
     let lost = net.nodes[2].1.clone();
     let generation = net.nodes[2].2;

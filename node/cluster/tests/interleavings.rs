@@ -15,7 +15,7 @@ use loom::{sync::Arc, thread};
 /// Writes `added` bytes into a partition that has `held`, and frees what does not fit. Returns what it has then.
 fn write(account: &Account, held: i64, added: i64) -> i64 {
     let mut now = held + added;
-    account.book_or_free(added, |over| {
+    account.charge_or_free(added, |over| {
         now -= (over as i64).min(now);
         Some(now - held)
     });
@@ -26,7 +26,7 @@ fn write(account: &Account, held: i64, added: i64) -> i64 {
 fn threads_that_book_at_once_do_not_pass_the_budget_and_lose_no_byte() {
     loom::model(|| {
         let account = Arc::new(Account::new(10));
-        account.book(8);
+        account.charge(8);
         let other = thread::spawn({
             let account = account.clone();
             move || {
@@ -46,7 +46,7 @@ fn threads_that_book_at_once_do_not_pass_the_budget_and_lose_no_byte() {
 fn a_budget_that_is_cut_meanwhile_is_not_passed_by_what_is_booked_later() {
     loom::model(|| {
         let account = Arc::new(Account::new(10));
-        account.book(4);
+        account.charge(4);
         let cut = thread::spawn({
             let account = account.clone();
             move || account.set_budget(6)

@@ -234,7 +234,7 @@ mod tests {
         response.body(()).unwrap().into_parts().0
     }
 
-    /// What happens to a request that comes so many seconds after the answer.
+    /// What happens to a request that comes this many seconds after the answer.
     fn later(asked: Headers, answered: Headers, seconds: u64, asks: Headers) -> &'static str {
         let now = SystemTime::now();
         let Some((freshness, keeps)) = Freshness::new(&request(asked), &answer(200, answered), now) else {

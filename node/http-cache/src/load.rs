@@ -117,7 +117,7 @@ impl Load {
         state.rests_until.is_none_or(|until| until <= Instant::now()) && state.running < state.places(nodes)
     }
 
-    /// How long to wait for a response if there is an old one that may replace it, which took so many milliseconds.
+    /// How long to wait for a response if there is an old one that may replace it, which took this many milliseconds.
     pub(crate) fn patience(&self, old_took: u64) -> Duration {
         self.state.lock().usual.patience(Duration::from_millis(old_took)).max(MIN_QUEUE_WAIT)
     }

@@ -274,7 +274,7 @@ impl Proxy {
                 if let Some(id) = ended {
                     self.forget_body(&request, id).await;
                 }
-                // It goes on if the client doesn't wait for it, because others do.
+                // It continues if the client doesn't wait for it, because others do.
                 let renewal = tokio::spawn(self.clone().renew(request.clone(), variants, old.clone()));
                 return self.first_answer(&request, renewal, old).await;
             }
@@ -520,7 +520,7 @@ impl Proxy {
         }
         let is_answer = matches!(stored, Stored::Answer(_)) && request.asks.method != Method::POST;
         let headers = if is_answer { vary(&parts.headers) } else { Vec::new() };
-        // Caches that warm each other must not go on for ever.
+        // Caches that warm each other must not continue for ever.
         for other in self.others.iter().filter(|_| is_answer && !request.is_prefetch) {
             other.announce(&request.asks, &headers);
         }

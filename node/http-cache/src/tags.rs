@@ -20,7 +20,7 @@ impl Proxy {
         names(headers).len() > MOST
     }
 
-    /// The tags of a response that is kept for so long, with the values of their keys.
+    /// The tags of a response that is kept for this long, with the values of their keys.
     pub(super) async fn tags(&self, headers: &HeaderMap, keeps: Duration) -> Vec<(String, String)> {
         let tag = async |name: String| {
             let key = self.tag_key(&name);

@@ -25,12 +25,12 @@ use super::{
 
 /// What a client sends first if it wants TLS.
 const TLS_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
-/// Events that wait here. Each may have a whole row, of at most so many bytes.
+/// Events that wait here. Each may have a whole row, of at most this many bytes.
 const BUFFERED_EVENTS: usize = 4;
 const MAX_ROW: usize = 32 << 20;
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The kernel closes the connection if the server confirms nothing for so long.
+/// The kernel closes the connection if the server confirms nothing for this long.
 const SILENCE: Duration = Duration::from_secs(30);
 
 /// How to connect, from the Secret that the user names.

@@ -18,7 +18,7 @@ enum Item {
     Double,
     /// Ends with a zero.
     Text,
-    /// So many bytes; 0: as many as the number before says.
+    /// This many bytes; 0: as many as the number before says.
     Fixed(usize),
     Padding,
 }

@@ -75,7 +75,7 @@ impl Watch {
         Ok(())
     }
 
-    /// For each value that is written to a text or reply of so many bytes. That may be much more than Lua's memory has, if a table contains
+    /// For each value that is written to a text or reply of this many bytes. That may be much more than Lua's memory has, if a table contains
     /// another one many times.
     pub(crate) fn check_output(&self, bytes: usize) -> mlua::Result<()> {
         let most = self.limits.get().memory;

@@ -44,7 +44,7 @@ pub(crate) fn library(lua: &Lua, watch: &Rc<Watch>) -> mlua::Result<Table> {
     Ok(cmsgpack)
 }
 
-/// The offset to go on at comes first; -1 at the end.
+/// The offset to continue at comes first; -1 at the end.
 fn unpack_with_offset(lua: &Lua, text: &mlua::LuaString, from: usize, limit: usize) -> mlua::Result<Items> {
     let (mut values, next) = unpack_some(lua, text, from, limit)?;
     values.insert(0, Value::Number(next.map_or(-1.0, |next| next as f64)));

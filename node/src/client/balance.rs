@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use super::port::{ClientPort, PortContext};
 
 const CHECK_EVERY: Duration = Duration::from_millis(200);
-/// The connections are counted again after so many checks, 10 s: clients need a moment to connect again.
+/// The connections are counted again after this many checks, 10 s: clients need a moment to connect again.
 const CHECKS_PER_COUNT: u64 = 50;
 /// How long ago another node has started if it attracts connections, in milliseconds. Before that it may not get any yet.
 const NEW: Range<u64> = 10_000..120_000;

@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 
 use super::{access::DEFAULT_USER, scripts::Scripts};
 
-/// A client that has sent nothing for so long is idle.
+/// A client that has sent nothing for this long is idle.
 const IDLE: Duration = Duration::from_mins(1);
 
 /// What a client has set with `CLIENT SETNAME`, `CLIENT SETINFO` or `HELLO`.
@@ -179,7 +179,7 @@ impl Clients {
         }
     }
 
-    /// Lets so many clients connect to another node: those that are connected longest and send commands, because an idle connection
+    /// Lets this many clients connect to another node: those that are connected longest and send commands, because an idle connection
     /// costs nothing. All others stay.
     pub(super) fn move_away(&self, count: usize, now: Millis) {
         let mut left = count;

@@ -41,7 +41,7 @@ use super::{
 use crate::{
     engine::{read_clock, reply_router::LateReply},
     memory::{
-        client_memory::{ReceivedShare, SMALL_COMMAND},
+        client_memory::{InputReservation, SMALL_COMMAND},
         read_throttle::ReadThrottle,
     },
 };
@@ -52,7 +52,7 @@ const READ_BYTES: RangeInclusive<usize> = (4 << 10)..=(64 << 10);
 const MAX_READ: usize = 1 << 20;
 /// Buffers that one write may take.
 const MAX_SLICES: usize = 64;
-/// A closed connection still reads for so long, and so many bytes; see [`Connection::close`].
+/// A closed connection still reads for this long, and this many bytes; see [`Connection::close`].
 const LINGER: Duration = Duration::from_millis(250);
 const LINGER_BYTES: u64 = 1 << 20;
 /// The same for a client that sends something too large. It reads the error only after it has sent all of that.
@@ -60,13 +60,13 @@ const LINGER_REFUSED: Duration = Duration::from_secs(10);
 const LINGER_REFUSED_BYTES: u64 = 1 << 30;
 /// How long a client may take nothing of its last replies.
 const LAST_REPLIES: Duration = Duration::from_secs(30);
-/// How often a connection that may not go on looks whether it may, and one that holds much whether others wait for it.
+/// How often a connection that may not continue looks whether it may, and one that holds much whether others wait for it.
 const MEMORY_CHECK: Duration = Duration::from_millis(100);
 const DISCARDED_AT_ONCE: usize = 16 << 10;
 /// Bytes that the kernel may hold for a client on top of those that are on their way. Its own limit is 4 MiB, which count for the
 /// container.
 const MAX_UNSENT: u32 = 128 << 10;
-/// After so long without data the kernel checks whether the client is still there.
+/// After this long without data the kernel checks whether the client is still there.
 const KEEPALIVE: Duration = Duration::from_mins(5);
 
 /// Serves one client until either side closes the connection.
@@ -225,7 +225,7 @@ struct ReadBackpressure {
     /// Bytes of the last read that the throttle has not seen.
     unpaid: usize,
     /// If the connection holds much of what its client has sent.
-    share: Option<Box<ReceivedShare>>,
+    share: Option<Box<InputReservation>>,
 }
 
 /// Whether more commands are accepted.
@@ -251,14 +251,14 @@ enum Phase {
     Closing,
 }
 
-/// Whether the node reads what a client sends while it waits for replies. There is no value for a client that has replies to take and is
-/// never read from.
+/// Whether the node reads what a client sends while it waits for replies. A client with unread replies is still read from, up to a
+/// limit: otherwise one that sends its whole pipeline before it reads would deadlock.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Intake {
     Open,
-    /// This node or another member has to answer first. The client has all replies so far.
-    AfterReply,
-    /// The client takes no replies, and has sent as much as may wait for that. Its connection ends at this time if it doesn't go on.
+    /// Nothing is read now: earlier commands have to be answered first, or the connection is ending.
+    Paused,
+    /// The client takes no replies, and has sent as much as may wait for that. Its connection ends at this time if it doesn't continue.
     Full(Instant),
 }
 
@@ -323,7 +323,7 @@ impl Connection {
                 }
                 self.write_now()?;
             }
-            if self.session.can_go_on() {
+            if self.session.can_resume() {
                 continue;
             }
             if draining.is_none() && drains {
@@ -352,7 +352,7 @@ impl Connection {
                         session.receive_reply(request_id, reply);
                     }
                     if let Some(share) = &mut backpressure.share {
-                        share.excuse();
+                        share.reset_stall_timer();
                     }
                 }
                 count = read(throttled, backpressure, reader, input, wanted), if wanted > 0 => {
@@ -384,7 +384,7 @@ impl Connection {
         // By a drill. A connection that ends has no time for that.
         let delayed_until = self.session.delayed_until().filter(|_| draining.is_none());
         if delayed_until.is_some() || throttled.is_some() {
-            self.excuse_client();
+            self.reset_stall_timers();
         } else {
             self.check_share(intake)?;
         }
@@ -410,7 +410,7 @@ impl Connection {
         let intake = self.intake();
         if let Some(draining) = draining {
             let is_late = draining.is_late(Instant::now());
-            let intake = if is_late { Intake::AfterReply } else { intake };
+            let intake = if is_late { Intake::Paused } else { intake };
             let awaits_rest = self.input.len() > 0 || self.session.is_in_transaction();
             let end = if is_answered && !awaits_rest { draining.end() } else { draining.deadline() };
             return Phase::Draining(intake, Some(end).filter(|_| is_answered || !is_late));
@@ -429,46 +429,46 @@ impl Connection {
 
     fn intake(&mut self) -> Intake {
         if self.input_end != InputEnd::Open {
-            return Intake::AfterReply;
+            return Intake::Paused;
         }
         if self.session.wants_input() {
             return Intake::Open;
         }
         if !self.session.has_output() {
-            return Intake::AfterReply;
+            return Intake::Paused;
         }
         if self.input.len() < self.session.max_queued_bytes() {
             return Intake::Open;
         }
         let memory = &self.registration.port.memory;
-        let share = self.backpressure.share.get_or_insert_with(|| Box::new(ReceivedShare::new(memory.clone())));
+        let share = self.backpressure.share.get_or_insert_with(|| Box::new(InputReservation::new(memory.clone())));
         Intake::Full(share.until())
     }
 
     /// The node itself makes the client wait.
-    fn excuse_client(&mut self) {
+    fn reset_stall_timers(&mut self) {
         if let Some(share) = &mut self.backpressure.share {
-            share.excuse();
+            share.reset_stall_timer();
         }
     }
 
-    /// An error if the client has to go on and doesn't, while it holds memory that others wait for, or has no room to send more.
+    /// An error if the client has to continue and doesn't, while it holds memory that others wait for, or has no room to send more.
     fn check_share(&mut self, intake: Intake) -> io::Result<()> {
         let Some(share) = &mut self.backpressure.share else { return Ok(()) };
         let waits_for_node = !self.session.has_output() && self.input.len() == 0;
         if waits_for_node {
-            share.excuse();
+            share.reset_stall_timer();
             return Ok(());
         }
         let text = match intake {
             Intake::Open if share.is_wanted() => "others wait for memory that its commands or replies take",
             Intake::Full(_) => "it has sent more commands than may wait until it reads their replies",
-            Intake::Open | Intake::AfterReply => return Ok(()),
+            Intake::Open | Intake::Paused => return Ok(()),
         };
         if Instant::now() < share.until() { Ok(()) } else { Err(io::Error::new(io::ErrorKind::TimedOut, text)) }
     }
 
-    /// Executes what can be executed now. Returns whether a command goes on after other clients of this thread.
+    /// Executes what can be executed now. Returns whether a command continues after other clients of this thread.
     fn process(&mut self) -> io::Result<bool> {
         let session = &mut self.session;
         self.input.process(|bytes| {
@@ -486,7 +486,7 @@ impl Connection {
                 self.backpressure.share = None;
             }
         }
-        Ok(self.session.goes_on_later())
+        Ok(self.session.should_yield())
     }
 
     /// Writes replies to the socket as far as its buffer has space.
@@ -531,7 +531,7 @@ impl Connection {
         if count == 0 {
             self.input_end = InputEnd::ByClient;
             if !self.is_answered() {
-                self.registration.port.engine.end_waits_of(self.registration.id);
+                self.registration.port.engine.unblock_fetches_of(self.registration.id);
             }
         }
     }
@@ -556,11 +556,11 @@ impl Connection {
         missing.min(self.input.len().clamp(*READ_BYTES.end(), MAX_READ))
     }
 
-    /// When to go on although nothing happens.
+    /// When to continue although nothing happens.
     fn next_deadline(&self, phase: &Phase, throttled: Option<&ThrottledRead>) -> Option<Instant> {
         match phase {
             Phase::Draining(_, end) => *end,
-            // The read goes on by itself.
+            // The read continues by itself.
             _ if throttled.is_some() => None,
             // There may be memory again, or others may wait for that of this client. Nothing here would tell.
             _ if self.backpressure.share.is_some() || self.session.is_stopped() => Some(Instant::now() + MEMORY_CHECK),
@@ -579,7 +579,7 @@ impl Connection {
         let mut needs_room = false;
         if held > SMALL_COMMAND {
             let memory = &self.registration.port.memory;
-            let share = self.backpressure.share.get_or_insert_with(|| Box::new(ReceivedShare::new(memory.clone())));
+            let share = self.backpressure.share.get_or_insert_with(|| Box::new(InputReservation::new(memory.clone())));
             needs_room = !share.try_grow(held);
         }
         let is_careful = throttle.is_some() || rate.is_some() || needs_room;

@@ -41,8 +41,7 @@ impl Draining {
         self.burst = Some((first, now));
     }
 
-    /// From then on nothing is read, and only the last reply is held back. Also when to close if the last bytes are the beginning of a
-    /// command.
+    /// Nothing is read after this time. An unfinished command or transaction keeps the connection open until then.
     pub(super) fn deadline(&self) -> Instant {
         self.deadline
     }

@@ -27,7 +27,7 @@ pub async fn serve(listener: TcpListener, port: ClientPort) {
         tokio::select! {
             accepted = listener.accept() => match accepted {
                 Ok((stream, _)) if context.admission.drain_signal().is_given() => drop(stream),
-                Ok((stream, _)) if connections.len() >= context.access.connections.most() => refuse(stream, &context.clients).await,
+                Ok((stream, _)) if connections.len() >= context.access.connections.limit() => refuse(stream, &context.clients).await,
                 Ok((stream, _)) => {
                     let context = context.clone();
                     threads.serve(&mut connections, stream, |stream| connection::run(stream, context)).await;

@@ -93,7 +93,7 @@ pub(super) struct Admission {
 }
 
 impl Admission {
-    /// Lets the open connections end between two commands (rule L3, closed connections). Others are closed at once,
+    /// Lets the open connections end between two commands (rule L3, closed connections). New ones are closed at once,
     /// until [`Admission::admit`].
     pub(super) fn close_connections(&self) {
         let signal = self.connections.lock().clone();

@@ -20,7 +20,7 @@ use crate::engine::{Engine, local_client::LocalClient};
 const MAX_TIME: Duration = Duration::from_secs(5);
 /// Together with its commands. A script that deletes a site's keys one by one waits for other nodes most of the time.
 const MAX_TOTAL_TIME: Duration = Duration::from_mins(1);
-/// So many run at a time. Others wait. Together they may take as much memory as two of the longest values.
+/// This many run at a time. Others wait. Together they may take as much memory as two of the longest values.
 const MAX_THREADS: usize = 4;
 static THREADS: Semaphore = Semaphore::const_new(MAX_THREADS);
 

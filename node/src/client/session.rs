@@ -76,7 +76,7 @@ enum End {
     Open,
     /// After the replies to what was accepted, because of `QUIT`.
     AfterReplies,
-    /// The same, but the client sends something that is not accepted, and may go on with it for a while.
+    /// The same, but the client sends something that is not accepted, and may continue with it for a while.
     Refused,
     /// At once: the rest of a reply is lost, or the client doesn't read while memory is short.
     Broken,
@@ -118,7 +118,7 @@ struct Backlog {
     held: Option<Box<Held>>,
     unsent: Option<Box<Unsent>>,
     barrier: Barrier,
-    /// A long reply goes on when the client has read what is written of it.
+    /// A long reply continues when the client has read what is written of it.
     waits_for_reader: bool,
     /// The limits did not allow to execute all of the input.
     is_stopped: bool,
@@ -180,7 +180,7 @@ impl Session {
     }
 
     /// Whether [`Session::process`] can do more now: the client has read its replies, or there is memory again.
-    pub(super) fn can_go_on(&self) -> bool {
+    pub(super) fn can_resume(&self) -> bool {
         self.backlog.is_stopped && self.wants_input() || self.backlog.waits_for_reader && !self.has_output()
     }
 
@@ -213,7 +213,7 @@ impl Session {
         self.client.should_move() && self.has_output()
     }
 
-    /// Whether a long reply goes on only when the client has read more.
+    /// Whether a long reply continues only when the client has read more.
     pub(super) fn waits_for_reader(&self) -> bool {
         self.backlog.waits_for_reader
     }
@@ -281,9 +281,9 @@ impl Session {
             && self.backlog.unsent.is_none()
             && self.backlog.barrier == Barrier::None
             && self.replies.in_flight() < MAX_IN_FLIGHT
-            && unread + self.replies.held_bytes() < self.port.memory.replies.most()
+            && unread + self.replies.held_bytes() < self.port.memory.replies.limit()
             && (unread < MAX_UNREAD_BEFORE_LOGIN || self.login.is_authenticated())
-            && self.replies.request_bytes() < self.port.memory.requests.most()
+            && self.replies.request_bytes() < self.port.memory.requests.limit()
     }
 
     /// Executes the commands in `input` as far as limits allow. Returns how many bytes they took.
@@ -501,8 +501,8 @@ impl Session {
         }
     }
 
-    /// Whether a command goes on after other clients of this thread.
-    pub(super) fn goes_on_later(&self) -> bool {
+    /// Whether a command continues after other clients of this thread.
+    pub(super) fn should_yield(&self) -> bool {
         self.has_next_step() || self.backlog.yields || self.backlog.barrier == Barrier::Paused
     }
 

@@ -41,7 +41,7 @@ use tokio::{sync::watch, task::yield_now, time};
 
 use self::{links::Links, problems::Problems, reply_router::ReplyRouter, volume_queue::VolumeQueue};
 
-/// Discarded entries are freed this many at a time; after so many steps the task sleeps for [`FREE_PAUSE`].
+/// Discarded entries are freed this many at a time; after this many steps the task sleeps for [`FREE_PAUSE`].
 const FREE_ENTRIES: usize = 16;
 const FREE_STEPS: usize = 8;
 const FREE_PAUSE: Duration = Duration::from_millis(1);
@@ -198,8 +198,8 @@ impl Engine {
     }
 
     /// A client sends no more: answers its requests that wait for a value.
-    pub fn end_waits_of(&self, connection: u64) {
-        self.call(|node, clock, _, effects| node.end_waits_of(connection, clock, effects));
+    pub fn unblock_fetches_of(&self, connection: u64) {
+        self.call(|node, clock, _, effects| node.unblock_fetches_of(connection, clock, effects));
     }
 
     /// Forgets a connection: nobody waits for its replies any more.

@@ -34,9 +34,9 @@ use crate::{
 pub(crate) const MAX_EVENTS: usize = 1024;
 /// Larger datagrams are cut and so cannot be decrypted.
 const MAX_DATAGRAM: usize = 2048;
-/// After so many probe intervals without a datagram over UDP the stream is used as well.
+/// After this many probe intervals without a datagram over UDP the stream is used as well.
 const USE_STREAM_AFTER: u32 = 5;
-/// A member that sent a datagram over the stream is answered there, too, for so many probe intervals.
+/// A member that sent a datagram over the stream is answered there, too, for this many probe intervals.
 const ANSWER_OVER_STREAM: u32 = 10;
 
 /// A request to announce that this member leaves. Answered when the datagrams are sent.

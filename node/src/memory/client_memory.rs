@@ -5,8 +5,8 @@
 //!
 //! Commands are counted as their bytes arrive, not as they are announced. A connection may hold as many of them as are still free, so
 //! a few clients never take all: one alone gets half, three get a quarter each, and the last quarter is for the others. One
-//! connection at a time may go beyond that, because those who hold the rest may all need more to go on. Whoever holds memory that
-//! others wait for has to go on sending or reading, or its connection ends.
+//! connection at a time may go beyond that, because those who hold the rest may all need more to continue. Whoever holds memory that
+//! others wait for has to continue sending or reading, or its connection ends.
 
 use std::{
     mem,
@@ -75,7 +75,7 @@ impl Account {
 
     /// How much a connection may hold before it executes no more commands.
     #[inline]
-    pub(crate) fn most(&self) -> usize {
+    pub(crate) fn limit(&self) -> usize {
         if self.is_full() { self.most_when_full } else { self.most }
     }
 
@@ -142,7 +142,7 @@ impl Drop for Waiting<'_> {
 }
 
 /// What a connection holds of its client's commands, if that is more than [`SMALL_COMMAND`]. It is free again when this is dropped.
-pub(crate) struct ReceivedShare {
+pub(crate) struct InputReservation {
     memory: Arc<ClientMemory>,
     counted: usize,
     /// It holds more than is counted.
@@ -151,12 +151,12 @@ pub(crate) struct ReceivedShare {
     until: Instant,
 }
 
-impl ReceivedShare {
+impl InputReservation {
     pub(crate) fn new(memory: Arc<ClientMemory>) -> Self {
         Self { memory, counted: 0, beyond: None, until: Instant::now() + MAX_STALL }
     }
 
-    /// Makes room for so many bytes in all, if there is some at once.
+    /// Makes room for this many bytes in all, if there is some at once.
     pub(crate) fn try_grow(&mut self, bytes: usize) -> bool {
         let more = bytes.saturating_sub(self.counted);
         if more == 0 || self.beyond.is_some() {
@@ -171,7 +171,7 @@ impl ReceivedShare {
         false
     }
 
-    /// Waits until there is room for so many bytes in all.
+    /// Waits until there is room for this many bytes in all.
     pub(crate) async fn grow(&mut self, bytes: usize) {
         if self.try_grow(bytes) {
             return;
@@ -189,10 +189,10 @@ impl ReceivedShare {
                 break;
             }
         }
-        self.excuse();
+        self.reset_stall_timer();
     }
 
-    /// The connection holds only so many bytes now.
+    /// The connection holds only this many bytes now.
     pub(crate) fn shrink(&mut self, bytes: usize) {
         if bytes < self.counted {
             let before = mem::replace(&mut self.counted, bytes);
@@ -201,14 +201,14 @@ impl ReceivedShare {
         }
     }
 
-    /// The client has sent or read so many bytes.
+    /// The client has sent or read this many bytes.
     pub(crate) fn client_went_on(&mut self, bytes: usize) {
         let more = Duration::from_secs(1).mul_f64(bytes as f64 / SLOWEST as f64);
         self.until = (self.until + more).min(Instant::now() + MAX_STALL);
     }
 
-    /// It was not the client that everything waited for.
-    pub(crate) fn excuse(&mut self) {
+    /// The node has caused the delay, not the client.
+    pub(crate) fn reset_stall_timer(&mut self) {
         self.until = Instant::now() + MAX_STALL;
     }
 
@@ -222,7 +222,7 @@ impl ReceivedShare {
     }
 }
 
-impl Drop for ReceivedShare {
+impl Drop for InputReservation {
     fn drop(&mut self) {
         self.memory.received.fetch_sub(self.counted, Ordering::Relaxed);
     }
@@ -243,25 +243,25 @@ mod tests {
         let mut one = 0;
         let mut other = 0;
         memory.replies.charge(&mut one, STEP - 1);
-        assert_eq!((one, memory.replies.most()), (0, MAX_UNREAD));
+        assert_eq!((one, memory.replies.limit()), (0, MAX_UNREAD));
         memory.replies.charge(&mut one, LIMIT - STEP);
         memory.replies.charge(&mut other, STEP);
-        assert_eq!((memory.replies.most(), memory.window()), (MAX_UNREAD_WHEN_FULL, WINDOW.0));
+        assert_eq!((memory.replies.limit(), memory.window()), (MAX_UNREAD_WHEN_FULL, WINDOW.0));
         memory.replies.charge(&mut one, 0);
-        assert_eq!((memory.replies.most(), memory.replies.bytes.load(Ordering::Relaxed)), (MAX_UNREAD, STEP));
+        assert_eq!((memory.replies.limit(), memory.replies.bytes.load(Ordering::Relaxed)), (MAX_UNREAD, STEP));
         // Those who write don't cost others their replies.
         let mut requests = 0;
         memory.requests.charge(&mut requests, LIMIT);
-        assert_eq!((memory.requests.most(), memory.replies.most()), (MAX_SENT_WHEN_FULL, MAX_UNREAD));
+        assert_eq!((memory.requests.limit(), memory.replies.limit()), (MAX_SENT_WHEN_FULL, MAX_UNREAD));
         assert_eq!(memory.sent(), LIMIT);
         memory.requests.charge(&mut requests, 0);
-        assert_eq!(memory.requests.most(), LIMIT / SENT_SHARE);
+        assert_eq!(memory.requests.limit(), LIMIT / SENT_SHARE);
     }
 
     #[tokio::test]
     async fn clients_that_stop_in_a_long_command_leave_room_for_others() {
         let memory = Arc::new(ClientMemory::new(MAX_BYTES));
-        let share = || ReceivedShare::new(memory.clone());
+        let share = || InputReservation::new(memory.clone());
         let mut one = share();
         let mut other = share();
         let mut third = share();
@@ -270,7 +270,7 @@ mod tests {
         assert!(third.try_grow(LIMIT / 8));
         assert_eq!(memory.sent(), LIMIT / 8 * 7);
         assert!(!third.is_wanted());
-        // One of them goes on in any case, and the next one waits for it.
+        // One of them continues in any case, and the next one waits for it.
         assert!(one.grow(8 * LIMIT).now_or_never().is_some() && one.try_grow(9 * LIMIT));
         {
             let mut next = Box::pin(other.grow(LIMIT));
@@ -286,7 +286,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_client_has_to_go_on_at_a_minimum_rate() {
-        let mut share = ReceivedShare::new(Arc::new(ClientMemory::new(MAX_BYTES)));
+        let mut share = InputReservation::new(Arc::new(ClientMemory::new(MAX_BYTES)));
         let now = Instant::now();
         share.until = now;
         share.client_went_on(SLOWEST);

@@ -5,7 +5,7 @@ use std::{fs, path::Path};
 
 /// Share of the container's limit that entries may take; the rest is for connections, buffers and the allocator.
 const ENTRIES_PERCENT: u64 = 70;
-/// That rest is at least so much, but entries get a third of the limit in any case.
+/// That rest is at least this much, but entries get a third of the limit in any case.
 const MIN_REST: u64 = 96 << 20;
 /// Minimum that a process may take beside its entries where only their budget is known; an idle node takes 30 MiB.
 const MIN_BESIDE_ENTRIES: u64 = 128 << 20;

@@ -14,7 +14,7 @@ use tokio::{
     time::timeout,
 };
 
-/// A connection waits for [`PAUSE`] after each so many bytes.
+/// A connection waits for [`PAUSE`] each time it has read this many bytes.
 const BYTES_PER_PAUSE: usize = 256 << 10;
 const PAUSE: Duration = Duration::from_millis(4);
 
@@ -60,7 +60,7 @@ impl ReadThrottle {
     }
 }
 
-/// How long so many bytes cost, and how many bytes are left over for the next pause.
+/// How long this many bytes cost, and how many bytes are left over for the next pause.
 fn pause(bytes: usize) -> (Duration, usize) {
     (PAUSE * (bytes / BYTES_PER_PAUSE) as u32, bytes % BYTES_PER_PAUSE)
 }

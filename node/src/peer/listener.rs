@@ -46,7 +46,7 @@ const MAX_ADMIN_REQUESTS: u32 = 64;
 const HTTP2: [u8; 8] = *b"PRI * HT";
 /// The kernel closes a connection whose other end confirms nothing for this long.
 const SILENCE: Duration = Duration::from_secs(20);
-/// After so long without a request a caller of the admin service is pinged, and dropped if it does not answer in time.
+/// After this long without a request a caller of the admin service is pinged, and dropped if it does not answer in time.
 const ADMIN_PING_AFTER: Duration = Duration::from_secs(10);
 const ADMIN_PING_TIMEOUT: Duration = Duration::from_secs(10);
 /// After an error of accepting, such as no free file descriptors.

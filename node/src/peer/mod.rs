@@ -27,7 +27,7 @@ use crate::{
     threads::Threads,
 };
 
-/// A frame carries about so many bytes of messages.
+/// A frame carries about this many bytes of messages.
 pub const FRAME_BYTES: usize = 256 << 10;
 /// Values have at most 64 MiB; the rest is for the key and the envelope.
 const MAX_FRAME_BYTES: usize = 72 << 20;

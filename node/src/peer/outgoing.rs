@@ -50,10 +50,10 @@ const MAX_BACKOFF: Duration = Duration::from_secs(1);
 const OWN_ADDRESS_PAUSE: Duration = Duration::from_mins(1);
 /// If DNS takes longer, the peer's earlier addresses are tried in the meantime.
 const SLOW_LOOKUP: Duration = Duration::from_millis(500);
-/// A frame is sent after so many rounds of the thread's other tasks, or earlier if two in a row brought no message for it.
+/// A frame is sent after this many rounds of the thread's other tasks, or earlier if two in a row brought no message for it.
 const MAX_ROUNDS: usize = 16;
 const QUIET_ROUNDS: usize = 2;
-/// A task that slept so much longer than it wanted had to wait for a core. Timers have a resolution of a millisecond.
+/// A task that slept this much longer than it wanted had to wait for a core. Timers have a resolution of a millisecond.
 const LATE: Duration = Duration::from_millis(2);
 
 /// Why a stream ended or could not be opened.

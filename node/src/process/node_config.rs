@@ -18,7 +18,7 @@ use crate::memory::limit;
 /// Bytes per second and core that may go to one peer while a copy only moves: a small share of what a core can send.
 const MOVE_RATE_PER_CORE: u64 = 1 << 20;
 
-/// Room for replies of other members: this part of what entries may take, at most so many bytes.
+/// Room for replies of other members: this part of what entries may take, at most this many bytes.
 const REPLY_ROOM_SHARE: u64 = 16;
 const MAX_REPLY_ROOM: u64 = 64 << 20;
 

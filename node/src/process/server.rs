@@ -38,7 +38,7 @@ use crate::{
 const TICK: Duration = Duration::from_millis(20);
 /// Ticks between two updates of the counters that the node reports to the cluster for this server.
 const TICKS_PER_USAGE_UPDATE: u64 = 25;
-/// A thread that has not gone on for so many ticks, five seconds, hangs (rule T10, failure detection).
+/// A thread that has not continued for this many ticks, five seconds, hangs (rule T10, failure detection).
 const HANGS_AFTER: u32 = 250;
 /// How long tasks may take to end before they are aborted.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);

@@ -85,7 +85,7 @@ pub async fn leave(server: Server, settle: Duration) -> u64 {
     tracing::info!(connections = engine.replies().connection_count(), "leaving the cluster");
     let left_behind = hand_over(&engine, began + engine.settings().leave_timeout).await;
     sleep_until(began + settle).await;
-    engine.node().end_waits();
+    engine.node().unblock_fetches();
     server.client_port().close();
     until(Instant::now() + DRAIN_TIMEOUT, || engine.replies().connection_count() == 0).await;
     engine.node().finish_leave(engine.clock());

@@ -15,7 +15,7 @@ use rcgen::{
 
 use super::{GOSSIP_KEY_BYTES, SecurityError, read};
 
-/// Certificates are valid until the first day of the year after so many years.
+/// Certificates are valid until the first day of the year after this many years.
 const VALID_YEARS: u64 = 10;
 const SECONDS_PER_YEAR: u64 = 31_556_952;
 

@@ -37,9 +37,9 @@ use crate::engine::{
     volume_queue::{SnapshotJob, VolumeInbox, VolumeQueue},
 };
 
-/// A section of a snapshot has about so many bytes of entries.
+/// A section of a snapshot has about this many bytes of entries.
 const SECTION_BYTES: usize = 1 << 20;
-/// So much of a partition is read at once. Commands for its keys wait meanwhile.
+/// This much of a partition is read at once. Commands for its keys wait meanwhile.
 const PAGE_BYTES: usize = 64 << 10;
 /// Between two pages.
 const PAUSE: Duration = Duration::from_micros(50);
@@ -142,7 +142,7 @@ impl TopologyWriter {
                     let in_time =
                         engine.call(|node, clock, _, effects| node.topology_written(persist.number, clock, effects));
                     if !in_time {
-                        // The node has gone on without it.
+                        // The node has continued without it.
                         self.disown(restore);
                     }
                     in_time
@@ -193,7 +193,7 @@ impl TopologyWriter {
         }
     }
 
-    /// Returns false if the engine has ended. Meanwhile the node goes on without its volume.
+    /// Returns false if the engine has ended. Meanwhile the node continues without its volume.
     fn wait_until_writable(&self, topology: &Topology) -> bool {
         loop {
             // While nothing can be written, the volume may be unmounted.

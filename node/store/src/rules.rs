@@ -1,4 +1,4 @@
-//! What maps do with their keys beyond what commands say: times to live, and values that are served after their end.
+//! What maps do with their keys beyond what commands say: times to live, and values that are served after they have expired.
 //!
 //! Users write these rules in `spec.maps`. `commands/refill.rs` applies most of them, such as `serve_stale`.
 //! The cluster keeps them in its module `protection`, and gives them to each command.
@@ -185,13 +185,13 @@ impl Rules {
     }
 
     /// How long it is remembered that keys were invalidated: until none of their old values is served any more.
-    pub fn invalidations_last(&self) -> Duration {
+    pub fn invalidation_retention(&self) -> Duration {
         self.longest_window + self.longest_stale
     }
 
     /// How long deletions are remembered: until nothing that was written in their windows could be served any more. Zero: not at all.
-    pub fn deletions_last(&self) -> Duration {
-        if self.longest_window.is_zero() { Duration::ZERO } else { self.invalidations_last() }
+    pub fn deletion_retention(&self) -> Duration {
+        if self.longest_window.is_zero() { Duration::ZERO } else { self.invalidation_retention() }
     }
 
     /// For how long after its deletion what is written to a key doesn't stay.
@@ -199,7 +199,7 @@ impl Rules {
         self.find(map, key).1.map(|rule| rule.fill_window).unwrap_or_default()
     }
 
-    /// One of so many readers of a fresh value reads the database as well. 0: nobody.
+    /// One of this many readers of a fresh value reads the database as well. 0: nobody.
     pub(crate) fn compare_one_in(&self, map: &[u8], key: &[u8]) -> u32 {
         self.find(map, key).1.map_or(0, |rule| rule.compare_one_in)
     }

@@ -140,7 +140,7 @@ impl Cluster {
         }
     }
 
-    /// The old topology is out of date from now on, and the node goes on without its volume.
+    /// The old topology is out of date from now on, and the node continues without its volume.
     fn topology_not_written(&mut self, host: usize) {
         self.world.disks.hosts[host].topology = None;
         let clock = self.clock(host);

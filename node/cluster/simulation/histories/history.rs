@@ -9,7 +9,7 @@ use crate::{
     world::{EntryKey, Statistics, Trace, Violation},
 };
 
-/// Every history has at least so many commands and faults.
+/// Every history has at least this many commands and faults.
 pub(super) const MIN_COMMANDS: u64 = 200;
 pub(super) const MIN_FAULTS: u64 = 3;
 /// How long a cluster may take to recover from the last fault, in milliseconds.

@@ -316,7 +316,7 @@ fn two_clusters_become_one_with_the_keys_of_the_node_that_ran_on() {
     }
 }
 
-/// Both sides of a divided pair go on. Then a third node joins one of them, restarts, and reaches only the other one, which takes it
+/// Both sides of a divided pair continue. Then a third node joins one of them, restarts, and reaches only the other one, which takes it
 /// in as well. Neither side may raise the quorum without the other (rule T3, quorum changes).
 #[test]
 fn the_quorum_is_not_raised_without_a_voter_that_may_run() {

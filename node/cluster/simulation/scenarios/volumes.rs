@@ -105,7 +105,7 @@ impl Cluster {
         }
     }
 
-    /// All nodes write a snapshot and go on, as they do from time to time.
+    /// All nodes write a snapshot and continue, as they do from time to time.
     fn write_snapshots(&mut self) {
         for host in self.nodes.running() {
             self.begin_snapshot(host, false);
@@ -369,7 +369,7 @@ fn the_snapshot_of_another_cluster_is_not_served() {
     assert_eq!(cluster.keys(), 0, "{}", cluster.trace());
 }
 
-/// A member leaves with a final snapshot. The others go on without it, and crash before they write one.
+/// A member leaves with a final snapshot. The others continue without it, and crash before they write one.
 fn others_go_on_and_crash(cluster: &mut Cluster, left: usize) {
     cluster.shut_down_gracefully(left);
     cluster.start_clients();

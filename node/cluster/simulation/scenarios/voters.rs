@@ -82,7 +82,7 @@ fn heal(cluster: &mut Cluster, side: &[usize], others: &[usize]) {
     links(side, others).for_each(|(from, to)| cluster.unblock(from, to, Cut::Everything));
 }
 
-/// It reaches one voter of three. If it counted itself, it would go on while the other side replaces it.
+/// It reaches one voter of three. If it counted itself, it would continue while the other side replaces it.
 #[test]
 fn a_member_without_a_vote_does_not_count_itself() {
     for seed in 91..96 {

@@ -24,7 +24,7 @@ use crate::{
 
 const CLIENTS: usize = 6;
 const KEYS: u32 = 14;
-/// A client that doesn't wait for answers sends so many commands at a time, and none while more than this are unanswered.
+/// A client that doesn't wait for answers sends this many commands at a time, and none while more than this are unanswered.
 const MAX_BURST: usize = 3;
 const MAX_IN_FLIGHT: usize = 4;
 const LARGE_VALUE: usize = 1 << 20;

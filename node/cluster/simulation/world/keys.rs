@@ -23,7 +23,7 @@ impl EntryKey {
         partition_of(&self.text(), PARTITIONS)
     }
 
-    /// A value of at least so many bytes.
+    /// A value of at least this many bytes.
     pub(crate) fn value(self, number: u64, bytes: usize) -> Bytes {
         let mut value = format!("{}/{}/{number}/", self.map, self.key).into_bytes();
         value.resize(value.len().max(bytes), b'.');

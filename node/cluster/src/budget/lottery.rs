@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 use mizuya_store::{entries::mix, partition::Partition};
 
-/// A partition with less than one in so many of all weights has a ticket only at times.
+/// A partition with less than one in this many of all weights has a ticket only at times.
 const TICKETS: usize = 1 << TICKET_BITS;
 const TICKET_BITS: u32 = 10;
 

@@ -1,11 +1,11 @@
 //! Who decides when too few voters remember the topology (rule T4, who may vote; rules V2, V5 and V7, how a cluster
 //! comes back).
 //!
-//! Normally a quorum of voters decides. After a loss that is too large for it, those who are left go on if nobody else can:
+//! Normally a quorum of voters decides. After a loss that is too large for it, those who are left continue if nobody else can:
 //!
 //! 1. A voter has ended if a new run of its process says hello, or if somebody who watches the processes says so.
 //! 2. The others that are silent are waited for, for [`SILENCE_LIMIT`], if those present are more than half of all members.
-//! 3. A member whose peers may have decided without it before they ended doesn't go on: it forgets what it has and joins again.
+//! 3. A member whose peers may have decided without it before they ended doesn't continue: it forgets what it has and joins again.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,9 +24,9 @@ use crate::{
     topology::{Topology, proposer::Replaced},
 };
 
-/// A member that is to be forgotten is taken to have ended for certain after so much silence.
+/// A member that is to be forgotten is taken to have ended for certain after this much silence.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(5);
-/// How long those who are present wait for silent voters before they go on without them.
+/// How long those who are present wait for silent voters before they continue without them.
 pub(super) const SILENCE_LIMIT: Duration = Duration::from_secs(30);
 /// How long a report counts that a process has ended. Whoever watches the processes repeats it while it matters.
 const REPORT_LIFE: Duration = Duration::from_mins(10);
@@ -37,7 +37,7 @@ const MAX_REPORTS: usize = 4096;
 pub(crate) struct Absences {
     /// Runs of members that have certainly ended, and when this was reported.
     ended: BTreeMap<(MemberName, Generation), Millis>,
-    /// Since when those present may go on without the silent ones, once they have waited for them.
+    /// Since when those present may continue without the silent ones, once they have waited for them.
     waiting_since: Option<Millis>,
 }
 
@@ -80,7 +80,7 @@ impl Control {
         self.absences.waiting_since = if may_go_on { self.absences.waiting_since.or(Some(now)) } else { None };
     }
 
-    /// Voters that this member doesn't hear, and after how many seconds the others go on without them. None: they can't, because they
+    /// Voters that this member doesn't hear, and after how many seconds the others continue without them. None: they can't, because they
     /// are too few.
     pub(crate) fn awaited(&self, now: Millis) -> (Vec<&MemberName>, Option<u64>) {
         let Some(topology) = self.voter.committed() else { return (Vec::new(), None) };

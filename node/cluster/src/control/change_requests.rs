@@ -52,12 +52,12 @@ impl OwnRequests {
     }
 
     /// Replaces the reports of the last tick.
-    pub(super) fn report(&mut self, claims: Vec<CopyReports>) {
-        let changes = |claims: CopyReports| {
-            let in_sync = claims.in_sync.into_iter().map(Change::CopyInSync);
-            in_sync.chain(claims.lost.into_iter().map(|(copy_id, lost)| Change::CopyLost(copy_id, lost)))
+    pub(super) fn report(&mut self, reports: Vec<CopyReports>) {
+        let changes = |reports: CopyReports| {
+            let in_sync = reports.in_sync.into_iter().map(Change::CopyInSync);
+            in_sync.chain(reports.lost.into_iter().map(|(copy_id, lost)| Change::CopyLost(copy_id, lost)))
         };
-        self.reports = claims.into_iter().flat_map(changes).collect();
+        self.reports = reports.into_iter().flat_map(changes).collect();
     }
 
     /// Whether something is to be sent now. Requests that the topology shows are dropped.

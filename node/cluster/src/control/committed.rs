@@ -97,8 +97,8 @@ impl Control {
             cx.shared.partitions.accounted(&mut replica, |replica| replica.change_role(&change, cx.now(), &mut due));
             let goes_on = replica.is_primary() && assignment.empty_since < assignment.epoch.0;
             restored.count(recovered.filter(|_| goes_on), former);
-            replica.settle(&mut due);
-            cx.shared.outboxes.mark_copies_of(&replica, cx.effects);
+            replica.release_replies(&mut due);
+            cx.shared.outboxes.schedule_replication(&replica, cx.effects);
         }
         if lost > 0 {
             add(&cx.shared.counters.lost_partitions, lost);
@@ -117,7 +117,7 @@ impl Control {
             cx.effects.must_restart =
                 Some("all voters of the cluster that it was joining have ended; restarting".to_owned());
         }
-        // A member without quorum learns from the volumes of restarted nodes that the cluster had gone on without it. Its
+        // A member without quorum learns from the volumes of restarted nodes that the cluster had continued without it. Its
         // copies are old; the members start again together (rule S1, restored snapshots).
         if self.reachability.without_lease.is_none() || self.departure.has_begun() {
             return;

@@ -257,7 +257,7 @@ impl Control {
             // The others have overruled this member's view of them: it listens for a while before it judges anybody. Not again
             // when it has repeated their topology itself: then it would never find out who else is down.
             self.coordinator.left_out_by = Some(base.epoch);
-            self.reachability.hears_quorum = self.reachability.hears_quorum.and(Some(cx.now()));
+            self.reachability.quorum_reachable_since = self.reachability.quorum_reachable_since.and(Some(cx.now()));
         }
         let known = match (self.voter.committed(), complete) {
             (Some(topology), _) if topology.epoch == base.epoch => BaseState::Committed,

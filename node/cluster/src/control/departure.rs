@@ -16,7 +16,7 @@ pub(crate) struct Departure {
     intent: Option<Intent>,
     /// It has told the others that it ends, and answers nothing any more.
     pub(super) said_goodbye: bool,
-    /// It is no longer in the topology.
+    /// The committed topology no longer lists it as live.
     pub(super) removed: bool,
 }
 
@@ -29,7 +29,7 @@ pub struct LeaveProgress {
     pub replicas: u32,
     /// Everything that its intent must move is elsewhere.
     pub drained: bool,
-    /// It is no longer in the topology.
+    /// The committed topology no longer lists it as live.
     pub gone: bool,
 }
 
@@ -40,7 +40,7 @@ impl Departure {
 }
 
 impl Control {
-    /// A drain that is already running goes on.
+    /// A drain that is already running continues.
     pub(crate) fn begin_leave(&mut self, intent: Intent, shared: &Shared, now: Millis) {
         self.departure.intent = Some(intent);
         let routing = shared.view.routing();

@@ -11,7 +11,7 @@
 //! | [`voting`] | members promise, accept, and hand over what the proposal takes from them |
 //! | [`committed`] | a topology that a quorum accepted takes effect here |
 //! | [`reachability`] | heartbeats and the failure detector show who is down |
-//! | [`absent`] | too few voters remember the topology: who may go on |
+//! | [`absent`] | too few voters remember the topology: who may continue |
 //! | [`rival`] | two clusters of one name become one |
 //! | [`heartbeats`] | members confirm each other's leases |
 //! | [`change_requests`] | members ask the coordinator for changes |
@@ -380,8 +380,8 @@ impl Control {
         self.own_requests.add(change, now);
     }
 
-    pub(crate) fn report_copies(&mut self, claims: Vec<CopyReports>) {
-        self.own_requests.report(claims);
+    pub(crate) fn report_copies(&mut self, reports: Vec<CopyReports>) {
+        self.own_requests.report(reports);
     }
 
     fn send_requests(&mut self, cx: &mut CallContext<'_>) {

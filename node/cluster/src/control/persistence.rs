@@ -32,7 +32,7 @@ impl Control {
         self.volume.resume(self.voter.accepted(), cx.now(), cx.effects);
     }
 
-    /// Topologies can't be written: this member goes on as one without a volume.
+    /// Topologies can't be written: this member continues as one without a volume.
     pub(crate) fn volume_failed(&mut self, why: &str, cx: &mut CallContext<'_>) {
         if self.volume.fail(why) {
             cx.log(Level::Error, format!("the volume can't be written, and the node goes on without it: {why}"));

@@ -27,7 +27,7 @@ use crate::{
 /// A member that the failure detector never saw is down after this many suspicion times of silence.
 const NEVER_SEEN: u32 = 5;
 
-/// The others need about as long to go on without this member.
+/// The others need about as long to continue without this member.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(1);
 
 /// What the failure detector says of a member.
@@ -50,7 +50,7 @@ pub(crate) struct Reachability {
     /// When the present voters were committed here.
     pub(super) voters_since: Millis,
     /// Since when it hears as many voters as the quorum needs, itself included, without a break.
-    pub(crate) hears_quorum: Option<Millis>,
+    pub(crate) quorum_reachable_since: Option<Millis>,
     /// Since when it has no lease although it is a member.
     pub(crate) without_lease: Option<Millis>,
 }
@@ -65,7 +65,7 @@ impl Reachability {
             lease_lost: BTreeMap::new(),
             listens_since: now,
             voters_since: now,
-            hears_quorum: None,
+            quorum_reachable_since: None,
             without_lease: None,
         }
     }
@@ -81,7 +81,7 @@ impl Reachability {
         is_news
     }
 
-    /// Whether this member can't answer, and so many others may run that they go on without it: clients are better served there.
+    /// Whether this member can't answer, and so many others may run that they continue without it: clients are better served there.
     pub(crate) fn is_cut_off(&self, topology: &Topology, now: Millis) -> bool {
         let may_run = |member: &&Member| {
             member.name != self.own_name && !self.heartbeats.ended_in_contact(member, self.timing.lease)
@@ -121,7 +121,7 @@ impl Reachability {
         self.voters_since = now;
         if topology.has_vote(&self.own_name) && !before.has_vote(&self.own_name) && !before.all_vote() {
             self.listens_since = now;
-            self.hears_quorum = None;
+            self.quorum_reachable_since = None;
         }
         true
     }
@@ -147,7 +147,7 @@ impl Reachability {
     pub(super) fn listen(&mut self, topology: &Topology, now: Millis) {
         let heard = topology.voters().filter(|member| self.reaches(member, now)).count();
         let enough = heard >= topology.quorum as usize;
-        self.hears_quorum = if enough { self.hears_quorum.or(Some(now)) } else { None };
+        self.quorum_reachable_since = if enough { self.quorum_reachable_since.or(Some(now)) } else { None };
     }
 
     /// The highest topology that a reachable voter has accepted.
@@ -209,7 +209,7 @@ impl Reachability {
         let suspicion = self.timing.suspicion;
         self.listen(topology, now);
         self.update_leases(topology, now);
-        if self.hears_quorum.is_none_or(|since| now < since + suspicion)
+        if self.quorum_reachable_since.is_none_or(|since| now < since + suspicion)
             && !mutant!("isolated_coordinator_removes_members_at_once")
             || !self.hears_enough(topology, now)
         {

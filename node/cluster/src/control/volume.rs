@@ -2,7 +2,7 @@
 //! (rules S1 and S2, volumes).
 //!
 //! The server does the writing: it is asked by [`Effects::persist`] and [`Effects::erase`], and reports back. Without a volume
-//! nothing waits. While a volume can't be written, the member goes on as if it had none.
+//! nothing waits. While a volume can't be written, the member continues as if it had none.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,7 +18,7 @@ use crate::{
     },
 };
 
-/// How long a write may take before the volume counts as failed. When a member is lost, its keys wait for so long.
+/// How long a write may take before the volume counts as failed. When a member is lost, its keys wait for this long.
 const STUCK_AFTER: Duration = Duration::from_secs(3);
 
 #[derive(Default)]

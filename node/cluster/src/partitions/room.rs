@@ -36,10 +36,10 @@ const ROUNDING: u64 = 4;
 const SPARE: u64 = 1024;
 /// Bytes that a write frees beyond what it adds while entries are over their budget.
 const WRITE_FREES: u64 = 16 << 10;
-/// What is evicted comes from about so many draws. Bytes that each of them frees, at least and at most.
+/// What is evicted comes from about this many draws. Bytes that each of them frees, at least and at most.
 const DRAWS: u64 = 64;
 const DRAW_FREES: (u64, u64) = (2 << 10, 64 << 10);
-/// After so many draws in a row without anything to evict, a write gives up, and a tick.
+/// After this many draws in a row without anything to evict, a write gives up, and a tick.
 const MAX_EMPTY_DRAWS_OF_WRITE: usize = 4;
 const MAX_EMPTY_DRAWS_OF_TICK: usize = 16;
 /// Bytes that one tick frees at most while entries are over their budget.
@@ -90,21 +90,21 @@ impl Partitions {
         }
         let missing = self.account.missing(needed).min(needed + WRITE_FREES);
         self.ask_for_room(missing, cx);
-        let freed = self.evict_anywhere(missing, Victims::NotLast, MAX_EMPTY_DRAWS_OF_WRITE, cx);
+        let freed = self.evict_anywhere(missing, Victims::ExceptEvictLast, MAX_EMPTY_DRAWS_OF_WRITE, cx);
         if freed < missing && self.far_over_budget() {
             self.evict_anywhere(missing - freed, Victims::Any, MAX_EMPTY_DRAWS_OF_WRITE, cx);
         }
     }
 
-    /// Makes a command's changes and returns the sequence of the last one. What they add is booked only if it fits beside what
-    /// other threads have booked: until then entries of this partition are evicted. Mostly it fits, because
+    /// Makes a command's changes and returns the sequence of the last one. What they add is charged only if it fits beside what
+    /// other threads have charged: until then entries of this partition are evicted. Mostly it fits, because
     /// [`Partitions::evict_for_write`] has made room. Where nothing is left to evict, the budget is passed.
     pub(crate) fn apply_within_budget(&self, replica: &mut Replica, changes: Changes<'_>, random: u64) -> u64 {
         if replica.is_undoable() {
             // An eviction could not be undone. The next write makes room.
             return self.accounted(replica, |replica| replica.apply_and_log(changes));
         }
-        self.protection.booked(replica, |replica| self.apply_and_evict(replica, changes, random))
+        self.protection.charged(replica, |replica| self.apply_and_evict(replica, changes, random))
     }
 
     fn apply_and_evict(&self, replica: &mut Replica, changes: Changes<'_>, mut random: u64) -> u64 {
@@ -112,9 +112,9 @@ impl Partitions {
         let sequence = replica.apply_and_log(changes);
         let delta = |replica: &Replica| replica.store.bytes() as i64 - before as i64;
         let most = delta(replica).max(0) as u64 + WRITE_FREES;
-        self.account.book_or_free(delta(replica), |over| {
+        self.account.charge_or_free(delta(replica), |over| {
             random = random.wrapping_add(1);
-            let victims = if self.far_over_budget() { Victims::Any } else { Victims::NotLast };
+            let victims = if self.far_over_budget() { Victims::Any } else { Victims::ExceptEvictLast };
             (self.evict(replica, over.min(most), victims, random) > 0).then(|| delta(replica))
         });
         self.collect_discarded(replica);
@@ -123,7 +123,7 @@ impl Partitions {
 
     // ---- victims
 
-    /// Evicts about so many bytes wherever this member is primary. Gives up after `patience` draws in a row without a victim.
+    /// Evicts about this many bytes wherever this member is primary. Gives up after `patience` draws in a row without a victim.
     /// Returns how many bytes are free now.
     fn evict_anywhere(&self, bytes: u64, victims: Victims, patience: usize, cx: &mut RoomContext<'_>) -> u64 {
         let step = (bytes / DRAWS).clamp(DRAW_FREES.0, DRAW_FREES.1);
@@ -158,12 +158,12 @@ impl Partitions {
         }
         let evicted = self.accounted(replica, |replica| self.evict(replica, bytes, victims, random));
         if evicted > 0 {
-            cx.outboxes.mark_copies_of(replica, cx.effects);
+            cx.outboxes.schedule_replication(replica, cx.effects);
         }
         evicted
     }
 
-    /// Removes entries of a primary so that `bytes` become free, or fewer if its copies are behind. Returns how many. The caller books
+    /// Removes entries of a primary so that `bytes` become free, or fewer if its copies are behind. Returns how many. The caller charges
     /// them.
     fn evict(&self, replica: &mut Replica, bytes: u64, victims: Victims, mut random: u64) -> usize {
         let before = replica.store.bytes();
@@ -199,7 +199,7 @@ impl Partitions {
     /// Copies here take memory, too, and only their primaries can evict. Asks some of them, so that in the long run they free their
     /// share of these bytes.
     fn ask_for_room(&self, bytes: u64, cx: &mut RoomContext<'_>) {
-        let victims = if self.far_over_budget() { Victims::Any } else { Victims::NotLast };
+        let victims = if self.far_over_budget() { Victims::Any } else { Victims::ExceptEvictLast };
         let mut place = mix(cx.random ^ GOLDEN_STEP);
         // They evict more at a time than most writes need.
         let asked = (bytes + place % ROOM_FOR_COPY) / ROOM_FOR_COPY;
@@ -208,7 +208,7 @@ impl Partitions {
             let mut replica = self.lock(self.eviction.held.draw(place));
             let partition = replica.partition();
             if let Some(primary) = replica.ask_for_room(victims) {
-                cx.outboxes.mark(primary, partition, cx.effects);
+                cx.outboxes.schedule_send(primary, partition, cx.effects);
             }
         }
     }
@@ -237,7 +237,7 @@ impl Partitions {
             return;
         }
         self.ask_for_room(over.max(ROOM_FOR_COPY), cx);
-        let freed = self.evict_anywhere(over, Victims::NotLast, MAX_EMPTY_DRAWS_OF_TICK, cx);
+        let freed = self.evict_anywhere(over, Victims::ExceptEvictLast, MAX_EMPTY_DRAWS_OF_TICK, cx);
         if freed == 0 && self.far_over_budget() {
             self.evict_anywhere(over, Victims::Any, MAX_EMPTY_DRAWS_OF_TICK, cx);
         }
@@ -281,7 +281,7 @@ impl Partitions {
             let evicted = self.accounted(&mut replica, evict);
             if evicted > 0 {
                 self.eviction.evicted.fetch_add(evicted as u64, Ordering::Relaxed);
-                cx.outboxes.mark_copies_of(&replica, cx.effects);
+                cx.outboxes.schedule_replication(&replica, cx.effects);
             }
         }
     }

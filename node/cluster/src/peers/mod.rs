@@ -61,16 +61,16 @@ impl Outboxes {
     }
 
     /// The partition has news for a peer.
-    pub(crate) fn mark(&self, to: &MemberName, partition: Partition, effects: &mut Effects) {
-        if self.outbox(to).mark(partition) {
+    pub(crate) fn schedule_send(&self, to: &MemberName, partition: Partition, effects: &mut Effects) {
+        if self.outbox(to).schedule(partition) {
             effects.wake_peer(to);
         }
     }
 
     /// This primary has news for all of its copies.
-    pub(crate) fn mark_copies_of(&self, replica: &Replica, effects: &mut Effects) {
+    pub(crate) fn schedule_replication(&self, replica: &Replica, effects: &mut Effects) {
         for name in replica.followers() {
-            self.mark(name, replica.partition(), effects);
+            self.schedule_send(name, replica.partition(), effects);
         }
     }
 

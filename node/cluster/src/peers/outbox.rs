@@ -111,7 +111,7 @@ impl Outbox {
         inner.open
     }
 
-    /// The peer has room for so many bytes of a held reply. With 0 it doesn't need the rest.
+    /// The peer has room for this many bytes of a held reply. With 0 it doesn't need the rest.
     pub(crate) fn fetch(&self, id: u64, mut bytes: u64) -> bool {
         let mut inner = self.inner.lock();
         let Inner { held, messages, .. } = &mut *inner;
@@ -129,7 +129,7 @@ impl Outbox {
         is_needed
     }
 
-    /// Drops held replies if they have more than so many bytes together, except those of which the peer has a part. It gets this
+    /// Drops held replies if they have more than this many bytes together, except those of which the peer has a part. It gets this
     /// reply instead.
     pub(crate) fn drop_held(&self, most: u64, instead: &Bytes) -> bool {
         let mut inner = self.inner.lock();
@@ -143,7 +143,7 @@ impl Outbox {
         messages.len() > before
     }
 
-    pub(crate) fn mark(&self, partition: Partition) -> bool {
+    pub(crate) fn schedule(&self, partition: Partition) -> bool {
         let mut inner = self.inner.lock();
         inner.open && {
             inner.marked.insert(partition);

@@ -9,7 +9,7 @@
 //!
 //! The commands themselves apply the rules: see `commands/refill.rs` in the store. The rest happens beside them:
 //!
-//! - [`quotas`]: whatever changes entries also books the bytes of keys whose memory has a limit.
+//! - [`quotas`]: whatever changes entries also charges the bytes of keys whose memory has a limit.
 //! - [`drills`]: each tick looks whether one is over.
 //! - [`Samples`]: each tick counts the cached values that differ from the database's.
 
@@ -155,12 +155,12 @@ impl Protection {
 
     // ---- when entries change
 
-    /// Makes a change, and books what it adds to keys whose memory has a limit, or frees.
+    /// Makes a change, and charges what it adds to keys whose memory has a limit, or frees.
     #[inline]
-    pub(crate) fn booked<T>(&self, replica: &mut Replica, change: impl FnOnce(&mut Replica) -> T) -> T {
+    pub(crate) fn charged<T>(&self, replica: &mut Replica, change: impl FnOnce(&mut Replica) -> T) -> T {
         let quotas = self.has_rules.load(Ordering::Relaxed).then(|| self.quotas());
         match quotas.filter(|quotas| quotas.are_booked_for(&replica.store)) {
-            Some(quotas) => quotas.booked(replica, change),
+            Some(quotas) => quotas.charged(replica, change),
             None => change(replica),
         }
     }

@@ -39,7 +39,7 @@ impl Quotas {
             return 0;
         }
         store.count_groups(&self.groups);
-        self.book(&[], store);
+        self.charge(&[], store);
         store.len()
     }
 
@@ -47,23 +47,23 @@ impl Quotas {
         store.counts(&self.groups)
     }
 
-    /// Whether changes of a partition have to be [booked](Self::booked).
+    /// Whether changes of a partition have to be [charged](Self::charged).
     pub(super) fn are_booked_for(&self, store: &Store) -> bool {
         !self.accounts.is_empty() && self.are_counted_by(store)
     }
 
-    /// Makes a change and books what it adds to each group or frees.
-    pub(super) fn booked<T>(&self, replica: &mut Replica, change: impl FnOnce(&mut Replica) -> T) -> T {
+    /// Makes a change and charges what it adds to each group or frees.
+    pub(super) fn charged<T>(&self, replica: &mut Replica, change: impl FnOnce(&mut Replica) -> T) -> T {
         let before = GroupBytes::from_slice(replica.store.group_bytes());
         let result = change(replica);
-        self.book(&before, &replica.store);
+        self.charge(&before, &replica.store);
         result
     }
 
-    fn book(&self, before: &[u64], store: &Store) {
+    fn charge(&self, before: &[u64], store: &Store) {
         let before = before.iter().copied().chain(std::iter::repeat(0));
         for ((account, after), before) in self.accounts.iter().zip(store.group_bytes()).zip(before) {
-            account.book(*after as i64 - before as i64);
+            account.charge(*after as i64 - before as i64);
         }
     }
 

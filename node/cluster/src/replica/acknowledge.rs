@@ -249,7 +249,7 @@ impl Replica {
     }
 
     /// Adds the replies that no longer have to wait.
-    pub fn settle(&mut self, due: &mut Vec<ReadyReply>) {
+    pub fn release_replies(&mut self, due: &mut Vec<ReadyReply>) {
         let Role::Primary(primary) = &mut self.role else { return };
         while let Some(write) = primary.writes.front() {
             if !primary.can_acknowledge(write.sequence) {

@@ -108,14 +108,14 @@ impl CopyProgress {
             || self.state.build().is_some_and(Build::awaits_answer)
     }
 
-    /// A copy that writes wait for confirms how far it is.
+    /// An in-sync or caught-up copy confirms how far it is.
     pub(super) fn on_confirm(&mut self, confirm: &Confirm) {
         let position = self.flow.position.get_or_insert_default();
         position.confirmed = position.confirmed.max(confirm.version.sequence);
         position.resume(confirm);
     }
 
-    /// A copy that writes don't wait for confirms how far it is.
+    /// A copy that is still catching up confirms how far it is.
     pub(super) fn on_build_confirm(&mut self, confirm: &Confirm) {
         let Some(catch_up) = self.state.catch_up_mut() else { return };
         let position = self.flow.position.get_or_insert_default();
@@ -132,7 +132,7 @@ impl CopyProgress {
         position.resume(confirm);
     }
 
-    /// A copy that writes don't wait for can't be caught up from the log: it gets the entries at `last`.
+    /// A copy can't catch up from the log: it gets the entries at `last`.
     pub(super) fn rebuild(&mut self, last: u64) {
         // While it waits to begin, this happens with each change.
         if !self.waits_to_begin() {
@@ -157,7 +157,7 @@ impl CopyProgress {
         }
     }
 
-    /// It must not count any more, which the coordinator is told. Means nothing for a copy that writes don't wait for.
+    /// It must not count any more, which the coordinator is told. Means nothing for a copy that is still catching up.
     pub(super) fn demote(&mut self, why: Demotion) {
         let Some(demotion) = self.state.demotion_mut() else { return };
         if *demotion < Some(why) {

@@ -224,7 +224,7 @@ impl Replica {
     }
 
     /// Returns whether the primary is to be answered.
-    pub fn chunk(&mut self, chunk: &Chunk) -> bool {
+    pub fn apply_chunk(&mut self, chunk: &Chunk) -> bool {
         if !self.accepts(chunk.epoch) {
             return false;
         }
@@ -323,7 +323,7 @@ impl Replica {
     }
 
     /// What the primary has. Ranges that are the same here stay as they are. Returns whether an answer is due.
-    pub fn digests(&mut self, digests: &Digests) -> bool {
+    pub fn compare_digests(&mut self, digests: &Digests) -> bool {
         if !self.accepts(digests.epoch) {
             return false;
         }

@@ -82,10 +82,10 @@ pub const COMPARE_EVERY: Duration = Duration::from_secs(30);
 pub const CHUNK_BYTES: usize = 16 << 10;
 /// Bytes of entries in a range that is compared, and sent as a whole if it differs.
 pub const RANGE_BYTES: usize = 16 << 10;
-/// The log of a partition keeps its memory for so many changes.
+/// The log of a partition keeps its memory for this many changes.
 const SPARE_RECORDS: usize = 32;
 /// Most bytes of changes that are kept together.
-const MAX_JOINED: usize = 8 << 20;
+const MAX_ATOMIC_BYTES: usize = 8 << 20;
 /// Ranges compared by one message.
 pub const RANGES: usize = 64;
 
@@ -102,7 +102,7 @@ pub struct Replica {
     log: VecDeque<Record>,
     log_bytes: usize,
     /// The first and last sequence of changes in `log` that a copy gets together or not at all.
-    joined: VecDeque<(u64, u64)>,
+    atomic_ranges: VecDeque<(u64, u64)>,
     /// Map of the last change in `log`, whose name the next one can share.
     map: Bytes,
     /// Version of the change before the first one in `log`.
@@ -160,7 +160,7 @@ impl Replica {
             last: Version::default(),
             log: VecDeque::new(),
             log_bytes: 0,
-            joined: VecDeque::new(),
+            atomic_ranges: VecDeque::new(),
             map: Bytes::new(),
             base: Version::default(),
             min_epoch: PartitionEpoch::default(),
@@ -240,7 +240,7 @@ impl Replica {
     fn clear_log(&mut self) {
         self.log.clear();
         self.log_bytes = 0;
-        self.joined.clear();
+        self.atomic_ranges.clear();
     }
 
     fn push(&mut self, record: Record) {
@@ -257,8 +257,8 @@ impl Replica {
                 self.base = record.version;
             }
         }
-        while self.joined.front().is_some_and(|(_, last)| *last <= sequence) {
-            self.joined.pop_front();
+        while self.atomic_ranges.front().is_some_and(|(_, last)| *last <= sequence) {
+            self.atomic_ranges.pop_front();
         }
         debug_assert!(!self.log.is_empty() || self.log_bytes == 0, "an empty log has {} bytes", self.log_bytes);
     }
@@ -268,8 +268,8 @@ impl Replica {
     pub fn mark_atomic_since(&mut self, sequence: u64) {
         let new = self.log.iter().rev().take_while(|record| record.version.sequence > sequence);
         let (changes, bytes) = new.fold((0, 0), |(count, bytes), record| (count + 1, bytes + record_bytes(record)));
-        if changes > 1 && bytes <= MAX_JOINED {
-            self.joined.push_back((sequence + 1, self.last.sequence));
+        if changes > 1 && bytes <= MAX_ATOMIC_BYTES {
+            self.atomic_ranges.push_back((sequence + 1, self.last.sequence));
         }
     }
 }

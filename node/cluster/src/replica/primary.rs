@@ -69,7 +69,7 @@ impl Primary {
         self.copies.values().filter(|copy| copy.state.may_be_promoted()).all(|copy| copy.last_known() >= Some(sequence))
     }
 
-    /// The last change that every copy has which writes wait for.
+    /// The highest sequence that all in-sync and caught-up copies have confirmed.
     pub(super) fn high_watermark(&self, last: u64) -> u64 {
         let awaited = self.copies.values().filter(|copy| copy.state.holds_high_watermark());
         let confirmed = awaited.map(|copy| copy.flow.confirmed().unwrap_or(0));

@@ -94,7 +94,9 @@ impl Replica {
                 .iter()
                 .skip(skip)
                 .take_while(|record| {
-                    let fits = bytes == 0 || bytes < max_bytes || is_joined(&self.joined, record.version.sequence);
+                    let fits = bytes == 0
+                        || bytes < max_bytes
+                        || continues_atomic_range(&self.atomic_ranges, record.version.sequence);
                     bytes += record_bytes(record);
                     fits
                 })
@@ -157,7 +159,7 @@ impl Replica {
     }
 
     /// A copy confirms how far it is. Adds the replies that this allows, and returns whether the copy is to be sent more.
-    pub fn confirmed(&mut self, from: MemberId, confirm: &Confirm, now: Millis, due: &mut Vec<ReadyReply>) -> bool {
+    pub fn on_confirm(&mut self, from: MemberId, confirm: &Confirm, now: Millis, due: &mut Vec<ReadyReply>) -> bool {
         let known = self.in_lineage(confirm.version);
         let last = self.last;
         let Role::Primary(primary) = &mut self.role else { return false };
@@ -171,7 +173,7 @@ impl Replica {
         }
         copy.flow.heard = now;
         if confirm.pressure {
-            copy.wanted_room = Some(if confirm.urgent { Victims::Any } else { Victims::NotLast });
+            copy.wanted_room = Some(if confirm.urgent { Victims::Any } else { Victims::ExceptEvictLast });
         }
         copy.has_entries = confirm.has_entries;
         copy.flow.read_barrier_confirmed = copy.flow.read_barrier_confirmed.max(confirm.read_barrier);
@@ -196,7 +198,7 @@ impl Replica {
             copy.finish_catch_up(primary.acknowledged);
         }
         copy.flow.asked = copy.awaits_answer().then_some(now);
-        self.settle(due);
+        self.release_replies(due);
         self.trim(MAX_LOG_BYTES);
         matches!(&self.role, Role::Primary(primary) if primary.copies.get(&from).is_some_and(|copy| copy.wants_more(last.sequence, primary.read_barrier)))
     }
@@ -230,12 +232,17 @@ impl Replica {
         }
     }
 
-    /// Sends again what was not confirmed, and finds copies that changed their state. `hears`: since when this member hears
+    /// Sends again what was not confirmed, and finds copies that changed their state. `quorum_reachable_since`: since when this member hears
     /// a quorum. One that is cut off itself must not call its copies silent.
-    pub fn tick(&mut self, now: Millis, replica_timeout: Duration, hears: Option<Millis>) -> CopyReports {
+    pub fn tick(
+        &mut self,
+        now: Millis,
+        replica_timeout: Duration,
+        quorum_reachable_since: Option<Millis>,
+    ) -> CopyReports {
         let last = self.last;
-        let mut claims = CopyReports::default();
-        let Role::Primary(primary) = &mut self.role else { return claims };
+        let mut reports = CopyReports::default();
+        let Role::Primary(primary) = &mut self.role else { return reports };
         for copy in primary.copies.values_mut() {
             if copy.flow.asked.is_some_and(|asked| now >= asked + RESEND) {
                 copy.flow.send_again();
@@ -248,8 +255,9 @@ impl Replica {
             if !waits {
                 copy.flow.heard = now;
             }
-            let silent = hears.is_some_and(|since| now >= copy.flow.heard.max(since) + replica_timeout)
-                || hears.is_none() && mutant!("isolated_primary_gives_up_its_copies");
+            let silent = quorum_reachable_since
+                .is_some_and(|since| now >= copy.flow.heard.max(since) + replica_timeout)
+                || quorum_reachable_since.is_none() && mutant!("isolated_primary_gives_up_its_copies");
             if silent {
                 // A copy that should have started empty may not know that yet, and still have older entries.
                 let unknown = copy.flow.position.is_none() && copy.copy_id.since == primary.epoch.0;
@@ -257,15 +265,15 @@ impl Replica {
             }
             let in_sync = copy.state.in_sync();
             match copy.state.demotion_mut() {
-                Some(Some(why)) => claims.lost.push((copy.copy_id, *why)),
-                Some(None) if !in_sync => claims.in_sync.push(copy.copy_id),
+                Some(Some(why)) => reports.lost.push((copy.copy_id, *why)),
+                Some(None) if !in_sync => reports.in_sync.push(copy.copy_id),
                 _ => {}
             }
             if waits {
-                claims.wake.push(copy.name.clone());
+                reports.wake.push(copy.name.clone());
             }
         }
-        claims
+        reports
     }
 
     /// Copies that are not in sync and have been silent for `time`.
@@ -290,7 +298,7 @@ impl Replica {
 }
 
 /// Whether a change belongs to the one before it.
-fn is_joined(joined: &VecDeque<(u64, u64)>, sequence: u64) -> bool {
-    let later = joined.partition_point(|(first, _)| *first < sequence);
-    later > 0 && sequence <= joined[later - 1].1 && !mutant!("copy_gets_a_part_of_a_transaction")
+fn continues_atomic_range(atomic_ranges: &VecDeque<(u64, u64)>, sequence: u64) -> bool {
+    let later = atomic_ranges.partition_point(|(first, _)| *first < sequence);
+    later > 0 && sequence <= atomic_ranges[later - 1].1 && !mutant!("copy_gets_a_part_of_a_transaction")
 }

@@ -129,14 +129,14 @@ fn follow(primary: &mut Replica, copy: &mut Replica, mut live: Vec<Op>) {
         {
             match message {
                 Message::Append(append) => copy.append(append).answers,
-                Message::Chunk(chunk) => copy.chunk(&chunk),
-                Message::Digests(digests) => copy.digests(&digests),
+                Message::Chunk(chunk) => copy.apply_chunk(&chunk),
+                Message::Digests(digests) => copy.compare_digests(&digests),
                 other => panic!("{other:?}"),
             };
         }
         for message in copy.messages_for(&MemberName::from("a"), 1 << 20, Some(CHUNK_BYTES), CLOCK).messages {
             let Message::Confirm(confirm) = message else { panic!("{message:?}") };
-            primary.confirmed(B, &confirm, now, &mut Vec::new());
+            primary.on_confirm(B, &confirm, now, &mut Vec::new());
         }
     }
     panic!("never in sync");
@@ -237,14 +237,14 @@ fn a_late_word_of_a_copy_that_was_removed_says_nothing_of_the_one_that_was_added
         );
     }
     assert_eq!(late.version, primary.last());
-    primary.confirmed(B, &late, CLOCK.now, &mut Vec::new());
+    primary.on_confirm(B, &late, CLOCK.now, &mut Vec::new());
     let claims = |primary: &mut Replica| primary.tick(CLOCK.now, Duration::from_secs(1), None).in_sync;
     assert!(claims(&mut primary).is_empty());
     // The same word of the new copy would do.
     append.previous = Version::default();
     assert!(copy.append(append).answers);
     let now = Confirm { version: late.version, since: said(&mut copy).since, ..late };
-    primary.confirmed(B, &now, CLOCK.now, &mut Vec::new());
+    primary.on_confirm(B, &now, CLOCK.now, &mut Vec::new());
     assert_eq!(claims(&mut primary).len(), 1);
 }
 
@@ -261,7 +261,7 @@ fn a_silent_copy_keeps_what_it_confirmed_and_one_that_was_never_heard_since_it_b
         let [Message::Append(append)] = &said[..] else { panic!("{said:?}") };
         assert!(copy.append(append.clone()).answers);
         if heard {
-            primary.confirmed(B, &self::said(&mut copy), CLOCK.now, &mut Vec::new());
+            primary.on_confirm(B, &self::said(&mut copy), CLOCK.now, &mut Vec::new());
         }
         commit(&mut primary, vec![put(1, b"x")]);
         let timeout = Duration::from_millis(800);
@@ -278,7 +278,7 @@ fn a_copy_that_may_be_promoted_is_not_emptied_to_be_built_anew() {
         let (mut copy, _) = demoted(&mut primary, mark);
         let before = all(&copy);
         commit(&mut primary, vec![put(200, b"new")]);
-        assert!(copy.chunk(&first_chunk(&primary)));
+        assert!(copy.apply_chunk(&first_chunk(&primary)));
         assert_eq!(all(&copy) == before, kept, "{mark:?}");
         let confirm = said(&mut copy);
         assert_eq!((confirm.has_entries, confirm.gap), (kept, kept), "{mark:?}");
@@ -295,7 +295,7 @@ fn a_primary_whose_entries_are_of_more_than_one_moment_is_at_no_version_of_anoth
     let partition = Partition(0);
     let epoch = PartitionEpoch(1);
     let at = primary.last();
-    assert!(copy.digests(&Digests { partition, epoch, at, from: 0, ranges }));
+    assert!(copy.compare_digests(&Digests { partition, epoch, at, from: 0, ranges }));
     assert_eq!((copy.last(), copy.store.len()), (primary.last(), 500));
     // The primary ends: what the copy has is what holds, and its version is nobody else's.
     assignment.epoch = PartitionEpoch(5);
@@ -391,7 +391,7 @@ fn what_was_half_built_before_the_partition_started_empty_is_void_also_in_a_late
         former_primary: None,
     };
     change_role(&mut copy, B, &assignment, 2);
-    copy.chunk(&first_chunk(&primary));
+    copy.apply_chunk(&first_chunk(&primary));
     assert!(!copy.store.is_empty());
     // Topology 3 let it start empty on a third member and here, and the third one ended before that was committed anywhere.
     assignment.copies = vec![Copy { member: B, sync_state: SyncState::InSync, since: 3 }];
@@ -467,7 +467,7 @@ fn a_copy_that_is_being_built_does_not_hold_up_writes() {
     let asked = primary.messages_for(&name(B), 1 << 20, None, CLOCK).messages;
     let [Message::Append(append)] = &asked[..] else { panic!("{asked:?}") };
     copy.append(append.clone());
-    primary.confirmed(B, &said(&mut copy), CLOCK.now, &mut Vec::new());
+    primary.on_confirm(B, &said(&mut copy), CLOCK.now, &mut Vec::new());
     let first = primary.messages_for(&name(B), 1 << 20, Some(CHUNK_BYTES), CLOCK).messages;
     assert!(matches!(&first[..], [Message::Chunk(_)]), "{first:?}");
     let value = vec![2; 64 << 10];

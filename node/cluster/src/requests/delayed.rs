@@ -76,11 +76,11 @@ impl Delayed {
 }
 
 impl Requests {
-    pub(crate) fn end_waits(&self) {
+    pub(crate) fn unblock_fetches(&self) {
         self.delayed.is_over.store(true, Ordering::Relaxed);
     }
 
-    pub(crate) fn end_waits_of(&self, connection: u64, cx: &mut CallContext<'_>) {
+    pub(crate) fn unblock_fetches_of(&self, connection: u64, cx: &mut CallContext<'_>) {
         self.delayed.take(connection).into_iter().for_each(|request| cx.reply(request.origin, wait_reply()));
     }
 

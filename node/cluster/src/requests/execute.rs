@@ -31,10 +31,10 @@ use crate::{
 pub(super) enum Execution {
     /// With the milliseconds for which the member that asked may mirror the value.
     Answered(Reply, u64),
-    /// The reply waits for copies.
-    Pending,
+    /// It was executed, and its reply waits until copies have confirmed it.
+    AwaitsCopies,
     /// It was not executed, and may wait until this time.
-    Waits(Millis),
+    RetryUntil(Millis),
 }
 
 /// A command has made its changes, and copies may not have them yet.
@@ -182,22 +182,22 @@ impl Requests {
         }
         let mut replica = cx.shared.partitions.lock(routed.partition);
         if !answers(&mut replica, now, cx.shared) {
-            return Execution::Waits(match replica.serving_state(now) {
+            return Execution::RetryUntil(match replica.serving_state(now) {
                 ServingState::Starting(at) if at <= now + MAX_QUEUE_WAIT => deadline.max(at),
                 _ => deadline,
             });
         }
         if routed.command.access == Access::Write && !replica.has_log_room(cx.shared.partitions.log_limit()) {
-            return Execution::Waits(deadline);
+            return Execution::RetryUntil(deadline);
         }
         let may_mirror = matches!(origin, Origin::Peer { mirrors: true, .. });
         let mirror = if may_mirror { self.mirrors.allow(&replica, routed, origin, cx) } else { 0 };
         let reply = self.execute_locked(&mut replica, origin, routed, writer, cx);
-        reply.map_or(Execution::Pending, |reply| Execution::Answered(reply, mirror))
+        reply.map_or(Execution::AwaitsCopies, |reply| Execution::Answered(reply, mirror))
     }
 
-    /// As [`Requests::execute`], for a request that was kept. A value for another member is `encoded` as it travels.
-    pub(super) fn execute_kept(
+    /// As [`Requests::execute`], for a request that was queued. A value for another member is `encoded` as it travels.
+    pub(super) fn execute_queued(
         &self,
         request: &Request,
         deadline: Millis,
@@ -250,7 +250,7 @@ impl Requests {
             if changes > 1 && !mutant!("copy_gets_a_part_of_a_command") {
                 replica.mark_atomic_since(before);
             }
-            cx.shared.outboxes.mark_copies_of(replica, cx.effects);
+            cx.shared.outboxes.schedule_replication(replica, cx.effects);
             if command.access == Access::Read && mutant!("miss_is_answered_before_a_copy_knows_of_it")
                 || command.name == "del" && mutant!("deletion_is_answered_before_a_copy_knows_of_it")
             {
@@ -268,7 +268,7 @@ impl Requests {
             Access::Read => replica.answer_read(origin, reply, clock.now),
         };
         if reply.is_none() {
-            cx.shared.outboxes.mark_copies_of(replica, cx.effects);
+            cx.shared.outboxes.schedule_replication(replica, cx.effects);
         }
         reply
     }
@@ -288,7 +288,7 @@ impl Requests {
         let partitions = &cx.shared.partitions;
         let protection = &partitions.protection;
         let rules = protection.rules();
-        // A reply that may have to wait for copies can't be written yet.
+        // Writing directly would bypass the rules for stale values and hidden keys, and the wait for copies.
         let is_plain = !rules.any_serves_stale() && !rules.hide_keys();
         let writer = writer.filter(|_| is_plain && command.access == Access::Read && replica.answers_reads_at_once());
         let can_change = command.access == Access::Write

@@ -211,8 +211,8 @@ impl Requests {
                     return None;
                 }
                 Execution::Answered(reply, _) => return Some(reply),
-                Execution::Pending => return None,
-                Execution::Waits(until) => deadline = until,
+                Execution::AwaitsCopies => return None,
+                Execution::RetryUntil(until) => deadline = until,
             }
         } else {
             match self.mirrored(&batch.routing, routed, clock.now) {
@@ -286,13 +286,13 @@ impl Requests {
             return Err(queued);
         }
         let mut encoded = OutputBuffer::for_peer(SMALL_REPLY);
-        match self.execute_kept(&queued.request, queued.deadline, &mut encoded, cx) {
+        match self.execute_queued(&queued.request, queued.deadline, &mut encoded, cx) {
             Execution::Answered(Reply::Written, mirror) => {
                 cx.shared.outboxes.reply_encoded(queued.request.origin, encoded, mirror, cx.effects);
             }
             Execution::Answered(reply, mirror) => self.answer(queued.request, reply, mirror, cx),
-            Execution::Pending => {}
-            Execution::Waits(deadline) => return Err(Queued { deadline, ..queued }),
+            Execution::AwaitsCopies => {}
+            Execution::RetryUntil(deadline) => return Err(Queued { deadline, ..queued }),
         }
         Ok(())
     }

@@ -33,7 +33,7 @@ impl Requests {
         match self.run_script(replica, origin, routed, &mut Allowance::new(routed.args, cx), cx) {
             Err(reason) => Some(reason),
             Ok(reply) if replica.last().sequence == before && routed.command.access == Access::Read => {
-                cx.shared.outboxes.mark_copies_of(replica, cx.effects);
+                cx.shared.outboxes.schedule_replication(replica, cx.effects);
                 replica.answer_read(origin, reply, cx.now())
             }
             Ok(reply) => answer_together(replica, origin, reply, before, cx),

@@ -137,7 +137,7 @@ pub(super) fn answer_together(
     before: u64,
     cx: &mut CallContext<'_>,
 ) -> Option<Reply> {
-    cx.shared.outboxes.mark_copies_of(replica, cx.effects);
+    cx.shared.outboxes.schedule_replication(replica, cx.effects);
     replica.mark_atomic_since(before);
     let last = mutant!("transaction_is_answered_before_a_copy_has_it", replica.last().sequence, before);
     replica.answer_write(origin, reply, last, cx.now())

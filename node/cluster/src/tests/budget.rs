@@ -7,7 +7,7 @@ use super::*;
 
 const VALUE: usize = 1000;
 
-/// Writes so many values to a partition through the first node.
+/// Writes this many values to a partition through the first node.
 fn fill(net: &mut Net, partition: Partition, values: usize) {
     let value = "v".repeat(VALUE);
     for number in 0..values {

@@ -93,7 +93,7 @@ fn a_write_whose_copies_become_too_few_is_not_acknowledged_and_later_ones_are_re
     let (answer, took) = net.timed(0, partition, &SET);
     assert!(answer.starts_with("WRITEQUORUM not executed: "), "{answer}");
     assert!(took <= SOON, "{took} ms");
-    // Reads with R = 1 go on, and so does what changes nothing on W copies.
+    // Reads with R = 1 continue, and so does what changes nothing on W copies.
     assert_eq!(net.call(0, partition, &["GET", "key"]), Reply::Bulk(Bytes::from_static(b"other")));
 }
 

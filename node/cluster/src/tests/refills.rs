@@ -68,7 +68,7 @@ fn a_reader_can_wait_for_the_value_that_another_one_fills_in() {
     // Its client may be gone, so it must not become the one that renews the value.
     assert_eq!(submit(&net, 0, 9, partition, "FETCH key WAIT 5000"), None);
     let mut effects = Effects::default();
-    net.nodes[0].0.end_waits_of(9, net.clock, &mut effects);
+    net.nodes[0].0.unblock_fetches_of(9, net.clock, &mut effects);
     assert_eq!(words(&effects.replies[0].1)[..2], ["absent", "wait"]);
     let mut replies = Vec::new();
     for _ in 0..20 {

@@ -9,7 +9,7 @@ use mizuya_wire::quorum::MemberQuorum;
 use super::Topology;
 use crate::membership::member::{Intent, Member, MemberId, MemberName, State};
 
-/// At most so many members vote, but for one more while a vote moves.
+/// At most this many members vote, but for one more while a vote moves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MaxVoters(pub usize);
 

@@ -70,8 +70,8 @@ impl ClusterId {
 pub enum SyncState {
     /// All that were acknowledged. Each further write waits for it.
     InSync,
-    /// All that were acknowledged, although writes no longer wait for it: since it fell out of sync, too few copies were in sync
-    /// for any write to be acknowledged. It is promoted if no in-sync copy is left.
+    /// Out of sync, but it has all that were acknowledged, like Kafka's eligible leader replicas. It is promoted if no in-sync copy is
+    /// left. So no write that it lacks is acknowledged until a topology makes it `Building`.
     Eligible,
     /// Perhaps not all.
     Building,

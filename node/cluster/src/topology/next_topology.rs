@@ -394,13 +394,13 @@ impl Next<'_> {
 
     fn apply_copy_reports(&mut self, input: &CoordinatorInput) {
         for copy_id in &input.in_sync {
-            if let Some(copy) = self.claimed(copy_id) {
+            if let Some(copy) = self.reported_copy(copy_id) {
                 copy.sync_state = SyncState::InSync;
             }
         }
         let counter = self.counter;
         for (copy_id, lost) in &input.lost {
-            if let Some(copy) = self.claimed(copy_id) {
+            if let Some(copy) = self.reported_copy(copy_id) {
                 let mark =
                     if copy.has_all() && *lost == Demotion::Silent { SyncState::Eligible } else { SyncState::Building };
                 *copy = Copy { sync_state: mark, since: counter, ..*copy };
@@ -424,7 +424,7 @@ impl Next<'_> {
     }
 
     /// The copy that a report is about, unless the report is outdated.
-    fn claimed(&mut self, copy_id: &CopyId) -> Option<&mut Copy> {
+    fn reported_copy(&mut self, copy_id: &CopyId) -> Option<&mut Copy> {
         let assignment = self.topology.partitions.get_mut(copy_id.partition.index())?;
         if assignment.epoch != copy_id.epoch && !mutant!("sync_claim_of_an_older_epoch_is_accepted") {
             return None;

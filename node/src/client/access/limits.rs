@@ -34,12 +34,12 @@ impl ConnectionLimits {
         self.idle_timeout.store(limits.idle_timeout.as_millis() as u64, Ordering::Relaxed);
     }
 
-    /// Most connections at a time: what the settings say, or fewer if the process may not open so many files.
-    pub(in crate::client) fn most(&self) -> usize {
+    /// Most connections at a time: what the settings say, or fewer if the process may not open this many files.
+    pub(in crate::client) fn limit(&self) -> usize {
         self.most.load(Ordering::Relaxed)
     }
 
-    /// A connection that sends nothing for so long is closed.
+    /// A connection that sends nothing for this long is closed.
     #[inline]
     pub(in crate::client) fn idle_timeout(&self) -> Option<Duration> {
         let timeout = self.idle_timeout.load(Ordering::Relaxed);

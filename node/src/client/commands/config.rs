@@ -53,7 +53,7 @@ fn parameters(context: &CommandContext<'_>) -> Vec<(&'static str, String)> {
         ("bind", settings.bind_addr.ip().to_string()),
         ("cluster-enabled", text(if redis_mode(engine) == "cluster" { "yes" } else { "no" })),
         ("databases", Database::COUNT.to_string()),
-        ("maxclients", connections.most().to_string()),
+        ("maxclients", connections.limit().to_string()),
         ("maxmemory", engine.node().config().max_bytes.to_string()),
         ("maxmemory-policy", text(policy(settings.eviction))),
         ("maxmemory-samples", text("10")),

@@ -50,7 +50,7 @@ fn lines(section: &str, context: &CommandContext<'_>, traffic: &Traffic, totals:
         "server" => server(engine),
         "clients" => {
             let open = traffic.open.to_string();
-            let most = context.access.connections.most().to_string();
+            let most = context.access.connections.limit().to_string();
             vec![("connected_clients", open), ("maxclients", most), ("blocked_clients", "0".to_owned())]
         }
         "memory" => memory_lines(engine, totals),

@@ -11,7 +11,7 @@ use mizuya_store::{
 use super::{End, Held, Outcome, Session};
 use crate::engine::Batch;
 
-/// A longer `MGET` goes on when the client has read the first values. Those may be in memory twice.
+/// A longer `MGET` continues when the client has read the first values. Those may be in memory twice.
 pub(super) fn is_long_list(command: &Command, args: usize) -> bool {
     args > MAX_KEYS_AT_ONCE + 1 && command.is_mget()
 }

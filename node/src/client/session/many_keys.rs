@@ -49,7 +49,7 @@ impl Session {
         self.send_next_parts(batch);
     }
 
-    /// Whether a command that has begun can go on at once.
+    /// Whether a command that has begun can continue at once.
     pub(in crate::client) fn has_next_step(&self) -> bool {
         let next = self.backlog.unsent.as_ref().and_then(|unsent| unsent.parts.as_slice().first());
         next.is_some_and(|(partition, _)| self.may_send(&[*partition]))

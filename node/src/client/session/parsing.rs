@@ -26,7 +26,7 @@ const GROUP_BYTES: usize = 64 << 10;
 const BEFORE_LOGIN: Limits = Limits { arg: 16 << 10, args: 10, request: 16 << 10, inline: 16 << 10 };
 /// Any client may send a command of this size.
 const MIN_MAX_REQUEST: usize = 16 << 20;
-/// A command may have an argument for each so many of its bytes, and at most so many in all: each takes memory of its own.
+/// A command may have one argument per this many bytes, and a limited number in all: each takes memory of its own.
 const BYTES_PER_ARG: usize = 12;
 const MAX_ARGS: usize = 2 << 20;
 

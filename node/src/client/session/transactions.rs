@@ -26,7 +26,7 @@ use crate::{
 
 /// So that the whole transaction fits a frame between nodes.
 const MAX_QUEUED_BYTES: usize = 64 << 20;
-/// Of the keys that one client watches, with so many more for each.
+/// Of the keys that one client watches, with this many more for each.
 const MAX_WATCHED_BYTES: usize = 256 << 10;
 const WATCHED_KEY_OVERHEAD: usize = 100;
 

@@ -23,7 +23,7 @@ pub(super) enum Barrier {
     None,
     /// It waits for replies.
     Waiting,
-    /// It goes on after other clients of this thread.
+    /// It continues after other clients of this thread.
     Paused,
 }
 

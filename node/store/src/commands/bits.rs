@@ -81,7 +81,7 @@ impl Unit {
         }
     }
 
-    /// The bits from `start` to `end`, inclusive, of a value with so many bytes. Negative numbers count from its end.
+    /// The bits from `start` to `end`, inclusive, of a value with this many bytes. Negative numbers count from its end.
     fn bits(self, bytes: usize, start: i64, end: i64) -> Range<usize> {
         let bits_in_unit = if let Self::Byte = self { 8 } else { 1 };
         let length = (bytes * 8 / bits_in_unit) as i64;

@@ -1,6 +1,6 @@
 //! Redis' glob patterns: `*`, `?`, `[a-z]`, `[^a-z]`, and `\` to escape the next byte.
 //!
-//! When a byte doesn't match, only the latest `*` takes one byte more and matching goes on behind it. Earlier stars
+//! When a byte doesn't match, only the latest `*` takes one byte more and matching continues behind it. Earlier stars
 //! never need to change, so no pattern takes exponential time.
 
 /// Whether a pattern matches a whole text. Takes at most about `pattern.len() * text.len()` steps.

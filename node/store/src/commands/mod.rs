@@ -77,7 +77,7 @@ use crate::{
 pub const MAX_VALUE_BYTES: usize = 64 << 20;
 const MIN_MAX_VALUE_BYTES: u64 = 1 << 20;
 
-/// Longest value where entries may take so many bytes: an eighth of them (rule M2, longest value).
+/// Longest value where entries may take this many bytes: an eighth of them (rule M2, longest value).
 pub fn max_value_bytes(max_bytes: u64) -> usize {
     (max_bytes / 8).clamp(MIN_MAX_VALUE_BYTES, MAX_VALUE_BYTES as u64) as usize
 }

@@ -1,13 +1,13 @@
-//! One reader at a time renews a value (rule R1, refills): `FETCH` and `FILL`, and values that `GET` and `MGET` return
-//! after their end.
+//! One reader at a time refills a value (rule R1, refills): `FETCH` and `FILL`, and values that `GET` and `MGET` return
+//! after they have expired.
 //!
-//! When a value ends, every client would miss it at once and ask the database. Instead, one of them becomes its refiller. The
-//! others get the old value, if a rule allows it, or are told to wait. For every other command the key is gone.
+//! When a value expires, every client would miss it at once and ask the backing database. Instead, one of them becomes its refiller. The
+//! others get the stale value, if a rule allows it, or are told to wait. For every other command the key is gone.
 //!
-//! `INVALIDATE` lets values end early, so that the same holds for them.
+//! `INVALIDATE` expires values early, so that the same holds for them.
 //!
 //! Who refills a key is an entry in the map [`Database::refills`]. So it is replicated before the reader has its answer, moves with the
-//! partition, and ends by itself. Whatever changes the key ends it too: then a `FILL` comes too late.
+//! partition, and expires by itself. Whatever changes the key removes it too: then a `FILL` comes too late.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -35,7 +35,7 @@ use crate::{
 
 /// After this time another reader becomes the refiller, if there is no value yet.
 const REFILL_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long it is remembered that the database has no value, if neither `FILL` nor a rule says it.
+/// How long it is remembered that the backing database has no value, if neither `FILL` nor a rule says it.
 const ABSENT_TTL: Duration = Duration::from_secs(5);
 /// Deletions that a partition remembers one by one. More count as a deletion of all keys.
 const MAX_DELETIONS: usize = 1000;
@@ -53,7 +53,7 @@ pub(super) struct FillWindow {
 
 /// What [`Database::refills`] has for a key.
 enum Marker {
-    /// The database has no such value.
+    /// The backing database has no such value.
     Absent,
     Refill(Refill),
 }
@@ -125,7 +125,7 @@ pub(super) fn fetch(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let reply = |state, role, token, value| Ok(fetch_reply(state, role, token, value));
     let visibility = call.visibility(key);
     if visibility != Visibility::Visible {
-        // Everybody asks the database, and one of them writes the value if there is none.
+        // Everybody asks the backing database, and one of them writes the value if there is none.
         let may_write = visibility != Visibility::Off && call.lookup_write(key).is_none();
         let role = may_write.then(|| call.claim(key, OldValue::Missing));
         let token = if let Some(Role::Refresh(token)) = role { token } else { None };
@@ -177,7 +177,7 @@ pub(super) fn fill(call: &mut CommandCall<'_, '_>) -> CommandResult {
         return Ok(Reply::Nil);
     }
     if call.was_overtaken(key, &options.tags) {
-        // The next reader asks the database again.
+        // The next reader asks the backing database again.
         call.end_refill(key);
         return Ok(Reply::Nil);
     }
@@ -187,7 +187,7 @@ pub(super) fn fill(call: &mut CommandCall<'_, '_>) -> CommandResult {
         let is_equal = !options.absent && cached.string().is_ok_and(|cached| *cached == value);
         call.context.samples.compare(key, cached.tags, is_equal, call.now());
     }
-    // The client has read the database after the last deletion.
+    // The client has read the backing database after the last deletion.
     call.is_up_to_date = true;
     if options.absent {
         if call.store.get_including_expired(call.map, key).is_some() {
@@ -262,7 +262,7 @@ fn invalidate_all(call: &mut CommandCall<'_, '_>, kind: &'static [u8]) -> Comman
     // A `FILL` may come until its token ends, with tags that nobody has named before.
     let least = if kind == INVALIDATED_TAGS { REFILL_TIMEOUT } else { Duration::ZERO };
     let name = call.arg(1);
-    let lasts = call.context.rules.invalidations_last().max(least);
+    let lasts = call.context.rules.invalidation_retention().max(least);
     if name.len() > MAX_PREFIX {
         return Err(Reply::error(format!("ERR the argument has more than {MAX_PREFIX} bytes")));
     }
@@ -283,15 +283,15 @@ fn invalidate_all(call: &mut CommandCall<'_, '_>, kind: &'static [u8]) -> Comman
 }
 
 impl<'a> CommandCall<'a, '_> {
-    /// Whether it is remembered who renews keys of this map, and which ones were deleted: only in databases, not in maps of Olric.
-    pub(super) fn is_protected(&self) -> bool {
+    /// Whether it is remembered who renews keys of this map, and which ones were deleted: only in numbered databases, not in the named maps of `DM.*` commands.
+    pub(super) fn tracks_refills(&self) -> bool {
         self.database != Database::SCRIPTS && self.map == self.database.map(self.context.default_map)
     }
 
     /// Whether somebody renews a value of this map.
     #[inline]
     pub(super) fn has_refills(&self) -> bool {
-        self.store.map_len(self.database.refills()) > 0 && self.is_protected()
+        self.store.map_len(self.database.refills()) > 0 && self.tracks_refills()
     }
 
     /// The value that `GET` returns.
@@ -315,7 +315,7 @@ impl<'a> CommandCall<'a, '_> {
         is_served.then_some(value)
     }
 
-    /// Whether readers find this key, or ask the database. Counts what they would have found.
+    /// Whether readers find this key, or ask the backing database. Counts what they would have found.
     pub(super) fn visibility(&mut self, key: &'a [u8]) -> Visibility {
         let visibility = self.context.rules.visibility(self.map, key);
         if matches!(visibility, Visibility::Shadow | Visibility::Drill) {
@@ -345,7 +345,7 @@ impl<'a> CommandCall<'a, '_> {
         entry.to_bytes().filter(|_| is_served)
     }
 
-    /// Now and then, a reader that has a fresh value reads the database as well.
+    /// Now and then, a reader that has a fresh value reads the backing database as well.
     fn begin_comparison(&mut self, key: &'a [u8]) -> Option<u64> {
         let one_in = u64::from(self.context.rules.compare_one_in(self.map, key));
         if one_in == 0 || !mix(self.context.random).is_multiple_of(one_in) {
@@ -354,7 +354,7 @@ impl<'a> CommandCall<'a, '_> {
         if let Role::Refresh(token) = self.claim(key, OldValue::Served) { token } else { None }
     }
 
-    /// Makes this reader the refiller of a key, if there is none and the database isn't busy.
+    /// Makes this reader the refiller of a key, if there is none and the backing database isn't busy.
     fn claim(&mut self, key: &'a [u8], old_value: OldValue) -> Role {
         let by = self.context.reader;
         let token = mix(self.context.random ^ u64::from(CRC.checksum(key)));
@@ -428,13 +428,13 @@ impl<'a> CommandCall<'a, '_> {
     /// The same for all keys of a map. The empty name stands for all databases.
     pub(super) fn begin_fill_window_of_all(&mut self, map: &'a [u8]) {
         self.context.samples.invalidated_prefix(b"");
-        if self.is_protected() && !self.context.rules.deletions_last().is_zero() {
+        if self.tracks_refills() && !self.context.rules.deletion_retention().is_zero() {
             self.remember_deletion(FLUSHES, map, DELETED);
         }
     }
 
     fn remember_deletion(&mut self, map: &'static [u8], key: &'a [u8], kind: &'static [u8]) {
-        let expires = Some(self.now() + self.context.rules.deletions_last());
+        let expires = Some(self.now() + self.context.rules.deletion_retention());
         self.outcome.changes.push(Change::Put {
             map,
             key: key.into(),
@@ -449,12 +449,12 @@ impl<'a> CommandCall<'a, '_> {
         let rules = self.context.rules;
         let now = self.now();
         let store = &*self.store;
-        let is_remembered = store.has_deletions() && self.is_protected();
+        let is_remembered = store.has_deletions() && self.tracks_refills();
         let lasts = if is_remembered { rules.fill_window(self.map, key) } else { Duration::ZERO };
         let deleted = move |map: &[u8], key: &[u8]| {
             let entry = store.peek(map, key, now)?;
             let is_deletion = entry.string() == Some(DELETED);
-            Some((entry.expires()? - rules.deletions_last(), is_deletion.then(|| entry.version())))
+            Some((entry.expires()? - rules.deletion_retention(), is_deletion.then(|| entry.version())))
         };
         let markers =
             (!lasts.is_zero()).then(|| [deleted(DELETIONS, key), deleted(FLUSHES, b""), deleted(FLUSHES, self.map)]);

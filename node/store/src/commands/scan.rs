@@ -37,7 +37,7 @@ const MAX_PATTERN: usize = 1 << 10;
 const MAX_COMPARED: usize = 1 << 20;
 /// Most arguments after the cursor. Each option may be repeated.
 const MAX_OPTIONS: usize = 12;
-/// A `SCAN` ends after it has examined so many entries, also if it has found no key: other connections wait for it.
+/// A `SCAN` ends after it has examined this many entries, also if it has found no key: other connections wait for it.
 const MAX_EXAMINED: usize = MAX_COUNT;
 /// Most bytes of a reply to `KEYS`.
 const MAX_BYTES_OF_KEYS: usize = 32 << 20;
@@ -64,7 +64,7 @@ pub enum CursorForm {
     Short,
 }
 
-/// Where a scan goes on.
+/// Where a scan continues.
 struct Cursor {
     partition: u16,
     position: u64,
@@ -164,7 +164,7 @@ enum Purpose {
     AllKeys { bytes: usize },
 }
 
-/// After so many entries, other clients of the thread get their turn.
+/// After this many entries, other clients of the thread get their turn.
 const PAUSE_AFTER: usize = MAX_COUNT;
 
 impl ClusterScan {

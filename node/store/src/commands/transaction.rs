@@ -19,7 +19,7 @@ use crate::{
     resp::{Reply, integer},
 };
 
-/// After so many bytes of replies and rewritten values, the remaining commands are refused. One more value of the longest size still fits
+/// After this many bytes of replies and rewritten values, the remaining commands are refused. One more value of the longest size still fits
 /// a frame between nodes.
 pub const MAX_PROCESSED_BYTES: usize = 7 << 20;
 

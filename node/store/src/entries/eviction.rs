@@ -41,14 +41,14 @@ use super::{
     hash_table::{HashTable, Location},
 };
 
-/// In `auto`, one of so many buckets always uses LRU, and another one LFU.
+/// In `auto`, one of this many buckets always uses LRU, and another one LFU.
 const DUEL_BUCKETS: usize = 256;
 /// Limit of [`Evictions::lfu_lead`], so that a new workload is noticed after a few misses.
 const MAX_LEAD: i32 = 64;
 /// How many buckets are sampled for a victim, unless one has an entry that was never used again. About one sample in
 /// five is rejected.
 const SAMPLES: usize = 5;
-/// The use counts of a bucket are halved with one in so many of its evictions.
+/// The use counts of a bucket are halved with one in this many of its evictions.
 const HALVE_INTERVAL: u64 = 1024;
 /// Returning counts as a use only up to this count. Otherwise all keys of a long loop would reach the highest count and
 /// evict each other.

@@ -235,7 +235,7 @@ impl Invalidations {
         })
     }
 
-    /// A sweep goes on at a position, or has come to its end. Then the prefixes are returned whose invalidation is not needed any
+    /// A sweep continues at a position, or has come to its end. Then the prefixes are returned whose invalidation is not needed any
     /// more.
     pub(super) fn swept_to(&mut self, sweep: Sweep, next: Option<u64>) -> Vec<Bytes> {
         self.sweep = next.map(|position| Sweep { position, ..sweep });

@@ -62,7 +62,7 @@ use self::{
 };
 use crate::{clock::Millis, version::Version};
 
-/// A scan can go on at positions whose lower bits, this many, are zero. Entries between two of them are found together: more than one
+/// A scan can continue at positions whose lower bits, this many, are zero. Entries between two of them are found together: more than one
 /// are there only in a partition with millions.
 pub const SCAN_STEP_BITS: u32 = 24;
 
@@ -72,10 +72,10 @@ const SWEPT_AT_ONCE: usize = 2000;
 const KEPT_FOR_EACH: usize = 2;
 /// The names of all collections' elements are in the order of this map's keys.
 const ELEMENTS: &[u8] = b"\0elements";
-/// An eviction of several victims frees at least so many bytes, even if fewer are needed: their memory was prefetched
+/// An eviction of several victims frees at least this many bytes, even if fewer are needed: their memory was prefetched
 /// together.
 const MIN_EVICTION: u64 = 1 << 10;
-/// An eviction that finds so many entries which are to go last gives up: there are hardly any others.
+/// An eviction that finds this many entries which are to go last gives up: there are hardly any others.
 const MAX_SPARED: usize = 16;
 /// A collection of more bytes is freed in steps.
 const MAX_FREED_AT_ONCE: usize = 256 << 10;
@@ -147,8 +147,8 @@ pub struct Store {
 /// Which entries may be evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Victims {
-    /// All but those that are to go last.
-    NotLast,
+    /// All but those that a rule with `evictLast` protects.
+    ExceptEvictLast,
     Any,
 }
 
@@ -415,7 +415,7 @@ impl Store {
     }
 
     /// Up to `limit` expired entries to remove, as (map, key). Cheap if there are none. `is_kept` tells by map, key and deadline
-    /// whether an entry stays for now. A call looks at a limited number of those, and the next one goes on behind them.
+    /// whether an entry stays for now. A call looks at a limited number of those, and the next one continues behind them.
     pub fn expired(
         &mut self,
         now: Millis,
@@ -508,7 +508,7 @@ impl Store {
     /// Evicts entries until at least `bytes` are free, or hardly any are left but those that are to go last. `eviction` chooses them.
     /// Returns their number, and passes map and key of each to `removed`, because replicas must remove them too.
     pub fn evict(&mut self, bytes: u64, eviction: Eviction, random: u64, removed: impl FnMut(&Bytes, &[u8])) -> usize {
-        self.evict_some(bytes, eviction, Victims::NotLast, random, removed)
+        self.evict_some(bytes, eviction, Victims::ExceptEvictLast, random, removed)
     }
 
     /// As [`Store::evict`], until at least `bytes` are free or nothing is left.
@@ -546,7 +546,8 @@ impl Store {
                     kept += 1;
                     continue;
                 }
-                let victim = if victims == Victims::NotLast { self.not_last(victim, eviction) } else { Some(victim) };
+                let victim =
+                    if victims == Victims::ExceptEvictLast { self.not_last(victim, eviction) } else { Some(victim) };
                 let Some(victim) = victim else {
                     kept += 1;
                     spared += 1;

@@ -12,7 +12,7 @@ use crate::entries::MIN_SHARED_VALUE;
 
 /// Values of this size and above are not copied.
 const MIN_SHARED_BYTES: usize = 16 << 10;
-/// No value that the store can share is copied while so many bytes wait.
+/// No value that the store can share is copied while this many bytes wait.
 const MUCH: usize = 64 << 10;
 /// A larger buffer is freed when it is empty, so that an idle connection takes little memory.
 const KEPT_BYTES: usize = 128;
@@ -44,7 +44,7 @@ impl Segment {
 }
 
 impl OutputBuffer {
-    /// For a reply that another node may leave here for a while. It has space for so many bytes beside what it shares.
+    /// For a reply that another node may leave here for a while. It has space for this many bytes beside what it shares.
     pub fn for_peer(bytes: usize) -> Self {
         Self { tail: BytesMut::with_capacity(bytes), is_for_peer: true, ..Self::default() }
     }
@@ -91,7 +91,7 @@ impl OutputBuffer {
         }
     }
 
-    /// Whether so many bytes are too many to copy.
+    /// Whether this many bytes are too many to copy.
     fn shares(&self, bytes: usize) -> bool {
         let shares_all = self.is_for_peer || self.remaining() >= MUCH;
         bytes >= if shares_all { MIN_SHARED_VALUE } else { MIN_SHARED_BYTES }

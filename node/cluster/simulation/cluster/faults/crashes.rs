@@ -89,7 +89,7 @@ impl Cluster {
     pub(super) fn crash_behind_slow_links(&mut self) -> bool {
         let Some(victim) = self.random_victim() else { return false };
         let rng = &mut self.world.rng;
-        // Also longer than a primary waits for its copies: it may go on without all of them before it crashes.
+        // Also longer than a primary waits for its copies: it may continue without all of them before it crashes.
         let delay = rng.random_range(50..1500);
         let life = if rng.random_bool(0.5) { delay + 100 } else { 3000 };
         let life = rng.random_range(20..life);

@@ -64,10 +64,10 @@ const DISASTERS: [(&str, Inject); 3] = [
 enum ActiveFault {
     /// Links are blocked until then.
     Blocked(u64, Vec<(usize, usize)>, Cut),
-    /// Links take so many milliseconds longer until then.
+    /// Links take this many milliseconds longer until then.
     Slow(u64, Vec<(usize, usize)>, u64),
     LostDatagrams(u64),
-    /// Every frame takes a random time longer until then, less than so many milliseconds.
+    /// Every frame takes a random time longer until then, less than this many milliseconds.
     RandomDelays(u64, u64),
     Restart(Restart),
     Departure(Departure),
@@ -147,8 +147,8 @@ impl Faults {
 
     /// Whether a command that waits since a planned change may be answered now.
     pub(crate) fn has_changed_lately(&self, now: u64) -> bool {
-        const PATIENCE: u64 = 2500;
-        now < self.last_change + PATIENCE
+        const MAX_ANSWER_DELAY: u64 = 2500;
+        now < self.last_change + MAX_ANSWER_DELAY
     }
 
     fn has_planned_change(&self) -> bool {
@@ -188,7 +188,7 @@ impl Cluster {
         }
     }
 
-    /// Counts these members as failed, if this history allows so many at once. Returns whether it does.
+    /// Counts these members as failed, if this history allows this many at once. Returns whether it does.
     fn may_fail(&mut self, hosts: &[usize]) -> bool {
         let mut failed = self.faults.failed.clone();
         failed.extend(hosts);
@@ -242,7 +242,7 @@ impl Cluster {
         }
     }
 
-    /// Returns the fault if it goes on.
+    /// Returns the fault if it continues.
     fn step_fault(&mut self, fault: ActiveFault) -> Option<ActiveFault> {
         let now = self.world.now;
         match fault {

@@ -1,7 +1,7 @@
 //! The pages of a large collection, in a B-tree that counts their elements.
 //!
 //! Finding a page by its contents or by the place of an element takes logarithmic time. Branches are shared and copied on write, so a
-//! clone takes no time at all: replies, snapshots and the undo log of a script keep one while the collection goes on changing.
+//! clone takes no time at all: replies, snapshots and the undo log of a script keep one while the collection continues changing.
 
 use std::{ops::Range, sync::Arc};
 
@@ -14,7 +14,7 @@ use crate::entries::allocation::allocated_size;
 pub(super) const MAX_PAGE: usize = 1 << 10;
 /// One with fewer is joined with a neighbour.
 const MIN_PAGE: usize = MAX_PAGE / 4;
-/// A branch with so many is split. Few in tests, so that their trees are deep.
+/// A branch with this many is split. Few in tests, so that their trees are deep.
 const MAX_CHILDREN: usize = if cfg!(test) { 4 } else { 32 };
 /// Accounted bytes of a page besides its elements: its node, with a share of the branch's spare room.
 const PAGE_OVERHEAD: usize = 2 * size_of::<Node>();
@@ -308,7 +308,7 @@ impl DiscardedPages {
         self.0.push(tree.root);
     }
 
-    /// Frees about so many. Returns false once all are freed.
+    /// Frees about this many. Returns false once all are freed.
     pub(in crate::entries) fn free(&mut self, pages: usize) -> bool {
         for _ in 0..pages {
             match self.0.pop() {

@@ -65,7 +65,7 @@ impl Table {
         (!low.is_empty()).then(|| (half(page.first_hash, low), half(middle, high)))
     }
 
-    /// Visits the elements from a hash on, up to the end of the page in which `visit` returns false. Returns the hash to go on with.
+    /// Visits the elements from a hash on, up to the end of the page in which `visit` returns false. Returns the hash to continue with.
     /// None: these were the last.
     pub(super) fn scan<'a>(&'a self, from: u64, mut visit: impl FnMut(Element<'a>) -> bool) -> Option<u64> {
         let first = self.pages.search(|page| page.first_hash <= from).before.pages;

@@ -107,7 +107,7 @@ impl<'a> CollectionView<'a> {
         self.elements_from(0)
     }
 
-    /// As [`Self::elements`], without the first so many. Hidden fields count among those.
+    /// As [`Self::elements`], after skipping `place` of them. Hidden fields count among those.
     pub fn elements_from(self, place: usize) -> impl Iterator<Item = Element<'a>> {
         let stored = match self.stored {
             Stored::Packed(bytes) => Either::Left(Elements::new(bytes).skip(place)),
@@ -134,7 +134,7 @@ impl<'a> CollectionView<'a> {
     }
 
     /// Visits the elements of a hash or set from a position in hash order on, until soon after `visit` has returned false. Returns where to
-    /// go on. A small collection comes as a whole.
+    /// continue. A small collection comes as a whole.
     pub fn scan(self, from: u64, mut visit: impl FnMut(Element<'a>) -> bool) -> Option<u64> {
         if let Stored::Large(collection) = self.stored {
             return collection.by_name.scan(from, |element| !element.is_live(self.now) || visit(element));
