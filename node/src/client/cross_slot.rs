@@ -153,16 +153,20 @@ impl Steps<'_> {
     async fn rename(self) -> CommandResult {
         let [_, source, target] = *self.args else { return Err(unexpected()) };
         let replaces = self.command.name == "rename";
+        let done = if replaces { Reply::OK } else { Reply::Integer(1) };
         let _room = self.wait_for_room(self.size_of(source).await).await;
         for attempt in 0..MAX_RENAME_ATTEMPTS {
-            let (dump, watched) = self.dump(source).await?.ok_or_else(|| Reply::error("ERR no such key"))?;
+            let Some((dump, watched)) = self.dump(source).await? else {
+                // If somebody has deleted it since the last attempt, the target has its value all the same.
+                return if attempt == 0 { Err(Reply::error("ERR no such key")) } else { Ok(done) };
+            };
             // From the second attempt on, the target has an older value of the source.
             let options = CopyOptions { database: self.database, replaces: replaces || attempt > 0 };
             if !self.write_copy(target, &dump, options).await? {
                 return Ok(Reply::Integer(0));
             }
             if let Reply::Array(_) = self.transaction(source, &[watched], &[&[b"del", source]]).await? {
-                return Ok(if replaces { Reply::OK } else { Reply::Integer(1) });
+                return Ok(done);
             }
         }
         Err(Reply::error(
