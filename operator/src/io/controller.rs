@@ -215,7 +215,9 @@ pub async fn run(mut changes: Changes, reconciler: &Reconciler, stop: impl Futur
         }
         let next_at = queue.next_at().unwrap_or(Duration::MAX);
         tokio::select! {
-            Some(change) = changes.next() => queue.wake(change.cluster, change.cause, start.elapsed()),
+            Some(change) = changes.next() => for cluster in change.clusters {
+                queue.wake(cluster, change.cause, start.elapsed());
+            },
             Some((found, cluster)) = running.next() => match found {
                 Some(found) => queue.ended(cluster, found, start.elapsed(), rand::random()),
                 None => queue.gone(cluster, start.elapsed()),

@@ -18,5 +18,6 @@ pub mod observe;
 pub mod readable;
 pub mod status_writer;
 pub mod watch_health;
+pub mod watch_store;
 pub mod watched_object;
 pub mod watches;

@@ -23,6 +23,8 @@ use crate::{
 /// What a change of an object starts.
 pub trait Watched: Lookup<DynamicType = ()> + Clone + Send + Sync + 'static {
     const CAUSE: Cause = Cause::Objects;
+    /// Whether they are looked up by their cluster, because it doesn't know their names.
+    const IS_INDEXED: bool = false;
 
     /// None if no cluster has to know.
     fn cluster(&self) -> Option<ClusterName>;
@@ -128,6 +130,8 @@ impl Watched for CacheCluster {
 }
 
 impl Watched for Pod {
+    const IS_INDEXED: bool = true;
+
     /// The owner of a pod is a `StatefulSet`, so the CacheCluster's name comes from a label.
     fn cluster(&self) -> Option<ClusterName> {
         ClusterName::new(self.metadata.namespace.as_deref(), self.labels().get("app.kubernetes.io/instance")?)
@@ -139,6 +143,8 @@ impl Watched for Pod {
 }
 
 impl Watched for Event {
+    const IS_INDEXED: bool = true;
+
     /// Only those about `StatefulSet`s are watched, which have the name of their cluster.
     fn cluster(&self) -> Option<ClusterName> {
         let about = self.regarding.as_ref()?;

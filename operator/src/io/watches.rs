@@ -2,7 +2,7 @@
 //! any of them starts a round.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     future::ready,
     sync::Arc,
     time::{Duration, Instant},
@@ -23,7 +23,7 @@ use kube::{
     runtime::{
         WatchStreamExt,
         events::Recorder,
-        reflector::{self, ObjectRef, Store},
+        reflector::{ObjectRef, Store},
         watcher::{self, Config, Event, watcher},
     },
 };
@@ -35,6 +35,7 @@ use super::{
     child_api::child_resource,
     readable::readable,
     watch_health::WatchHealth,
+    watch_store::{WatchStore, watch_store},
     watched_object::{NodeMetadata, StoredChild, Watched},
 };
 use crate::{
@@ -67,16 +68,16 @@ pub struct WatchCaches {
     clusters: Store<CacheCluster>,
     /// By the plural name of their kind.
     children: BTreeMap<&'static str, Store<StoredChild>>,
-    pods: Store<Pod>,
+    pods: WatchStore<Pod>,
     /// Warnings about `StatefulSet`s. Only they say why a pod can't be created.
-    warnings: Store<KubernetesEvent>,
+    warnings: WatchStore<KubernetesEvent>,
     /// None if the operator has no right to read Kubernetes nodes.
     kubernetes_nodes: Option<Store<NodeMetadata>>,
 }
 
-/// A change of a cluster or of one of its objects.
+/// A change of clusters or of their objects, which the stores show already.
 pub struct Change {
-    pub cluster: ClusterName,
+    pub clusters: BTreeSet<ClusterName>,
     pub cause: Cause,
 }
 
@@ -87,10 +88,10 @@ impl WatchCaches {
     /// Waits until the stores have every object.
     pub async fn wait_until_complete(&self) {
         let children = self.children.values().map(|store| store.wait_until_ready().boxed());
-        let needed = [self.clusters.wait_until_ready().boxed(), self.pods.wait_until_ready().boxed()];
+        let needed = [self.clusters.wait_until_ready().boxed(), self.pods.objects.wait_until_ready().boxed()];
         join_all(children.chain(needed)).await;
         let nodes = self.kubernetes_nodes.iter().map(|store| store.wait_until_ready().boxed());
-        let explanations = join_all(nodes.chain([self.warnings.wait_until_ready().boxed()]));
+        let explanations = join_all(nodes.chain([self.warnings.objects.wait_until_ready().boxed()]));
         let _ = timeout(EXPLANATIONS_LIMIT, explanations).await;
     }
 
@@ -109,19 +110,14 @@ impl WatchCaches {
         found.map(|child| child.parse()).transpose()
     }
 
-    /// Pods that have the names of a cluster's.
+    /// Pods that have the name of a cluster in their labels.
     pub fn pods(&self, id: &Identity) -> Vec<Arc<Pod>> {
-        let has_its_name = |pod: &Pod| pod.metadata.name.as_ref().is_some_and(|name| id.ordinal_of_pod(name).is_some());
-        self.pods.state_filter(|pod| has_its_name(pod) && pod.metadata.namespace.as_ref() == Some(&id.namespace))
+        self.pods.of_cluster(&id.cluster())
     }
 
     /// The last warning about the `StatefulSet` of a cluster.
     pub fn warning(&self, id: &Identity) -> Option<Warning> {
-        let is_about_it = |event: &KubernetesEvent| {
-            let about = event.regarding.as_ref();
-            about.is_some_and(|it| it.name.as_ref() == Some(&id.name) && it.namespace.as_ref() == Some(&id.namespace))
-        };
-        let found = self.warnings.state_filter(is_about_it);
+        let found = self.warnings.of_cluster(&id.cluster());
         Warning::newest(found.into_iter().map(|event| KubernetesEvent::clone(&event)))
     }
 
@@ -148,7 +144,7 @@ pub fn watch(
         let reporter = reporter.clone();
         async move { readable(event, &reporter, &events).await }
     });
-    let clusters = follow(clusters.map(|event| convert(event, kept_fields::of_cluster)), &mut changes);
+    let clusters = follow(clusters.map(|event| convert(event, kept_fields::of_cluster)), &mut changes).objects;
     let children = KINDS.map(|child| {
         let kind = child_resource(child);
         let api = match namespace {
@@ -157,7 +153,7 @@ pub fn watch(
         };
         let objects = reported_to(health, child.api_kind().plural, watcher(api, ours()));
         let stored = objects.map(move |event| convert(event, |object| StoredChild::new(object, &kind)));
-        (child.api_kind().plural, follow(stored, &mut changes))
+        (child.api_kind().plural, follow(stored, &mut changes).objects)
     });
     let pods = reported_to(health, "pods", watcher(scoped::<Pod>(client, namespace), ours()));
     let pods = follow(pods.map(|event| convert(event, kept_fields::of_pod)), &mut changes);
@@ -166,7 +162,7 @@ pub fn watch(
     let warnings = follow(warnings.map(|event| convert(event, kept_fields::of_event)), &mut changes);
     let kubernetes_nodes = namespace.is_none().then(|| {
         let nodes = reported_to(health, "nodes", watcher(Api::<NodeMetadata>::all(client.clone()), pages()));
-        follow(nodes.map(|event| convert(event, only_labels)), &mut changes)
+        follow(nodes.map(|event| convert(event, only_labels)), &mut changes).objects
     });
     (WatchCaches { clusters, children: children.into(), pods, warnings, kubernetes_nodes }, changes)
 }
@@ -235,26 +231,9 @@ fn only_labels(mut node: NodeMetadata) -> NodeMetadata {
 }
 
 /// Fills a store. Changes that matter are added to `changes`.
-fn follow<K: Watched>(events: impl Stream<Item = Event<K>> + Send + 'static, changes: &mut Changes) -> Store<K> {
-    let (store, mut writer) = reflector::store::<K>();
-    let before = store.clone();
-    let matters = events.filter_map(move |event| {
-        let change = change(&before, &event);
-        writer.apply_watcher_event(&event);
-        ready(change)
-    });
-    changes.push(matters.boxed());
+fn follow<K: Watched>(events: impl Stream<Item = Event<K>> + Send + 'static, changes: &mut Changes) -> WatchStore<K> {
+    let (store, mut writer) = watch_store();
+    let all = events.map(move |event| Change { clusters: writer.apply(&event), cause: K::CAUSE });
+    changes.push(all.filter(|change| ready(!change.clusters.is_empty())).boxed());
     store
-}
-
-fn change<K: Watched>(store: &Store<K>, event: &Event<K>) -> Option<Change> {
-    let object = match event {
-        Event::Apply(object) | Event::InitApply(object) => {
-            let before = store.get(&object.to_object_ref(()));
-            before.is_none_or(|before| object.differs_from(&before)).then_some(object)?
-        }
-        Event::Delete(object) => object,
-        Event::Init | Event::InitDone => return None,
-    };
-    Some(Change { cluster: object.cluster()?, cause: K::CAUSE })
 }
