@@ -147,6 +147,11 @@ fn access_with_a_secret_that_has_a_username_and_a_password_is_one_login() {
         });
         scenario.apply(&secret.to_string()).await?;
         let cache = scenario.cache("guarded");
+        // The first line of each certificate would be a password.
+        scenario.apply_secret("certificate", Authority::new()?.sign("guarded")?).await?;
+        cache.apply(&json!({ "replicas": 1, "auth": { "secretName": "certificate" } })).await?;
+        let stalled = cache.wait_for_condition("Stalled", "True", READY_LIMIT).await?;
+        ensure!(stalled.message.contains("has a certificate or private key in tls.crt"), "{}", stalled.message);
         cache.apply(&json!({ "replicas": 1, "auth": { "secretName": "login" } })).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
         let service = cache.service_address().await?;

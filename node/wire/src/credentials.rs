@@ -32,11 +32,46 @@ pub fn fingerprint<'a>(folders: impl IntoIterator<Item = Option<&'a Files>>) -> 
 }
 
 /// Keys of Secrets that have one login instead of users, with what else is needed to connect. Other tools read the password from them.
-const PASSWORDS: [&str; 3] = ["password", "redis-password", "valkey-password"];
+/// These and the following are compared in the form that [`plain`] gives.
+const PASSWORDS: [&str; 6] = ["password", "redispassword", "valkeypassword", "pass", "passwd", "pwd"];
 /// Keys with the name of that login, which is `default` if there is none.
-const NAMES: [&str; 2] = ["username", "user"];
+const NAMES: [&str; 6] = ["username", "user", "redisusername", "redisuser", "valkeyusername", "valkeyuser"];
+/// Keys with other parts of a login. As users, most would have a password that is easy to guess.
+const CONNECTION: [&str; 8] = ["endpoint", "host", "hostname", "port", "secret", "token", "uri", "url"];
 /// Configuration of Redis, whose lines would become valid passwords.
 const ACL_FILE: &str = "users.acl";
+/// So would the lines of these files.
+const FILE_ENDINGS: [&str; 10] =
+    [".acl", ".conf", ".crt", ".env", ".json", ".key", ".pem", ".properties", ".yaml", ".yml"];
+/// Certificates and private keys have a line that begins so.
+const PEM: &[u8] = b"-----BEGIN ";
+
+/// `REDIS_PASSWORD`, `redis-password` and `redisPassword` mean the same.
+fn plain(key: &str) -> String {
+    key.replace(['-', '_', '.'], "").to_ascii_lowercase()
+}
+
+/// Each file is a user, unless one of them shows that the Secret was made for something else.
+fn users(files: &Files) -> Result<BTreeMap<&str, &[u8]>, String> {
+    const FIX: &str =
+        "write the name of each user as a key and its password as the value, or use the keys username and password";
+    for (key, content) in files {
+        let name = plain(key);
+        if name == NAMES[0] {
+            return Err("has a username but no password: add the key password".to_owned());
+        }
+        if content.windows(PEM.len()).any(|text| text == PEM) {
+            return Err(format!("has a certificate or private key in {key}, not a password: {FIX}"));
+        }
+        if FILE_ENDINGS.iter().any(|ending| key.ends_with(ending)) {
+            return Err(format!("has the key {key}, which is a file and not a user: {FIX}"));
+        }
+        if CONNECTION.contains(&name.as_str()) || name.ends_with("password") || name.ends_with("username") {
+            return Err(format!("has the key {key}, which is a part of a login and not a user: {FIX}"));
+        }
+    }
+    Ok(files.iter().map(|(name, passwords)| (name.as_str(), passwords.as_slice())).collect())
+}
 
 /// The passwords of each user, one on each line. Usually each file has a user's name. But a Secret of the type `kubernetes.io/basic-auth`,
 /// or one that was made for Redis, has a single login: a user called `username` would have a password that everybody knows. The error
@@ -47,13 +82,9 @@ pub fn logins(files: &Files) -> Result<BTreeMap<&str, &[u8]>, String> {
             "has a file {ACL_FILE} of Redis: write the name of each user as a key instead, and its password as the value"
         ));
     }
-    let name = NAMES.iter().find_map(|key| files.get(*key));
-    let Some(password) = PASSWORDS.iter().find_map(|key| files.get(*key)) else {
-        if files.contains_key(NAMES[0]) {
-            return Err("has a username but no password: add the key password".to_owned());
-        }
-        return Ok(files.iter().map(|(name, passwords)| (name.as_str(), passwords.as_slice())).collect());
-    };
+    let file = |name: &&str| files.iter().find(|(key, _)| plain(key) == *name).map(|(_, content)| content);
+    let Some(password) = PASSWORDS.iter().find_map(file) else { return users(files) };
+    let name = NAMES.iter().find_map(file);
     let name = name.map_or(Ok(DEFAULT_USER), |name| std::str::from_utf8(name).map(str::trim));
     match name {
         Ok(name) if !name.is_empty() && !name.contains(char::is_whitespace) => Ok([(name, password.as_slice())].into()),
@@ -113,6 +144,16 @@ mod tests {
             (&[("password", "b")], Ok(&[("default", "b")])),
             (&[("redis-password", "b")], Ok(&[("default", "b")])),
             (&[("user", "b"), ("shop", "c")], Ok(&[("shop", "c"), ("user", "b")])),
+            // Other ways to write one login.
+            (&[("user", "shop"), ("pass", "b")], Ok(&[("shop", "b")])),
+            (&[("USERNAME", "shop"), ("PASSWORD", "b")], Ok(&[("shop", "b")])),
+            (&[("REDIS_HOST", "a"), ("REDIS_USER", "shop"), ("REDIS_PASSWORD", "b")], Ok(&[("shop", "b")])),
+            // Secrets that were made for something else.
+            (&[("tls.crt", "-----BEGIN CERTIFICATE-----\na")], Err("has a certificate or private key in tls.crt")),
+            (&[("redis.conf", "port 6379")], Err("has the key redis.conf, which is a file")),
+            (&[("DB_USER", "shop"), ("DB_PASSWORD", "b")], Err("has the key DB_PASSWORD, which is a part of a login")),
+            (&[("auth", "b"), ("port", "6379")], Err("has the key port, which is a part of a login")),
+            (&[("jane.doe", "a"), ("passport", "b")], Ok(&[("jane.doe", "a"), ("passport", "b")])),
             (&[("username", "shop")], Err("has a username but no password")),
             (&[("username", " "), ("password", "b")], Err("has no name of a user in username")),
             (&[("users.acl", "user default on nopass ~* +@all")], Err("has a file users.acl of Redis")),
