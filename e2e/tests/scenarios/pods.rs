@@ -34,8 +34,13 @@ fn pods_get_labels_and_sidecars_and_a_change_of_what_belongs_to_the_operator_is_
         let metadata =
             json!({ "labels": { "example.com/zone": "west" }, "annotations": { "example.com/mesh": "off" } });
         let template = |spec: Value| json!({ "podTemplate": { "metadata": metadata, "spec": spec } });
+        cache.patch(&json!({ "paused": true })).await?;
+        cache.wait_until_ready(READY_LIMIT).await?;
         cache.patch(&json!({ "placement": { "zoneLabel": "example.com/zone" } })).await?;
         cache.patch(&template(additions.clone())).await?;
+        let waiting = cache.wait_for_condition("Ready", "False", READY_LIMIT).await?;
+        ensure!(waiting.reason == "Paused", "{waiting:?}");
+        cache.patch(&json!({ "paused": false })).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
         let adapted = pods(&cache).await?.remove(0);
         let metadata = adapted.metadata;

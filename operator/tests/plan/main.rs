@@ -14,7 +14,8 @@ mod volumes;
 mod world;
 mod zones;
 
-use mizuya_operator::logic::plan::progress::Progress;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use mizuya_operator::{crd::CacheClusterStatus, logic::plan::progress::Progress};
 
 fn reason(progress: &Progress) -> &str {
     match progress {
@@ -28,4 +29,8 @@ fn message(progress: &Progress) -> &str {
         Progress::Complete => "",
         Progress::InProgress { message, .. } | Progress::Blocked { message, .. } => message,
     }
+}
+
+fn condition(status: &CacheClusterStatus, kind: &str) -> Condition {
+    status.conditions.iter().find(|condition| condition.type_ == kind).expect(kind).clone()
 }

@@ -6,7 +6,7 @@ use mizuya_operator::{
 };
 use mizuya_wire::admin::Problem;
 
-use super::world::World;
+use super::{condition, world::World};
 
 #[test]
 fn quorums_are_computed_for_the_status() {
@@ -108,4 +108,33 @@ fn a_problem_that_a_node_reports_becomes_a_condition() {
     world.nodes.problems.clear();
     world.run(20);
     assert_eq!(condition(&world).status, "False");
+}
+
+#[test]
+fn a_paused_cache_is_only_ready_while_no_change_waits() {
+    let changes: [fn(&mut CacheClusterSpec); 5] = [
+        |spec| spec.image = Some("node:9".into()),
+        |spec| spec.replicas = 4,
+        |spec| spec.replicas = 2,
+        |spec| spec.client_limits.max_connections = 7,
+        |spec| spec.replication.factor = 3,
+    ];
+    let ready = |world: &World| condition(world.cluster.status.as_ref().unwrap(), "Ready").reason;
+    for (index, change) in changes.into_iter().enumerate() {
+        let mut world = World::settled(3);
+        world.edit(|spec| spec.paused = true);
+        world.run(5);
+        assert_eq!(ready(&world), "Ready");
+        let before = world.cluster.spec.clone();
+        world.edit(change);
+        world.run(5);
+        assert_eq!(ready(&world), "Paused", "change {index}");
+        assert!(condition(world.cluster.status.as_ref().unwrap(), "Stalled").message.contains("spec.paused"));
+        world.edit(|spec| *spec = before);
+        world.run(5);
+        assert_eq!(ready(&world), "Ready", "change {index} was taken back");
+    }
+    let mut new = World::new(CacheClusterSpec { paused: true, ..CacheClusterSpec::default() });
+    new.run(5);
+    assert_eq!(ready(&new), "Paused");
 }

@@ -9,7 +9,7 @@
 //! | When do running nodes get new settings? | [`newest_files`], [`live_settings`] |
 //! | Which Kubernetes objects are written? | [`child_writes`](mod@child_writes) |
 //! | What happens to nodes that a deleted CacheCluster left? | [`adoption`](mod@adoption) |
-//! | Why is the cluster not `Ready`? | [`remaining_work`](mod@remaining_work), [`pod_problems`], [`name_conflicts`] |
+//! | Why is the cluster not `Ready`? | [`remaining_work`](mod@remaining_work), [`pod_problems`], [`name_conflicts`], [`paused`] |
 //! | Why does it not answer? | [`quorum_wait`](mod@quorum_wait) |
 
 pub mod adoption;
@@ -20,6 +20,7 @@ pub mod live_settings;
 pub mod name_conflicts;
 pub mod newest_files;
 pub mod operation;
+pub mod paused;
 pub mod pod_problems;
 pub mod progress;
 pub mod quorum_wait;
@@ -169,7 +170,8 @@ impl Plan {
         let mut steps: Vec<Step> = writes.into_iter().map(Step::from).collect();
         steps.extend(zone_annotations(kubernetes));
         if kubernetes.cluster.spec.paused {
-            self.progress = remaining_work(observed, self.replicas, template_changes);
+            let held_back = paused::held_back(observed, &desired)?;
+            self.progress = held_back.unwrap_or_else(|| remaining_work(observed, self.replicas, template_changes));
             self.steps = steps;
             return Ok(());
         }

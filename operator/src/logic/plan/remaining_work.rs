@@ -6,7 +6,7 @@ use mizuya_wire::{
     wording::counted,
 };
 
-use super::{pod_problems::pod_problem, progress::Progress};
+use super::{paused, pod_problems::pod_problem, progress::Progress};
 use crate::logic::observed::Observed;
 
 /// `Complete` if nothing is left. `template_changes` if this plan writes the `StatefulSet`.
@@ -36,8 +36,7 @@ pub fn remaining_work(observed: &Observed, replicas: u32, template_changes: bool
     }
     // A removed pod on a lost machine has an old template for ever.
     if current > replicas || outdated.is_some_and(|outdated| outdated.range(..current).next().is_some()) {
-        let text = "the cluster differs from its spec; set spec.paused to false to apply the changes";
-        return Progress::in_progress("Paused", text);
+        return paused::waiting();
     }
     node_health(observed, current)
 }

@@ -34,7 +34,7 @@ use crate::{
     logic::{
         names::{Child, NO_ZONE, ZONE_LABEL},
         observed::{Observed, PodState, credentials, nodes::is_stopped},
-        plan::{progress::Progress, quorum_wait::quorum_wait},
+        plan::{paused, progress::Progress, quorum_wait::quorum_wait},
         users, validation,
         volumes::{self, TooSmall},
     },
@@ -233,11 +233,16 @@ fn ready_reconciling_stalled(reconciled: &Reconciled<'_>) -> [Finding; 3] {
         }
     };
     let idle = if condition == "Stalled" { "somebody has to act first: see Stalled" } else { "nothing is left to do" };
+    let not_stalled = if reason == paused::REASON {
+        "nothing is wrong: changes wait until spec.paused is false"
+    } else {
+        "nothing waits for a person"
+    };
     [
         // It explains itself in any case: `kubectl get` shows its reason, and `kubectl wait` waits for it.
         unless_true("Ready", &reason, message),
         unless_true("Reconciling", "NothingToDo", idle),
-        unless_true("Stalled", "NotStalled", "nothing waits for a person"),
+        unless_true("Stalled", "NotStalled", not_stalled),
     ]
 }
 
