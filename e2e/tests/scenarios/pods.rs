@@ -5,8 +5,8 @@ use k8s_openapi::api::core::v1::{Pod, Secret};
 use kube::Api;
 use kube::api::ListParams;
 use mizuya_e2e::load::connection::Connection;
-use mizuya_e2e::testbed::cache::READY_LIMIT;
 use mizuya_e2e::testbed::cache::admin::Credentials;
+use mizuya_e2e::testbed::cache::{READY_LIMIT, condition};
 use mizuya_e2e::testbed::{Cache, scenario};
 use mizuya_wire::admin::StatusRequest;
 use serde_json::{Value, json};
@@ -62,6 +62,25 @@ fn pods_get_labels_and_sidecars_and_a_change_of_what_belongs_to_the_operator_is_
         cache.wait_until_ready(READY_LIMIT).await?;
         ensure!(cache.pod_uids().await? == uids, "a pod was replaced for a template that was refused");
         Ok(())
+    });
+}
+
+#[test]
+fn pods_with_an_init_container_that_fails_say_so_and_start_without_it() {
+    scenario("init-container", LIMIT, async |scenario| {
+        let cache = scenario.cache("adapted");
+        let setup = json!({
+            "name": "setup",
+            "image": "localhost/mizuya/node:dev",
+            "args": ["--no-such-option"],
+            "securityContext": { "allowPrivilegeEscalation": false, "capabilities": { "drop": ["ALL"] } },
+        });
+        cache.apply(&json!({ "replicas": 1, "podTemplate": { "spec": { "initContainers": [setup] } } })).await?;
+        let names_it =
+            |object: &_| condition(object, "Ready").filter(|ready| ready.message.contains("container setup has ended"));
+        scenario.log(cache.wait_for("the init container in the status", READY_LIMIT, names_it).await?.message);
+        cache.patch(&json!({ "podTemplate": null })).await?;
+        cache.wait_until_ready(READY_LIMIT).await
     });
 }
 

@@ -42,15 +42,15 @@ pub fn of_pod(pod: Pod) -> Pod {
         volume_mounts: None,
         ..container
     };
-    let containers = status.container_statuses.map(|containers| containers.into_iter().map(container).collect());
+    let containers = |all: Vec<ContainerStatus>| all.into_iter().map(container).collect();
     let mut annotations = pod.metadata.annotations.unwrap_or_default();
     annotations.retain(|name, _| name.starts_with(GROUP));
     Pod {
         metadata: ObjectMeta { annotations: Some(annotations), managed_fields: None, ..pod.metadata },
         spec: pod.spec.map(|spec| PodSpec { node_name: spec.node_name, ..PodSpec::default() }),
         status: Some(PodStatus {
-            container_statuses: containers,
-            init_container_statuses: None,
+            container_statuses: status.container_statuses.map(containers),
+            init_container_statuses: status.init_container_statuses.map(containers),
             ephemeral_container_statuses: None,
             ..status
         }),
@@ -101,6 +101,9 @@ mod tests {
             "status": {
                 "phase": "Running", "podIP": "10.0.0.1",
                 "conditions": [{ "type": "Ready", "status": "False", "lastTransitionTime": "2026-01-01T00:00:00Z" }],
+                "initContainerStatuses": [{
+                    "name": "setup", "image": "i", "imageID": "i", "ready": false, "restartCount": 0, "state": { "running": {} },
+                }],
                 "containerStatuses": [{
                     "name": "node", "image": "i", "imageID": "i", "ready": false, "restartCount": 2,
                     "state": { "waiting": { "reason": "ErrImagePull", "message": "rpc error" } },

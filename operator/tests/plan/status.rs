@@ -2,11 +2,16 @@
 
 use mizuya_operator::{
     crd::{CacheClusterSpec, Mode},
-    logic::names::Child,
+    logic::{
+        names::Child,
+        observed::{PodState, diagnosis},
+        plan::plan,
+    },
 };
 use mizuya_wire::admin::Problem;
+use serde_json::{Value, json};
 
-use super::{condition, world::World};
+use super::{condition, message, world::World};
 
 #[test]
 fn quorums_are_computed_for_the_status() {
@@ -137,4 +142,40 @@ fn a_paused_cache_is_only_ready_while_no_change_waits() {
     let mut new = World::new(CacheClusterSpec { paused: true, ..CacheClusterSpec::default() });
     new.run(5);
     assert_eq!(ready(&new), "Paused");
+}
+
+#[test]
+fn a_sidecar_or_init_container_that_keeps_a_pod_from_being_ready_is_named() {
+    let container = |name: &str, state: &Value| json!({ "name": name, "image": "", "imageID": "", "ready": false, "restartCount": 0, "state": state });
+    let waits = |reason: &str| json!({ "waiting": { "reason": reason, "message": "no such image" } });
+    let runs = json!({ "running": {} });
+    let observe = |status: Value| {
+        let mut observed = World::settled(3).observe();
+        let metadata = json!({ "name": "quickstart-1", "creationTimestamp": "2026-01-01T00:00:00Z" });
+        let pod = serde_json::from_value(json!({ "metadata": metadata, "status": status })).unwrap();
+        let revision = observed.kubernetes.pods[&1].revision.clone();
+        observed.kubernetes.pods.insert(1, PodState { revision, ..PodState::of(&pod) });
+        observed
+    };
+    let with_init = |other: &Value| json!({ "initContainerStatuses": [other], "containerStatuses": [container("node", &waits("PodInitializing"))] });
+    let mut crashes = container("proxy", &waits("CrashLoopBackOff"));
+    crashes["lastState"] = json!({ "terminated": { "exitCode": 3 } });
+    for (other, expected) in [
+        (
+            container("proxy", &waits("ErrImagePull")),
+            "can't start: ImagePullBackOff: no such image; see kubectl describe",
+        ),
+        (container("proxy", &json!({ "terminated": { "exitCode": 3 } })), "has ended with exit code 3"),
+        (crashes, "has ended with exit code 3; see kubectl logs quickstart-1 -c proxy"),
+        (container("proxy", &runs), "runs, but is not ready"),
+    ] {
+        for status in [with_init(&other), json!({ "containerStatuses": [container("node", &runs), other] })] {
+            let progress = plan(&observe(status)).progress;
+            let expected = format!("quickstart-1: its container proxy {expected}");
+            assert!(message(&progress).starts_with(&expected), "{progress:?}");
+        }
+    }
+    // No container has started, for example because a volume is missing. Only the events of the pod say so.
+    let observed = observe(with_init(&container("proxy", &waits("PodInitializing"))));
+    assert_eq!(diagnosis::unexplained(&observed.kubernetes, observed.now), [diagnosis::Subject::pod("quickstart-1")]);
 }

@@ -173,6 +173,7 @@ impl Kubernetes {
                     Phase::CannotStart => Some(("ImagePullBackOff".to_owned(), "no such image".to_owned())),
                     _ => None,
                 },
+                sidecar: None,
                 kubernetes_node: (pod.phase != Phase::Pending).then(|| format!("machine-{ordinal}")),
                 zone: pod.zone.clone(),
                 refreshed: pod.refreshed.clone(),

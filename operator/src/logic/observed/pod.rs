@@ -1,7 +1,7 @@
 //! What matters about a pod: does its process run, is it ready, is it stopping, and what keeps it from starting.
 
 use k8s_openapi::{
-    api::core::v1::{ContainerStatus, Pod, PodStatus},
+    api::core::v1::{ContainerState, ContainerStatus, Pod, PodStatus},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
     jiff::Timestamp,
 };
@@ -12,6 +12,10 @@ use crate::logic::names::{CONTAINER, HANDED_OVER_LABEL, REFRESHED_ANNOTATION, ZO
 const REVISION_LABEL: &str = "controller-revision-hash";
 /// Why Kubernetes can't start a container: it has no image.
 const IMAGE_ERRORS: [&str; 4] = ["ImagePullBackOff", "ErrImagePull", "InvalidImageName", "ErrImageNeverPull"];
+/// Why a container waits while Kubernetes prepares its pod.
+const CREATING: &str = "ContainerCreating";
+/// The same in a pod with init containers, and also while those run.
+const INITIALIZING: &str = "PodInitializing";
 
 /// One pod of the cluster, reduced to what decisions need.
 #[allow(clippy::struct_excessive_bools)] // independent facts, each as Kubernetes has it
@@ -45,6 +49,8 @@ pub struct PodState {
     pub revision: String,
     /// Why it does not start: reason and message, as Kubernetes reports them.
     pub waiting: Option<(String, String)>,
+    /// Another container that is not ready.
+    pub sidecar: Option<Sidecar>,
     /// Kubernetes node that it was scheduled to.
     pub kubernetes_node: Option<String>,
     /// Zone that the operator wrote to its annotation.
@@ -84,6 +90,7 @@ impl PodState {
             handed_over: meta.labels.as_ref().is_some_and(|labels| labels.contains_key(HANDED_OVER_LABEL)),
             revision: meta.labels.as_ref().and_then(|labels| labels.get(REVISION_LABEL)).cloned().unwrap_or_default(),
             waiting: if ready { None } else { waiting(&status) },
+            sidecar: if ready { None } else { Sidecar::unready(&status) },
             kubernetes_node: pod.spec.as_ref().and_then(|spec| spec.node_name.clone()).filter(|name| !name.is_empty()),
             zone: annotation(ZONE_ANNOTATION),
             refreshed: annotation(REFRESHED_ANNOTATION),
@@ -92,7 +99,8 @@ impl PodState {
 
     /// Its container has not been created, and Kubernetes still tries.
     pub fn waits_for_its_container(&self) -> bool {
-        self.waiting.as_ref().is_some_and(|(reason, _)| reason == "ContainerCreating")
+        let is_prepared = |reason: &str| reason == CREATING || (reason == INITIALIZING && self.sidecar.is_none());
+        self.waiting.as_ref().is_some_and(|(reason, _)| is_prepared(reason))
     }
 
     /// The scheduler has found no Kubernetes node for it.
@@ -113,6 +121,51 @@ impl PodState {
     /// How long the pod has been ready, or not ready.
     pub fn seconds_since_ready_changed(&self, now: Timestamp) -> i64 {
         self.ready_changed_at.map_or(0, |changed_at| now.as_second() - changed_at.as_second())
+    }
+}
+
+/// A sidecar or init container that keeps its pod from being ready. It is from `spec.podTemplate`, or a webhook has added it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Sidecar {
+    pub name: String,
+    pub state: SidecarState,
+}
+
+/// It stays the same while Kubernetes tries again, so that nothing is reported again and again.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum SidecarState {
+    /// Kubernetes can't start it, for example because its image is missing.
+    Waits { reason: String, message: String },
+    /// It has ended, and is started again.
+    Ended { exit_code: i32 },
+    /// An init container has not finished, or the probe of a sidecar fails.
+    Runs,
+}
+
+impl Sidecar {
+    /// The first one that is not ready. An init container is ready when it has finished.
+    fn unready(status: &PodStatus) -> Option<Self> {
+        let all = status.init_container_statuses.iter().chain(&status.container_statuses).flatten();
+        let mut unready = all.filter(|container| container.name != CONTAINER && !container.ready);
+        unready.find_map(|container| Some(Self { name: container.name.clone(), state: sidecar_state(container)? }))
+    }
+}
+
+/// None if it is not its turn yet.
+fn sidecar_state(container: &ContainerStatus) -> Option<SidecarState> {
+    let now = container.state.as_ref()?;
+    let exit_code = |state: &ContainerState| state.terminated.as_ref().map(|ended| ended.exit_code);
+    let ended = exit_code(now).or_else(|| exit_code(container.last_state.as_ref()?));
+    let waiting = now.waiting.clone().unwrap_or_default();
+    match waiting.reason.as_deref() {
+        Some(reason) if [CREATING, INITIALIZING].contains(&reason) => None,
+        None | Some("CrashLoopBackOff") => {
+            Some(ended.map_or(SidecarState::Runs, |exit_code| SidecarState::Ended { exit_code }))
+        }
+        Some(reason) => {
+            let (reason, message) = without_attempts(reason, &waiting.message.unwrap_or_default());
+            Some(SidecarState::Waits { reason, message })
+        }
     }
 }
 

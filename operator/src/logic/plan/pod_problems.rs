@@ -5,7 +5,7 @@ use k8s_openapi::jiff::Timestamp;
 use super::{progress::Progress, refused_pods};
 use crate::logic::{
     children::pod_template::DATA_VOLUME,
-    observed::{Observed, PodState, diagnosis::Subject},
+    observed::{Observed, PodState, diagnosis::Subject, pod::SidecarState},
 };
 
 /// After this time a pod that does not run is reported as `Stalled`, before as `Reconciling`.
@@ -16,6 +16,8 @@ const STOP_LIMIT_SECONDS: i64 = 330;
 const EVENT_TOLERANCE_SECONDS: i64 = 5;
 /// A pod is created again within this time, unless something refuses it.
 const MISSING_SECONDS: i64 = 30;
+/// A sidecar or init container that runs may take this long before it is named.
+const SIDECAR_START_SECONDS: i64 = 30;
 /// Messages of Kubernetes can be long, for example a list of all nodes that do not fit.
 const MAX_CAUSE: usize = 400;
 
@@ -69,6 +71,7 @@ fn problem(observed: &Observed, ordinal: u32) -> Option<PodProblem> {
     let Some(pod) = observed.kubernetes.pods.get(&ordinal) else { return does_not_exist(observed, ordinal) };
     on_lost_node(observed, pod)
         .or_else(|| does_not_start(observed, ordinal, pod))
+        .or_else(|| sidecar_is_not_ready(observed, pod))
         .or_else(|| does_not_stop(observed, pod))
 }
 
@@ -140,6 +143,27 @@ fn does_not_start(observed: &Observed, ordinal: u32, pod: &PodState) -> Option<P
         reason: reason.clone(),
         cause: format!("{reason}: {cause}"),
         way_out,
+        since: pod.ready_changed_at,
+    })
+}
+
+fn sidecar_is_not_ready(observed: &Observed, pod: &PodState) -> Option<PodProblem> {
+    let sidecar = pod.sidecar.as_ref().filter(|_| !pod.terminating)?;
+    let container = &sidecar.name;
+    let log = format!("kubectl logs {} -c {container}", pod.name);
+    let (reason, cause, command) = match &sidecar.state {
+        SidecarState::Waits { reason, message } => {
+            (reason.as_str(), format!("can't start: {reason}: {message}"), format!("kubectl describe pod {}", pod.name))
+        }
+        SidecarState::Ended { exit_code } => ("CrashLoopBackOff", format!("has ended with exit code {exit_code}"), log),
+        SidecarState::Runs if pod.seconds_since_ready_changed(observed.now) < SIDECAR_START_SECONDS => return None,
+        SidecarState::Runs => ("ContainerNotReady", "runs, but is not ready or has not finished".to_owned(), log),
+    };
+    Some(PodProblem {
+        pod: pod.name.clone(),
+        reason: reason.to_owned(),
+        cause: format!("its container {container} {cause}"),
+        way_out: format!("see {command}, and correct spec.podTemplate or whatever adds this container"),
         since: pod.ready_changed_at,
     })
 }
