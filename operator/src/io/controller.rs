@@ -53,8 +53,10 @@ const CLAIMS_MAX_AGE: Duration = Duration::from_mins(1);
 const LOST_NODES_MAX_AGE: Duration = Duration::from_secs(15);
 /// After this time a node is told again that another one has ended.
 const REPORT_MAX_AGE: Duration = Duration::from_mins(10);
-/// A cluster that can't be observed for longer says why.
-const TOLERATED_FAILURE: Duration = Duration::from_secs(10);
+/// A cluster that can't be observed for longer says why, if somebody has to do something about it.
+const TOLERATED_REFUSAL: Duration = Duration::from_secs(10);
+/// The same for errors that usually end by themselves.
+const TOLERATED_FAILURE: Duration = Duration::from_mins(1);
 const FAILURE_MAX_AGE: Duration = Duration::from_hours(1);
 
 /// Why a reconcile ended early.
@@ -177,12 +179,13 @@ impl Reconciler {
     /// An API server that has just started may refuse what it allows a moment later. So only a failure that stays is reported.
     async fn report_failure(&self, cluster: &CacheCluster, error: Option<&ObserveError>) {
         let id = Identity::of(cluster);
-        let Some(error) = error.filter(|error| error.needs_a_person()) else {
+        let Some(error) = error else {
             return self.failing_since.remove(&id.uid, ()).await;
         };
+        let tolerated = if error.needs_a_person() { TOLERATED_REFUSAL } else { TOLERATED_FAILURE };
         match self.failing_since.get(&id.uid, ()).await {
             None => self.failing_since.insert(&id.uid, (), Instant::now()).await,
-            Some(since) if since.elapsed() < TOLERATED_FAILURE => {}
+            Some(since) if since.elapsed() < tolerated => {}
             Some(_) => write_error(&self.observer.client, &id.namespace, &id.name, &error.to_string()).await,
         }
     }
@@ -241,4 +244,85 @@ async fn fill_stores(changes: &mut Changes, caches: &WatchCaches) {
 fn at_start(cluster: &CacheCluster) -> Cause {
     let reconciled = cluster.status.as_ref().and_then(|status| status.observed_generation);
     if reconciled == cluster.metadata.generation { Cause::Timer } else { Cause::Spec }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::convert::Infallible;
+
+    use axum::http::{Request, Response, StatusCode};
+    use kube::client::Body;
+    use parking_lot::Mutex;
+    use serde_json::{Value, json};
+
+    use super::*;
+    use crate::io::watches::watch;
+
+    /// A reconciler of one new CacheCluster, whose API server has nothing else.
+    struct Setup {
+        cluster: CacheCluster,
+        reconciler: Reconciler,
+        /// Method, path and body.
+        requests: Arc<Mutex<Vec<String>>>,
+    }
+
+    impl Setup {
+        /// `others` is the reply to requests for all other objects.
+        fn new(spec: &Value, others: StatusCode) -> Self {
+            let metadata = json!({ "name": "a", "namespace": "shop", "uid": "1", "generation": 1 });
+            let object = json!({ "apiVersion": crate::crd::API_VERSION, "kind": "CacheCluster", "metadata": metadata, "spec": spec });
+            let cluster = serde_json::from_value(object.clone()).unwrap();
+            let requests = Arc::<Mutex<Vec<String>>>::default();
+            let log = requests.clone();
+            let api_server = tower::service_fn(move |request: Request<Body>| {
+                let log = log.clone();
+                let object = object.clone();
+                async move {
+                    let (head, body) = request.into_parts();
+                    let body = body.collect_bytes().await.unwrap();
+                    let path = head.uri.path();
+                    log.lock().push(format!("{} {path} {}", head.method, String::from_utf8_lossy(&body)));
+                    let reason = others.canonical_reason().unwrap().replace(' ', "");
+                    let failure =
+                        json!({ "status": "Failure", "code": others.as_u16(), "reason": reason, "message": reason });
+                    let (code, reply) =
+                        if path.contains("/cacheclusters/") { (StatusCode::OK, object) } else { (others, failure) };
+                    let reply = Body::from(reply.to_string().into_bytes());
+                    Ok::<_, Infallible>(Response::builder().status(code).body(reply).unwrap())
+                }
+            });
+            let client = Client::new(api_server, "shop");
+            let events = Recorder::new(client.clone(), "test".into());
+            let (caches, _) = watch(&client, Some("shop"), events.clone(), &Arc::default());
+            let operator = OperatorFacts { node_image: "node:1".into(), namespace: "shop".into(), reads_nodes: false };
+            Self { cluster, reconciler: Reconciler::new(&client, caches, operator, Arc::default(), events), requests }
+        }
+
+        fn requests_with(&self, text: &str) -> usize {
+            self.requests.lock().iter().filter(|request| request.contains(text)).count()
+        }
+    }
+
+    #[tokio::test]
+    async fn any_error_that_lasts_is_written_to_the_status() {
+        let setup = Setup::new(&json!({ "auth": { "secretName": "users" } }), StatusCode::INTERNAL_SERVER_ERROR);
+        let Setup { cluster, reconciler, .. } = &setup;
+        let error = reconciler.decide(cluster).await.unwrap_err();
+        for (lasted, writes) in [(TOLERATED_REFUSAL, 0), (TOLERATED_FAILURE, 1)] {
+            reconciler.failing_since.insert("1", (), Instant::now().checked_sub(lasted).unwrap()).await;
+            reconciler.report_failure(cluster, Some(&error)).await;
+            assert_eq!(setup.requests_with("InternalServerError"), writes, "after {lasted:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn what_cannot_be_the_name_of_a_secret_is_reported_and_not_asked_for() {
+        for name in ["", "other/users", "users?x"] {
+            let setup = Setup::new(&json!({ "tls": { "secretName": name } }), StatusCode::NOT_FOUND);
+            let (_, plan) = setup.reconciler.decide(&setup.cluster).await.unwrap().unwrap();
+            let problem = plan.invalid_spec.unwrap();
+            assert!(problem.starts_with(&format!("tls.secretName: '{name}' is not the name of a Secret")), "{problem}");
+            assert_eq!(setup.requests_with("users"), 0);
+        }
+    }
 }

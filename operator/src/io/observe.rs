@@ -40,7 +40,7 @@ use crate::{
         names::{Child, Identity},
         observed::{
             Credentials, Diagnosis, KubernetesState, NodeReplies, Observed, PodState, Run,
-            credentials::NamedSecret,
+            credentials::{NamedSecret, is_secret_name},
             diagnosis::{self, Subject, Warning},
             ended_runs,
             nodes::NodeReply,
@@ -67,7 +67,7 @@ pub enum ObserveError {
 }
 
 impl ObserveError {
-    /// Whether somebody has to do something. Else it is only a matter of time.
+    /// Whether somebody has to do something. Else it is usually a matter of time.
     pub fn needs_a_person(&self) -> bool {
         match self {
             Self::Kubernetes(error) => error.is_forbidden() || error.is_invalid(),
@@ -204,7 +204,7 @@ impl Observer {
 
     /// A Secret that the user names. None if the spec names none, or it does not exist.
     async fn named_secret(&self, id: &Identity, name: Option<&String>) -> Result<Option<NamedSecret>> {
-        let Some(name) = name else { return Ok(None) };
+        let Some(name) = name.filter(|name| is_secret_name(name)) else { return Ok(None) };
         if let Some(found) = self.named_secrets.get(&id.uid, name.to_owned()).await {
             return Ok(Some(found));
         }

@@ -62,7 +62,18 @@ impl Credentials {
     }
 }
 
+/// Whether a Secret could have this name. Other texts must not become a part of a request.
+pub fn is_secret_name(name: &str) -> bool {
+    let is_inner = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-' || c == '.';
+    name.starts_with(|c: char| c.is_ascii_alphanumeric()) && name.chars().all(is_inner)
+}
+
 fn missing(field: &str, name: &str, content: &str) -> String {
+    if !is_secret_name(name) {
+        return format!(
+            "{field}: '{name}' is not the name of a Secret: name one in the namespace of the cache, with {content}"
+        );
+    }
     format!("{field}: the Secret {name} does not exist: create it with {content}")
 }
 
