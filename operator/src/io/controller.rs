@@ -325,4 +325,12 @@ mod tests {
             assert_eq!(setup.requests_with("users"), 0);
         }
     }
+
+    #[tokio::test]
+    async fn a_look_at_a_new_cluster_that_waits_for_a_secret_reads_only_that() {
+        let setup = Setup::new(&json!({ "auth": { "secretName": "users" } }), StatusCode::NOT_FOUND);
+        let (_, plan) = setup.reconciler.decide(&setup.cluster).await.unwrap().unwrap();
+        assert_eq!(plan.steps, []);
+        assert_eq!(*setup.requests.lock(), ["GET /api/v1/namespaces/shop/secrets/users "]);
+    }
 }

@@ -123,10 +123,15 @@ impl Observer {
     pub async fn observe(&self, cluster: &CacheCluster, source: Source<'_>) -> Result<Option<Observed>> {
         let now = Timestamp::now();
         let random = rand::random();
-        let Some(kubernetes) = self.kubernetes_state(cluster, source).await? else { return Ok(None) };
+        let Some(mut objects) = self.objects(cluster, source).await? else { return Ok(None) };
+        let credentials = self.credentials(&objects.cluster).await?;
+        // A new cluster that waits for a Secret creates nothing, so it need not know yet whether its names are free.
+        if credentials.problem.is_none() || !objects.children.is_empty() {
+            self.read_missing(&mut objects).await?;
+        }
+        let kubernetes = self.kubernetes_state(objects).await?;
         let replies = self.ask(&kubernetes, &kubernetes.nodes_to_ask(random)).await;
         let mut nodes = NodeReplies::new(kubernetes.id(), replies);
-        let credentials = self.credentials(&kubernetes).await?;
         nodes.extend(self.ask(&kubernetes, &kubernetes.more_nodes_to_ask(&nodes, &credentials)).await);
         let ended = self.ended_runs(&kubernetes, &nodes).await?;
         let diagnosis = self.diagnosis(&kubernetes, now, source).await;
@@ -192,9 +197,9 @@ impl Observer {
         since
     }
 
-    async fn credentials(&self, kubernetes: &KubernetesState) -> Result<Credentials> {
-        let spec = &kubernetes.cluster.spec;
-        let id = kubernetes.id();
+    async fn credentials(&self, cluster: &CacheCluster) -> Result<Credentials> {
+        let spec = &cluster.spec;
+        let id = Identity::of(cluster);
         let users = self.named_secret(&id, spec.auth.as_ref().map(|auth| &auth.secret_name)).await?;
         let tls = self.named_secret(&id, spec.tls.as_ref().map(|tls| &tls.secret_name)).await?;
         let storage = spec.storage.as_ref().and_then(|storage| storage.encryption_secret_name.as_ref());
@@ -219,7 +224,8 @@ impl Observer {
         Ok(Some(found))
     }
 
-    async fn kubernetes_state(&self, cluster: &CacheCluster, source: Source<'_>) -> Result<Option<KubernetesState>> {
+    /// None if the CacheCluster no longer exists.
+    async fn objects(&self, cluster: &CacheCluster, source: Source<'_>) -> Result<Option<Objects>> {
         let id = Identity::of(cluster);
         let mut objects = self.cached(cluster, &id)?;
         let is_complete = match source {
@@ -229,9 +235,11 @@ impl Observer {
             Source::Stores => true,
             Source::ApiServer(changing) => self.read_again(&id, changing, &mut objects).await?,
         };
-        if !is_complete {
-            return Ok(None);
-        }
+        Ok(is_complete.then_some(objects))
+    }
+
+    async fn read_missing(&self, objects: &mut Objects) -> Result<()> {
+        let id = Identity::of(&objects.cluster);
         let is_missing =
             |child: &Child| child.is_part_of(&objects.cluster.spec) && !objects.children.contains_key(child);
         let missing = Child::ALL.into_iter().filter(is_missing);
@@ -239,6 +247,11 @@ impl Observer {
         for (child, found) in read {
             objects.children.extend(found?.map(|found| (child, found)));
         }
+        Ok(())
+    }
+
+    async fn kubernetes_state(&self, objects: Objects) -> Result<KubernetesState> {
+        let id = Identity::of(&objects.cluster);
         let zone_of = |kubernetes_node: &str| self.caches.zone(kubernetes_node);
         let pods = objects.pods.iter().map(AsRef::as_ref);
         let mut state = KubernetesState::new(objects.cluster, objects.children, pods, zone_of)?;
@@ -248,7 +261,7 @@ impl Observer {
                 state.stored.insert(child, Arc::new(serde_json::from_str(&stored)?));
             }
         }
-        Ok(Some(state))
+        Ok(state)
     }
 
     /// Claims are not watched, because their size hardly ever changes. A new `StatefulSet` gets the size of those that exist.
