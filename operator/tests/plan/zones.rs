@@ -91,8 +91,22 @@ fn without_the_right_to_read_kubernetes_nodes_zones_come_from_a_label_or_are_off
         let field = Some("metadata.labels['example.com/zone']".to_owned());
         assert_eq!(zone_field(&world), (field.clone(), "PodsWithoutZone".to_owned()));
         world.nodes.zone = "a".to_owned();
-        assert_eq!((zone_annotations(&world).len(), zone_field(&world)), (0, (field, "ZonesAssigned".to_owned())));
+        assert_eq!((zone_annotations(&world).len(), zone_field(&world)), (0, (field, "SingleZone".to_owned())));
     }
     let world = cluster_in_zones(Placement { zones: Zones::Off, ..Placement::default() }, KubernetesNodes::Readable);
     assert_eq!((zone_annotations(&world).len(), zone_field(&world)), (0, (None, "ZonesOff".to_owned())));
+}
+
+#[test]
+fn copies_are_not_said_to_be_in_different_zones_if_they_cannot_be() {
+    let mut world = cluster_in_zones(Placement::default(), KubernetesNodes::Readable);
+    world.edit(|spec| spec.replication.factor = 1);
+    assert_eq!(zone_field(&world).1, "SingleCopy");
+    world.edit(|spec| spec.replication.factor = 2);
+    for ordinal in 0..3 {
+        world.kubernetes.annotate_zone(&format!("{NAME}-{ordinal}"), "a");
+    }
+    assert_eq!(zone_field(&world).1, "SingleZone");
+    world.kubernetes.pods.clear();
+    assert_eq!(zone_field(&world).1, "NoZonesYet");
 }

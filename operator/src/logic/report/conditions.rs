@@ -21,6 +21,8 @@
 //! Exactly one of `Ready`, `Reconciling` and `Stalled` is true. Tools such as Argo CD and Flux read them by the kstatus
 //! rules.
 
+use std::collections::BTreeSet;
+
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 
 use mizuya_wire::{
@@ -339,7 +341,24 @@ fn zones_known(observed: &Observed) -> Finding {
     const KIND: &str = "ZonesKnown";
     let kubernetes = &observed.kubernetes;
     let placement = &kubernetes.cluster.spec.placement;
-    let assigned = || Finding::yes(KIND, "ZonesAssigned", "the copies of a key are kept in different zones");
+    let assigned = |zones: BTreeSet<&str>| {
+        let names = zones.iter().copied().collect::<Vec<_>>().join(", ");
+        match zones.len() {
+            0 => Finding::no(KIND, "NoZonesYet", "no pod has a zone yet"),
+            1 => {
+                let message = format!(
+                    "all pods are in the zone {names}, so no key survives its loss: run pods in another zone too"
+                );
+                Finding::no(KIND, "SingleZone", message)
+            }
+            _ if kubernetes.cluster.spec.replication.factor == 1 => Finding::no(
+                KIND,
+                "SingleCopy",
+                "each key has one copy, and so is in one zone: raise replication.factor",
+            ),
+            _ => Finding::yes(KIND, "ZonesAssigned", format!("the copies of a key are spread over the zones {names}")),
+        }
+    };
     if !kubernetes.is_clustered() || placement.zones == Zones::Off {
         return Finding::no(KIND, "ZonesOff", "copies are placed without regard to zones");
     }
@@ -351,7 +370,8 @@ fn zones_known(observed: &Observed) -> Finding {
             );
             return Finding::no(KIND, "PodsWithoutZone", message);
         }
-        return assigned();
+        let zones = observed.nodes.all_members().map(|member| member.zone.as_str());
+        return assigned(zones.filter(|zone| !zone.is_empty()).collect());
     }
     if !observed.operator.reads_nodes {
         let message = "the operator is installed for one namespace and cannot read Kubernetes nodes: set \
@@ -363,5 +383,5 @@ fn zones_known(observed: &Observed) -> Finding {
             format!("a Kubernetes node has no label {ZONE_LABEL}, so each of its pods counts as a zone: add the label");
         return Finding::no(KIND, "NodesWithoutZone", message);
     }
-    assigned()
+    assigned(kubernetes.pods.values().filter_map(|pod| pod.zone.as_deref()).collect())
 }
