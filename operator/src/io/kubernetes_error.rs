@@ -33,7 +33,7 @@ impl KubernetesError {
         self.has_code(&[400, 422])
     }
 
-    /// The operator lacks a right: trying again does not help.
+    /// The operator lacks a right, or a quota or policy says no: trying again does not help.
     pub fn is_forbidden(&self) -> bool {
         self.has_code(&[401, 403]) && !self.is_namespace_terminating()
     }

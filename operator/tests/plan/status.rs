@@ -6,6 +6,7 @@ use mizuya_operator::{
         names::Child,
         observed::{PodState, diagnosis},
         plan::plan,
+        report::{Failure, FailureKind, Outcome, report},
     },
 };
 use mizuya_wire::admin::Problem;
@@ -178,4 +179,19 @@ fn a_sidecar_or_init_container_that_keeps_a_pod_from_being_ready_is_named() {
     // No container has started, for example because a volume is missing. Only the events of the pod say so.
     let observed = observe(with_init(&container("proxy", &waits("PodInitializing"))));
     assert_eq!(diagnosis::unexplained(&observed.kubernetes, observed.now), [diagnosis::Subject::pod("quickstart-1")]);
+}
+
+#[test]
+fn a_write_that_stays_forbidden_waits_for_a_person() {
+    for (kind, expected) in [(FailureKind::Forbidden, "Forbidden"), (FailureKind::Other, "NotStalled")] {
+        let mut world = World::new(CacheClusterSpec::default());
+        let mut fails_after = |seconds: i64| {
+            world.now += seconds;
+            let failure = Failure { message: "cannot apply Service quickstart: exceeded quota".into(), kind };
+            let (observed, decided) = world.decide();
+            let status = report(&observed, &decided, &Outcome { done: Vec::new(), failure: Some(failure) }).status;
+            condition(world.cluster.status.insert(status), "Stalled").reason
+        };
+        assert_eq!([0, 1, 14, 60].map(&mut fails_after), ["NotStalled", "NotStalled", expected, expected]);
+    }
 }

@@ -18,7 +18,7 @@ use crate::logic::{
         Plan,
         step::{KubernetesWrite, Step},
     },
-    report::{Failure, Outcome},
+    report::{Failure, FailureKind, Outcome},
 };
 
 /// Why a step failed.
@@ -59,9 +59,12 @@ impl StepError {
         self.kubernetes().is_some_and(KubernetesError::is_namespace_terminating)
     }
 
-    /// The spec leads to an object that the API server refuses.
-    pub fn is_invalid(&self) -> bool {
-        self.kubernetes().is_some_and(KubernetesError::is_invalid)
+    fn kind(&self) -> FailureKind {
+        match self.kubernetes() {
+            Some(error) if error.is_invalid() => FailureKind::Invalid,
+            Some(error) if error.is_forbidden() => FailureKind::Forbidden,
+            _ => FailureKind::Other,
+        }
     }
 
     fn kubernetes(&self) -> Option<&KubernetesError> {
@@ -101,8 +104,7 @@ impl Applier {
                 }
                 Err(error) => {
                     warn!(%cluster, %namespace, %error, "step failed");
-                    let is_invalid = error.is_invalid();
-                    outcome.failure.get_or_insert(Failure { message: error.to_string(), is_invalid });
+                    outcome.failure.get_or_insert(Failure { message: error.to_string(), kind: error.kind() });
                 }
             }
         }

@@ -30,7 +30,7 @@ use mizuya_wire::{
     wording::counted,
 };
 
-use super::{Reconciled, statistics::human_readable, text_limits};
+use super::{Failure, FailureKind, Reconciled, statistics::human_readable, text_limits};
 use crate::{
     crd::{DEFAULT_REPLICAS, Mode, ProblemStatus, ReplicasFrom, Zones},
     logic::{
@@ -44,6 +44,10 @@ use crate::{
 
 /// Most volume claims that a message lists.
 const MAX_CLAIMS: usize = 8;
+/// Reason of the conditions when a step stays forbidden.
+const FORBIDDEN: &str = "Forbidden";
+/// An API server that has just started, or a quota that was just created, may forbid for this long what it then allows.
+const FORBIDDEN_SECONDS: i64 = 10;
 
 /// A condition without its times.
 struct Finding {
@@ -219,8 +223,15 @@ fn available(reconciled: &Reconciled<'_>) -> Finding {
 
 fn ready_reconciling_stalled(reconciled: &Reconciled<'_>) -> [Finding; 3] {
     let complete = complete(reconciled.observed);
+    let forbidden;
     let (condition, reason, message) = match (&reconciled.outcome.failure, &reconciled.plan.progress) {
-        (Some(failure), _) if failure.is_invalid => ("Stalled", "ConfigRefused", failure.message.as_str()),
+        (Some(failure), _) if failure.kind == FailureKind::Invalid => {
+            ("Stalled", "ConfigRefused", failure.message.as_str())
+        }
+        (Some(failure), _) if stays_forbidden(reconciled, failure) => {
+            forbidden = format!("{}; change the quota, policy or role that forbids it", failure.message);
+            ("Stalled", FORBIDDEN, forbidden.as_str())
+        }
         (Some(failure), _) => ("Reconciling", "StepFailed", failure.message.as_str()),
         (None, Progress::Complete) => ("Ready", "Ready", complete.as_str()),
         (None, Progress::InProgress { reason, message }) => ("Reconciling", reason.as_str(), message.as_str()),
@@ -248,6 +259,16 @@ fn ready_reconciling_stalled(reconciled: &Reconciled<'_>) -> [Finding; 3] {
     ]
 }
 
+/// Whether the round before was refused too, and the cluster has not been ready for a while.
+fn stays_forbidden(reconciled: &Reconciled<'_>, failure: &Failure) -> bool {
+    let Reconciled { observed, previous, .. } = *reconciled;
+    let is_repeated = previous.progress == Some(text_limits::message(&failure.message))
+        || previous.conditions.iter().any(|old| old.reason == FORBIDDEN);
+    let since = observed.kubernetes.not_ready_since();
+    let has_lasted = since.is_some_and(|since| observed.now.as_second() - since.as_second() >= FORBIDDEN_SECONDS);
+    failure.kind == FailureKind::Forbidden && is_repeated && has_lasted
+}
+
 fn complete(observed: &Observed) -> String {
     let left_behind = observed.left_behind().filter_map(|pod| Some((&pod.name, pod.kubernetes_node.as_ref()?)));
     let texts = left_behind.map(|(pod, node)| {
@@ -259,7 +280,8 @@ fn complete(observed: &Observed) -> String {
 }
 
 fn config_accepted(reconciled: &Reconciled<'_>) -> Finding {
-    let refused_by_api_server = reconciled.outcome.failure.as_ref().filter(|failure| failure.is_invalid);
+    let refused_by_api_server =
+        reconciled.outcome.failure.as_ref().filter(|failure| failure.kind == FailureKind::Invalid);
     let error = reconciled.plan.invalid_spec.as_ref().or(refused_by_api_server.map(|failure| &failure.message));
     match error {
         Some(message) => Finding::no("ConfigAccepted", "ConfigRefused", message),

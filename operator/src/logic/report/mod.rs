@@ -30,8 +30,18 @@ pub struct Outcome {
 pub struct Failure {
     /// What failed, and why.
     pub message: String,
-    /// The API server found the object invalid: it is useless to try again before the spec changes.
-    pub is_invalid: bool,
+    pub kind: FailureKind,
+}
+
+/// Whether it helps to try a step again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FailureKind {
+    /// The API server found the object invalid: not before the spec changes.
+    Invalid,
+    /// A quota, a policy or the operator's role forbids it: usually not before somebody changes that.
+    Forbidden,
+    /// It may.
+    Other,
 }
 
 /// What the user sees of a reconcile.
