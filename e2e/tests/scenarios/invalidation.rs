@@ -25,7 +25,7 @@ fn invalidation_ends_keys_when_their_rows_change() {
             .apply(&json!({
                 "maps": [{ "rules": [{ "prefix": "popular:", "serveStale": "1m" }] }],
                 "invalidation": { "postgres": {
-                    "secretName": "database",
+                    "secretName": "mistyped",
                     "tables": [
                         { "name": "order", "keys": ["product:{id}", "popular:{id}"] },
                         { "name": "public.order", "keys": ["list:{id}:*"], "tags": ["order:{id}"] },
@@ -34,6 +34,9 @@ fn invalidation_ends_keys_when_their_rows_change() {
             }))
             .await?;
         cache.wait_until_ready(READY_LIMIT).await?;
+        let missing = cache.wait_for_condition("ReadsChanges", "False", STEP_LIMIT).await?;
+        ensure!(missing.message.contains("the Secret mistyped does not exist"), "{}", missing.message);
+        cache.patch(&json!({ "invalidation": { "postgres": { "secretName": "database" } } })).await?;
 
         // It would keep changes until the disk is full if this cache is down.
         wait_for_problem(&cache, "max_slot_wal_keep_size").await?;

@@ -179,7 +179,17 @@ impl Observer {
             let newest = Warning::newest(list.into_iter().flatten());
             found.warnings.extend(newest.map(|warning| (subject, warning)));
         }
+        found.missing_database_secret = self.missing_database_secret(kubernetes).await;
         found
+    }
+
+    /// Only its metadata is read: the operator has no use for the database's password.
+    async fn missing_database_secret(&self, kubernetes: &KubernetesState) -> Option<String> {
+        let invalidation = kubernetes.cluster.spec.invalidation.as_ref();
+        let name = &invalidation.filter(|_| kubernetes.reads_changes() == Some(false))?.postgres.secret_name;
+        let secrets: Api<Secret> = Api::namespaced(self.client.clone(), &kubernetes.id().namespace);
+        let is_missing = !is_secret_name(name) || matches!(secrets.get_metadata_opt(name).await, Ok(None));
+        is_missing.then(|| name.clone())
     }
 
     /// Since when a Kubernetes node is not ready. It is not watched, because its status is large and changes all the time. Many pods that

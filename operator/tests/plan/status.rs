@@ -195,3 +195,18 @@ fn a_write_that_stays_forbidden_waits_for_a_person() {
         assert_eq!([0, 1, 14, 60].map(&mut fails_after), ["NotStalled", "NotStalled", expected, expected]);
     }
 }
+
+#[test]
+fn a_pod_for_invalidation_that_has_no_log_is_explained() {
+    let mut observed = World::settled(3).observe();
+    let failure = json!({ "type": "ReplicaFailure", "status": "True", "message": "exceeded quota" });
+    observed.kubernetes.children.insert(Child::Invalidation, json!({ "status": { "conditions": [failure] } }));
+    for (secret, expected) in
+        [(None, "exceeded quota"), (Some("databse"), "the Secret databse does not exist: create it")]
+    {
+        observed.diagnosis.missing_database_secret = secret.map(str::to_owned);
+        let status = report(&observed, &plan(&observed), &Outcome::default()).status;
+        let message = condition(&status, "ReadsChanges").message;
+        assert!(message.contains(expected), "{message}");
+    }
+}

@@ -168,7 +168,11 @@ impl World {
         let now = Timestamp::from_second(self.now).unwrap();
         let mut ended = ended_runs::silent_runs(&nodes);
         ended.retain(|run| ended_runs::runs_nothing(kubernetes.pods.get(&run.member)));
-        let diagnosis = Diagnosis { lost_nodes: self.kubernetes.lost_nodes(), warnings: self.warnings.clone() };
+        let diagnosis = Diagnosis {
+            lost_nodes: self.kubernetes.lost_nodes(),
+            warnings: self.warnings.clone(),
+            ..Diagnosis::default()
+        };
         Observed {
             kubernetes,
             nodes,

@@ -68,7 +68,8 @@ pub fn is_secret_name(name: &str) -> bool {
     name.starts_with(|c: char| c.is_ascii_alphanumeric()) && name.chars().all(is_inner)
 }
 
-fn missing(field: &str, name: &str, content: &str) -> String {
+/// What to say about a Secret that does not exist.
+pub fn missing(field: &str, name: &str, content: &str) -> String {
     if !is_secret_name(name) {
         return format!(
             "{field}: '{name}' is not the name of a Secret: name one in the namespace of the cache, with {content}"

@@ -5,6 +5,7 @@
 //! | the pod's Kubernetes node is lost | the node's condition `Ready` |
 //! | the pod can't be created, for example because of a quota | events of the `StatefulSet` |
 //! | its container can't be created, for example because a volume is still attached elsewhere | events of the pod |
+//! | the pod that reads changes from a database lacks its Secret | the API server |
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,6 +29,8 @@ pub struct Diagnosis {
     pub lost_nodes: BTreeMap<String, Timestamp>,
     /// The last warning about each object.
     pub warnings: BTreeMap<Subject, Warning>,
+    /// Name of the Secret with the database's address, if it does not exist.
+    pub missing_database_secret: Option<String>,
 }
 
 /// An object that events are about.

@@ -217,6 +217,13 @@ impl KubernetesState {
         Some(deployment.pointer("/status/readyReplicas").and_then(Value::as_i64).is_some_and(|ready| ready > 0))
     }
 
+    /// Why Kubernetes does not create the pod that reads changes, if it doesn't.
+    pub fn invalidation_pod_refusal(&self) -> Option<&str> {
+        let conditions = self.children.get(&Child::Invalidation)?.pointer("/status/conditions")?.as_array()?;
+        let failure = conditions.iter().find(|it| it["type"] == "ReplicaFailure" && it["status"] == "True")?;
+        failure["message"].as_str()
+    }
+
     /// Whether its nodes have ever formed a cluster.
     pub fn has_run(&self) -> bool {
         self.cluster.status.as_ref().is_some_and(|status| status.cluster_id.is_some())

@@ -34,7 +34,7 @@ use super::{Failure, FailureKind, Reconciled, statistics::human_readable, text_l
 use crate::{
     crd::{DEFAULT_REPLICAS, Mode, ProblemStatus, ReplicasFrom, Zones},
     logic::{
-        names::{Child, NO_ZONE, ZONE_LABEL},
+        names::{Child, INVALIDATION, NO_ZONE, ZONE_LABEL},
         observed::{Observed, PodState, credentials, nodes::is_stopped},
         plan::{paused, progress::Progress, quorum_wait::quorum_wait},
         users, validation,
@@ -123,9 +123,20 @@ fn reads_changes(observed: &Observed) -> Option<Finding> {
     if observed.kubernetes.reads_changes()? {
         return Some(Finding::yes(KIND, "Reading", "changes in the database invalidate their keys"));
     }
-    let pod = Child::Invalidation.name(&observed.id().name);
+    if let Some(name) = &observed.diagnosis.missing_database_secret {
+        let message = credentials::missing("invalidation.postgres.secretName", name, "the database's address in uri");
+        return Some(Finding::no(KIND, "SecretMissing", message));
+    }
+    let cluster = observed.id().name;
+    let pod = Child::Invalidation.name(&cluster);
+    if let Some(refusal) = observed.kubernetes.invalidation_pod_refusal() {
+        let message =
+            format!("Kubernetes does not create the pod of Deployment {pod}: {refusal}; change what refuses it");
+        return Some(Finding::no(KIND, "PodNotCreated", message));
+    }
     let message = format!(
-        "the pod of Deployment {pod} is not ready; status.problems or its log says why: kubectl logs deploy/{pod}"
+        "the pod of Deployment {pod} is not ready; status.problems or its log says why: kubectl logs deploy/{pod}. If it has not \
+         started: kubectl describe pod -l app.kubernetes.io/instance={cluster},app.kubernetes.io/component={INVALIDATION}"
     );
     Some(Finding::no(KIND, "NotReading", message))
 }
