@@ -1,10 +1,10 @@
 //! What the status reports.
 
 use mizuya_operator::{
-    crd::{CacheClusterSpec, Mode},
+    crd::{CacheClusterSpec, Mode, Tls},
     logic::{
         names::Child,
-        observed::{PodState, diagnosis},
+        observed::{Credentials, PodState, credentials::NamedSecret, diagnosis},
         plan::plan,
         report::{Failure, FailureKind, Outcome, report},
     },
@@ -208,5 +208,24 @@ fn a_pod_for_invalidation_that_has_no_log_is_explained() {
         let status = report(&observed, &plan(&observed), &Outcome::default()).status;
         let message = condition(&status, "ReadsChanges").message;
         assert!(message.contains(expected), "{message}");
+    }
+}
+
+#[test]
+fn a_certificate_that_has_expired_is_a_problem() {
+    for (year, expected) in [(2020, "tls.crt has expired at 2020-01-01T00:00:00Z"), (2100, "no node reports a problem")]
+    {
+        let mut params = rcgen::CertificateParams::new(["cache".to_owned()]).unwrap();
+        params.not_after = rcgen::date_time_ymd(year, 1, 1);
+        let key = rcgen::KeyPair::generate().unwrap();
+        let files = [("tls.crt", params.self_signed(&key).unwrap().pem()), ("tls.key", key.serialize_pem())];
+        let files = files.map(|(name, text)| (name.to_owned(), text.into_bytes())).into();
+        let secret = NamedSecret { version: "certificate 1".into(), files };
+        let mut world = World::settled(3);
+        world.edit(|spec| spec.tls = Some(Tls { secret_name: "certificate".into(), ..Tls::default() }));
+        world.credentials = Credentials::new(&world.cluster.spec, None, Some(&secret), None);
+        assert_eq!(world.reconcile(usize::MAX).invalid_spec, None);
+        let degraded = condition(world.cluster.status.as_ref().unwrap(), "Degraded");
+        assert!(degraded.message.contains(expected), "{degraded:?}");
     }
 }

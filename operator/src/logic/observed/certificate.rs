@@ -1,12 +1,15 @@
 //! Whether a certificate and its key can be used for TLS, as nodes do.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
+use k8s_openapi::jiff::Timestamp;
 use mizuya_wire::credentials::Files;
 use rustls::{
-    Error, ServerConfig,
+    CertificateError, Error, RootCertStore, ServerConfig,
+    client::verify_server_cert_signed_by_trust_anchor,
     crypto::ring,
-    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+    pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject},
+    server::ParsedCertificate,
 };
 
 /// What is wrong with `tls.crt` and `tls.key`, if anything is.
@@ -28,6 +31,33 @@ pub fn problem(files: &Files) -> Option<String> {
         Ok(_) => None,
         Err(Error::InconsistentKeys(_)) => Some("tls.key does not fit tls.crt".to_owned()),
         Err(error) => Some(format!("tls.crt and tls.key cannot be used ({error})")),
+    }
+}
+
+/// What is wrong with the authorities in `ca.crt`, if anything is.
+pub fn authority_problem(text: &[u8]) -> Option<String> {
+    let mut roots = RootCertStore::empty();
+    for root in CertificateDer::pem_slice_iter(text) {
+        let added =
+            root.map_err(|error| error.to_string()).and_then(|root| roots.add(root).map_err(|error| error.to_string()));
+        if let Err(error) = added {
+            return Some(format!("ca.crt cannot be used ({error})"));
+        }
+    }
+    roots.is_empty().then(|| "ca.crt has no certificate in PEM format".to_owned())
+}
+
+/// Until when the first certificate in `tls.crt` is valid.
+pub fn expiry(files: &Files) -> Option<Timestamp> {
+    let certificate = CertificateDer::from_pem_slice(files.get("tls.crt")?).ok()?;
+    let certificate = ParsedCertificate::try_from(&certificate).ok()?;
+    // The library only tells the date in an error. So it is asked about a time at which every certificate has expired.
+    let never = UnixTime::since_unix_epoch(Duration::from_secs(u64::MAX));
+    match verify_server_cert_signed_by_trust_anchor(&certificate, &RootCertStore::empty(), &[], never, &[]) {
+        Err(Error::InvalidCertificate(CertificateError::ExpiredContext { not_after, .. })) => {
+            Timestamp::from_second(not_after.as_secs().try_into().ok()?).ok()
+        }
+        _ => None,
     }
 }
 

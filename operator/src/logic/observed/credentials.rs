@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use k8s_openapi::jiff::Timestamp;
 use mizuya_wire::credentials::{DEFAULT_USER, Files, SHORTEST_KEY, fingerprint, logins, snapshot_keys};
 
 use super::certificate;
@@ -33,6 +34,8 @@ pub struct Credentials {
     pub versions: String,
     /// Names of everybody who can be a client.
     pub users: BTreeSet<String>,
+    /// Until when the certificate for clients is valid.
+    pub certificate_expiry: Option<Timestamp>,
 }
 
 impl Credentials {
@@ -50,7 +53,8 @@ impl Credentials {
         let names = users.and_then(|secret| logins(&secret.files).ok()).into_iter().flatten().map(|(name, _)| name);
         let has_anonymous = spec.auth.as_ref().is_none_or(|auth| auth.allow_anonymous);
         let users = names.chain(has_anonymous.then_some(DEFAULT_USER)).map(str::to_owned).collect();
-        Self { problem, fingerprint: fingerprint(files), versions: versions.join(", "), users }
+        let certificate_expiry = tls.and_then(|secret| certificate::expiry(&secret.files));
+        Self { problem, fingerprint: fingerprint(files), versions: versions.join(", "), users, certificate_expiry }
     }
 
     /// Whether the status already says that all nodes use this version. Then asking one of them is enough.
@@ -107,6 +111,10 @@ fn tls_problem(spec: &CacheClusterSpec, secret: Option<&NamedSecret>) -> Option<
     if let Some(absent) = needed.iter().find(|file| secret.files.get(**file).is_none_or(Vec::is_empty)) {
         return Some(format!("{FIELD}: the Secret {name} has no {absent}: add it"));
     }
+    let authorities = secret.files.get("ca.crt").filter(|_| tls.require_client_certificate);
+    if let Some(problem) = authorities.and_then(|text| certificate::authority_problem(text)) {
+        return Some(format!("{FIELD}: in the Secret {name}, {problem}: write the authority of your clients into it"));
+    }
     let problem = certificate::problem(&secret.files)?;
     Some(format!(
         "{FIELD}: in the Secret {name}, {problem}: write a certificate and its key into it. Until then nodes that run keep the former ones"
@@ -144,7 +152,9 @@ mod tests {
         let signed = rcgen::generate_simple_self_signed(["cache".to_owned()]).unwrap();
         let certificate = signed.cert.pem();
         let key = signed.signing_key.serialize_pem();
-        let good = (secret(&[("app", "x")]), secret(&[("tls.crt", &certificate), ("tls.key", &key), ("ca.crt", "a")]));
+        let with_authority = |text: &str| secret(&[("tls.crt", &certificate), ("tls.key", &key), ("ca.crt", text)]);
+        let good = (secret(&[("app", "x")]), with_authority(&certificate));
+        let wrong_authority = with_authority("a");
         let problem = |users, tls| Credentials::new(&spec, users, tls, None).problem.unwrap_or_default();
         assert_eq!(problem(Some(&good.0), Some(&good.1)), "");
         assert!(problem(None, Some(&good.1)).contains("the Secret users does not exist: create it with the name"));
@@ -166,5 +176,6 @@ mod tests {
         assert!(problem_of_key(Some(&secret(&[("key", "short")]))).is_some());
         let no_authority = secret(&[("tls.crt", "c"), ("tls.key", "k")]);
         assert!(problem(Some(&good.0), Some(&no_authority)).contains("has no ca.crt"));
+        assert!(problem(Some(&good.0), Some(&wrong_authority)).contains("ca.crt has no certificate"));
     }
 }

@@ -7,7 +7,7 @@
 //! | `Reconciling` | the operator is still working on that |
 //! | `Stalled` | a user has to fix something first |
 //! | `ConfigAccepted` | the spec is valid |
-//! | `Degraded` | nodes report problems |
+//! | `Degraded` | nodes report problems, or their certificate for clients has expired |
 //! | `Paused` | `spec.paused` is set |
 //! | `UpdateAvailable` | the operator has a newer image than the nodes |
 //! | `ReplicasUnmanaged` | nobody set `spec.replicas` |

@@ -1,16 +1,35 @@
-//! Problems that the cache nodes report, such as a peer with other settings. They become `status.problems`.
+//! Problems that the cache nodes report, such as a peer with other settings, and a certificate that has expired. They become `status.problems`.
 
 use std::collections::BTreeMap;
 
 use super::{Reconciled, text_limits};
-use crate::crd::ProblemStatus;
+use crate::{crd::ProblemStatus, logic::observed::Observed};
 
 /// The status lists at most this many.
 const MAX_PROBLEMS: usize = 16;
+const CERTIFICATE_EXPIRED: &str = "CertificateExpired";
+
+pub(super) fn problems(reconciled: &Reconciled<'_>) -> Vec<ProblemStatus> {
+    let of_nodes = of_nodes(reconciled).into_iter().filter(|problem| problem.code != CERTIFICATE_EXPIRED);
+    expired_certificate(reconciled.observed).into_iter().chain(of_nodes).take(MAX_PROBLEMS).collect()
+}
+
+/// Nodes still use it, and only their clients notice. So the operator goes on with its work.
+fn expired_certificate(observed: &Observed) -> Option<ProblemStatus> {
+    let expiry = observed.credentials.certificate_expiry.filter(|expiry| *expiry < observed.now)?;
+    let secret = &observed.kubernetes.cluster.spec.tls.as_ref()?.secret_name;
+    Some(ProblemStatus {
+        code: CERTIFICATE_EXPIRED.to_owned(),
+        subject: format!("Secret {secret}"),
+        message: format!(
+            "tls.crt has expired at {expiry}, so clients refuse it: write a new certificate into the Secret"
+        ),
+    })
+}
 
 /// One entry for each code and subject, although several nodes may report it. A known problem keeps its first message:
 /// some messages contain a counter, and the status must not be written for each change of it.
-pub(super) fn problems(reconciled: &Reconciled<'_>) -> Vec<ProblemStatus> {
+fn of_nodes(reconciled: &Reconciled<'_>) -> Vec<ProblemStatus> {
     let previous = &reconciled.previous.problems;
     if reconciled.observed.nodes.is_silent() {
         return previous.clone();
@@ -25,5 +44,5 @@ pub(super) fn problems(reconciled: &Reconciled<'_>) -> Vec<ProblemStatus> {
         });
         problems.entry((problem.code.clone(), problem.subject.clone())).or_insert(entry);
     }
-    problems.into_values().take(MAX_PROBLEMS).collect()
+    problems.into_values().collect()
 }
