@@ -226,10 +226,9 @@ impl Observer {
         let reading = KubernetesError::during(format!("read Secret {name}"));
         let secrets: Api<Secret> = Api::namespaced(self.client.clone(), &id.namespace);
         let Some(secret) = secrets.get_opt(name).await.map_err(reading)? else { return Ok(None) };
-        let found = NamedSecret {
-            version: format!("{name} {}", secret.metadata.resource_version.unwrap_or_default()),
-            files: secret.data.unwrap_or_default().into_iter().map(|(name, bytes)| (name, bytes.0)).collect(),
-        };
+        let version = format!("{name} {}", secret.metadata.resource_version.unwrap_or_default());
+        let files = secret.data.unwrap_or_default().into_iter().map(|(name, bytes)| (name, bytes.0)).collect();
+        let found = NamedSecret::new(version, files);
         self.named_secrets.insert(&id.uid, name.to_owned(), found.clone()).await;
         Ok(Some(found))
     }

@@ -23,6 +23,14 @@ pub struct NamedSecret {
     pub files: Files,
 }
 
+impl NamedSecret {
+    /// Keys that begin with a dot are left out. Nodes skip such files, because Kubernetes keeps its own there.
+    pub fn new(version: String, mut files: Files) -> Self {
+        files.retain(|name, _| !name.starts_with('.'));
+        Self { version, files }
+    }
+}
+
 /// What the Secrets mean for a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Credentials {
@@ -88,7 +96,7 @@ fn auth_problem(spec: &CacheClusterSpec, secret: Option<&NamedSecret>) -> Option
     let name = &spec.auth.as_ref()?.secret_name;
     let Some(secret) = secret else { return Some(missing(FIELD, name, CONTENT)) };
     if secret.files.is_empty() {
-        return Some(format!("{FIELD}: the Secret {name} is empty: add {CONTENT}"));
+        return Some(format!("{FIELD}: the Secret {name} is empty, or all its keys begin with a dot: add {CONTENT}"));
     }
     let logins = match logins(&secret.files) {
         Ok(logins) => logins,
@@ -141,7 +149,7 @@ mod tests {
 
     fn secret(files: &[(&str, &str)]) -> NamedSecret {
         let files = files.iter().map(|(name, content)| ((*name).to_owned(), content.as_bytes().to_vec())).collect();
-        NamedSecret { version: "s 1".to_owned(), files }
+        NamedSecret::new("s 1".to_owned(), files)
     }
 
     #[test]
@@ -177,5 +185,14 @@ mod tests {
         let no_authority = secret(&[("tls.crt", "c"), ("tls.key", "k")]);
         assert!(problem(Some(&good.0), Some(&no_authority)).contains("has no ca.crt"));
         assert!(problem(Some(&good.0), Some(&wrong_authority)).contains("ca.crt has no certificate"));
+    }
+
+    #[test]
+    fn keys_that_nodes_skip_change_nothing() {
+        let auth = Some(Auth { secret_name: "users".to_owned(), ..Auth::default() });
+        let spec = CacheClusterSpec { auth, ..CacheClusterSpec::default() };
+        let credentials = |files| Credentials::new(&spec, Some(&secret(files)), None, None);
+        assert_eq!(credentials(&[("app", "x"), (".metadata", "y")]), credentials(&[("app", "x")]));
+        assert!(credentials(&[(".dockerconfigjson", "{}")]).problem.unwrap().contains("begin with a dot"));
     }
 }
