@@ -221,6 +221,9 @@
 - name: memory-without-a-unit
   spec: {resources: {limits: {memory: 512}}}
   refused: 'resources.limits.memory must be at least 64Mi'
+- name: request-without-a-unit
+  spec: {resources: {requests: {memory: 512}}}
+  refused: 'resources.requests.memory must be at least 64Mi'
 - name: storage-of-no-size
   spec: {storage: {size: a lot}}
   refused: 'storage.size must be a whole size'

@@ -37,6 +37,7 @@ fn invalid() -> Vec<(&'static str, Value, &'static [&'static str])> {
         ("http port is the client port", json!({ "ports": { "client": 8080 } }), &["ports.http", "differ"]),
         ("http port is the gossip port", json!({ "ports": { "client": 8078 } }), &["ports.http", "differ"]),
         ("client port is privileged", json!({ "ports": { "client": 80 } }), &["ports.client", "between 1024"]),
+        ("a request without a unit", json!({ "resources": { "requests": { "memory": 512 } } }), &["write the unit"]),
         ("no replicas", json!({ "replicas": 0 }), &["at least 1", "delete"]),
         ("fewer than no replicas", json!({ "replicas": -1 }), &["at least 1"]),
         ("too many replicas", json!({ "replicas": 1000 }), &["at most 256", "several"]),

@@ -383,6 +383,14 @@ pub const RULES: &[Rule] = &[
     rule(
         "spec",
         ".resources",
+        "!has(self.resources) || !has(self.resources.requests) || !('memory' in self.resources.requests) || \
+         (has(self.resources.limits) && 'memory' in self.resources.limits) || \
+         quantity(string(self.resources.requests['memory'])).compareTo(quantity('64Mi')) >= 0",
+        "resources.requests.memory must be at least 64Mi, because it is also the limit: write the unit too, such as 512Mi",
+    ),
+    rule(
+        "spec",
+        ".resources",
         "!has(self.resources) || !has(self.resources.limits) || !has(self.resources.requests) || \
          self.resources.requests.all(k, !(k in self.resources.limits) || \
          quantity(string(self.resources.requests[k])).compareTo(quantity(string(self.resources.limits[k]))) <= 0)",
