@@ -418,7 +418,8 @@ pub struct Tls {
     /// `required`: only clients with TLS can connect. `optional`: others can, too. Use that while you change your clients.
     #[serde(default)]
     pub mode: TlsMode,
-    /// Accept only clients with a certificate that an authority in the Secret's `ca.crt` has signed.
+    /// Accept only clients with a certificate that an authority in the Secret's `ca.crt` has signed. With `mode: optional`,
+    /// clients without TLS still need none.
     #[serde(default)]
     pub require_client_certificate: bool,
 }
