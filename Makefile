@@ -109,8 +109,8 @@ chaos: install ## Inject faults into a cache for MINUTES (10) and check its data
 attack: install ## Send a cache what hostile clients send, and check its data. MEMORY=limit of the pods (256Mi), ONLY=part of a name.
 	@ulimit -n 20000; $(BIN)/attack --memory $(or $(MEMORY),256Mi) $(if $(ONLY),--only "$(ONLY)")
 
-scale: install ## Measure the operator with CACHES (1000) that wait for a quota, over MINUTES (5) at rest. ONLY=create, measure or remove.
-	@$(BIN)/scale --caches $(or $(CACHES),1000) --minutes $(or $(MINUTES),5) $(if $(ONLY),--only $(ONLY))
+scale: install ## Measure the operator with CACHES (1000) that wait for a quota, over MINUTES (10) at rest. Fails above 128 MB. ONLY=create, measure or remove.
+	@$(BIN)/scale --caches $(or $(CACHES),1000) --minutes $(or $(MINUTES),10) $(if $(ONLY),--only $(ONLY))
 
 fuzz: ## Send random input to every decoder that strangers reach, each for MINUTES (1). ONLY=part of a name.
 	@.ci/fuzz

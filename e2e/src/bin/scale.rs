@@ -1,4 +1,4 @@
-//! Measures the operator with many caches that wait: `scale --caches 1000 --minutes 5`.
+//! Measures the operator with many caches that wait: `scale --caches 1000 --minutes 10`.
 
 use anyhow::Result;
 use clap::Parser;
@@ -13,7 +13,7 @@ struct Arguments {
     #[arg(long, default_value_t = 1000)]
     caches: usize,
     /// How long the operator is watched at rest.
-    #[arg(long, default_value_t = 5)]
+    #[arg(long, default_value_t = 10)]
     minutes: u64,
     /// Only one part. What the others have created stays.
     #[arg(long)]

@@ -24,6 +24,8 @@ const CONCURRENCY: usize = 16;
 const CREATION_LIMIT: Duration = Duration::from_mins(20);
 /// After five minutes without its pods a cache is reported as stalled. The operator writes nothing after that.
 const REST_LIMIT: Duration = Duration::from_mins(20);
+/// What the operator may ever have used: 128 MB.
+const MAX_MEBIBYTES: u64 = 122;
 
 /// One part of the measurement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -113,6 +115,8 @@ async fn measure(kubernetes: &Kubernetes, time: Duration) -> Result<()> {
         new.created, new.ready
     );
     ensure!(writes.is_empty(), "the operator wrote although nothing had changed");
+    let peak = Usage::of_operator(kubernetes).await?.peak_mebibytes;
+    ensure!(peak <= MAX_MEBIBYTES, "the operator has used {peak} MiB of memory, and may use {MAX_MEBIBYTES} MiB");
     Ok(())
 }
 

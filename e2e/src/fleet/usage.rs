@@ -20,7 +20,7 @@ pub(super) struct Usage {
     cpu_seconds: f64,
     requests: f64,
     resident_mebibytes: u64,
-    peak_mebibytes: u64,
+    pub(super) peak_mebibytes: u64,
 }
 
 impl Usage {
