@@ -6,8 +6,9 @@ use anyhow::{Context, Result, ensure};
 use mizuya_e2e::load::Retries;
 use mizuya_e2e::recording::RecordedLoad;
 use mizuya_e2e::testbed::cache::READY_LIMIT;
-use mizuya_e2e::testbed::{Cache, Kubernetes, operator};
+use mizuya_e2e::testbed::{Cache, Kubernetes, operator, require_health};
 use serde_json::json;
+use std::collections::BTreeSet;
 use std::env;
 use std::path::Path;
 use std::time::Duration;
@@ -45,5 +46,6 @@ async fn an_update_restarts_no_pod_and_a_roll_to_the_new_nodes_causes_no_client_
     outcome.require_no_errors()?;
     outcome.require_at_most_one_down(3)?;
     outcome.require_handover(&pods)?;
+    require_health(&kubernetes, &cache.namespace, &BTreeSet::new()).await?;
     operator::uninstall(&kubernetes).await
 }

@@ -65,11 +65,7 @@ struct Alert {
 
 /// Waits until all caches of a namespace are well, and then fails if one isn't before it is certain that no alarm will follow.
 /// `accepted` has the names of signs that don't count.
-pub(super) async fn require_health(
-    kubernetes: &Kubernetes,
-    namespace: &str,
-    accepted: &BTreeSet<&'static str>,
-) -> Result<()> {
+pub async fn require_health(kubernetes: &Kubernetes, namespace: &str, accepted: &BTreeSet<&'static str>) -> Result<()> {
     let alerts = alerts()?;
     let end = Instant::now() + SETTLED_LIMIT;
     let mut was_well = false;

@@ -33,6 +33,7 @@ pub mod wait;
 
 pub use authority::Authority;
 pub use cache::Cache;
+pub use health::require_health;
 pub use kubernetes::Kubernetes;
 pub use postgres::{Postgres, Standby};
 pub use python::python_with_redis;

@@ -112,7 +112,8 @@ impl Scenario {
         *self.accepted.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
-    async fn require_health(&self) -> Result<()> {
+    /// The check that every scenario ends with.
+    pub async fn require_health(&self) -> Result<()> {
         let accepted = self.accepted.lock().unwrap_or_else(PoisonError::into_inner).clone();
         match accepted {
             Some(accepted) => require_health(&self.kubernetes, &self.namespace, &accepted).await,

@@ -1,12 +1,12 @@
 //! Scaling up, scaling down, and cancelling a scale-down.
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use k8s_openapi::api::apps::v1::StatefulSet;
 use kube::core::DynamicObject;
 use mizuya_e2e::load::Retries;
 use mizuya_e2e::load::connection::{Command, Connection, Reply};
 use mizuya_e2e::recording::RecordedLoad;
-use mizuya_e2e::testbed::cache::READY_LIMIT;
+use mizuya_e2e::testbed::cache::{READY_LIMIT, condition};
 use mizuya_e2e::testbed::{Cache, Scenario, scenario};
 use mizuya_wire::admin::MemberState;
 use serde_json::json;
@@ -22,16 +22,25 @@ fn scale_from_3_to_2_loses_nothing_and_causes_no_client_errors() {
     scenario("scale-3-2", LIMIT, async |scenario| {
         let cache = create_cache(scenario, 3).await?;
         let load = RecordedLoad::start(&cache, Retries::Off).await?;
-        cache.scale(2).await?;
-        let progress = cache.wait_for("progress in its status", LIMIT, progress).await?;
-        scenario.log(format!("progress: {progress}"));
-        ensure!(progress.contains(&cache.pod(2)), "the progress does not name the pod: {progress}");
-        wait_for_size(&cache, 2).await?;
-        let outcome = load.finish(&cache).await?;
-        scenario.log(&outcome);
-        outcome.require_no_errors()?;
-        outcome.require_empty(&[cache.pod(2)])?;
-        require_bulk_entries(&cache).await
+        let scale_down = async {
+            cache.scale(2).await?;
+            let progress = cache.wait_for("progress in its status", LIMIT, progress).await?;
+            scenario.log(format!("progress: {progress}"));
+            ensure!(progress.contains(&cache.pod(2)), "the progress does not name the pod: {progress}");
+            wait_for_size(&cache, 2).await?;
+            let outcome = load.finish(&cache).await?;
+            scenario.log(&outcome);
+            outcome.require_no_errors()?;
+            outcome.require_empty(&[cache.pod(2)])?;
+            require_bulk_entries(&cache).await?;
+            scenario.require_health().await
+        };
+        // The common check alone would accept an alarm that ends by itself.
+        let degraded = |object: &_| condition(object, "Degraded").filter(|found| found.status == "True");
+        tokio::select! {
+            alarm = cache.wait_for("an alarm", LIMIT, degraded) => bail!("a false alarm: {}", alarm?.message),
+            result = scale_down => result,
+        }
     });
 }
 
