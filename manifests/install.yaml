@@ -1561,7 +1561,7 @@ spec:
                     type: string
                   requireClientCertificate:
                     default: false
-                    description: 'Accept only clients with a certificate that an authority in the Secret''s `ca.crt` has signed. Default: `false`.'
+                    description: 'Accept only clients with a certificate that an authority in the Secret''s `ca.crt` has signed. With `mode: optional`, clients without TLS still need none. Default: `false`.'
                     type: boolean
                   secretName:
                     description: 'Secret with `tls.crt` and `tls.key`, such as cert-manager creates. The certificate has to be valid for the name that clients connect to: NAME.NAMESPACE.svc.'
@@ -1693,6 +1693,9 @@ spec:
             - fieldPath: .resources
               message: 'resources.limits.memory must be at least 64Mi: write the unit too, such as 512Mi'
               rule: '!has(self.resources) || !has(self.resources.limits) || !(''memory'' in self.resources.limits) || quantity(string(self.resources.limits[''memory''])).compareTo(quantity(''64Mi'')) >= 0'
+            - fieldPath: .resources
+              message: 'resources.requests.memory must be at least 64Mi, because it is also the limit: write the unit too, such as 512Mi'
+              rule: '!has(self.resources) || !has(self.resources.requests) || !(''memory'' in self.resources.requests) || (has(self.resources.limits) && ''memory'' in self.resources.limits) || quantity(string(self.resources.requests[''memory''])).compareTo(quantity(''64Mi'')) >= 0'
             - fieldPath: .resources
               message: 'a request in resources.requests is above its limit in resources.limits: lower the request or raise the limit'
               rule: '!has(self.resources) || !has(self.resources.limits) || !has(self.resources.requests) || self.resources.requests.all(k, !(k in self.resources.limits) || quantity(string(self.resources.requests[k])).compareTo(quantity(string(self.resources.limits[k]))) <= 0)'
