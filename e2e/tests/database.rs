@@ -1,5 +1,5 @@
 //! A node, the program that reads the changes of a real PostgreSQL, and clients that ask again as soon as a value has ended: none of
-//! them may keep the old row (rule R6). The programs are those in the target folder.
+//! them may keep the old row (rule R6, visible commits). The programs are those in the target folder.
 
 use anyhow::{Context, Result, bail, ensure};
 use futures::future::try_join;

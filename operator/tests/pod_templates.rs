@@ -1,4 +1,4 @@
-//! A new operator restarts no pod (rule O27). A pod is restarted when its template changes, so `pod_templates/` records what
+//! A new operator restarts no pod (rule O27, stable templates). A pod is restarted when its template changes, so `pod_templates/` records what
 //! each version of the template is for the samples.
 
 #![allow(clippy::expect_used, clippy::unwrap_used)]

@@ -27,7 +27,7 @@ impl Millis {
     }
 }
 
-/// How early or late a key may expire. Nodes send each other the remaining time to live (rule W9), and tests share two
+/// How early or late a key may expire. Nodes send each other the remaining time to live (rule W9, time left), and tests share two
 /// cores with a Kubernetes.
 pub const EXPIRY_SLACK: Millis = Millis(1_000);
 

@@ -19,7 +19,7 @@ const AT_REST: Duration = Duration::from_mins(5);
 const LAST_EVENTS: Duration = Duration::from_secs(3);
 /// How long the test watches the cache's children after the same YAML was applied again.
 const AFTER_REAPPLY: Duration = Duration::from_secs(30);
-/// How soon the operator must revert a manual change (rule O14).
+/// How soon the operator must revert a manual change (rule O14, only differences).
 const REVERT_LIMIT: Duration = Duration::from_secs(10);
 /// The kinds of a CacheCluster's children.
 const CHILDREN: &str = "statefulsets,services,configmaps,secrets,poddisruptionbudgets,networkpolicies,serviceaccounts";

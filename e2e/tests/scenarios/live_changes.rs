@@ -1,4 +1,4 @@
-//! Settings that can change while the cache runs, without restarting a pod (rules O1, T3).
+//! Settings that can change while the cache runs, without restarting a pod (rule O1, live settings; rule T3, changes of the quorum).
 
 use anyhow::{Result, ensure};
 use mizuya_e2e::load::Retries;

@@ -2,7 +2,7 @@
 //! added.
 //!
 //! The API server estimates how much each validation rule can cost, and refuses the CRD if that is too much. The
-//! estimate depends on how long strings and lists may be, so everything gets a limit (rule O17).
+//! estimate depends on how long strings and lists may be, so everything gets a limit (rule O17, schema limits).
 
 use std::fmt::Write;
 

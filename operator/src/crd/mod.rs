@@ -22,7 +22,7 @@ pub use status::{
     Accuracy, CacheClusterStatus, DrainStatus, FirewallPort, ProblemStatus, QuorumStatus, ReplicasFrom, Statistics,
 };
 
-/// Default of `spec.replicas` (rule O4). Autoscalers cannot start without a value.
+/// Default of `spec.replicas` (rule O4, number of nodes). Autoscalers cannot start without a value.
 pub const DEFAULT_REPLICAS: i32 = 3;
 
 /// API group of the resource. Labels and annotations use it as their prefix.

@@ -67,7 +67,7 @@ pub struct CacheClusterStatus {
     pub conditions: Vec<Condition>,
 }
 
-/// Who set `spec.replicas` (rule O4).
+/// Who set `spec.replicas` (rule O4, number of nodes).
 ///
 /// It is in the status because `managedFields` alone cannot tell: if nobody owned the field before, the API server
 /// records no owner for a value that comes through `/scale`.

@@ -1,5 +1,5 @@
 //! Generates keys and certificates: each cluster has a CA, which issues one certificate for the nodes and one for the
-//! operator (rule O20).
+//! operator (rule O20, certificates).
 //!
 //! The operator's Secret also has the CA's private key and the gossip key. So if the nodes' Secret is deleted, it can
 //! be recreated from the operator's, and running nodes still accept those with the new certificate.

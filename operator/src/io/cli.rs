@@ -201,7 +201,7 @@ async fn operate(arguments: Run) -> anyhow::Result<()> {
     tokio::select! {
         () = controller::run(changes, &reconciler, stopped) => holding.abort(),
         _ = &mut holding => {
-            // Another process may be the leader now, so reconciles that are running must not continue (rule O7).
+            // Another process may be the leader now, so reconciles that are running must not continue (rule O7, leader and live reads).
             error!("lost the lease, exiting");
             std::process::exit(1);
         }
@@ -224,7 +224,7 @@ async fn client(metrics: Arc<Metrics>) -> anyhow::Result<Client> {
     Ok(ClientBuilder::try_from(config)?.with_layer(&count).build())
 }
 
-/// Derived from the image of the operator's own pod (rule O26).
+/// Derived from the image of the operator's own pod (rule O26, image names).
 async fn node_image(client: &Client, arguments: &Run) -> anyhow::Result<String> {
     let pod = arguments.identity.as_ref().context("set --node-image, because the operator does not run in a pod")?;
     let pods: Api<Pod> = Api::namespaced(client.clone(), &arguments.own_namespace);

@@ -1,4 +1,4 @@
-//! Reads and renews the Lease, so that only one of several operator processes is active (rule O7).
+//! Reads and renews the Lease, so that only one of several operator processes is active (rule O7, leader and live reads).
 //! [`crate::logic::leader_election`] decides who that is.
 
 use std::time::{Duration, Instant};

@@ -1,5 +1,5 @@
 //! Connections to the admin service of the cache nodes: mutual TLS to the address of the pod, under the member's own
-//! name. Each call has its own connection, so that the operator holds none at rest (rule O23).
+//! name. Each call has its own connection, so that the operator holds none at rest (rule O23, polls at rest).
 
 use std::{sync::Arc, time::Duration};
 

@@ -1,7 +1,7 @@
 //! Builds [`Observed`]: reads the objects of a CacheCluster from Kubernetes, then asks its nodes for their status.
 //!
 //! The objects come from the stores that the watches fill, which costs the API server nothing. But a store can be behind. So before
-//! anything is changed or removed, the objects that this depends on are read from the API server itself (rule O7).
+//! anything is changed or removed, the objects that this depends on are read from the API server itself (rule O7, leader and live reads).
 
 use std::{
     collections::{BTreeMap, BTreeSet},

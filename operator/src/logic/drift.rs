@@ -1,4 +1,4 @@
-//! Finds manual changes of children: does a live object differ from the manifest that the operator rendered (rule O14)?
+//! Finds manual changes of children: does a live object differ from the manifest that the operator rendered (rule O14, only differences)?
 //!
 //! Only rendered fields count, because the API server and other controllers fill in more. Values are compared by
 //! meaning, as the API server writes some in another way: `0.5` CPUs as `500m`, `1024Mi` as `1Gi`.

@@ -13,7 +13,7 @@ use serde_json::{Map, Value};
 use super::observed::PodState;
 use crate::crd::{CacheCluster, GROUP};
 
-/// Who owns which fields is kept (rule O4), but not who owns what is in them.
+/// Who owns which fields is kept (rule O4, number of nodes), but not who owns what is in them.
 pub fn of_cluster(mut cluster: CacheCluster) -> CacheCluster {
     let mut owners = cluster.metadata.managed_fields.take().unwrap_or_default();
     owners.retain(|owner| owner.subresource.as_deref() != Some("status"));

@@ -1,4 +1,4 @@
-//! Decides which one of several operator processes is the leader (rule O7).
+//! Decides which one of several operator processes is the leader (rule O7, leader and live reads).
 //!
 //! The leader renews a Lease every few seconds. Another process takes it over when it has seen no renewal for the whole
 //! duration of the Lease, by its own clock: clocks of different machines are never compared. Example with 15 s: the

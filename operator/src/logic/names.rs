@@ -16,9 +16,9 @@ pub const MANAGER: &str = "mizuya-operator";
 pub const HANDED_OVER_LABEL: &str = "cache.mizuya.dev/handed-over";
 /// Annotation on a CacheCluster: a new value restarts the nodes.
 pub const RESTARTED_AT_ANNOTATION: &str = "cache.mizuya.dev/restartedAt";
-/// Label of a Kubernetes node that names its zone (rule O13).
+/// Label of a Kubernetes node that names its zone (rule O13, zones).
 pub const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
-/// Annotation on a pod: the zone of its Kubernetes node, or [`NO_ZONE`] (rule O13).
+/// Annotation on a pod: the zone of its Kubernetes node, or [`NO_ZONE`] (rule O13, zones).
 pub const ZONE_ANNOTATION: &str = "cache.mizuya.dev/zone";
 /// Value of [`ZONE_ANNOTATION`] where the Kubernetes node has no zone. No label can have this value.
 pub const NO_ZONE: &str = "-";
@@ -26,7 +26,7 @@ pub const NO_ZONE: &str = "-";
 pub const REFRESHED_ANNOTATION: &str = "cache.mizuya.dev/refreshed";
 /// Annotation on the pod template: hash of the settings that need a restart.
 pub const SETTINGS_HASH_ANNOTATION: &str = "cache.mizuya.dev/settings";
-/// Annotation on the `StatefulSet`: version of its pod template (rule O27).
+/// Annotation on the `StatefulSet`: version of its pod template (rule O27, stable templates).
 pub const TEMPLATE_VERSION_ANNOTATION: &str = "cache.mizuya.dev/template-version";
 /// Name of the cache node's container, and value of `app.kubernetes.io/component`.
 pub const CONTAINER: &str = "node";
@@ -126,7 +126,7 @@ impl Child {
         spec.invalidation.is_some() || !matches!(self, Self::InvalidationAccount | Self::Invalidation)
     }
 
-    /// Secrets are created once and never rendered again (rule O20).
+    /// Secrets are created once and never rendered again (rule O20, certificates).
     pub fn is_secret(self) -> bool {
         matches!(self, Self::OperatorSecret | Self::SecuritySecret)
     }

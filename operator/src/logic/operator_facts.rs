@@ -6,7 +6,7 @@ pub const OLDEST_KUBERNETES: u32 = 30;
 /// Constant while the process runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OperatorFacts {
-    /// Image for nodes of clusters that name none (rule O26).
+    /// Image for nodes of clusters that name none (rule O26, image names).
     pub node_image: String,
     /// Namespace that the operator's own pod runs in. The `NetworkPolicy` lets it reach the nodes from there.
     pub namespace: String,
@@ -15,7 +15,7 @@ pub struct OperatorFacts {
 }
 
 /// Image of the nodes that was released together with an operator's image: both are in one folder of one registry and
-/// have the same tag (rule O26). The error says how to fix it.
+/// have the same tag (rule O26, image names). The error says how to fix it.
 pub fn node_image_of(operator: &str) -> Result<String, String> {
     let (folder, name) = operator.rsplit_once('/').map_or(("", operator), |(folder, name)| (folder, name));
     let explain = |why: &str| {

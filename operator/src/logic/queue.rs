@@ -1,4 +1,4 @@
-//! Which cluster is reconciled next, and when (rule O29).
+//! Which cluster is reconciled next, and when (rule O29, queue order).
 //!
 //! A change that a watch shows starts a round of its cluster. What no watch shows, such as the progress of a drain, is found by *looks*:
 //! rounds that only a timer starts. A round that finds something new is followed by a look after a second. While looks find the same, each

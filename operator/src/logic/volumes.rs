@@ -1,4 +1,4 @@
-//! How large the nodes' volumes are, and how large they have to be (rule O16).
+//! How large the nodes' volumes are, and how large they have to be (rule O16, volume sizes).
 //!
 //! A node writes each snapshot beside the one before, so two of them must fit. A snapshot has at most the entries that fit into the
 //! node's memory. So the volumes of a new cache follow from its memory limit. From then on their size is fixed: Kubernetes changes no

@@ -1,4 +1,4 @@
-//! The `PodDisruptionBudget`: how many pods `kubectl drain` and others may evict (rule O9).
+//! The `PodDisruptionBudget`: how many pods `kubectl drain` and others may evict (rule O9, disruption budget).
 //!
 //! [`crate::logic::plan::disruption_budget`] decides on the number.
 

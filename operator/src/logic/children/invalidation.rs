@@ -1,7 +1,7 @@
 //! The pod that reads changes from a database (`spec.invalidation`), as a `Deployment`, and its settings.
 //!
 //! Its `ServiceAccount` has no rights. It is deleted together with the CacheCluster or with `spec.invalidation`, and by that the pod
-//! learns that the database need not keep changes for it any more (rule O19).
+//! learns that the database need not keep changes for it any more (rule O19, deletion).
 
 use std::collections::BTreeMap;
 
@@ -28,7 +28,7 @@ pub const FILE: &str = "invalidation.yaml";
 const FOLDER: &str = "/etc/mizuya";
 /// Folder of the Secret with the database's address.
 const DATABASE_FOLDER: &str = "/etc/mizuya-database";
-/// How long values stay that were written just after a change, unless a rule says it (rule R2).
+/// How long values stay that were written just after a change, unless a rule says it (rule R2, writes after deletions).
 const FILL_WINDOW: std::time::Duration = std::time::Duration::from_secs(5);
 /// Names in PostgreSQL have at most 63 bytes, and the pod adds 13 to that of a slot.
 const MAX_NAME: usize = 30;

@@ -1,4 +1,4 @@
-//! What the user adds to the pods (`spec.podTemplate`, rule O17): labels, annotations, sidecars and so on.
+//! What the user adds to the pods (`spec.podTemplate`, rule O17, schema limits): labels, annotations, sidecars and so on.
 //!
 //! Only fields in [`ALLOWED`] can be set. Everything else belongs to the operator, or has a place of its own in the spec. An error names
 //! the path, and the pods keep the template that they have.

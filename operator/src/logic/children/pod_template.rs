@@ -24,9 +24,9 @@ use crate::{
     logic::names::{CONTAINER, Child, RESTARTED_AT_ANNOTATION, SETTINGS_HASH_ANNOTATION, ZONE_ANNOTATION, ZONE_LABEL},
 };
 
-/// A constant: if a field of the spec could change it, that would restart the pods (rule O3).
+/// A constant: if a field of the spec could change it, that would restart the pods (rule O3, grace period).
 const GRACE_PERIOD_SECONDS: i64 = 300;
-/// Kubernetes replaces a pod on a lost Kubernetes node after this time (rule O11).
+/// Kubernetes replaces a pod on a lost Kubernetes node after this time (rule O11, lost machines).
 const LOST_NODE_SECONDS: i64 = 30;
 /// Memory limit and request of a node if the spec has neither.
 const DEFAULT_MEMORY: &str = "256Mi";
@@ -45,7 +45,7 @@ const LOAD_SECONDS: i32 = 600;
 /// The same without a volume.
 const START_SECONDS: i32 = 60;
 
-/// Version of the template for new caches, and for those that get a new image (rule O27).
+/// Version of the template for new caches, and for those that get a new image (rule O27, stable templates).
 ///
 /// A change of this module must not change the older versions, because every change restarts the pods: it gets the next
 /// number and depends on [`DesiredState::template_version`]. `tests/pod_templates/` records each version.
@@ -138,7 +138,7 @@ fn container(desired: &DesiredState<'_>) -> Container {
 }
 
 /// Field of the pod that holds its zone: the user's label (`placement.zoneLabel`), or the annotation that the operator
-/// writes (rule O13). None if zones are off or unknown.
+/// writes (rule O13, zones). None if zones are off or unknown.
 fn zone_field(desired: &DesiredState<'_>) -> Option<String> {
     let spec = &desired.cluster.spec;
     if spec.mode != Mode::Ha || spec.placement.zones == Zones::Off {

@@ -1,6 +1,6 @@
 //! The two Secrets of a cluster: names of their files, and whom their certificates are for.
 //!
-//! They are created if absent and never rendered again (rule O20): other keys would cut the nodes off from each other.
+//! They are created if absent and never rendered again (rule O20, certificates): other keys would cut the nodes off from each other.
 
 use std::collections::BTreeMap;
 

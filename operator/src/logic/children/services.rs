@@ -19,7 +19,7 @@ fn port(name: &str, number: i32, protocol: &str) -> ServicePort {
 }
 
 /// The headless Service. It also publishes members that are not ready: they must find each other to become ready
-/// (rule O10).
+/// (rule O10, readiness).
 pub fn peers(desired: &DesiredState<'_>) -> Service {
     let ports = desired.cluster.spec.ports;
     Service {

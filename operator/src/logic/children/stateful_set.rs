@@ -1,7 +1,7 @@
 //! The `StatefulSet` with its volume claims. [`super::pod_template`] has the pods.
 //!
 //! It is `Parallel`, so that all pods start at the same time, and `OnDelete`, so that only the operator decides when a
-//! pod gets a new template (rule O8).
+//! pod gets a new template (rule O8, outdated pods).
 
 use std::collections::BTreeMap;
 

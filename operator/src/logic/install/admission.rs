@@ -1,6 +1,6 @@
 //! Admission policies that protect data from well-meant commands such as `kubectl scale statefulset`.
 //!
-//! - Only the operator may lower the replicas of a cache's `StatefulSet` (rule O7).
+//! - Only the operator may lower the replicas of a cache's `StatefulSet` (rule O7, leader and live reads).
 //! - Only the operator may set the label that excludes a pod from the disruption budget.
 
 use serde_json::{Value, json};

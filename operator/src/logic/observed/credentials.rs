@@ -1,4 +1,4 @@
-//! The Secrets that the user names in `auth`, `tls` and `storage` (rule O25).
+//! The Secrets that the user names in `auth`, `tls` and `storage` (rule O25, secrets of users).
 
 use std::collections::BTreeSet;
 

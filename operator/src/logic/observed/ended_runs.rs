@@ -1,4 +1,4 @@
-//! Which processes of cache nodes have certainly ended, so that the others need not wait for them (rule O28).
+//! Which processes of cache nodes have certainly ended, so that the others need not wait for them (rule O28, ended processes).
 //!
 //! A *run* is one process of a member, from its start to its end. Each has a generation of its own, but its pod keeps the name. So the
 //! order matters:

@@ -3,10 +3,10 @@
 //!
 //! # Which nodes are asked
 //!
-//! At rest the operator asks one node, another one each time (rule O23). If that node does not reply or reports a
+//! At rest the operator asks one node, another one each time (rule O23, polls at rest). If that node does not reply or reports a
 //! problem, it asks the others too. While anything is scaled, restarted or broken it asks all of them.
 //!
-//! # Who sets the number of pods (rule O4)
+//! # Who sets the number of pods (rule O4, number of nodes)
 //!
 //! The CRD gives `spec.replicas` the default 3, because autoscalers need a value. So a 3 in the spec can mean "the user
 //! wants 3" or "nobody set it". Example: a user applied `replicas: 5`, and now applies the manifest without this line,
@@ -128,7 +128,7 @@ impl KubernetesState {
         }
     }
 
-    /// Who set `spec.replicas` (rule O4).
+    /// Who set `spec.replicas` (rule O4, number of nodes).
     ///
     /// The API server records an owner of the field, with two exceptions:
     ///
@@ -182,7 +182,7 @@ impl KubernetesState {
         self.cluster.metadata.annotations.as_ref()?.get(LAST_APPLIED)
     }
 
-    /// Number of pods that there should be. If nobody set `replicas`, an existing cluster keeps its size (rule O4).
+    /// Number of pods that there should be. If nobody set `replicas`, an existing cluster keeps its size (rule O4, number of nodes).
     pub fn desired_replicas(&self) -> u32 {
         match self.current_replicas() {
             _ if self.cluster.spec.mode == Mode::Single => 1,
@@ -191,7 +191,7 @@ impl KubernetesState {
         }
     }
 
-    /// Size of the volume claims in the `StatefulSet`. Once that exists, it never changes (rule O16).
+    /// Size of the volume claims in the `StatefulSet`. Once that exists, it never changes (rule O16, volume sizes).
     pub fn volume_size(&self) -> Quantity {
         let claims = || self.stateful_set.as_ref()?.spec.as_ref()?.volume_claim_templates.as_ref();
         let requests = claims().and_then(|claims| claims.first()?.spec.as_ref()?.resources.as_ref()?.requests.as_ref());
@@ -230,12 +230,12 @@ impl KubernetesState {
     }
 
     /// Whether no pod has ever run, because the image can't be pulled. Then a corrected image of the operator also corrects
-    /// this cluster (rule O2).
+    /// this cluster (rule O2, images).
     pub fn never_got_its_image(&self) -> bool {
         !self.has_run() && !self.pods.is_empty() && self.pods.values().all(|pod| !pod.ever_ran && pod.lacks_its_image())
     }
 
-    /// The image to return to, if no pod serves with the newest template and its image is another one (rule O2).
+    /// The image to return to, if no pod serves with the newest template and its image is another one (rule O2, images).
     pub fn image_before_a_wrong_one(&self) -> Option<String> {
         let last = self.cluster.status.as_ref()?.last_ready_image.clone()?;
         let outdated = self.outdated_pods()?;
@@ -244,7 +244,7 @@ impl KubernetesState {
     }
 
     /// Version of the pod template to render: the running one, until the pods are restarted for another image anyway
-    /// (rule O27). An older operator renders the newest that it knows. A webhook may have changed the image in the template, so
+    /// (rule O27, stable templates). An older operator renders the newest that it knows. A webhook may have changed the image in the template, so
     /// the one that was asked for last counts too.
     pub fn template_version(&self, image: &str) -> u32 {
         let annotations = self.stateful_set.as_ref().and_then(|set| set.metadata.annotations.as_ref());
@@ -262,7 +262,7 @@ impl KubernetesState {
         }
     }
 
-    /// Ordinals of the pods that were created from an older template (rule O8). None until Kubernetes has processed the
+    /// Ordinals of the pods that were created from an older template (rule O8, outdated pods). None until Kubernetes has processed the
     /// newest template: before that nobody can tell.
     pub fn outdated_pods(&self) -> Option<BTreeSet<u32>> {
         let newest = self.up_to_date_status()?.update_revision.as_ref()?;

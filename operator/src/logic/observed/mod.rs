@@ -27,7 +27,7 @@ use super::{names::Identity, operator_facts::OperatorFacts};
 pub struct Observed {
     /// The CacheCluster, its children and its pods.
     pub kubernetes: KubernetesState,
-    /// What the nodes replied: one of them while the cluster is at rest and healthy, else all (rule O23).
+    /// What the nodes replied: one of them while the cluster is at rest and healthy, else all (rule O23, polls at rest).
     pub nodes: NodeReplies,
     /// Runs of members that the nodes don't hear, and that have certainly ended.
     pub ended: BTreeSet<Run>,
@@ -72,7 +72,7 @@ impl Observed {
         self.is_on_lost_node(pod) && !is_member && !self.nodes.is_silent()
     }
 
-    /// Image that the nodes should run (rule O2).
+    /// Image that the nodes should run (rule O2, images).
     pub fn desired_image(&self) -> String {
         let spec = &self.kubernetes.cluster.spec;
         let keeps_its_image = !spec.update.automatic && !self.kubernetes.never_got_its_image();

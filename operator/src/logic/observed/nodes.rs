@@ -9,7 +9,7 @@ use mizuya_wire::admin::{Intent as WireIntent, MemberState, MemberSummary, Statu
 
 use crate::logic::names::Identity;
 
-/// Why a member leaves the cluster (rule L1).
+/// Why a member leaves the cluster (rule L1, leaving and returning).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Intent {
     /// The pod is replaced and comes back: only its primaries move away.

@@ -1,4 +1,4 @@
-//! Takes over what a deleted CacheCluster of the same name left behind (rule O15).
+//! Takes over what a deleted CacheCluster of the same name left behind (rule O15, other owners).
 //!
 //! `kubectl delete cc NAME --cascade=orphan` keeps the nodes with all keys, and the next CacheCluster of that name continues with them.
 //! Only their owner is written at first. After that they are like all other children.
@@ -52,7 +52,7 @@ pub fn adoption(kubernetes: &KubernetesState) -> Option<Adoption> {
     let step = |(child, live): (Child, &Value)| {
         let uid = live.pointer("/metadata/uid").and_then(Value::as_str).unwrap_or_default().to_owned();
         let write = match child {
-            // Its place in the database belongs to the old CacheCluster, and is given back when its account is gone (rule O19).
+            // Its place in the database belongs to the old CacheCluster, and is given back when its account is gone (rule O19, deletion).
             Child::InvalidationAccount | Child::Invalidation => KubernetesWrite::DeleteChild { child, uid },
             _ => KubernetesWrite::AdoptChild { child, uid },
         };

@@ -1,4 +1,4 @@
-//! Which children must be created, corrected or deleted, so that they equal what the spec asks for (rule O14).
+//! Which children must be created, corrected or deleted, so that they equal what the spec asks for (rule O14, only differences).
 
 use serde_json::Value;
 
@@ -52,7 +52,7 @@ pub fn child_write(
     })
 }
 
-/// Lowers the `StatefulSet` to `to` pods (rule O7).
+/// Lowers the `StatefulSet` to `to` pods (rule O7, leader and live reads).
 pub fn lower_replicas(kubernetes: &KubernetesState, desired: &DesiredState<'_>, to: u32) -> Option<KubernetesWrite> {
     let lowered = DesiredState { replicas: to as i32, ..desired.clone() };
     let manifest = lowered.render(Child::StatefulSet).ok()??;
@@ -61,7 +61,7 @@ pub fn lower_replicas(kubernetes: &KubernetesState, desired: &DesiredState<'_>, 
 }
 
 /// With the observed resource version in the manifest, the API server refuses the write if the object has changed
-/// since. So the number of pods is never set from an outdated view (rule O7).
+/// since. So the number of pods is never set from an outdated view (rule O7, leader and live reads).
 fn with_version_of(live: &Value, mut manifest: Value) -> Value {
     if let Some(metadata) = manifest.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.insert("resourceVersion".to_owned(), Value::String(text(live, "/metadata/resourceVersion")));

@@ -1,4 +1,4 @@
-//! How many pods others may evict, for example `kubectl drain` (rule O9).
+//! How many pods others may evict, for example `kubectl drain` (rule O9, disruption budget).
 //!
 //! At rest one pod may be away. While a copy is missing or a pod is taken away, the budget is 0: a second pod that
 //! leaves at the same time could hold the last copy of a key.

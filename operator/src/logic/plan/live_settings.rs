@@ -1,4 +1,4 @@
-//! Settings that running nodes take over without a restart: the replication factor and the quorums (rule O1).
+//! Settings that running nodes take over without a restart: the replication factor and the quorums (rule O1, live settings).
 
 use mizuya_wire::admin::LiveSettings;
 

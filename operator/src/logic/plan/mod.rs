@@ -77,7 +77,7 @@ pub fn plan(observed: &Observed) -> Plan {
     let kubernetes = &observed.kubernetes;
     let mut plan = Plan { replicas: kubernetes.desired_replicas(), image: observed.desired_image(), ..Plan::default() };
     if kubernetes.is_being_deleted() {
-        // Kubernetes deletes the children by their owner references (rule O19). Nothing is recreated meanwhile.
+        // Kubernetes deletes the children by their owner references (rule O19, deletion). Nothing is recreated meanwhile.
         plan.progress = Progress::in_progress("Deleting", "Kubernetes is deleting the objects of the cluster");
         return plan;
     }

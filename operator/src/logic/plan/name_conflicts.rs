@@ -1,4 +1,4 @@
-//! An object that has the name of one of our children but belongs to another owner is never changed (rule O15).
+//! An object that has the name of one of our children but belongs to another owner is never changed (rule O15, other owners).
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 

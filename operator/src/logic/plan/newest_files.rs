@@ -1,4 +1,4 @@
-//! Makes running nodes use the newest settings and Secrets within seconds (rules O1, O25).
+//! Makes running nodes use the newest settings and Secrets within seconds (rule O1, live settings; rule O25, secrets of users).
 //!
 //! Nodes read their mounted files again when these change. A kubelet updates them only every minute or so, but at once when the pod
 //! changes. So the pods of nodes that are behind get a new value of an annotation. The kubelet may have missed the newest version by a

@@ -13,7 +13,7 @@ pub struct Operation {
     pub steps: Vec<Step>,
     /// Ordinal of the pod that is taken away. Its cordon or drain is kept; those of all other pods are cancelled.
     pub pod: Option<u32>,
-    /// Nobody else may evict a pod meanwhile: the disruption budget is set to 0 (rule O9).
+    /// Nobody else may evict a pod meanwhile: the disruption budget is set to 0 (rule O9, disruption budget).
     pub blocks_evictions: bool,
     /// The `StatefulSet` can be lowered to this number of pods.
     pub lower_to: Option<u32>,

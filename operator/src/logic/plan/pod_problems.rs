@@ -92,7 +92,7 @@ fn does_not_exist(observed: &Observed, ordinal: u32) -> Option<PodProblem> {
     })
 }
 
-/// Kubernetes can't know whether the process still runs there, so it starts no other one (rule O11).
+/// Kubernetes can't know whether the process still runs there, so it starts no other one (rule O11, lost machines).
 fn on_lost_node(observed: &Observed, pod: &PodState) -> Option<PodProblem> {
     let node = pod.kubernetes_node.as_ref().filter(|_| !pod.is_serving())?;
     let since = *observed.diagnosis.lost_nodes.get(node)?;
@@ -168,7 +168,7 @@ fn sidecar_is_not_ready(observed: &Observed, pod: &PodState) -> Option<PodProble
     })
 }
 
-/// Only the pod with the highest ordinal can be removed, and only if the others don't need it (rule O5).
+/// Only the pod with the highest ordinal can be removed, and only if the others don't need it (rule O5, scale-down).
 fn or_remove(observed: &Observed, ordinal: u32) -> String {
     let is_last = ordinal > 0 && ordinal + 1 == observed.kubernetes.current_replicas();
     if is_last && observed.nodes.serve_every_key() {
@@ -178,7 +178,7 @@ fn or_remove(observed: &Observed, ordinal: u32) -> String {
     }
 }
 
-/// Its Kubernetes node may be lost, but the operator can't see that (rule O11).
+/// Its Kubernetes node may be lost, but the operator can't see that (rule O11, lost machines).
 fn does_not_stop(observed: &Observed, pod: &PodState) -> Option<PodProblem> {
     let since = pod.terminating_since.filter(|_| pod.terminating)?;
     let is_stuck = observed.now.as_second() - since.as_second() > STOP_LIMIT_SECONDS;

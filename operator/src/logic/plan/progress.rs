@@ -1,4 +1,4 @@
-//! How far the cluster is from its spec. The conditions `Ready`, `Reconciling` and `Stalled` come from this (rule O21).
+//! How far the cluster is from its spec. The conditions `Ready`, `Reconciling` and `Stalled` come from this (rule O21, conditions).
 
 /// Exactly one of the three conditions is true.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -1,4 +1,4 @@
-//! A cache that does not answer because too few of its nodes run: whom it waits for, and for how long (rule Q2).
+//! A cache that does not answer because too few of its nodes run: whom it waits for, and for how long (rule Q2, without a quorum).
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! Removes pods when `replicas` is lowered, one at a time, highest ordinal first (rule O5).
+//! Removes pods when `replicas` is lowered, one at a time, highest ordinal first (rule O5, scale-down).
 //!
 //! For 3 → 2 pods, each line is one or more reconciles:
 //!
@@ -313,7 +313,7 @@ impl Removal<'_> {
         }
     }
 
-    /// Whether the other nodes have enough memory for all entries (rule O6).
+    /// Whether the other nodes have enough memory for all entries (rule O6, preflight).
     fn enough_memory_is_left(&self) -> Result<(), String> {
         if self.observed.kubernetes.cluster.spec.scale_down.allow_eviction {
             return Ok(());

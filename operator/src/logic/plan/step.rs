@@ -34,7 +34,7 @@ impl From<NodeCall> for Step {
 
 impl Step {
     /// Whether it is only taken after the objects were read from the API server: it changes or removes something, and the stores of
-    /// the watches may be behind (rule O7).
+    /// the watches may be behind (rule O7, leader and live reads).
     pub fn needs_newest_objects(&self) -> bool {
         match self {
             Self::Kubernetes(write) => match write {
@@ -49,7 +49,7 @@ impl Step {
                 | KubernetesWrite::EvictPod { .. }
                 | KubernetesWrite::RemoveHandedOverLabel { .. } => true,
             },
-            // What it reports was read from the API server (rule O28).
+            // What it reports was read from the API server (rule O28, ended processes).
             Self::Node(NodeCall::ReportEnded(_)) => false,
             Self::Node(_) => true,
         }
@@ -96,7 +96,7 @@ pub enum KubernetesWrite {
         /// Path of the first field that differs. None if the child does not exist.
         changed_field: Option<String>,
     },
-    /// Become the owner of an object that a deleted CacheCluster of the same name left (rule O15).
+    /// Become the owner of an object that a deleted CacheCluster of the same name left (rule O15, other owners).
     AdoptChild {
         child: Child,
         /// UID that was observed.
@@ -108,7 +108,7 @@ pub enum KubernetesWrite {
         /// UID that was observed.
         uid: String,
     },
-    /// Remove the pod with the highest ordinal, by lowering `spec.replicas` of the `StatefulSet` (rule O7).
+    /// Remove the pod with the highest ordinal, by lowering `spec.replicas` of the `StatefulSet` (rule O7, leader and live reads).
     LowerReplicas {
         /// Number of pods that remain.
         to: u32,
@@ -124,7 +124,7 @@ pub enum KubernetesWrite {
         /// Resource version that was observed.
         resource_version: String,
     },
-    /// Write the zone of a pod's Kubernetes node to the pod, where the cache node reads it (rule O13).
+    /// Write the zone of a pod's Kubernetes node to the pod, where the cache node reads it (rule O13, zones).
     AnnotateZone {
         /// Name of the pod.
         pod: String,
@@ -176,9 +176,9 @@ pub enum NodeCall {
         /// Ordinal.
         member: u32,
     },
-    /// Change settings without a restart (rule O1).
+    /// Change settings without a restart (rule O1, live settings).
     ApplySettings(LiveSettings),
-    /// Tell every node that a process has certainly ended (rule O28). Nothing depends on it, so it never fails.
+    /// Tell every node that a process has certainly ended (rule O28, ended processes). Nothing depends on it, so it never fails.
     ReportEnded(Run),
 }
 

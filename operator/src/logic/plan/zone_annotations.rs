@@ -1,4 +1,4 @@
-//! Gives each cache node its zone, so that the copies of a key are kept in different zones (rule O13).
+//! Gives each cache node its zone, so that the copies of a key are kept in different zones (rule O13, zones).
 //!
 //! A pod cannot read the labels of its Kubernetes node. So the operator copies the zone to an annotation of the pod,
 //! which the cache node reads from a mounted file when it starts.

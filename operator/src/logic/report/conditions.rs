@@ -1,4 +1,4 @@
-//! The conditions of a CacheCluster (rule O21).
+//! The conditions of a CacheCluster (rule O21, conditions).
 //!
 //! | condition | true if |
 //! |---|---|

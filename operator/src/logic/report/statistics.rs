@@ -1,7 +1,7 @@
 //! Keys, memory and hit ratio of the whole cluster, for `kubectl get`.
 //!
 //! These numbers change all the time, and each write of the status wakes everyone who watches it. So they are written
-//! only after a change of 5 %, and at most once a minute (rule O22).
+//! only after a change of 5 %, and at most once a minute (rule O22, status numbers).
 
 use std::collections::BTreeMap;
 
