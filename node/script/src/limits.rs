@@ -48,7 +48,8 @@ pub(crate) struct Watch {
     limits: Cell<Limits>,
     /// What the interpreter may have in all.
     max_memory: Cell<usize>,
-    cpu_before: Cell<Duration>,
+    /// The thread's CPU time when the script began. None: it hasn't run for [`SHORT`] yet.
+    cpu_before: Cell<Option<Duration>>,
     started: Cell<Option<Instant>>,
     /// Why the script has to end, whatever it catches.
     stopped: RefCell<Option<Reply>>,
@@ -66,7 +67,9 @@ impl Watch {
     /// Fails once the time is over. Whatever can take long asks this now and then.
     pub(crate) fn check(&self) -> mlua::Result<()> {
         let time = self.limits.get().time;
-        if self.is_over() || self.wall_time() > time && self.elapsed() > time {
+        // The CPU time is read once to begin with, and then only when the limit may be passed.
+        let needs_clock = self.cpu_before.get().is_none() || self.wall_time() > time;
+        if self.is_over() || needs_clock && self.elapsed() > time {
             return Err(self.stop(Reply::error(format!(
                 "ERR the script took longer than {} ms, and was ended",
                 time.as_millis()
@@ -100,10 +103,12 @@ impl Watch {
     pub(crate) fn elapsed(&self) -> Duration {
         let wall = self.wall_time();
         if wall < SHORT || self.limits.get().timer == Timer::Wall {
-            wall
-        } else {
-            cpu_time().saturating_sub(self.cpu_before.get())
+            return wall;
         }
+        let now = cpu_time();
+        let before = self.cpu_before.get().unwrap_or(now.saturating_sub(SHORT));
+        self.cpu_before.set(Some(before));
+        now.saturating_sub(before)
     }
 
     fn wall_time(&self) -> Duration {
@@ -113,7 +118,7 @@ impl Watch {
     pub(crate) fn begin(&self, lua: &Lua, limits: Limits) {
         self.limits.set(limits);
         self.started.set(Some(Instant::now()));
-        self.cpu_before.set(cpu_time());
+        self.cpu_before.set(None);
         // What earlier scripts have left counts until it is collected.
         self.max_memory.set(lua.used_memory() + limits.memory);
     }
