@@ -191,6 +191,16 @@ fn parse_word(word: &str) -> Result<Word, String> {
     }
 }
 
+/// Rules from Redis may name commands that this cache doesn't have, so unknown names are accepted. But not those that are one typo away from
+/// a command that people forbid.
+fn mistyped(name: &str) -> Option<&'static str> {
+    const OFTEN_FORBIDDEN: [&str; 9] =
+        ["client", "config", "eval", "evalsha", "flushall", "flushdb", "keys", "restore", "script"];
+    let is_close = |known: &&str| strsim::osa_distance(name, known) == 1;
+    // The only real command that is so close to one of them.
+    OFTEN_FORBIDDEN.into_iter().find(is_close).filter(|_| name != "hkeys")
+}
+
 fn parse_commands(name: &str, word: &str) -> Result<Commands, String> {
     if let Some(category) = name.strip_prefix('@') {
         return match category {
@@ -198,6 +208,9 @@ fn parse_commands(name: &str, word: &str) -> Result<Commands, String> {
             _ if CATEGORIES.contains(&category) => Ok(Commands::Category(category.to_owned())),
             _ => Err(format!("'{word}' names no category; those are {}", CATEGORIES.join(", "))),
         };
+    }
+    if let Some(meant) = mistyped(name).filter(|_| word.starts_with('-')) {
+        return Err(format!("'{word}' names no command, so it would forbid nothing; did you mean -{meant}?"));
     }
     let is_name = |name: &str| {
         !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
@@ -268,6 +281,8 @@ mod tests {
     fn an_error_says_what_to_write() {
         for (rules, error) in [
             ("~* +@reads", "'+@reads' names no category; those are keyspace, read"),
+            ("~* +@all -flushal", "'-flushal' names no command, so it would forbid nothing; did you mean -flushall?"),
+            ("~* +@all -hkeys -KYES", "did you mean -keys?"),
             (">secret", "passwords belong in the Secret"),
             ("#secret", "passwords belong in the Secret"),
             ("user default on ~* +@all", "these are the rules of user 'default'"),
