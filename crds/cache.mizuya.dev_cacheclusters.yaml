@@ -373,8 +373,8 @@ spec:
                 type: object
                 x-kubernetes-validations:
                 - fieldPath: .maxMemory
-                  message: memory.maxMemory must be a whole size such as 180Mi or 2Gi; leave it out for 70 % of the memory limit
-                  rule: '!has(self.maxMemory) || self.maxMemory.matches(''^[1-9][0-9]{0,14}(k|M|G|Ki|Mi|Gi)?$'')'
+                  message: memory.maxMemory must be a whole size with its unit, such as 180Mi or 2Gi; leave it out for 70 % of the memory limit
+                  rule: '!has(self.maxMemory) || self.maxMemory.matches(''^[1-9]([0-9]{0,14}(k|M|G|Ki|Mi|Gi)|[0-9]{6,14})$'')'
               mode:
                 default: ha
                 description: '`ha`: the nodes form one cluster. `single`: a local cache of one node. `disabled`: nothing is stored, and every key is absent. Cannot be changed. Default: `ha`.'
@@ -1628,8 +1628,8 @@ spec:
               message: 'maps: serveStale, negativeTtl and fillWindow must be durations such as 30s'
               rule: '!has(self.maps) || self.maps.all(map, !has(map.rules) || map.rules.all(rule, (!has(rule.serveStale) || rule.serveStale.matches(''^[0-9]{1,6}(ms|s|m|h)$'')) && (!has(rule.negativeTtl) || rule.negativeTtl.matches(''^[0-9]{1,6}(ms|s|m|h)$'')) && (!has(rule.fillWindow) || rule.fillWindow.matches(''^[0-9]{1,6}(ms|s|m|h)$''))))'
             - fieldPath: .maps
-              message: 'maps: maxMemory must be a whole size such as 64Mi'
-              rule: '!has(self.maps) || self.maps.all(map, !has(map.rules) || map.rules.all(rule, !has(rule.maxMemory) || rule.maxMemory.matches(''^[1-9][0-9]{0,9}(k|M|G|Ki|Mi|Gi)?$'')))'
+              message: 'maps: maxMemory must be a whole size with its unit, such as 64Mi'
+              rule: '!has(self.maps) || self.maps.all(map, !has(map.rules) || map.rules.all(rule, !has(rule.maxMemory) || rule.maxMemory.matches(''^[1-9]([0-9]{0,9}(k|M|G|Ki|Mi|Gi)|[0-9]{6,9})$'')))'
             - fieldPath: .maps
               message: 'maps: jitterPercent must be between 0 and 90'
               rule: '!has(self.maps) || self.maps.all(map, !has(map.rules) || map.rules.all(rule, rule.jitterPercent >= 0 && rule.jitterPercent <= 90))'

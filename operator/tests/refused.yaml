@@ -101,7 +101,10 @@
   refused: 'scaleDown.drainTimeout must be a duration such as 30m; leave it out for no limit'
 - name: memory-lots
   spec: {memory: {maxMemory: lots}}
-  refused: 'memory.maxMemory must be a whole size such as 180Mi or 2Gi'
+  refused: 'memory.maxMemory must be a whole size with its unit, such as 180Mi or 2Gi'
+- name: memory-without-unit
+  spec: {memory: {maxMemory: '128'}}
+  refused: 'memory.maxMemory must be a whole size with its unit'
 - name: memory-above-default-limit
   spec: {memory: {maxMemory: 1Gi}}
   refused: 'memory.maxMemory must be below the memory limit'
@@ -185,6 +188,9 @@
 - name: memory-of-some-keys
   spec: {maps: [{rules: [{maxMemory: 10 %}]}]}
   refused: 'maps: maxMemory must be a whole size'
+- name: memory-of-some-keys-without-unit
+  spec: {maps: [{rules: [{maxMemory: '64'}]}]}
+  refused: 'maps: maxMemory must be a whole size with its unit'
 - name: jitter
   spec: {maps: [{rules: [{jitterPercent: 100}]}]}
   refused: 'maps: jitterPercent must be between 0 and 90'

@@ -236,8 +236,8 @@ pub const RULES: &[Rule] = &[
         "spec",
         ".maps",
         "!has(self.maps) || self.maps.all(map, !has(map.rules) || map.rules.all(rule, \
-         !has(rule.maxMemory) || rule.maxMemory.matches('^[1-9][0-9]{0,9}(k|M|G|Ki|Mi|Gi)?$')))",
-        "maps: maxMemory must be a whole size such as 64Mi",
+         !has(rule.maxMemory) || rule.maxMemory.matches('^[1-9]([0-9]{0,9}(k|M|G|Ki|Mi|Gi)|[0-9]{6,9})$')))",
+        "maps: maxMemory must be a whole size with its unit, such as 64Mi",
     ),
     rule(
         "spec",
@@ -359,8 +359,8 @@ pub const RULES: &[Rule] = &[
     rule(
         "spec.memory",
         ".maxMemory",
-        "!has(self.maxMemory) || self.maxMemory.matches('^[1-9][0-9]{0,14}(k|M|G|Ki|Mi|Gi)?$')",
-        "memory.maxMemory must be a whole size such as 180Mi or 2Gi; leave it out for 70 % of the memory limit",
+        "!has(self.maxMemory) || self.maxMemory.matches('^[1-9]([0-9]{0,14}(k|M|G|Ki|Mi|Gi)|[0-9]{6,14})$')",
+        "memory.maxMemory must be a whole size with its unit, such as 180Mi or 2Gi; leave it out for 70 % of the memory limit",
     ),
     rule(
         "spec",
