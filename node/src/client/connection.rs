@@ -396,7 +396,7 @@ impl Connection {
         };
         // The last reply goes out with the end of the stream.
         let holds_back = delayed_until.is_some() || matches!(phase, Phase::Draining(_, Some(_)));
-        let writes = self.session.has_output() && (!holds_back || self.needs_replies_to_go_on());
+        let writes = self.session.has_output() && (!holds_back || self.needs_replies_to_continue());
         let awaits_replies = !matches!(phase, Phase::Reading { .. });
         Ok(Some(Wait { wanted, throttled, writes, awaits_replies, deadline, ends_input }))
     }
@@ -516,7 +516,7 @@ impl Connection {
 
     fn count_written(&mut self, count: usize) -> io::Result<()> {
         if let Some(share) = &mut self.backpressure.share {
-            share.client_went_on(count);
+            share.on_client_progress(count);
         }
         self.session.count_written(count)
     }
@@ -526,7 +526,7 @@ impl Connection {
         self.read_size = next_size(self.read_size, count);
         self.backpressure.unpaid = count;
         if let Some(share) = &mut self.backpressure.share {
-            share.client_went_on(count);
+            share.on_client_progress(count);
         }
         if count == 0 {
             self.input_end = InputEnd::ByClient;
@@ -537,7 +537,7 @@ impl Connection {
     }
 
     /// Whether replies can't be held back, because no command would be accepted before.
-    fn needs_replies_to_go_on(&self) -> bool {
+    fn needs_replies_to_continue(&self) -> bool {
         let is_full = self.session.waits_for_reader() || !self.session.accepts_commands();
         // A client may wait for `QUEUED` before it sends `EXEC`.
         is_full || self.session.is_in_transaction()

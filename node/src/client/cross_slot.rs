@@ -35,8 +35,11 @@ use tokio::{
 
 use crate::engine::{Engine, local_client::LocalClient};
 
-/// All commands together copy as many bytes at a time as the longest value has. That room is counted in this many shares.
+/// All commands together may take as many bytes as the longest value has, or one alone what it needs. That room is counted in this many
+/// shares.
 const SHARES: usize = 1024;
+/// A value is in memory about this often: as it was read, unpacked, combined, and as it is written.
+const COPIES: usize = 4;
 static ROOM: Semaphore = Semaphore::const_new(SHARES);
 /// Values up to this size need no room, like a client's own small commands, and are combined without a thread.
 const SMALL_BYTES: usize = 16 << 10;
@@ -273,7 +276,7 @@ impl Steps<'_> {
         if bytes <= SMALL_BYTES {
             return None;
         }
-        let shares = (bytes * SHARES).div_ceil(self.client.engine().node().max_value());
+        let shares = (bytes * COPIES * SHARES).div_ceil(self.client.engine().node().max_value());
         ROOM.acquire_many(shares.min(SHARES) as u32).await.ok()
     }
 

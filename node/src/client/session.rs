@@ -32,7 +32,7 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use self::{
-    long_list::is_long_list,
+    long_list::LongList,
     many_keys::Unsent,
     parsing::{Group, KeyCommand, Kind, Parsed, limits},
     transactions::{TransactionPart, TransactionState},
@@ -62,9 +62,9 @@ const MAX_UNREAD_BEFORE_LOGIN: usize = 16 << 10;
 /// A command that waits for earlier ones of its partition, an `MGET` with many keys, or a transaction.
 struct Held {
     command: &'static Command,
+    /// Empty if `list` has them.
     args: Vec<Bytes>,
-    /// Keys of a long `MGET` whose values are on their way to the client.
-    read: usize,
+    list: Option<LongList>,
     part: TransactionPart,
     /// Of its arguments, or of its whole transaction.
     bytes: usize,
@@ -398,9 +398,10 @@ impl Session {
     /// Keeps a command until [`Session::process`] is called again.
     #[cold]
     fn hold(&mut self, command: &'static Command, args: &Args<'_>) {
-        let bytes = size(args) as usize;
-        let args = if is_long_list(command, args.len()) { copy_together(args) } else { copy_args(args) };
-        self.backlog.held = Some(Box::new(Held { command, args, read: 0, part: TransactionPart::None, bytes }));
+        let list = LongList::of(command, args);
+        let bytes = list.as_ref().map_or(size(args) as usize, |list| list.steps.bytes());
+        let args = if list.is_some() { Vec::new() } else { copy_args(args) };
+        self.backlog.held = Some(Box::new(Held { command, args, list, part: TransactionPart::None, bytes }));
     }
 
     /// Executes the command that is held, or a part of it, if it need not wait any longer. The same for those after it in a
@@ -448,8 +449,10 @@ impl Session {
                     KeyCommand { command, partition, hint: None },
                     &borrow_args(&held.args),
                 ),
-                _ if is_long_list(command, held.args.len()) => self.read_list(batch, &mut held),
-                _ => self.execute(batch, command, &borrow_args(&held.args)),
+                _ => match &mut held.list {
+                    Some(list) => self.read_list(batch, list),
+                    None => self.execute(batch, command, &borrow_args(&held.args)),
+                },
             };
             if outcome == Outcome::MustWait {
                 self.backlog.held = Some(held);
@@ -545,10 +548,4 @@ impl Drop for Session {
 
 fn size(args: &Args<'_>) -> u32 {
     args.iter().map(|arg| arg.len() as u32).sum()
-}
-
-/// As [`copy_args`], into one buffer, which is there until all of them are gone.
-fn copy_together(args: &Args<'_>) -> Vec<Bytes> {
-    let mut all = Bytes::from(args.concat());
-    args.iter().map(|arg| all.split_to(arg.len())).collect()
 }

@@ -202,7 +202,7 @@ impl InputReservation {
     }
 
     /// The client has sent or read this many bytes.
-    pub(crate) fn client_went_on(&mut self, bytes: usize) {
+    pub(crate) fn on_client_progress(&mut self, bytes: usize) {
         let more = Duration::from_secs(1).mul_f64(bytes as f64 / SLOWEST as f64);
         self.until = (self.until + more).min(Instant::now() + MAX_STALL);
     }
@@ -289,9 +289,9 @@ mod tests {
         let mut share = InputReservation::new(Arc::new(ClientMemory::new(MAX_BYTES)));
         let now = Instant::now();
         share.until = now;
-        share.client_went_on(SLOWEST);
+        share.on_client_progress(SLOWEST);
         assert_eq!(share.until(), now + Duration::from_secs(1));
-        share.client_went_on(100 * SLOWEST);
+        share.on_client_progress(100 * SLOWEST);
         assert!((now + MAX_STALL..=Instant::now() + MAX_STALL).contains(&share.until()));
     }
 }

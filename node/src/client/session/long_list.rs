@@ -1,14 +1,15 @@
 //! An `MGET` with many keys: they are read in steps, as fast as the client reads their values.
 
-use std::iter;
-
 use mizuya_cluster::ListPart;
 use mizuya_store::{
-    commands::{self, Args, MAX_KEYS_AT_ONCE, ReplyMerge, Route, command_table::Command, partition},
+    commands::{
+        self, Args, MAX_KEYS_AT_ONCE, ReplyMerge, Route, borrow_args, command_table::Command, partition,
+        transaction::CommandQueue,
+    },
     resp::ReplyWriter,
 };
 
-use super::{End, Held, Outcome, Session};
+use super::{End, Outcome, Session};
 use crate::engine::Batch;
 
 /// A longer `MGET` continues when the client has read the first values. Those may be in memory twice.
@@ -16,15 +17,35 @@ pub(super) fn is_long_list(command: &Command, args: usize) -> bool {
     args > MAX_KEYS_AT_ONCE + 1 && command.is_mget()
 }
 
+/// The keys that are not read yet. They are packed, because a slow client keeps them here: as separate arguments, short keys would
+/// take several times the memory that they are charged with.
+pub(super) struct LongList {
+    /// One `MGET` for each step.
+    pub(super) steps: CommandQueue,
+    keys: usize,
+    /// The client has the beginning of the reply.
+    pub(super) has_begun: bool,
+}
+
+impl LongList {
+    /// None: this is another command, or a short `MGET`.
+    pub(super) fn of(command: &Command, args: &Args<'_>) -> Option<Self> {
+        let (name, keys) = args.split_first().filter(|_| is_long_list(command, args.len()))?;
+        let mut steps = CommandQueue::default();
+        for keys in keys.chunks(MAX_KEYS_AT_ONCE) {
+            steps.push(&[&[*name], keys].concat());
+        }
+        Some(Self { steps, keys: keys.len(), has_begun: false })
+    }
+}
+
 impl Session {
     /// Reads the next keys of a long `MGET`, as far as the client has read the values before.
-    pub(super) fn read_list(&mut self, batch: &mut Batch, held: &mut Held) -> Outcome {
-        let Held { command, args, read, .. } = held;
-        let Some((name, keys)) = args.split_first() else { return Outcome::Accepted };
-        while *read < keys.len() {
+    pub(super) fn read_list(&mut self, batch: &mut Batch, list: &mut LongList) -> Outcome {
+        while !list.steps.is_empty() {
             if self.end != End::Open {
                 // The user is gone.
-                self.end = if *read > 0 { End::Broken } else { self.end };
+                self.end = if list.has_begun { End::Broken } else { self.end };
                 return Outcome::Accepted;
             }
             if !self.replies.is_empty() {
@@ -34,20 +55,21 @@ impl Session {
                 self.backlog.waits_for_reader = true;
                 return Outcome::MustWait;
             }
-            if *read == 0 {
+            if !list.has_begun {
                 let partitions = self.port.engine.partitions();
-                if let Some(error) = keys.iter().find_map(|key| partition(key, partitions).err()) {
+                let mut keys = list.steps.iter().flat_map(|(_, args)| args.into_iter().skip(1));
+                if let Some(error) = keys.find_map(|key| partition(key, partitions).err()) {
                     self.answer(error);
                     return Outcome::Accepted;
                 }
-                ReplyWriter { sink: &mut self.output, protocol: self.protocol }.array(keys.len());
+                ReplyWriter { sink: &mut self.output, protocol: self.protocol }.array(list.keys);
             }
-            let next = &keys[*read..keys.len().min(*read + MAX_KEYS_AT_ONCE)];
-            let args: Vec<&[u8]> = iter::once(name).chain(next).map(|arg| &arg[..]).collect();
+            list.has_begun = true;
+            let Some((command, args)) = list.steps.pop() else { break };
+            let args = borrow_args(&args);
             if !self.read_all(batch, &args, ListPart::Items) {
                 self.read_next_items(batch, command, &args);
             }
-            *read += next.len();
         }
         Outcome::Accepted
     }

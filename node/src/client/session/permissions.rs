@@ -8,8 +8,11 @@ use crate::{client::access::Refusal, engine::Batch};
 impl Session {
     /// Permissions may have changed while it was held.
     pub(super) fn refuses_held(&mut self, batch: &Batch, held: &Held) -> bool {
-        if held.read > 0 || self.login.may_do_everything() {
+        if self.login.may_do_everything() {
             return false;
+        }
+        if let Some(list) = &held.list {
+            return !list.has_begun && list.steps.iter().any(|(command, args)| self.refuses(batch, command, &args));
         }
         let args = borrow_args(&held.args);
         match &held.part {

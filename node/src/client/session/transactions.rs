@@ -6,7 +6,7 @@
 use mizuya_cluster::membership::member::ProtocolRange;
 use mizuya_store::{
     commands::{
-        Args, Database,
+        Args, Database, borrow_args,
         command_table::{self, Command},
         copy_args,
         transaction::{self, CommandQueue, Plan, WatchedKey},
@@ -15,7 +15,7 @@ use mizuya_store::{
     resp::Reply,
 };
 
-use super::{Held, Outcome, Session, parsing::limits};
+use super::{Held, Outcome, Session, long_list::LongList, parsing::limits};
 use crate::{
     client::{
         transaction_steps::{FirstPart, Remaining, WatchSteps},
@@ -185,7 +185,7 @@ impl Session {
         }
         let Some(plan) = self.plan(&queue, watched.as_deref()) else { return self.answer(transaction::not_atomic()) };
         let bytes = queue.bytes();
-        let held = |args, part| Some(Box::new(Held { command: command_table::exec(), args, read: 0, part, bytes }));
+        let held = |args, part| Some(Box::new(Held { command: command_table::exec(), args, list: None, part, bytes }));
         self.backlog.held = match plan {
             Plan::Together(partition) => held(queue.into_request(&[]), TransactionPart::Whole(partition)),
             Plan::FirstTogether { partition, places } => {
@@ -209,7 +209,9 @@ impl TransactionPart {
         let Self::OneOf(mut remaining) = self else { return None };
         let bytes = remaining.commands.bytes();
         let (command, args) = remaining.commands.pop()?;
-        Some(Box::new(Held { command, args, read: 0, part: Self::OneOf(remaining), bytes }))
+        let list = LongList::of(command, &borrow_args(&args));
+        let args = if list.is_some() { Vec::new() } else { args };
+        Some(Box::new(Held { command, args, list, part: Self::OneOf(remaining), bytes }))
     }
 }
 
