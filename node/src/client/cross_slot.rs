@@ -33,7 +33,8 @@ use tokio::{
     task::spawn_blocking,
 };
 
-use crate::engine::{Engine, local_client::LocalClient};
+use super::port::PortContext;
+use crate::{engine::local_client::LocalClient, memory::read_throttle::ReadThrottle};
 
 /// All commands together may take as many bytes as the longest value has, or one alone what it needs. That room is counted in this many
 /// shares.
@@ -53,27 +54,28 @@ type CommandResult = Result<Reply, Reply>;
 
 /// Executes a command in a task of its own, and answers this request with its reply.
 pub(super) fn spawn(
-    engine: Arc<Engine>,
+    port: Arc<PortContext>,
     request_id: RequestId,
     command: &'static Command,
     args: Vec<Bytes>,
     database: Database,
 ) {
     tokio::spawn(async move {
-        let client = LocalClient::new(engine.clone());
-        let reply = execute(&client, database, command, &borrow_args(&args)).await;
-        engine.answer(request_id, reply);
+        let client = LocalClient::new(port.engine.clone());
+        let reply = execute(&client, &port.throttle, database, command, &borrow_args(&args)).await;
+        port.engine.answer(request_id, reply);
     });
 }
 
 /// Executes any command about keys, wherever they are.
 pub(super) async fn execute(
     client: &LocalClient,
+    throttle: &ReadThrottle,
     database: Database,
     command: &'static Command,
     args: &Args<'_>,
 ) -> Reply {
-    let steps = Steps { client, database, command, args };
+    let steps = Steps { client, throttle, database, command, args };
     let result = match route(command, args, client.engine().partitions()) {
         Ok(Route::CrossSlot(CrossSlot::Combine)) => steps.combine().await,
         Ok(Route::CrossSlot(CrossSlot::Rename)) => steps.rename().await,
@@ -90,6 +92,7 @@ pub(super) async fn execute(
 #[derive(Clone, Copy)]
 struct Steps<'a> {
     client: &'a LocalClient,
+    throttle: &'a ReadThrottle,
     database: Database,
     command: &'static Command,
     args: &'a Args<'a>,
@@ -277,7 +280,12 @@ impl Steps<'_> {
             return None;
         }
         let shares = (bytes * COPIES * SHARES).div_ceil(self.client.engine().node().max_value());
-        ROOM.acquire_many(shares.min(SHARES) as u32).await.ok()
+        let room = ROOM.acquire_many(shares.min(SHARES) as u32).await.ok();
+        // Near the memory limit, this is as slow as if the client had sent these bytes.
+        if self.throttle.is_on() {
+            self.throttle.wait(bytes * COPIES).await;
+        }
+        room
     }
 
     async fn payload_of(self, key: &[u8]) -> Result<Option<Bytes>, Reply> {

@@ -14,8 +14,8 @@ use mizuya_store::{
 };
 use tokio::{runtime::Handle, sync::Semaphore, task::spawn_blocking};
 
-use super::{access::authorize_script, cross_slot};
-use crate::engine::{Engine, local_client::LocalClient};
+use super::{access::authorize_script, cross_slot, port::PortContext};
+use crate::{engine::local_client::LocalClient, memory::read_throttle::ReadThrottle};
 
 const MAX_TIME: Duration = Duration::from_secs(5);
 /// Together with its commands. A script that deletes a site's keys one by one waits for other nodes most of the time.
@@ -26,7 +26,7 @@ static THREADS: Semaphore = Semaphore::const_new(MAX_THREADS);
 
 /// Runs a script, and answers this request with its reply.
 pub(super) fn run(
-    engine: Arc<Engine>,
+    port: Arc<PortContext>,
     request_id: RequestId,
     command: &'static Command,
     args: Vec<Bytes>,
@@ -34,15 +34,24 @@ pub(super) fn run(
 ) {
     tokio::spawn(async move {
         let _permit = THREADS.acquire().await;
+        let engine = port.engine.clone();
         let client = LocalClient::new(engine.clone());
         let runtime = Handle::current();
-        let running = spawn_blocking(move || run_here(&client, &runtime, command, &borrow_args(&args), database));
+        let running =
+            spawn_blocking(move || run_here(&client, &port.throttle, &runtime, command, &borrow_args(&args), database));
         let reply = running.await.unwrap_or_else(|error| Reply::error(format!("ERR the script failed: {error}")));
         engine.answer(request_id, reply);
     });
 }
 
-fn run_here(client: &LocalClient, runtime: &Handle, runs: &Command, args: &Args<'_>, database: Database) -> Reply {
+fn run_here(
+    client: &LocalClient,
+    throttle: &ReadThrottle,
+    runtime: &Handle,
+    runs: &Command,
+    args: &Args<'_>,
+    database: Database,
+) -> Reply {
     let request = match script::Request::parse(args) {
         Ok(request) => request,
         Err(error) => return error,
@@ -59,7 +68,7 @@ fn run_here(client: &LocalClient, runtime: &Handle, runs: &Command, args: &Args<
         }
         let authorize: script::Authorize = authorize_script;
         Ok(match script::command(request.permissions, runs, args, Some(&authorize)) {
-            Ok(command) => runtime.block_on(cross_slot::execute(client, database, command, args)),
+            Ok(command) => runtime.block_on(cross_slot::execute(client, throttle, database, command, args)),
             Err(error) => error,
         })
     });

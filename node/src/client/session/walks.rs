@@ -97,11 +97,11 @@ impl Session {
         let Step { command, partition, args, kind } = step;
         let database = match kind {
             StepKind::ScriptThread => {
-                script_thread::run(self.port.engine.clone(), request_id, command, args, database);
+                script_thread::run(self.port.clone(), request_id, command, args, database);
                 return None;
             }
             StepKind::CrossSlot => {
-                cross_slot::spawn(self.port.engine.clone(), request_id, command, args, database);
+                cross_slot::spawn(self.port.clone(), request_id, command, args, database);
                 return None;
             }
             StepKind::AboutScripts => Database::SCRIPTS,
