@@ -160,9 +160,10 @@ impl Steps<'_> {
         let [_, source, target] = *self.args else { return Err(unexpected()) };
         let replaces = self.command.name == "rename";
         let done = if replaces { Reply::OK } else { Reply::Integer(1) };
-        let _room = self.wait_for_room(self.size_of(source).await).await;
+        let size = self.size_of(source).await;
+        let _room = self.wait_for_room(size).await;
         for attempt in 0..MAX_RENAME_ATTEMPTS {
-            let Some((dump, watched)) = self.dump(source).await? else {
+            let Some((dump, watched)) = self.dump(source, size).await? else {
                 // If somebody has deleted it since the last attempt, the target has its value all the same.
                 return if attempt == 0 { Err(Reply::error("ERR no such key")) } else { Ok(done) };
             };
@@ -183,8 +184,9 @@ impl Steps<'_> {
     async fn copy(self) -> CommandResult {
         let [_, source, target, options @ ..] = self.args else { return Err(unexpected()) };
         let options = CopyOptions::parse(options, self.database)?;
-        let _room = self.wait_for_room(self.size_of(source).await).await;
-        let Some((dump, _)) = self.dump(source).await? else { return Ok(Reply::Integer(0)) };
+        let size = self.size_of(source).await;
+        let _room = self.wait_for_room(size).await;
+        let Some((dump, _)) = self.dump(source, size).await? else { return Ok(Reply::Integer(0)) };
         Ok(Reply::Integer(self.write_copy(target, &dump, options).await?.into()))
     }
 
@@ -292,10 +294,23 @@ impl Steps<'_> {
         Ok(if let Reply::Bulk(payload) = self.call(&[b"dump", key]).await? { Some(payload) } else { None })
     }
 
-    /// Reads a key's value, deadline and version at one moment.
-    async fn dump(self, key: &[u8]) -> Result<Option<(Dump, WatchedKey)>, Reply> {
-        let replies = self.transaction(key, &[], &[&[b"watch", key], &[b"pttl", key], &[b"dump", key]]).await?;
-        let Reply::Array(replies) = replies else { return Err(unexpected()) };
+    /// Reads a key's value with the deadline and version that belong to it. None: it doesn't exist.
+    async fn dump(self, key: &[u8], size: usize) -> Result<Option<(Dump, WatchedKey)>, Reply> {
+        let reads: [&Args<'_>; 3] = [&[b"watch", key], &[b"pttl", key], &[b"dump", key]];
+        let mut replies = Vec::new();
+        if size > SMALL_BYTES {
+            // The reply to a transaction travels whole, and is copied on the way. That to a plain command comes in pieces.
+            for read in reads {
+                replies.push(self.call(read).await?);
+            }
+            if self.call(reads[0]).await? != replies[0] {
+                replies.clear();
+            }
+        }
+        if replies.is_empty() {
+            let Reply::Array(together) = self.transaction(key, &[], &reads).await? else { return Err(unexpected()) };
+            replies = together;
+        }
         let Ok([Reply::Array(mut versions), ttl, payload]) = <[Reply; 3]>::try_from(replies) else {
             return Err(unexpected());
         };

@@ -44,7 +44,7 @@ impl ReplyAssembler {
                 Some(reply)
             }
             LateReply::Long(LongReply::Held { id, bytes }) => {
-                self.parts.insert(request_id, (BytesMut::new(), bytes));
+                self.parts.insert(request_id, (BytesMut::with_capacity(bytes as usize), bytes));
                 engine.fetch_reply(id, bytes);
                 None
             }

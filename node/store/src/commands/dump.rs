@@ -22,6 +22,8 @@ use crate::{
 };
 
 const MAGIC: &[u8] = b"MZ\x01";
+/// Of a payload beside its tags and data.
+const FRAMING_BYTES: usize = MAGIC.len() + 1 + 2 + 4;
 /// In place of a collection's kind.
 const STRING: u8 = 0;
 
@@ -29,19 +31,22 @@ const STRING: u8 = 0;
 pub(super) fn dump(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.arg(1);
     let Some(found) = call.lookup_read(key) else { return Ok(Reply::Nil) };
-    let mut payload = BytesMut::from(MAGIC);
-    payload.put_u8(if let StoredData::Collection { kind, .. } = found.data { kind as u8 } else { STRING });
-    let tags = found.tags.as_bytes();
-    payload.put_u16(tags.len() as u16);
-    payload.put_slice(tags);
-    match found.data {
-        StoredData::String(value) => payload.put_slice(&value),
+    let (kind, data) = match found.data {
+        StoredData::String(value) => (STRING, value),
         StoredData::Collection { kind, .. } => {
             let collection = call.collection_to_change(key, kind)?;
             let elements = collection.map(|collection| collection.elements.to_packed()).unwrap_or_default();
-            payload.put_slice(&CollectionEdit { kind, base: None, elements }.with_times_left(call.now()).elements);
+            (kind as u8, CollectionEdit { kind, base: None, elements }.with_times_left(call.now()).elements)
         }
-    }
+    };
+    let tags = found.tags.as_bytes();
+    // With room for all of it: to grow for the checksum would copy a long value once more.
+    let mut payload = BytesMut::with_capacity(FRAMING_BYTES + tags.len() + data.len());
+    payload.put_slice(MAGIC);
+    payload.put_u8(kind);
+    payload.put_u16(tags.len() as u16);
+    payload.put_slice(tags);
+    payload.put_slice(&data);
     call.outcome.work += payload.len();
     payload.put_u32(CRC.checksum(&payload));
     Ok(Reply::Bulk(payload.freeze()))
