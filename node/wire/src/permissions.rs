@@ -282,7 +282,7 @@ mod tests {
         for (rules, error) in [
             ("~* +@reads", "'+@reads' names no category; those are keyspace, read"),
             ("~* +@all -flushal", "'-flushal' names no command, so it would forbid nothing; did you mean -flushall?"),
-            ("~* +@all -hkeys -KYES", "did you mean -keys?"),
+            ("~* +@all -hkeys -KYES", "'-KYES' names no command"),
             (">secret", "passwords belong in the Secret"),
             ("#secret", "passwords belong in the Secret"),
             ("user default on ~* +@all", "these are the rules of user 'default'"),
