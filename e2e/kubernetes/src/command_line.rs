@@ -47,7 +47,7 @@ enum Command {
     Kubeconfig,
     /// Print the path of a kubectl with the cluster's version.
     KubectlPath,
-    /// Print the path of a program for tests, such as `helm`. The first call builds it.
+    /// Print the path of a program for tests, such as `helm`. The first call downloads or builds it.
     Program { name: String },
     /// Stop a node's kubelet. Its pods keep running.
     StopKubelet {

@@ -11,7 +11,7 @@
 //! - `command_line` is what users call; `cluster` chooses between this cluster, one of kind, and the user's own;
 //! - `up`, `down`, `health` and `status` work on the cluster as a whole, [`faults`] breaks parts of it for tests;
 //! - `control_plane` and `node` start the daemons, `addons` applies DNS and storage through `kubectl`;
-//! - `artifacts` compiles Kubernetes from its Go modules and makes container images;
+//! - `artifacts` downloads or compiles Kubernetes, and makes container images;
 //! - `host` changes this machine (processes, cgroups, bridges, firewall) and restores it;
 //! - `kind` runs clusters of kind, and checks that the demo works on them.
 

@@ -79,11 +79,11 @@ fn refuse_other_cluster() -> Result<()> {
 
 /// Installs and builds what the cluster needs, and returns the archives of the images that its nodes need.
 fn install_and_build() -> Result<Vec<PathBuf>> {
-    if !KUBERNETES.is_built()? {
+    if KUBERNETES.needs_compiling()? {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         eprintln!(
             "Building Kubernetes from source, which takes about {} minutes on {cores} cores. Later starts skip this step. \
-             CLUSTER=kind uses kind instead, and CLUSTER=current the cluster of your kubectl.",
+             With micromamba installed it is downloaded in seconds. CLUSTER=kind uses kind instead, and CLUSTER=current the cluster of your kubectl.",
             (BUILD_MINUTES / cores).max(3)
         );
     }

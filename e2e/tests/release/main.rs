@@ -30,7 +30,7 @@ async fn a_release_is_installed_updated_and_removed_with_helm() -> Result<()> {
     );
     let kubernetes = Kubernetes::connect().await?;
     operator::uninstall(&kubernetes).await?;
-    let registry = Registry::start().await?;
+    let registry = Registry::start()?;
     publish(&registry, VERSION).await?;
     let helm = Helm::new(&kubernetes, &registry)?;
     let result = walk(&kubernetes, &registry, &helm).await;

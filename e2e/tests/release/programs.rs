@@ -1,6 +1,6 @@
 //! The programs that the test runs: a registry, Helm, and the scripts that build and push a release.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use mizuya_e2e::source_tree;
 use mizuya_e2e::testbed::Kubernetes;
 use mizuya_e2e::testbed::program::{run, run_successfully};
@@ -21,7 +21,7 @@ pub(crate) struct Registry {
 }
 
 impl Registry {
-    pub(crate) async fn start() -> Result<Self> {
+    pub(crate) fn start() -> Result<Self> {
         let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
         let files = tempfile::tempdir()?;
         let config = files.path().join("config.yaml");
@@ -33,14 +33,14 @@ impl Registry {
                 "version: 0.1\nlog: {{accesslog: {{disabled: true}}}}\nstorage: {storage}\nhttp: {{addr: '{address}'}}\n"
             ),
         )?;
-        let program = tokio::task::spawn_blocking(|| test_program("registry")).await??;
-        let process = Command::new(program)
+        let process = Command::new("docker-registry")
             .arg("serve")
             .arg(&config)
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .kill_on_drop(true)
-            .spawn()?;
+            .spawn()
+            .context("can't start docker-registry: install the Debian package of that name")?;
         Ok(Self { address, _files: files, _process: process })
     }
 }

@@ -1,4 +1,5 @@
-//! The cluster's programs. They are compiled from Go modules and cached under a hash of their sources.
+//! The cluster's programs. They are compiled from Go modules and cached under a hash of their sources. Where `micromamba` is
+//! installed, Kubernetes and Helm come prebuilt from conda-forge instead.
 
 use crate::command;
 use crate::folders::cache_folder;
@@ -25,6 +26,8 @@ pub(crate) struct Module {
     link_flags: &'static str,
     /// Name and Go package of each program.
     programs: &'static [(&'static str, &'static str)],
+    /// Packages of conda-forge that contain all of the programs. Empty if there are none.
+    prebuilt: &'static [&'static str],
 }
 
 /// Kubernetes itself.
@@ -39,11 +42,12 @@ pub(crate) const KUBERNETES: Module = Module {
         ("kube-proxy", "k8s.io/kubernetes/cmd/kube-proxy"),
         ("kubectl", "k8s.io/kubernetes/cmd/kubectl"),
     ],
+    prebuilt: &["kubernetes-server=1.34.3", "kubernetes-node=1.34.3", "kubernetes-client=1.34.3"],
 };
-/// Cluster DNS.
-pub(crate) const COREDNS: Module = Module { folder: "coredns", link_flags: PLAIN_FLAGS, programs: &[("coredns", ".")] };
+/// Cluster DNS. The version on conda-forge is too old for the cache settings that kubeadm uses.
+pub(crate) const COREDNS: Module = Module::plain("coredns", &[("coredns", ".")]);
 /// The process that keeps a pod's namespaces open.
-pub(crate) const PAUSE: Module = Module { folder: "pause", link_flags: PLAIN_FLAGS, programs: &[("pause", ".")] };
+pub(crate) const PAUSE: Module = Module::plain("pause", &[("pause", ".")]);
 /// kind, and what its nodes need besides [`KUBERNETES`].
 pub(crate) const KIND: Module = Module {
     folder: "kind",
@@ -53,32 +57,18 @@ pub(crate) const KIND: Module = Module {
         ("kubeadm", "k8s.io/kubernetes/cmd/kubeadm"),
         ("etcd", "go.etcd.io/etcd/server/v3"),
     ],
+    prebuilt: &[],
 };
 
 /// Programs that only some tests need. Each test builds those that it uses.
 const FOR_TESTS: [Module; 4] = [
-    Module {
-        folder: "release",
-        link_flags: PLAIN_FLAGS,
-        programs: &[
-            ("helm", "helm.sh/helm/v3/cmd/helm"),
-            ("registry", "github.com/distribution/distribution/v3/cmd/registry"),
-        ],
-    },
-    Module {
-        folder: "flux",
-        link_flags: PLAIN_FLAGS,
-        programs: &[("kustomize-controller", "github.com/fluxcd/kustomize-controller")],
-    },
-    Module {
-        folder: "metrics",
-        link_flags: PLAIN_FLAGS,
-        programs: &[("metrics-server", "sigs.k8s.io/metrics-server/cmd/metrics-server")],
-    },
-    Module { folder: "health", link_flags: PLAIN_FLAGS, programs: &[("health", ".")] },
+    Module { prebuilt: &["kubernetes-helm=3.19.0"], ..Module::plain("helm", &[("helm", "helm.sh/helm/v3/cmd/helm")]) },
+    Module::plain("flux", &[("kustomize-controller", "github.com/fluxcd/kustomize-controller")]),
+    Module::plain("metrics", &[("metrics-server", "sigs.k8s.io/metrics-server/cmd/metrics-server")]),
+    Module::plain("health", &[("health", ".")]),
 ];
 
-/// The path of a program for tests: `helm`, `registry`, `kustomize-controller`, `metrics-server` or `health`. The first call builds it.
+/// The path of a program for tests: `helm`, `kustomize-controller`, `metrics-server` or `health`. The first call downloads or builds it.
 pub fn test_program(name: &str) -> Result<PathBuf> {
     // Of two tests that build the same module at once, the second would find its folder taken.
     static BUILDING: Mutex<()> = Mutex::new(());
@@ -89,6 +79,11 @@ pub fn test_program(name: &str) -> Result<PathBuf> {
 }
 
 impl Module {
+    /// A module that is always compiled, without version flags.
+    const fn plain(folder: &'static str, programs: &'static [(&'static str, &'static str)]) -> Self {
+        Self { folder, link_flags: PLAIN_FLAGS, programs, prebuilt: &[] }
+    }
+
     /// The folder with `go.mod`.
     pub(crate) fn sources(self) -> PathBuf {
         Path::new(env!("CARGO_MANIFEST_DIR")).join(self.folder)
@@ -99,31 +94,59 @@ impl Module {
         Ok(self.cached()?.join("bin"))
     }
 
-    /// Whether [`Self::build`] has nothing to do.
-    pub(crate) fn is_built(self) -> Result<bool> {
-        Ok(self.cached()?.exists())
+    /// Whether [`Self::build`] has to compile the programs.
+    pub(crate) fn needs_compiling(self) -> Result<bool> {
+        Ok(!self.cached()?.exists() && !self.can_download())
     }
 
-    /// Compiles the programs unless they are cached, and returns their folder.
+    fn can_download(self) -> bool {
+        !self.prebuilt.is_empty() && command::is_installed("micromamba")
+    }
+
+    /// Downloads or compiles the programs unless they are cached, and returns their folder.
     pub(crate) fn build(self) -> Result<PathBuf> {
         let cached = self.cached()?;
-        if !self.is_built()? {
+        if !cached.exists() {
             let parent = cached.parent().context("the cache folder has a parent")?;
             fs::create_dir_all(parent).with_context(|| format!("can't create {}", parent.display()))?;
             // Renamed only when it is complete, so that a folder with the right name always is.
             let unfinished = tempfile::Builder::new().prefix(".building-").tempdir_in(parent)?;
-            for (program, package) in self.programs {
-                step(&format!("build {program}"), || {
-                    self.build_one(package, &unfinished.path().join("bin").join(program))
-                })?;
-            }
+            self.download_or_compile(&unfinished.path().join("bin"))?;
             fs::set_permissions(unfinished.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
             fs::rename(unfinished.keep(), &cached)?;
         }
         Ok(cached.join("bin"))
     }
 
-    fn build_one(self, package: &str, program: &Path) -> Result<()> {
+    fn download_or_compile(self, folder: &Path) -> Result<()> {
+        if self.can_download() {
+            match step(&format!("download {}", self.prebuilt.join(" ")), || self.download(folder)) {
+                Ok(()) => return Ok(()),
+                Err(error) => eprintln!("  compiling from source, because the download failed: {error:#}"),
+            }
+        }
+        for (program, package) in self.programs {
+            step(&format!("build {program}"), || self.compile(package, &folder.join(program)))?;
+        }
+        Ok(())
+    }
+
+    fn download(self, folder: &Path) -> Result<()> {
+        fs::create_dir_all(folder)?;
+        let scratch = tempfile::tempdir_in(folder)?;
+        let environment = scratch.path().join("environment");
+        let mut micromamba = Command::new("micromamba");
+        // The programs need nothing but the system's C library.
+        micromamba.args(["create", "--yes", "--quiet", "--no-deps", "--override-channels", "--channel=conda-forge"]);
+        command::run(micromamba.arg("--prefix").arg(&environment).args(self.prebuilt))?;
+        for (program, _) in self.programs {
+            fs::rename(environment.join("bin").join(program), folder.join(program))
+                .with_context(|| format!("the packages have no {program}"))?;
+        }
+        Ok(())
+    }
+
+    fn compile(self, package: &str, program: &Path) -> Result<()> {
         let mut go = Command::new("go");
         go.current_dir(self.sources()).env("CGO_ENABLED", "0");
         command::run(go.args(["build", "-trimpath", "-ldflags", self.link_flags, "-o"]).arg(program).arg(package))
@@ -137,6 +160,7 @@ impl Module {
             hash.update([0]);
         }
         hash.update(self.link_flags);
+        hash.update(self.prebuilt.concat());
         let name = format!("{}-{}", self.folder, &hex(&hash.finalize())[..HASH_DIGITS]);
         Ok(cache_folder()?.join("kubernetes").join(name))
     }

@@ -1,4 +1,4 @@
-//! What the cluster consists of: programs compiled from Go modules, and container images.
+//! What the cluster consists of: programs from conda-forge or Go modules, and container images.
 
 pub(crate) mod go_modules;
 pub(crate) mod images;

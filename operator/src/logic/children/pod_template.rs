@@ -48,7 +48,7 @@ const START_SECONDS: i32 = 60;
 /// Version of the template for new caches, and for those that get a new image (rule O27, stable templates).
 ///
 /// A change of this module must not change the older versions, because every change restarts the pods: it gets the next
-/// number and depends on [`DesiredState::template_version`]. `tests/pod_templates/` records each version.
+/// number and depends on [`DesiredState::template_version`]. `tests/logic/pod_templates/` records each version.
 pub const NEWEST_VERSION: u32 = 1;
 
 /// The manifest of the template. Every change of it restarts the pods one by one.

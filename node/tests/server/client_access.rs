@@ -1,0 +1,342 @@
+//! Users, TLS and limits of the client port, with Redis' own client.
+
+use std::{
+    fs,
+    io::ErrorKind,
+    path::Path,
+    time::{Duration, Instant},
+};
+
+use mizuya_node::security::init_secrets;
+use mizuya_wire::settings::{Auth, ClientLimits, Drill, KeyRule, MapSettings, Mode, Settings, Tls};
+use tokio::{io::AsyncWriteExt, process::Command};
+
+use crate::support::{
+    LIMIT,
+    client_port::{Client, Port, frame},
+};
+
+fn settings(auth: Auth, tls: Tls) -> Settings {
+    Settings { mode: Mode::Single, max_memory: Some(64 << 20), auth, tls, ..Settings::default() }
+}
+
+/// Users `default` with the password `one`, and `app`, which may use only the keys `app:…`. The permissions of `forgotten` are written
+/// under another name.
+fn users(dir: &Path) -> Auth {
+    fs::write(dir.join("default"), "one\n").unwrap();
+    fs::write(dir.join("app"), "two\r\nthree\n\n").unwrap();
+    fs::write(dir.join("writer"), "four\n").unwrap();
+    fs::write(dir.join("forgotten"), "five\n").unwrap();
+    // As in a mounted Secret.
+    fs::create_dir(dir.join("..data")).unwrap();
+    let permissions = [
+        ("app", "~app:* %R~shared +@read +set +client|id"),
+        ("default", "user default on sanitize-payload ~* &* +@all"),
+        ("forgoten", "~* +@all"),
+        ("writer", "%W~inbox +@all"),
+    ];
+    Auth {
+        dir: Some(dir.to_string_lossy().into_owned()),
+        anonymous: false,
+        permissions: permissions.map(|(name, rules)| (name.to_owned(), rules.to_owned())).into(),
+    }
+}
+
+async fn ask(client: &mut Client, command: &str) -> String {
+    String::from_utf8(client.ask(command).await).unwrap()
+}
+
+async fn until(client: &mut Client, command: &str, expected: &str) {
+    let began = Instant::now();
+    while ask(client, command).await != expected {
+        assert!(began.elapsed() < LIMIT, "{command} is never answered with {expected}");
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
+}
+
+#[tokio::test]
+async fn a_script_may_do_what_its_user_may() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("app"), "one").unwrap();
+    fs::write(dir.path().join("default"), "two").unwrap();
+    let permissions = [("app", "~app:* +@read +eval +evalsha +script"), ("default", "~* +@all")];
+    let auth = Auth {
+        dir: Some(dir.path().to_string_lossy().into_owned()),
+        anonymous: false,
+        permissions: permissions.map(|(name, rules)| (name.to_owned(), rules.to_owned())).into(),
+    };
+    let port = Port::with(settings(auth, Tls::default())).await;
+    let mut client = port.client().await;
+    let no_key = "-NOPERM this user has no permissions to access one of the keys used as arguments";
+    let no_command = "-NOPERM this user has no permissions to run the";
+    for (command, reply) in [
+        ("AUTH two", "+OK"),
+        ("MSET app:{1}a x {1}b y", "+OK"),
+        ("AUTH app one", "+OK"),
+        ("EVAL \"return redis.call('GET', KEYS[1])\" 1 app:{1}a", "$1\r\nx"),
+        // Not among the keys that it names.
+        ("EVAL \"return redis.call('GET', '{1}b')\" 1 app:{1}a", no_key),
+        ("EVAL \"return redis.call('GET', KEYS[1])\" 1 {1}b", no_key),
+        ("EVAL \"return redis.call('DEL', KEYS[1])\" 1 app:{1}a", no_command),
+        (
+            "EVAL \"#!permissions ~* +@all\\nreturn redis.call('GET', '{1}b')\" 1 app:{1}a",
+            "-ERR Error compiling script",
+        ),
+        // On a thread of its own.
+        ("EVAL \"return redis.call('GET', '{1}b')\" 0", no_key),
+        ("EVAL \"return redis.call('SUNION', 'app:a', '{1}b')\" 0", no_key),
+        ("AUTH two", "+OK"),
+        ("EVAL \"return redis.call('DEL', '{1}b')\" 1 app:{1}a", ":1"),
+    ] {
+        let answer = ask(&mut client, command).await;
+        assert!(answer.starts_with(reply), "{command}: {answer}");
+    }
+}
+
+#[tokio::test]
+async fn users_log_in_and_do_what_they_may_as_in_redis() {
+    let dir = tempfile::tempdir().unwrap();
+    let port = Port::with(settings(users(dir.path()), Tls::default())).await;
+    let mut client = port.client().await;
+    for (command, reply) in [
+        ("PING", "-NOAUTH Authentication required.\r\n"),
+        ("GET a", "-NOAUTH Authentication required.\r\n"),
+        ("AUTH two", "-WRONGPASS invalid username-password pair or user is disabled.\r\n"),
+        ("AUTH nobody one", "-WRONGPASS invalid username-password pair or user is disabled.\r\n"),
+        ("HELLO 3 AUTH app one", "-WRONGPASS invalid username-password pair or user is disabled.\r\n"),
+        ("AUTH app two", "+OK\r\n"),
+        ("SET app:1 x", "+OK\r\n"),
+        ("MGET app:1 shared", "*2\r\n$1\r\nx\r\n$-1\r\n"),
+        ("SET shared x", "-NOPERM this user has no permissions to access one of the keys used as arguments\r\n"),
+        ("MGET app:1 b", "-NOPERM this user has no permissions to access one of the keys used as arguments\r\n"),
+        ("FLUSHALL", "-NOPERM this user has no permissions to run the 'flushall' command\r\n"),
+        ("CLIENT LIST", "-NOPERM this user has no permissions to run the 'client|list' command\r\n"),
+        ("ACL WHOAMI", "-NOPERM this user has no permissions to run the 'acl|whoami' command\r\n"),
+        ("AUTH app three", "+OK\r\n"),
+        ("AUTH one", "+OK\r\n"),
+        ("ACL WHOAMI", "$7\r\ndefault\r\n"),
+        ("FLUSHALL", "+OK\r\n"),
+        ("ACL USERS", "*4\r\n$3\r\napp\r\n$7\r\ndefault\r\n$9\r\nforgotten\r\n$6\r\nwriter\r\n"),
+        ("ACL DRYRUN forgotten GET a", "$53\r\nThis user has no permissions to run the 'get' command\r\n"),
+        ("ACL DRYRUN writer SET inbox 1 EX 60", "+OK\r\n"),
+        ("ACL GETUSER nobody", "$-1\r\n"),
+        (
+            "ACL GETUSER app",
+            "*12\r\n$5\r\nflags\r\n*1\r\n$2\r\non\r\n$9\r\npasswords\r\n*0\r\n$8\r\ncommands\r\n$28\r\n-@all +@read +set +client|id\r\n\
+             $4\r\nkeys\r\n$16\r\n~app:* %R~shared\r\n$8\r\nchannels\r\n$0\r\n\r\n$9\r\nselectors\r\n*0\r\n",
+        ),
+        ("ACL CAT transaction", "*5\r\n$7\r\ndiscard\r\n$4\r\nexec\r\n$5\r\nmulti\r\n$7\r\nunwatch\r\n$5\r\nwatch\r\n"),
+        ("ACL DRYRUN app GET app:1", "+OK\r\n"),
+        ("ACL DRYRUN app HELLO 3", "+OK\r\n"),
+        ("RESET", "+RESET\r\n"),
+        ("PING", "-NOAUTH Authentication required.\r\n"),
+    ] {
+        assert_eq!(ask(&mut client, command).await, reply, "{command}");
+    }
+    assert!(ask(&mut client, "HELLO 3").await.starts_with("-NOAUTH HELLO must be called with the client already"));
+    assert!(ask(&mut client, "HELLO 3 AUTH default one").await.starts_with('%'));
+    let log = ask(&mut client, "ACL LOG").await;
+    for wanted in ["flushall", "client|list", "shared", "nobody", "username"] {
+        assert!(log.contains(wanted), "{wanted} is not in {log}");
+    }
+    assert!(!log.contains("two"), "{log}");
+    let list = ask(&mut client, "ACL LIST").await;
+    assert!(list.contains("user app on ~app:* %R~shared +@read +set +client|id"), "{list}");
+}
+
+#[tokio::test]
+async fn a_secret_with_one_login_has_one_user() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("username"), "shop").unwrap();
+    fs::write(dir.path().join("password"), "two").unwrap();
+    let auth = Auth { dir: Some(dir.path().to_string_lossy().into_owned()), ..Auth::default() };
+    let port = Port::with(settings(auth, Tls::default())).await;
+    let mut client = port.client().await;
+    for (command, reply) in [
+        ("AUTH username shop", "-WRONGPASS invalid username-password pair or user is disabled.\r\n"),
+        ("AUTH password two", "-WRONGPASS invalid username-password pair or user is disabled.\r\n"),
+        ("AUTH shop two", "+OK\r\n"),
+        ("SET a 1", "+OK\r\n"),
+    ] {
+        assert_eq!(ask(&mut client, command).await, reply, "{command}");
+    }
+}
+
+#[tokio::test]
+async fn a_stranger_can_send_only_short_requests() {
+    let dir = tempfile::tempdir().unwrap();
+    let port = Port::with(settings(users(dir.path()), Tls::default())).await;
+    let mut client = port.client().await;
+    let login_and_more = format!("AUTH one\r\n*3\r\n$3\r\nSET\r\n$1\r\na\r\n$20000\r\n{}\r\n", "x".repeat(20_000));
+    client.stream.write_all(login_and_more.as_bytes()).await.unwrap();
+    assert_eq!(client.take(10).await, b"+OK\r\n+OK\r\n");
+    let mut stranger = port.client().await;
+    stranger.stream.write_all(b"*2\r\n$4\r\nAUTH\r\n$20000\r\n").await.unwrap();
+    assert!(stranger.rest().await.starts_with(b"-ERR Protocol error: invalid bulk length: 20000 bytes are more than"));
+}
+
+#[tokio::test]
+async fn a_stranger_that_reads_nothing_takes_little_memory() {
+    let dir = tempfile::tempdir().unwrap();
+    let port = Port::with(settings(users(dir.path()), Tls::default())).await;
+    let mut stranger = port.client().await;
+    let mut client = port.client().await;
+    assert_eq!(ask(&mut client, "AUTH one").await, "+OK\r\n");
+    let flood = tokio::spawn(async move { stranger.stream.write_all("PING\r\n".repeat(2 << 20).as_bytes()).await });
+    let held = |line: &str| line.split_once("omem=")?.1.split_once(' ')?.0.parse::<usize>().ok();
+    let mut most = 0;
+    for _ in 0..20 {
+        tokio::time::sleep(Duration::from_millis(25)).await;
+        let list = ask(&mut client, "CLIENT LIST").await;
+        most = list.lines().filter_map(held).max().max(Some(most)).unwrap();
+    }
+    assert!((1..64 << 10).contains(&most), "{most}");
+    flood.abort();
+}
+
+#[tokio::test]
+async fn passwords_and_users_change_while_clients_are_connected() {
+    let dir = tempfile::tempdir().unwrap();
+    let port = Port::with(settings(Auth { anonymous: true, ..users(dir.path()) }, Tls::default())).await;
+    let mut client = port.client().await;
+    let mut app = port.client().await;
+    assert_eq!(ask(&mut client, "ACL WHOAMI").await, "$7\r\ndefault\r\n");
+    assert_eq!(ask(&mut app, "AUTH app two").await, "+OK\r\n");
+    fs::write(dir.path().join("default"), "one\nnew\n").unwrap();
+    until(&mut client, "AUTH new", "+OK\r\n").await;
+    assert_eq!(ask(&mut client, "AUTH one").await, "+OK\r\n");
+    // An unusable change has no effect.
+    fs::write(dir.path().join("default"), "\n").unwrap();
+    fs::remove_file(dir.path().join("app")).unwrap();
+    tokio::time::sleep(Duration::from_secs(6)).await;
+    assert_eq!(ask(&mut client, "AUTH new").await, "+OK\r\n");
+    assert_eq!(ask(&mut app, "GET app:1").await, "$-1\r\n");
+    fs::write(dir.path().join("default"), "new").unwrap();
+    until(&mut client, "AUTH one", "-WRONGPASS invalid username-password pair or user is disabled.\r\n").await;
+    // The user is gone, and so is its connection.
+    app.stream.write_all(b"PING\r\n").await.unwrap();
+    app.rest().await;
+}
+
+async fn redis_cli(port: &Port, args: &[&str]) -> String {
+    let address = port.address.port().to_string();
+    let output = Command::new("redis-cli").args(["-h", "127.0.0.1", "-p", &address]).args(args).output().await.unwrap();
+    String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clients_use_tls_and_may_need_a_certificate() {
+    if Command::new("redis-cli").arg("-v").output().await.is_err() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    init_secrets::init(dir.path(), &["127.0.0.1".to_owned()]).unwrap();
+    let file = |name: &str| dir.path().join(name).to_string_lossy().into_owned();
+    let authority = file("ca.crt");
+    let certificate = file("tls.crt");
+    let key = file("tls.key");
+    let secure = ["--tls", "--cacert", &authority];
+    let with_certificate = [&secure[..], &["--cert", &certificate, "--key", &key]].concat();
+    let tls = |optional, client_certificates| Tls {
+        dir: Some(dir.path().to_string_lossy().into_owned()),
+        optional,
+        client_certificates,
+    };
+    for (tls, plain, without, with) in [
+        (tls(false, false), false, true, true),
+        (tls(true, false), true, true, true),
+        (tls(false, true), false, false, true),
+    ] {
+        let port = Port::with(settings(Auth::default(), tls.clone())).await;
+        for (options, expected) in [(&[][..], plain), (&secure[..], without), (&with_certificate[..], with)] {
+            let reply = redis_cli(&port, &[options, &["PING"]].concat()).await;
+            assert_eq!(reply == "PONG\n", expected, "{tls:?} {options:?}: {reply}");
+        }
+        if !plain {
+            let reply = redis_cli(&port, &["PING"]).await;
+            assert!(reply.contains("accepts only TLS connections"), "{reply}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn connections_are_limited_and_idle_ones_are_closed() {
+    let clients = ClientLimits { max_connections: 2, idle_timeout: Duration::from_secs(3), ..ClientLimits::default() };
+    let port = Port::with(Settings { clients, ..settings(Auth::default(), Tls::default()) }).await;
+    let mut first = port.client().await;
+    let mut second = port.client().await;
+    for client in [&mut first, &mut second] {
+        assert_eq!(ask(client, "PING").await, "+PONG\r\n");
+    }
+    assert_eq!(port.client().await.rest().await, b"-ERR max number of clients reached\r\n");
+    assert_eq!(ask(&mut first, "CONFIG GET timeout").await, "*2\r\n$7\r\ntimeout\r\n$1\r\n3\r\n");
+    assert!(first.rest().await.is_empty() && second.rest().await.is_empty());
+}
+
+#[tokio::test]
+async fn a_user_that_sends_more_commands_than_its_limit_waits_and_others_do_not() {
+    let dir = tempfile::tempdir().unwrap();
+    let limits = [("app".to_owned(), 20)].into();
+    let clients = ClientLimits { commands_per_second: limits, ..ClientLimits::default() };
+    let port = Port::with(Settings { clients, ..settings(users(dir.path()), Tls::default()) }).await;
+    let mut app = port.client().await;
+    let mut other = port.client().await;
+    assert_eq!(ask(&mut app, "AUTH app two").await, "+OK\r\n");
+    assert_eq!(ask(&mut other, "AUTH one").await, "+OK\r\n");
+    // As many as it may send in 15 seconds. They fit into one read.
+    app.stream.write_all("GET app:1\r\n".repeat(300).as_bytes()).await.unwrap();
+    assert_eq!(app.take(5 * 300).await, b"$-1\r\n".repeat(300));
+    app.stream.write_all(b"GET app:1\r\n").await.unwrap();
+    for _ in 0..100 {
+        assert_eq!(ask(&mut other, "PING").await, "+PONG\r\n");
+    }
+    assert_eq!(app.stream.try_read(&mut [0]).unwrap_err().kind(), ErrorKind::WouldBlock);
+}
+
+#[tokio::test]
+async fn a_drill_delays_replies_and_loses_none_also_when_the_node_closes() {
+    let delay = Duration::from_millis(200);
+    let drill = Drill { percent: 100, until: u64::MAX, delay, ..Drill::default() };
+    let rule = KeyRule { prefix: "slow:".to_owned(), drill: Some(drill), ..KeyRule::default() };
+    let maps = vec![MapSettings { rules: vec![rule], ..MapSettings::default() }];
+    let port = Port::with(Settings { maps, ..settings(Auth::default(), Tls::default()) }).await;
+    let mut client = port.client().await;
+    for closes in [false, true] {
+        let begin = Instant::now();
+        client.stream.write_all(&frame(&["GET".into(), "slow:1".into()])).await.unwrap();
+        tokio::time::sleep(Duration::from_millis(10)).await;
+        client.stream.write_all("PING\r\n".repeat(100).as_bytes()).await.unwrap();
+        if closes {
+            port.close();
+        }
+        let replies = ["$-1\r\n", &"+PONG\r\n".repeat(100)].concat();
+        assert_eq!(client.take(replies.len()).await, replies.as_bytes());
+        assert!(closes || begin.elapsed() >= delay);
+    }
+    assert!(client.rest().await.is_empty());
+}
+
+/// More than TLS and the sockets hold, in both directions.
+#[tokio::test(flavor = "multi_thread")]
+async fn long_values_pass_through_tls() {
+    if Command::new("redis-cli").arg("-v").output().await.is_err() {
+        return;
+    }
+    let dir = tempfile::tempdir().unwrap();
+    init_secrets::init(dir.path(), &["127.0.0.1".to_owned()]).unwrap();
+    let tls = Tls { dir: Some(dir.path().to_string_lossy().into_owned()), ..Tls::default() };
+    let port = Port::with(settings(Auth::default(), tls)).await;
+    let value = dir.path().join("value");
+    let authority = dir.path().join("ca.crt");
+    fs::write(&value, "0123456789abcdef".repeat(1 << 19)).unwrap();
+    let script = format!(
+        "cli='redis-cli -h 127.0.0.1 -p {} --tls --cacert {}'; $cli -x SET large < {value} && $cli GET large | head -c 8388608 \
+         | cmp - {value} && for i in $(seq 9); do echo GET large; done | $cli | wc -c",
+        port.address.port(),
+        authority.display(),
+        value = value.display(),
+    );
+    let output = Command::new("sh").args(["-c", &script]).output().await.unwrap();
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    assert_eq!(text, format!("OK\n{}\n", 9 * ((8 << 20) + 1)), "{}", String::from_utf8_lossy(&output.stderr));
+}

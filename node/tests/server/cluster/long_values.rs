@@ -1,0 +1,152 @@
+//! Values that are longer than the room for a reply go through any node, and cost nothing there when nobody reads them.
+
+use std::{net::SocketAddr, thread, time::Duration};
+
+use mizuya_wire::settings::Settings;
+use tokio::time::sleep;
+
+use crate::support::{
+    LIMIT, Place,
+    client::{Answer, Client},
+};
+
+const KEYS: [&[u8]; 6] = [b"a", b"b", b"c", b"d", b"e", b"f"];
+
+fn value(key: &[u8]) -> Vec<u8> {
+    key.repeat(2_000_000)
+}
+
+fn read_everything(address: SocketAddr) {
+    let mut client = Client::open(address);
+    for key in KEYS {
+        client.add(&[b"GET", key]);
+        client.add(&[b"STRLEN", key]);
+    }
+    client.add(&[&[&b"MGET"[..], b"absent"], &KEYS[..]].concat());
+    client.add(&[b"MGET", KEYS[0]]);
+    client.add(&[b"MGET", KEYS[1], b"{b}none"]);
+    for key in KEYS {
+        client.add(&[b"FETCH", key]);
+    }
+    client.send();
+    for key in KEYS {
+        assert!(client.answer() == Answer::Value(&value(key)), "GET {}", key.escape_ascii());
+        assert_eq!(client.answer(), Answer::Line(":2000000"));
+    }
+    assert_eq!(client.answer(), Answer::Line("*7"));
+    assert_eq!(client.answer(), Answer::Line("$-1"));
+    for key in KEYS {
+        assert!(client.answer() == Answer::Value(&value(key)), "MGET: {}", key.escape_ascii());
+    }
+    // Lists whose keys are all on one other node.
+    assert_eq!(client.answer(), Answer::Line("*1"));
+    assert!(client.answer() == Answer::Value(&value(KEYS[0])));
+    assert_eq!(client.answer(), Answer::Line("*2"));
+    assert!(client.answer() == Answer::Value(&value(KEYS[1])));
+    assert_eq!(client.answer(), Answer::Line("$-1"));
+    for key in KEYS {
+        assert_eq!(client.answer(), Answer::Line("*4"));
+        assert_eq!(client.answer(), Answer::Value(b"fresh"));
+        assert_eq!(client.answer(), Answer::Value(b"serve"));
+        assert_eq!(client.answer(), Answer::Line("$-1"));
+        assert!(client.answer() == Answer::Value(&value(key)), "FETCH {}", key.escape_ascii());
+    }
+}
+
+/// Asks each node for 100,000 values in one command, which are 250 MB in all.
+fn read_a_long_list(address: SocketAddr) {
+    const ROUNDS: usize = 12_500;
+    let names: [&[u8]; 8] = [b"a", b"absent", b"b", b"c", b"none", b"d", b"e", b"f"];
+    let short = |key: &[u8]| key.repeat(3_333);
+    let mut client = Client::open(address);
+    for key in KEYS {
+        assert_eq!(client.call(&[b"SET", key, &short(key)]), Answer::Line("+OK"));
+    }
+    let keys = (0..ROUNDS).flat_map(|_| names);
+    client.add(&std::iter::once(&b"MGET"[..]).chain(keys).collect::<Vec<_>>());
+    client.add(&[b"STRLEN", b"a"]);
+    client.send();
+    assert_eq!(client.answer(), Answer::Line("*100000"));
+    // The node holds only a part of the reply while nobody reads it.
+    let mut other = Client::open(address);
+    thread::sleep(Duration::from_millis(50));
+    let Answer::Value(list) = other.call(&[b"CLIENT", b"LIST"]) else { panic!("no list") };
+    let list = String::from_utf8(list.to_vec()).unwrap();
+    let held = |line: &str| line.split_once("omem=")?.1.split_once(' ')?.0.parse::<usize>().ok();
+    assert!(list.lines().filter_map(held).all(|bytes| bytes < 20 << 20), "{list}");
+    for _ in 0..ROUNDS {
+        for name in names {
+            let is_there = KEYS.contains(&name);
+            let answer = client.answer();
+            assert!(if is_there { answer == Answer::Value(&short(name)) } else { answer == Answer::Line("$-1") });
+        }
+    }
+    assert_eq!(client.answer(), Answer::Line(":3333"));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_list_of_many_values_is_sent_as_fast_as_its_client_reads() {
+    let place = Place::new();
+    let _members = place.cluster(3).await;
+    let addresses: Vec<SocketAddr> = (1..=3).map(|member| place.address(member, 3320)).collect();
+    let read = move || addresses.into_iter().for_each(read_a_long_list);
+    tokio::task::spawn_blocking(read).await.unwrap();
+}
+
+/// Together they are longer than what members send each other at once.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn two_values_of_40_mib_are_written_through_any_node_in_one_command() {
+    let place = Place::new();
+    let _members = place.cluster_with(2, |settings| Settings { max_memory: Some(400 << 20), ..settings }).await;
+    let addresses: Vec<SocketAddr> = (1..=2).map(|member| place.address(member, 3320)).collect();
+    let write = move || {
+        for (number, address) in addresses.iter().enumerate() {
+            let long = vec![b'0' + number as u8; 40 << 20];
+            let mut client = Client::open(*address);
+            let mut set = || match client.call(&[b"MSET", b"{a}1", &long, b"{a}2", &long]) {
+                Answer::Line(line) => line.to_owned(),
+                Answer::Value(value) => panic!("a value of {} bytes", value.len()),
+            };
+            // The copy may need longer than a command waits.
+            let answer = (0..20).map(|_| set()).find(|answer| !answer.starts_with("-OVERLOADED"));
+            assert_eq!(answer.as_deref(), Some("+OK"));
+            assert!(client.call(&[b"GET", b"{a}2"]) == Answer::Value(&long));
+        }
+    };
+    tokio::task::spawn_blocking(write).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn long_values_are_read_through_any_node_and_forgotten_when_the_client_goes() {
+    let place = Place::new();
+    let members = place.cluster(3).await;
+    let addresses: Vec<SocketAddr> = (1..=3).map(|member| place.address(member, 3320)).collect();
+    let all = addresses.clone();
+    let read = move || {
+        for key in KEYS {
+            assert_eq!(Client::open(all[0]).call(&[b"SET", key, &value(key)]), Answer::Line("+OK"));
+        }
+        all.iter().copied().for_each(read_everything);
+    };
+    tokio::task::spawn_blocking(read).await.unwrap();
+
+    // These clients ask for much, read a little, and go.
+    let impatient = addresses.into_iter().map(|address| {
+        thread::spawn(move || {
+            let mut client = Client::open(address);
+            for _ in 0..100 {
+                for key in KEYS {
+                    client.add(&[b"GET", key]);
+                }
+            }
+            client.send();
+            client.answer();
+        })
+    });
+    impatient.collect::<Vec<_>>().into_iter().for_each(|client| client.join().unwrap());
+    let started = std::time::Instant::now();
+    while members.iter().any(|member| member.engine().node().backlog().requests > 0) {
+        assert!(started.elapsed() < LIMIT, "replies are still held");
+        sleep(Duration::from_millis(10)).await;
+    }
+}

@@ -1,0 +1,23 @@
+//! Tests of whole nodes on real sockets, in this process or in processes of their own.
+//!
+//! They are one program, so they compile and link once, and run in parallel. Each test gets its own loopback addresses
+//! from [`support::Place`]. A test that measures the whole process needs its own program, beside this folder.
+
+#![allow(missing_docs, unreachable_pub, clippy::unwrap_used, clippy::expect_used)]
+
+mod client_access;
+mod cluster;
+mod connection_balance;
+mod embedded_cache;
+mod hot_key_mirrors;
+mod ordinary_clients;
+mod recovery;
+mod redis_compatibility;
+mod restart_from_volume;
+mod same_as_redis;
+mod standalone_program;
+#[path = "../support/mod.rs"]
+mod support;
+mod transactions;
+mod unreachable_peers;
+mod volume_faults;

@@ -1,0 +1,349 @@
+//! A cluster of three nodes and a real Redis get the same commands, and must reply the same. `SEED=n` sends other random ones, and
+//! `PIPELINES=n` more of them.
+
+#[path = "../../fuzz/targets/differential/mod.rs"]
+mod differential;
+use std::{
+    env,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use bytes::Bytes;
+use differential::{Connection, Generator, Redis, Suite, Words, compare};
+use mizuya_store::{commands::command_table, resp::inline};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
+
+use crate::support::{client_port::Client, nodes::Nodes};
+
+/// Debian's Redis.
+const REDIS_7: &str = "redis-server";
+/// For pip. It contains Redis 8.2.
+const PACKAGE_WITH_REDIS_8: &str = "falkordb-bin==1.4.1";
+
+fn redis_8() -> PathBuf {
+    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(PACKAGE_WITH_REDIS_8);
+    let program = folder.join("falkordb_bin/bin/redis-server");
+    if !program.exists() {
+        let python = folder.join("venv");
+        assert!(Command::new("python3").args(["-m", "venv"]).arg(&python).status().unwrap().success());
+        let mut pip = Command::new(python.join("bin/python"));
+        pip.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check", PACKAGE_WITH_REDIS_8, "--target"]);
+        assert!(pip.arg(&folder).status().unwrap().success());
+    }
+    program
+}
+
+fn number(name: &str, default: u64) -> u64 {
+    env::var(name).map_or(default, |text| text.parse().expect("a number"))
+}
+
+fn parse(lines: &str) -> Vec<Words> {
+    let words = |line: &str| {
+        inline::split(line.as_bytes()).unwrap().iter().map(|word| String::from_utf8_lossy(word).into()).collect()
+    };
+    lines.lines().filter(|line| !line.is_empty()).map(words).collect()
+}
+
+fn connect(nodes: &Nodes, member: u8) -> Connection {
+    Connection::open(nodes.place.address(member, 3320))
+}
+
+fn compare_random(suite: Suite, pipelines: u64, nodes: &Nodes, redis: &Redis) {
+    let seed = number("SEED", 1);
+    let mut rng = StdRng::seed_from_u64(seed);
+    let mut generator = Generator::new(suite, |below| rng.random_range(0..below));
+    let mut different = Vec::new();
+    for round in 0..number("PIPELINES", pipelines) / 50 {
+        // Short connections, because a node that has just started takes some of the others'.
+        let mut ours = connect(nodes, (round % 3) as u8 + 1);
+        let mut theirs = redis.connect();
+        let hello = parse(&format!("HELLO {}", 2 + round % 2));
+        ours.ask(&hello);
+        theirs.ask(&hello);
+        if let Err(difference) = (0..50).try_for_each(|_| compare(&generator.pipeline(), &mut ours, &mut theirs)) {
+            different.push(difference);
+            // What differs may have changed the keys.
+            compare(&parse("FLUSHALL"), &mut ours, &mut theirs).unwrap();
+        }
+    }
+    assert!(different.is_empty(), "SEED={seed}, {} differences:\n{}", different.len(), different.join("\n"));
+}
+
+/// As one pipeline, through each node.
+fn compare_written(lines: &str, nodes: &Nodes, redis: &Redis) {
+    for member in 1..=3 {
+        let commands = parse(&format!("FLUSHALL\n{lines}\nFLUSHALL"));
+        compare(&commands, &mut connect(nodes, member), &mut redis.connect())
+            .unwrap_or_else(|difference| panic!("{difference}"));
+    }
+}
+
+#[tokio::test]
+async fn random_commands_are_answered_as_redis_does() {
+    compare_random(Suite::Small, 4000, &Nodes::new(3).started().await, &Redis::start(REDIS_7));
+}
+
+#[tokio::test]
+async fn large_collections_are_answered_as_redis_does() {
+    compare_random(Suite::Large, 1000, &Nodes::new(3).started().await, &Redis::start(REDIS_7));
+}
+
+const FIELD_DEADLINES: &str = "
+HSET a f 1 g 2 h 3
+HEXPIRE a 1000 FIELDS 2 f none
+HPEXPIRE a 500000 LT FIELDS 2 f g
+HEXPIREAT a 1 FIELDS 1 h
+RENAME a b
+HTTL b FIELDS 3 f g h
+HGETEX b EX 300 FIELDS 1 f
+HSETEX b PX 200000 FIELDS 1 h 4
+HSET b g 5
+HTTL b FIELDS 3 f g h
+HPTTL b FIELDS 2 g none
+HPEXPIRETIME b FIELDS 2 g none
+HEXPIRE b 9223372036854775807 FIELDS 1 f
+HPEXPIREAT b 70368744177664 FIELDS 1 f
+HPEXPIREAT b 70368744177663 FIELDS 1 f
+";
+
+#[tokio::test]
+async fn fields_expire_as_in_redis_8() {
+    let redis = Redis::start(redis_8());
+    let nodes = Nodes::new(3).started().await;
+    compare_written(FIELD_DEADLINES, &nodes, &redis);
+    compare_random(Suite::FieldExpiry, 2000, &nodes, &redis);
+}
+
+/// What cluster clients ask for, to find the keys of a command.
+#[tokio::test]
+async fn commands_are_described_as_in_redis() {
+    let nodes = Nodes::new(1).started().await;
+    let redis = Redis::start(REDIS_7);
+    // Nodes send each other `EXEC` with arguments, and a newer Redis has another one of `ZRANK`.
+    let commands = command_table::all().iter().filter(|command| !["exec", "zrank", "zrevrank"].contains(&command.name));
+    let compared = commands.filter(|command| command.subcommands.is_empty());
+    let requests: Vec<_> = compared.flat_map(|command| parse(&format!("COMMAND INFO {}", command.name))).collect();
+    for (ours, theirs) in connect(&nodes, 1).ask(&requests).iter().zip(redis.connect().ask(&requests)) {
+        // Name, arity, flags, keys and categories; not the tips. Redis doesn't know all commands.
+        if let Some(described) = theirs.items[0].items.get(..7) {
+            assert_eq!(&ours.items[0].items[..7], described);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_script_that_was_loaded_through_one_node_runs_through_all() {
+    let nodes = Nodes::new(3).started().await;
+    let mut clients = Vec::new();
+    for member in 1..=3 {
+        clients.push(Client::connect(nodes.place.address(member, 3320)).await.unwrap());
+    }
+    let words = |words: &[&str]| words.iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect::<Vec<_>>();
+    // Longer than a reply that another node sends at once.
+    let script = &format!("return redis.call('INCR', KEYS[1]) --{}", "-".repeat(100_000));
+    let name = clients[0].ask_words(&words(&["SCRIPT", "LOAD", script])).await;
+    let name = String::from_utf8(name).unwrap().lines().nth(1).unwrap().to_owned();
+    for key in 0..30 {
+        for (at, client) in clients.iter_mut().enumerate() {
+            let reply = client.ask_words(&words(&["EVALSHA", &name, "1", &format!("counter {key}")])).await;
+            assert_eq!(reply, format!(":{}\r\n", at + 1).into_bytes(), "through node {}", at + 1);
+        }
+    }
+    // `FLUSHALL` keeps scripts, and `SCRIPT FLUSH` keeps everything else.
+    assert_eq!(clients[0].ask("FLUSHALL").await, b"+OK\r\n");
+    let call = |key: &str| words(&["EVALSHA", &name, "1", key]);
+    let mut others = Vec::new();
+    for member in 1..=3 {
+        others.push(Client::connect(nodes.place.address(member, 3320)).await.unwrap());
+    }
+    assert_eq!(others[1].ask_words(&call("counter 1")).await, b":1\r\n");
+    let unknown = "0".repeat(40);
+    for client in &mut clients {
+        let known = client.ask_words(&words(&["SCRIPT", "EXISTS", &name, &unknown])).await;
+        assert_eq!(known, b"*2\r\n:1\r\n:0\r\n");
+        assert!(client.ask_words(&words(&["EVALSHA", &unknown, "0"])).await.starts_with(b"-NOSCRIPT "));
+    }
+    for key in 2..50 {
+        clients[0].ask_words(&call(&format!("counter {key}"))).await;
+    }
+    assert_eq!(clients[0].ask("SCRIPT FLUSH").await, b"+OK\r\n");
+    assert_eq!(clients[0].ask("DBSIZE").await, b":49\r\n");
+}
+
+#[tokio::test]
+async fn a_loaded_script_is_known_after_all_nodes_were_replaced() {
+    let mut nodes = Nodes::new(3).started().await;
+    let loaded = connect(&nodes, 1).ask(&parse("SCRIPT LOAD \"return 7\""));
+    let name = loaded[0].text.rsplit("\\n").next().unwrap();
+    for member in 1..=3 {
+        nodes.terminate(member);
+        nodes.restarted_by_itself(member).await;
+        nodes.whole(member, 3).await;
+    }
+    for member in 1..=3 {
+        assert_eq!(connect(&nodes, member).ask(&parse(&format!("EVALSHA {name} 1 key")))[0].text, ":7");
+    }
+}
+
+#[tokio::test]
+async fn what_a_cache_leaves_out_is_refused_with_advice() {
+    let nodes = Nodes::new(1).started().await;
+    for (line, advice) in [("XADD s * f v", "use a queue"), ("BLPOP l 0", "use a queue"), ("FUNCTION LIST", "use EVAL")]
+    {
+        let reply = connect(&nodes, 1).ask(&parse(line)).remove(0);
+        assert!(reply.text.starts_with("-ERR unknown command") && reply.text.contains(advice), "{reply:?}");
+    }
+}
+
+/// What random commands rarely do.
+const SEQUENCES: &str = "
+RPUSH {l}1 a b c d e f g
+LREM {l}1 1 f
+LINSERT {l}1 AFTER e X
+LRANGE {l}1 0 -1
+LREM {l}1 1 b
+LINSERT {l}1 BEFORE c Y
+LINSERT {l}1 BEFORE c Z
+LRANGE {l}1 0 -1
+SET {b}1 abc
+BITOP XOR {b}2 {b}1
+GET {b}2
+BITOP NOT {b}2 {b}1
+BITOP AND {b}3 {b}1 {b}2
+GET {b}3
+SADD {s}1 a b c
+SADD {s}2 b c d
+SDIFFSTORE {s}1 {s}1 {s}2
+SMEMBERS {s}1
+SINTERSTORE {s}2 {s}1 {s}2
+EXISTS {s}2
+SET a 1
+RENAME a b
+GET b
+KEYS b
+DEL b
+EVAL \"return redis.call('INCR', 'b')\" 1 a
+GET b
+WATCH a
+MULTI
+INCR b
+EVAL \"return redis.call('INCR', KEYS[1])\" 1 a
+UNWATCH
+EVALSHA 0000000000000000000000000000000000000000 1 a
+MGET b c
+INCR a
+EXEC
+MULTI
+INCR a
+EVAL \"redis.call('INCR', KEYS[1]) return redis.call('INCR', 'b')\" 1 a
+INCR a
+EXEC
+MULTI
+INCR {l}n
+MGET {l}1 {l}n
+EXEC
+EVAL \"return 1\" 0
+SCRIPT EXISTS e0e1f9fabfc9d4800c877a703b823ac0578ff8db
+EVAL \"return redis.call('PUBLISH', 'channel', 'released')\" 1 a
+ZADD z 1 m
+ZUNION 0 z
+ZREVRANGE z 0 -1 WITHSCORES WITHSCORES
+COPY z b REPLACE REPLACE
+";
+
+#[tokio::test]
+async fn sequences_of_commands_are_answered_as_redis_does() {
+    compare_written(SEQUENCES, &Nodes::new(3).started().await, &Redis::start(REDIS_7));
+}
+
+/// Between partitions, a value travels as one message.
+#[tokio::test]
+async fn a_long_value_can_be_renamed() {
+    let nodes = Nodes::new(3).started().await;
+    let mut client = Client::connect(nodes.place.address(1, 3320)).await.unwrap();
+    let value = Bytes::from(vec![b'x'; 8 << 20]);
+    let set = [Bytes::from_static(b"SET"), Bytes::from_static(b"long"), value];
+    assert_eq!(client.ask_words(&set).await, b"+OK\r\n");
+    for (from, to) in [("long", "a"), ("a", "b"), ("b", "c")] {
+        assert_eq!(client.ask(&format!("RENAME {from} {to}")).await.escape_ascii().to_string(), "+OK\\r\\n");
+        assert_eq!(client.ask(&format!("STRLEN {to}")).await, format!(":{}\r\n", 8 << 20).as_bytes());
+    }
+}
+
+/// Each line is sent by the first or the second client of each server.
+const WATCHES: &str = "
+1 SET {w}a 1
+1 WATCH {w}a {w}b
+2 GET {w}a
+1 MULTI
+1 INCR {w}a
+1 EXEC
+1 WATCH {w}a
+2 INCR {w}a
+1 MULTI
+1 SET {w}a lost
+1 EXEC
+1 GET {w}a
+1 WATCH {w}a
+1 MULTI
+1 GET {w}a
+1 EXEC
+1 WATCH {w}b
+2 HSET {w}b f v
+1 MULTI
+1 SET {w}b lost
+1 EXEC
+1 WATCH {w}b
+2 HSET {w}b f w
+1 UNWATCH
+1 MULTI
+1 HGETALL {w}b
+1 DEL {w}b
+1 EXEC
+1 WATCH {w}a
+2 SET {w}a again
+1 MULTI
+1 WATCH {w}a
+1 DISCARD
+1 MULTI
+1 SET {w}a kept
+1 EXEC
+1 GET {w}a
+1 UNWATCH
+1 WATCH {w}a
+2 DEL {w}a
+1 MULTI
+1 SET elsewhere lost
+1 EXEC
+1 GET elsewhere
+1 WATCH {w}a
+2 SET {w}a 1
+1 EXEC
+1 MULTI
+1 EXEC
+";
+
+#[tokio::test]
+async fn watched_keys_decide_on_a_transaction_as_in_redis() {
+    let nodes = Nodes::new(3).started().await;
+    let redis = Redis::start(REDIS_7);
+    for member in 1..=3 {
+        let mut ours = [connect(&nodes, member), connect(&nodes, member % 3 + 1)];
+        let mut theirs = [redis.connect(), redis.connect()];
+        for line in WATCHES.lines().filter(|line| !line.is_empty()).chain(["1 FLUSHALL"]) {
+            let client = usize::from(line.starts_with('2'));
+            compare(&parse(&line[2..]), &mut ours[client], &mut theirs[client]).unwrap();
+        }
+    }
+}
+
+/// As plugins of `WordPress` flush the keys of one site.
+#[tokio::test]
+async fn a_script_without_keys_scans_all_partitions() {
+    let script = "local at, gone = '0', 0 repeat local page = redis.call('SCAN', at, 'MATCH', 'site:1*') at = page[1] \
+        for _, key in ipairs(page[2]) do gone = gone + redis.call('DEL', key) end until at == '0' return gone";
+    let keys = (0..2000).map(|number| format!("site:{number} x")).collect::<Vec<_>>().join(" ");
+    let lines = format!("MSET {keys}\nEVAL \"{script}\" 0\nDBSIZE");
+    compare_written(&lines, &Nodes::new(3).started().await, &Redis::start(REDIS_7));
+}

@@ -1,0 +1,10 @@
+//! Tests of the operator's logic and of the files that it generates. None needs a Kubernetes.
+
+#![allow(missing_docs, unreachable_pub, clippy::expect_used, clippy::needless_for_each, clippy::unwrap_used)]
+
+mod generated;
+mod plan;
+mod pod_templates;
+mod refused;
+mod simulation;
+mod world;

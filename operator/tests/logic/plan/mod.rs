@@ -1,0 +1,34 @@
+//! The planner's decisions as stories: what a user does, and what the operator then does step by step.
+
+mod children;
+mod lost_nodes;
+mod observation;
+mod replicas;
+mod rolling_restart;
+mod scale_down;
+mod status;
+mod volumes;
+mod zones;
+
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use mizuya_operator::{crd::CacheClusterStatus, logic::plan::progress::Progress};
+
+use crate::world;
+
+fn reason(progress: &Progress) -> &str {
+    match progress {
+        Progress::Complete => "Complete",
+        Progress::InProgress { reason, .. } | Progress::Blocked { reason, .. } => reason,
+    }
+}
+
+fn message(progress: &Progress) -> &str {
+    match progress {
+        Progress::Complete => "",
+        Progress::InProgress { message, .. } | Progress::Blocked { message, .. } => message,
+    }
+}
+
+fn condition(status: &CacheClusterStatus, kind: &str) -> Condition {
+    status.conditions.iter().find(|condition| condition.type_ == kind).expect(kind).clone()
+}

@@ -1,0 +1,63 @@
+//! A new operator restarts no pod (rule O27, stable templates). A pod is restarted when its template changes, so `pod_templates/` records what
+//! each version of the template is for the samples.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    env, fs,
+    path::{Path, PathBuf},
+};
+
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use mizuya_operator::{
+    crd::CacheCluster,
+    logic::{
+        children::{DesiredState, pod_template::NEWEST_VERSION},
+        names::{Child, Identity},
+        operator_facts::OperatorFacts,
+    },
+};
+use serde_json::Value;
+
+/// Set to record the newest version.
+const RECORD: &str = "RECORD_POD_TEMPLATES";
+
+fn template(sample: &Path, template_version: u32) -> Value {
+    let cluster: CacheCluster = serde_yaml_ng::from_str(&fs::read_to_string(sample).unwrap()).unwrap();
+    let operator =
+        OperatorFacts { node_image: "node:1".to_owned(), namespace: "mizuya-system".to_owned(), reads_nodes: true };
+    let desired = DesiredState {
+        cluster: &cluster,
+        id: Identity::of(&cluster),
+        replicas: cluster.spec.replicas,
+        peers: cluster.spec.replicas.unsigned_abs(),
+        image: operator.node_image.clone(),
+        template_version,
+        max_unavailable: Some(1),
+        volume_size: Quantity("1Gi".to_owned()),
+        users: &BTreeSet::new(),
+        operator: &operator,
+    };
+    desired.render(Child::StatefulSet).unwrap().unwrap()["spec"]["template"].take()
+}
+
+#[test]
+fn no_version_of_the_pod_template_ever_changes() {
+    let tests = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/logic");
+    let samples = || fs::read_dir(tests.join("../../../manifests/samples")).unwrap().map(|entry| entry.unwrap().path());
+    for version in 1..=NEWEST_VERSION {
+        let name = |sample: &Path| sample.file_stem().unwrap().to_string_lossy().into_owned();
+        let templates: BTreeMap<String, Value> =
+            samples().map(|sample| (name(&sample), template(&sample, version))).collect();
+        let rendered = serde_yaml_ng::to_string(&templates).unwrap();
+        let recorded = tests.join(format!("pod_templates/{version}.yaml"));
+        if version == NEWEST_VERSION && env::var_os(RECORD).is_some() {
+            fs::write(&recorded, &rendered).unwrap();
+        }
+        assert!(
+            rendered == fs::read_to_string(&recorded).unwrap_or_default(),
+            "version {version} of the pod template has changed, so an update of the operator would restart every pod. If \
+             this version was released, the change needs the next number (`NEWEST_VERSION`). Otherwise record it: run this \
+             test with {RECORD}=1"
+        );
+    }
+}

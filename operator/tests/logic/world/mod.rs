@@ -1,0 +1,369 @@
+//! A simulated environment for the planner: one CacheCluster, a Kubernetes that reacts one step later, cache nodes that
+//! hold copies of partitions, and users who scale, restart and drain. It checks that the operator never removes a pod
+//! with data.
+//!
+//! One `tick` is about a second. Random choices come from a seed, so that a failing run can be repeated.
+
+pub mod kubernetes;
+pub mod nodes;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use k8s_openapi::{
+    apimachinery::pkg::apis::meta::v1::{FieldsV1, ManagedFieldsEntry},
+    jiff::Timestamp,
+};
+use kubernetes::{Kubernetes, Phase};
+use mizuya_operator::{
+    crd::{CacheCluster, CacheClusterSpec},
+    logic::{
+        names::{Child, Identity},
+        observed::{
+            Credentials, Diagnosis, KubernetesState, NodeReplies, Observed,
+            diagnosis::{Subject, Warning},
+            ended_runs,
+            nodes::NodeReply,
+        },
+        operator_facts::OperatorFacts,
+        plan::{
+            Plan, plan,
+            progress::Progress,
+            step::{KubernetesWrite, NodeCall, Step},
+        },
+        report::{Outcome, report},
+        volumes::Claim,
+    },
+};
+use nodes::Nodes;
+use serde_json::{Value, json};
+
+pub const NAME: &str = "quickstart";
+pub const NAMESPACE: &str = "default";
+pub const START: i64 = 1_800_000_000;
+
+/// A small random number generator with a seed.
+#[derive(Clone, Debug)]
+pub struct Dice(u64);
+
+impl Dice {
+    pub fn new(seed: u64) -> Self {
+        Self(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1)
+    }
+
+    pub fn roll(&mut self, below: u64) -> u64 {
+        self.0 ^= self.0 << 13;
+        self.0 ^= self.0 >> 7;
+        self.0 ^= self.0 << 17;
+        (self.0 >> 11) % below.max(1)
+    }
+}
+
+/// The world.
+#[derive(Clone, Debug)]
+pub struct World {
+    pub cluster: CacheCluster,
+    pub kubernetes: Kubernetes,
+    pub nodes: Nodes,
+    pub now: i64,
+    pub operator: OperatorFacts,
+    /// Every step that was carried out, as text such as `cordon 2`.
+    pub story: Vec<String>,
+    /// Members that do not answer the operator, until this time.
+    pub silent: BTreeMap<u32, i64>,
+    pub writes: usize,
+    /// Zones by Kubernetes node, as far as the operator may read them.
+    pub zones: BTreeMap<String, String>,
+    /// What the user's Secrets mean.
+    pub credentials: Credentials,
+    pub volume_claims: Vec<Claim>,
+    /// Events that say why a pod was not created.
+    pub warnings: BTreeMap<Subject, Warning>,
+}
+
+impl World {
+    pub fn new(spec: CacheClusterSpec) -> Self {
+        let mut cluster = CacheCluster::new(NAME, spec);
+        cluster.metadata.namespace = Some(NAMESPACE.into());
+        cluster.metadata.uid = Some("cluster-uid".into());
+        cluster.metadata.generation = Some(1);
+        let mut world = Self {
+            cluster,
+            kubernetes: Kubernetes::default(),
+            nodes: Nodes::default(),
+            now: START,
+            operator: OperatorFacts {
+                node_image: "node:1".into(),
+                namespace: "mizuya-system".into(),
+                reads_nodes: false,
+            },
+            story: Vec::new(),
+            silent: BTreeMap::new(),
+            writes: 0,
+            zones: BTreeMap::new(),
+            credentials: Credentials::default(),
+            volume_claims: Vec::new(),
+            warnings: BTreeMap::new(),
+        };
+        world.somebody_applies(&json!({ "f:spec": { "f:replicas": {} } }));
+        world
+    }
+
+    /// A cluster of this size that is ready and at rest.
+    pub fn settled(replicas: i32) -> Self {
+        let mut world = Self::new(CacheClusterSpec { replicas, ..CacheClusterSpec::default() });
+        world.run_until_rest(120);
+        world.story.clear();
+        world
+    }
+
+    /// Server-side apply by a user who then owns these fields and no others.
+    pub fn somebody_applies(&mut self, fields: &Value) {
+        self.cluster.metadata.managed_fields = Some(vec![ManagedFieldsEntry {
+            manager: Some("agent".into()),
+            operation: Some("Apply".into()),
+            fields_v1: Some(FieldsV1(fields.clone())),
+            ..ManagedFieldsEntry::default()
+        }]);
+    }
+
+    /// `kubectl delete --cascade=orphan`, and a new CacheCluster of the same name.
+    pub fn replace_without_children(&mut self, spec: CacheClusterSpec) {
+        let former = std::mem::replace(&mut self.cluster, CacheCluster::new(NAME, spec));
+        self.cluster.metadata = former.metadata;
+        self.cluster.metadata.uid = Some("another-uid".into());
+        self.cluster.metadata.generation = Some(1);
+        let labels = json!(Identity::of(&self.cluster).labels());
+        for child in self.kubernetes.children.values_mut() {
+            child["metadata"]["labels"] = labels.clone();
+            child["metadata"].as_object_mut().unwrap().remove("ownerReferences");
+        }
+        self.kubernetes.stored.clear();
+    }
+
+    /// A user edits the spec.
+    pub fn edit(&mut self, change: impl FnOnce(&mut CacheClusterSpec)) {
+        change(&mut self.cluster.spec);
+        self.cluster.metadata.generation = self.cluster.metadata.generation.map(|g| g + 1);
+    }
+
+    /// Observes as `io::observe` does, but from this world.
+    pub fn observe(&self) -> Observed {
+        let random = (self.now % 7) as u32;
+        let id = Identity::of(&self.cluster);
+        let kubernetes = KubernetesState {
+            cluster: self.cluster.clone(),
+            children: self.kubernetes.children.clone(),
+            stored: self.kubernetes.stored.clone(),
+            stateful_set: self.kubernetes.stateful_set().filter(|set| id.controls(&set.metadata)),
+            disruption_budget: self.kubernetes.budget().filter(|budget| id.controls(&budget.metadata)),
+            pods: self.kubernetes.pod_states(&self.nodes),
+            zones: self.zones.clone(),
+            volume_claims: self.volume_claims.clone(),
+        };
+        let first = self.ask(kubernetes.nodes_to_ask(random));
+        let mut nodes = NodeReplies::new(Identity::of(&self.cluster), first);
+        nodes.extend(self.ask(kubernetes.more_nodes_to_ask(&nodes, &self.credentials)));
+        let now = Timestamp::from_second(self.now).unwrap();
+        let mut ended = ended_runs::silent_runs(&nodes);
+        ended.retain(|run| ended_runs::runs_nothing(kubernetes.pods.get(&run.member)));
+        let diagnosis = Diagnosis {
+            lost_nodes: self.kubernetes.lost_nodes(),
+            warnings: self.warnings.clone(),
+            ..Diagnosis::default()
+        };
+        Observed {
+            kubernetes,
+            nodes,
+            ended,
+            diagnosis,
+            credentials: self.credentials.clone(),
+            operator: self.operator.clone(),
+            now,
+            random,
+        }
+    }
+
+    fn ask(&self, ordinals: BTreeSet<u32>) -> BTreeMap<u32, NodeReply> {
+        let is_silent = |ordinal: u32| {
+            let is_lost = self.kubernetes.pods.get(&ordinal).is_some_and(|pod| pod.lost.is_some());
+            is_lost || self.silent.get(&ordinal).is_some_and(|until| *until > self.now)
+        };
+        let reply = |ordinal: u32| {
+            if is_silent(ordinal) {
+                return (ordinal, Err("timed out".to_owned()));
+            }
+            (ordinal, Ok(self.nodes.reply(ordinal, &self.cluster, self.kubernetes.is_ready(ordinal, &self.nodes))))
+        };
+        ordinals.into_iter().map(reply).collect()
+    }
+
+    /// What the operator would do now.
+    pub fn decide(&self) -> (Observed, Plan) {
+        let observed = self.observe();
+        let decided = plan(&observed);
+        (observed, decided)
+    }
+
+    /// One reconcile; `at_most` steps are carried out before the operator dies.
+    pub fn reconcile(&mut self, at_most: usize) -> Plan {
+        let (observed, decided) = self.decide();
+        self.apply(&observed, &decided, at_most);
+        decided
+    }
+
+    pub fn apply(&mut self, observed: &Observed, decided: &Plan, at_most: usize) {
+        let mut done = Vec::new();
+        for step in decided.steps.iter().take(at_most) {
+            if !self.step(step) {
+                return; // a conflict: the next reconcile observes again
+            }
+            self.writes += 1;
+            done.push(step.clone());
+        }
+        if at_most < decided.steps.len() {
+            return;
+        }
+        let report = report(observed, decided, &Outcome { done, failure: None });
+        if self.cluster.status.as_ref() != Some(&report.status) {
+            self.writes += 1;
+            self.cluster.status = Some(report.status);
+        }
+    }
+
+    /// Carries out one step as the API server and the nodes would. False: a conflict.
+    fn step(&mut self, step: &Step) -> bool {
+        let text = match step {
+            Step::Kubernetes(write) => self.write(write),
+            Step::Node(call) => Some(self.call(call)),
+        };
+        let is_done = text.is_some();
+        self.story.extend(text);
+        is_done
+    }
+
+    /// None: a conflict.
+    fn write(&mut self, write: &KubernetesWrite) -> Option<String> {
+        let text = match write {
+            KubernetesWrite::CreateSecrets { missing } => {
+                missing.iter().for_each(|child| self.kubernetes.create_secret(*child));
+                format!("create {} Secrets", missing.len())
+            }
+            KubernetesWrite::ApplyChild { child, manifest, .. } => {
+                self.kubernetes.apply(*child, manifest).then_some(())?;
+                let budget = manifest.pointer("/spec/maxUnavailable").filter(|_| *child == Child::DisruptionBudget);
+                match budget {
+                    Some(budget) => format!("budget {budget}"),
+                    None => format!("apply {child:?}"),
+                }
+            }
+            KubernetesWrite::AdoptChild { child, .. } => {
+                let owner = json!([Identity::of(&self.cluster).owner()]);
+                self.kubernetes.children.get_mut(child).unwrap()["metadata"]["ownerReferences"] = owner;
+                format!("adopt {child:?}")
+            }
+            KubernetesWrite::DeleteChild { child, .. } => {
+                self.kubernetes.children.remove(child);
+                format!("delete {child:?}")
+            }
+            KubernetesWrite::LowerReplicas { to, manifest } => {
+                let only_copies = self.nodes.only_copies_of(*to);
+                assert!(only_copies.is_empty(), "pod {to} is removed and has the only copy of {only_copies:?}");
+                self.kubernetes.apply(Child::StatefulSet, manifest).then_some(())?;
+                format!("lower to {to}")
+            }
+            KubernetesWrite::EvictPod { pod, uid, resource_version } => self.evict(pod, uid, resource_version)?,
+            KubernetesWrite::RemoveHandedOverLabel { pod, .. } => format!("return {pod} to the budget"),
+            KubernetesWrite::RefreshFiles { pod, value, .. } => self.kubernetes.refresh(pod, value),
+            KubernetesWrite::AnnotateZone { pod, zone, .. } => self.kubernetes.annotate_zone(pod, zone),
+        };
+        Some(text)
+    }
+
+    fn evict(&mut self, pod: &str, uid: &str, resource_version: &str) -> Option<String> {
+        let ordinal = Kubernetes::ordinal(pod);
+        let found = self.kubernetes.pods.get(&ordinal)?;
+        if found.uid != uid || found.version().to_string() != resource_version {
+            return None;
+        }
+        let is_alone = self.kubernetes.pods.len() == 1;
+        if found.phase == Phase::Running && !is_alone {
+            if self.nodes.is_serving(ordinal) {
+                assert_eq!(self.nodes.primaries(ordinal), 0, "{pod} is evicted and still has primaries");
+            }
+            self.kubernetes.assert_nobody_else_is_down(ordinal, &self.nodes);
+        }
+        self.kubernetes.terminate(ordinal);
+        Some(format!("evict {ordinal}"))
+    }
+
+    fn call(&mut self, call: &NodeCall) -> String {
+        match call {
+            NodeCall::Cordon { member } => self.nodes.cordon(*member),
+            NodeCall::Uncordon { member } => self.nodes.uncordon(*member),
+            NodeCall::Drain { member, intent } => self.nodes.drain(*member, *intent),
+            NodeCall::Forget { member } => {
+                let pod = self.kubernetes.pods.get(member);
+                self.nodes.forget(*member, pod.is_some_and(|pod| pod.lost.is_none()))
+            }
+            NodeCall::ApplySettings(settings) => self.nodes.apply_settings(*settings),
+            NodeCall::ReportEnded(run) => self.nodes.report_ended(*run),
+        }
+    }
+
+    /// The world moves on by a second.
+    pub fn tick(&mut self) {
+        self.now += 1;
+        self.kubernetes.tick(self.now, &mut self.nodes);
+        self.nodes.tick(&self.cluster, self.kubernetes.replicas());
+    }
+
+    pub fn run(&mut self, ticks: usize) {
+        for _ in 0..ticks {
+            self.reconcile(usize::MAX);
+            self.tick();
+        }
+    }
+
+    /// Until the operator has carried out this step.
+    pub fn run_until(&mut self, step: &str) {
+        while !self.story.iter().any(|done| done == step) {
+            self.run(1);
+        }
+    }
+
+    /// Until the operator is at rest for ten seconds.
+    pub fn run_until_rest(&mut self, most: usize) {
+        let mut quiet = 0;
+        for _ in 0..most {
+            let before = self.writes;
+            let decided = self.reconcile(usize::MAX);
+            self.tick();
+            quiet = if self.writes == before && decided.progress == Progress::Complete { quiet + 1 } else { 0 };
+            if quiet >= 10 {
+                return;
+            }
+        }
+        let (_, decided) = self.decide();
+        panic!(
+            "no rest after {most} s: {:?} {:?}, {} nodes are desired\n{}\n{:?}\n{:?}",
+            decided.progress,
+            decided.steps,
+            decided.replicas,
+            self.story.join("\n"),
+            self.nodes,
+            self.kubernetes.pods
+        );
+    }
+
+    /// What must hold of a cluster at rest.
+    pub fn assert_healthy(&self) {
+        let replicas = self.observe().kubernetes.desired_replicas();
+        let (_, decided) = self.decide();
+        assert_eq!(decided.steps, [], "the plan of a cluster at rest is empty");
+        assert_eq!(self.kubernetes.replicas(), replicas);
+        assert_eq!(self.kubernetes.pods.len() as u32, replicas);
+        assert!(self.nodes.all_active(replicas), "{:#?}", self.nodes);
+        let budget = self.observe().kubernetes.current_max_unavailable();
+        assert_eq!(budget, (replicas > 1).then_some(1));
+    }
+}
