@@ -14,7 +14,7 @@ use std::{
 
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
-/// For each target; together they take a minute.
+/// For each target; together they take about a minute.
 const LASTS: Duration = Duration::from_secs(10);
 /// Also in threads of a node.
 static PANICS: AtomicUsize = AtomicUsize::new(0);

@@ -41,6 +41,8 @@ const LOGS_SHARE: u64 = 16;
 const MIN_LOGS_BYTES: usize = 4 << 20;
 /// What each of them may take when that is used up.
 const MIN_LOG_BYTES: usize = 64 << 10;
+/// Fewer bytes don't count as growth: the next write evicts about as much beyond its own needs.
+const MIN_GROWTH: usize = 16 << 10;
 /// After this many entries, a tick counts no further partitions for new quotas, and looks for no further victims.
 pub(crate) const TICK_LOOKS_AT: usize = 20_000;
 
@@ -61,6 +63,8 @@ pub(crate) struct Partitions {
     discarded: Mutex<Vec<Discarded>>,
     /// Bytes that the logs of all partitions took at the last tick.
     log_bytes: AtomicUsize,
+    /// Bytes that costly commands have stored since memory was last within its limits (rule M4, growth).
+    growth: AtomicUsize,
 }
 
 struct EvictionState {
@@ -109,6 +113,7 @@ impl Partitions {
             expiry: ExpiryState::default(),
             discarded: Mutex::default(),
             log_bytes: AtomicUsize::new(0),
+            growth: AtomicUsize::new(0),
         }
     }
 
@@ -182,8 +187,28 @@ impl Partitions {
         self.account.excess() > self.account.budget() / 64
     }
 
+    /// To be called in each tick, with the bytes of all logs.
     pub(crate) fn set_log_bytes(&self, bytes: usize) {
         self.log_bytes.store(bytes, Ordering::Relaxed);
+        if bytes <= self.max_log_bytes() && !self.far_over_budget() {
+            self.growth.store(0, Ordering::Relaxed);
+        }
+    }
+
+    /// A command has stored this many bytes, for which nothing was evicted in advance.
+    pub(crate) fn count_growth(&self, bytes: usize) {
+        if bytes > MIN_GROWTH {
+            self.growth.fetch_add(bytes, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether costly writes must wait until eviction and replication have caught up (rule M4, growth).
+    pub(crate) fn is_growing_too_fast(&self) -> bool {
+        self.growth.load(Ordering::Relaxed) > self.max_value / 2 && !mutant!("large_values_are_written_without_waiting")
+    }
+
+    fn max_log_bytes(&self) -> usize {
+        usize::try_from(self.max_bytes / LOGS_SHARE).unwrap_or(usize::MAX).max(MIN_LOGS_BYTES)
     }
 
     pub(crate) fn log_bytes(&self) -> usize {
@@ -192,7 +217,7 @@ impl Partitions {
 
     /// Bytes that the log of one partition may take now. If all together take much, each gets only a little.
     pub(crate) fn log_limit(&self) -> usize {
-        let most = usize::try_from(self.max_bytes / LOGS_SHARE).unwrap_or(usize::MAX).max(MIN_LOGS_BYTES);
+        let most = self.max_log_bytes();
         if self.log_bytes() > most { MIN_LOG_BYTES } else { MAX_LOG_BYTES.min(most / 2) }
     }
 

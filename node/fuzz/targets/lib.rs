@@ -11,6 +11,7 @@ use std::{
         LazyLock,
         atomic::{AtomicU32, Ordering},
     },
+    time::Duration,
 };
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -50,11 +51,12 @@ use tokio::{net::TcpListener, runtime::Runtime};
 type Target = fn(&[u8]);
 
 /// Their names are those of the folders with kept inputs.
-pub const TARGETS: [(&str, Target); 6] = [
+pub const TARGETS: [(&str, Target); 7] = [
     ("commands", commands),
     ("connections", connections),
     ("datagrams", datagrams),
     ("frames", frames),
+    ("scripts", scripts),
     ("settings", settings),
     ("snapshots", snapshots),
 ];
@@ -207,6 +209,19 @@ pub fn frames(data: &[u8]) {
         if let Ok(Some(message)) = convert::from_wire(message, NOW.now) {
             convert::to_wire(message, NOW.now);
         }
+    }
+}
+
+/// A Lua script, and after a zero byte its argument. Its commands are answered with their own arguments.
+pub fn scripts(data: &[u8]) {
+    let mut parts = data.splitn(2, |byte| *byte == 0);
+    let text = parts.next().unwrap_or_default();
+    let args: Vec<&[u8]> = parts.collect();
+    let limits = mizuya_script::Limits::new(Duration::from_millis(20), mizuya_script::Timer::Cpu, 0);
+    let call = mizuya_script::Call { text, keys: &[b"key"], args: &args, limits, random: 7 };
+    let echo = |args: &Args<'_>| Ok(Reply::Array(commands::copy_args(args).into_iter().map(Reply::Bulk).collect()));
+    if let Ok(reply) = mizuya_script::run(call, echo).result {
+        reply.encode(Protocol::Resp2, &mut BytesMut::new());
     }
 }
 

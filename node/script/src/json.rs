@@ -45,7 +45,7 @@ pub(crate) fn library(lua: &Lua, watch: &Rc<Watch>) -> mlua::Result<Table> {
         "decode",
         lua.create_function(move |lua, text: mlua::LuaString| {
             let text = text.as_bytes();
-            let mut parser = Parser { lua, text: &text, at: 0, depth: chosen.decode_depth.get() };
+            let mut parser = Parser { lua, text: &text, at: 0, depth: chosen.decode_depth.get(), watch: &chosen.watch };
             parser.document()
         })?,
     )?;
@@ -184,6 +184,7 @@ struct Parser<'a> {
     text: &'a [u8],
     at: usize,
     depth: usize,
+    watch: &'a Watch,
 }
 
 impl Parser<'_> {
@@ -216,6 +217,7 @@ impl Parser<'_> {
     }
 
     fn value(&mut self) -> mlua::Result<Value> {
+        self.watch.count_value()?;
         self.skip_space();
         let rest = &self.text[self.at..];
         for (word, value) in

@@ -25,9 +25,10 @@ mod values;
 use std::{
     cell::{Cell, RefCell},
     rc::Rc,
+    time::Duration,
 };
 
-use hashbrown::{HashMap, hash_map::EntryRef};
+use hashbrown::HashMap;
 use mizuya_store::{
     commands::Args,
     resp::{Protocol, Reply},
@@ -43,6 +44,12 @@ use self::{limits::Watch, values::Conversion};
 const MAX_KEPT_BYTES: usize = 4 << 20;
 /// The same for the number of scripts, each of which takes a place on a stack of Lua.
 const MAX_COMPILED: usize = 500;
+/// An interpreter is also replaced after a script that took longer: the script may have filled Lua's string table with collisions.
+const MAX_KEPT_AFTER: Duration = Duration::from_millis(10);
+/// Bytes that an item of a command's reply takes at least while it is converted, in addition to its text.
+const ITEM_BYTES: usize = 24;
+/// Limits for compiling a script without running it.
+const COMPILE_LIMITS: Limits = Limits { time: Duration::from_millis(100), timer: Timer::Cpu, memory: MAX_KEPT_BYTES };
 const PRELUDE: &str = include_str!("prelude.lua");
 
 /// The name by which `EVALSHA` calls a script.
@@ -79,22 +86,37 @@ thread_local! {
 
 /// Runs a script. `execute` carries out its commands. The script can catch an error that is a reply, but an `Err` stops it.
 pub fn run(call: Call<'_>, mut execute: impl FnMut(&Args<'_>) -> Result<Reply, Reply>) -> Ran {
+    with_interpreter(call.limits, |interpreter| interpreter.run(call, &mut execute))
+}
+
+/// Compiles a script without running it.
+///
+/// # Errors
+/// The reply for the client, if the script has a syntax error or takes too long to compile.
+pub fn check(text: &[u8]) -> Result<(), Reply> {
+    let compile = |interpreter: &mut Interpreter| Ok(interpreter.compile(text)?.err().unwrap_or(Reply::OK));
+    with_interpreter(COMPILE_LIMITS, compile).result.and_then(Reply::into_result).map(drop)
+}
+
+fn with_interpreter(limits: Limits, run: impl FnOnce(&mut Interpreter) -> mlua::Result<Reply>) -> Ran {
     let mut interpreter = match INTERPRETER.take().map_or_else(|| Interpreter::new().map(Box::new), Ok) {
         Ok(interpreter) => interpreter,
         Err(error) => return Ran { result: Err(Reply::error(format!("ERR no memory for scripts: {error}"))), work: 0 },
     };
-    let result = interpreter.run(call, &mut execute);
-    let work = interpreter.watch.elapsed().as_nanos() as usize;
+    interpreter.watch.begin(limits);
+    let result = run(&mut interpreter);
+    let elapsed = interpreter.watch.elapsed();
     let result = match interpreter.watch.end() {
         Some(reason) => Err(reason),
         None => result.map_err(|error| Reply::error(format!("ERR {}", first_line(&error.to_string())))),
     };
     if interpreter.lua.used_memory() + interpreter.compiled_bytes <= MAX_KEPT_BYTES
         && interpreter.compiled.len() < MAX_COMPILED
+        && elapsed < MAX_KEPT_AFTER
     {
         INTERPRETER.set(Some(interpreter));
     }
-    Ran { result, work }
+    Ran { result, work: elapsed.as_nanos() as usize }
 }
 
 struct Interpreter {
@@ -102,7 +124,7 @@ struct Interpreter {
     /// By their texts.
     compiled: HashMap<Vec<u8>, Function>,
     compiled_bytes: usize,
-    /// The function of the prelude that wraps a compiled script.
+    /// The prelude's function that compiles a script.
     prepare: Function,
     watch: Rc<Watch>,
     protocol: Rc<Cell<Protocol>>,
@@ -120,7 +142,11 @@ impl Interpreter {
         host.set("cmsgpack", msgpack::library(&lua, &watch)?)?;
         host.set("struct", layout::library(&lua, &watch)?)?;
         host.set("bit", bits::library(&lua)?)?;
-        host.set("sha1hex", lua.create_function(|_, text: mlua::LuaString| Ok(sha(&text.as_bytes())))?)?;
+        let timed = watch.clone();
+        let sha1hex = move |_: &Lua, text: mlua::LuaString| timed.check().map(|()| sha(&text.as_bytes()));
+        host.set("sha1hex", lua.create_function(sha1hex)?)?;
+        let timed = watch.clone();
+        host.set("check_time", lua.create_function(move |_, ()| timed.check())?)?;
         host.set("patterns", patterns::library(&lua, &watch)?)?;
         let over = watch.clone();
         host.set("is_over", lua.create_function(move |_, ()| Ok(over.is_over()))?)?;
@@ -143,19 +169,11 @@ impl Interpreter {
         let keys = self.list(call.keys)?;
         let args = self.list(call.args)?;
         self.protocol.set(Protocol::Resp2);
-        self.watch.begin(&self.lua, call.limits);
-        let script = match self.compiled.entry_ref(call.text) {
-            EntryRef::Occupied(known) => known.into_mut(),
-            EntryRef::Vacant(place) => {
-                let function = match self.watch.in_script(&self.lua, || compile(&self.lua, call.text)) {
-                    Ok(function) => function,
-                    Err(error) => return Ok(error),
-                };
-                self.compiled_bytes += call.text.len();
-                place.insert(self.prepare.call((function, sha(call.text)))?)
-            }
+        let script = match self.compile(call.text)? {
+            Ok(script) => script,
+            Err(error) => return Ok(error),
         };
-        let conversion = Conversion { protocol: self.protocol.clone() };
+        let conversion = Conversion { protocol: &self.protocol, watch: &self.watch };
         self.lua.scope(|scope| {
             let execute = scope.create_function_mut(|lua, args: MultiValue| {
                 self.watch.check()?;
@@ -167,7 +185,7 @@ impl Interpreter {
                 // A few long arguments can be named thousands of times.
                 self.watch.check_output(args.iter().map(|arg| arg.len()).sum::<usize>() / 2)?;
                 let reply = self.watch.in_command(|| execute(&args)).map_err(|reason| self.watch.stop(reason))?;
-                self.watch.check_output(reply.size_hint())?;
+                self.watch.check_output(reply.size_hint() + reply.item_count() * ITEM_BYTES)?;
                 self.watch.in_host(lua, || conversion.to_lua(lua, &reply))
             })?;
             let result: Value =
@@ -176,14 +194,33 @@ impl Interpreter {
         })
     }
 
-    fn list(&self, items: &Args<'_>) -> mlua::Result<Table> {
-        self.lua.create_sequence_from(items.iter().map(mlua::LuaString::wrap))
+    /// Returns the script ready to run, or the reply for its syntax error. From here on the memory limit applies.
+    fn compile(&mut self, text: &[u8]) -> mlua::Result<Result<Function, Reply>> {
+        if let Some(known) = self.compiled.get(text) {
+            self.watch.limit_memory(&self.lua);
+            return Ok(Ok(known.clone()));
+        }
+        let source = self.lua.create_string(source(text))?;
+        self.watch.limit_memory(&self.lua);
+        let (script, error): (Option<Function>, Option<mlua::LuaString>) =
+            self.watch.in_script(&self.lua, || self.prepare.call((source, sha(text))))?;
+        let Some(script) = script else {
+            let error = error.map(|error| error.to_string_lossy()).unwrap_or_default();
+            return Ok(Err(Reply::error(format!("ERR Error compiling script (new function): {}", first_line(&error)))));
+        };
+        self.compiled_bytes += text.len();
+        self.compiled.insert(text.to_vec(), script.clone());
+        Ok(Ok(script))
     }
-}
 
-fn compile(lua: &Lua, text: &[u8]) -> Result<Function, Reply> {
-    let chunk = lua.load(source(text)).set_name("=user_script").set_mode(mlua::chunk::ChunkMode::Text);
-    chunk.into_function().map_err(|error| compile_error(&error))
+    fn list(&self, items: &Args<'_>) -> mlua::Result<Table> {
+        let list = self.lua.create_table_with_capacity(items.len(), 0)?;
+        for (at, item) in items.iter().enumerate() {
+            self.watch.count_value()?;
+            list.raw_set(at + 1, mlua::LuaString::wrap(item))?;
+        }
+        Ok(list)
+    }
 }
 
 /// Newer versions of Redis let the first line say how a script is meant. All of it is allowed here.
@@ -193,21 +230,6 @@ fn source(text: &[u8]) -> &[u8] {
     }
     let end = text.iter().position(|byte| *byte == b'\n').unwrap_or(text.len());
     &text[end..]
-}
-
-/// Whether a script can be compiled; otherwise the error for its client.
-pub fn check(text: &[u8]) -> Result<(), Reply> {
-    let lua = Lua::new_with(StdLib::NONE, LuaOptions::new()).map_err(|error| compile_error(&error))?;
-    let _ = lua.set_memory_limit(MAX_KEPT_BYTES);
-    compile(&lua, text).map(drop)
-}
-
-fn compile_error(error: &mlua::Error) -> Reply {
-    let text = match error {
-        mlua::Error::SyntaxError { message, .. } => message.clone(),
-        other => other.to_string(),
-    };
-    Reply::error(format!("ERR Error compiling script (new function): {}", first_line(&text)))
 }
 
 fn first_line(text: &str) -> &str {

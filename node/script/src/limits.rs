@@ -1,4 +1,7 @@
-//! What ends a script that takes too long or too much: a check after every few hundred instructions, and a limit on memory.
+//! What ends a script that takes too long or too much: a time check every few instructions, and a memory limit.
+//!
+//! Lua's hook counts instructions only. Everything else that can take long calls [`Watch::check`] or [`Watch::count_value`] itself: the
+//! compiler, pattern matching, resuming a coroutine, and creating strings, which is slow if they collide in Lua's string table.
 
 use std::{
     cell::{Cell, RefCell},
@@ -10,12 +13,12 @@ use mizuya_store::resp::Reply;
 use mlua::{HookTriggers, Lua, VmState};
 use nix::time::ClockId;
 
-/// Instructions between two checks.
-const CHECK_EVERY: u32 = 250;
+/// Instructions between two checks. Few, because one instruction can take milliseconds: `a < b` compares strings of any length.
+const CHECK_EVERY: u32 = 16;
 /// Up to this time, the wall clock stands for the CPU time, which takes a system call to read.
 const SHORT: Duration = Duration::from_millis(1);
-/// Values that are written between two checks.
-const VALUES_PER_CHECK: u32 = 1000;
+/// Values that our libraries create or encode between two checks.
+const VALUES_PER_CHECK: u32 = 16;
 
 /// Which time counts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -51,9 +54,11 @@ pub(crate) struct Watch {
     /// The thread's CPU time when the script began. None: it hasn't run for [`SHORT`] yet.
     cpu_before: Cell<Option<Duration>>,
     started: Cell<Option<Instant>>,
+    /// The time limit can't be reached before this, so earlier checks need no CPU clock.
+    next_check: Cell<Option<Instant>>,
     /// Why the script has to end, whatever it catches.
     stopped: RefCell<Option<Reply>>,
-    values_written: Cell<u32>,
+    values: Cell<u32>,
 }
 
 impl Watch {
@@ -66,15 +71,18 @@ impl Watch {
 
     /// Fails once the time is over. Whatever can take long asks this now and then.
     pub(crate) fn check(&self) -> mlua::Result<()> {
-        let time = self.limits.get().time;
-        // The CPU time is read once to begin with, and then only when the limit may be passed.
-        let needs_clock = self.cpu_before.get().is_none() || self.wall_time() > time;
-        if self.is_over() || needs_clock && self.elapsed() > time {
-            return Err(self.stop(Reply::error(format!(
-                "ERR the script took longer than {} ms, and was ended",
-                time.as_millis()
-            ))));
+        if self.is_over() {
+            return Err(ended());
         }
+        if self.next_check.get().is_none_or(|next| Instant::now() < next) {
+            return Ok(());
+        }
+        let time = self.limits.get().time;
+        let Some(left) = time.checked_sub(self.elapsed()) else {
+            let error = format!("ERR the script took longer than {} ms, and was ended", time.as_millis());
+            return Err(self.stop(Reply::error(error)));
+        };
+        self.next_check.set(Some(Instant::now() + left));
         Ok(())
     }
 
@@ -85,15 +93,20 @@ impl Watch {
         if bytes > most {
             return Err(self.stop(Reply::error(format!("ERR the result is longer than {} MiB", most >> 20))));
         }
-        let written = self.values_written.get().wrapping_add(1);
-        self.values_written.set(written);
-        if written.is_multiple_of(VALUES_PER_CHECK) { self.check() } else { Ok(()) }
+        self.count_value()
+    }
+
+    /// Checks the time after every few calls. To be called for each value that is created or encoded.
+    pub(crate) fn count_value(&self) -> mlua::Result<()> {
+        let values = self.values.get().wrapping_add(1);
+        self.values.set(values);
+        if values.is_multiple_of(VALUES_PER_CHECK) { self.check() } else { Ok(()) }
     }
 
     /// The error that ends the script. The first reason counts.
     pub(crate) fn stop(&self, reason: Reply) -> mlua::Error {
         self.stopped.borrow_mut().get_or_insert(reason);
-        mlua::Error::runtime("the script was ended")
+        ended()
     }
 
     pub(crate) fn is_over(&self) -> bool {
@@ -115,12 +128,17 @@ impl Watch {
         self.started.get().map_or(Duration::ZERO, |started| started.elapsed())
     }
 
-    pub(crate) fn begin(&self, lua: &Lua, limits: Limits) {
+    pub(crate) fn begin(&self, limits: Limits) {
+        let now = Instant::now();
         self.limits.set(limits);
-        self.started.set(Some(Instant::now()));
+        self.started.set(Some(now));
+        self.next_check.set(Some(now + SHORT));
         self.cpu_before.set(None);
-        // What earlier scripts have left counts until it is collected.
-        self.max_memory.set(lua.used_memory() + limits.memory);
+    }
+
+    /// Sets the memory limit relative to what is in use now: the arguments, and garbage of earlier scripts.
+    pub(crate) fn limit_memory(&self, lua: &Lua) {
+        self.max_memory.set(lua.used_memory() + self.limits.get().memory);
     }
 
     /// Runs code of the script. Only that has a limit on memory: with one, `mlua` guards each of our calls, which takes longer than they do.
@@ -155,8 +173,13 @@ impl Watch {
     /// Returns why the script was stopped, if it was.
     pub(crate) fn end(&self) -> Option<Reply> {
         self.started.set(None);
+        self.next_check.set(None);
         self.stopped.take()
     }
+}
+
+fn ended() -> mlua::Error {
+    mlua::Error::runtime("the script was ended")
 }
 
 /// Of this thread.

@@ -11,7 +11,7 @@ const MAX_DEPTH: usize = 16;
 
 pub(crate) fn library(lua: &Lua, watch: &Rc<Watch>) -> mlua::Result<Table> {
     let cmsgpack = lua.create_table()?;
-    let watch = watch.clone();
+    let timed = watch.clone();
     cmsgpack.set(
         "pack",
         lua.create_function(move |lua, values: Items| {
@@ -20,44 +20,59 @@ pub(crate) fn library(lua: &Lua, watch: &Rc<Watch>) -> mlua::Result<Table> {
             }
             let mut packed = Vec::new();
             for value in values.iter() {
-                pack(value, 0, &mut packed, &watch)?;
+                pack(value, 0, &mut packed, &timed)?;
             }
             lua.create_string(packed)
         })?,
     )?;
+    let timed = watch.clone();
     cmsgpack.set(
         "unpack",
-        lua.create_function(|lua, text: mlua::LuaString| Ok(unpack_some(lua, &text, 0, usize::MAX)?.0))?,
+        lua.create_function(move |lua, text: mlua::LuaString| Ok(unpack_some(lua, &timed, &text, 0, usize::MAX)?.0))?,
     )?;
+    let timed = watch.clone();
     cmsgpack.set(
         "unpack_one",
-        lua.create_function(|lua, (text, offset): (mlua::LuaString, Option<usize>)| {
-            unpack_with_offset(lua, &text, offset.unwrap_or(0), 1)
+        lua.create_function(move |lua, (text, offset): (mlua::LuaString, Option<usize>)| {
+            unpack_with_offset(lua, &timed, &text, offset.unwrap_or(0), 1)
         })?,
     )?;
+    let timed = watch.clone();
     cmsgpack.set(
         "unpack_limit",
-        lua.create_function(|lua, (text, limit, offset): (mlua::LuaString, usize, Option<usize>)| {
-            unpack_with_offset(lua, &text, offset.unwrap_or(0), limit)
+        lua.create_function(move |lua, (text, limit, offset): (mlua::LuaString, usize, Option<usize>)| {
+            unpack_with_offset(lua, &timed, &text, offset.unwrap_or(0), limit)
         })?,
     )?;
     Ok(cmsgpack)
 }
 
 /// The offset to continue at comes first; -1 at the end.
-fn unpack_with_offset(lua: &Lua, text: &mlua::LuaString, from: usize, limit: usize) -> mlua::Result<Items> {
-    let (mut values, next) = unpack_some(lua, text, from, limit)?;
+fn unpack_with_offset(
+    lua: &Lua,
+    watch: &Watch,
+    text: &mlua::LuaString,
+    from: usize,
+    limit: usize,
+) -> mlua::Result<Items> {
+    let (mut values, next) = unpack_some(lua, watch, text, from, limit)?;
     values.insert(0, Value::Number(next.map_or(-1.0, |next| next as f64)));
     Ok(values)
 }
 
-fn unpack_some(lua: &Lua, text: &mlua::LuaString, from: usize, limit: usize) -> mlua::Result<(Items, Option<usize>)> {
+fn unpack_some(
+    lua: &Lua,
+    watch: &Watch,
+    text: &mlua::LuaString,
+    from: usize,
+    limit: usize,
+) -> mlua::Result<(Items, Option<usize>)> {
     let text = text.as_bytes();
     if from > text.len() {
         let error = format!("Start offset {from} greater than input length {}.", text.len());
         return Err(mlua::Error::runtime(error));
     }
-    let mut reader = Reader { lua, rest: &text[from..] };
+    let mut reader = Reader { lua, watch, rest: &text[from..] };
     let mut values = Items::new();
     while !reader.rest.is_empty() && values.len() < limit {
         add_result(&mut values, reader.value(0)?)?;
@@ -144,6 +159,7 @@ fn pack_integer(number: i64, out: &mut Vec<u8>) {
 
 struct Reader<'a> {
     lua: &'a Lua,
+    watch: &'a Watch,
     rest: &'a [u8],
 }
 
@@ -170,6 +186,7 @@ impl Reader<'_> {
     }
 
     fn value(&mut self, depth: usize) -> mlua::Result<Value> {
+        self.watch.count_value()?;
         if depth > 100 {
             return Err(mlua::Error::runtime("Bad data format in input."));
         }

@@ -1,7 +1,7 @@
 //! Lua's patterns, for `string.find` and its relatives. Lua's own functions can take for ever on some, and nothing could end them. Here
 //! every step counts. The rules are those of Lua 5.1, section 5.4.1 of its manual.
 
-use std::{ops::Range, rc::Rc};
+use std::{cell::Cell, ops::Range, rc::Rc};
 
 use memchr::memmem;
 use mlua::{Lua, LuaString, Table, Value};
@@ -94,7 +94,8 @@ struct Matcher<'a> {
     pattern: &'a [u8],
     captures: Vec<Capture>,
     depth: usize,
-    steps: usize,
+    /// Bytes of pattern and text that were compared since the last time check.
+    steps: Cell<usize>,
     watch: &'a Watch,
 }
 
@@ -102,15 +103,15 @@ impl<'a> Matcher<'a> {
     fn new(text: &'a [u8], pattern: &'a [u8], watch: &'a Watch) -> Self {
         // In Lua 5.1 a zero ends the pattern.
         let end = memchr::memchr(0, pattern).unwrap_or(pattern.len());
-        Self { text, pattern: &pattern[..end], captures: Vec::new(), depth: 0, steps: 0, watch }
+        Self { text, pattern: &pattern[..end], captures: Vec::new(), depth: 0, steps: Cell::new(0), watch }
     }
 
-    fn count_steps(&mut self, steps: usize) -> mlua::Result<()> {
-        self.steps += steps;
-        if self.steps < CHECK_EVERY {
+    fn count_steps(&self, steps: usize) -> mlua::Result<()> {
+        self.steps.set(self.steps.get() + steps);
+        if self.steps.get() < CHECK_EVERY {
             return Ok(());
         }
-        self.steps = 0;
+        self.steps.set(0);
         self.watch.check()
     }
 
@@ -203,9 +204,9 @@ impl<'a> Matcher<'a> {
     fn longest(&mut self, at: usize, class: &Range<usize>) -> mlua::Result<Option<usize>> {
         let mut count = 0;
         while self.is_one(at + count, class) {
+            self.count_steps(1)?;
             count += 1;
         }
-        self.count_steps(count)?;
         for count in (0..=count).rev() {
             if let Some(end) = self.matched(at + count, class.end + 1)? {
                 return Ok(Some(end));
@@ -301,6 +302,7 @@ impl<'a> Matcher<'a> {
                     let byte = self.pattern.get(at).ok_or_else(|| failure("malformed pattern (missing ']')"))?;
                     at += if *byte == b'%' && at + 1 < self.pattern.len() { 2 } else { 1 };
                     if self.pattern.get(at) == Some(&b']') {
+                        self.count_steps(at - start)?;
                         return Ok(at + 1);
                     }
                 }
@@ -321,6 +323,8 @@ impl<'a> Matcher<'a> {
 
     /// `[^a-z%d_]`
     fn is_in_set(&self, byte: u8, set: Range<usize>) -> bool {
+        // The caller's next step checks the time.
+        self.steps.set(self.steps.get() + set.len());
         let mut members = &self.pattern[set.start + 1..set.end - 1];
         let is_negated = members.first() == Some(&b'^');
         if is_negated {

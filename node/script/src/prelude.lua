@@ -1,5 +1,5 @@
--- What a script sees besides Lua itself. Called once, with what the host offers and the table of globals. Returns the function that makes a
--- compiled script ready to run.
+-- What a script sees besides Lua itself. Called once, with what the host offers and the table of globals. Returns the function that compiles
+-- a script.
 local host, globals = ...
 local error, pcall, xpcall, type, tostring, tonumber, select, setmetatable, rawget, rawset, pairs =
     error, pcall, xpcall, type, tostring, tonumber, select, setmetatable, rawget, rawset, pairs
@@ -190,8 +190,20 @@ local function unless_over(...)
 end
 local coroutines = {}
 for name, value in pairs(coroutine) do coroutines[name] = value end
-local resume = coroutine.resume
-function coroutines.resume(...) return unless_over(resume(...)) end
+-- A new coroutine counts its instructions from zero, so many short ones would never reach a time check.
+local create, resume, check_time = coroutine.create, coroutine.resume, host.check_time
+function coroutines.resume(...)
+    check_time()
+    return unless_over(resume(...))
+end
+local function results_or_error(ok, ...)
+    if not ok then error((...), 2) end
+    return ...
+end
+function coroutines.wrap(body)
+    local thread = create(body)
+    return function(...) return results_or_error(coroutines.resume(thread, ...)) end
+end
 
 -- These write without asking the tables' protection, and run in one step from a position to the table's length. With a few gaps in the
 -- right places, a small table has a length of a billion.
@@ -203,7 +215,7 @@ local function checked(target)
 end
 local tables = {}
 for name, value in pairs(table) do tables[name] = value end
-local insert, remove, sort, foreachi = table.insert, table.remove, table.sort, table.foreachi
+local insert, remove, sort, foreach, foreachi = table.insert, table.remove, table.sort, table.foreach, table.foreachi
 function tables.insert(target, ...)
     if select("#", ...) == 2 and (tonumber((...)) or 0) % 2 ^ 32 > MAX_LENGTH then
         error("bad argument #2 to 'insert' (position out of bounds)", 2)
@@ -211,8 +223,11 @@ function tables.insert(target, ...)
     return insert(checked(target), ...)
 end
 function tables.remove(target, ...) return remove(checked(target), ...) end
-function tables.foreachi(target, visit) return foreachi(checked(target), visit) end
--- Each comparison is a call of Lua code, where the time is checked.
+-- Each visit and each comparison is a call of Lua code, where the time is checked.
+function tables.foreach(target, visit) return foreach(target, function(key, value) return visit(key, value) end) end
+function tables.foreachi(target, visit)
+    return foreachi(checked(target), function(index, value) return visit(index, value) end)
+end
 local function is_less(a, b) return a < b end
 function tables.sort(target, less)
     return sort(checked(target), less and function(a, b) return less(a, b) end or is_less)
@@ -220,12 +235,23 @@ end
 
 local visible = {
     assert = assert, error = error, ipairs = ipairs, next = next, pairs = pairs, select = select,
-    tonumber = tonumber, tostring = tostring, type = type, unpack = unpack, rawequal = rawequal,
+    tonumber = tonumber, tostring = tostring, type = type, rawequal = rawequal,
     rawget = rawget, _VERSION = _VERSION, getmetatable = getmetatable,
     string = protect(strings), table = protect(tables), math = protect(maths), coroutine = protect(coroutines),
     redis = protect(redis), server = protect(redis), cjson = protect(host.cjson), cmsgpack = protect(host.cmsgpack),
     struct = protect(host.struct), bit = protect(host.bit),
 }
+-- Lua's own function overflows an integer when it counts the results, and then writes beyond its stack (CVE-2025-46817).
+local MAX_RESULTS, MAX_INDEX = 8000, 2 ^ 31 - 1
+local unpack = unpack
+function visible.unpack(list, first, last)
+    local from, to = tonumber(first or 1), tonumber(last or type(list) == "table" and #list or 0)
+    if from and to and not (from > -MAX_INDEX and to < MAX_INDEX and to - from < MAX_RESULTS) then
+        error("too many results to unpack", 2)
+    end
+    if from and to and from >= to + 1 and type(list) == "table" then return end
+    return unpack(list, first, last)
+end
 function visible.pcall(...) return unless_over(pcall(...)) end
 function visible.xpcall(call, handler)
     -- Nothing could end a handler that is called because the time is over.
@@ -239,15 +265,29 @@ function visible.setmetatable(target, metatable)
     if protected[target] then modified() end
     return setmetatable(target, metatable)
 end
+local collectgarbage = collectgarbage
 function visible.collectgarbage(option)
     return option == "count" and collectgarbage("count") or 0
 end
--- Compiles text only: precompiled code could do anything.
-local load_text = loadstring
-function visible.loadstring(text, name)
-    if type(text) == "string" and text:byte(1) == 27 then return nil, "attempt to load a binary chunk" end
-    return load_text(text, name)
+-- The compiler takes quadratic time for some texts, so it reads them in pieces, with a time check before each. Scripts never get `load`
+-- itself, and no garbage is collected meanwhile: a collection within a reader frees what the parser still uses (CVE-2025-49844).
+local PIECE_BYTES = 1024
+local load, byte = load, string.byte
+local function compile(text, name)
+    -- Precompiled code could do anything.
+    if byte(text, 1) == 27 then return nil, "attempt to load a binary chunk" end
+    local read = 0
+    local function next_piece()
+        check_time()
+        read = read + PIECE_BYTES
+        return sub(text, read - PIECE_BYTES + 1, read)
+    end
+    collectgarbage("stop")
+    local compiled, failure = load(next_piece, name)
+    collectgarbage("restart")
+    return unless_over(compiled, failure)
 end
+function visible.loadstring(text, name) return compile(text, name or text) end
 
 local metatable = getmetatable("")
 metatable.__index = visible.string
@@ -275,7 +315,9 @@ local function error_reply(result, sha)
     return { err = "ERR " .. gsub(result, "\n.*", "") .. where .. line .. "." }
 end
 
-return function(script, sha)
+return function(text, sha)
+    local script, failure = compile(text, "=user_script")
+    if not script then return nil, failure end
     return function(host_execute, keys, args, random)
         execute, unused_seed = host_execute, random
         visible.KEYS, visible.ARGV = keys, args

@@ -196,3 +196,45 @@ fn a_first_line_may_say_how_a_script_is_meant() {
     assert_eq!(run("#!lua flags=no-writes\nreturn 1"), Reply::Integer(1));
     assert_eq!(check(b"#!lua\nreturn 1"), Ok(()));
 }
+
+#[test]
+fn hostile_scripts_end_with_an_error() {
+    for script in include_str!("hostile.txt").lines().filter(|line| !line.starts_with('#')) {
+        assert!(run(script).is_error(), "{script}");
+    }
+    assert_eq!(text("return table.concat({unpack({1, 2, 3}, 2)}) .. select('#', unpack({}, 2^40, 1))"), "230");
+    assert_eq!(text("return coroutine.wrap(function(a) coroutine.yield(a .. 'b') end)('a')"), "ab");
+    assert_eq!(text("return type(loadstring('')) .. loadstring('return 7')()"), "function7");
+}
+
+#[test]
+fn compiling_has_a_time_limit() {
+    let slow = format!("a = a{}", " or a".repeat(200_000));
+    assert!(matches!(check(slow.as_bytes()), Err(Reply::Error(text)) if text.contains("took longer")));
+}
+
+/// Lua hashes only every other byte of a string of 32 to 63 bytes, beginning with the last one.
+fn colliding(count: usize) -> Vec<String> {
+    (0..count).map(|number| format!("{number:016}").chars().flat_map(|digit| [digit, 'x']).collect()).collect()
+}
+
+#[test]
+fn strings_that_collide_in_luas_table_count_for_the_time_limit() {
+    let strings = colliding(100_000);
+    let args: Vec<&[u8]> = strings.iter().map(String::as_bytes).collect();
+    let json = format!("[\"{}\"]", strings.join("\",\""));
+    let mut msgpack = [&[0xdd][..], &100_000_u32.to_be_bytes()].concat();
+    msgpack.extend(args.iter().flat_map(|arg| [&[0xd9, 32], *arg].concat()));
+    let cases: [(&str, &Args<'_>); 4] = [
+        ("return #ARGV", &args),
+        ("return #redis.call('all')", &[]),
+        ("return #cjson.decode(ARGV[1])", &[json.as_bytes()]),
+        ("return #cmsgpack.unpack(ARGV[1])", &[&msgpack]),
+    ];
+    for (script, args) in cases {
+        let limits = Limits { memory: 32 << 20, time: Duration::from_millis(100), ..LIMITS };
+        let call = Call { text: script.as_bytes(), keys: &[], args, limits, random: 1 };
+        let ran = super::run(call, |_| Ok(Reply::Array(strings.iter().map(|text| Reply::text(text)).collect())));
+        assert!(matches!(&ran.result, Err(Reply::Error(text)) if text.contains("took longer")), "{script}: {ran:?}");
+    }
+}

@@ -1,6 +1,6 @@
 //! Replies as Lua values, and back, by the rules of Redis.
 
-use std::{cell::Cell, rc::Rc};
+use std::cell::Cell;
 
 use bytes::Bytes;
 use mizuya_store::resp::{Protocol, Reply, decode, double};
@@ -23,12 +23,14 @@ pub(crate) fn add_result(results: &mut Items, value: Value) -> mlua::Result<()> 
 }
 
 /// How replies look to a script: `redis.setresp` chooses.
-pub(crate) struct Conversion {
-    pub(crate) protocol: Rc<Cell<Protocol>>,
+pub(crate) struct Conversion<'a> {
+    pub(crate) protocol: &'a Cell<Protocol>,
+    pub(crate) watch: &'a Watch,
 }
 
-impl Conversion {
+impl Conversion<'_> {
     pub(crate) fn to_lua(&self, lua: &Lua, reply: &Reply) -> mlua::Result<Value> {
+        self.watch.count_value()?;
         let is_new = self.protocol.get() == Protocol::Resp3;
         match reply {
             Reply::Simple(text) => field(lua, "ok", *text),

@@ -9,6 +9,7 @@ mod client_access;
 mod cluster;
 mod connection_balance;
 mod embedded_cache;
+mod hostile_commands;
 mod hot_key_mirrors;
 mod ordinary_clients;
 mod recovery;

@@ -32,6 +32,16 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "stopped_script_keeps_its_changes",
         "scenarios::transactions::a_script_that_needs_another_partition_leaves_no_trace",
     ),
+    // F1: repeated commands
+    mutant(
+        "script_is_repeated_after_its_primary_died",
+        "scenarios::transactions::a_script_is_not_repeated_after_its_primary_has_died",
+    ),
+    // M4: growth
+    mutant(
+        "large_values_are_written_without_waiting",
+        "scenarios::transactions::scripts_that_create_large_values_wait_for_eviction",
+    ),
     // R: refills
     mutant("miss_is_answered_before_a_copy_knows_of_it", "scenarios::refills::a_new_primary_knows_who_renews_a_value"),
     mutant(

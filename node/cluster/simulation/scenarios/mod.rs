@@ -129,7 +129,7 @@ impl Cluster {
         let key = if words[0].eq_ignore_ascii_case(b"exec") {
             let (_, commands) = transaction::watched_in(&words).expect("a transaction");
             commands[2]
-        } else if words[0].eq_ignore_ascii_case(b"eval") {
+        } else if words[0].starts_with(b"EVAL") {
             words[3]
         } else {
             words[1]

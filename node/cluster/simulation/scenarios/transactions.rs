@@ -130,3 +130,36 @@ fn a_script_that_needs_another_partition_leaves_no_trace() {
     cluster.run_for(3000);
     assert_eq!(cluster.ask(replica, "HGET visits home"), Reply::text("2"));
 }
+
+/// The script may be what killed the primary, and would kill the replica next (rule F1, repeated commands).
+#[test]
+fn a_script_is_not_repeated_after_its_primary_has_died() {
+    for (request, is_repeated) in [("EVAL_RO return(1) 1 key", false), ("SSCAN key 0", false), ("GET key", true)] {
+        let mut cluster = Cluster::of_this_release(ClusterSpec::THREE_NODES, 730);
+        let (primary, replica) = hosts_of(&cluster, partition_of(b"key", PARTITIONS).index());
+        cluster.faults.no_automatic_restarts = true;
+        cluster.begin(replica, &words(request));
+        cluster.crash(primary);
+        cluster.wait_until("an answer", |c| !c.answers.is_empty());
+        let is_unknown = matches!(&cluster.answers[0], Reply::Error(text) if text.starts_with("OUTCOMEUNKNOWN"));
+        assert_eq!(is_unknown, !is_repeated, "{request}: {:?}", cluster.answers);
+    }
+}
+
+/// A script evicts nothing while it runs, because that could not be undone (rule M4, growth).
+#[test]
+fn scripts_that_create_large_values_wait_for_eviction() {
+    const MAX_BYTES: u64 = 8 << 20;
+    let mut cluster = Cluster::of_this_release(ClusterSpec { max_bytes: MAX_BYTES, ..ClusterSpec::THREE_NODES }, 740);
+    let (primary, _) = hosts_of(&cluster, partition_of(b"t", PARTITIONS).index());
+    for key in 0..30 {
+        cluster
+            .begin(primary, &words(&format!("EVAL return(redis.call('SETRANGE',KEYS[1],1000000,'x')) 1 {{t}}{key}")));
+    }
+    let bytes = |cluster: &Cluster| cluster.nodes.node(primary).unwrap().bytes();
+    while cluster.answers.len() < 30 {
+        assert!(bytes(&cluster) < MAX_BYTES + (2 << 20), "{} bytes", bytes(&cluster));
+        cluster.run_for(1);
+    }
+    assert!(cluster.answers.iter().all(|reply| *reply == Reply::Integer(1_000_001)), "{:?}", cluster.answers);
+}

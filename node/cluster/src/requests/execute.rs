@@ -11,7 +11,10 @@
 use bytes::Bytes;
 use mizuya_store::{
     clock::Millis,
-    commands::{self, Access, Args, Context, Lookup, Outcome, borrow_args, command_table},
+    commands::{
+        self, Access, Args, Context, Lookup, Outcome, borrow_args,
+        command_table::{self, Cost},
+    },
     entries::{Change, Key, LookupHint},
     partition::Partition,
     resp::{OutputBuffer, Protocol, Reply, ReplyWriter},
@@ -180,6 +183,10 @@ impl Requests {
         if routed.command.access == Access::Write && !cx.shared.partitions.has_room_for(routed.args) {
             cx.shared.partitions.evict_for_write(routed.args, &mut cx.room());
         }
+        let may_grow = routed.command.cost == Cost::Large && routed.command.access == Access::Write;
+        if may_grow && cx.shared.partitions.is_growing_too_fast() {
+            return Execution::RetryUntil(deadline);
+        }
         let mut replica = cx.shared.partitions.lock(routed.partition);
         if !answers(&mut replica, now, cx.shared) {
             return Execution::RetryUntil(match replica.serving_state(now) {
@@ -318,6 +325,9 @@ impl Requests {
         }
         let written = done.changes.iter().map(Change::value_len).sum();
         cx.effects.work += written / 4;
+        if command.cost == Cost::Large {
+            partitions.count_growth(written);
+        }
         let changes = done.changes.len();
         let sequence = partitions.apply_within_budget(replica, done.changes, random);
         self.mirrors.tell_of_change(routed, cx);

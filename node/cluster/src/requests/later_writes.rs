@@ -33,10 +33,12 @@ impl LaterWrites {
         }
     }
 
-    /// Whether a request that was forwarded with this id changes nothing, and would find what it found the first time.
+    /// Whether a request that was forwarded with this id changes nothing, would find what it found the first time, and can't be why its
+    /// primary has died.
     pub(super) fn may_repeat(&self, id: u64, request: &Request) -> bool {
         let is_before = |last: &u64| *last < id;
         (request.access() == Access::Read || mutant!("write_with_unknown_outcome_is_retried"))
+            && (!request.is_costly() || mutant!("script_is_repeated_after_its_primary_died"))
             && id > self.forgotten
             && (self.last.get(&(request.origin.sender(), request.partition)).is_none_or(is_before)
                 || mutant!("read_is_repeated_after_a_later_write"))

@@ -33,7 +33,7 @@ use mizuya_store::{
     clock::Clock,
     commands::{
         self, Access, Args, Database, borrow_args,
-        command_table::{self, Command},
+        command_table::{self, Command, Cost},
     },
     entries::LookupHint,
     partition::Partition,
@@ -99,6 +99,10 @@ struct Request {
 impl Request {
     fn access(&self) -> Access {
         self.command.map_or(Access::Read, |command| command.access)
+    }
+
+    fn is_costly(&self) -> bool {
+        self.command.is_none_or(|command| command.cost == Cost::Large)
     }
 }
 
@@ -332,6 +336,11 @@ impl Requests {
             return Reply::Error("LOADING the node is not a member of a cluster yet; /readyz says why".to_owned());
         };
         if cx.shared.view.has_lease(cx.now()) {
+            if cx.shared.partitions.is_growing_too_fast() {
+                return Reply::error(
+                    "OVERLOADED not executed: large values are written faster than memory is freed; try again later",
+                );
+            }
             let is_behind = !cx.shared.partitions.lock(partition).has_log_room(cx.shared.partitions.log_limit());
             return if is_behind { copies_behind(partition) } else { not_begun(partition) };
         }

@@ -1,5 +1,7 @@
 //! `CLIENT`: names and lists the connections of this node.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use mizuya_store::resp::{Reply, integer};
 
@@ -89,7 +91,7 @@ fn list(options: &[Bytes], context: &CommandContext<'_>) -> Result<Reply, Reply>
             _ => Err(Reply::error(format!("ERR Unknown client type '{}'", String::from_utf8_lossy(kind)))),
         },
         (b"id", [_, ..]) => {
-            let ids: Option<Vec<u64>> =
+            let ids: Option<BTreeSet<u64>> =
                 rest.iter().map(|id| integer::parse(id).and_then(|id| id.try_into().ok())).collect();
             let ids = ids.ok_or_else(|| Reply::error("ERR Invalid client ID"))?;
             all(&|id| ids.contains(&id))

@@ -10,7 +10,7 @@ use mizuya_store::{
     resp::Reply,
 };
 
-use super::{help, subcommand};
+use super::{MAX_PATTERN_BYTES, help, patterns_too_long, subcommand};
 
 const HELP: &[&str] = &[
     "(no subcommand)",
@@ -64,6 +64,7 @@ fn list(options: &[Bytes]) -> Reply {
     }
     match &kind.to_ascii_lowercase()[..] {
         b"module" => names_of(|_| false),
+        b"pattern" if value.len() > MAX_PATTERN_BYTES => patterns_too_long(),
         b"pattern" => names_of(|command| glob::matches(&value.to_ascii_lowercase(), command.name.as_bytes())),
         b"aclcat" => {
             names_of(|command| command.categories("").any(|category| value.eq_ignore_ascii_case(category.as_bytes())))

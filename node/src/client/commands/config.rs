@@ -7,7 +7,7 @@ use mizuya_store::{
 };
 use mizuya_wire::settings::Eviction;
 
-use super::{CommandContext, cluster::redis_mode, help, subcommand};
+use super::{CommandContext, MAX_PATTERN_BYTES, cluster::redis_mode, help, patterns_too_long, subcommand};
 
 const HELP: &[&str] = &["GET <pattern>", "    Return parameters matching the glob-like <pattern> and their values."];
 
@@ -23,6 +23,9 @@ pub(super) fn answer(args: &[Bytes], context: &CommandContext<'_>) -> Reply {
 ///
 /// A pattern that is a whole name is returned in the caller's upper and lower case.
 fn get(patterns: &[Bytes], context: &CommandContext<'_>) -> Reply {
+    if patterns.iter().map(|pattern| 1 + pattern.len()).sum::<usize>() > MAX_PATTERN_BYTES {
+        return patterns_too_long();
+    }
     let wanted = |name: &'static str| {
         let matches = |pattern: &&Bytes| glob::matches(&pattern.to_ascii_lowercase(), name.as_bytes());
         let pattern = patterns.iter().find(matches)?;

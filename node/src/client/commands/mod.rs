@@ -27,6 +27,9 @@ use crate::engine::Engine;
 /// The version of Redis whose commands are answered alike. Clients read it to find out what they may use.
 const REDIS_VERSION: &str = "7.0.15";
 
+/// Bytes of the patterns in one `CONFIG GET` or `COMMAND LIST`. Each is matched against every name.
+const MAX_PATTERN_BYTES: usize = 16 << 10;
+
 /// What such a command may read, and what it may change of its connection.
 pub(super) struct CommandContext<'a> {
     pub(super) engine: &'a Engine,
@@ -108,6 +111,10 @@ fn select(args: &[Bytes], context: &mut CommandContext<'_>) -> Reply {
         }
         Err(error) => error,
     }
+}
+
+fn patterns_too_long() -> Reply {
+    Reply::error(format!("ERR patterns have at most {MAX_PATTERN_BYTES} bytes together"))
 }
 
 /// The name of the subcommand in lower case; empty if there is none.

@@ -30,7 +30,7 @@ pub(super) const WORK_OF_ELEMENT: usize = 32;
 const WORK_OF_EDITED_BYTE: usize = 4;
 
 /// Most elements that one command changes or combines. More would stop the node for so long that the others take it for dead.
-const MAX_ELEMENTS_AT_ONCE: usize = 500_000;
+pub(super) const MAX_ELEMENTS_AT_ONCE: usize = 500_000;
 
 pub(super) fn check_elements_at_once(count: usize) -> Result<(), Reply> {
     if count <= MAX_ELEMENTS_AT_ONCE {

@@ -30,6 +30,17 @@ pub struct Command {
     /// What the second argument may be. Empty if the command has no subcommands.
     pub subcommands: &'static [Subcommand],
     pub(super) request_policy: RequestPolicy,
+    pub cost: Cost,
+}
+
+/// How the time and memory of a command relate to the sizes of its request and reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cost {
+    /// About proportional.
+    Small,
+    /// A short request can take long, or store much more than it contains. So such a read is not repeated after its primary has died
+    /// (rule F1, repeated commands), and such a write waits for memory (rule M4, growth).
+    Large,
 }
 
 impl PartialEq for Command {
@@ -436,6 +447,14 @@ const fn connection(name: &'static str, arity: i8, flags: Flags, category: &'sta
         category,
         subcommands: &[],
         request_policy: RequestPolicy::Connection,
+        cost: Cost::Small,
+    }
+}
+
+impl Command {
+    /// Marks a row as [`Cost::Large`].
+    const fn costly(self) -> Self {
+        Self { cost: Cost::Large, ..self }
     }
 }
 
@@ -477,7 +496,7 @@ const fn combine(
     keys: Keys,
     handler: Handler,
 ) -> Command {
-    of_keys(name, arity, flags, category, keys, handler, CrossSlot::Combine)
+    of_keys(name, arity, flags, category, keys, handler, CrossSlot::Combine).costly()
 }
 
 const fn key(name: &'static str, arity: i8, flags: Flags, keys: Keys, policy: RequestPolicy) -> Command {
@@ -487,7 +506,7 @@ const fn key(name: &'static str, arity: i8, flags: Flags, keys: Keys, policy: Re
 /// `EVAL` and its relatives. What a script does isn't known before, so all but the read-only forms count as writes.
 const fn script(name: &'static str, access: Access, flags: Flags) -> Command {
     let keys = Keys { first: 3, last: BY_COUNT, step: 1 };
-    Command { access, keys, request_policy: RequestPolicy::Script, ..connection(name, -3, flags, "scripting") }
+    Command { access, keys, request_policy: RequestPolicy::Script, ..connection(name, -3, flags, "scripting") }.costly()
 }
 
 const fn sub(name: &'static str, arity: i8) -> Subcommand {
@@ -555,18 +574,18 @@ const WATCH: usize = position("watch");
 /// Sorted by name.
 const COMMANDS: &[Command] = &[
     parent("acl", -2, "admin", ACL),
-    string("append", 3, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::append)),
+    string("append", 3, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::append)).costly(),
     connection("auth", -2, HANDSHAKE, "connection"),
-    of_key("bitcount", -2, READ, "bitmap", bits::bit_count),
-    of_key("bitfield", -2, WRITE_MEMORY, "bitmap", bit_fields::bit_field),
+    of_key("bitcount", -2, READ, "bitmap", bits::bit_count).costly(),
+    of_key("bitfield", -2, WRITE_MEMORY, "bitmap", bit_fields::bit_field).costly(),
     of_key("bitfield_ro", -2, READ_FAST, "bitmap", bit_fields::bit_field_ro),
     combine("bitop", -4, WRITE_MEMORY, "bitmap", KEYS_FROM_SECOND, bits::bit_op),
-    of_key("bitpos", -3, READ, "bitmap", bits::bit_pos),
+    of_key("bitpos", -3, READ, "bitmap", bits::bit_pos).costly(),
     parent("client", -2, "connection", CLIENT),
     parent("cluster", -2, "keyspace", CLUSTER),
     parent("command", -1, "connection", COMMAND),
     parent("config", -2, "admin", CONFIG),
-    of_keys("copy", -3, WRITE_MEMORY, "keyspace", TWO_KEYS, keys::copy, CrossSlot::Copy),
+    of_keys("copy", -3, WRITE_MEMORY, "keyspace", TWO_KEYS, keys::copy, CrossSlot::Copy).costly(),
     key("dbsize", 1, READ_FAST, NO_KEYS, RequestPolicy::AllPartitions(keys::db_size, ResponsePolicy::Sum)),
     string("decr", 2, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(numbers::decr)),
     string("decrby", 3, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(numbers::decr_by)),
@@ -575,14 +594,14 @@ const COMMANDS: &[Command] = &[
     string("dm.del", -3, WRITE, KEYS_FROM_SECOND, RequestPolicy::EachKey(named_maps::del, ResponsePolicy::Sum)),
     string("dm.get", -3, READ_FAST, SECOND_IS_KEY, RequestPolicy::SingleKey(named_maps::get)),
     string("dm.put", -4, WRITE_MEMORY, SECOND_IS_KEY, RequestPolicy::SingleKey(named_maps::put)),
-    key("dump", 2, READ, ONE_KEY, RequestPolicy::SingleKey(dump::dump)),
+    key("dump", 2, READ, ONE_KEY, RequestPolicy::SingleKey(dump::dump)).costly(),
     connection("echo", 2, &["loading", "stale", "fast"], "connection"),
     script("eval", Access::Write, SCRIPTS),
     script("eval_ro", Access::Read, READING_SCRIPTS),
     script("evalsha", Access::Write, SCRIPTS),
     script("evalsha_ro", Access::Read, READING_SCRIPTS),
     // Redis has 1. Between nodes it has arguments: see `transaction`.
-    Command { access: Access::Write, ..connection("exec", -1, EXECUTION, "transaction") },
+    Command { access: Access::Write, ..connection("exec", -1, EXECUTION, "transaction") }.costly(),
     key("exists", -2, READ_FAST, ALL_KEYS, RequestPolicy::EachKey(keys::exists, ResponsePolicy::Sum)),
     key("expire", -3, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::expire)),
     key("expireat", -3, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::expire_at)),
@@ -618,8 +637,8 @@ const COMMANDS: &[Command] = &[
     of_key("hpexpireat", -6, WRITE_FAST, "hash", field_expiry::h_p_expire_at),
     of_key("hpexpiretime", -5, READ_FAST, "hash", field_expiry::h_p_expire_time),
     of_key("hpttl", -5, READ_FAST, "hash", field_expiry::h_p_ttl),
-    of_key("hrandfield", -2, READ, "hash", hashes::h_rand_field),
-    of_key("hscan", -3, READ, "hash", hashes::h_scan),
+    of_key("hrandfield", -2, READ, "hash", hashes::h_rand_field).costly(),
+    of_key("hscan", -3, READ, "hash", hashes::h_scan).costly(),
     of_key("hset", -4, WRITE_MEMORY_FAST, "hash", hashes::h_set),
     of_key("hsetex", -6, WRITE_MEMORY_FAST, "hash", field_expiry::h_set_ex),
     of_key("hsetnx", 4, WRITE_MEMORY_FAST, "hash", hashes::h_set_nx),
@@ -647,12 +666,12 @@ const COMMANDS: &[Command] = &[
     ),
     key("keys", 2, READ, NO_KEYS, RequestPolicy::Scan(scan::scan)),
     of_key("lindex", 3, READ, "list", lists::l_index),
-    of_key("linsert", 5, WRITE_MEMORY, "list", lists::l_insert),
+    of_key("linsert", 5, WRITE_MEMORY, "list", lists::l_insert).costly(),
     of_key("llen", 2, READ_FAST, "list", lists::l_len),
     of_keys("lmove", 5, WRITE_MEMORY, "list", TWO_KEYS, lists::l_move, CrossSlot::MoveItem),
     of_keys("lmpop", -4, WRITE_COUNTED, "list", COUNTED_KEYS, lists::l_m_pop, CrossSlot::PopFirst),
     of_key("lpop", -2, WRITE_FAST, "list", lists::l_pop),
-    of_key("lpos", -3, READ, "list", lists::l_pos),
+    of_key("lpos", -3, READ, "list", lists::l_pos).costly(),
     of_key("lpush", -3, WRITE_MEMORY_FAST, "list", lists::l_push),
     of_key("lpushx", -3, WRITE_MEMORY_FAST, "list", lists::l_push_x),
     of_key("lrange", 4, READ, "list", lists::l_range),
@@ -661,7 +680,7 @@ const COMMANDS: &[Command] = &[
     of_key("ltrim", 4, WRITE, "list", lists::l_trim),
     Command { subcommands: MEMORY, ..of_keys("memory", -2, READ, "", SECOND_IS_KEY, keys::memory, CrossSlot::Refuse) },
     string("mget", -2, READ_FAST, ALL_KEYS, RequestPolicy::EachKey(strings::m_get, ResponsePolicy::InOrder)),
-    key("move", 3, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(keys::r#move)),
+    key("move", 3, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(keys::r#move)).costly(),
     string("mset", -3, WRITE_MEMORY, PAIRS, RequestPolicy::EachKey(strings::m_set, ResponsePolicy::AllOk)),
     of_keys("msetnx", -3, WRITE_MEMORY, "string", PAIRS, strings::m_set_nx, CrossSlot::Refuse),
     connection("multi", 1, TRANSACTION, "transaction"),
@@ -676,8 +695,8 @@ const COMMANDS: &[Command] = &[
     connection("quit", -1, HANDSHAKE, "connection"),
     connection("readonly", 1, &["loading", "stale", "fast"], "connection"),
     connection("readwrite", 1, &["loading", "stale", "fast"], "connection"),
-    of_keys("rename", 3, WRITE, "keyspace", TWO_KEYS, keys::rename, CrossSlot::Rename),
-    of_keys("renamenx", 3, WRITE_FAST, "keyspace", TWO_KEYS, keys::rename_nx, CrossSlot::Rename),
+    of_keys("rename", 3, WRITE, "keyspace", TWO_KEYS, keys::rename, CrossSlot::Rename).costly(),
+    of_keys("renamenx", 3, WRITE_FAST, "keyspace", TWO_KEYS, keys::rename_nx, CrossSlot::Rename).costly(),
     connection("reset", 1, HANDSHAKE, "connection"),
     key("restore", -4, WRITE_MEMORY, ONE_KEY, RequestPolicy::SingleKey(dump::restore)),
     of_key("rpop", -2, WRITE_FAST, "list", lists::r_pop),
@@ -692,10 +711,10 @@ const COMMANDS: &[Command] = &[
     combine("sdiffstore", -3, WRITE_MEMORY, "set", ALL_KEYS, sets::s_diff_store),
     connection("select", 2, &["loading", "stale", "fast"], "connection"),
     string("set", -3, WRITE_MEMORY, ONE_KEY, RequestPolicy::SingleKey(strings::set)),
-    of_key("setbit", 4, WRITE_MEMORY, "bitmap", bits::set_bit),
+    of_key("setbit", 4, WRITE_MEMORY, "bitmap", bits::set_bit).costly(),
     string("setex", 4, WRITE_MEMORY, ONE_KEY, RequestPolicy::SingleKey(strings::set_ex)),
     string("setnx", 3, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::set_nx)),
-    of_key("setrange", 4, WRITE_MEMORY, "string", strings::set_range),
+    of_key("setrange", 4, WRITE_MEMORY, "string", strings::set_range).costly(),
     combine("sinter", -2, READ, "set", ALL_KEYS, sets::s_inter),
     combine("sintercard", -3, READ_COUNTED, "set", COUNTED_KEYS, sets::s_inter_card),
     combine("sinterstore", -3, WRITE_MEMORY, "set", ALL_KEYS, sets::s_inter_store),
@@ -704,9 +723,9 @@ const COMMANDS: &[Command] = &[
     of_key("smismember", -3, READ_FAST, "set", sets::s_m_is_member),
     of_keys("smove", 4, WRITE_FAST, "set", TWO_KEYS, sets::s_move, CrossSlot::MoveMember),
     of_key("spop", -2, WRITE_FAST, "set", sets::s_pop),
-    of_key("srandmember", -2, READ, "set", sets::s_rand_member),
+    of_key("srandmember", -2, READ, "set", sets::s_rand_member).costly(),
     of_key("srem", -3, WRITE_FAST, "set", sets::s_rem),
-    of_key("sscan", -3, READ, "set", sets::s_scan),
+    of_key("sscan", -3, READ, "set", sets::s_scan).costly(),
     string("strlen", 2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::str_len)),
     of_key("substr", 4, READ, "string", strings::get_range),
     combine("sunion", -2, READ, "set", ALL_KEYS, sets::s_union),
@@ -736,7 +755,7 @@ const COMMANDS: &[Command] = &[
     of_key("zmscore", -3, READ_FAST, "sortedset", sorted_sets::z_m_score),
     of_key("zpopmax", -2, WRITE_FAST, "sortedset", sorted_sets::z_pop_max),
     of_key("zpopmin", -2, WRITE_FAST, "sortedset", sorted_sets::z_pop_min),
-    of_key("zrandmember", -2, READ, "sortedset", sorted_sets::z_rand_member),
+    of_key("zrandmember", -2, READ, "sortedset", sorted_sets::z_rand_member).costly(),
     of_key("zrange", -4, READ, "sortedset", sorted_sets::z_range),
     of_key("zrangebylex", -4, READ, "sortedset", sorted_sets::z_range_by_lex),
     of_key("zrangebyscore", -4, READ, "sortedset", sorted_sets::z_range_by_score),
@@ -750,7 +769,7 @@ const COMMANDS: &[Command] = &[
     of_key("zrevrangebylex", -4, READ, "sortedset", sorted_sets::z_rev_range_by_lex),
     of_key("zrevrangebyscore", -4, READ, "sortedset", sorted_sets::z_rev_range_by_score),
     of_key("zrevrank", -3, READ_FAST, "sortedset", sorted_sets::z_rev_rank),
-    of_key("zscan", -3, READ, "sortedset", sorted_sets::z_scan),
+    of_key("zscan", -3, READ, "sortedset", sorted_sets::z_scan).costly(),
     of_key("zscore", 3, READ_FAST, "sortedset", sorted_sets::z_score),
     combine("zunion", -3, READ_COUNTED, "sortedset", COUNTED_KEYS, combined_scores::z_union),
     combine("zunionstore", -4, STORE_COUNTED, "sortedset", ONE_AND_COUNTED_KEYS, combined_scores::z_union_store),

@@ -7,7 +7,9 @@ use smallvec::SmallVec;
 use super::{
     Args, Context,
     call::{CommandCall, CommandResult, FoundCollection, WORK_OF_ELEMENT, check_elements_at_once},
-    errors, glob,
+    errors,
+    glob::Matcher,
+    transaction::MAX_WORK,
 };
 use crate::{
     entries::{
@@ -35,6 +37,13 @@ impl<'a> CommandCall<'a, '_> {
             self.edit(key, kind, Some(state), edits)?;
         }
         Ok(removed.len() as i64)
+    }
+
+    /// Counts the work of a scan's pattern, and fails if the matcher gave up.
+    pub(super) fn count_matching(&mut self, matcher: &Matcher<'_>) -> Result<(), Reply> {
+        let work = matcher.work();
+        self.outcome.work += *work.as_ref().unwrap_or(&MAX_WORK);
+        work.map(drop)
     }
 }
 
@@ -103,13 +112,15 @@ pub(super) fn scan(
     if let Some(FoundCollection { elements, .. }) = found {
         let options = ScanOptions::parse(cursor, &args[3..], names_only)?;
         let mut examined = 0;
+        let mut matcher = Matcher::new(options.pattern.unwrap_or(b"*"));
         next = elements.scan(options.cursor, |element| {
-            if options.pattern.is_none_or(|pattern| glob::matches(pattern, element.name)) {
+            if matcher.matches(element.name) {
                 shown(&element, &options, &mut items);
             }
             examined += 1;
-            examined < options.count
+            examined < options.count && !matcher.has_done_enough()
         });
+        call.count_matching(&matcher)?;
         call.outcome.work += examined * WORK_OF_ELEMENT;
     }
     Ok(Reply::Array(vec![Reply::text(itoa::Buffer::new().format(next.unwrap_or(0))), Reply::Array(items)]))

@@ -3,44 +3,98 @@
 //! When a byte doesn't match, only the latest `*` takes one byte more and matching continues behind it. Earlier stars
 //! never need to change, so no pattern takes exponential time.
 
-/// Whether a pattern matches a whole text. Takes at most about `pattern.len() * text.len()` steps.
+use crate::resp::Reply;
+
+/// A scan returns its cursor after this many steps: a few milliseconds.
+const STEPS_PER_SCAN: usize = 2_000_000;
+/// A command fails after this many steps, because one text can take `pattern.len() * text.len()` of them.
+const MAX_STEPS: usize = 30_000_000;
+
+/// Whether a pattern matches a whole text. False if that takes too many steps to find out.
 pub fn matches(pattern: &[u8], text: &[u8]) -> bool {
-    let mut p = 0;
-    let mut t = 0;
-    // The position of the latest star, and where the text behind it was last tried.
-    let mut star: Option<(usize, usize)> = None;
-    while t < text.len() {
-        if pattern.get(p) == Some(&b'*') {
-            star = Some((p, t));
-            p += 1;
-            continue;
-        }
-        if let Some(length) = match_byte(&pattern[p..], text[t]) {
-            p += length;
-            t += 1;
-            continue;
-        }
-        let Some((at, tried)) = star else { return false };
-        star = Some((at, tried + 1));
-        p = at + 1;
-        t = tried + 1;
-    }
-    pattern[p..].iter().all(|byte| *byte == b'*')
+    Matcher::new(pattern).matches(text)
 }
 
-/// If the pattern's first element matches the byte, the element's length.
-fn match_byte(pattern: &[u8], byte: u8) -> Option<usize> {
+/// Matches one pattern against the texts of one command, with a limit on the work for all of them together.
+pub struct Matcher<'a> {
+    pattern: &'a [u8],
+    /// Bytes of the pattern that were compared so far.
+    steps: usize,
+}
+
+impl<'a> Matcher<'a> {
+    pub fn new(pattern: &'a [u8]) -> Self {
+        Self { pattern, steps: 0 }
+    }
+
+    /// Whether the pattern matches the whole text. Meaningless once [`Self::work`] fails.
+    pub fn matches(&mut self, text: &[u8]) -> bool {
+        let pattern = self.pattern;
+        let mut p = 0;
+        let mut t = 0;
+        // The position of the latest star, and where the text behind it was last tried.
+        let mut star: Option<(usize, usize)> = None;
+        while self.steps <= MAX_STEPS {
+            self.steps += 1;
+            if pattern.get(p) == Some(&b'*') {
+                star = Some((p, t));
+                p += 1;
+                if p == pattern.len() {
+                    return true;
+                }
+                continue;
+            }
+            let Some(byte) = text.get(t) else { return p == pattern.len() };
+            let (length, is_match) = match_byte(&pattern[p..], *byte);
+            self.steps += length;
+            if is_match {
+                p += length;
+                t += 1;
+                continue;
+            }
+            let Some((at, tried)) = star else { return false };
+            star = Some((at, tried + 1));
+            p = at + 1;
+            t = tried + 1;
+        }
+        false
+    }
+
+    /// Whether a scan has done enough for one request.
+    pub fn has_done_enough(&self) -> bool {
+        self.steps > STEPS_PER_SCAN
+    }
+
+    /// About how many nanoseconds all matches took.
+    ///
+    /// # Errors
+    /// The reply for the client, if matching was given up.
+    pub fn work(&self) -> Result<usize, Reply> {
+        if self.steps > MAX_STEPS {
+            return Err(Reply::error(
+                "ERR the pattern takes too long to match; use a shorter one, with fewer wildcards",
+            ));
+        }
+        Ok(self.steps)
+    }
+}
+
+/// The length of the pattern's first element, and whether it matches the byte.
+fn match_byte(pattern: &[u8], byte: u8) -> (usize, bool) {
     match pattern {
-        [] => None,
-        [b'?', ..] => Some(1),
-        [b'[', class @ ..] => match_class(class, byte).map(|length| length + 1),
-        [b'\\', escaped, ..] => (*escaped == byte).then_some(2),
-        [literal, ..] => (*literal == byte).then_some(1),
+        [] => (0, false),
+        [b'?', ..] => (1, true),
+        [b'[', class @ ..] => {
+            let (length, is_match) = match_class(class, byte);
+            (length + 1, is_match)
+        }
+        [b'\\', escaped, ..] => (2, *escaped == byte),
+        [literal, ..] => (1, *literal == byte),
     }
 }
 
-/// If the byte is in a class such as `a-z]`, the class's length. A class without `]` ends with the pattern.
-fn match_class(class: &[u8], byte: u8) -> Option<usize> {
+/// The length of a class such as `a-z]`, and whether the byte is in it. A class without `]` ends with the pattern.
+fn match_class(class: &[u8], byte: u8) -> (usize, bool) {
     let negated = class.first() == Some(&b'^');
     let mut at = usize::from(negated);
     let mut found = false;
@@ -65,7 +119,7 @@ fn match_class(class: &[u8], byte: u8) -> Option<usize> {
             }
         }
     }
-    (found != negated).then_some(at)
+    (at, found != negated)
 }
 
 #[cfg(test)]

@@ -9,7 +9,9 @@ use bytes::Bytes;
 use either::Either;
 
 use super::{
-    call::{CollectionState, CommandCall, CommandResult, FoundCollection},
+    call::{
+        CollectionState, CommandCall, CommandResult, FoundCollection, MAX_ELEMENTS_AT_ONCE, check_elements_at_once,
+    },
     elements::MultiPop,
     errors,
 };
@@ -20,6 +22,8 @@ use crate::{
 
 /// The place of a new list's first item.
 const MIDDLE: u64 = 1 << 63;
+/// Most items that `LINSERT` moves. Each is a change that is replicated, and rewrites a page.
+const MAX_MOVED: usize = 50_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum End {
@@ -152,13 +156,13 @@ fn take<'a>(
     };
     let length = elements.len();
     let count = count.min(length);
+    check_elements_at_once(count)?;
     let places = if end == End::Left { 0..count } else { length - count..length };
-    let taken: Vec<_> = elements.range(places).collect();
-    let mut items: Vec<Bytes> = taken.iter().map(|item| Bytes::copy_from_slice(item.data)).collect();
+    let mut items: Vec<Bytes> = elements.range(places.clone()).map(|item| Bytes::copy_from_slice(item.data)).collect();
     if end == End::Right {
         items.reverse();
     }
-    let edits = removals(taken);
+    let edits = removals(elements.range(places));
     remove(call, key, state, length - count, edits)?;
     Ok(Some(items))
 }
@@ -253,31 +257,41 @@ pub(super) fn l_insert(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let Some(FoundCollection { elements, state }) = call.collection_to_change(key, Kind::List)? else {
         return Ok(Reply::Integer(0));
     };
-    let all: Vec<Element<'_>> = elements.elements().collect();
-    let Some(found) = all.iter().position(|item| item.data == pivot) else { return Ok(Reply::Integer(-1)) };
-    let length = all.len() + 1;
-    let edits = inserted(&all, found + after, new);
+    let Some(found) = elements.elements().position(|item| item.data == pivot) else { return Ok(Reply::Integer(-1)) };
+    let length = elements.len() + 1;
+    let edits = inserted(elements, found + after, new)?;
     call.edit(key, Kind::List, Some(state), edits)?;
     Ok(Reply::Integer(length as i64))
 }
 
 /// The changes that insert an item before the one at this index. On the shorter side, others make room: up to the next free place, each
 /// moves by one.
-fn inserted(items: &[Element<'_>], index: usize, new: &[u8]) -> Vec<u8> {
+fn inserted(items: CollectionView<'_>, index: usize, new: &[u8]) -> Result<Vec<u8>, Reply> {
+    let length = items.len();
     let place = |item: &Element<'_>| item.rank.unwrap_or(MIDDLE);
-    let (before, after) = items.split_at(index);
-    if before.len() < after.len() {
-        let free = after.first().map_or(MIDDLE, |next| place(next).wrapping_sub(1));
-        let in_the_way =
-            before.iter().rev().zip(0..).take_while(|(old, steps)| place(old) == free.wrapping_sub(*steps));
-        let moved = in_the_way.map(|(old, _)| item(place(old).wrapping_sub(1), old.data));
-        pack(moved.chain([item(free, new)]).map(Edit::Put))
+    let place_at = |index: usize| items.range(index..index + 1).next().map_or(MIDDLE, |item| place(&item));
+    let (free, step, neighbours) = if index < length - index {
+        let before: Vec<_> = items.range(index.saturating_sub(MAX_MOVED + 1)..index).collect();
+        (place_at(index).wrapping_sub(1), u64::MAX, Either::Left(before.into_iter().rev()))
     } else {
-        let free = before.last().map_or(MIDDLE, |previous| place(previous).wrapping_add(1));
-        let in_the_way = after.iter().zip(0..).take_while(|(old, steps)| place(old) == free.wrapping_add(*steps));
-        let moved = in_the_way.map(|(old, _)| item(place(old).wrapping_add(1), old.data));
-        pack(moved.chain([item(free, new)]).map(Edit::Put))
+        (place_at(index - 1).wrapping_add(1), 1, Either::Right(items.range(index..length)))
+    };
+    let mut edits = Vec::new();
+    let mut wanted = free;
+    for (moved, old) in neighbours.enumerate() {
+        if place(&old) != wanted {
+            break;
+        }
+        if moved == MAX_MOVED {
+            return Err(Reply::error(format!(
+                "ERR LINSERT moves at most {MAX_MOVED} items; insert nearer to an end, or use a sorted set"
+            )));
+        }
+        wanted = wanted.wrapping_add(step);
+        push(Edit::Put(item(wanted, old.data)), &mut edits);
     }
+    push(Edit::Put(item(free, new)), &mut edits);
+    Ok(edits)
 }
 
 /// `LREM key count element`
@@ -289,16 +303,17 @@ pub(super) fn l_rem(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let Some(FoundCollection { elements, state }) = call.collection_to_change(key, Kind::List)? else {
         return Ok(Reply::Integer(0));
     };
-    let mut same: Vec<Element<'_>> = elements.elements().filter(|item| item.data == data).collect();
-    if count < 0 {
-        same.reverse();
-    }
-    if count != 0 {
-        same.truncate(usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX));
-    }
-    let removed = same.len();
+    let same = || elements.elements().filter(|item| item.data == data);
+    let found = same().count();
+    let removed =
+        if count == 0 { found } else { found.min(usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX)) };
     let left = elements.len() - removed;
-    let edits = removals(same);
+    if left == 0 {
+        call.delete(key);
+        return Ok(Reply::Integer(removed as i64));
+    }
+    check_elements_at_once(removed)?;
+    let edits = removals(same().skip(if count < 0 { found - removed } else { 0 }).take(removed));
     remove(call, key, state, left, edits)?;
     Ok(Reply::Integer(removed as i64))
 }
@@ -313,6 +328,11 @@ pub(super) fn l_trim(call: &mut CommandCall<'_, '_>) -> CommandResult {
     };
     let length = elements.len();
     let kept = range_in(length, start, stop);
+    if kept.is_empty() {
+        call.delete(key);
+        return Ok(Reply::OK);
+    }
+    check_elements_at_once(length - kept.len())?;
     let edits = removals(elements.range(0..kept.start).chain(elements.range(kept.end..length)));
     remove(call, key, state, kept.len(), edits)?;
     Ok(Reply::OK)
@@ -360,12 +380,22 @@ pub(super) fn l_pos(call: &mut CommandCall<'_, '_>) -> CommandResult {
         Some(0) => usize::MAX,
         Some(count) => count,
     };
-    let numbered = places.clone().zip(items.into_iter().flat_map(|items| items.range(places.clone())));
-    let equal = numbered.filter(|(_, item)| item.data == data).map(|(index, _)| index);
-    let in_order =
-        if rank > 0 { Either::Left(equal) } else { Either::Right(equal.collect::<Vec<_>>().into_iter().rev()) };
-    let mut matches: Vec<Reply> =
-        in_order.skip(skipped).take(wanted).map(|index| Reply::Integer(index as i64)).collect();
+    let equal = || {
+        let numbered = places.clone().zip(items.into_iter().flat_map(|items| items.range(places.clone())));
+        numbered.filter(|(_, item)| item.data == data).map(|(index, _)| Reply::Integer(index as i64))
+    };
+    // Matches are numbered from the head, because pages are read forwards only.
+    let wanted = if rank > 0 {
+        skipped..skipped.saturating_add(wanted)
+    } else {
+        let end = equal().count().saturating_sub(skipped);
+        end.saturating_sub(wanted)..end
+    };
+    let mut matches: Vec<Reply> = equal().skip(wanted.start).take(wanted.len().min(MAX_ELEMENTS_AT_ONCE + 1)).collect();
+    check_elements_at_once(matches.len())?;
+    if rank < 0 {
+        matches.reverse();
+    }
     Ok(if count.is_some() { Reply::Array(matches) } else { matches.pop().unwrap_or(Reply::Nil) })
 }
 

@@ -13,6 +13,8 @@
 //! reply:  [partition 1 and p, 12 keys]
 //! ```
 
+use std::ops::ControlFlow;
+
 use bytes::Bytes;
 
 use super::{
@@ -20,7 +22,8 @@ use super::{
     call::{CommandCall, CommandResult},
     copy_args,
     elements::parse_cursor,
-    errors, glob,
+    errors,
+    glob::Matcher,
 };
 use crate::{
     entries::{Entry, HASH_BITS, SCAN_STEP_BITS, Value},
@@ -32,9 +35,10 @@ use crate::{
 const DEFAULT_COUNT: usize = 10;
 /// Most entries that a partition examines for one request, whatever `COUNT` says: it is locked meanwhile.
 const MAX_COUNT: usize = 10_000;
-/// Longest pattern, and most bytes of it that are compared with keys for one request: a longer one examines fewer entries.
+/// Longest pattern, in bytes. Each partition gets a copy.
 const MAX_PATTERN: usize = 1 << 10;
-const MAX_COMPARED: usize = 1 << 20;
+/// A partition returns its cursor once it has found keys with this many bytes.
+const MAX_PAGE_BYTES: usize = 512 << 10;
 /// Most arguments after the cursor. Each option may be repeated.
 const MAX_OPTIONS: usize = 12;
 /// A `SCAN` ends after it has examined this many entries, also if it has found no key: other connections wait for it.
@@ -124,13 +128,13 @@ impl<'a> Options<'a> {
         if rest.is_empty() { Ok(options) } else { Err(errors::syntax()) }
     }
 
-    /// Whether a key passes `MATCH` and `TYPE`.
-    fn accepts(&self, key: &[u8], entry: &Entry<'_>) -> bool {
+    /// Whether an entry passes `TYPE`.
+    fn accepts(&self, entry: &Entry<'_>) -> bool {
         let is_of = |kind: &&[u8]| match entry.value() {
             Value::Collection(collection) => kind.eq_ignore_ascii_case(collection.kind().name().as_bytes()),
             Value::Embedded(_) | Value::Shared(_) => kind.eq_ignore_ascii_case(b"string"),
         };
-        self.kind.as_ref().is_none_or(is_of) && self.pattern.as_ref().is_none_or(|pattern| glob::matches(pattern, key))
+        self.kind.as_ref().is_none_or(is_of)
     }
 }
 
@@ -316,9 +320,21 @@ pub(super) fn scan(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let position = integer::parse(call.arg(1)).and_then(|position| u64::try_from(position).ok());
     let position = position.ok_or_else(|| Reply::error("ERR invalid cursor"))?;
     let options = Options::parse(&call.args[2..])?;
-    let count = options.count.min(MAX_COMPARED / options.pattern.map_or(1, |pattern| pattern.len().max(1)));
-    let accepts = |key: &[u8], entry: &Entry<'_>| options.accepts(key, entry);
-    let (keys, next, examined) = call.store.scan(call.map, position, count, call.now(), accepts);
+    let mut matcher = Matcher::new(options.pattern.unwrap_or(b"*"));
+    let mut keys = Vec::new();
+    let mut bytes = 0;
+    let (next, examined) = call.store.scan(call.map, position, options.count, call.now(), |key, entry| {
+        if options.accepts(entry) && matcher.matches(key) {
+            bytes += key.len();
+            keys.push(Bytes::copy_from_slice(key));
+        }
+        if matcher.has_done_enough() || bytes > MAX_PAGE_BYTES {
+            ControlFlow::Break(())
+        } else {
+            ControlFlow::Continue(())
+        }
+    });
+    call.count_matching(&matcher)?;
     let next = Reply::text(itoa::Buffer::new().format(next.unwrap_or(0)));
     let keys = Reply::Array(keys.into_iter().map(Reply::Bulk).collect());
     Ok(Reply::Array(vec![next, keys, Reply::Integer(examined as i64)]))

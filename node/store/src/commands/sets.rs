@@ -14,6 +14,9 @@ use crate::{
     resp::{Reply, Shape, integer},
 };
 
+/// Bytes of members that one command hashes or compares, at most.
+const MAX_COMBINED_BYTES: usize = 128 << 20;
+
 fn member(name: &[u8]) -> Element<'_> {
     Element { name, rank: None, data: &[] }
 }
@@ -120,12 +123,23 @@ pub(super) enum Combination {
 impl Combination {
     /// Fails if it takes too many steps to combine these.
     pub(super) fn check_sizes(self, sets: &[Option<CollectionView<'_>>]) -> Result<(), Reply> {
-        let mut lengths = sets.iter().map(|set| set.map_or(0, CollectionView::len));
-        check_elements_at_once(match self {
-            Self::Union => lengths.sum(),
-            Self::Intersection => lengths.min().unwrap_or(0) * sets.len(),
-            Self::Difference => lengths.next().unwrap_or(0) * sets.len(),
-        })
+        let length = |set: &Option<CollectionView<'_>>| set.map_or(0, CollectionView::len);
+        let size = |set: &Option<CollectionView<'_>>| set.map_or(0, CollectionView::size);
+        // Each member of this set is looked up in all others.
+        let read = if self == Self::Intersection { sets.iter().min_by_key(|set| length(set)) } else { sets.first() };
+        let total = |of: &dyn Fn(&Option<CollectionView<'_>>) -> usize| match self {
+            Self::Union => sets.iter().map(of).sum(),
+            Self::Intersection | Self::Difference => read.map_or(0, of) * sets.len(),
+        };
+        check_elements_at_once(total(&length))?;
+        // A few members may be long, and a key may be named many times.
+        if total(&size) > MAX_COMBINED_BYTES {
+            return Err(Reply::error(format!(
+                "ERR a command combines at most {} MiB of members; do it in parts",
+                MAX_COMBINED_BYTES >> 20
+            )));
+        }
+        Ok(())
     }
 }
 

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, ops::Range};
 use bytes::Bytes;
 
 use super::{
-    call::{CommandCall, CommandResult, FoundCollection},
+    call::{CommandCall, CommandResult, FoundCollection, check_elements_at_once},
     elements::{MultiPop, random_elements, scan},
     errors,
     lists::range_in,
@@ -391,9 +391,10 @@ pub(super) fn z_range_store(call: &mut CommandCall<'_, '_>) -> CommandResult {
         return Err(errors::syntax());
     }
     let found = call.read_collection(source, Kind::SortedSet)?;
-    let members = found.map_or_else(Vec::new, |found| found.elements.range(query.places(found.elements)).collect());
-    let count = members.len();
-    let edits = pack(members.into_iter().map(Edit::Put));
+    let places = found.as_ref().map_or(0..0, |found| query.places(found.elements));
+    let count = places.len();
+    check_elements_at_once(count)?;
+    let edits = found.map_or_else(Vec::new, |found| pack(found.elements.range(places).map(Edit::Put)));
     if count == 0 {
         call.delete_existing(&[destination]);
     } else {
@@ -493,6 +494,7 @@ fn remove_range<'a>(
     if count == elements.len() {
         call.delete(key);
     } else if count > 0 {
+        check_elements_at_once(count)?;
         let edits = pack(elements.range(range).map(|member| Edit::Remove(Element { rank: None, ..member })));
         call.edit(key, Kind::SortedSet, Some(state), edits)?;
     }
@@ -533,6 +535,8 @@ fn take<'a>(
     order: Order,
     most: usize,
 ) -> Result<Vec<(Reply, Reply)>, Reply> {
+    let length = call.collection_to_change(key, Kind::SortedSet)?.map_or(0, |found| found.elements.len());
+    check_elements_at_once(most.min(length))?;
     let mut taken = Vec::new();
     remove_range(call, key, |members| {
         let length = members.len();

@@ -1026,3 +1026,32 @@ fn a_scan_that_matches_little_takes_few_requests() {
     }
     assert!(sent < 50, "{sent} requests for 10,000 entries");
 }
+
+#[test]
+fn no_command_does_unbounded_work_on_a_large_value() {
+    let mut world = World::new(1);
+    let words = |words: &[&str]| words.iter().map(|word| Bytes::from((*word).to_owned())).collect::<Vec<_>>();
+    for _ in 0..3 {
+        world.run(&[words(&["RPUSH", "list"]), words(&vec!["x"; 200_000])].concat());
+        world.line("RPUSH list pivot");
+    }
+    world.run(&words(&["SADD", "set", &"a".repeat(1 << 20)]));
+    world.run(&words(&["SET", &"a".repeat(65_000), "value"]));
+    let pattern = |length| format!("*{}b", "a".repeat(length));
+    for (request, error) in [
+        (args("LINSERT list AFTER pivot new"), "moves at most"),
+        (args("LREM list 0 x"), "at most 500000 elements"),
+        (args("LPOP list 600000"), "at most 500000 elements"),
+        (args("LPOS list x COUNT 0"), "at most 500000 elements"),
+        (args("LTRIM list 0 0"), "at most 500000 elements"),
+        (words(&["SSCAN", "set", "0", "MATCH", &pattern(100_000)]), "takes too long to match"),
+        (words(&["KEYS", &pattern(1000)]), "takes too long to match"),
+        ([words(&["SINTER"]), words(&vec!["set"; 100_000])].concat(), "combines at most"),
+        ([words(&["ZUNION", "1000"]), words(&["set"; 1000])].concat(), "combines at most"),
+    ] {
+        let reply = world.run(&request);
+        assert!(matches!(&reply, Reply::Error(text) if text.contains(error)), "{:?}: {reply:?}", request[0]);
+    }
+    assert_eq!(world.line("LINSERT list BEFORE x first"), r":600004\r\n");
+    assert_eq!(world.line("LPOS list x RANK -2"), r":600001\r\n");
+}

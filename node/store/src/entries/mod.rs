@@ -29,7 +29,7 @@ mod maps;
 mod pieces;
 mod tags;
 
-use std::sync::Arc;
+use std::{ops::ControlFlow, sync::Arc};
 
 use bytes::Bytes;
 use mizuya_wire::settings::Eviction;
@@ -382,36 +382,35 @@ impl Store {
         Record { version, op: Op::Put { map, key, value, expires, tags } }
     }
 
-    /// One step of a `SCAN`: examines `count` entries of all maps from a position on and returns this map's keys among them that
-    /// `accepts` wants, the next position, or none at the end, and how many were examined. A key that exists during the whole scan is
-    /// never missed, whatever changes meanwhile.
+    /// One step of a `SCAN`: examines `count` entries of all maps from a position on, and visits the live ones of this map. It ends soon
+    /// after `visit` breaks. Returns the next position, or none at the end, and how many entries were examined. A key that exists during
+    /// the whole scan is never missed, whatever changes meanwhile.
     pub fn scan(
         &self,
         map: &[u8],
         position: u64,
-        count: usize,
+        mut count: usize,
         now: Millis,
-        accepts: impl Fn(&[u8], &Entry<'_>) -> bool,
-    ) -> (Vec<Bytes>, Option<u64>, usize) {
+        mut visit: impl FnMut(&[u8], &Entry<'_>) -> ControlFlow<()>,
+    ) -> (Option<u64>, usize) {
         let name = map;
-        let Some(map) = self.maps.find(map) else { return (Vec::new(), None, 0) };
-        let mut keys = Vec::new();
+        let Some(map) = self.maps.find(map) else { return (None, 0) };
         let mut seen = 0;
         let mut last = None;
         for (hash, entry) in self.from(position) {
             let step = hash >> SCAN_STEP_BITS;
             if seen >= count.max(1) && last != Some(step) {
-                return (keys, Some(step << SCAN_STEP_BITS), seen);
+                return (Some(step << SCAN_STEP_BITS), seen);
             }
             last = Some(step);
             seen += 1;
             let is_valid = |entry: &Entry<'_>| self.invalidated.ended(name, entry.key(), *entry).is_none();
             let live = entry.view(now).filter(|live| entry.map() == map && is_valid(live));
-            if let Some(entry) = live.filter(|entry| accepts(entry.key(), entry)) {
-                keys.push(Bytes::copy_from_slice(entry.key()));
+            if live.is_some_and(|entry| visit(entry.key(), &entry).is_break()) {
+                count = 0;
             }
         }
-        (keys, None, seen)
+        (None, seen)
     }
 
     /// Up to `limit` expired entries to remove, as (map, key). Cheap if there are none. `is_kept` tells by map, key and deadline

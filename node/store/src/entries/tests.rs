@@ -255,7 +255,8 @@ proptest! {
         let mut churn = churn.into_iter();
         while position.is_some() || from.is_some() {
             if let Some(at) = position {
-                let (keys, next, _) = store.scan(b"m", at, count, Millis(0), |_, _| true);
+                let mut keys = Vec::new();
+let (next, _) = store.scan(b"m", at, count, Millis(0), |key, _| { keys.push(Bytes::copy_from_slice(key)); ControlFlow::Continue(()) });
                 met.extend(keys);
                 position = next;
             }

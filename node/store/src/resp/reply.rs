@@ -64,6 +64,23 @@ impl Reply {
         matches!(self, Self::Error(_))
     }
 
+    /// How many replies are nested in this one, at any depth.
+    pub fn item_count(&self) -> usize {
+        match self {
+            Self::Array(items) | Self::Set(items) | Self::NextItems(items) => {
+                items.iter().map(|item| 1 + item.item_count()).sum()
+            }
+            Self::Map(pairs) | Self::Pairs(pairs) => {
+                pairs.iter().map(|(first, second)| 2 + first.item_count() + second.item_count()).sum()
+            }
+            Self::Listing(listing) if matches!(listing.shape, Shape::Fields | Shape::Scores) => {
+                2 * listing.elements.length()
+            }
+            Self::Listing(listing) => listing.elements.length(),
+            _ => 0,
+        }
+    }
+
     /// For callers that pass an error on with `?`.
     pub fn into_result(self) -> Result<Self, Self> {
         if self.is_error() { Err(self) } else { Ok(self) }

@@ -1,0 +1,48 @@
+//! No command ends a node: each hostile request gets an error through every node, and afterwards all keys are there.
+
+use crate::support::{
+    client::{Answer, Client},
+    nodes::Nodes,
+};
+
+const KEYS: usize = 300;
+
+#[track_caller]
+fn assert_refused(client: &mut Client, request: &[&[u8]]) {
+    let answer = client.call(request);
+    let shown = request.iter().take(4).map(|arg| format!("{:.100}", String::from_utf8_lossy(arg))).collect::<Vec<_>>();
+    assert!(
+        matches!(answer, Answer::Line(line) if line.starts_with("-ERR")),
+        "{shown:?}: {:.100}",
+        format!("{answer:?}")
+    );
+}
+
+#[tokio::test]
+async fn hostile_scripts_and_patterns_get_an_error_and_end_no_node() {
+    let nodes = Nodes::new(3).started().await;
+    nodes.fill(1, 0..KEYS);
+    let scripts = include_str!("../../script/src/hostile.txt").lines().filter(|line| !line.starts_with('#'));
+    for (number, script) in scripts.enumerate() {
+        assert_refused(&mut nodes.client(number as u8 % 3 + 1), &[b"EVAL_RO", script.as_bytes(), b"1", b"key"]);
+    }
+    let mut client = nodes.client(1);
+    assert_refused(&mut client, &[b"SCRIPT", b"LOAD", format!("a = a{}", " or a".repeat(200_000)).as_bytes()]);
+
+    // Lua hashes only every other byte of these.
+    let colliding =
+        (0..100_000).map(|number| format!("{number:016}").bytes().flat_map(|digit| [digit, b'x']).collect());
+    let colliding: Vec<Vec<u8>> = colliding.collect();
+    let mut request: Vec<&[u8]> = vec![b"EVAL", b"return #ARGV", b"1", b"key"];
+    request.extend(colliding.iter().map(Vec::as_slice));
+    assert_refused(&mut client, &request);
+
+    let pattern = format!("*{}b", "a".repeat(100_000));
+    assert_eq!(client.call(&[b"SADD", b"set", &vec![b'a'; 1 << 20]]), Answer::Line(":1"));
+    assert_refused(&mut client, &[b"SSCAN", b"set", b"0", b"MATCH", pattern.as_bytes()]);
+    assert_refused(&mut client, &[b"COMMAND", b"LIST", b"FILTERBY", b"PATTERN", pattern.as_bytes()]);
+    assert_refused(&mut client, &[b"CONFIG", b"GET", pattern.as_bytes()]);
+
+    nodes.whole(1, 3).await;
+    assert_eq!(nodes.keys(2, KEYS).await, KEYS);
+}
