@@ -109,6 +109,9 @@ chaos: install ## Inject faults into a cache for MINUTES (10) and check its data
 attack: install ## Send a cache what hostile clients send, and check its data. MEMORY=limit of the pods (256Mi), ONLY=part of a name.
 	@ulimit -n 20000; $(BIN)/attack --memory $(or $(MEMORY),256Mi) $(if $(ONLY),--only "$(ONLY)")
 
+# What measures or is measured needs optimized dependencies, which the profile `ci` has only on the path of a command.
+scale bench bench-pods: export CARGO_PROFILE_CI_OPT_LEVEL = 2
+
 scale: install ## Measure the operator with CACHES (1000) that wait for a quota, over MINUTES (10) at rest. Fails above 128 MB. ONLY=create, measure or remove.
 	@$(BIN)/scale --caches $(or $(CACHES),1000) --minutes $(or $(MINUTES),10) $(if $(ONLY),--only $(ONLY))
 

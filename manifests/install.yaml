@@ -79,6 +79,7 @@ spec:
                 maxConnections: 10000
               environment: lan
               hotKeys: {}
+              isolation: auto
               leaveTimeout: 5s
               logging:
                 level: info
@@ -249,6 +250,13 @@ spec:
                 required:
                 - postgres
                 type: object
+              isolation:
+                default: auto
+                description: 'Which commands with keys in several partitions take effect at one moment, as in Redis. `auto`: scripts, `MULTI` with `WATCH`, and commands such as `RENAME`; one with more than 1,024 keys, 7 MiB or 100 ms of CPU time runs without isolation, and is reported. `strict`: also every other `MULTI`, which is much slower on popular keys; a command that is too large is refused. A change restarts the nodes one by one. Default: `auto`.'
+                enum:
+                - auto
+                - strict
+                type: string
               leaveTimeout:
                 default: 5s
                 description: 'How long a node may take to hand over its data when it is stopped, such as `5s`. Default: `5s`.'

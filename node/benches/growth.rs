@@ -35,7 +35,7 @@ use mizuya_node::peer::{FRAME_BYTES, convert::to_wire};
 use mizuya_store::clock::{Clock, Millis};
 use mizuya_wire::{
     peer::Frame,
-    settings::{Environment, Eviction},
+    settings::{Environment, Eviction, Isolation},
 };
 use nix::time::{ClockId, clock_gettime};
 use prost::Message as _;
@@ -433,6 +433,8 @@ fn config(names: &[MemberName], member: usize, partitions: u16) -> Config {
         restore: None,
         mirroring: Mirroring::default(),
         reply_room: 1 << 20,
+        isolation: Isolation::Auto,
+        keeps_nothing: false,
         move_rate: 2 << 20,
     }
 }

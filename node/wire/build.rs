@@ -11,6 +11,9 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let build = large
         .iter()
         .fold(tonic_prost_build::configure(), |build, kind| build.boxed(format!("mizuya.peer.v1.Message.kind.{kind}")));
+    let build = ["script", "transaction", "call"]
+        .iter()
+        .fold(build, |build, body| build.boxed(format!("mizuya.peer.v1.Forward.body.{body}")));
     build.bytes(".").compile_fds(descriptors)?;
     Ok(())
 }

@@ -29,6 +29,11 @@ pub(super) enum Request {
     /// Reads this many keys with one command.
     GetMany(usize),
     Collection(CollectionRequest),
+    /// Reads and writes two keys, with a script or else in a plain `MULTI`. A hot first key is the same for all clients.
+    TwoKeys {
+        is_script: bool,
+        is_hot: bool,
+    },
 }
 
 /// The keys that requests use, by their numbers.
@@ -115,6 +120,13 @@ impl Workload {
                 all.push(Self { name, nodes: CLUSTER, connections: CLUSTER_CONNECTIONS, ..alone });
             }
         }
+        for (form, is_script) in [("script", true), ("MULTI", false)] {
+            for (keys, is_hot) in [("", false), (", one of them hot", true)] {
+                let name = format!("two keys: {form} by 3 nodes{keys}");
+                let alone = Self::short(Request::TwoKeys { is_script, is_hot }, 1);
+                all.push(Self { name, nodes: CLUSTER, connections: CLUSTER_CONNECTIONS, ..alone });
+            }
+        }
         // Clients of Redis Cluster, beside a cluster of Redis with a replica of each primary. That one confirms a write before
         // its replica has it.
         for (pipeline, get, set) in [(1, 1.0, 17.0 / 22.0), (16, 1.5, 1.0)] {
@@ -193,7 +205,7 @@ impl Workload {
         if self.two_cores || kind == ServerKind::MizuyaOneThread {
             return self.two_cores && matches!(kind, ServerKind::Mizuya | ServerKind::MizuyaOneThread);
         }
-        if matches!(self.request, Request::Collection(_)) {
+        if matches!(self.request, Request::Collection(_) | Request::TwoKeys { .. }) {
             return matches!(kind, ServerKind::Mizuya | ServerKind::Redis | ServerKind::Valkey);
         }
         if kind == ServerKind::Baseline {
@@ -218,7 +230,7 @@ impl Workload {
         let name = match self.request {
             Request::Get => "GET",
             Request::Set => "SET",
-            Request::GetMany(_) | Request::Collection(_) => return None,
+            Request::GetMany(_) | Request::Collection(_) | Request::TwoKeys { .. } => return None,
         };
         is_one.then(|| (format!("{name} at pipeline 16 by nodes"), self.nodes as f64))
     }
@@ -228,7 +240,7 @@ impl Workload {
         match self.request {
             Request::GetMany(keys) => keys as u64,
             Request::Collection(request) => request.commands() as u64,
-            Request::Get | Request::Set => 1,
+            Request::Get | Request::Set | Request::TwoKeys { .. } => 1,
         }
     }
 
@@ -275,6 +287,9 @@ impl Workload {
                 array_bytes(count, self.value)
             }
             (true, Request::Collection(request)) => request.write(&key(any()), out),
+            (true, Request::TwoKeys { is_script, is_hot }) => {
+                write_two_keys(is_script, [&key(if is_hot { 0 } else { any() }), &key(any())], &value, out)
+            }
             (false, Request::Set) => {
                 out.extend_from_slice(b"set ");
                 out.extend_from_slice(&key(any()));
@@ -292,6 +307,22 @@ impl Workload {
             }
         }
     }
+}
+
+/// Appends a request that reads the first key and writes both, and returns the length of its replies.
+fn write_two_keys(is_script: bool, [first, second]: [&[u8]; 2], value: &[u8], out: &mut Vec<u8>) -> usize {
+    const SCRIPT: &[u8] =
+        b"redis.call('GET', KEYS[1]) redis.call('SET', KEYS[1], ARGV[1]) return redis.call('SET', KEYS[2], ARGV[1])";
+    if is_script {
+        command(out, &[b"EVAL", SCRIPT, b"2", first, second, value]);
+        return "+OK\r\n".len();
+    }
+    let commands: [&[&[u8]]; 5] =
+        [&[b"MULTI"], &[b"GET", first], &[b"SET", first, value], &[b"SET", second, value], &[b"EXEC"]];
+    for args in commands {
+        command(out, args);
+    }
+    "+OK\r\n".len() + 3 * "+QUEUED\r\n".len() + "*3\r\n+OK\r\n+OK\r\n".len() + bulk_bytes(value.len())
 }
 
 /// The name of the key with this number. It always has 16 bytes.

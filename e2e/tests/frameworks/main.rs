@@ -54,7 +54,7 @@ const PROGRAMS: [(Language, &[&str]); 6] = [
             "replay-reports",
         ],
     ),
-    (Language::Node, &["cache-manager", "connect-redis", "rate-limiter-flexible"]),
+    (Language::Node, &["cache-manager", "connect-redis", "rate-limiter-flexible", "redlock"]),
     (Language::Php, &["laravel", "symfony"]),
     (Language::Ruby, &["rails"]),
     (Language::Go, &["go-redis-cache", "redsync", "redis-rate"]),

@@ -24,7 +24,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
             "mizuya-http-port",
         ],
     ),
-    ("node/fuzz/Cargo.toml", &["mizuya-wire", "mizuya-store", "mizuya-cluster", "mizuya-node"]),
+    ("node/fuzz/Cargo.toml", &["mizuya-wire", "mizuya-store", "mizuya-script", "mizuya-cluster", "mizuya-node"]),
     ("operator/Cargo.toml", &["mizuya-wire", "mizuya-http-port"]),
     ("operator/kubectl/Cargo.toml", &["mizuya-wire", "mizuya-operator"]),
     ("e2e/kubernetes/Cargo.toml", &[]),

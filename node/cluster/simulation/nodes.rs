@@ -12,6 +12,7 @@ use mizuya_cluster::{
         failure_detector::FailureDetector,
         member::{Generation, MemberName, State},
     },
+    multi::{Task, Watched},
     origin::RequestId,
     requests::awaited::AwaitedPartitions,
     topology::Topology,
@@ -33,6 +34,16 @@ pub(crate) struct Process {
     /// What has come of replies that other nodes hold, and how many bytes they have, by request.
     pub(crate) long_replies: BTreeMap<u64, (BytesMut, u64)>,
     pub(crate) pipelines: Pipelines,
+    pub(crate) tasks: Tasks,
+}
+
+/// Commands with several steps.
+#[derive(Default)]
+pub(crate) struct Tasks {
+    /// By their numbers, each with its client's request.
+    pub(crate) running: BTreeMap<u64, (Task, u64)>,
+    pub(crate) started: u64,
+    pub(crate) watched: Watched,
 }
 
 /// What the server knows of clients that don't wait for answers.

@@ -137,7 +137,7 @@ impl ClusterSpec {
         if self.variation == Variation::FewVoters { MaxVoters(3) } else { MaxVoters::default() }
     }
 
-    /// Whether clients use hashes. Then no member has a release that doesn't know them.
+    /// Whether clients use hashes, scripts and transactions.
     pub(crate) fn has_hashes(&self) -> bool {
         self.members.is_multiple_of(2)
     }

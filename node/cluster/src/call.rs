@@ -1,13 +1,12 @@
 //! What a call of the node works with.
 
 use std::sync::{
-    OnceLock,
+    Arc,
     atomic::{AtomicBool, AtomicU64, Ordering},
 };
 
 use mizuya_store::{
     clock::{Clock, Millis},
-    commands::script::Authorize,
     partition::Partition,
     resp::Reply,
 };
@@ -15,6 +14,7 @@ use mizuya_store::{
 use crate::{
     config::Config,
     effects::{Effects, Level},
+    executor::Executor,
     membership::member::MemberName,
     message::{Message, Totals},
     origin::Origin,
@@ -32,8 +32,7 @@ pub(crate) struct Shared {
     pub(crate) partitions: Partitions,
     pub(crate) outboxes: Outboxes,
     pub(crate) counters: Counters,
-    /// What scripts of users with restricted permissions are asked.
-    pub(crate) authorize: OnceLock<Authorize>,
+    pub(crate) executor: Arc<Executor>,
 }
 
 impl Shared {
@@ -63,8 +62,6 @@ impl Shared {
             let replica = replica.lock();
             let keys = replica.store.visible_len() as u64;
             *(if replica.is_primary() { &mut totals.keys } else { &mut totals.replica_keys }) += keys;
-            totals.expiring_hashes += replica.store.expiring_hashes() as u64;
-            totals.collections += replica.store.collections() as u64;
             totals.commands += replica.served.commands;
             totals.hits += replica.served.hits;
             totals.misses += replica.served.misses;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use mizuya_wire::settings::{Eviction, Restore, Timing};
+use mizuya_wire::settings::{Eviction, Isolation, Restore, Timing};
 
 use crate::{
     membership::{
@@ -43,6 +43,10 @@ pub struct Config {
     pub reply_room: u64,
     /// Highest rate, in bytes a second, at which entries are sent to one peer while a partition only moves.
     pub move_rate: u64,
+    /// See rule X10, limits of isolation.
+    pub isolation: Isolation,
+    /// Mode `disabled`: every command works as on an empty cache.
+    pub keeps_nothing: bool,
 }
 
 impl Config {

@@ -8,7 +8,7 @@
 //! level `debug`: promises, topologies, and the roles and states of copies, each with its epoch. No command logs anything.
 //!
 //! A [`Node`] has two halves. [`control`] decides with the other members who belongs to the cluster and who owns what.
-//! [`requests`] serves clients with what was decided. Both work with the same parts:
+//! [`requests`] serves clients with what was decided, and [`multi`] builds commands with several steps on that. Both halves work with the same parts:
 //!
 //! | module | owns |
 //! |---|---|
@@ -18,6 +18,7 @@
 //! | [`peers`] | what waits to be sent to other members |
 //! | [`budget`] | how much memory entries may take |
 //! | [`protection`] | the rules that protect the database behind the cache |
+//! | [`executor`] | what commands with several steps share: scripts, memory, counters |
 //! | [`snapshot`] | the format of what outlives the process |
 //!
 //! The rules that comments cite (`rule W2`) are explained in `docs/internals/protocol.md`.
@@ -34,8 +35,10 @@ mod call;
 pub mod config;
 mod control;
 pub mod effects;
+pub mod executor;
 pub mod membership;
 pub mod message;
+pub mod multi;
 pub mod origin;
 mod partitions;
 pub mod peers;
@@ -51,15 +54,15 @@ mod tests;
 pub mod topology;
 
 use std::sync::{
-    Arc, OnceLock,
+    Arc,
     atomic::{self, AtomicU64, Ordering},
 };
 
 use bytes::Bytes;
 use mizuya_store::{
     clock::{Clock, Millis},
-    commands::{scan::CursorForm, script::Authorize},
-    entries::{LookupHint, Op, Record},
+    commands::request::Request,
+    entries::{LookupHint, Record},
     partition::Partition,
     resp::{Reply, ReplyWriter},
     version::Version,
@@ -83,8 +86,10 @@ use crate::{
     config::Config,
     control::{Control, Sender, change_requests::is_shown, reachability::Verdict},
     effects::{Effects, Level},
-    membership::member::{Generation, Intent, MemberId, MemberName, ProtocolRange, State},
+    executor::Executor,
+    membership::member::{Generation, Intent, MemberId, MemberName, State},
     message::{Append, Change, Confirm, Forward, Lane, Message},
+    multi::{Progress, Task, TaskContext},
     origin::RequestId,
     partitions::{Partitions, TICK_LOOKS_AT, room::RoomContext},
     peers::{Outboxes, pacing::Pace},
@@ -114,7 +119,7 @@ impl Node {
                 partitions: Partitions::new(&config),
                 outboxes: Outboxes::default(),
                 counters: Counters::default(),
-                authorize: OnceLock::new(),
+                executor: Arc::new(Executor::new(&config)),
                 config,
             },
         }
@@ -139,25 +144,14 @@ impl Node {
         self.shared.view.routing().epoch
     }
 
-    /// How cursors of `SCAN` are written, so that every member can read them (rule C2, cursors; rule T12, protocol
-    /// versions).
-    pub fn cursor_form(&self) -> CursorForm {
-        if self.all_speak(ProtocolRange::SHORT_CURSORS) { CursorForm::Short } else { CursorForm::Long }
-    }
-
     /// The longest value (rule M2, longest value).
     pub fn max_value(&self) -> usize {
         self.shared.partitions.max_value
     }
 
-    /// Whether all members speak this version of the peer protocol (rule T12, protocol versions).
-    pub fn all_speak(&self, version: u32) -> bool {
-        self.shared.view.all_speak(version)
-    }
-
-    /// Whom to ask about commands of scripts whose users may not do everything. Without it they may do nothing.
-    pub fn set_script_permissions(&self, authorize: Authorize) {
-        self.shared.authorize.get_or_init(|| authorize);
+    /// What commands with several steps share.
+    pub fn executor(&self) -> &Executor {
+        &self.shared.executor
     }
 
     /// Time passes. To be called about every 20 ms.
@@ -193,6 +187,9 @@ impl Node {
                 continue;
             }
             let partition = replica.partition();
+            if let Some(locks) = replica.locks_mut().filter(|locks| !locks.is_empty()) {
+                self.shared.executor.report.count_expired_leases(locks.remove_expired(clock.now));
+            }
             let report = replica.tick(clock.now, config.timing.replica_timeout, quorum_reachable_since);
             if replica.is_waiting() {
                 replica.release_replies(&mut due);
@@ -255,6 +252,21 @@ impl Node {
         self.requests.submit(batch, request_id, routed, writer, &self.shared, effects)
     }
 
+    /// What a new [`Task`] needs. Its requests are named like `id`, with other numbers of parts.
+    pub fn task_context(&self, id: RequestId, random: u64) -> TaskContext {
+        TaskContext { executor: self.shared.executor.clone(), rules: self.protection().shared_rules(), id, random }
+    }
+
+    /// Runs a task until it has to wait, has something for its connection, or has taken long.
+    pub fn advance(&self, task: &mut Task, clock: Clock, effects: &mut Effects) -> Progress {
+        task.advance(&self.requests, &mut self.call(clock, 0, effects))
+    }
+
+    /// Stops a task whose client has gone, and releases its locks.
+    pub fn abandon(&self, task: Task, clock: Clock, effects: &mut Effects) {
+        task.abandon(&self.requests, &mut self.call(clock, 0, effects));
+    }
+
     /// A client can take so many bytes more of a reply that another member holds: see [`LongReply`](effects::LongReply). With 0
     /// it doesn't need the rest.
     pub fn fetch_reply(&self, id: u64, bytes: u64, effects: &mut Effects) {
@@ -274,6 +286,11 @@ impl Node {
     /// The same for a connection whose client sends no more, and may be gone. Nobody would renew the value for it.
     pub fn unblock_fetches_of(&self, connection: u64, clock: Clock, effects: &mut Effects) {
         self.requests.unblock_fetches_of(connection, &mut self.call(clock, 0, effects));
+    }
+
+    /// `CLIENT NO-TOUCH`: whether a connection's reads leave the order of eviction as it is.
+    pub fn set_no_touch(&self, connection: u64, is_on: bool) {
+        self.requests.no_touch.set(connection, is_on);
     }
 
     /// A client is gone: replies that other members hold for it are not needed any more.
@@ -316,18 +333,16 @@ impl Node {
             _ => None,
         });
         let changed = appends.flat_map(|(partition, records)| {
-            records.iter().filter_map(move |record| match &record.op {
-                Op::Put { map, key, .. } | Op::Edit { map, key, .. } | Op::Remove { map, key, .. }
-                    if *map == partitions.default_map =>
-                {
-                    Some((partition, partitions.hint(key)))
-                }
-                _ => None,
-            })
+            let entries = records.iter().filter_map(|record| record.op.entry());
+            entries
+                .filter(|(map, _)| **map == partitions.default_map)
+                .map(move |(_, key)| (partition, partitions.hint(key)))
         });
         // Most commands name one key of the default map, in their first argument; a wrong guess costs little.
         let asked = messages.iter().filter_map(|message| match message {
-            Message::Forward(Forward { partition, args, .. }) => Some((*partition, partitions.hint(args.get(1)?))),
+            Message::Forward(Forward { partition, body: Request::Command(args), .. }) => {
+                Some((*partition, partitions.hint(args.get(1)?)))
+            }
             _ => None,
         });
         let mut places: SmallVec<[_; 32]> = changed.chain(asked).collect();

@@ -17,7 +17,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use mizuya_store::{
-    commands::Database,
+    commands::{Database, request::Request},
     entries::{Op, Piece, RangeDigest, Record},
     partition::Partition,
     version::{PartitionEpoch, Version},
@@ -82,11 +82,6 @@ pub struct Totals {
     pub keys: u64,
     /// In its other copies.
     pub replica_keys: u64,
-    /// Hashes, sets and lists in all of them. A member that doesn't know those can't join (rule T12, protocol
-    /// versions).
-    pub collections: u64,
-    /// Those of them that have fields with a deadline.
-    pub expiring_hashes: u64,
     /// Accounted for all entries.
     pub bytes: u64,
     pub max_bytes: u64,
@@ -112,19 +107,6 @@ pub struct Totals {
     pub differing_values: u64,
     /// A snapshot is on its volume now.
     pub stored: bool,
-}
-
-impl Totals {
-    /// The oldest protocol version in which a member could hold these entries.
-    pub(crate) fn needed_protocol(&self) -> u32 {
-        if self.expiring_hashes > 0 {
-            ProtocolRange::FIELD_EXPIRY
-        } else if self.collections > 0 {
-            ProtocolRange::COLLECTIONS
-        } else {
-            0
-        }
-    }
 }
 
 /// What a member asks the coordinator for, again and again until the committed topology shows it.
@@ -236,14 +218,17 @@ pub struct Forward {
     pub hops: u8,
     pub partition: Partition,
     pub database: Database,
-    /// The command's name and arguments.
-    pub args: Vec<Bytes>,
+    pub body: Request,
     /// The sender asks whether it may mirror the value (rule C4, mirrors).
     pub mirrors: bool,
     /// Bytes of the reply that the sender has room for (rule M1, long replies).
     pub room: u32,
     /// Names the command. The same if it is sent again, with another id (rule R1, refills).
     pub request: u64,
+    /// Names the client's connection in the whole cluster, whose requests keep their order (rule X6, waiters).
+    pub connection: u64,
+    /// Its reads don't count as uses: `CLIENT NO-TOUCH`.
+    pub no_touch: bool,
 }
 
 /// Outcome of a [`Forward`].
@@ -388,7 +373,7 @@ impl Message {
             Self::Append(append) => append.records.iter().map(|record| op(&record.op)).sum(),
             Self::Chunk(chunk) => chunk.entries.iter().map(|record| op(&record.op)).sum(),
             Self::Digests(digests) => digests.ranges.len() * 20,
-            Self::Forward(forward) => forward.args.iter().map(|arg| 4 + arg.len()).sum(),
+            Self::Forward(forward) => forward.body.size(),
             Self::Forwarded { outcome: Forwarded::Reply { bytes, .. } | Forwarded::Piece(bytes), .. } => bytes.len(),
             Self::MirrorsEnd { key: Some(key), .. } => key.len(),
             Self::Propose(topology) | Self::Committed { topology, .. } => topology.partitions.len() * 24,

@@ -31,6 +31,10 @@ pub enum Origin {
         room: u32,
         /// Names the command, also if it is sent again.
         request: u64,
+        /// Names the client's connection.
+        connection: u64,
+        /// Its reads don't count as uses.
+        no_touch: bool,
     },
 }
 
@@ -38,8 +42,8 @@ pub enum Origin {
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Sender {
     Connection(u64),
-    /// Another member. Its forwards don't say which connection they are from.
-    Peer(MemberName),
+    /// A connection of another member.
+    Peer(u64),
 }
 
 impl Origin {
@@ -51,10 +55,18 @@ impl Origin {
         }
     }
 
+    /// Names the client's connection in the whole cluster. `generation`: of this member.
+    pub(crate) fn connection(&self, generation: Generation) -> u64 {
+        match self {
+            Self::Client(id) => mix(generation.0 ^ mix(id.connection)),
+            Self::Peer { connection, .. } => *connection,
+        }
+    }
+
     pub(crate) fn sender(&self) -> Sender {
         match self {
             Self::Client(id) => Sender::Connection(id.connection),
-            Self::Peer { name, .. } => Sender::Peer(name.clone()),
+            Self::Peer { connection, .. } => Sender::Peer(*connection),
         }
     }
 }

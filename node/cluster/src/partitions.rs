@@ -6,7 +6,10 @@
 
 pub(crate) mod room;
 
-use std::sync::atomic::{AtomicI32, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{
+    Arc,
+    atomic::{AtomicI32, AtomicU64, AtomicUsize, Ordering},
+};
 
 use bytes::Bytes;
 use mizuya_store::{
@@ -65,6 +68,8 @@ pub(crate) struct Partitions {
     log_bytes: AtomicUsize,
     /// Bytes that costly commands have stored since memory was last within its limits (rule M4, growth).
     growth: AtomicUsize,
+    /// Bytes of large changes that wait for their commit (rule X2, private copies).
+    pub(crate) uncommitted: Arc<AtomicUsize>,
 }
 
 struct EvictionState {
@@ -114,6 +119,7 @@ impl Partitions {
             discarded: Mutex::default(),
             log_bytes: AtomicUsize::new(0),
             growth: AtomicUsize::new(0),
+            uncommitted: Arc::default(),
         }
     }
 

@@ -60,6 +60,7 @@ pub(crate) fn of_this_member(shared: &Shared, control: &Control, now: Millis) ->
         ));
     }
     problems.extend(of_the_volume(name, &control.volume));
+    problems.extend(shared.executor.report.problems(name, now));
     for (prefix, drill) in shared.partitions.protection.stopped_drills() {
         problems.push(problem(
             "DrillStopped",

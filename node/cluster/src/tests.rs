@@ -17,7 +17,7 @@ use mizuya_store::{
 };
 use mizuya_wire::{
     quorum::MemberQuorum,
-    settings::{Environment, Eviction},
+    settings::{Environment, Eviction, Isolation},
 };
 
 use crate::{
@@ -201,6 +201,8 @@ fn config(name: &MemberName, all: &[MemberName], live: LiveSettings, generation:
         restore: None,
         mirroring: Mirroring { lasts: Duration::from_millis(100), hot_reads: 2 },
         reply_room: 1 << 20,
+        isolation: Isolation::Auto,
+        keeps_nothing: false,
         move_rate: 2 << 20,
     }
 }

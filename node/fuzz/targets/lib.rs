@@ -217,7 +217,7 @@ pub fn scripts(data: &[u8]) {
     let mut parts = data.splitn(2, |byte| *byte == 0);
     let text = parts.next().unwrap_or_default();
     let args: Vec<&[u8]> = parts.collect();
-    let limits = mizuya_script::Limits::new(Duration::from_millis(20), mizuya_script::Timer::Cpu, 0);
+    let limits = mizuya_script::Limits::new(Duration::from_millis(20), 0);
     let call = mizuya_script::Call { text, keys: &[b"key"], args: &args, limits, random: 7 };
     let echo = |args: &Args<'_>| Ok(Reply::Array(commands::copy_args(args).into_iter().map(Reply::Bulk).collect()));
     if let Ok(reply) = mizuya_script::run(call, echo).result {

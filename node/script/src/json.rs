@@ -10,23 +10,27 @@ const MAX_DEPTH: usize = 1000;
 const NUMBER_DIGITS: usize = 14;
 
 /// What scripts can choose.
-struct Options {
+#[derive(Default)]
+pub(crate) struct Options {
     /// Lists with gaps are objects: if most places are empty and the last one is far away.
     sparse: Cell<(bool, f64, f64)>,
     encode_depth: Cell<usize>,
     decode_depth: Cell<usize>,
     digits: Cell<usize>,
-    watch: Rc<Watch>,
+    pub(crate) watch: Rc<Watch>,
 }
 
-pub(crate) fn library(lua: &Lua, watch: &Rc<Watch>) -> mlua::Result<Table> {
-    let options = Rc::new(Options {
-        sparse: Cell::new((false, 2.0, 10.0)),
-        encode_depth: Cell::new(MAX_DEPTH),
-        decode_depth: Cell::new(MAX_DEPTH),
-        digits: Cell::new(NUMBER_DIGITS),
-        watch: watch.clone(),
-    });
+impl Options {
+    /// What one script has chosen must not change the next one's results, which may be another user's.
+    pub(crate) fn reset(&self) {
+        self.sparse.set((false, 2.0, 10.0));
+        self.encode_depth.set(MAX_DEPTH);
+        self.decode_depth.set(MAX_DEPTH);
+        self.digits.set(NUMBER_DIGITS);
+    }
+}
+
+pub(crate) fn library(lua: &Lua, options: &Rc<Options>) -> mlua::Result<Table> {
     let cjson = lua.create_table()?;
     cjson.set("null", Value::NULL)?;
     cjson.set("_NAME", "cjson")?;

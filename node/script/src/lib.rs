@@ -1,7 +1,7 @@
 //! Lua scripts as Redis runs them: `EVAL` and its relatives.
 //!
-//! Each thread has an interpreter, which runs one script at a time. It has no files, no clock and no network: whatever a script wants of the cache goes
-//! through the function that the caller gives to [`run`]. Scripts can't change what later ones see: globals and libraries are
+//! An interpreter runs one script at a time. It has no files and no network: whatever a script wants of the cache goes
+//! through the function that the caller gives to [`run`], or through a [`Suspendable`]. Scripts can't change what later ones see: globals and libraries are
 //! read-only, as in Redis.
 //!
 //! | module | what is there |
@@ -10,6 +10,7 @@
 //! | [`values`] | replies as Lua values, and back |
 //! | [`json`], [`msgpack`], [`layout`], [`bits`] | the libraries `cjson`, `cmsgpack`, `struct` and `bit` |
 //! | [`patterns`] | `string.find` and its relatives |
+//! | [`suspendable`] | scripts that wait for other nodes |
 //! | [`limits`] | what ends a script that takes too long or too much |
 
 mod bits;
@@ -18,6 +19,7 @@ mod layout;
 mod limits;
 mod msgpack;
 mod patterns;
+mod suspendable;
 #[cfg(test)]
 mod tests;
 mod values;
@@ -37,19 +39,24 @@ use mlua::{Function, Lua, LuaOptions, MultiValue, StdLib, Table, Value};
 use sha1::{Digest, Sha1};
 use smallvec::SmallVec;
 
-pub use self::limits::{Limits, Timer};
+pub use self::{
+    limits::Limits,
+    suspendable::{Progress, Suspendable},
+};
 use self::{limits::Watch, values::Conversion};
 
-/// An interpreter that has more bytes of compiled scripts and garbage after a script is replaced by a new one.
+/// Idle interpreters that a thread keeps. Creating one takes as long as a hundred short scripts.
+const MAX_IDLE: usize = 32;
+/// Bytes of compiled scripts and garbage that they may have together.
 const MAX_KEPT_BYTES: usize = 4 << 20;
-/// The same for the number of scripts, each of which takes a place on a stack of Lua.
+/// Compiled scripts that an interpreter may have, each of which takes a place on a stack of Lua.
 const MAX_COMPILED: usize = 500;
 /// An interpreter is also replaced after a script that took longer: the script may have filled Lua's string table with collisions.
 const MAX_KEPT_AFTER: Duration = Duration::from_millis(10);
 /// Bytes that an item of a command's reply takes at least while it is converted, in addition to its text.
 const ITEM_BYTES: usize = 24;
 /// Limits for compiling a script without running it.
-const COMPILE_LIMITS: Limits = Limits { time: Duration::from_millis(100), timer: Timer::Cpu, memory: MAX_KEPT_BYTES };
+const COMPILE_LIMITS: Limits = Limits { time: Duration::from_millis(100), memory: MAX_KEPT_BYTES };
 const PRELUDE: &str = include_str!("prelude.lua");
 
 /// The name by which `EVALSHA` calls a script.
@@ -80,8 +87,15 @@ pub struct Ran {
     pub work: usize,
 }
 
+impl Ran {
+    fn failed(error: Reply) -> Self {
+        Self { result: Err(error), work: 0 }
+    }
+}
+
 thread_local! {
-    static INTERPRETER: RefCell<Option<Box<Interpreter>>> = const { RefCell::new(None) };
+    #[expect(clippy::vec_box, reason = "each script takes one out and puts it back")]
+    static IDLE: RefCell<Vec<Box<Interpreter>>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Runs a script. `execute` carries out its commands. The script can catch an error that is a reply, but an `Err` stops it.
@@ -99,24 +113,13 @@ pub fn check(text: &[u8]) -> Result<(), Reply> {
 }
 
 fn with_interpreter(limits: Limits, run: impl FnOnce(&mut Interpreter) -> mlua::Result<Reply>) -> Ran {
-    let mut interpreter = match INTERPRETER.take().map_or_else(|| Interpreter::new().map(Box::new), Ok) {
+    let mut interpreter = match Interpreter::take() {
         Ok(interpreter) => interpreter,
-        Err(error) => return Ran { result: Err(Reply::error(format!("ERR no memory for scripts: {error}"))), work: 0 },
+        Err(error) => return Ran::failed(error),
     };
-    interpreter.watch.begin(limits);
-    let result = run(&mut interpreter);
-    let elapsed = interpreter.watch.elapsed();
-    let result = match interpreter.watch.end() {
-        Some(reason) => Err(reason),
-        None => result.map_err(|error| Reply::error(format!("ERR {}", first_line(&error.to_string())))),
-    };
-    if interpreter.lua.used_memory() + interpreter.compiled_bytes <= MAX_KEPT_BYTES
-        && interpreter.compiled.len() < MAX_COMPILED
-        && elapsed < MAX_KEPT_AFTER
-    {
-        INTERPRETER.set(Some(interpreter));
-    }
-    Ran { result, work: elapsed.as_nanos() as usize }
+    let ran = interpreter.within(limits, run);
+    interpreter.put_back(&ran);
+    ran
 }
 
 struct Interpreter {
@@ -128,17 +131,50 @@ struct Interpreter {
     prepare: Function,
     watch: Rc<Watch>,
     protocol: Rc<Cell<Protocol>>,
+    json: Rc<json::Options>,
 }
 
 impl Interpreter {
+    /// An idle interpreter of this thread, or a new one.
+    fn take() -> Result<Box<Self>, Reply> {
+        let interpreter = IDLE.with_borrow_mut(Vec::pop).map_or_else(|| Self::new().map(Box::new), Ok);
+        interpreter.map_err(|error| Reply::error(format!("ERR no memory for scripts: {error}")))
+    }
+
+    /// Keeps the interpreter for later scripts of this thread, within the limits for idle ones.
+    fn put_back(self: Box<Self>, ran: &Ran) {
+        let bytes = |interpreter: &Self| interpreter.lua.used_memory() + interpreter.compiled_bytes;
+        IDLE.with_borrow_mut(|idle| {
+            if idle.len() < MAX_IDLE
+                && bytes(&self) + idle.iter().map(|other| bytes(other)).sum::<usize>() <= MAX_KEPT_BYTES
+                && self.compiled.len() < MAX_COMPILED
+                && ran.work < MAX_KEPT_AFTER.as_nanos() as usize
+            {
+                idle.push(self);
+            }
+        });
+    }
+
+    fn within(&mut self, limits: Limits, run: impl FnOnce(&mut Self) -> mlua::Result<Reply>) -> Ran {
+        self.watch.begin(limits);
+        let result = run(self);
+        let work = self.watch.elapsed().as_nanos() as usize;
+        let result = match self.watch.end() {
+            Some(reason) => Err(reason),
+            None => result.map_err(|error| Reply::error(format!("ERR {}", first_line(&error.to_string())))),
+        };
+        Ran { result, work }
+    }
+
     /// Fails only without memory.
     fn new() -> mlua::Result<Self> {
         let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
         let lua = Lua::new_with(libraries, LuaOptions::new().catch_rust_panics(false))?;
-        let watch = Rc::new(Watch::default());
+        let json = Rc::new(json::Options::default());
+        let watch = json.watch.clone();
         let protocol = Rc::new(Cell::new(Protocol::Resp2));
         let host = lua.create_table()?;
-        host.set("cjson", json::library(&lua, &watch)?)?;
+        host.set("cjson", json::library(&lua, &json)?)?;
         host.set("cmsgpack", msgpack::library(&lua, &watch)?)?;
         host.set("struct", layout::library(&lua, &watch)?)?;
         host.set("bit", bits::library(&lua)?)?;
@@ -147,6 +183,8 @@ impl Interpreter {
         host.set("sha1hex", lua.create_function(sha1hex)?)?;
         let timed = watch.clone();
         host.set("check_time", lua.create_function(move |_, ()| timed.check())?)?;
+        let timed = watch.clone();
+        host.set("clock", lua.create_function(move |_, ()| Ok(timed.elapsed().as_secs_f64()))?)?;
         host.set("patterns", patterns::library(&lua, &watch)?)?;
         let over = watch.clone();
         host.set("is_over", lua.create_function(move |_, ()| Ok(over.is_over()))?)?;
@@ -158,7 +196,7 @@ impl Interpreter {
         host.set("set_protocol", lua.create_function(set_protocol)?)?;
         let prepare = lua.load(PRELUDE).set_name("=prelude").call((host, lua.globals()))?;
         watch.attach(&lua)?;
-        Ok(Self { lua, compiled: HashMap::new(), compiled_bytes: 0, prepare, watch, protocol })
+        Ok(Self { lua, compiled: HashMap::new(), compiled_bytes: 0, prepare, watch, protocol, json })
     }
 
     fn run(
@@ -169,6 +207,7 @@ impl Interpreter {
         let keys = self.list(call.keys)?;
         let args = self.list(call.args)?;
         self.protocol.set(Protocol::Resp2);
+        self.json.reset();
         let script = match self.compile(call.text)? {
             Ok(script) => script,
             Err(error) => return Ok(error),
@@ -184,7 +223,7 @@ impl Interpreter {
                 let args: SmallVec<[&[u8]; 8]> = args.iter().map(AsRef::as_ref).collect();
                 // A few long arguments can be named thousands of times.
                 self.watch.check_output(args.iter().map(|arg| arg.len()).sum::<usize>() / 2)?;
-                let reply = self.watch.in_command(|| execute(&args)).map_err(|reason| self.watch.stop(reason))?;
+                let reply = execute(&args).map_err(|reason| self.watch.stop(reason))?;
                 self.watch.check_output(reply.size_hint() + reply.item_count() * ITEM_BYTES)?;
                 self.watch.in_host(lua, || conversion.to_lua(lua, &reply))
             })?;
@@ -223,9 +262,9 @@ impl Interpreter {
     }
 }
 
-/// Newer versions of Redis let the first line say how a script is meant. All of it is allowed here.
+/// Without a first line such as `#!lua flags=no-writes`, which the caller has checked. Line numbers stay.
 fn source(text: &[u8]) -> &[u8] {
-    if !text.starts_with(b"#!lua") {
+    if !text.starts_with(b"#!") {
         return text;
     }
     let end = text.iter().position(|byte| *byte == b'\n').unwrap_or(text.len());

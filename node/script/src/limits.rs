@@ -15,50 +15,48 @@ use nix::time::ClockId;
 
 /// Instructions between two checks. Few, because one instruction can take milliseconds: `a < b` compares strings of any length.
 const CHECK_EVERY: u32 = 16;
-/// Up to this time, the wall clock stands for the CPU time, which takes a system call to read.
+/// Up to this time, the wall clock stands for the CPU time, which takes a system call to read. A script that can pause does so after this time.
 const SHORT: Duration = Duration::from_millis(1);
 /// Values that our libraries create or encode between two checks.
 const VALUES_PER_CHECK: u32 = 16;
 
-/// Which time counts.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Timer {
-    /// So a short script doesn't fail when its container waits for its CPU quota.
-    #[default]
-    Cpu,
-    /// Without the time of its commands, which may wait for other nodes.
-    Wall,
-}
-
 /// For one run of a script.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Limits {
+    /// CPU time, so that a short script doesn't fail when its container waits for its CPU quota.
     pub time: Duration,
-    pub timer: Timer,
     /// Bytes that all of its values may take, besides its arguments. The same for its result.
     pub memory: usize,
 }
 
 impl Limits {
     /// With about this much memory: 4 MiB at least, and 32 MiB at most.
-    pub fn new(time: Duration, timer: Timer, memory: usize) -> Self {
-        Self { time, timer, memory: memory.clamp(4 << 20, 32 << 20) }
+    pub fn new(time: Duration, memory: usize) -> Self {
+        Self { time, memory: memory.clamp(4 << 20, 32 << 20) }
     }
 }
+
+/// Suspends a script so that other tasks of its thread can run. Fails with the reason if the script must not continue.
+pub(crate) type Pause = Box<dyn Fn() -> Result<(), Reply>>;
 
 #[derive(Default)]
 pub(crate) struct Watch {
     limits: Cell<Limits>,
     /// What the interpreter may have in all.
     max_memory: Cell<usize>,
-    /// The thread's CPU time when the script began. None: it hasn't run for [`SHORT`] yet.
+    /// The thread's CPU time when the script began or was resumed. None: it hasn't run for [`SHORT`] yet.
     cpu_before: Cell<Option<Duration>>,
+    /// When the script began or was resumed.
     started: Cell<Option<Instant>>,
-    /// The time limit can't be reached before this, so earlier checks need no CPU clock.
+    /// CPU time before the script was last suspended.
+    pub(crate) used_before: Cell<Duration>,
+    /// Nothing is due before this, so earlier checks need no CPU clock.
     next_check: Cell<Option<Instant>>,
     /// Why the script has to end, whatever it catches.
     stopped: RefCell<Option<Reply>>,
     values: Cell<u32>,
+    /// None: the script keeps its thread until it ends.
+    pub(crate) pause: RefCell<Option<Pause>>,
 }
 
 impl Watch {
@@ -82,6 +80,9 @@ impl Watch {
             let error = format!("ERR the script took longer than {} ms, and was ended", time.as_millis());
             return Err(self.stop(Reply::error(error)));
         };
+        if let Some(pause) = &*self.pause.borrow() {
+            return self.suspended(pause).map_err(|reason| self.stop(reason));
+        }
         self.next_check.set(Some(Instant::now() + left));
         Ok(())
     }
@@ -114,26 +115,45 @@ impl Watch {
     }
 
     pub(crate) fn elapsed(&self) -> Duration {
-        let wall = self.wall_time();
-        if wall < SHORT || self.limits.get().timer == Timer::Wall {
-            return wall;
+        let wall = self.started.get().map_or(Duration::ZERO, |started| started.elapsed());
+        if wall < SHORT {
+            return self.used_before.get() + wall;
         }
         let now = cpu_time();
         let before = self.cpu_before.get().unwrap_or(now.saturating_sub(SHORT));
         self.cpu_before.set(Some(before));
-        now.saturating_sub(before)
-    }
-
-    fn wall_time(&self) -> Duration {
-        self.started.get().map_or(Duration::ZERO, |started| started.elapsed())
+        self.used_before.get() + now.saturating_sub(before)
     }
 
     pub(crate) fn begin(&self, limits: Limits) {
-        let now = Instant::now();
         self.limits.set(limits);
+        self.used_before.set(Duration::ZERO);
+        self.cpu_before.set(None);
+        self.start_clock();
+    }
+
+    fn start_clock(&self) {
+        let now = Instant::now();
         self.started.set(Some(now));
         self.next_check.set(Some(now + SHORT));
-        self.cpu_before.set(None);
+    }
+
+    /// Runs `wait`, whose time doesn't count. Afterwards the script may be on another thread.
+    pub(crate) fn suspended<T>(&self, wait: impl FnOnce() -> T) -> T {
+        self.used_before.set(self.elapsed());
+        let result = wait();
+        self.cpu_before.set(Some(cpu_time()));
+        self.start_clock();
+        if self.used_before.get() > self.limits.get().time {
+            // A script that waits often never runs until its next check otherwise.
+            self.next_check.set(self.started.get());
+        }
+        result
+    }
+
+    /// Bytes that the script has allocated, if the interpreter has `used` in all.
+    pub(crate) fn allocated(&self, used: usize) -> usize {
+        (used + self.limits.get().memory).saturating_sub(self.max_memory.get())
     }
 
     /// Sets the memory limit relative to what is in use now: the arguments, and garbage of earlier scripts.
@@ -146,16 +166,6 @@ impl Watch {
         let _ = lua.set_memory_limit(self.max_memory.get());
         let result = run();
         let _ = lua.set_memory_limit(0);
-        result
-    }
-
-    pub(crate) fn in_command<T>(&self, run: impl FnOnce() -> T) -> T {
-        if self.limits.get().timer == Timer::Cpu {
-            return run();
-        }
-        let before = self.wall_time();
-        let result = run();
-        self.started.set(Instant::now().checked_sub(before));
         result
     }
 

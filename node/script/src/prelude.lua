@@ -35,6 +35,19 @@ local redis = {
 -- Of the present run: the host's function for commands, and the seed for `math.random` unless it was used.
 local execute, unused_seed
 
+-- The last error of `redis.call`, and the script's line that called it.
+local raised, raised_at
+local function caller_line()
+    -- Level 1 is `pcall`, and 3 is `redis.call`.
+    local _, where = pcall(error, "", 4)
+    return where:match("^user_script:(%d+):")
+end
+
+-- An error of the host is a userdata, with a traceback after its first line.
+local function host_error_text(err)
+    return (gsub(gsub(tostring(err), "\n.*", ""), "^runtime error: ", ""))
+end
+
 function redis.pcall(...)
     return execute(...)
 end
@@ -42,6 +55,7 @@ end
 function redis.call(...)
     local reply = execute(...)
     if type(reply) == "table" and rawget(reply, "err") then
+        raised, raised_at = reply, caller_line()
         error(reply, 0)
     end
     return reply
@@ -54,7 +68,7 @@ function redis.error_reply(text)
     if sub(text, 1, 1) == "-" then
         text = sub(text, 2)
     end
-    return { err = text }
+    return { err = text:find(" ", 1, true) and text or "ERR " .. text }
 end
 
 function redis.status_reply(text)
@@ -239,7 +253,7 @@ local visible = {
     rawget = rawget, _VERSION = _VERSION, getmetatable = getmetatable,
     string = protect(strings), table = protect(tables), math = protect(maths), coroutine = protect(coroutines),
     redis = protect(redis), server = protect(redis), cjson = protect(host.cjson), cmsgpack = protect(host.cmsgpack),
-    struct = protect(host.struct), bit = protect(host.bit),
+    struct = protect(host.struct), bit = protect(host.bit), os = protect({ clock = host.clock }),
 }
 -- Lua's own function overflows an integer when it counts the results, and then writes beyond its stack (CVE-2025-46817).
 local MAX_RESULTS, MAX_INDEX = 8000, 2 ^ 31 - 1
@@ -252,10 +266,20 @@ function visible.unpack(list, first, last)
     if from and to and from >= to + 1 and type(list) == "table" then return end
     return unpack(list, first, last)
 end
-function visible.pcall(...) return unless_over(pcall(...)) end
+-- As in Redis, `pcall` returns the errors of commands and libraries as strings.
+local function with_error_text(ok, ...)
+    if ok then return ok, ... end
+    local err = ...
+    if type(err) == "userdata" then return false, host_error_text(err) end
+    local text = type(err) == "table" and rawget(err, "err")
+    return false, type(text) == "string" and text or err
+end
+function visible.pcall(...) return with_error_text(unless_over(pcall(...))) end
 function visible.xpcall(call, handler)
     -- Nothing could end a handler that is called because the time is over.
-    return unless_over(xpcall(call, function(err) return host.is_over() and err or handler(err) end))
+    return unless_over(xpcall(call, function(err)
+        return host.is_over() and err or handler(type(err) == "userdata" and host_error_text(err) or err)
+    end))
 end
 function visible.rawset(target, name, value)
     if protected[target] then modified() end
@@ -306,9 +330,9 @@ visible._G = globals
 local function error_reply(result, sha)
     local where = format(" script: %s, on @user_script:", sha)
     if type(result) == "table" then
-        return { err = tostring(rawget(result, "err") or "ERR unknown error") .. where .. "1." }
+        return { err = tostring(rawget(result, "err") or "ERR unknown error") .. where .. (result == raised and raised_at or "1") .. "." }
     end
-    result = tostring(result)
+    result = type(result) == "userdata" and host_error_text(result) or tostring(result)
     -- The host undoes a script that has passed a limit.
     if result:find("not enough memory", 1, true) then error("not enough memory for the script", 0) end
     local line = result:match("^user_script:(%d+):") or "1"
@@ -319,7 +343,7 @@ return function(text, sha)
     local script, failure = compile(text, "=user_script")
     if not script then return nil, failure end
     return function(host_execute, keys, args, random)
-        execute, unused_seed = host_execute, random
+        execute, unused_seed, raised = host_execute, random, nil
         visible.KEYS, visible.ARGV = keys, args
         local ok, result = pcall(script)
         if ok then return result end

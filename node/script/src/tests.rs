@@ -2,7 +2,7 @@ use std::time::Duration;
 
 use super::*;
 
-const LIMITS: Limits = Limits { time: Duration::from_millis(300), timer: Timer::Cpu, memory: 2 << 20 };
+const LIMITS: Limits = Limits { time: Duration::from_millis(300), memory: 2 << 20 };
 
 fn run(text: &str) -> Reply {
     let call = Call { text: text.as_bytes(), keys: &[b"k1", b"k2"], args: &[b"a", b"7"], limits: LIMITS, random: 1 };
@@ -40,7 +40,7 @@ fn values_become_replies_and_back() {
 fn errors_of_commands_can_be_caught() {
     assert!(text("redis.call('fail')").starts_with("WRONGTYPE it fails script: "));
     assert_eq!(text("return redis.pcall('fail').err"), "WRONGTYPE it fails");
-    assert_eq!(text("local ok, e = pcall(redis.call, 'fail'); return e.err"), "WRONGTYPE it fails");
+    assert_eq!(text("local ok, e = pcall(redis.call, 'fail'); return e"), "WRONGTYPE it fails");
     assert_eq!(text("return redis.error_reply('MINE no')"), "MINE no");
     assert!(text("return 1 +").starts_with("ERR Error compiling script (new function): user_script:1:"));
     assert!(text("return nothing").contains("Script attempted to access nonexistent global variable 'nothing'"));
@@ -69,7 +69,18 @@ fn no_script_changes_what_later_ones_see() {
     }
     let check = "return tostring(rawget(_G, 'x')) .. type(string.find) .. ('abc'):upper() .. type(redis.call)";
     assert_eq!(run(check), Reply::text("nilfunctionABCfunction"));
-    for missing in ["io", "os", "require", "dofile", "loadfile", "debug", "package", "print", "setfenv"] {
+    for missing in [
+        "io",
+        "os.exit()",
+        "os.getenv('HOME')",
+        "require",
+        "dofile",
+        "loadfile",
+        "debug",
+        "package",
+        "print",
+        "setfenv",
+    ] {
         assert!(matches!(run(&format!("return {missing}")), Reply::Error(_)), "{missing}");
     }
 }
@@ -232,9 +243,64 @@ fn strings_that_collide_in_luas_table_count_for_the_time_limit() {
         ("return #cmsgpack.unpack(ARGV[1])", &[&msgpack]),
     ];
     for (script, args) in cases {
-        let limits = Limits { memory: 32 << 20, time: Duration::from_millis(100), ..LIMITS };
+        let limits = Limits { memory: 32 << 20, time: Duration::from_millis(100) };
         let call = Call { text: script.as_bytes(), keys: &[], args, limits, random: 1 };
         let ran = super::run(call, |_| Ok(Reply::Array(strings.iter().map(|text| Reply::text(text)).collect())));
         assert!(matches!(&ran.result, Err(Reply::Error(text)) if text.contains("took longer")), "{script}: {ran:?}");
     }
+}
+
+fn suspendable(source: &'static str) -> Suspendable {
+    use mizuya_store::commands::{Access, request::Script};
+    let script =
+        Script { source: source.into(), keys: Vec::new(), args: Vec::new(), access: Access::Write, permissions: None };
+    Suspendable::new(script, LIMITS, 1).unwrap()
+}
+
+/// Resumes until the script does more than pause.
+fn next(script: &mut Suspendable, input: Result<Reply, Reply>) -> Progress {
+    let mut progress = script.resume(input);
+    while matches!(progress, Progress::Paused) {
+        progress = script.resume(Ok(Reply::Nil));
+    }
+    progress
+}
+
+#[test]
+fn many_scripts_wait_on_one_thread_also_inside_pcall_and_continue_on_another() {
+    let source = "local _, n = pcall(function() for n in function() return redis.call('next') end do return n end end) return n + 1";
+    let mut scripts: Vec<_> = (0..200).map(|_| suspendable(source)).collect();
+    for script in &mut scripts {
+        assert!(matches!(next(script, Ok(Reply::Nil)), Progress::Command(args) if args == ["next"]));
+    }
+    // Dropping stops a script that waits.
+    scripts.truncate(150);
+    let finish = move || {
+        for (number, mut script) in (0..).zip(scripts) {
+            let Progress::Ended(ran) = next(&mut script, Ok(Reply::Integer(number))) else { panic!("it goes on") };
+            assert_eq!(ran.result, Ok(Reply::Integer(number + 1)));
+        }
+    };
+    std::thread::spawn(finish).join().unwrap();
+}
+
+#[test]
+fn a_script_that_computes_pauses_and_can_be_stopped_there() {
+    let endless = "local s = ('x'):rep(500000) while true do pcall(function() while true do end end) end";
+    let mut script = suspendable(endless);
+    while script.memory() < 500_000 {
+        assert!(matches!(script.resume(Ok(Reply::Nil)), Progress::Paused));
+    }
+    let Progress::Ended(ran) = script.resume(Err(Reply::error("ERR killed"))) else { panic!("it goes on") };
+    assert_eq!(ran.result, Err(Reply::error("ERR killed")));
+    let Progress::Ended(ran) = next(&mut suspendable(endless), Ok(Reply::Nil)) else { panic!("it goes on") };
+    assert!(matches!(ran.result, Err(Reply::Error(text)) if text.contains("took longer")));
+}
+
+#[test]
+fn the_deepest_nesting_fits_the_stack_of_a_script_that_waits() {
+    let source = "local function f(n) if n > 0 then return select(2, pcall(f, n - 1)) end
+        return #cjson.encode(cjson.decode(('['):rep(999) .. '1' .. (']'):rep(999))) end return f(190)";
+    let Progress::Ended(ran) = next(&mut suspendable(source), Ok(Reply::Nil)) else { panic!("it goes on") };
+    assert_eq!(ran.result, Ok(Reply::Integer(1999)));
 }

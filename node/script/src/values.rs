@@ -40,7 +40,7 @@ impl Conversion<'_> {
             Reply::Bulk(value) => lua.create_string(value).map(Value::String),
             Reply::Verbatim(text) => lua.create_string(text).map(Value::String),
             Reply::Nil | Reply::NilArray if is_new => Ok(Value::Nil),
-            Reply::Nil | Reply::NilArray | Reply::Written => Ok(Value::Boolean(false)),
+            Reply::Nil | Reply::NilArray | Reply::Written | Reply::Declined(_) => Ok(Value::Boolean(false)),
             Reply::Double(number) if is_new => field(lua, "double", *number),
             Reply::Double(number) => lua.create_string(double(*number)).map(Value::String),
             Reply::Boolean(value) if is_new => Ok(Value::Boolean(*value)),
@@ -109,19 +109,29 @@ impl AsRef<[u8]> for Word {
 pub(crate) fn arguments(args: &MultiValue) -> Option<Vec<Word>> {
     let word = |arg: &Value| match arg {
         Value::String(text) => Some(Word::Text(text.as_bytes())),
-        Value::Integer(number) => Some(Word::Number(number.to_string())),
+        Value::Integer(number) => Some(Word::Number(number_text(*number as f64))),
         Value::Number(number) => Some(Word::Number(number_text(*number))),
         _ => None,
     };
     args.iter().map(word).collect()
 }
 
-/// As C's `%.17g`, by which Redis turns numbers into arguments.
+/// As Redis 8 turns a number into an argument: the fewest digits that give the same number, with an exponent only if it is far from 1.
 fn number_text(number: f64) -> String {
-    if number.fract() == 0.0 && number.abs() < 1e17 {
-        return format!("{number:.0}");
+    if number.fract() == 0.0 && number.abs() <= 2_f64.powi(62) {
+        return (number as i64).to_string();
     }
-    shortest_g(number, 17)
+    let scientific = format!("{number:e}");
+    let Some((digits, Ok(exponent))) =
+        scientific.split_once('e').map(|(digits, exponent)| (digits, exponent.parse::<i32>()))
+    else {
+        return scientific.to_lowercase();
+    };
+    let count = digits.bytes().filter(u8::is_ascii_digit).count() as i32;
+    // Of the last digit.
+    let scale = exponent + 1 - count;
+    let is_plain = if scale >= 0 { exponent < count + 7 } else { scale > -7 || exponent.abs() < 4 };
+    if is_plain { number.to_string() } else { format!("{digits}e{exponent:+}") }
 }
 
 /// As C's `%.{digits}g`.

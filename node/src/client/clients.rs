@@ -14,7 +14,7 @@ use std::{
 use mizuya_store::{clock::Millis, commands::command_table};
 use parking_lot::Mutex;
 
-use super::{access::DEFAULT_USER, scripts::Scripts};
+use super::access::DEFAULT_USER;
 
 /// A client that has sent nothing for this long is idle.
 const IDLE: Duration = Duration::from_mins(1);
@@ -42,6 +42,9 @@ pub(super) struct Client {
     /// Address of that command's entry in the command table.
     last_command: AtomicUsize,
     pub(super) resp3: AtomicBool,
+    /// `CLIENT NO-EVICT` and `NO-TOUCH`.
+    pub(super) no_evict: AtomicBool,
+    pub(super) no_touch: AtomicBool,
     /// The number that it has selected.
     pub(super) database: AtomicU8,
     /// Bytes that were read and not processed yet, and bytes of replies that were not written yet.
@@ -60,6 +63,8 @@ impl Client {
             last_used: AtomicU64::new(now.0),
             last_command: AtomicUsize::new(0),
             resp3: AtomicBool::new(false),
+            no_evict: AtomicBool::new(false),
+            no_touch: AtomicBool::new(false),
             database: AtomicU8::new(0),
             buffered: Default::default(),
             should_move: AtomicBool::new(false),
@@ -99,8 +104,14 @@ impl Client {
         let command = command.map_or("NULL", |command| command.name);
         let idle = now.since(Millis(self.last_used.load(Ordering::Relaxed))) / 1000;
         let resp = if self.resp3.load(Ordering::Relaxed) { 3 } else { 2 };
+        let flags = match [&self.no_evict, &self.no_touch].map(|flag| flag.load(Ordering::Relaxed)) {
+            [false, false] => "N",
+            [true, false] => "e",
+            [false, true] => "T",
+            [true, true] => "eT",
+        };
         format!(
-            "id={} addr={} laddr={} fd=-1 name={} age={} idle={idle} flags=N db={} sub=0 psub=0 ssub=0 multi=-1 qbuf={} \
+            "id={} addr={} laddr={} fd=-1 name={} age={} idle={idle} flags={flags} db={} sub=0 psub=0 ssub=0 multi=-1 qbuf={} \
              qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem={} tot-mem=0 events=r cmd={command} \
              user={} redir=-1 resp={resp} lib-name={} lib-ver={}\n",
             self.id,
@@ -127,8 +138,6 @@ pub(super) struct Clients {
     commands: AtomicU64,
     bytes_read: AtomicU64,
     bytes_written: AtomicU64,
-    /// What they have sent.
-    pub(super) scripts: Scripts,
 }
 
 /// Counters for `INFO`.
@@ -191,11 +200,12 @@ impl Clients {
         }
     }
 
-    /// The connection whose client leaves most replies unread, if those are more than `most` bytes.
+    /// The connection whose client leaves most replies unread, if those are more than `most` bytes. Those with `NO-EVICT` come last.
     pub(super) fn slowest_reader(&self, most: usize) -> Option<u64> {
         let open = self.open.lock();
         let unread = |client: &Client| client.buffered.1.load(Ordering::Relaxed);
-        open.values().max_by_key(|client| unread(client)).filter(|client| unread(client) > most).map(|client| client.id)
+        let slow = open.values().filter(|client| unread(client) > most);
+        slow.max_by_key(|client| (!client.no_evict.load(Ordering::Relaxed), unread(client))).map(|client| client.id)
     }
 
     /// The lines of those whose id `which` accepts, in the order of their ids.

@@ -389,6 +389,7 @@ impl Connection {
             self.check_share(intake)?;
         }
         let deadline = delayed_until.or_else(|| self.next_deadline(&phase, throttled.as_deref()));
+        let deadline = deadline.into_iter().chain(self.session.task_deadline()).min();
         let ends_input = match phase {
             Phase::Reading { idle_until } => idle_until == deadline,
             Phase::Draining(..) => self.is_answered(),
@@ -431,7 +432,7 @@ impl Connection {
         if self.input_end != InputEnd::Open {
             return Intake::Paused;
         }
-        if self.session.wants_input() {
+        if self.session.accepts_commands() {
             return Intake::Open;
         }
         if !self.session.has_output() {

@@ -6,12 +6,10 @@
 //! 2. [`connection`] reads bytes from the socket, and writes the replies to it.
 //! 3. [`session`] works on what was read. Its files are in the same order: `parsing` finds the commands and looks each up once,
 //!    `permissions` and `transactions` may refuse or keep one, and `dispatch` gives those about keys to the
-//!    [`Engine`](crate::engine::Engine).
+//!    [`Engine`](crate::engine::Engine). `tasks` drives commands with several steps, such as scripts and `SCAN`.
 //! 4. [`commands`] answers the others, which are about the connection or the whole server.
 //! 5. [`reply_queue`] holds replies until all earlier ones are there. [`long_reply`] passes on what other members hold for a
 //!    client, piece by piece.
-//! 6. [`walk`] drives commands that take several steps, such as `SCAN`. [`cross_slot`] has `RENAME`, `SUNION` and the like between partitions.
-//!    [`scripts`] finds the texts of scripts, and [`script_thread`] runs those that use several partitions.
 //!
 //! [`access`] decides who may connect and which commands a user may send. [`draining`] is how a connection ends when the node
 //! closes it, and [`balance`] closes some so that clients go to other nodes.
@@ -21,18 +19,12 @@ pub(crate) mod balance;
 mod clients;
 mod commands;
 mod connection;
-mod cross_slot;
 mod draining;
 mod listener;
 mod long_reply;
 mod port;
 mod reply_queue;
-mod script_thread;
-mod scripts;
 mod session;
-mod step;
 mod stream;
-mod transaction_steps;
-mod walk;
 
 pub use self::{access::AccessError, listener::serve, port::ClientPort, session::MAX_IN_FLIGHT};

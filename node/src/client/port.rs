@@ -5,6 +5,7 @@ use std::sync::{
     atomic::{AtomicBool, Ordering},
 };
 
+use mizuya_cluster::executor::ScriptHost;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
@@ -13,7 +14,7 @@ use super::{
     clients::Clients,
 };
 use crate::{
-    engine::Engine,
+    engine::{Engine, unix_micros},
     memory::{
         client_memory::{ClientMemory, MAX_UNREAD_WHEN_FULL},
         read_throttle::ReadThrottle,
@@ -46,7 +47,7 @@ impl ClientPort {
         throttle: Arc<ReadThrottle>,
         access: Arc<Access>,
     ) -> Self {
-        engine.node().set_script_permissions(authorize_script);
+        engine.node().executor().set_script_host(ScriptHost { authorize: authorize_script, read_time: unix_micros });
         let memory = Arc::new(ClientMemory::new(engine.node().config().max_bytes));
         let admission = Admission::default();
         let clients = Arc::<Clients>::default();

@@ -8,16 +8,13 @@ use std::collections::VecDeque;
 
 use mizuya_cluster::{effects, origin::RequestId, requests::awaited::AwaitedPartitions};
 use mizuya_store::{
-    commands::{Database, ReplyMerge},
+    commands::ReplyMerge,
     partition::Partition,
     resp::{OutputBuffer, Protocol, Reply},
 };
 use smallvec::SmallVec;
 
-use super::{
-    long_reply::{HeldReply, LongReply, PartReply, Progress},
-    walk::Walk,
-};
+use super::long_reply::{HeldReply, LongReply, PartReply, Progress};
 use crate::engine::reply_router::LateReply;
 
 /// Larger collections are freed when all requests are answered, so that an idle connection takes little memory.
@@ -38,29 +35,6 @@ enum State {
     Parts(Parts),
     /// All parts are answered, and other members hold some of the replies.
     Long(Box<LongReply>),
-    Walking(Box<Walking>),
-}
-
-/// A command that takes several steps.
-pub(super) struct Walking {
-    pub(super) walk: Walk,
-    pub(super) database: Database,
-    /// Number of the first of the present steps.
-    pub(super) step: u32,
-    /// Where they went, and what was answered.
-    asked: Vec<(Partition, Option<Reply>)>,
-    request_bytes: u32,
-}
-
-impl Walking {
-    /// The replies to the present steps, once all are there.
-    fn take_replies(&mut self) -> Option<Vec<Reply>> {
-        if self.asked.iter().any(|(_, reply)| reply.is_none()) {
-            return None;
-        }
-        self.step += self.asked.len() as u32;
-        self.asked.drain(..).map(|(_, reply)| reply).collect()
-    }
 }
 
 /// The parts of a request. A partition with many keys or long values has several.
@@ -109,8 +83,6 @@ impl Parts {
 /// What to do after a reply was received.
 pub(super) enum Received {
     Nothing,
-    /// All present steps of a command that takes several have these replies.
-    Steps(Vec<Reply>),
     /// Replies that other members hold are not needed, because another part of their request has failed.
     Forget(Vec<u64>),
     Close,
@@ -138,7 +110,7 @@ impl Entry {
         match &self.state {
             State::Parts(parts) => parts.replies.iter().flatten().map(PartReply::held_bytes).sum(),
             State::Long(long) => long.held_bytes(),
-            State::Ready(_) | State::Walking(_) => 0,
+            State::Ready(_) => 0,
         }
     }
 }
@@ -211,58 +183,9 @@ impl ReplyQueue {
                 self.awaited.sent(*partition, epoch);
             }
         }
-        self.push_parts(parts, protocol);
-    }
-
-    /// Adds a request whose parts may be sent later.
-    pub(super) fn push_parts(&mut self, parts: Parts, protocol: Protocol) {
         self.unanswered += parts.weight();
         self.request_bytes = self.request_bytes.saturating_add(parts.request_bytes);
         self.queue.push_back(Entry { protocol, state: State::Parts(parts) });
-    }
-
-    pub(super) fn set_part_sent(&mut self, partition: Partition, epoch: u64) {
-        self.awaited.sent(partition, epoch);
-    }
-
-    /// Adds a command that takes several steps, and returns the number of its request.
-    pub(super) fn push_walk(&mut self, walk: Walk, database: Database, protocol: Protocol) -> u64 {
-        let request_bytes = walk.request_bytes() as u32;
-        self.request_bytes = self.request_bytes.saturating_add(request_bytes);
-        self.unanswered += SLOW_COMMAND_WEIGHT;
-        let walking = Walking { walk, database, step: 0, asked: Vec::new(), request_bytes };
-        self.queue.push_back(Entry { protocol, state: State::Walking(Box::new(walking)) });
-        self.next_request() - 1
-    }
-
-    pub(super) fn walking(&mut self, request: u64) -> Option<&mut Walking> {
-        if let State::Walking(walking) = &mut self.entry(request)?.state { Some(walking) } else { None }
-    }
-
-    /// The present steps were sent to these partitions, and some are answered already. Returns the replies, if all are.
-    pub(super) fn set_steps_sent(
-        &mut self,
-        request: u64,
-        sent: Vec<(Partition, Option<Reply>)>,
-        epoch: u64,
-    ) -> Option<Vec<Reply>> {
-        for (partition, _) in sent.iter().filter(|(_, reply)| reply.is_none()) {
-            self.awaited.sent(*partition, epoch);
-        }
-        let walking = self.walking(request)?;
-        walking.asked = sent;
-        walking.take_replies()
-    }
-
-    pub(super) fn finish_walk(&mut self, request: u64, reply: Reply, out: &mut OutputBuffer) -> Option<Walk> {
-        self.waiting_bytes += reply.size_hint();
-        let State::Walking(walking) = std::mem::replace(&mut self.entry(request)?.state, State::Ready(reply)) else {
-            return None;
-        };
-        self.unanswered -= SLOW_COMMAND_WEIGHT;
-        self.request_bytes = self.request_bytes.saturating_sub(walking.request_bytes);
-        self.flush(out);
-        Some(walking.walk)
     }
 
     /// Stores the reply to a part. One that was received before, or is unknown, is ignored.
@@ -309,16 +232,6 @@ impl ReplyQueue {
                 }
                 self.unanswered -= parts.weight();
                 self.request_bytes = self.request_bytes.saturating_sub(parts.request_bytes);
-            }
-            State::Walking(walking) => {
-                let place = request_id.part.checked_sub(walking.step).and_then(|at| walking.asked.get_mut(at as usize));
-                // The reply to a step is always sent as a whole.
-                let (Some((partition, answer @ None)), PartReply::Here(reply)) = (place, reply) else {
-                    return Received::Nothing;
-                };
-                *answer = Some(reply);
-                self.awaited.answered(*partition);
-                return walking.take_replies().map_or(Received::Nothing, Received::Steps);
             }
         }
         self.merge(index, out)

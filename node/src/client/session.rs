@@ -1,4 +1,4 @@
-//! What a client has sent and what it is owed: finds commands in the bytes, executes them, and puts their replies in order.
+//! Per-connection state: parsing, dispatch and reply order.
 //!
 //! Commands are processed in groups of up to 16: first all of a group are parsed and looked up, then the memory that their
 //! keys are in is prefetched, then they are executed one after the other. The effects of all groups are applied at the end.
@@ -9,17 +9,15 @@
 
 mod dispatch;
 mod long_list;
-mod many_keys;
 mod parsing;
 mod permissions;
-mod scripts;
+mod tasks;
 mod transactions;
-mod walks;
 
 use std::{io, sync::Arc};
 
 use bytes::{Buf, Bytes};
-use mizuya_cluster::origin::RequestId;
+use mizuya_cluster::{multi::Output, origin::RequestId};
 use mizuya_store::{
     commands::{
         Args, Database, borrow_args,
@@ -32,11 +30,9 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use self::{
-    long_list::LongList,
-    many_keys::Unsent,
     parsing::{Group, KeyCommand, Kind, Parsed, limits},
-    transactions::{TransactionPart, TransactionState},
-    walks::Barrier,
+    tasks::Waits,
+    transactions::TransactionState,
 };
 use super::{
     access::{CommandRate, Login},
@@ -44,7 +40,6 @@ use super::{
     long_reply::Progress,
     port::PortContext,
     reply_queue::{Received, ReplyQueue},
-    walk::Walk,
 };
 use crate::{
     engine::{Batch, reply_router::LateReply},
@@ -58,17 +53,6 @@ const HTTP: [&[u8]; 2] = [b"post", b"host:"];
 
 /// Bytes of replies that a client may leave unread before it has authenticated.
 const MAX_UNREAD_BEFORE_LOGIN: usize = 16 << 10;
-
-/// A command that waits for earlier ones of its partition, an `MGET` with many keys, or a transaction.
-struct Held {
-    command: &'static Command,
-    /// Empty if `list` has them.
-    args: Vec<Bytes>,
-    list: Option<LongList>,
-    part: TransactionPart,
-    /// Of its arguments, or of its whole transaction.
-    bytes: usize,
-}
 
 /// Whether and how the connection ends.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -115,9 +99,7 @@ pub(super) struct Session {
 /// What can't be done now. Boxed, because an idle connection should take little memory.
 #[derive(Default)]
 struct Backlog {
-    held: Option<Box<Held>>,
-    unsent: Option<Box<Unsent>>,
-    barrier: Barrier,
+    waits: Option<Box<Waits>>,
     /// A long reply continues when the client has read what is written of it.
     waits_for_reader: bool,
     /// The limits did not allow to execute all of the input.
@@ -167,11 +149,7 @@ impl Session {
 
     /// Whether every command has its reply; replies may still wait to be written.
     pub(super) fn is_answered(&self) -> bool {
-        self.replies.is_empty() && self.backlog.held.is_none()
-    }
-
-    pub(super) fn wants_input(&self) -> bool {
-        self.accepts_commands() && self.backlog.held.is_none()
+        self.replies.is_empty() && !self.is_blocked()
     }
 
     /// Whether the last call of [`Session::process`] has left commands in the input.
@@ -181,13 +159,12 @@ impl Session {
 
     /// Whether [`Session::process`] can do more now: the client has read its replies, or there is memory again.
     pub(super) fn can_resume(&self) -> bool {
-        self.backlog.is_stopped && self.wants_input() || self.backlog.waits_for_reader && !self.has_output()
+        self.backlog.is_stopped && self.accepts_commands() || self.backlog.waits_for_reader && !self.has_output()
     }
 
     /// Bytes of commands that were taken from the input and are not answered.
     pub(super) fn kept_bytes(&self) -> usize {
-        let held = self.backlog.held.as_ref().map_or(0, |held| held.bytes);
-        self.queued_bytes() + held + self.replies.request_bytes()
+        self.queued_bytes() + self.blocking_bytes() + self.replies.request_bytes()
     }
 
     /// Bytes of commands that may wait until the client reads its replies. Those of strangers never wait.
@@ -274,13 +251,16 @@ impl Session {
         self.port.memory.requests.charge(&mut self.charged.requests, self.replies.request_bytes());
     }
 
-    /// Whether the limits allow one more command.
+    /// Whether the client's next command can be executed now.
+    #[inline]
     pub(super) fn accepts_commands(&self) -> bool {
+        self.end == End::Open && !self.is_blocked() && self.has_room_for_commands()
+    }
+
+    /// Whether the limits allow one more command.
+    fn has_room_for_commands(&self) -> bool {
         let unread = self.unread_bytes();
-        self.end == End::Open
-            && self.backlog.unsent.is_none()
-            && self.backlog.barrier == Barrier::None
-            && self.replies.in_flight() < MAX_IN_FLIGHT
+        self.replies.in_flight() < MAX_IN_FLIGHT
             && unread + self.replies.held_bytes() < self.port.memory.replies.limit()
             && (unread < MAX_UNREAD_BEFORE_LOGIN || self.login.is_authenticated())
             && self.replies.request_bytes() < self.port.memory.requests.limit()
@@ -294,11 +274,7 @@ impl Session {
         if !self.login.refresh(&self.port.access) {
             self.end = End::AfterReplies;
         }
-        if input.is_empty()
-            && self.backlog.held.is_none()
-            && self.backlog.unsent.is_none()
-            && self.backlog.barrier != Barrier::Paused
-        {
+        if input.is_empty() && self.backlog.waits.is_none() {
             self.client.set_buffered(0, self.output.remaining());
             self.backlog.is_stopped = false;
             return 0;
@@ -309,15 +285,11 @@ impl Session {
         let mut taken = 0;
         let delays_reads = self.port.engine.node().protection().delays_reads();
         let mut group = Group { commands: SmallVec::new(), args: SmallVec::new(), inline: Vec::new() };
-        self.resume_paused_walk(&mut batch);
-        self.send_next_parts(&mut batch);
         loop {
-            if let Some(command) = self.execute_held(&mut batch) {
-                last = Some(command);
-                executed += u64::from(self.backlog.held.is_none());
+            if self.backlog.waits.is_some() {
+                self.continue_waits(&mut batch);
             }
-            self.backlog.is_stopped =
-                self.backlog.held.is_some() || !self.accepts_commands() || batch.effects.took_long();
+            self.backlog.is_stopped = !self.accepts_commands() || batch.effects.took_long();
             if self.backlog.is_stopped {
                 break;
             }
@@ -327,7 +299,7 @@ impl Session {
             }
             self.prefetch(&mut group.commands);
             for parsed in &group.commands {
-                if self.backlog.held.is_some() || !self.accepts_commands() || batch.effects.took_long() {
+                if !self.accepts_commands() || batch.effects.took_long() {
                     // The rest of the group is parsed again later.
                     self.parser.reset();
                     break;
@@ -338,7 +310,7 @@ impl Session {
                 let command = self.execute_parsed(&mut batch, &group, parsed);
                 taken += parsed.length;
                 let is_command = !matches!(parsed.kind, Kind::Empty | Kind::ProtocolError(_));
-                executed += u64::from(is_command && self.backlog.held.is_none());
+                executed += u64::from(is_command);
                 last = command.or(last);
             }
         }
@@ -369,14 +341,14 @@ impl Session {
             Kind::OneKey(key_command, args) => {
                 let args = &group.args[args.clone()];
                 if self.execute_on_partition(batch, *key_command, args) == Outcome::MustWait {
-                    self.hold(key_command.command, args);
+                    self.hold(Output::Command(copy_args(args)));
                 }
                 Some(key_command.command)
             }
             Kind::Other(command, args) => {
                 let args = &group.args[args.clone()];
                 if self.execute(batch, command, args) == Outcome::MustWait {
-                    self.hold(command, args);
+                    self.hold(Output::Command(copy_args(args)));
                 }
                 Some(command)
             }
@@ -395,80 +367,6 @@ impl Session {
         }
     }
 
-    /// Keeps a command until [`Session::process`] is called again.
-    #[cold]
-    fn hold(&mut self, command: &'static Command, args: &Args<'_>) {
-        let list = LongList::of(command, args);
-        let bytes = list.as_ref().map_or(size(args) as usize, |list| list.steps.bytes());
-        let args = if list.is_some() { Vec::new() } else { copy_args(args) };
-        self.backlog.held = Some(Box::new(Held { command, args, list, part: TransactionPart::None, bytes }));
-    }
-
-    /// Executes the command that is held, or a part of it, if it need not wait any longer. The same for those after it in a
-    /// transaction.
-    fn execute_held(&mut self, batch: &mut Batch) -> Option<&'static Command> {
-        let mut last = None;
-        let mut executed = 0;
-        while self.backlog.held.is_some()
-            && self.backlog.unsent.is_none()
-            && self.backlog.barrier == Barrier::None
-            && !batch.effects.took_long()
-        {
-            if self.end == End::Open && !self.accepts_commands() {
-                self.backlog.waits_for_reader |= self.has_output();
-                break;
-            }
-            let Some(mut held) = self.backlog.held.take() else { break };
-            if self.end != End::Open && !matches!(held.part, TransactionPart::None) {
-                // The user is gone, and the client may have a part of the reply.
-                self.end = End::Broken;
-                break;
-            }
-            let command = held.command;
-            last = Some(command);
-            if let TransactionPart::OneOf(remaining) = &mut held.part
-                && let Some(reply) = remaining.take_reply()
-            {
-                self.answer(reply);
-                self.backlog.held = held.part.next();
-                continue;
-            }
-            if self.refuses_held(batch, &held) {
-                self.backlog.held = held.part.next();
-                continue;
-            }
-            let outcome = match held.part {
-                TransactionPart::First(_) if !self.may_begin_walk() => Outcome::MustWait,
-                TransactionPart::First(first) => {
-                    // At its end, it leaves the next command here.
-                    self.begin_walk(batch, Walk::Transaction(first));
-                    continue;
-                }
-                TransactionPart::Whole(partition) => self.execute_on_partition(
-                    batch,
-                    KeyCommand { command, partition, hint: None },
-                    &borrow_args(&held.args),
-                ),
-                _ => match &mut held.list {
-                    Some(list) => self.read_list(batch, list),
-                    None => self.execute(batch, command, &borrow_args(&held.args)),
-                },
-            };
-            if outcome == Outcome::MustWait {
-                self.backlog.held = Some(held);
-                break;
-            }
-            self.backlog.held = held.part.next();
-            executed += 1;
-            if executed == MAX_IN_FLIGHT {
-                // Other clients of this thread go first.
-                self.backlog.waits_for_reader = self.backlog.held.is_some();
-                break;
-            }
-        }
-        last
-    }
-
     fn execute_inline(&mut self, batch: &mut Batch, line: &[Bytes]) -> Option<&'static Command> {
         if line.first().is_some_and(|word| HTTP.iter().any(|http| word.eq_ignore_ascii_case(http))) {
             self.answer(Reply::error("ERR Protocol error: this port speaks the Redis protocol, not HTTP"));
@@ -481,7 +379,7 @@ impl Session {
                 if !self.refuses_or_queues(batch, command, &args)
                     && self.execute(batch, command, &args) == Outcome::MustWait
                 {
-                    self.hold(command, &args);
+                    self.hold(Output::Command(line.to_vec()));
                 }
                 Some(command)
             }
@@ -495,8 +393,8 @@ impl Session {
 
     /// A reply that was not ready at once has arrived.
     pub(super) fn receive_reply(&mut self, request_id: RequestId, reply: LateReply) {
+        let Some(reply) = self.receive_for_task(request_id, reply) else { return };
         match self.replies.receive(request_id, reply, &mut self.output) {
-            Received::Steps(replies) => self.continue_walk(request_id.request, replies),
             Received::Forget(held) => held.into_iter().for_each(|id| self.port.engine.fetch_reply(id, 0)),
             Received::Close if self.output.remaining() > MAX_UNREAD_WHEN_FULL => self.end = End::Broken,
             // A client that was to lose its connection may have read its replies meanwhile.
@@ -506,7 +404,7 @@ impl Session {
 
     /// Whether a command continues after other clients of this thread.
     pub(super) fn should_yield(&self) -> bool {
-        self.has_next_step() || self.backlog.yields || self.backlog.barrier == Barrier::Paused
+        self.backlog.yields || self.backlog.waits.is_some() && self.has_ready_task()
     }
 
     /// Writes more of a long reply if the client has read what was written, and asks for more of it.
@@ -541,6 +439,7 @@ impl Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
+        self.abandon_tasks();
         self.port.memory.replies.charge(&mut self.charged.replies, 0);
         self.port.memory.requests.charge(&mut self.charged.requests, 0);
     }

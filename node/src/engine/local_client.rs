@@ -10,14 +10,10 @@ use std::{
     time::Duration,
 };
 
-use bytes::Bytes;
-use futures::{StreamExt, channel::mpsc, future::join_all};
+use futures::{StreamExt, channel::mpsc};
 use mizuya_cluster::{RoutedCommand, origin::RequestId};
 use mizuya_store::{
-    commands::{
-        self, Args, Database, Route, borrow_args,
-        command_table::{self, Command},
-    },
+    commands::{Database, command_table},
     partition::{Partition, partition_of},
     resp::Reply,
 };
@@ -72,55 +68,11 @@ impl LocalClient {
     pub(crate) async fn call_partition(&self, command: usize, partition: Partition, args: &[&[u8]]) -> Reply {
         let command = &command_table::all()[command];
         let with_name: SmallVec<[&[u8]; 4]> = iter::once(command.name.as_bytes()).chain(args.iter().copied()).collect();
-        self.call_database(Database::default(), command, partition, &with_name).await
-    }
-
-    /// Executes a command in the partitions of its keys, as a client's session does.
-    pub(crate) async fn execute(&self, database: Database, command: &'static Command, args: &Args<'_>) -> Reply {
-        let partitions = self.engine.partitions();
-        match commands::route(command, args, partitions) {
-            Err(error) => error,
-            Ok(Route::Connection | Route::Script) => Reply::error("ERR this command isn't about keys"),
-            Ok(Route::CrossSlot(_)) => Reply::error("ERR this command needs keys of one slot"),
-            Ok(Route::Partition(partition)) => self.call_database(database, command, partition, args).await,
-            Ok(Route::Split(parts, merge)) => {
-                let calls =
-                    parts.iter().map(|(partition, args)| self.call_database(database, command, *partition, args));
-                merge.merge(join_all(calls).await)
-            }
-            Ok(Route::AllPartitions(merge)) => {
-                let calls =
-                    (0..partitions).map(|number| self.call_database(database, command, Partition(number), args));
-                merge.merge(join_all(calls).await)
-            }
-            Ok(Route::Scan(mut scan)) => loop {
-                let requests = scan.next_requests();
-                if requests.is_empty() {
-                    return scan.reply();
-                }
-                let ask = async |partition: Partition, args: &[Bytes]| {
-                    self.call_database(database, command_table::scan(), partition, &borrow_args(args)).await
-                };
-                let replies = join_all(requests.iter().map(|(partition, args)| ask(*partition, args))).await;
-                if let Some(reply) = scan.on_replies(replies) {
-                    return reply;
-                }
-            },
-        }
-    }
-
-    pub(crate) async fn call_database(
-        &self,
-        database: Database,
-        command: &'static Command,
-        partition: Partition,
-        args: &Args<'_>,
-    ) -> Reply {
         let request = self.requests.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = oneshot::channel();
         self.waiting.lock().insert(request, sender);
-        let may_use_mirror = database.is_default();
-        let routed = RoutedCommand { command, partition, database, args, hint: None, may_use_mirror };
+        let database = Database::default();
+        let routed = RoutedCommand { command, partition, database, args: &with_name, hint: None, may_use_mirror: true };
         let request_id = RequestId { connection: self.connection, request, part: 0 };
         let reply = match self.engine.submit(request_id, routed) {
             Some(reply) => reply,
@@ -132,10 +84,6 @@ impl LocalClient {
         };
         self.waiting.lock().remove(&request);
         reply
-    }
-
-    pub(crate) fn engine(&self) -> &Engine {
-        &self.engine
     }
 
     /// Ends calls that wait.

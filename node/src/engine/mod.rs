@@ -12,7 +12,10 @@ pub mod reply_router;
 pub mod volume_queue;
 
 use std::{
-    sync::atomic::{AtomicU64, Ordering},
+    sync::{
+        OnceLock,
+        atomic::{AtomicU64, Ordering},
+    },
     time::{Duration, SystemTime, UNIX_EPOCH},
 };
 
@@ -26,11 +29,11 @@ use mizuya_cluster::{
 };
 use mizuya_store::{
     clock::{Clock, Millis},
-    commands::{self, Args, Context, Database, Outcome, Samples, command_table::Command, transaction},
+    commands::{self, scratch::Scratch},
     entries::{Discarded, Store},
     partition::Partition,
     resp::{Reply, ReplyWriter},
-    rules::{self, Rules},
+    rules::Rules,
 };
 use mizuya_wire::{
     admin,
@@ -221,29 +224,17 @@ impl Engine {
     }
 
     /// Mode `disabled`: every command works as on an empty cache, and nothing is kept.
-    fn execute_on_empty_store(&self, batch: &Batch, RoutedCommand { command, args, .. }: RoutedCommand<'_>) -> Reply {
-        let default_map = Bytes::from(self.settings.dmap_name.clone());
-        let context = Context {
+    fn execute_on_empty_store(&self, batch: &Batch, RoutedCommand { args, database, .. }: RoutedCommand<'_>) -> Reply {
+        let mut scratch = Scratch {
             clock: batch.context.clock(),
             random: 0,
-            database: Database::default(),
-            default_map: &default_map,
+            database,
+            default_map: Bytes::from(self.settings.dmap_name.clone()),
             max_value: commands::MAX_VALUE_BYTES,
-            hint: None,
-            rules: &rules::NONE,
-            reader: 0,
-            fills: None,
-            samples: &Samples::default(),
+            rules: self.node.protection().shared_rules(),
+            store: Store::new(0),
         };
-        let execute = |command: &Command, args: &Args<'_>| {
-            commands::execute(command, args, &mut Store::new(0), &context, None, &mut Outcome::default())
-        };
-        if !command.is_exec() {
-            return execute(command, args);
-        }
-        transaction::commands_in(args).map_or_else(transaction::malformed, |commands| {
-            Reply::Array(commands.into_iter().map(|(command, args)| execute(command, args)).collect())
-        })
+        scratch.answer_command(args)
     }
 
     /// Calls the node with the clock and a random number, and applies the effects.
@@ -365,9 +356,23 @@ async fn free(discarded: Vec<Discarded>) {
 
 /// Time since boot, which also passes while the machine sleeps, and wall time.
 pub fn read_clock() -> nix::Result<Clock> {
-    let boot = Duration::from(clock_gettime(ClockId::CLOCK_BOOTTIME)?);
-    let wall = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    // Both tick together. Otherwise a deadline in Unix time would come back a millisecond off.
-    let now = boot.as_millis() as u64;
-    Ok(Clock { now: Millis(now), wall: now + wall.saturating_sub(boot).as_millis() as u64 })
+    /// Nanoseconds by which the monotonic clock is read ahead.
+    static PHASE: OnceLock<u128> = OnceLock::new();
+    const MILLISECOND: u128 = 1_000_000;
+    let boot = Duration::from(clock_gettime(ClockId::CLOCK_BOOTTIME)?).as_nanos();
+    let wall = since_unix_epoch().as_nanos();
+    // Both begin each millisecond together. Otherwise a TTL that was given as a Unix time would come back a millisecond off.
+    let boot = boot + PHASE.get_or_init(|| wall.saturating_sub(boot) % MILLISECOND);
+    let now = (boot / MILLISECOND) as u64;
+    let offset = (wall.saturating_sub(boot) + MILLISECOND / 2) / MILLISECOND;
+    Ok(Clock { now: Millis(now), wall: now + offset as u64 })
+}
+
+/// Unix time in microseconds.
+pub(crate) fn unix_micros() -> u64 {
+    since_unix_epoch().as_micros() as u64
+}
+
+fn since_unix_epoch() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }

@@ -1,8 +1,8 @@
 //! `/metrics`: all metrics in the text format of `OpenMetrics`.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::atomic::AtomicU64, time::Duration};
 
-use mizuya_cluster::protection;
+use mizuya_cluster::{executor::report::Report, protection};
 use mizuya_wire::admin::{MemberState, StatusReply};
 use prometheus_client::{
     encoding::text::encode,
@@ -25,6 +25,7 @@ pub(super) struct Values {
     pub(super) limited_reads: u64,
     pub(super) budget: u64,
     pub(super) volume: Volume,
+    pub(super) cross_slot: CrossSlot,
     /// By service: requests, and those that were sent on to it.
     pub(super) http: Vec<(String, u64, u64)>,
 }
@@ -60,6 +61,27 @@ impl Volume {
     }
 }
 
+/// Commands with keys in several partitions.
+#[derive(Default)]
+pub(super) struct CrossSlot {
+    /// By kind and result.
+    commands: Vec<(&'static str, &'static str, u64)>,
+    retries: u64,
+    waited: Duration,
+    expired_leases: u64,
+}
+
+impl CrossSlot {
+    fn read(report: &Report) -> Self {
+        Self {
+            commands: report.endings().collect(),
+            retries: report.retries(),
+            waited: report.waited(),
+            expired_leases: report.expired_leases(),
+        }
+    }
+}
+
 impl Values {
     pub(super) fn read(HttpPort { engine, refusals, throttle, access, origins }: &HttpPort) -> Self {
         Self {
@@ -73,6 +95,7 @@ impl Values {
             limited_reads: access.limited_reads(),
             budget: engine.node().budget(),
             volume: Volume::read(engine),
+            cross_slot: CrossSlot::read(&engine.node().executor().report),
             http: origins.requests(),
         }
     }
@@ -84,6 +107,7 @@ pub(super) fn text(values: &Values) -> String {
     protection(&mut registry, &values.protection);
     cluster(&mut registry, &values.status);
     volume(&mut registry, &values.volume);
+    cross_slot(&mut registry, &values.cross_slot);
     http(&mut registry, &values.http);
     let mut text = String::new();
     // Writing to a string does not fail.
@@ -109,6 +133,28 @@ fn by_label(registry: &mut Registry, name: &str, help: &str, label: &str, values
         family.get_or_create(&vec![(label.to_owned(), label_value)]).set(i64::try_from(value).unwrap_or(i64::MAX));
     }
     registry.register(name, help, family);
+}
+
+fn cross_slot(registry: &mut Registry, values: &CrossSlot) {
+    let commands = Family::<[(&str, &str); 2], Counter>::default();
+    for (kind, result, count) in &values.commands {
+        commands.get_or_create(&[("kind", *kind), ("result", *result)]).inc_by(*count);
+    }
+    registry.register(
+        "cross_slot",
+        "Scripts, transactions and commands that needed locks in several partitions",
+        commands,
+    );
+    counter(registry, "cross_slot_retries", "Their attempts after the first", values.retries);
+    let waited = Counter::<f64, AtomicU64>::default();
+    waited.inc_by(values.waited.as_secs_f64());
+    registry.register("cross_slot_wait_seconds", "How long they waited for locks between attempts", waited);
+    counter(
+        registry,
+        "expired_lock_leases",
+        "Locks on this node that their owner did not release in time",
+        values.expired_leases,
+    );
 }
 
 fn http(registry: &mut Registry, services: &[(String, u64, u64)]) {
@@ -251,6 +297,7 @@ mod tests {
             refused: Refused { peers: 1, datagrams: 4, requests: 5 },
             resident: 8,
             mirror_hits: 3,
+            cross_slot: CrossSlot { commands: vec![("script", "isolated", 1)], ..CrossSlot::default() },
             protection: protection::Metrics {
                 limited_bytes: BTreeMap::from([("user:".to_owned(), 9)]),
                 stale_hits: 2,

@@ -57,6 +57,8 @@ pub(super) fn node_config(settings: &Settings, hash_seed: u64, zone: String) -> 
         bootstrap_timeout: if is_alone { Duration::ZERO } else { settings.bootstrap_timeout },
         rejoin_timeout: settings.rejoin_timeout,
         restore: settings.data_dir.is_some().then_some(settings.restore),
+        isolation: settings.isolation,
+        keeps_nothing: settings.mode == Mode::Disabled,
         mirroring: Mirroring { lasts: settings.hot_key_mirror, hot_reads: Mirroring::HOT_READS },
         reply_room: (max_bytes / REPLY_ROOM_SHARE).min(MAX_REPLY_ROOM),
         move_rate: thread::available_parallelism().map_or(1, |cores| cores.get() as u64) * MOVE_RATE_PER_CORE,

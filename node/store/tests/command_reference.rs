@@ -11,6 +11,9 @@ const HEADER: &str = "| command | keys | ACL categories | notes |\n|---|---|---|
 
 fn note(command: &Command) -> &'static str {
     match command.name {
+        "delex" | "msetex" => "As in Redis 8, without the conditions on digests.",
+        "randomkey" => "Asks every partition.",
+        "wait" => "Returns at once: an acknowledged write is on its replicas already.",
         "acl" => "Users are changed in the CacheCluster: see [security](security.md).",
         "dm.del" | "dm.get" | "dm.put" => "For [Olric's clients](migration.md#from-olric).",
         "dump" | "restore" => "The format is not that of Redis.",
@@ -30,7 +33,7 @@ fn note(command: &Command) -> &'static str {
         "publish" => "Replies 0, because nobody can subscribe.",
         _ if command.spans_slots_in_steps() => "See [several keys](#several-keys).",
         "select" => "0 to 15.",
-        "set" => "Also takes [`TAGS`](invalidation.md#keys-that-depend-on-several-things-tags).",
+        "set" => "Also takes `IFEQ`, `IFNE` and [`TAGS`](invalidation.md#keys-that-depend-on-several-things-tags).",
         _ => "",
     }
 }

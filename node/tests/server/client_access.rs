@@ -78,13 +78,11 @@ async fn a_script_may_do_what_its_user_may() {
         ("EVAL \"return redis.call('GET', '{1}b')\" 1 app:{1}a", no_key),
         ("EVAL \"return redis.call('GET', KEYS[1])\" 1 {1}b", no_key),
         ("EVAL \"return redis.call('DEL', KEYS[1])\" 1 app:{1}a", no_command),
-        (
-            "EVAL \"#!permissions ~* +@all\\nreturn redis.call('GET', '{1}b')\" 1 app:{1}a",
-            "-ERR Error compiling script",
-        ),
-        // On a thread of its own.
+        ("EVAL \"#!permissions ~* +@all\\nreturn redis.call('GET', '{1}b')\" 1 app:{1}a", "-ERR Unexpected engine"),
+        // On the node of its client.
         ("EVAL \"return redis.call('GET', '{1}b')\" 0", no_key),
         ("EVAL \"return redis.call('SUNION', 'app:a', '{1}b')\" 0", no_key),
+        ("EVAL \"return redis.call('DM.GET', 'app:map', 'a')\" 0", no_command),
         ("AUTH two", "+OK"),
         ("EVAL \"return redis.call('DEL', '{1}b')\" 1 app:{1}a", ":1"),
     ] {

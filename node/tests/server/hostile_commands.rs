@@ -20,7 +20,7 @@ fn assert_refused(client: &mut Client, request: &[&[u8]]) {
 
 #[tokio::test]
 async fn hostile_scripts_and_patterns_get_an_error_and_end_no_node() {
-    let nodes = Nodes::new(3).started().await;
+    let nodes = Nodes::new(3).patient().started().await;
     nodes.fill(1, 0..KEYS);
     let scripts = include_str!("../../script/src/hostile.txt").lines().filter(|line| !line.starts_with('#'));
     for (number, script) in scripts.enumerate() {
@@ -45,4 +45,26 @@ async fn hostile_scripts_and_patterns_get_an_error_and_end_no_node() {
 
     nodes.whole(1, 3).await;
     assert_eq!(nodes.keys(2, KEYS).await, KEYS);
+}
+
+#[tokio::test]
+async fn a_script_that_reads_more_than_a_node_can_hold_gets_an_error() {
+    let nodes = Nodes::new(3).patient().started().await;
+    let mut client = nodes.client(1);
+    for key in 0..20 {
+        assert_eq!(client.call(&[b"SET", format!("long{key}").as_bytes(), &vec![b'x'; 1 << 20]]), Answer::Line("+OK"));
+    }
+    let script =
+        b"local keys = {} for i = 1, 400 do keys[i] = 'long' .. i % 20 end return #redis.call('MGET', unpack(keys))";
+    assert_refused(&mut client, &[b"EVAL", script, b"0"]);
+    nodes.whole(1, 3).await;
+}
+
+/// Permissions for databases would not hold for them.
+#[tokio::test]
+async fn named_maps_do_not_reach_other_databases() {
+    let nodes = Nodes::new(1).started().await;
+    let mut client = nodes.client(1);
+    let answer = client.call(&[b"DM.GET", b"db1", b"secret"]);
+    assert!(matches!(answer, Answer::Line(line) if line.starts_with("-INVALIDARGUMENT")), "{answer:?}");
 }

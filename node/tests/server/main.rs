@@ -8,12 +8,16 @@
 mod client_access;
 mod cluster;
 mod connection_balance;
+#[path = "../../fuzz/targets/differential/mod.rs"]
+mod differential;
 mod embedded_cache;
 mod hostile_commands;
 mod hot_key_mirrors;
+mod isolation;
 mod ordinary_clients;
 mod recovery;
 mod redis_compatibility;
+mod reference;
 mod restart_from_volume;
 mod same_as_redis;
 mod standalone_program;

@@ -1,38 +1,21 @@
 //! A cluster of three nodes and a real Redis get the same commands, and must reply the same. `SEED=n` sends other random ones, and
 //! `PIPELINES=n` more of them.
 
-#[path = "../../fuzz/targets/differential/mod.rs"]
-mod differential;
 use std::{
     env,
-    path::{Path, PathBuf},
-    process::Command,
+    time::{SystemTime, UNIX_EPOCH},
 };
 
 use bytes::Bytes;
-use differential::{Connection, Generator, Redis, Suite, Words, compare};
 use mizuya_store::{commands::command_table, resp::inline};
+use mizuya_wire::settings::Settings;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
-use crate::support::{client_port::Client, nodes::Nodes};
-
-/// Debian's Redis.
-const REDIS_7: &str = "redis-server";
-/// For pip. It contains Redis 8.2.
-const PACKAGE_WITH_REDIS_8: &str = "falkordb-bin==1.4.1";
-
-fn redis_8() -> PathBuf {
-    let folder = Path::new(env!("CARGO_TARGET_TMPDIR")).join(PACKAGE_WITH_REDIS_8);
-    let program = folder.join("falkordb_bin/bin/redis-server");
-    if !program.exists() {
-        let python = folder.join("venv");
-        assert!(Command::new("python3").args(["-m", "venv"]).arg(&python).status().unwrap().success());
-        let mut pip = Command::new(python.join("bin/python"));
-        pip.args(["-m", "pip", "install", "--quiet", "--disable-pip-version-check", PACKAGE_WITH_REDIS_8, "--target"]);
-        assert!(pip.arg(&folder).status().unwrap().success());
-    }
-    program
-}
+use crate::{
+    differential::{Connection, Generator, Redis, Suite, Words, compare},
+    reference,
+    support::{client_port::Client, nodes::Nodes},
+};
 
 fn number(name: &str, default: u64) -> u64 {
     env::var(name).map_or(default, |text| text.parse().expect("a number"))
@@ -81,12 +64,12 @@ fn compare_written(lines: &str, nodes: &Nodes, redis: &Redis) {
 
 #[tokio::test]
 async fn random_commands_are_answered_as_redis_does() {
-    compare_random(Suite::Small, 4000, &Nodes::new(3).started().await, &Redis::start(REDIS_7));
+    compare_random(Suite::Small, 4000, &Nodes::new(3).started().await, &reference::redis());
 }
 
 #[tokio::test]
 async fn large_collections_are_answered_as_redis_does() {
-    compare_random(Suite::Large, 1000, &Nodes::new(3).started().await, &Redis::start(REDIS_7));
+    compare_random(Suite::Large, 1000, &Nodes::new(3).started().await, &reference::redis());
 }
 
 const FIELD_DEADLINES: &str = "
@@ -109,27 +92,132 @@ HPEXPIREAT b 70368744177663 FIELDS 1 f
 
 #[tokio::test]
 async fn fields_expire_as_in_redis_8() {
-    let redis = Redis::start(redis_8());
+    let Some(redis) = reference::redis_8("fields_expire_as_in_redis_8") else { return };
     let nodes = Nodes::new(3).started().await;
     compare_written(FIELD_DEADLINES, &nodes, &redis);
     compare_random(Suite::FieldExpiry, 2000, &nodes, &redis);
+}
+
+const OF_REDIS_8: &str = r##"
+EVAL "redis.call('SET', 'a', 0.1) return redis.call('GET', 'a')" 0
+EVAL "local r = {} for i, n in ipairs{1e15, 1e17, 1e22, 1.5e22, 1e-7, 1e-4, 1/3, -0.0, 2^53, 2^63, 123456.789, 1/0} do r[i] = redis.call('ECHO', n) end return r" 0
+EVAL "local ok, e = pcall(cjson.decode, '{') return 'failed: ' .. e" 0
+EVAL "local ok, e = pcall(redis.call, 'nope') return {type(e), e}" 0
+EVAL "local a = 1\nredis.call('nope')" 0
+EVAL "return redis.error_reply('word')" 0
+EVAL "return os.clock() >= 0" 0
+EVAL "redis.call('SELECT', 2) redis.call('SET', KEYS[1], 'two') return redis.call('GET', KEYS[1])" 1 a
+GET a
+EVAL "redis.call('SELECT', 2) return redis.call('MGET', 'a', 'b', 'c')" 0
+EVAL "#!lua flags=no-writes\nredis.call('SET', KEYS[1], 1)" 1 a
+EVAL "#!lua flags=no-writes\nreturn redis.call('GET', KEYS[1])" 1 a
+EVAL "#!lua flags=nonsense\nreturn 1" 0
+EVAL "#!python\nreturn 1" 0
+EVAL_RO "#!lua\nreturn 1" 0
+SCRIPT LOAD "#!lua flags=nonsense\nreturn 1"
+SCRIPT FLUSH LATER
+SET a 1 PXAT 9000000000123
+PEXPIRETIME a
+WAIT x 0
+WAIT 0 -1
+FLUSHALL
+RANDOMKEY
+SET only 1
+RANDOMKEY
+SET long x
+SETRANGE long 20000 end
+APPEND long more
+SETBIT long 77 1
+SETBIT long 170000 1
+SETRANGE long 3 abc
+BITFIELD long SET u8 800 200 INCRBY u4 90000 3
+EXPIRE long 1000
+APPEND long last
+TTL long
+PERSIST long
+GET long
+"##;
+
+#[tokio::test]
+async fn scripts_and_newer_commands_are_answered_as_redis_8_does() {
+    let Some(redis) = reference::redis_8("scripts_and_newer_commands_are_answered_as_redis_8_does") else { return };
+    let nodes = Nodes::new(3).started().await;
+    compare_written(OF_REDIS_8, &nodes, &redis);
+    compare_random(Suite::Conditions, 2000, &nodes, &redis);
+    assert_eq!(connect(&nodes, 1).ask(&parse("SET a 1\nWAIT 1 0"))[1].text, ":1", "one replica of each key");
+}
+
+/// Wall time and the monotonic clock must begin each millisecond together.
+#[tokio::test]
+async fn a_ttl_that_is_given_as_a_unix_time_is_never_too_long() {
+    let nodes = Nodes::new(1).started().await;
+    let mut client = connect(&nodes, 1);
+    for _ in 0..2000 {
+        let until = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() + 100_000;
+        // The comparison rounds the replies of `PTTL`, but not that of a script.
+        let replies = client.ask(&parse(&format!("SET a 1 PXAT {until}\nEVAL \"return redis.call('PTTL', 'a')\" 1 a")));
+        assert!(replies[1].text[1..].parse::<u64>().unwrap() <= 100_000, "{replies:?}");
+    }
+}
+
+#[tokio::test]
+async fn reads_with_no_touch_keep_no_key_from_eviction() {
+    let nodes = Nodes::new(3).with(|settings| Settings { max_memory: Some(8 << 20), ..settings }).started().await;
+    let (mut touching, mut untouching) = (connect(&nodes, 1), connect(&nodes, 1));
+    assert_eq!(untouching.ask(&parse("CLIENT NO-TOUCH on"))[0].text, "+OK");
+    let keys = |name: &str| (0..200).map(|number| format!("{name}{number}")).collect::<Vec<_>>();
+    let value = "x".repeat(2000);
+    let set =
+        |name: &str| keys(name).into_iter().map(|key| vec!["SET".to_owned(), key, value.clone()]).collect::<Vec<_>>();
+    let found = |client: &mut Connection, name: &str| {
+        let reads: Vec<_> = keys(name).into_iter().map(|key| vec!["GET".to_owned(), key]).collect();
+        client.ask(&reads).iter().filter(|reply| reply.text.len() > 100).count()
+    };
+    touching.ask(&[set("touched"), set("untouched")].concat());
+    let mut left = (0, 0);
+    for round in 0..100 {
+        touching.ask(&set(&format!("filler{round}:")));
+        left = (found(&mut touching, "touched"), found(&mut untouching, "untouched"));
+    }
+    assert!(left.0 > 150 && left.1 < 100, "{left:?}");
+}
+
+/// From a few elements, which are stored in runs, to many.
+#[tokio::test]
+async fn hyperloglogs_count_as_in_redis() {
+    let add = |key: &str, first: usize, count: usize| {
+        let elements: Vec<_> = (first..first + count).map(|n| format!("user{n}")).collect();
+        format!("PFADD {key} {}\nPFCOUNT {key}\n", elements.join(" "))
+    };
+    let sizes = [1, 1, 5, 100, 1000, 3000, 20_000].into_iter().enumerate();
+    let added: String = sizes.map(|(at, count)| add("a", at * 7, count) + &add("b", 15_000, count / 10 + 1)).collect();
+    let rest = "PFADD e\nPFADD e\nPFCOUNT e none\nPFCOUNT a b\nEXPIRE b 1000\nPFMERGE b a e\nPFCOUNT b\nTTL b\nPFMERGE c\nPFCOUNT c\n\
+        SET s text\nPFADD s 1\nPFCOUNT a s\nSADD set 1\nPFMERGE set a\nAPPEND e x\nPFADD a user1\nPFCOUNT e a";
+    compare_written(&(added + rest), &Nodes::new(3).started().await, &reference::redis());
 }
 
 /// What cluster clients ask for, to find the keys of a command.
 #[tokio::test]
 async fn commands_are_described_as_in_redis() {
     let nodes = Nodes::new(1).started().await;
-    let redis = Redis::start(REDIS_7);
-    // Nodes send each other `EXEC` with arguments, and a newer Redis has another one of `ZRANK`.
-    let commands = command_table::all().iter().filter(|command| !["exec", "zrank", "zrevrank"].contains(&command.name));
-    let compared = commands.filter(|command| command.subcommands.is_empty());
+    let Some(redis) = reference::redis_8("commands_are_described_as_in_redis") else { return };
+    // `EXEC` checks its own arguments, because too many discard the transaction.
+    let compared =
+        command_table::all().iter().filter(|command| command.subcommands.is_empty() && command.name != "exec");
     let requests: Vec<_> = compared.flat_map(|command| parse(&format!("COMMAND INFO {}", command.name))).collect();
+    let mut different = Vec::new();
     for (ours, theirs) in connect(&nodes, 1).ask(&requests).iter().zip(redis.connect().ask(&requests)) {
         // Name, arity, flags, keys and categories; not the tips. Redis doesn't know all commands.
-        if let Some(described) = theirs.items[0].items.get(..7) {
-            assert_eq!(&ours.items[0].items[..7], described);
-        }
+        let ours = &ours.items[0].items[..7];
+        different.extend(
+            theirs.items[0]
+                .items
+                .get(..7)
+                .filter(|theirs| *theirs != ours)
+                .map(|theirs| format!("{ours:?}\n{theirs:?}")),
+        );
     }
+    assert!(different.is_empty(), "{}", different.join("\n"));
 }
 
 #[tokio::test]
@@ -235,6 +323,19 @@ MGET b c
 INCR a
 EXEC
 MULTI
+SCRIPT LOAD \"return 2\"
+EVALSHA 7f923f79fe76194c868d7e1d0820de36700eb649 0
+EXEC
+WATCH a b c
+MULTI
+SELECT 1
+SET a 1
+RENAME a b
+PING
+SELECT 0
+MSETNX x 1 y 2
+EXEC
+MULTI
 INCR a
 EVAL \"redis.call('INCR', KEYS[1]) return redis.call('INCR', 'b')\" 1 a
 INCR a
@@ -254,7 +355,16 @@ COPY z b REPLACE REPLACE
 
 #[tokio::test]
 async fn sequences_of_commands_are_answered_as_redis_does() {
-    compare_written(SEQUENCES, &Nodes::new(3).started().await, &Redis::start(REDIS_7));
+    compare_written(SEQUENCES, &Nodes::new(3).started().await, &reference::redis());
+}
+
+/// Each script ends after the reply to the `GET` behind it has been announced.
+#[tokio::test]
+async fn long_replies_follow_pipelined_scripts() {
+    let pair = |key: usize| format!("EVAL \"return redis.call('INCR', KEYS[1])\" 1 n{key}\nGET long{key}\n");
+    let fill: String = (0..10).map(|key| ["SETRANGE long", &key.to_string(), " 100000 x\n"].concat()).collect();
+    let lines = fill + &(0..10).chain(0..10).map(pair).collect::<String>();
+    compare_written(&lines, &Nodes::new(3).started().await, &reference::redis());
 }
 
 /// Between partitions, a value travels as one message.
@@ -327,7 +437,7 @@ const WATCHES: &str = "
 #[tokio::test]
 async fn watched_keys_decide_on_a_transaction_as_in_redis() {
     let nodes = Nodes::new(3).started().await;
-    let redis = Redis::start(REDIS_7);
+    let redis = reference::redis();
     for member in 1..=3 {
         let mut ours = [connect(&nodes, member), connect(&nodes, member % 3 + 1)];
         let mut theirs = [redis.connect(), redis.connect()];
@@ -345,5 +455,5 @@ async fn a_script_without_keys_scans_all_partitions() {
         for _, key in ipairs(page[2]) do gone = gone + redis.call('DEL', key) end until at == '0' return gone";
     let keys = (0..2000).map(|number| format!("site:{number} x")).collect::<Vec<_>>().join(" ");
     let lines = format!("MSET {keys}\nEVAL \"{script}\" 0\nDBSIZE");
-    compare_written(&lines, &Nodes::new(3).started().await, &Redis::start(REDIS_7));
+    compare_written(&lines, &Nodes::new(3).started().await, &reference::redis());
 }

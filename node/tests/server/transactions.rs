@@ -111,9 +111,8 @@ async fn a_transaction_that_is_too_long_is_refused_and_one_that_reads_too_much_s
     let names = " {t}0".repeat(1000);
     let reply = transaction(&mut client, &["INCR {t}n", &format!("MGET{names}")]).await;
     assert!(reply.starts_with("*2\r\n:1\r\n-ERR not executed:"), "{} bytes", reply.len());
-    // What the client sends is limited already, but not what an `APPEND` rewrites.
-    let appends = vec!["APPEND {t}0 x"; 10];
-    let reply = transaction(&mut client, &appends).await;
+    // What the client sends is limited already, but not what a `COPY` writes.
+    let reply = transaction(&mut client, &["COPY {t}0 {t}1 REPLACE"; 10]).await;
     assert_eq!(reply.matches(':').count(), 2 + reply.matches("-ERR not executed:").count(), "{reply}");
     assert_eq!(text(&mut client, "MULTI").await, "+OK\r\n");
     assert_eq!(text(&mut client, "RESET").await, "+RESET\r\n");
@@ -149,8 +148,20 @@ async fn slow_commands_go_on_one_by_one_unless_keys_are_watched() {
     commands.extend(["BITCOUNT {t}bits"; 40]);
     assert_eq!(transaction(&mut client, &commands).await, format!("*41\r\n{}", ":1\r\n".repeat(41)));
     assert_eq!(text(&mut client, "WATCH {t}n").await, "+OK\r\n");
-    assert!(transaction(&mut client, &commands).await.starts_with("-EXECABORT"));
+    assert!(transaction(&mut client, &commands).await.starts_with("-CROSSSLOT not executed"));
     assert_eq!(text(&mut client, "INCR {t}n").await, ":2\r\n");
+}
+
+/// What could undo an `APPEND` keeps the string as it was.
+#[tokio::test]
+async fn copies_of_long_strings_count_for_the_limit_of_a_script() {
+    let port = Port::single().await;
+    let mut client = port.client().await;
+    let script = "EVAL \"for i=1,3 do redis.call('SETRANGE',KEYS[1]..i,4000000,ARGV[1]) end\" 1 {t} x";
+    for key in 1..=3 {
+        text(&mut client, &format!("SETRANGE {{t}}{key} 4000000 y")).await;
+    }
+    assert!(text(&mut client, script).await.contains("too much"));
 }
 
 #[tokio::test]

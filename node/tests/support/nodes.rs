@@ -7,7 +7,7 @@ use std::{
 
 use mizuya_wire::{
     admin::{MemberState, StatusReply},
-    settings::Settings,
+    settings::{Environment, Settings},
 };
 use nix::sys::signal::Signal;
 use tokio::time::sleep;
@@ -28,13 +28,21 @@ pub struct Nodes {
     volumes: Option<tempfile::TempDir>,
     names: Option<NameService>,
     processes: Vec<Option<Process>>,
+    change: Box<dyn Fn(Settings) -> Settings + Send + Sync>,
 }
 
 impl Nodes {
     pub fn new(members: u8) -> Self {
         super::log();
         let processes = (0..=members).map(|_| None).collect();
-        Self { place: Place::new(), members, volumes: None, names: None, processes }
+        Self {
+            place: Place::new(),
+            members,
+            volumes: None,
+            names: None,
+            processes,
+            change: Box::new(|settings| settings),
+        }
     }
 
     /// They find each other by host names.
@@ -48,6 +56,20 @@ impl Nodes {
         Self { volumes: Some(tempfile::tempdir().unwrap()), ..Self::new(members) }
     }
 
+    /// Changes the settings of each.
+    pub fn with(self, change: impl Fn(Settings) -> Settings + Send + Sync + 'static) -> Self {
+        Self { change: Box::new(change), ..self }
+    }
+
+    /// For tests that keep the machine so busy that nodes of the environment `local` would take each other for dead.
+    pub fn patient(self) -> Self {
+        let change = self.change;
+        Self {
+            change: Box::new(move |settings| Settings { environment: Environment::Wan, ..change(settings) }),
+            ..self
+        }
+    }
+
     pub fn volume(&self, member: u8) -> Option<std::path::PathBuf> {
         self.volumes.as_ref().map(|volumes| volumes.path().join(member.to_string()))
     }
@@ -56,6 +78,7 @@ impl Nodes {
         let data_dir = self.volume(member).map(|folder| folder.to_string_lossy().into_owned());
         let settings =
             Settings { data_dir, leave_timeout: Duration::from_secs(5), ..self.place.settings(member, self.members) };
+        let settings = (self.change)(settings);
         let process = match &self.names {
             Some(names) => Process::start_with_names_of(names, &settings),
             None => Process::start_in_group(&settings, Stdio::inherit(), group(member)),
@@ -97,6 +120,11 @@ impl Nodes {
     /// As on a machine that is lost.
     pub fn kill(&mut self, member: u8) {
         self.processes[usize::from(member)].take().expect("it runs").kill();
+    }
+
+    /// Stops a process, so that it answers nothing while its connections stay open.
+    pub fn freeze(&self, member: u8) {
+        self.processes[usize::from(member)].as_ref().unwrap().signal(Signal::SIGSTOP);
     }
 
     pub fn terminate(&self, member: u8) {

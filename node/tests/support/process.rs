@@ -51,7 +51,9 @@ pub struct Process {
 fn settings_file(settings: &Settings) -> PathBuf {
     let name = settings.name.as_deref().unwrap();
     let key = settings.data_key.as_ref().map(|key| format!("data_key: {key}\n")).unwrap_or_default();
-    let text = format!("snapshot_interval: {}ms\n{key}", settings.snapshot_interval.as_millis());
+    let (isolation, maps) = (serde_json::json!(settings.isolation), serde_json::json!(settings.maps));
+    let interval = settings.snapshot_interval.as_millis();
+    let text = format!("snapshot_interval: {interval}ms\nisolation: {isolation}\nmaps: {maps}\n{key}");
     let file = PathBuf::from(settings.security.dir.as_deref().unwrap()).join(format!("{name}.yaml"));
     fs::write(&file, text).unwrap();
     file

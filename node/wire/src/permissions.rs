@@ -35,6 +35,8 @@ pub const CATEGORIES: &[&str] = &[
 
 /// Those of modules, which have no command here.
 const MODULE_CATEGORIES: &[&str] = &["bloom", "cms", "cuckoo", "json", "search", "tdigest", "timeseries", "topk"];
+/// As many as Redis has by default.
+const DATABASES: u8 = 16;
 /// Rules of a user that may do nothing.
 pub const NOTHING: &str = "-@all";
 
@@ -59,6 +61,8 @@ pub enum Rule {
     },
     /// `resetkeys`: forbids all keys.
     ResetKeys,
+    /// `db=0,1`, `resetdbs`: allows only the databases with these numbers. `alldbs`, which is none, allows all.
+    Databases(Option<Vec<u8>>),
 }
 
 /// The commands that a rule is about.
@@ -126,6 +130,11 @@ impl fmt::Display for Rule {
             Self::Keys { pattern, reads: false, .. } => write!(f, "%W~{pattern}"),
             Self::Keys { pattern, .. } => write!(f, "~{pattern}"),
             Self::ResetKeys => f.write_str("resetkeys"),
+            Self::Databases(None) => f.write_str("alldbs"),
+            Self::Databases(Some(numbers)) if numbers.is_empty() => f.write_str("resetdbs"),
+            Self::Databases(Some(numbers)) => {
+                write!(f, "db={}", numbers.iter().map(u8::to_string).collect::<Vec<_>>().join(","))
+            }
         }
     }
 }
@@ -140,12 +149,9 @@ fn parse_word(word: &str) -> Result<Word, String> {
         "nocommands" => return commands(false, Commands::All),
         "allkeys" => return keys("*", true, true),
         "resetkeys" => return Ok(Word::Rule(Rule::ResetKeys)),
-        "allchannels"
-        | "resetchannels"
-        | "alldbs"
-        | "clearselectors"
-        | "sanitize-payload"
-        | "skip-sanitize-payload" => {
+        "alldbs" => return Ok(Word::Rule(Rule::Databases(None))),
+        "resetdbs" => return Ok(Word::Rule(Rule::Databases(Some(Vec::new())))),
+        "allchannels" | "resetchannels" | "clearselectors" | "sanitize-payload" | "skip-sanitize-payload" => {
             return Ok(Word::WithoutEffect);
         }
         "nopass" => {
@@ -158,12 +164,11 @@ fn parse_word(word: &str) -> Result<Word, String> {
         _ => {}
     }
     if let Some(databases) = lower.strip_prefix("db=") {
-        if databases.split(',').any(|database| database == "0") {
-            return Ok(Word::WithoutEffect);
-        }
-        return Err(format!(
-            "'{word}' allows other databases than 0, and this cache has only that one: remove the word"
-        ));
+        let numbers = databases.split(',').map(|number| number.parse().ok().filter(|number| *number < DATABASES));
+        let numbers = numbers
+            .collect::<Option<_>>()
+            .ok_or_else(|| format!("'{word}' must list numbers from 0 to 15, as in db=0,1"))?;
+        return Ok(Word::Rule(Rule::Databases(Some(numbers))));
     }
     match word.as_bytes().first() {
         Some(b'~') => keys(&word[1..], true, true),
@@ -267,8 +272,8 @@ mod tests {
                 "~shop:* %R~x -@all +@read +config|get -keys",
             ),
             (format!("user shop on sanitize-payload {HASH} ~* &* +@all -@search -@json"), "~* +@all"),
-            (format!("user shop on {HASH} {HASH} ~* &* alldbs +@all"), "~* +@all"),
-            (format!("on {HASH} ~* db=0,1 +@all"), "~* +@all"),
+            (format!("user shop on {HASH} {HASH} ~* &* alldbs +@all"), "~* alldbs +@all"),
+            (format!("on {HASH} ~* db=0,1 +@all"), "~* db=0,1 +@all"),
             ("user shop off sanitize-payload resetchannels -@all".to_owned(), NOTHING),
             (format!("user shop off {HASH} ~* &* +@all"), NOTHING),
             ("off ~* +@all on".to_owned(), "~* +@all"),
@@ -287,7 +292,7 @@ mod tests {
             ("#secret", "passwords belong in the Secret"),
             ("user default on ~* +@all", "these are the rules of user 'default'"),
             ("on nopass ~* &* +@all", "'nopass' would let everybody log in"),
-            ("on ~* db=1 +@all", "'db=1' allows other databases than 0"),
+            ("on ~* db=16 +@all", "'db=16' must list numbers from 0 to 15"),
             ("on -@all (~a resetchannels -@all +get)", "'(~a' begins a selector"),
             ("reset", "'reset' is no rule; use words such as"),
             ("%X~a", "'%X~a' must begin with %R~"),

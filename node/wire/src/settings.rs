@@ -62,6 +62,17 @@ pub enum Restore {
     Lossy,
 }
 
+/// Which commands with keys in several partitions take effect at one moment (rule X10, limits of isolation).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Isolation {
+    /// Scripts, `MULTI` with `WATCH`, and commands such as `RENAME`. One that is too large runs without isolation, and is reported.
+    #[default]
+    Auto,
+    /// Also every other `MULTI`. A command that is too large is refused.
+    Strict,
+}
+
 /// Which entries a node evicts when its memory is full.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -212,6 +223,8 @@ pub struct Settings {
     /// Replies to `GET` may be that old. 0 turns it off (rule C4, mirrors).
     #[serde(with = "duration")]
     pub hot_key_mirror: Duration,
+    /// Which commands with keys in several partitions take effect at one moment.
+    pub isolation: Isolation,
     /// Certificates and keys for the connections between members.
     pub security: Security,
     /// Users and passwords of the client port.
@@ -369,6 +382,7 @@ impl Default for Settings {
             snapshot_interval: Duration::from_mins(5),
             restore: Restore::Strict,
             hot_key_mirror: Duration::ZERO,
+            isolation: Isolation::Auto,
             security: Security::default(),
             auth: Auth::default(),
             tls: Tls::default(),

@@ -14,7 +14,7 @@ pub mod validation_rules;
 pub use definition::crd;
 pub use spec::{
     Auth, CacheCluster, CacheClusterSpec, ClientLimits, Drill, Environment, Eviction, HotKeys, InvalidatedTable,
-    Invalidation, Keep, KeyRule, LogLevel, Logging, MapRules, Memory, Mode, Origin, Placement, PodMetadata,
+    Invalidation, Isolation, Keep, KeyRule, LogLevel, Logging, MapRules, Memory, Mode, Origin, Placement, PodMetadata,
     PodTemplate, Ports, PostgresInvalidation, Replication, RequestBodies, Resources, Restore, Retention, ScaleDown,
     Storage, Tls, TlsMode, Update, Zones,
 };

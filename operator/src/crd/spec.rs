@@ -121,6 +121,11 @@ pub struct CacheClusterSpec {
     pub replication: Replication,
     /// Optimization for keys that are read much more often than others.
     pub hot_keys: HotKeys,
+    /// Which commands with keys in several partitions take effect at one moment, as in Redis. `auto`: scripts, `MULTI` with
+    /// `WATCH`, and commands such as `RENAME`; one with more than 1,024 keys, 7 MiB or 100 ms of CPU time runs without isolation,
+    /// and is reported. `strict`: also every other `MULTI`, which is much slower on popular keys; a command that is too large is
+    /// refused. A change restarts the nodes one by one.
+    pub isolation: Isolation,
     /// Users with passwords and permissions. If it is unset, everybody who can connect may do everything. Adding or
     /// removing it restarts the nodes one by one; other changes take effect within a minute, without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -186,6 +191,7 @@ impl Default for CacheClusterSpec {
             memory: Memory::default(),
             replication: Replication::default(),
             hot_keys: HotKeys::default(),
+            isolation: Isolation::default(),
             auth: None,
             tls: None,
             network: Network::default(),
@@ -728,6 +734,26 @@ impl Default for Storage {
             restore: Restore::default(),
             retention: Retention::default(),
             encryption_secret_name: None,
+        }
+    }
+}
+
+/// Which commands with keys in several partitions are isolated.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Isolation {
+    /// All that fit the limits, except a `MULTI` that is only a batch.
+    #[default]
+    Auto,
+    /// All. Those beyond the limits are refused.
+    Strict,
+}
+
+impl From<Isolation> for settings::Isolation {
+    fn from(isolation: Isolation) -> Self {
+        match isolation {
+            Isolation::Auto => Self::Auto,
+            Isolation::Strict => Self::Strict,
         }
     }
 }

@@ -6,7 +6,7 @@ use super::{Cluster, OF_A_SCENARIO};
 use crate::{
     invariants::{
         check_read, copies_are_equal, copies_are_restored, former_primary_is_silent, linearizable,
-        memory_and_queues_are_bounded, one_topology, planned_changes_refuse_nothing,
+        memory_and_queues_are_bounded, one_topology, planned_changes_refuse_nothing, strictly_serializable,
     },
     spec::FaultModel,
     workload::{Completion, Rules},
@@ -122,6 +122,7 @@ impl Cluster {
         }
         self.clients.end_final_reads();
         self.check_all_reads();
+        self.world.report(self.clients.logs.as_ref().and_then(strictly_serializable::check));
         if !self.monitor.has_amnesia {
             let violation = linearizable::check(&self.clients.registers, &mut self.world.statistics);
             self.world.report(violation);

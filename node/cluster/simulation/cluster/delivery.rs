@@ -66,6 +66,7 @@ impl Cluster {
                 self.deliver_in_order(host, (id, partition, args));
             }
             Arrival::Command(id, partition, args) => self.deliver_command(host, id, partition, &args),
+            Arrival::TaskTimer(number) => self.advance_task(host, number),
             Arrival::Datagram(bytes) => self.deliver_datagram(host, &bytes),
         }
     }
@@ -91,7 +92,9 @@ impl Cluster {
         }
         self.apply_effects(host, effects);
         for (id, reply) in forwarded {
-            self.answer_client(host, id.request, &reply, true);
+            if let Some(reply) = self.reply_to_task(host, id, reply) {
+                self.answer_client(host, id.request, &reply, true);
+            }
         }
     }
 
@@ -132,6 +135,9 @@ impl Cluster {
     }
 
     fn deliver_command(&mut self, host: usize, id: RequestId, partition: Partition, args: &[Bytes]) {
+        if self.start_task(host, id, args) {
+            return;
+        }
         let Some(process) = self.nodes.process(host) else { return };
         let clock = process.clock.read(self.world.now);
         let random = self.world.rng.random();
@@ -165,6 +171,7 @@ impl Cluster {
             self.topology_changed(host);
         }
         for (id, reply) in effects.replies {
+            let Some(reply) = self.reply_to_task(host, id, reply) else { continue };
             let held = self.nodes.process_mut(host).and_then(|process| process.long_replies.remove(&id.request));
             if held.is_some_and(|(received, _)| !received.is_empty()) {
                 let text = format!("{id:?} is answered with {reply:?} after a part of another reply");
@@ -173,7 +180,9 @@ impl Cluster {
             self.answer_client(host, id.request, &reply, false);
         }
         for (id, reply) in effects.long_replies {
-            self.receive_long_reply(host, id.request, reply);
+            if let Some(reply) = self.long_reply_to_task(host, id, reply) {
+                self.receive_long_reply(host, id.request, reply);
+            }
         }
         if let Some(reason) = effects.must_restart {
             self.world.log(|| format!("node-{host} must restart: {reason}"));

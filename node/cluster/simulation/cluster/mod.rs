@@ -8,10 +8,12 @@ mod failure_detector;
 mod faults;
 mod processes;
 mod streams;
+mod tasks;
 mod volumes;
 
 use mizuya_cluster::membership::member::ProtocolRange;
 use mizuya_store::resp::Reply;
+use mizuya_wire::settings::Isolation;
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
 use self::faults::Faults;
@@ -38,8 +40,10 @@ pub(crate) struct Cluster {
     pub(crate) nodes: Nodes,
     pub(crate) clients: Clients,
     pub(crate) faults: Faults,
-    /// Newest peer protocol of the processes that start now. None: old and new ones mixed.
-    pub(crate) newest_protocol: Option<u32>,
+    /// Newest peer protocol of the processes that start now.
+    pub(crate) newest_protocol: u32,
+    /// Of the same.
+    pub(crate) isolation: Isolation,
     /// To commands of scenarios.
     pub(crate) answers: Vec<Reply>,
     monitor: Monitor,
@@ -57,7 +61,8 @@ impl Cluster {
             nodes: Nodes::new(),
             clients: Clients::new(spec, fault_model),
             faults: Faults::new(spec.members),
-            newest_protocol: spec.has_hashes().then_some(ProtocolRange::SUPPORTED.newest),
+            newest_protocol: ProtocolRange::SUPPORTED.newest,
+            isolation: Isolation::Auto,
             answers: Vec::new(),
             monitor: Monitor::new(fault_model),
             topology_settles_at: 0,

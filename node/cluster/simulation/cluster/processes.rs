@@ -16,7 +16,7 @@ use rand::RngExt;
 use super::Cluster;
 use crate::{
     invariants::memory_and_queues_are_bounded,
-    nodes::{Pipelines, Process, name_of},
+    nodes::{Pipelines, Process, Tasks, name_of},
     spec::{MIRROR_LIFETIME, Variation},
     world::{ClockSkew, Event, HOSTS, MAPS},
 };
@@ -50,6 +50,7 @@ impl Cluster {
             inbox: Vec::new(),
             long_replies: BTreeMap::new(),
             pipelines: Pipelines::default(),
+            tasks: Tasks::default(),
         };
         self.nodes.insert(host, process);
         self.world.statistics.starts += 1;
@@ -80,12 +81,7 @@ impl Cluster {
                 environment: "local".to_owned(),
                 default_map: MAPS[0].to_owned(),
                 zone: String::new(),
-                protocols: ProtocolRange {
-                    oldest: 1,
-                    newest: self
-                        .newest_protocol
-                        .unwrap_or(1 + (generation.0 % u64::from(ProtocolRange::SUPPORTED.newest)) as u32),
-                },
+                protocols: ProtocolRange { oldest: 1, newest: self.newest_protocol },
             },
             hash_seed: spec.hash_seed(),
             partitions: spec.partitions,
@@ -107,6 +103,8 @@ impl Cluster {
             mirroring: Mirroring { lasts: Duration::from_millis(mirror_lifetime), hot_reads: 1 },
             reply_room: spec.reply_room,
             move_rate: 2 << 20,
+            isolation: self.isolation,
+            keeps_nothing: false,
         }
     }
 
@@ -165,6 +163,11 @@ impl Cluster {
         for arrival in inbox {
             self.deliver(host, generation, arrival);
         }
+        self.flush_now(host);
+    }
+
+    /// Sends all that a process has for others.
+    pub(crate) fn flush_now(&mut self, host: usize) {
         for other in 0..HOSTS {
             self.flush(host, other);
         }

@@ -15,6 +15,7 @@ pub(crate) mod one_topology;
 pub(crate) mod planned_changes_hide_no_key;
 pub(crate) mod planned_changes_lose_nothing;
 pub(crate) mod planned_changes_refuse_nothing;
+pub(crate) mod strictly_serializable;
 
 mod monitor;
 

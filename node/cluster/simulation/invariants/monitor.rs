@@ -11,10 +11,7 @@ use mizuya_cluster::{
     message::{Forwarded, Message},
     topology::{Epoch, SyncState, Topology},
 };
-use mizuya_store::{
-    commands::{self, Access},
-    version::PartitionEpoch,
-};
+use mizuya_store::{commands::Access, version::PartitionEpoch};
 
 use super::{
     former_primary_is_silent::AnsweredEpochs,
@@ -110,10 +107,12 @@ impl Monitor {
             }
             Message::Prepare(epoch) => self.topology_proposed(*epoch, statistics),
             Message::Forward(forward) => {
-                let writes = commands::access(&forward.args) == Access::Write;
+                let writes = forward.body.access() == Access::Write;
                 self.forwards.insert((from, forward.id), (forward.partition.index(), writes, forward.room));
             }
-            Message::Forwarded { id, outcome: Forwarded::Reply { bytes, .. } } if bytes.first() != Some(&b'-') => {
+            Message::Forwarded { id, outcome: Forwarded::Reply { bytes, .. } }
+                if !matches!(bytes.first(), Some(b'-' | b'!')) =>
+            {
                 let (partition, writes, room) = self.forwards.remove(&(to, *id))?;
                 if bytes.len() > room as usize {
                     return Some(memory_and_queues_are_bounded::reply_without_room(bytes.len(), room));

@@ -6,8 +6,16 @@ use crate::world::Violation;
 pub(crate) const NAME: &str = "planned_changes_refuse_nothing";
 
 /// Errors with another cause: a stream broke under the command, fewer members run than a quorum needs, or the node is not a
-/// member yet.
-const OTHER_CAUSES: [&str; 4] = ["OUTCOMEUNKNOWN", "READQUORUM", "WRITEQUORUM", "LOADING"];
+/// member yet. Or it has waited for the locks of a node that ended with commands under way; a scenario checks handovers without that.
+const OTHER_CAUSES: [&str; 7] = [
+    "OUTCOMEUNKNOWN",
+    "UNAVAILABLE not executed: a stream broke",
+    "READQUORUM",
+    "WRITEQUORUM",
+    "LOADING",
+    "UNAVAILABLE not executed: its keys were locked",
+    "UNAVAILABLE not executed: other commands keep its keys",
+];
 
 /// To be called for each refusal while only planned changes happen.
 pub(crate) fn check(request: &str, error: &str) -> Option<Violation> {

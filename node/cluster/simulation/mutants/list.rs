@@ -32,6 +32,46 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "stopped_script_keeps_its_changes",
         "scenarios::transactions::a_script_that_needs_another_partition_leaves_no_trace",
     ),
+    // X1 to X9: isolation
+    mutant(
+        "run_waits_for_locks",
+        "scenarios::isolation::scripts_that_use_the_same_keys_in_opposite_orders_all_finish_soon",
+    ),
+    mutant("new_locks_pass_waiters", "scenarios::isolation::readers_do_not_starve_a_writer"),
+    mutant("run_writes_to_the_store", "scenarios::isolation::scripts_and_transactions_are_strictly_serializable"),
+    mutant(
+        "retry_takes_no_locks_first",
+        "scenarios::isolation::scripts_that_use_the_same_keys_in_opposite_orders_all_finish_soon",
+    ),
+    mutant(
+        "locks_are_taken_in_any_order",
+        "scenarios::isolation::scripts_that_use_the_same_keys_in_opposite_orders_all_finish_soon",
+    ),
+    mutant("failed_commit_is_ignored", "scenarios::isolation::a_commit_that_one_partition_declines_is_not_repeated"),
+    mutant("partial_commit_is_retried", "scenarios::isolation::a_commit_that_one_partition_declines_is_not_repeated"),
+    mutant("calls_wait_in_queues", "scenarios::isolation::a_commit_passes_the_commands_that_wait_for_it"),
+    mutant("reads_ignore_locks", "scenarios::isolation::a_client_that_has_seen_one_write_of_a_script_sees_the_other"),
+    mutant(
+        "script_of_one_partition_ignores_locks",
+        "scenarios::isolation::scripts_and_transactions_are_strictly_serializable",
+    ),
+    mutant("flush_ignores_locks", "scenarios::isolation::a_commit_does_not_bring_back_a_flushed_value"),
+    mutant(
+        "command_overtakes_a_waiter_of_its_connection",
+        "scenarios::isolation::a_command_that_waits_for_a_lock_holds_up_its_own_connection_only",
+    ),
+    mutant(
+        "commit_edits_an_entry_that_is_gone",
+        "scenarios::isolation::a_key_that_expires_under_a_lock_is_committed_whole",
+    ),
+    mutant("lock_has_no_lease", "scenarios::isolation::the_locks_of_a_dead_owner_end_with_their_lease"),
+    mutant("owner_ignores_leases", "scenarios::isolation::a_script_that_has_lost_a_lock_begins_again"),
+    mutant("run_goes_on_after_its_lease", "scenarios::isolation::a_script_that_has_lost_a_lock_begins_again"),
+    mutant("handover_ignores_locks", "scenarios::isolation::a_handover_neither_splits_a_commit_nor_waits_for_a_lease"),
+    mutant(
+        "locks_are_taken_during_a_handover",
+        "scenarios::isolation::a_handover_neither_splits_a_commit_nor_waits_for_a_lease",
+    ),
     // F1: repeated commands
     mutant(
         "script_is_repeated_after_its_primary_died",

@@ -2,21 +2,12 @@
 
 use std::fmt::Write;
 
-use mizuya_cluster::membership::member::ProtocolRange;
 use mizuya_store::{partition::partition_of, resp::Reply};
 
 use super::{failures::hosts_of, transactions::words};
 use crate::{cluster::Cluster, invariants::copies_are_equal, spec::ClusterSpec, world::PARTITIONS};
 
 impl Cluster {
-    /// Other clusters have members of older releases, which know no collections.
-    pub(super) fn of_this_release(spec: ClusterSpec, seed: u64) -> Self {
-        let mut cluster = Self::seeded(spec, seed);
-        cluster.newest_protocol = Some(ProtocolRange::SUPPORTED.newest);
-        cluster.wait_until_healthy();
-        cluster
-    }
-
     #[track_caller]
     pub(super) fn ask(&mut self, host: usize, line: &str) -> Reply {
         self.answers.clear();
@@ -30,7 +21,7 @@ impl Cluster {
 #[test]
 fn large_collections_that_change_are_copied_in_pieces() {
     for seed in 800..804 {
-        let mut cluster = Cluster::of_this_release(ClusterSpec::THREE_NODES, seed);
+        let mut cluster = Cluster::healthy(ClusterSpec::THREE_NODES, seed);
         let (primary, replica) = hosts_of(&cluster, partition_of(b"c", PARTITIONS).index());
         let pairs = (0..2000).fold(String::new(), |mut pairs, n| {
             write!(pairs, " {n} {n:040}").unwrap();
@@ -39,10 +30,11 @@ fn large_collections_that_change_are_copied_in_pieces() {
         for command in ["HSET {c}hash", "SADD {c}set", "ZADD {c}sorted", "RPUSH {c}list"] {
             assert!(!cluster.ask(primary, &format!("{command}{pairs}")).is_error());
         }
+        cluster.ask(primary, "SETRANGE {c}string 50000 x");
         cluster.drain(replica);
         for n in 0..2000 {
             let changes = format!(
-                "EXEC 4 HSET {{c}}hash {n} new 3 SREM {{c}}set {n} 4 ZINCRBY {{c}}sorted 7 {n:040} 2 LPOP {{c}}list"
+                "MULTI HSET {{c}}hash {n} new ; SREM {{c}}set {n} ; ZINCRBY {{c}}sorted 7 {n:040} ; LPOP {{c}}list ; APPEND {{c}}string {n}"
             );
             cluster.begin(primary, &words(&changes));
             cluster.run_for(1);
@@ -61,7 +53,7 @@ fn large_collections_that_change_are_copied_in_pieces() {
 #[test]
 fn a_field_expires_in_time_after_a_failover_and_is_removed_everywhere() {
     for seed in 810..820 {
-        let mut cluster = Cluster::of_this_release(ClusterSpec::THREE_NODES, seed);
+        let mut cluster = Cluster::healthy(ClusterSpec::THREE_NODES, seed);
         let partition = partition_of(b"hash", PARTITIONS);
         let (primary, replica) = hosts_of(&cluster, partition.index());
         cluster.ask(primary, "HSETEX hash EX 20 FIELDS 1 first 1");
@@ -75,38 +67,4 @@ fn a_field_expires_in_time_after_a_failover_and_is_removed_everywhere() {
         cluster.run_for(10_000);
         assert!(cluster.nodes.processes().all(|process| process.node.holding(partition).1.is_empty()), "seed {seed}");
     }
-}
-
-/// Rule T12, protocol versions.
-#[test]
-fn fields_expire_only_once_all_members_know_how_and_then_an_older_node_stays_out() {
-    let mut cluster = Cluster::seeded(ClusterSpec::THREE_NODES, 830);
-    cluster.newest_protocol = Some(ProtocolRange::COLLECTIONS);
-    cluster.wait_until_healthy();
-    assert_eq!(cluster.ask(0, "HSET hash field 1"), Reply::Integer(1));
-    assert!(cluster.ask(0, "HEXPIRE hash 1000 FIELDS 1 field").is_error());
-
-    let mut cluster = Cluster::of_this_release(ClusterSpec::THREE_NODES, 830);
-    assert_eq!(cluster.ask(0, "HSETEX hash EX 1000 FIELDS 1 field 1"), Reply::Integer(1));
-    cluster.run_for(3000);
-    cluster.newest_protocol = Some(ProtocolRange::COLLECTIONS);
-    cluster.crash(2);
-    cluster.run_for(20_000);
-    assert_eq!(cluster.nodes.topology().unwrap().live().count(), 2);
-    assert!(cluster.trace().contains("the cache has hashes whose fields expire"), "{}", cluster.trace());
-}
-
-/// Rule T12, protocol versions.
-#[test]
-fn a_node_that_knows_no_collections_is_refused_by_name_once_there_are_some() {
-    let mut cluster = Cluster::of_this_release(ClusterSpec::THREE_NODES, 831);
-    assert_eq!(cluster.ask(0, "SADD set member"), Reply::Integer(1));
-    cluster.run_for(3000);
-    cluster.newest_protocol = Some(ProtocolRange::SHORT_CURSORS);
-    let name = cluster.nodes.processes().nth(2).unwrap().node.config().identity.name.clone();
-    cluster.crash(2);
-    cluster.run_for(20_000);
-    assert_eq!(cluster.nodes.topology().unwrap().live().count(), 2);
-    let refusal = format!("the cache has hashes, sets or lists, which the release of {name} doesn't know");
-    assert!(cluster.trace().contains(&refusal), "{}", cluster.trace());
 }

@@ -3,6 +3,7 @@
 
 mod collections;
 mod failures;
+mod isolation;
 mod load;
 mod losses;
 mod pauses;
@@ -20,8 +21,7 @@ use mizuya_cluster::{
     origin::RequestId,
 };
 use mizuya_store::{
-    commands::{borrow_args, transaction},
-    partition::partition_of,
+    partition::{Partition, partition_of},
     resp::Reply,
 };
 
@@ -110,8 +110,10 @@ impl Cluster {
 
     /// As [`Cluster::execute`]. The answer goes to [`Cluster::answers`].
     fn begin(&mut self, host: usize, args: &[Bytes]) {
-        let reply = self.execute(host, args);
-        self.answers.extend(reply);
+        if !self.start_task(host, request_of_scenario(host), args) {
+            let reply = self.execute(host, args);
+            self.answers.extend(reply);
+        }
     }
 
     /// Lets a node execute a command that no client knows of.
@@ -121,21 +123,19 @@ impl Cluster {
 
     /// As [`Cluster::execute`], with another random number.
     fn execute_with(&mut self, random: u64, host: usize, args: &[Bytes]) -> Option<Reply> {
-        let clock = self.clock(host);
+        self.execute_on(random, host, partition_of(&args[1], self.spec.partitions), args)
+    }
+
+    /// As [`Cluster::execute_with`], for a command without a key.
+    fn execute_on(&mut self, random: u64, host: usize, partition: Partition, args: &[Bytes]) -> Option<Reply> {
         let mut effects = Effects::default();
-        let id = RequestId { connection: host as u64, request: OF_A_SCENARIO, part: 0 };
         let node = self.nodes.node(host).expect("the node runs");
-        let words = borrow_args(args);
-        let key = if words[0].eq_ignore_ascii_case(b"exec") {
-            let (_, commands) = transaction::watched_in(&words).expect("a transaction");
-            commands[2]
-        } else if words[0].starts_with(b"EVAL") {
-            words[3]
-        } else {
-            words[1]
-        };
-        let reply = node.submit(id, partition_of(key, self.spec.partitions), args, clock, random, &mut effects);
+        let reply = node.submit(request_of_scenario(host), partition, args, self.clock(host), random, &mut effects);
         self.apply_effects(host, effects);
         reply
     }
+}
+
+fn request_of_scenario(host: usize) -> RequestId {
+    RequestId { connection: host as u64, request: OF_A_SCENARIO, part: 0 }
 }

@@ -104,12 +104,12 @@ fn a_rolling_restart_loses_nothing_and_no_command_fails() {
 #[test]
 fn a_newer_protocol_is_used_when_the_last_member_speaks_it_and_a_rollback_ends_that() {
     let mut cluster = Cluster::seeded(ClusterSpec::THREE_NODES, 41);
-    cluster.newest_protocol = Some(1);
+    cluster.newest_protocol = 1;
     cluster.wait_until_healthy();
     cluster.start_clients();
     let in_use = |cluster: &Cluster| cluster.nodes.topology().map(|topology| topology.protocols().newest);
     for (newest, host, expected) in [(2, 2, 1), (2, 1, 1), (2, 0, 2), (1, 1, 1), (2, 1, 2)] {
-        cluster.newest_protocol = Some(newest);
+        cluster.newest_protocol = newest;
         restart(&mut cluster, host);
         assert_eq!(in_use(&cluster), Some(expected), "node-{host} speaks {newest}");
     }

@@ -3,14 +3,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use mizuya_store::{
-    commands::{
-        script,
-        transaction::{self, WatchedKey},
-    },
-    partition::partition_of,
-    resp::Reply,
-};
+use mizuya_store::{partition::partition_of, resp::Reply};
 
 use super::failures::hosts_of;
 use crate::{cluster::Cluster, spec::ClusterSpec, world::PARTITIONS};
@@ -29,7 +22,7 @@ fn an_answered_transaction_survives_its_primary() {
         // From the primary itself, and from one that has to forward it.
         let asked =
             if seed % 2 == 0 { primary } else { (0..3).find(|host| ![primary, replica].contains(host)).unwrap() };
-        cluster.begin(asked, &words("EXEC 3 SET visits 5 2 INCR visits 2 GET visits"));
+        cluster.begin(asked, &words("MULTI SET visits 5 ; INCR visits ; GET visits"));
         while cluster.answers.is_empty() {
             cluster.run_for(1);
         }
@@ -50,12 +43,15 @@ fn a_replica_that_takes_over_has_all_of_a_transaction_or_nothing() {
         let mut cluster = Cluster::healthy(ClusterSpec::THREE_NODES, seed);
         let (primary, replica) = hosts_of(&cluster, partition_of(b"t", PARTITIONS).index());
         cluster.faults.no_automatic_restarts = true;
+        let script = "redis.call('SET',KEYS[1],ARGV[1]);redis.call('SET',KEYS[2],1)";
+        // Storing a new script is a change, too.
+        cluster.ask(primary, &format!("EVAL {script} 2 {{t}}3 {{t}}4 x"));
         cluster.crash_after_next_changes(primary);
         let long = "x".repeat(300 << 10);
         let changes = if seed % 2 == 0 {
-            format!("EXEC 3 SET {{t}}1 {long} 3 SET {{t}}2 x")
+            format!("MULTI SET {{t}}1 {long} ; SET {{t}}2 x")
         } else {
-            format!("EVAL redis.call('SET',KEYS[1],ARGV[1]);redis.call('SET',KEYS[2],1) 2 {{t}}1 {{t}}2 {long}")
+            format!("EVAL {script} 2 {{t}}1 {{t}}2 {long}")
         };
         cluster.begin(primary, &words(&changes));
         cluster.run_for(3000);
@@ -72,7 +68,7 @@ fn a_replica_that_takes_over_has_all_of_a_transaction_or_nothing() {
 #[test]
 fn a_replica_that_takes_over_has_a_moved_member_in_one_of_the_sets() {
     for seed in 640..650 {
-        let mut cluster = Cluster::of_this_release(ClusterSpec::THREE_NODES, seed);
+        let mut cluster = Cluster::healthy(ClusterSpec::THREE_NODES, seed);
         let (primary, replica) = hosts_of(&cluster, partition_of(b"t", PARTITIONS).index());
         let long = "x".repeat(300 << 10);
         assert_eq!(cluster.ask(primary, &format!("SADD {{t}}1 short {long}")), Reply::Integer(2));
@@ -89,7 +85,7 @@ fn a_replica_that_takes_over_has_a_moved_member_in_one_of_the_sets() {
 /// It would pass the budget, and its changes would not fit one message to a copy (rule W11, batches).
 #[test]
 fn a_script_that_writes_much_more_than_it_was_sent_is_undone() {
-    let mut cluster = Cluster::of_this_release(ClusterSpec::THREE_NODES, 650);
+    let mut cluster = Cluster::healthy(ClusterSpec::THREE_NODES, 650);
     let (primary, _) = hosts_of(&cluster, partition_of(b"t", PARTITIONS).index());
     let writes = (1..=30).map(|key| ["redis.call('SET',KEYS[1]..", &key.to_string(), ",ARGV[1]);"].concat());
     let reply = cluster.ask(primary, &format!("EVAL {} 1 {{t}} {}", writes.collect::<String>(), "x".repeat(300 << 10)));
@@ -102,30 +98,22 @@ fn a_script_that_writes_much_more_than_it_was_sent_is_undone() {
 fn a_transaction_does_nothing_once_a_watched_key_has_changed() {
     for seed in 700..710 {
         let mut cluster = Cluster::healthy(ClusterSpec::THREE_NODES, seed);
-        let mut ask = |host, args: &[Bytes]| {
-            cluster.begin(host, args);
-            cluster.wait_until("an answer", |c| !c.answers.is_empty());
-            cluster.answers.remove(0)
-        };
-        let Reply::Array(versions) = ask(0, &words("WATCH visits")) else { panic!("seed {seed}: no version") };
-        let [Reply::Bulk(version)] = &versions[..] else { panic!("seed {seed}: {versions:?}") };
-        let watched = WatchedKey { key: Bytes::from_static(b"visits"), version: version.clone() };
-        assert_eq!(ask(1, &words("SET visits 1")), Reply::OK);
-        let transaction = transaction::request_for(&[watched], &[&[b"set", b"visits", b"lost"]]);
-        assert_eq!(ask(0, &transaction), Reply::NilArray, "seed {seed}");
-        assert_eq!(ask(2, &words("GET visits")), Reply::Bulk(Bytes::from_static(b"1")), "seed {seed}");
+        assert_eq!(cluster.ask(0, "WATCH visits"), Reply::OK);
+        assert_eq!(cluster.ask(1, "SET visits 1"), Reply::OK);
+        let transaction = if seed % 2 == 0 { "MULTI SET visits lost" } else { "MULTI MSET visits lost a 1 b 1 c 1" };
+        assert_eq!(cluster.ask(0, transaction), Reply::NilArray, "seed {seed}");
+        assert_eq!(cluster.ask(2, "GET visits"), Reply::text("1"), "seed {seed}");
     }
 }
 
-/// It runs again command by command, so it would count twice (rule C6, scripts).
+/// It runs again on the node of its client, so it would count twice (rule C6, scripts).
 #[test]
 fn a_script_that_needs_another_partition_leaves_no_trace() {
-    let mut cluster = Cluster::of_this_release(ClusterSpec::THREE_NODES, 720);
+    let mut cluster = Cluster::healthy(ClusterSpec::THREE_NODES, 720);
     let (primary, replica) = hosts_of(&cluster, partition_of(b"visits", PARTITIONS).index());
     cluster.ask(replica, "HSET visits home 1");
     let script = "redis.call('HINCRBY',KEYS[1],'home',1);pcall(redis.call,'DBSIZE')";
-    assert_eq!(cluster.ask(replica, &format!("EVAL {script} 1 visits")), script::elsewhere());
-    assert_eq!(cluster.ask(replica, "HINCRBY visits home 1"), Reply::Integer(2));
+    assert_eq!(cluster.ask(replica, &format!("EVAL {script} 1 visits")), Reply::Nil);
     cluster.crash(primary);
     cluster.run_for(3000);
     assert_eq!(cluster.ask(replica, "HGET visits home"), Reply::text("2"));
@@ -135,9 +123,10 @@ fn a_script_that_needs_another_partition_leaves_no_trace() {
 #[test]
 fn a_script_is_not_repeated_after_its_primary_has_died() {
     for (request, is_repeated) in [("EVAL_RO return(1) 1 key", false), ("SSCAN key 0", false), ("GET key", true)] {
-        let mut cluster = Cluster::of_this_release(ClusterSpec::THREE_NODES, 730);
+        let mut cluster = Cluster::healthy(ClusterSpec::THREE_NODES, 730);
         let (primary, replica) = hosts_of(&cluster, partition_of(b"key", PARTITIONS).index());
         cluster.faults.no_automatic_restarts = true;
+        cluster.ask(replica, request);
         cluster.begin(replica, &words(request));
         cluster.crash(primary);
         cluster.wait_until("an answer", |c| !c.answers.is_empty());
@@ -150,8 +139,15 @@ fn a_script_is_not_repeated_after_its_primary_has_died() {
 #[test]
 fn scripts_that_create_large_values_wait_for_eviction() {
     const MAX_BYTES: u64 = 8 << 20;
-    let mut cluster = Cluster::of_this_release(ClusterSpec { max_bytes: MAX_BYTES, ..ClusterSpec::THREE_NODES }, 740);
+    let mut cluster = Cluster::healthy(ClusterSpec { max_bytes: MAX_BYTES, ..ClusterSpec::THREE_NODES }, 740);
     let (primary, _) = hosts_of(&cluster, partition_of(b"t", PARTITIONS).index());
+    // Evicting one of these makes no room for a large value.
+    for key in 0..2000 {
+        cluster.begin(primary, &words(&format!("SET {{t}}small{key} {}", "x".repeat(4000))));
+        cluster.run_for(1);
+    }
+    cluster.run_for(500);
+    cluster.answers.clear();
     for key in 0..30 {
         cluster
             .begin(primary, &words(&format!("EVAL return(redis.call('SETRANGE',KEYS[1],1000000,'x')) 1 {{t}}{key}")));

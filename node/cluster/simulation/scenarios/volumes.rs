@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use mizuya_cluster::membership::member::{Intent, ProtocolRange};
+use mizuya_cluster::membership::member::Intent;
 use mizuya_store::resp::Reply;
 use mizuya_wire::{admin::Totals, settings::Restore};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
@@ -26,7 +26,6 @@ impl Cluster {
         let mut cluster = Self::new(fault_model, spec, StdRng::seed_from_u64(seed), Trace::recorded());
         cluster.world.log(|| format!("seed {seed}"));
         cluster.add_volumes(restore);
-        cluster.newest_protocol = Some(ProtocolRange::SUPPORTED.newest);
         cluster.faults.no_automatic_restarts = true;
         cluster.wait_until_healthy();
         cluster

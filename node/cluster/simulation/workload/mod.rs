@@ -2,6 +2,7 @@
 //! waiting. What they sent and were answered is recorded here; the invariants judge it.
 
 mod ledger;
+pub(crate) mod logs;
 mod registers;
 
 use std::collections::BTreeMap;
@@ -11,11 +12,11 @@ use mizuya_cluster::{membership::member::Generation, origin::RequestId};
 use mizuya_store::{partition::Partition, resp::Reply};
 use rand::RngExt;
 
-use self::registers::OperationId;
 pub(crate) use self::{
     ledger::{Entry, Found, Ledger, Outcome, Read, Rules, Via, Write},
     registers::{Command, Operation, Registers, Value},
 };
+use self::{logs::Logs, registers::OperationId};
 use crate::{
     nodes::Nodes,
     spec::{ClusterSpec, FaultModel, Variation},
@@ -30,8 +31,8 @@ const MAX_IN_FLIGHT: usize = 4;
 const LARGE_VALUE: usize = 1 << 20;
 /// Longest pause of a client between two commands, in milliseconds.
 const MAX_PAUSE: u64 = 250;
-/// The same where values are mirrored: there must be many commands in the lifetime of a mirror.
-const MAX_PAUSE_WITH_MIRRORS: u64 = 60;
+/// The same where there must be many commands in the lifetime of a mirror or a lock.
+const MAX_SHORT_PAUSE: u64 = 60;
 /// How long a refused final read is tried again, in milliseconds.
 const FINAL_READ_TIMEOUT: u64 = 12_000;
 
@@ -52,6 +53,8 @@ enum Kind {
     /// The write at this index of the entry.
     Write(usize),
     Registers(Vec<OperationId>),
+    /// The operation on [`Logs`] with this number.
+    Logs(usize),
 }
 
 /// Where a client that doesn't wait for answers sends its commands.
@@ -75,6 +78,8 @@ pub(crate) struct Clients {
     use_registers: bool,
     pub(crate) ledger: Ledger,
     pub(crate) registers: Registers,
+    /// If they are used, the ledger and the registers are not.
+    pub(crate) logs: Option<Logs>,
     requests: BTreeMap<u64, Request>,
     is_active: bool,
     next_request: u64,
@@ -97,6 +102,7 @@ impl Clients {
             use_registers: fault_model == FaultModel::Linearizable || spec.variation == Variation::Pipelines,
             ledger: Ledger::default(),
             registers: Registers::new(spec.has_hashes()),
+            logs: None,
             requests: BTreeMap::new(),
             is_active: false,
             next_request: 0,
@@ -109,6 +115,11 @@ impl Clients {
             retry_until: None,
             retries_scheduled: 0,
         }
+    }
+
+    pub(crate) fn use_logs(&mut self) {
+        self.logs = Some(Logs::default());
+        self.spec.variation = Variation::None;
     }
 
     pub(crate) fn start(&mut self, world: &mut World) {
@@ -150,6 +161,10 @@ impl Clients {
             return self.send_burst(client, &running, world, nodes);
         }
         let host = running[world.rng.random_range(0..running.len())];
+        if let Some(logs) = &mut self.logs {
+            let invocation = logs.invoke_random(world.now, &mut world.rng);
+            return self.send_to_logs(host, invocation, Some(client), world, nodes);
+        }
         if self.use_registers {
             let (id, command) = self.registers.invoke_random(world.now, &mut world.rng);
             return self.send_to_register(host, id, command, Some(client), world, nodes);
@@ -201,6 +216,26 @@ impl Clients {
         let key = EntryKey { map: 0, key: id.0 };
         let request = Request { client, via: via(nodes, host), key, kind: Kind::Registers(vec![id]), sent: world.now };
         self.send(request, registers::partition(id.0), self.registers.request(id, command), world, nodes);
+    }
+
+    fn send_to_logs(
+        &mut self,
+        host: usize,
+        invocation: logs::Invocation,
+        client: Option<usize>,
+        world: &mut World,
+        nodes: &Nodes,
+    ) {
+        let (number, partition, args) = invocation;
+        self.ledger.operations += 1;
+        let request = Request {
+            client,
+            via: via(nodes, host),
+            key: EntryKey { map: 0, key: 0 },
+            kind: Kind::Logs(number),
+            sent: world.now,
+        };
+        self.send(request, partition, args, world, nodes);
     }
 
     /// Sends several commands, whether earlier ones are answered or not.
@@ -279,6 +314,12 @@ impl Clients {
         }
         let keys: Vec<u32> = self.registers.keys.keys().copied().collect();
         let running = nodes.running();
+        for key in 0..logs::KEYS {
+            if let Some((logs, host)) = self.logs.as_mut().zip(running.first()) {
+                let invocation = logs.invoke_get(key, world.now);
+                self.send_to_logs(*host, invocation, None, world, nodes);
+            }
+        }
         for key in keys.into_iter().filter(|_| !running.is_empty()) {
             let id = self.registers.invoke(key, Command::Get, world.now);
             self.send_to_register(running[key as usize % running.len()], id, Command::Get, None, world, nodes);
@@ -340,7 +381,7 @@ impl Clients {
             self.succeeded(&request, reply, now)
         };
         if let Some(client) = request.client.filter(|_| self.spec.variation != Variation::Pipelines) {
-            let pause = if self.spec.is_mirrored() { MAX_PAUSE_WITH_MIRRORS } else { MAX_PAUSE };
+            let pause = if self.spec.is_mirrored() || self.logs.is_some() { MAX_SHORT_PAUSE } else { MAX_PAUSE };
             let at = now + world.rng.random_range(1..pause);
             world.schedule(at, Event::ClientCommand(client));
         }
@@ -352,6 +393,10 @@ impl Clients {
             Kind::Registers(ids) => {
                 self.ledger.acknowledged += 1;
                 self.registers.complete(ids, now, reply);
+                None
+            }
+            Kind::Logs(number) => {
+                self.logs.as_mut()?.complete(*number, now, reply);
                 None
             }
             Kind::Write(index) => {
@@ -387,7 +432,8 @@ impl Clients {
                 let outcome = if is_unknown { Outcome::Unknown } else { Outcome::Refused };
                 self.ledger.write_completed(request.key, *index, outcome);
             }
-            Kind::Registers(_) if is_unknown => self.ledger.unknown += 1,
+            Kind::Registers(_) | Kind::Logs(_) if is_unknown => self.ledger.unknown += 1,
+            Kind::Logs(number) => self.logs.as_mut()?.operations[*number].result = logs::Result::NotExecuted,
             Kind::Registers(ids) => self.registers.refuse(ids),
         }
         Some(Completion::Refused { request: text, error: error.to_owned(), is_final })

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, ops::Range};
 
 use bytes::Bytes;
 use mizuya_store::{
-    commands::{borrow_args, copy_args, transaction},
+    commands::{borrow_args, copy_args},
     partition::{Partition, partition_of},
     resp::Reply,
 };
@@ -175,7 +175,7 @@ impl Registers {
         &mut self.keys.get_mut(&key).expect("the key of an operation")[index]
     }
 
-    /// The arguments of an operation. Where all members know how, some writes are sent as a script or as a transaction.
+    /// The arguments of an operation. Some writes are sent as a script or as a transaction.
     pub(super) fn request(&self, (key, index): OperationId, command: Command) -> Vec<Bytes> {
         const SCRIPT: &[u8] = b"return redis.call(ARGV[1], KEYS[1], unpack(ARGV, 2))";
         let args = args(key, command);
@@ -183,7 +183,7 @@ impl Registers {
         match index % 4 {
             _ if !self.has_hashes || command == Command::Get => copy_args(&args),
             0 => copy_args(&[&[b"EVAL", SCRIPT, b"1", args[1], args[0]], &args[2..]].concat()),
-            1 => transaction::request_for(&[], &[&args]),
+            1 => copy_args(&[&[&b"MULTI"[..]], &args[..]].concat()),
             _ => copy_args(&args),
         }
     }

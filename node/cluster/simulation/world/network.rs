@@ -248,7 +248,7 @@ pub(crate) fn convert_deadlines(message: &mut Message, convert: impl Fn(Millis) 
         _ => return,
     };
     for record in records {
-        if let Op::Put { expires: Some(expires), .. } | Op::Edit { expires: Some(expires), .. } = &mut record.op {
+        if let Some(expires) = record.op.expires_mut() {
             *expires = convert(*expires);
         }
         if let Op::Edit { edit, .. } = &mut record.op {

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use mizuya_store::clock::Millis;
 
 use crate::{
-    membership::member::{Generation, Member, MemberId, MemberName, ProtocolRange, State},
+    membership::member::{Generation, Member, MemberId, MemberName, State},
     message::{Hello, Refusal},
     topology::{
         Assignment, ClusterId, Epoch, LiveSettings, Topology,
@@ -61,18 +61,6 @@ pub(crate) fn mismatch(own: &Hello, other: &Hello) -> Option<Refusal> {
     let are_members = own.topology.is_some() && other.topology.is_some();
     let common = own.protocols.intersection(other.protocols);
     if !are_members && mutant!("only_one_release_in_a_cluster", common.is_empty(), own.protocols != other.protocols) {
-        if common.newest < own.protocols.oldest && own.protocols.oldest >= ProtocolRange::COLLECTIONS {
-            let unknown = if common.newest < ProtocolRange::COLLECTIONS {
-                "hashes, sets or lists"
-            } else {
-                "hashes whose fields expire"
-            };
-            let message = format!(
-                "the cache has {unknown}, which the release of {} doesn't know: give it a newer one, or delete those keys",
-                other.name
-            );
-            return Some(Refusal { code: "ProtocolMismatch".to_owned(), message });
-        }
         let message = format!(
             "{} speaks the peer protocols {}, {} speaks {}: update to the releases between them one after the other",
             other.name, other.protocols, own.name, own.protocols

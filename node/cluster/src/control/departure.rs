@@ -5,7 +5,7 @@ use mizuya_store::clock::Millis;
 use super::Control;
 use crate::{
     call::Shared,
-    membership::member::{Intent, ProtocolRange, State},
+    membership::member::{Intent, State},
     message::Change,
     topology::{Routing, next_topology::drained},
 };
@@ -70,8 +70,7 @@ impl Control {
         let holdings = topology.holdings(me);
         let others = topology.members.iter().any(|member| member.id != me && member.state.is_live());
         // The snapshots of all members are final once the cluster is closed (rule V6, closed clusters).
-        let closes = self.volume.works() && topology.protocols().newest >= ProtocolRange::CLOSING;
-        let must_wait = closes && topology.all_restart() && !topology.closed;
+        let must_wait = self.volume.works() && topology.all_restart() && !topology.closed;
         LeaveProgress {
             primaries: holdings.primaries,
             replicas: holdings.replicas,

@@ -113,11 +113,6 @@ impl Heartbeats {
         }
     }
 
-    /// By the entries of other members.
-    pub(crate) fn needed_protocol(&self) -> u32 {
-        self.members.values().map(|contact| contact.totals.needed_protocol()).max().unwrap_or(0)
-    }
-
     pub(crate) fn heartbeat(&mut self, name: &MemberName, generation: Generation, heartbeat: Heartbeat, now: Millis) {
         self.silent.insert(name.clone(), heartbeat.silent);
         let contact = self.of(name, generation, now);

@@ -57,7 +57,7 @@ use crate::{
     call::{CallContext, Shared},
     config::Config,
     effects::Level,
-    membership::member::{Generation, Member, MemberName, ProtocolRange},
+    membership::member::{Generation, Member, MemberName},
     message::{Change, Hello, Message, Refusal},
     replica::CopyReports,
     topology::{Epoch, Topology, proposer::HandedOver, voter::Voter},
@@ -85,8 +85,6 @@ pub(crate) struct Control {
     next_heartbeat: Millis,
     /// When the next heartbeat goes to all members, also in a large cluster: it carries this member's totals.
     next_totals: Millis,
-    /// By this member's entries.
-    needed_protocol: u32,
 }
 
 /// How old the totals may be that members without a vote know of each other.
@@ -118,7 +116,6 @@ impl Control {
             loopback: VecDeque::new(),
             next_heartbeat: now,
             next_totals: now,
-            needed_protocol: 0,
         }
     }
 
@@ -218,18 +215,11 @@ impl Control {
             zone: identity.zone.clone(),
             topology: topology.map(|topology| (topology.cluster, topology.epoch)),
             joining: topology.is_none() && !self.departure.has_begun(),
-            protocols: topology.map_or(identity.protocols, |topology| self.needed_protocols(topology)),
+            protocols: topology.map_or(identity.protocols, |topology| topology.protocols()),
             saved: self.volume.introduction(topology.is_some()),
             cluster_age: self.rivalry.age(now),
             served_lately: self.rivalry.served_lately(now),
         }
-    }
-
-    /// What a node must speak to become a member.
-    fn needed_protocols(&self, topology: &Topology) -> ProtocolRange {
-        let all = topology.protocols();
-        let oldest = self.needed_protocol.max(self.reachability.heartbeats.needed_protocol());
-        ProtocolRange { oldest: oldest.clamp(all.oldest, all.newest), ..all }
     }
 
     /// A stream to a peer is open.
@@ -279,7 +269,6 @@ impl Control {
         self.next_heartbeat = cx.now() + if topology.all_vote() { heartbeat } else { lease / 4 };
         let accepted = self.voter.accepted_epoch();
         let totals = Box::new(cx.shared.totals());
-        self.needed_protocol = totals.needed_protocol();
         let sent = stamp(cx.now(), cx.shared.config.identity.generation);
         let own_name = cx.own_name();
         // Whoever hears only the voters knows nothing of the others.

@@ -111,6 +111,11 @@ impl Control {
         let Some(pending) = self.pending_accept.as_ref().filter(|pending| pending.leases_until <= cx.now()) else {
             return;
         };
+        // No partition is frozen while another one has locks: their owner's other commands must go on (rule X9, handovers).
+        let is_locked = |partition: &&Partition| !cx.shared.partitions.lock(**partition).close_for_locks(cx.now());
+        if pending.handing_over.iter().filter(is_locked).count() > 0 {
+            return;
+        }
         // All of them are frozen, even if the first one has to be waited for.
         let frozen = |partition: &Partition| (*partition, cx.shared.partitions.lock(*partition).freeze(cx.now()));
         let versions: Vec<_> = pending.handing_over.iter().map(frozen).collect();

@@ -46,18 +46,9 @@ pub struct ProtocolRange {
 }
 
 impl ProtocolRange {
-    /// Of this program.
-    pub const SUPPORTED: Self = Self { oldest: 1, newest: Self::FIELD_EXPIRY };
-    /// The first version in which members forward `EXEC`.
-    pub const TRANSACTIONS: u32 = 2;
-    /// The first version in which members close their cluster before all of them leave (rule V6, closed clusters).
-    pub const CLOSING: u32 = 3;
-    /// The first version in which members read short cursors of `SCAN` (rule C2, cursors).
-    pub const SHORT_CURSORS: u32 = 4;
-    /// The first version in which members know hashes, sets and lists.
-    pub const COLLECTIONS: u32 = 5;
-    /// The first version in which fields of hashes expire, and transactions contain scripts.
-    pub const FIELD_EXPIRY: u32 = 6;
+    /// Of this program. A release that changes a message raises `newest`, and sends the new form only once
+    /// [`Topology::protocols`](crate::topology::Topology::protocols) has it.
+    pub const SUPPORTED: Self = Self { oldest: 1, newest: 1 };
 
     /// The versions that both have.
     #[must_use]

@@ -29,3 +29,19 @@ pub(crate) fn copies_behind(partition: Partition) -> Reply {
 pub(super) fn read_quorum_missed(partition: Partition, quorum: usize) -> Reply {
     Reply::Error(format!("READQUORUM partition {} has fewer than {quorum} copies in sync; try again", partition.0))
 }
+
+/// The command was certainly not executed.
+pub(crate) fn still_locked(partition: Partition) -> Reply {
+    Reply::Error(format!(
+        "UNAVAILABLE not executed: other commands keep its keys in partition {} locked; try again",
+        partition.0
+    ))
+}
+
+/// The command was certainly not executed.
+pub(crate) fn stream_broke(partition: Partition) -> Reply {
+    Reply::Error(format!(
+        "UNAVAILABLE not executed: a stream broke to the primary of partition {}; try again",
+        partition.0
+    ))
+}

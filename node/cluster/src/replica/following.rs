@@ -361,6 +361,6 @@ fn is_left_out(op: &Op) -> bool {
     match op {
         Op::Remove { .. } => mutant!("removals_are_not_replicated"),
         Op::Clear { .. } => mutant!("copies_keep_the_entries_of_a_map_that_was_emptied"),
-        Op::Put { .. } | Op::Edit { .. } => false,
+        Op::Put { .. } | Op::Edit { .. } | Op::Patch { .. } => false,
     }
 }

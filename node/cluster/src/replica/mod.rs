@@ -18,6 +18,7 @@
 //! | [`following`] | the copy's side: applies changes, chunks and digests |
 //! | [`role_change`] | a topology makes this member primary, copy or neither |
 //! | [`undo`] | takes back what a script has changed |
+//! | [`locks`] | locks and private copies of isolated commands |
 //! | [`recovered`] | entries from a snapshot, until they get a role |
 
 mod acknowledge;
@@ -25,6 +26,7 @@ mod copy_progress;
 mod copy_state;
 pub(crate) mod errors;
 mod following;
+pub(crate) mod locks;
 mod primary;
 mod recovered;
 mod role_change;
@@ -38,7 +40,8 @@ use std::{collections::VecDeque, time::Duration};
 use bytes::Bytes;
 pub use mizuya_store::entries::Victims;
 use mizuya_store::{
-    commands::Outcome,
+    clock::Millis,
+    commands::{Outcome, request::KeySet},
     entries::{Record, Store},
     partition::Partition,
     resp::Reply,
@@ -52,7 +55,7 @@ pub use self::{
     role_change::RoleChange,
     stream::{CopyReports, Outgoing},
 };
-use self::{following::Following, primary::Primary, undo::Undo};
+use self::{following::Following, locks::Locks, primary::Primary, undo::Undo};
 pub use crate::replica::{
     errors::{not_begun, outcome_unknown},
     primary::ServeFrom,
@@ -189,6 +192,22 @@ impl Replica {
     /// Whether requests wait here for something.
     pub fn is_waiting(&self) -> bool {
         matches!(&self.role, Role::Primary(primary) if !primary.writes.is_empty() || !primary.reads.is_empty())
+    }
+
+    /// Whether a command has to look at [`Replica::is_locked`].
+    #[inline]
+    pub(crate) fn has_locks(&self) -> bool {
+        matches!(&self.role, Role::Primary(primary) if !primary.locks.is_empty())
+    }
+
+    /// Whether an isolated command holds a lock that conflicts with these keys.
+    pub(crate) fn is_locked(&self, keys: &KeySet, now: Millis) -> bool {
+        matches!(&self.role, Role::Primary(primary) if primary.locks.conflict_with(keys, now))
+    }
+
+    /// None: this member is not the primary.
+    pub(crate) fn locks_mut(&mut self) -> Option<&mut Locks> {
+        if let Role::Primary(primary) = &mut self.role { Some(&mut primary.locks) } else { None }
     }
 
     /// Bytes of the changes that are kept for copies.

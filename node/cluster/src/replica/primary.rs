@@ -8,7 +8,7 @@ use mizuya_store::{
     version::{PartitionEpoch, Version},
 };
 
-use super::{copy_progress::CopyProgress, copy_state::CopyState};
+use super::{copy_progress::CopyProgress, copy_state::CopyState, locks::Locks};
 use crate::{membership::member::MemberId, origin::Origin};
 
 pub(super) struct Primary {
@@ -25,6 +25,7 @@ pub(super) struct Primary {
     pub(super) read_barrier: u64,
     /// Since when it hands over: a topology that gives the role to another member was accepted.
     pub(super) frozen: Option<Millis>,
+    pub(super) locks: Locks,
 }
 
 pub(super) struct PendingWrite {

@@ -18,6 +18,7 @@ use super::{
     FREEZE, MAX_LOG_BYTES, ReadyReply, Replica, Role,
     copy_progress::CopyProgress,
     following::{FollowerState, Following, Missing, NextConfirmation},
+    locks::Locks,
     primary::Primary,
 };
 use crate::{
@@ -172,11 +173,14 @@ impl Replica {
                 acknowledged: self.last.sequence,
                 read_barrier: 0,
                 frozen: None,
+                locks: Locks::default(),
             }));
         }
         let Role::Primary(primary) = &mut self.role else { return };
-        primary.frozen =
-            (change.hands_over && !mutant!("late_topology_ends_a_handover")).then(|| primary.frozen.unwrap_or(now));
+        let hands_over = change.hands_over && !mutant!("late_topology_ends_a_handover");
+        primary.locks.is_closing = hands_over;
+        // With locks, the handover isn't confirmed yet. Its confirmation freezes the partition.
+        primary.frozen = primary.frozen.or((!primary.locks.are_held(now)).then_some(now)).filter(|_| hands_over);
         primary.write_quorum = change.write_quorum as usize;
         primary.read_quorum = change.read_quorum as usize;
         let mut former = std::mem::take(&mut primary.copies);
@@ -199,6 +203,13 @@ impl Replica {
         }
         // Copies that were removed need no changes from the log any more.
         self.trim(MAX_LOG_BYTES);
+    }
+
+    /// Prepares a handover: no isolated command begins from now on (rule X9, handovers). Returns whether all locks have ended.
+    pub(crate) fn close_for_locks(&mut self, now: Millis) -> bool {
+        let Some(locks) = self.locks_mut() else { return true };
+        locks.is_closing = !mutant!("locks_are_taken_during_a_handover");
+        !locks.are_held(now) || mutant!("handover_ignores_locks")
     }
 
     /// Starts to hand over: nothing new is executed from now on. Returns the last version once it is confirmed, or when the time

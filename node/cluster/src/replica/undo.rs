@@ -1,16 +1,16 @@
-//! Takes back what a script has changed, as if it had never run (rule C6, scripts).
+//! Takes back changes as if they had never been made (rule C6, scripts; rule X2, private copies).
 //!
-//! The partition is locked from the first change to the last, so nobody has seen them, and no copy has heard of them.
+//! The partition is locked from the first change to the last, so nobody has seen them, and no replica has heard of them.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use mizuya_store::{
-    entries::{Change, SavedEntry, Store},
+    entries::{Change, CollectionEdit, Op, SavedEntry, Store, StringPatch},
     version::Version,
 };
 
-use super::{Replica, record_bytes};
+use super::{Replica, locks::Attempt, record_bytes};
 
 /// The entries before the first change of each.
 pub(super) struct Undo {
@@ -18,12 +18,17 @@ pub(super) struct Undo {
     base: Version,
     /// By map and key.
     entries: BTreeMap<(Bytes, Bytes), Option<SavedEntry>>,
+    /// The changes themselves, if an attempt commits them later.
+    private: Option<Vec<Op>>,
 }
 
 impl Undo {
     pub(super) fn remember(&mut self, change: &Change<'_>, store: &Store) {
         let Some((map, key)) = change.entry() else { return };
         let name = (Bytes::copy_from_slice(map), Bytes::copy_from_slice(key));
+        if let Some(private) = &mut self.private {
+            private.push(change.to_op(&mut name.0.clone()));
+        }
         self.entries.entry(name).or_insert_with(|| store.save(map, key));
     }
 }
@@ -31,12 +36,26 @@ impl Undo {
 impl Replica {
     /// From now on, changes can be undone.
     pub fn begin_undoable(&mut self) {
-        self.undo = Some(Undo { last: self.last, base: self.base, entries: BTreeMap::new() });
+        self.undo = Some(Undo { last: self.last, base: self.base, entries: BTreeMap::new(), private: None });
     }
 
     /// Whether changes can be undone. Then nothing may be evicted here.
     pub fn is_undoable(&self) -> bool {
         self.undo.is_some()
+    }
+
+    /// Whether changes go to an attempt's private copies.
+    pub(crate) fn is_private(&self) -> bool {
+        self.undo.as_ref().is_some_and(|undo| undo.private.is_some())
+    }
+
+    /// Bytes that a change will copy, because what undoes it shares the long string that it patches.
+    #[inline]
+    pub(crate) fn copied_by(&self, change: &Change<'_>) -> usize {
+        let (Some(undo), Change::Patch { map, key, patch, .. }) = (&self.undo, change) else { return 0 };
+        let name = (Bytes::copy_from_slice(map), Bytes::copy_from_slice(key));
+        let is_shared = undo.private.is_some() || !undo.entries.contains_key(&name);
+        if is_shared && !patch.bytes.is_empty() { self.store.string_len(map, key) } else { 0 }
     }
 
     pub fn keep_changes(&mut self) {
@@ -55,5 +74,39 @@ impl Replica {
         }
         self.last = undo.last;
         self.base = undo.base;
+    }
+
+    /// Until [`Replica::end_private`], the store is as this attempt sees it.
+    pub(crate) fn begin_private(&mut self, attempt: &Attempt) {
+        let mut entries = BTreeMap::new();
+        for (map, key, own) in attempt.own_entries(&self.store) {
+            let stored = self.store.save(&map, &key);
+            self.store.restore(&map, &key, own);
+            entries.insert((map, key), stored);
+        }
+        self.undo = Some(Undo { last: self.last, base: self.base, entries, private: Some(Vec::new()) });
+    }
+
+    /// Moves the changes since [`Replica::begin_private`] from the store to the attempt.
+    pub(crate) fn end_private(&mut self, attempt: &mut Attempt) {
+        if let Some(Undo { entries, private: Some(changes), .. }) = &mut self.undo {
+            let base = |name: &(Bytes, Bytes)| Some(entries.get(name)?.as_ref()?.version);
+            attempt.record(std::mem::take(changes), &self.store, base);
+        }
+        self.undo_changes();
+    }
+
+    /// Makes an attempt's changes, and logs them for the replicas.
+    pub(crate) fn commit(&mut self, attempt: Attempt) {
+        for mut change in attempt.into_changes(&mut self.store) {
+            // The versions of private copies were never part of the log.
+            let stored = change.entry().and_then(|(map, key)| self.store.stored_version(map, key));
+            if let Op::Edit { edit: CollectionEdit { base: Some(base), .. }, .. }
+            | Op::Patch { patch: StringPatch { base, .. }, .. } = &mut change
+            {
+                *base = stored.unwrap_or(*base);
+            }
+            self.apply_and_log([change.shared_change()]);
+        }
     }
 }

@@ -15,7 +15,7 @@ use mizuya_store::{
 };
 use parking_lot::Mutex;
 
-use super::{Request, Requests, RoutedCommand, queue::Queued};
+use super::{Envelope, Requests, RoutedCommand, queue::Queued};
 use crate::{call::CallContext, origin::Origin, replica::MAX_QUEUE_WAIT};
 
 /// More get their answer at once.
@@ -48,7 +48,7 @@ impl Patience {
 #[derive(Default)]
 pub(super) struct Delayed {
     /// By the time of the next attempt, and their own number.
-    requests: Mutex<BTreeMap<(Millis, u64), Request>>,
+    requests: Mutex<BTreeMap<(Millis, u64), Envelope>>,
     /// Of them, to be read without the lock.
     count: AtomicUsize,
     /// This member leaves. The next tick answers all of them, and their clients ask another one.
@@ -56,7 +56,7 @@ pub(super) struct Delayed {
 }
 
 impl Delayed {
-    fn change<T>(&self, change: impl FnOnce(&mut BTreeMap<(Millis, u64), Request>) -> T) -> T {
+    fn change<T>(&self, change: impl FnOnce(&mut BTreeMap<(Millis, u64), Envelope>) -> T) -> T {
         let mut requests = self.requests.lock();
         let result = change(&mut requests);
         self.count.store(requests.len(), Ordering::Relaxed);
@@ -64,11 +64,12 @@ impl Delayed {
     }
 
     /// Takes out those of a connection.
-    pub(super) fn take(&self, connection: u64) -> Vec<Request> {
+    pub(super) fn take(&self, connection: u64) -> Vec<Envelope> {
         if self.count.load(Ordering::Relaxed) == 0 {
             return Vec::new();
         }
-        let is_of_it = |request: &Request| matches!(&request.origin, Origin::Client(id) if id.connection == connection);
+        let is_of_it =
+            |request: &Envelope| matches!(&request.origin, Origin::Client(id) if id.connection == connection);
         self.change(|requests| {
             requests.extract_if(.., |_, request| is_of_it(request)).map(|(_, taken)| taken).collect()
         })
@@ -93,7 +94,7 @@ impl Requests {
             && !self.delayed.is_over.load(Ordering::Relaxed)
     }
 
-    pub(super) fn try_later(&self, mut request: Request, now: Millis) {
+    pub(super) fn try_later(&self, mut request: Envelope, now: Millis) {
         let Patience { until, pause } = &mut request.patience;
         let at = (now + Duration::from_millis(u64::from(*pause))).min(*until);
         *pause = PAUSES.1.min(*pause * 2);
@@ -102,7 +103,7 @@ impl Requests {
     }
 
     /// Sends a reply, unless the client waits for a better one.
-    pub(super) fn answer(&self, request: Request, reply: Reply, mirror: u64, cx: &mut CallContext<'_>) {
+    pub(super) fn answer(&self, request: Envelope, reply: Reply, mirror: u64, cx: &mut CallContext<'_>) {
         if self.waits_for_more(request.patience, &reply, cx.now()) {
             return self.try_later(request, cx.now());
         }

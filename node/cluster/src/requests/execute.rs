@@ -1,8 +1,8 @@
 //! Executes commands on partitions whose primary is this member (rules W2, W4 and W7, writes and replication; rule Q1,
 //! confirmed reads).
 //!
-//! 1. [`Requests::execute`] makes room for a write, locks the partition, and checks that this member may answer.
-//! 2. [`Requests::execute_locked`] refuses what the quorums don't allow, and keeps the reply until enough copies have confirmed.
+//! 1. [`Requests::admit`] makes room for a write, locks the partition, and checks that this member and the quorums allow an answer.
+//! 2. [`Requests::execute_locked`] keeps the reply until enough copies have confirmed.
 //! 3. [`Requests::execute_on_store`] runs the command with the rules of [`protection`](crate::protection), and makes its changes.
 //!
 //! Most commands only read a value. [`Requests::read_at_once`] and [`Requests::read_all`] do that in one step where no rule and no quorum
@@ -14,18 +14,18 @@ use mizuya_store::{
     commands::{
         self, Access, Args, Context, Lookup, Outcome, borrow_args,
         command_table::{self, Cost},
+        request::KeySet,
     },
-    entries::{Change, Key, LookupHint},
+    entries::{Key, LookupHint},
     partition::Partition,
     resp::{OutputBuffer, Protocol, Reply, ReplyWriter},
 };
 use parking_lot::MutexGuard;
 use smallvec::SmallVec;
 
-use super::{BatchContext, ListPart, Request, Requests, RoutedCommand};
+use super::{BatchContext, Envelope, ListPart, Requests, RoutedCommand, queue::Queued};
 use crate::{
     call::{CallContext, Shared},
-    membership::member::ProtocolRange,
     origin::Origin,
     replica::{MAX_QUEUE_WAIT, Replica, ServingState},
 };
@@ -38,6 +38,24 @@ pub(super) enum Execution {
     AwaitsCopies,
     /// It was not executed, and may wait until this time.
     RetryUntil(Millis),
+    /// It was not executed, and waits for locks on these keys (rule X6, waiters).
+    Locked(KeySet),
+}
+
+impl Execution {
+    /// None: the reply waits for replicas.
+    pub(super) fn of(reply: Option<Reply>) -> Self {
+        reply.map_or(Self::AwaitsCopies, |reply| Self::Answered(reply, 0))
+    }
+}
+
+/// What a request needs before it can be executed.
+#[derive(Clone, Copy)]
+pub(super) struct Needs<'a> {
+    pub(super) access: Access,
+    /// If it writes, it may store much more than it contains (rule M4, growth).
+    pub(super) may_grow: bool,
+    pub(super) words: &'a Args<'a>,
 }
 
 /// A command has made its changes, and copies may not have them yet.
@@ -57,7 +75,7 @@ impl Done {
 }
 
 /// Whether this member may answer for a partition now. At no time two members may (rule T2, commits; rule W7, leases).
-fn answers(replica: &mut Replica, now: Millis, shared: &Shared) -> bool {
+pub(super) fn answers(replica: &mut Replica, now: Millis, shared: &Shared) -> bool {
     replica.begin_serving(now) == ServingState::Serving && (shared.view.has_lease(now) || mutant!("lease_is_ignored"))
 }
 
@@ -91,6 +109,7 @@ impl Requests {
         let mut replica = shared.partitions.lock(routed.partition);
         if !answers(&mut replica, now, shared)
             || !replica.answers_reads_at_once() && !mutant!("fast_path_ignores_the_read_quorum")
+            || replica.has_locks() && !reads_ignore_locks()
         {
             return false;
         }
@@ -145,7 +164,9 @@ impl Requests {
             }
             sought[at].1 = replicas.len() - 1;
         }
-        if !replicas.iter_mut().all(|replica| answers(replica, now, shared) && replica.answers_reads_at_once()) {
+        if !replicas.iter_mut().all(|replica| answers(replica, now, shared) && replica.answers_reads_at_once())
+            || replicas.iter().any(|replica| replica.has_locks())
+        {
             return false;
         }
         for (hint, place) in &sought {
@@ -170,6 +191,50 @@ impl Requests {
         true
     }
 
+    #[inline]
+    pub(super) fn make_room(words: &Args<'_>, cx: &mut CallContext<'_>) {
+        if !cx.shared.partitions.has_room_for(words) {
+            cx.shared.partitions.evict_for_write(words, &mut cx.room());
+        }
+    }
+
+    /// Locks the partition, if this member may execute such a request on it now.
+    #[inline]
+    pub(super) fn admit<'a>(
+        partition: Partition,
+        needs: Needs<'_>,
+        deadline: Millis,
+        cx: &mut CallContext<'a>,
+    ) -> Result<MutexGuard<'a, Replica>, Execution> {
+        let now = cx.now();
+        let partitions = &cx.shared.partitions;
+        let writes = needs.access == Access::Write;
+        if writes {
+            Self::make_room(needs.words, cx);
+            if needs.may_grow && partitions.is_growing_too_fast() {
+                return Err(Execution::RetryUntil(deadline));
+            }
+        }
+        let mut replica = partitions.lock(partition);
+        if !answers(&mut replica, now, cx.shared) {
+            return Err(Execution::RetryUntil(match replica.serving_state(now) {
+                ServingState::Starting(at) if at <= now + MAX_QUEUE_WAIT => deadline.max(at),
+                _ => deadline,
+            }));
+        }
+        if writes && !replica.has_log_room(partitions.log_limit()) {
+            return Err(Execution::RetryUntil(deadline));
+        }
+        let refusal = match needs.access {
+            Access::Write => replica.refuses_write(now).or_else(|| too_large(needs.words, partitions.budget())),
+            Access::Read => replica.refuses_read(),
+        };
+        match refusal {
+            Some(refusal) => Err(Execution::Answered(refusal, 0)),
+            None => Ok(replica),
+        }
+    }
+
     /// Executes a command if this member is its primary and may answer.
     pub(super) fn execute(
         &self,
@@ -179,23 +244,16 @@ impl Requests {
         writer: Option<ReplyWriter<'_>>,
         cx: &mut CallContext<'_>,
     ) -> Execution {
-        let now = cx.now();
-        if routed.command.access == Access::Write && !cx.shared.partitions.has_room_for(routed.args) {
-            cx.shared.partitions.evict_for_write(routed.args, &mut cx.room());
-        }
-        let may_grow = routed.command.cost == Cost::Large && routed.command.access == Access::Write;
-        if may_grow && cx.shared.partitions.is_growing_too_fast() {
-            return Execution::RetryUntil(deadline);
-        }
-        let mut replica = cx.shared.partitions.lock(routed.partition);
-        if !answers(&mut replica, now, cx.shared) {
-            return Execution::RetryUntil(match replica.serving_state(now) {
-                ServingState::Starting(at) if at <= now + MAX_QUEUE_WAIT => deadline.max(at),
-                _ => deadline,
-            });
-        }
-        if routed.command.access == Access::Write && !replica.has_log_room(cx.shared.partitions.log_limit()) {
-            return Execution::RetryUntil(deadline);
+        let RoutedCommand { command, partition, args, .. } = routed;
+        let needs = Needs { access: command.access, may_grow: command.cost == Cost::Large, words: args };
+        let mut replica = match Self::admit(partition, needs, deadline, cx) {
+            Ok(replica) => replica,
+            Err(execution) => return execution,
+        };
+        if replica.has_locks()
+            && let Some(keys) = locked_keys(&replica, routed, cx.now())
+        {
+            return Execution::Locked(keys);
         }
         let may_mirror = matches!(origin, Origin::Peer { mirrors: true, .. });
         let mirror = if may_mirror { self.mirrors.allow(&replica, routed, origin, cx) } else { 0 };
@@ -203,15 +261,15 @@ impl Requests {
         reply.map_or(Execution::AwaitsCopies, |reply| Execution::Answered(reply, mirror))
     }
 
-    /// As [`Requests::execute`], for a request that was queued. A value for another member is `encoded` as it travels.
+    /// As [`Requests::execute`], for a command that was queued. A value for another member is `encoded` as it travels.
     pub(super) fn execute_queued(
         &self,
-        request: &Request,
-        deadline: Millis,
+        queued: &Queued,
         encoded: &mut OutputBuffer,
         cx: &mut CallContext<'_>,
     ) -> Execution {
-        let Request { origin, partition, database, command, args, .. } = request;
+        let Envelope { origin, partition, database, command, .. } = &queued.request;
+        let args = queued.request.args();
         let args = &borrow_args(args);
         let Some(command) = command else {
             let error = command_table::lookup(args).err();
@@ -222,7 +280,7 @@ impl Requests {
             RoutedCommand { command, partition: *partition, database: *database, args, hint, may_use_mirror: false };
         let goes_back = command.access == Access::Read && matches!(origin, Origin::Peer { .. });
         let writer = goes_back.then_some(ReplyWriter { sink: encoded, protocol: Protocol::Resp3 });
-        self.execute(origin, routed, deadline, writer, cx)
+        self.execute(origin, routed, queued.deadline, writer, cx)
     }
 
     /// The partition is locked, and this member may answer. None: the reply waits until enough copies have confirmed.
@@ -234,22 +292,8 @@ impl Requests {
         writer: Option<ReplyWriter<'_>>,
         cx: &mut CallContext<'_>,
     ) -> Option<Reply> {
-        let RoutedCommand { command, args, .. } = routed;
+        let command = routed.command;
         let clock = cx.clock;
-        let partitions = &cx.shared.partitions;
-        let refusal = match command.access {
-            Access::Write => replica.refuses_write(clock.now).or_else(|| too_large(args, partitions.budget())),
-            Access::Read => replica.refuses_read(),
-        };
-        if refusal.is_some() {
-            return refusal;
-        }
-        if command.is_exec() {
-            return self.execute_transaction(replica, origin, routed, cx);
-        }
-        if command.is_script() {
-            return self.execute_script(replica, origin, routed, cx);
-        }
         let before = replica.last().sequence;
         let Done { reply, last_change, changes, .. } = self.execute_on_store(replica, origin, routed, writer, cx);
         if let Some(sequence) = last_change {
@@ -313,46 +357,45 @@ impl Requests {
             samples: &protection.samples,
         };
         let mut done = Outcome::default();
+        replica.store.no_touch = self.no_touch.applies_to(origin) && command.name != "touch";
         let reply = commands::execute(command, args, &mut replica.store, &context, writer, &mut done);
+        replica.store.no_touch = false;
         replica.served.count(&done);
         protection.count(&rules, &done);
         cx.effects.work += done.work;
         if done.changes.is_empty() {
             return Done::unchanged(reply);
         }
-        if let Some(reply) = done.changes.iter().find_map(|change| too_new(change, cx.shared)) {
-            return Done::unchanged(reply);
-        }
-        let written = done.changes.iter().map(Change::value_len).sum();
+        let written = done.changes.iter().map(|change| change.value_len() + replica.copied_by(change)).sum();
         cx.effects.work += written / 4;
-        if command.cost == Cost::Large {
+        if command.cost == Cost::Large && !replica.is_private() {
             partitions.count_growth(written);
         }
         let changes = done.changes.len();
         let sequence = partitions.apply_within_budget(replica, done.changes, random);
-        self.mirrors.tell_of_change(routed, cx);
+        if self.mirrors.is_on() && !replica.is_private() {
+            self.mirrors.tell_of_changes(routed.partition, command.affected_keys(args).map(Option::<&_>::copied), cx);
+        }
         Done { reply, last_change: Some(sequence), changes, written }
     }
 }
 
-/// The error for a change that some member wouldn't understand (rule T12, protocol versions).
-#[inline]
-fn too_new(change: &Change<'_>, shared: &Shared) -> Option<Reply> {
-    let Change::Edit { edit, .. } = change else { return None };
-    if shared.view.all_speak(ProtocolRange::FIELD_EXPIRY) {
-        return None;
-    }
-    let (version, what) = if edit.has_deadlines() {
-        (ProtocolRange::FIELD_EXPIRY, "fields with a time to live")
-    } else {
-        (ProtocolRange::COLLECTIONS, "hashes, sets and lists")
-    };
-    (!shared.view.all_speak(version))
-        .then(|| Reply::error(format!("ERR {what} can be written once all nodes have the new release")))
+/// Only in a mutant.
+fn reads_ignore_locks() -> bool {
+    mutant!("reads_ignore_locks")
+}
+
+/// The keys of a command, if it has to wait for one of them.
+#[cold]
+fn locked_keys(replica: &Replica, routed: RoutedCommand<'_>, now: Millis) -> Option<KeySet> {
+    let keys = KeySet::of(routed.command, routed.args);
+    let ignores_locks = routed.command.access == Access::Read && reads_ignore_locks()
+        || keys.is_everything && mutant!("flush_ignores_locks");
+    (replica.is_locked(&keys, now) && !ignores_locks).then_some(keys)
 }
 
 /// Redis' answer when a command could never fit.
-fn too_large(args: &Args<'_>, budget: u64) -> Option<Reply> {
+pub(super) fn too_large(args: &Args<'_>, budget: u64) -> Option<Reply> {
     let bytes: usize = args.iter().map(|arg| arg.len()).sum();
     (bytes as u64 > budget).then(|| Reply::Error("OOM command not allowed when used memory > 'maxmemory'.".to_owned()))
 }

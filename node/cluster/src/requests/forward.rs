@@ -7,11 +7,16 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use mizuya_store::{clock::Millis, commands::Access, partition::Partition, resp::Reply, version::PartitionEpoch};
+use mizuya_store::{
+    clock::Millis,
+    commands::{Access, request::Request},
+    partition::Partition,
+    resp::Reply,
+    version::PartitionEpoch,
+};
 
 use super::{
-    Request, Requests,
-    execute::known_command,
+    Envelope, NOT_NOW, Requests, command_in,
     later_writes::LaterWrites,
     long_replies::{HeldReplies, HeldReply, Room},
     mirror::ForwardedRead,
@@ -27,7 +32,7 @@ use crate::{
     peers::outbox::Outbox,
     replica::{
         MAX_QUEUE_WAIT,
-        errors::{not_begun, outcome_unknown},
+        errors::{not_begun, outcome_unknown, stream_broke},
     },
 };
 
@@ -49,7 +54,7 @@ pub(super) struct Forwards {
 }
 
 pub(super) struct Open {
-    pub(super) request: Request,
+    pub(super) request: Envelope,
     /// The primary, or a third member.
     via: MemberName,
     /// The partition's epoch when it was sent.
@@ -109,6 +114,7 @@ impl Forwards {
 
 impl Requests {
     /// Gives the request back if it can't be sent now, or if an answer could not come back.
+    #[expect(clippy::result_large_err, reason = "the request is given back, which a box would make slower")]
     pub(super) fn forward(&self, mut queued: Queued, owner: Owner, cx: &mut CallContext<'_>) -> Result<(), Queued> {
         let Owner { primary, since, epoch } = owner;
         let hops = match &queued.request.origin {
@@ -116,11 +122,12 @@ impl Requests {
             Origin::Peer { hops, .. } => hops + 1,
         };
         if hops > MAX_HOPS {
-            self.not_executed(queued.request.origin, queued.request.partition, epoch, cx);
+            self.not_executed(queued.request, epoch, cx);
             return Ok(());
         }
+        let keeps_order = queued.request.keeps_order();
         let mut forwards = self.forwards.lock();
-        if forwards.open.len() >= MAX_FORWARDS {
+        if forwards.open.len() >= MAX_FORWARDS && keeps_order {
             drop(forwards);
             cx.reply(queued.request.origin, overloaded());
             return Ok(());
@@ -129,7 +136,7 @@ impl Requests {
             drop(forwards);
             // Whoever asked may reach the primary itself, or learns that this member doesn't either.
             if hops == MAX_HOPS && !cx.shared.outboxes.outbox(&primary).answers() {
-                self.not_executed(queued.request.origin, queued.request.partition, epoch, cx);
+                self.not_executed(queued.request, epoch, cx);
                 return Ok(());
             }
             return Err(queued);
@@ -139,7 +146,7 @@ impl Requests {
         let id = mutant!("numbers_of_forwards_are_reused", id, id % 4);
         let number = forwards.sent() + 1;
         let read = self.mirrors.forwarded(&queued.request, number, since, cx.now());
-        let Request { partition, database, args, hot, .. } = &queued.request;
+        let Envelope { partition, database, body, hot, origin, .. } = &queued.request;
         let mirrors = *hot && via == primary;
         let room = forwards.room.reserve(&queued.request);
         let request = queued.request.origin.request(cx.shared.config.identity.generation);
@@ -150,10 +157,12 @@ impl Requests {
             hops,
             partition: *partition,
             database: *database,
-            args: args.clone(),
+            body: body.clone(),
             mirrors,
             room,
             request,
+            no_touch: self.no_touch.applies_to(origin),
+            connection: origin.connection(cx.shared.config.identity.generation),
         };
         // Under the lock, so that commands leave in the order of their ids.
         if !outbox.push(Message::Forward(forward)) {
@@ -170,7 +179,9 @@ impl Requests {
         } else {
             OpenForwards::Detour
         };
-        self.queues.forwarded(*partition, open);
+        if keeps_order {
+            self.queues.forwarded(*partition, open);
+        }
         let Queued { request, deadline: may_wait_until, .. } = queued;
         let deadline = cx.now() + FORWARD_TIMEOUT;
         forwards.open.insert(id, Open { request, via, since, deadline, may_wait_until, read, room });
@@ -180,7 +191,7 @@ impl Requests {
     /// The primary; or a third member, once, if the primary can't be reached (rule F3, detours). None: nobody now.
     fn next_hop(
         &self,
-        request: &Request,
+        request: &Envelope,
         primary: &MemberName,
         hops: u8,
         cx: &CallContext<'_>,
@@ -189,6 +200,7 @@ impl Requests {
         let reachable = answering(primary);
         let may_detour = hops < MAX_HOPS && !request.detoured;
         match self.queues.open_forwards(request.partition) {
+            _ if !request.keeps_order() => {}
             OpenForwards::None => {}
             OpenForwards::To(member) if member == *primary => return reachable.map(|outbox| (member, outbox)),
             OpenForwards::To(_) | OpenForwards::Detour => return None,
@@ -207,32 +219,38 @@ impl Requests {
         answering(via).map(|outbox| ((*via).clone(), outbox))
     }
 
-    fn not_executed(&self, origin: Origin, partition: Partition, epoch: u64, cx: &mut CallContext<'_>) {
-        if let Origin::Peer { name, id, .. } = origin {
-            self.queues.set_returned(partition, &name, epoch);
+    fn not_executed(&self, request: Envelope, epoch: u64, cx: &mut CallContext<'_>) {
+        if !request.keeps_order() {
+            cx.reply(request.origin, NOT_NOW);
+        } else if let Origin::Peer { name, id, .. } = request.origin {
+            self.queues.set_returned(request.partition, &name, epoch);
             cx.send(&name, Message::Forwarded { id, outcome: Forwarded::NotExecuted(epoch) });
         }
     }
 
     /// Another member forwards a command to this one.
     pub(crate) fn receive_forward(&self, from: &MemberName, forward: Forward, cx: &mut CallContext<'_>) {
-        let Forward { id, epoch, hops, partition, database, args, mirrors, room, request } = forward;
-        let origin = Origin::Peer { name: from.clone(), id, hops, mirrors, room, request };
+        let Forward { id, epoch, hops, partition, database, body, mirrors, room, request, connection, no_touch } =
+            forward;
+        let origin = Origin::Peer { name: from.clone(), id, hops, mirrors, room, request, connection, no_touch };
         let own_epoch = cx.shared.view.routing().epoch;
-        if cx.shared.partitions.get(partition).is_none() || args.is_empty() {
+        if cx.shared.partitions.get(partition).is_none() || matches!(&body, Request::Command(args) if args.is_empty()) {
             return cx.send(from, Message::Forwarded { id, outcome: Forwarded::NotExecuted(own_epoch) });
         }
+        let request = Envelope { database, ..self.envelope(origin, partition, command_in(&body), body) };
         // Earlier ones are on their way back, and this one must not overtake them.
         if let Some(needed) = self.queues.needed_by(partition, from, epoch)
+            && request.keeps_order()
             && !mutant!("later_forward_overtakes_a_returned_one")
         {
-            return self.not_executed(origin, partition, needed, cx);
+            return self.not_executed(request, needed, cx);
         }
-        let request = Request { database, ..self.request(origin, partition, known_command(&args), args) };
         if own_epoch < epoch {
             cx.send(from, Message::TopologyWanted);
         }
         let deadline = cx.clock + MAX_QUEUE_WAIT;
+        // A commit can't wait for a topology, and needs none: its partition doesn't move while it has locks.
+        let epoch = if request.keeps_order() { epoch } else { 0 };
         self.serve_in_turn(Queued { request, deadline, epoch }, cx);
     }
 
@@ -251,7 +269,7 @@ impl Requests {
         }
     }
 
-    /// As the others for an answer, returns the partition, unless nobody waits for it any more.
+    /// As the others for an answer, returns the partition, if later requests may have waited for this one.
     fn receive_reply(&self, id: u64, bytes: &Bytes, mirror: u64, cx: &mut CallContext<'_>) -> Option<Partition> {
         let mut forwards = self.forwards.lock();
         let open = forwards.remove(id);
@@ -271,15 +289,15 @@ impl Requests {
         if let Some(read) = &read {
             self.mirrors.read_answered(&request, read, &reply, mirror, cx.shared);
         }
-        let partition = request.partition;
+        let partition = request.keeps_order().then_some(request.partition);
         self.answer(request, reply, 0, cx);
-        Some(partition)
+        partition
     }
 
     fn reply_is_held(&self, id: u64, bytes: u64, cx: &mut CallContext<'_>) -> Option<Partition> {
         let mut forwards = self.forwards.lock();
         let Open { request, via, since, read, .. } = forwards.remove(id)?;
-        let partition = request.partition;
+        let partition = request.keeps_order().then_some(request.partition);
         if let Some(read) = &read {
             self.mirrors.read_answered(&request, read, &Reply::Nil, 0, cx.shared);
         }
@@ -288,15 +306,15 @@ impl Requests {
             forwards.held.add(id, HeldReply { request, request_id, via, since, rest: bytes, is_begun: false });
             cx.effects.long_replies.push((request_id, LongReply::Held { id, bytes }));
         }
-        Some(partition)
+        partition
     }
 
     fn queue_again(&self, id: u64, epoch: u64, cx: &mut CallContext<'_>) -> Option<Partition> {
         let Open { request, may_wait_until, .. } = self.forwards.lock().remove(id)?;
-        let partition = request.partition;
+        let partition = request.keeps_order().then_some(request.partition);
         let deadline = if request.detoured { may_wait_until } else { cx.clock + MAX_QUEUE_WAIT };
         self.enqueue(Queued { request, deadline, epoch }, cx);
-        Some(partition)
+        partition
     }
 
     /// A primary says that a key's value, or those of all keys, have changed (rule C4, mirrors).
@@ -316,7 +334,7 @@ impl Requests {
         let mut partitions = Vec::new();
         for (id, open) in open.extract_if(.., |_, open| open.via == *peer) {
             room.release(open.room);
-            partitions.push(open.request.partition);
+            partitions.extend(open.request.keeps_order().then_some(open.request.partition));
             lost.push((later_writes.may_repeat(id, &open.request), open.request));
         }
         drop(forwards);
@@ -325,7 +343,9 @@ impl Requests {
                 let deadline = cx.clock + MAX_QUEUE_WAIT;
                 self.enqueue(Queued { request, deadline, epoch: 0 }, cx);
             } else {
-                cx.reply(request.origin, outcome_unknown(request.partition));
+                // Nothing of an attempt is written before its commit.
+                let is_private = request.call().is_some() && request.access() == Access::Read;
+                cx.reply(request.origin, if is_private { stream_broke } else { outcome_unknown }(request.partition));
             }
         }
         for partition in partitions {
@@ -344,7 +364,9 @@ impl Requests {
         forwards.forget_later_writes();
         drop(forwards);
         for Open { request, .. } in late {
-            self.queues.forward_ended(request.partition);
+            if request.keeps_order() {
+                self.queues.forward_ended(request.partition);
+            }
             let reply = match request.access() {
                 Access::Read => not_begun(request.partition),
                 Access::Write => outcome_unknown(request.partition),

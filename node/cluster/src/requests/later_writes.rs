@@ -7,7 +7,7 @@
 use hashbrown::HashMap;
 use mizuya_store::{commands::Access, partition::Partition};
 
-use super::Request;
+use super::Envelope;
 use crate::origin::Sender;
 
 /// Beyond so many, all are forgotten, and no read that was forwarded before them is repeated.
@@ -23,7 +23,7 @@ pub(super) struct LaterWrites {
 
 impl LaterWrites {
     /// A request was forwarded with this id.
-    pub(super) fn forwarded(&mut self, id: u64, request: &Request) {
+    pub(super) fn forwarded(&mut self, id: u64, request: &Envelope) {
         if request.access() == Access::Write {
             if self.last.len() >= MAX_WRITES {
                 self.last.clear();
@@ -35,7 +35,7 @@ impl LaterWrites {
 
     /// Whether a request that was forwarded with this id changes nothing, would find what it found the first time, and can't be why its
     /// primary has died.
-    pub(super) fn may_repeat(&self, id: u64, request: &Request) -> bool {
+    pub(super) fn may_repeat(&self, id: u64, request: &Envelope) -> bool {
         let is_before = |last: &u64| *last < id;
         (request.access() == Access::Read || mutant!("write_with_unknown_outcome_is_retried"))
             && (!request.is_costly() || mutant!("script_is_repeated_after_its_primary_died"))

@@ -16,18 +16,15 @@
 use std::{collections::BTreeMap, ops::RangeInclusive};
 
 use bytes::Bytes;
-use mizuya_store::{
-    commands::{Database, command_table::Command},
-    version::PartitionEpoch,
-};
+use mizuya_store::version::PartitionEpoch;
 
-use super::{Request, Requests, later_writes::LaterWrites, overloaded};
+use super::{Envelope, Requests, later_writes::LaterWrites, overloaded};
 use crate::{
     call::{CallContext, Shared},
     effects::{Effects, LongReply},
     membership::member::MemberName,
     message::Message,
-    origin::{Origin, RequestId},
+    origin::RequestId,
 };
 
 /// Room for one reply.
@@ -48,10 +45,9 @@ impl Room {
         Self { left, least: left.min(*ROOM.start()) }
     }
 
-    pub(super) fn reserve(&mut self, request: &Request) -> u32 {
+    pub(super) fn reserve(&mut self, request: &Envelope) -> u32 {
         // Another member waits for the reply, and has said what it has room for. Or this one needs the reply as a whole.
-        let is_plain = request.command.is_some_and(Command::has_plain_reply) && request.database != Database::SCRIPTS;
-        if matches!(request.origin, Origin::Peer { .. }) || !is_plain {
+        if !request.takes_pieces {
             return u32::MAX;
         }
         let room = (self.left / SHARE).clamp(self.least, *ROOM.end());
@@ -68,7 +64,7 @@ impl Room {
 
 /// A reply to a client's request that another member holds.
 pub(super) struct HeldReply {
-    pub(super) request: Request,
+    pub(super) request: Envelope,
     pub(super) request_id: RequestId,
     pub(super) via: MemberName,
     /// The partition's epoch when the request was sent.
@@ -109,7 +105,7 @@ impl HeldReplies {
         peer: &MemberName,
         later_writes: &LaterWrites,
         cx: &mut CallContext<'_>,
-    ) -> Vec<(bool, Request)> {
+    ) -> Vec<(bool, Envelope)> {
         let routing = cx.shared.view.routing();
         let mut unseen = Vec::new();
         for (id, reply) in self.replies.extract_if(.., |_, reply| reply.via == *peer) {
@@ -160,6 +156,7 @@ impl Requests {
 
     pub(crate) fn connection_closed(&self, connection: u64, shared: &Shared, effects: &mut Effects) {
         drop(self.delayed.take(connection));
+        self.no_touch.set(connection, false);
         let mut forwards = self.forwards.lock();
         if forwards.held.len() == 0 {
             return;

@@ -29,6 +29,7 @@ use std::{
 use bytes::Bytes;
 use mizuya_store::{
     clock::Millis,
+    commands::Access,
     entries::mix,
     partition::Partition,
     resp::{Reply, ReplyWriter},
@@ -36,7 +37,7 @@ use mizuya_store::{
 };
 use parking_lot::Mutex;
 
-use super::{Request, Requests, RoutedCommand};
+use super::{Envelope, Requests, RoutedCommand};
 use crate::{
     call::{CallContext, Shared},
     config::Mirroring,
@@ -184,7 +185,7 @@ impl Mirrors {
         }
     }
 
-    fn is_on(&self) -> bool {
+    pub(super) fn is_on(&self) -> bool {
         !self.sets.is_empty()
     }
 
@@ -215,16 +216,26 @@ impl Mirrors {
     /// A request is forwarded under this number: the mirrors of its keys end, unless it is a `GET`.
     pub(super) fn forwarded(
         &self,
-        request: &Request,
+        request: &Envelope,
         number: u64,
         epoch: PartitionEpoch,
         at: Millis,
     ) -> Option<ForwardedRead> {
-        let command = request.command.filter(|_| self.is_on())?;
+        if !self.is_on() {
+            return None;
+        }
+        let Some(command) = request.command else {
+            // A script names its keys only while it runs, and a commit doesn't repeat them.
+            if request.access() == Access::Write {
+                self.end(request.partition, None, number);
+            }
+            return None;
+        };
         if command.is_get() {
             return Some(ForwardedRead { number, at, epoch });
         }
-        for key in command.affected_keys(&request.args).filter(|_| !mutant!("mirror_survives_a_write_through_its_node"))
+        for key in
+            command.affected_keys(request.args()).filter(|_| !mutant!("mirror_survives_a_write_through_its_node"))
         {
             self.end(request.partition, key.map(|key| &key[..]), number);
         }
@@ -243,13 +254,13 @@ impl Mirrors {
     /// A forwarded read is answered. `millis`: for how long the primary allows a mirror.
     pub(super) fn read_answered(
         &self,
-        request: &Request,
+        request: &Envelope,
         sent: &ForwardedRead,
         reply: &Reply,
         millis: u64,
         shared: &Shared,
     ) {
-        let Some(key) = request.args.get(1) else { return };
+        let Some(key) = request.args().get(1) else { return };
         let routing = shared.view.routing();
         let topology = routing.topology.as_ref();
         let same = topology.is_some_and(|topology| topology.assignment(request.partition).epoch == sent.epoch);
@@ -396,15 +407,19 @@ impl Mirrors {
         millis
     }
 
-    /// A command has changed this partition: tells the members that may mirror what it changed.
-    pub(super) fn tell_of_change(&self, routed: RoutedCommand<'_>, cx: &mut CallContext<'_>) {
+    /// Tells the members that may mirror these changed keys. `None` stands for all keys.
+    pub(super) fn tell_of_changes<'a>(
+        &self,
+        partition: Partition,
+        keys: impl Iterator<Item = Option<&'a [u8]>>,
+        cx: &mut CallContext<'_>,
+    ) {
         if !self.is_on() {
             return;
         }
-        let RoutedCommand { command, partition, args, .. } = routed;
-        for key in command.affected_keys(args) {
-            for to in self.members_to_tell(partition, key.copied(), cx.now()) {
-                let key = key.map(|key| Bytes::copy_from_slice(key));
+        for key in keys {
+            for to in self.members_to_tell(partition, key, cx.now()) {
+                let key = key.map(Bytes::copy_from_slice);
                 cx.send(&to, Message::MirrorsEnd { partition, key });
             }
         }

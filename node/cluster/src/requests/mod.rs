@@ -5,6 +5,7 @@
 //!                          └ no ── mirror of a hot key? ── reply now
 //!                                └ forward ───────────── reply when the primary has answered
 //! neither is possible ──── queue ─ tried again at every tick and with every new topology
+//! a key is locked ──────── queue ─ tried again when a lock ends
 //! another client renews the value ── delayed, if this one wants to wait
 //! ```
 //!
@@ -12,12 +13,14 @@
 //! commands), unless they are delayed.
 
 pub mod awaited;
+mod calls;
 mod delayed;
 mod execute;
 mod forward;
 mod later_writes;
 mod long_replies;
 pub mod mirror;
+mod no_touch;
 mod queue;
 mod scripts;
 mod transactions;
@@ -34,25 +37,27 @@ use mizuya_store::{
     commands::{
         self, Access, Args, Database, borrow_args,
         command_table::{self, Command, Cost},
+        request::{Call, KeySet, Request},
     },
     entries::LookupHint,
     partition::Partition,
-    resp::{OutputBuffer, Reply, ReplyWriter},
+    resp::{Declined, OutputBuffer, Reply, ReplyWriter},
 };
 use parking_lot::Mutex;
 
 use self::{
+    calls::RoutedCall,
     delayed::{Delayed, Patience},
-    execute::Execution,
+    execute::{Execution, known_command},
     forward::{Forwards, Owner},
     mirror::{Mirrors, Seen},
-    queue::{Queued, Queues},
+    no_touch::NoTouch,
+    queue::{NotServed, Queued, Queues, Waiters},
 };
 use crate::{
     call::{CallContext, Shared},
     config::Config,
     effects::Effects,
-    membership::member::ProtocolRange,
     origin::{Origin, RequestId},
     problems,
     replica::{
@@ -74,19 +79,22 @@ pub(crate) struct Requests {
     delayed: Delayed,
     forwards: Mutex<Forwards>,
     pub(crate) mirrors: Mirrors,
+    pub(crate) no_touch: NoTouch,
     /// Number of the next request that is queued or forwarded.
     next: AtomicU64,
     reply_room: u64,
 }
 
-/// A command for one partition that had to be kept.
-struct Request {
+/// A request for one partition, with where it comes from.
+struct Envelope {
     origin: Origin,
     partition: Partition,
     database: Database,
-    /// None: this program doesn't know it. The primary may.
+    /// None: the body is no command, or this program doesn't know it. The primary may.
     command: Option<&'static Command>,
-    args: Vec<Bytes>,
+    body: Request,
+    /// Its client's node takes a long reply in pieces (rule M1, long replies).
+    takes_pieces: bool,
     /// Its place among all requests that came to this member.
     order: u64,
     /// It went to a member that is not the primary (rule F3, detours).
@@ -96,13 +104,28 @@ struct Request {
     patience: Patience,
 }
 
-impl Request {
+impl Envelope {
     fn access(&self) -> Access {
-        self.command.map_or(Access::Read, |command| command.access)
+        self.command.map_or_else(|| self.body.access(), |command| command.access)
+    }
+
+    /// Empty unless the body is a command.
+    fn args(&self) -> &[Bytes] {
+        if let Request::Command(args) = &self.body { args } else { &[] }
+    }
+
+    /// Calls wait in no queue, and keep no order with other requests (rule X5, no waiting with locks).
+    fn call(&self) -> Option<&Call> {
+        if let Request::Call(call) = &self.body { Some(call) } else { None }
+    }
+
+    /// Whether it waits for, and holds up, other requests of its partition.
+    fn keeps_order(&self) -> bool {
+        self.call().is_none() || mutant!("calls_wait_in_queues")
     }
 
     fn is_costly(&self) -> bool {
-        self.command.is_none_or(|command| command.cost == Cost::Large)
+        self.command.map_or_else(|| self.body.cost(), |command| command.cost) == Cost::Large
     }
 }
 
@@ -167,6 +190,7 @@ impl Requests {
             delayed: Delayed::default(),
             forwards: Mutex::new(Forwards::new(config.identity.generation.0, config.reply_room)),
             mirrors: Mirrors::new(config.mirroring, config.partitions),
+            no_touch: NoTouch::default(),
             next: AtomicU64::new(0),
             reply_room: config.reply_room,
         }
@@ -191,19 +215,17 @@ impl Requests {
         let clock = batch.clock;
         let (routed, patience) = Patience::take(routed, clock.now);
         let RoutedCommand { command, partition, database, args, .. } = routed;
-        if !database.is_default() && !shared.view.all_speak(ProtocolRange::COLLECTIONS) {
-            return Some(Reply::error("ERR other databases than 0 can be used once all nodes have the new release"));
-        }
         let kept = |hot| {
-            let args = commands::copy_request(command, args);
-            let request = self.request(Origin::Client(request_id), partition, Some(command), args);
-            Request { database, hot, patience, ..request }
+            let body = Request::Command(commands::copy_request(command, args));
+            let request = self.envelope(Origin::Client(request_id), partition, Some(command), body);
+            Envelope { database, hot, patience, takes_pieces: command.has_plain_reply(), ..request }
         };
         let mut deadline = clock + MAX_QUEUE_WAIT;
         let here = self.is_here(&batch.routing, partition);
         let mut hot = false;
         if here {
             if let Some(writer) = &mut writer
+                && !self.no_touch.has(request_id.connection)
                 && Self::read_at_once(&routed, clock.now, writer, shared)
             {
                 return Some(Reply::Written);
@@ -217,6 +239,10 @@ impl Requests {
                 Execution::Answered(reply, _) => return Some(reply),
                 Execution::AwaitsCopies => return None,
                 Execution::RetryUntil(until) => deadline = until,
+                Execution::Locked(_) => {
+                    self.serve_behind_queue(Queued { request: kept(false), deadline, epoch: 0 }, &mut cx);
+                    return None;
+                }
             }
         } else {
             match self.mirrored(&batch.routing, routed, clock.now) {
@@ -236,6 +262,23 @@ impl Requests {
             self.serve_in_turn(queued, &mut cx)
         }
         None
+    }
+
+    /// A request of a task. None: the reply comes later, as an effect.
+    pub(crate) fn submit_request(
+        &self,
+        request_id: RequestId,
+        partition: Partition,
+        database: Database,
+        body: Request,
+        cx: &mut CallContext<'_>,
+    ) -> Option<Reply> {
+        let request = self.envelope(Origin::Client(request_id), partition, command_in(&body), body);
+        let request = Envelope { database, takes_pieces: true, ..request };
+        let earlier = cx.effects.replies.len();
+        self.serve_in_turn(Queued { request, deadline: cx.clock + MAX_QUEUE_WAIT, epoch: 0 }, cx);
+        let own = cx.effects.replies[earlier..].iter().position(|(id, _)| *id == request_id)?;
+        Some(cx.effects.replies.remove(earlier + own).1)
     }
 
     /// As [`Requests::submit`], for a single command that was not looked up yet.
@@ -272,49 +315,66 @@ impl Requests {
             && !self.queues.has_forwards(partition)
     }
 
-    /// Executes a request or passes it on, if either is possible now; otherwise gives it back.
-    fn serve(&self, queued: Queued, cx: &mut CallContext<'_>) -> Result<(), Queued> {
+    /// Executes a request or passes it on, if either is possible now; otherwise gives it back. `waiters` came before it.
+    #[expect(clippy::result_large_err, reason = "the request is given back, which a box would make slower")]
+    fn serve(&self, queued: Queued, waiters: &Waiters, cx: &mut CallContext<'_>) -> Result<(), NotServed> {
         let partition = queued.request.partition;
         let routing = cx.shared.view.routing();
         let topology = routing.topology.as_ref().filter(|_| routing.epoch >= queued.epoch);
-        let Some(topology) = topology else { return Err(queued) };
+        let Some(topology) = topology else { return Err(NotServed::Later(queued)) };
         let assignment = topology.assignment(partition);
-        let Some(primary) = assignment.primary() else { return Err(queued) };
+        let Some(primary) = assignment.primary() else { return Err(NotServed::Later(queued)) };
         if Some(primary) != routing.me {
-            let Some(member) = topology.member(primary) else { return Err(queued) };
+            let Some(member) = topology.member(primary) else { return Err(NotServed::Later(queued)) };
             let owner = Owner { primary: member.name.clone(), since: assignment.epoch, epoch: routing.epoch };
-            return self.forward(queued, owner, cx);
+            return self.forward(queued, owner, cx).map_err(NotServed::Later);
         }
-        // Earlier ones went to a former primary and are not answered yet (rule F2, order of commands).
-        if self.queues.has_forwards(partition) && matches!(queued.request.origin, Origin::Client(_)) {
-            return Err(queued);
+        if queued.request.keeps_order() {
+            // Earlier ones went to a former primary and are not answered yet (rule F2, order of commands).
+            if self.queues.has_forwards(partition) && matches!(queued.request.origin, Origin::Client(_)) {
+                return Err(NotServed::Later(queued));
+            }
+            if waiters.has_connection_of(&queued.request, cx) {
+                return Err(NotServed::Locked(queued, KeySet::default()));
+            }
         }
         let mut encoded = OutputBuffer::for_peer(SMALL_REPLY);
-        match self.execute_queued(&queued.request, queued.deadline, &mut encoded, cx) {
+        let execution = match &queued.request.body {
+            Request::Command(_) => self.execute_queued(&queued, &mut encoded, cx),
+            Request::Script(_) | Request::Transaction(_) => self.execute_together(&queued, cx),
+            Request::Call(call) => self.execute_call(
+                RoutedCall { origin: &queued.request.origin, partition, call, wanted: waiters.keys() },
+                cx,
+            ),
+            Request::KillScripts => Execution::Answered(cx.shared.executor.running_scripts.kill(), 0),
+        };
+        match execution {
             Execution::Answered(Reply::Written, mirror) => {
                 cx.shared.outboxes.reply_encoded(queued.request.origin, encoded, mirror, cx.effects);
             }
             Execution::Answered(reply, mirror) => self.answer(queued.request, reply, mirror, cx),
             Execution::AwaitsCopies => {}
-            Execution::RetryUntil(deadline) => return Err(Queued { deadline, ..queued }),
+            Execution::RetryUntil(deadline) => return Err(NotServed::Later(Queued { deadline, ..queued })),
+            Execution::Locked(keys) => return Err(NotServed::Locked(queued, keys)),
         }
         Ok(())
     }
 
-    fn request(
+    fn envelope(
         &self,
         origin: Origin,
         partition: Partition,
         command: Option<&'static Command>,
-        args: Vec<Bytes>,
-    ) -> Request {
+        body: Request,
+    ) -> Envelope {
         let order = self.next.fetch_add(1, Ordering::Relaxed);
-        Request {
+        Envelope {
             origin,
             partition,
             database: Database::default(),
             command,
-            args,
+            body,
+            takes_pieces: false,
             order,
             detoured: false,
             hot: false,
@@ -348,6 +408,13 @@ impl Requests {
         Reply::Error(format!("CLUSTERQUORUM fewer than {needed} reach each other; see the status page"))
     }
 }
+
+fn command_in(body: &Request) -> Option<&'static Command> {
+    if let Request::Command(args) = body { known_command(args) } else { None }
+}
+
+/// The reply to a call that can be neither executed nor forwarded now.
+const NOT_NOW: Reply = Reply::Declined(Declined::NotNow);
 
 fn overloaded() -> Reply {
     Reply::Error("OVERLOADED not executed: too many requests wait; try again later".to_owned())

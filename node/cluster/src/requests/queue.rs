@@ -4,27 +4,77 @@
 //! A request for a partition for which others wait goes behind them. So one connection's requests for one partition are never
 //! executed in another order than they came in. Requests that another member has passed on come first: one of them may be the
 //! very request that the others wait for, on its way back from a former primary.
+//!
+//! Requests that wait for a locked key are apart, and hold up only their own connection and new locks on their keys (rule X6, waiters).
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     sync::atomic::{AtomicUsize, Ordering},
 };
 
-use mizuya_store::{clock::Millis, partition::Partition};
+use mizuya_store::{
+    clock::Millis,
+    commands::request::{AttemptId, CallAction, KeySet},
+    partition::Partition,
+    resp::{Declined, Reply},
+};
 use parking_lot::Mutex;
 
-use super::{Request, Requests, overloaded};
-use crate::{call::CallContext, membership::member::MemberName, origin::Origin};
+use super::{Envelope, NOT_NOW, Requests, overloaded};
+use crate::{call::CallContext, membership::member::MemberName, origin::Origin, replica::errors::still_locked};
 
 /// Most requests that wait, over all partitions.
 const MAX_QUEUED: usize = 65_536;
 
 pub(super) struct Queued {
-    pub(super) request: Request,
+    pub(super) request: Envelope,
     /// How long it may wait.
     pub(super) deadline: Millis,
     /// It needs a topology with at least this counter.
     pub(super) epoch: u64,
+}
+
+/// Why a request comes back from [`Requests::serve`].
+pub(super) enum NotServed {
+    /// Nothing of its partition can be served now.
+    Later(Queued),
+    /// It waits for these keys. None: it waits behind a request of its connection.
+    Locked(Queued, KeySet),
+}
+
+/// The requests that wait for locks, in the order of arrival.
+#[derive(Default)]
+pub(super) struct Waiters {
+    requests: Vec<(Queued, KeySet)>,
+    /// Of all of them together.
+    keys: KeySet,
+    connections: BTreeSet<u64>,
+}
+
+impl Waiters {
+    pub(super) fn keys(&self) -> &KeySet {
+        &self.keys
+    }
+
+    pub(super) fn has_connection_of(&self, request: &Envelope, cx: &CallContext<'_>) -> bool {
+        !self.connections.is_empty()
+            && self.connections.contains(&request.origin.connection(cx.shared.config.identity.generation))
+            && !mutant!("command_overtakes_a_waiter_of_its_connection")
+    }
+
+    fn push(&mut self, queued: Queued, keys: KeySet, cx: &CallContext<'_>) {
+        self.keys.extend(&keys);
+        if queued.request.call().is_none() {
+            self.connections.insert(queued.request.origin.connection(cx.shared.config.identity.generation));
+        }
+        self.requests.push((queued, keys));
+    }
+
+    /// Takes out the `Lock` of an attempt that has ended. It would keep its keys for a whole lease.
+    fn remove(&mut self, attempt: AttemptId) -> Option<Queued> {
+        let is_of_it = |(queued, _): &(Queued, _)| queued.request.call().is_some_and(|call| call.attempt == attempt);
+        Some(self.requests.remove(self.requests.iter().position(is_of_it)?).0)
+    }
 }
 
 /// One queue a partition.
@@ -61,16 +111,22 @@ pub(super) enum OpenForwards {
 struct Lanes {
     from_peers: VecDeque<Queued>,
     from_clients: VecDeque<Queued>,
+    for_locks: Waiters,
 }
 
 impl Lanes {
     fn len(&self) -> usize {
-        self.from_peers.len() + self.from_clients.len()
+        self.from_peers.len() + self.from_clients.len() + self.for_locks.requests.len()
     }
 
-    /// In the order in which they are served.
+    /// In the order in which they are served, after those that wait for locks.
     fn in_order(&mut self) -> [&mut VecDeque<Queued>; 2] {
         [&mut self.from_peers, &mut self.from_clients]
+    }
+
+    /// Keeps a request until its partition is served. A call is declined instead: its owner releases its locks and begins again.
+    fn keep(&mut self, queued: Queued, cx: &mut CallContext<'_>) {
+        if queued.request.keeps_order() { self.insert(queued) } else { cx.reply(queued.request.origin, NOT_NOW) }
     }
 
     /// Whether nothing is served before this request.
@@ -161,33 +217,83 @@ impl Queues {
 impl Requests {
     /// Serves a request after those that wait for its partition.
     pub(super) fn serve_in_turn(&self, queued: Queued, cx: &mut CallContext<'_>) {
-        let partition = queued.request.partition;
-        if self.queues.is_empty(partition) {
-            if let Err(queued) = self.serve(queued, cx) {
-                self.enqueue(queued, cx);
-            }
-            return;
+        if !self.queues.is_empty(queued.request.partition) || !queued.request.keeps_order() {
+            return self.serve_behind_queue(queued, cx);
         }
-        let full = self.queues.is_full();
-        let refused = self.queues.change(partition, |lanes| {
+        match self.serve(queued, &Waiters::default(), cx) {
+            Ok(()) => {}
+            Err(NotServed::Later(queued)) => self.enqueue(queued, cx),
+            Err(NotServed::Locked(queued, _)) => self.serve_behind_queue(queued, cx),
+        }
+    }
+
+    /// The same under the lock of the queue. Whoever ends a lock takes that too, so no waiter misses it.
+    pub(super) fn serve_behind_queue(&self, queued: Queued, cx: &mut CallContext<'_>) {
+        let is_full = self.queues.is_full();
+        self.queues.change(queued.request.partition, |lanes| {
+            let last_call =
+                queued.request.call().filter(|call| matches!(call.action, CallAction::Commit | CallAction::Release));
+            let ends = last_call.is_some();
+            if let Some(lock) = last_call.and_then(|call| lanes.for_locks.remove(call.attempt)) {
+                cx.reply(lock.request.origin, Reply::Declined(Declined::Aborted));
+            }
             // Those before it may have been served meanwhile.
-            let queued = if lanes.is_next(&queued) { self.serve(queued, cx).err()? } else { queued };
-            if full {
-                return Some(queued);
+            let is_next = lanes.is_next(&queued) || !queued.request.keeps_order();
+            let result = if is_next { self.serve(queued, &lanes.for_locks, cx) } else { Err(NotServed::Later(queued)) };
+            match result {
+                Ok(()) if ends => self.serve_waiters(lanes, cx),
+                Ok(()) => {}
+                Err(NotServed::Later(queued) | NotServed::Locked(queued, _)) if is_full => {
+                    cx.reply(queued.request.origin, overloaded());
+                }
+                Err(NotServed::Later(queued)) => lanes.keep(queued, cx),
+                Err(NotServed::Locked(queued, keys)) => lanes.for_locks.push(queued, keys, cx),
             }
-            lanes.insert(queued);
-            None
         });
-        if let Some(queued) = refused {
-            cx.reply(queued.request.origin, overloaded());
-        }
     }
 
     pub(super) fn enqueue(&self, queued: Queued, cx: &mut CallContext<'_>) {
         if self.queues.is_full() {
             return cx.reply(queued.request.origin, overloaded());
         }
-        self.queues.change(queued.request.partition, |lanes| lanes.insert(queued));
+        // Nobody else would repeat a `Release` that a broken stream has lost, and its keys would stay locked for a whole lease.
+        let is_release = queued.request.call().is_some_and(|call| call.action == CallAction::Release);
+        self.queues.change(queued.request.partition, |lanes| {
+            if is_release { lanes.insert(queued) } else { lanes.keep(queued, cx) }
+        });
+    }
+
+    /// Serves the requests whose keys are no longer locked, and gives up those that have waited for too long.
+    fn serve_waiters(&self, lanes: &mut Lanes, cx: &mut CallContext<'_>) {
+        let mut former = std::mem::take(&mut lanes.for_locks).requests.into_iter();
+        for (queued, keys) in former.by_ref() {
+            // A script would run up to its locked key once more. A `Lock` has to learn of a handover.
+            let is_locked = || cx.shared.partitions.lock(queued.request.partition).is_locked(&keys, cx.now());
+            let result = if keys.conflicts_with(&lanes.for_locks.keys) || queued.request.call().is_none() && is_locked()
+            {
+                Err(NotServed::Locked(queued, keys))
+            } else {
+                self.serve(queued, &lanes.for_locks, cx)
+            };
+            match result {
+                Ok(()) => {}
+                Err(NotServed::Locked(queued, _)) if cx.now() >= queued.deadline => {
+                    let is_call = queued.request.call().is_some();
+                    let reply = if is_call {
+                        Reply::Declined(Declined::Conflict)
+                    } else {
+                        still_locked(queued.request.partition)
+                    };
+                    cx.reply(queued.request.origin, reply);
+                }
+                Err(NotServed::Locked(queued, keys)) => lanes.for_locks.push(queued, keys, cx),
+                Err(NotServed::Later(queued)) => {
+                    lanes.keep(queued, cx);
+                    break;
+                }
+            }
+        }
+        former.for_each(|(queued, _)| lanes.keep(queued, cx));
     }
 
     /// Serves what can be served now in all partitions.
@@ -212,11 +318,17 @@ impl Requests {
         let mut overdue = Vec::new();
         self.queues.change(partition, |lanes| {
             // First what can be served, even if it is late: if this process itself stood still, nobody else is to blame.
-            for lane in lanes.in_order() {
+            self.serve_waiters(lanes, cx);
+            let Lanes { from_peers, from_clients, for_locks } = lanes;
+            for lane in [from_peers, from_clients] {
                 while let Some(first) = lane.pop_front() {
-                    if let Err(first) = self.serve(first, cx) {
-                        lane.push_front(first);
-                        break;
+                    match self.serve(first, for_locks, cx) {
+                        Ok(()) => {}
+                        Err(NotServed::Locked(first, keys)) => for_locks.push(first, keys, cx),
+                        Err(NotServed::Later(first)) => {
+                            lane.push_front(first);
+                            break;
+                        }
                     }
                 }
             }
@@ -240,7 +352,7 @@ fn is_from_peer(queued: &Queued) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use mizuya_store::commands::Database;
+    use mizuya_store::commands::{Database, request::Request};
 
     use super::*;
     use crate::{origin::RequestId, requests::delayed::Patience};
@@ -253,17 +365,19 @@ mod tests {
             mirrors: false,
             room: u32::MAX,
             request: order,
+            connection: 1,
+            no_touch: false,
         };
         let client = Origin::Client(RequestId { connection: 1, request: order, part: 0 });
         let origin = if from_peer { peer } else { client };
         let partition = Partition(0);
-        let args = Vec::new();
-        let request = Request {
+        let request = Envelope {
             origin,
             partition,
             database: Database::default(),
             command: None,
-            args,
+            body: Request::KillScripts,
+            takes_pieces: false,
             order,
             detoured: false,
             hot: false,

@@ -1,90 +1,63 @@
-//! `EVAL`: a script runs under the lock of its keys' partition, so nobody sees a state between its commands (rule C6, scripts).
+//! Runs a script under the lock of one partition (rule C6, scripts).
 //!
-//! Its changes go to the copies as those of a transaction do: all or none. It must not wait for another member meanwhile. So if it wants
-//! something of another partition, what it has changed is undone, and the reply is [`script::ELSEWHERE`]: the node whose client has sent it
-//! runs it again, command by command. A script that passes a limit is undone, too.
+//! The script can't wait meanwhile. If it needs another partition, a locked key or more than its limits, it is stopped, and the caller
+//! undoes its changes.
 
-use std::time::Duration;
-
-use mizuya_script::{Call, Limits, Timer};
+use mizuya_script::{Call, Limits};
 use mizuya_store::{
-    commands::{Access, script, transaction::only_partition},
-    resp::Reply,
+    commands::{
+        borrow_args,
+        request::{KeySet, Script},
+        script::Calls,
+        transaction::only_partition,
+    },
+    entries::mix,
+    resp::{Declined, Reply},
 };
 
 use super::{
     Requests, RoutedCommand,
-    transactions::{Allowance, answer_together},
+    transactions::{Allowance, Halt, Scope},
 };
-use crate::{call::CallContext, origin::Origin, replica::Replica};
-
-/// Other clients of the partition wait meanwhile.
-const MAX_TIME: Duration = Duration::from_millis(100);
+use crate::{call::CallContext, executor::MAX_ATOMIC_SCRIPT_TIME, replica::Replica};
 
 impl Requests {
-    pub(super) fn execute_script(
-        &self,
-        replica: &mut Replica,
-        origin: &Origin,
-        routed: RoutedCommand<'_>,
-        cx: &mut CallContext<'_>,
-    ) -> Option<Reply> {
-        let before = replica.last().sequence;
-        match self.run_script(replica, origin, routed, &mut Allowance::new(routed.args, cx), cx) {
-            Err(reason) => Some(reason),
-            Ok(reply) if replica.last().sequence == before && routed.command.access == Access::Read => {
-                cx.shared.outboxes.schedule_replication(replica, cx.effects);
-                replica.answer_read(origin, reply, cx.now())
-            }
-            Ok(reply) => answer_together(replica, origin, reply, before, cx),
-        }
-    }
-
-    /// Fails with the reason why the script was stopped. Then its changes are undone: here, or by a caller that has begun to record them.
     pub(super) fn run_script(
         &self,
         replica: &mut Replica,
-        origin: &Origin,
-        routed: RoutedCommand<'_>,
+        scope: Scope<'_>,
+        script: &Script,
         allowance: &mut Allowance,
         cx: &mut CallContext<'_>,
-    ) -> Result<Reply, Reply> {
-        let request = match script::Request::parse(routed.args) {
-            Ok(request) => request,
-            Err(error) => return Ok(error),
-        };
-        let limits = Limits::new(MAX_TIME, Timer::Cpu, cx.shared.partitions.max_value);
-        let call = Call { text: request.text, keys: request.keys, args: request.args, limits, random: cx.random };
-        let caller_undoes = replica.is_undoable();
-        if !caller_undoes {
-            replica.begin_undoable();
-        }
+    ) -> Result<Reply, Halt> {
+        let Scope { origin, partition, database } = scope;
+        let (executor, clock) = (&cx.shared.executor, cx.clock);
+        let mut calls = Calls::new(script, database, executor.authorize(), || executor.time_in_micros(clock));
+        let (keys, args) = (borrow_args(&script.keys), borrow_args(&script.args));
+        let limits = Limits::new(MAX_ATOMIC_SCRIPT_TIME, executor.max_value);
+        cx.random = mix(cx.random);
+        let call = Call { text: &script.source, keys: &keys, args: &args, limits, random: cx.random };
+        let mut locked = None;
         let ran = mizuya_script::run(call, |args| {
-            if let Some(reply) = script::answer_at_once(args, cx.clock) {
-                return Ok(reply);
-            }
-            let command = match script::command(request.permissions, routed.command, args, cx.shared.authorize.get()) {
+            let command = match calls.resolve(args) {
                 Ok(command) => command,
-                Err(error) => return Ok(error),
+                Err(reply) => return Ok(reply),
             };
-            if only_partition(command, args, cx.shared.config.partitions) != Some(routed.partition) {
-                return Err(script::elsewhere());
+            if only_partition(command, args, executor.partitions) != Some(partition) {
+                return Err(Reply::Declined(Declined::NeedsOtherPartitions));
             }
-            let one = RoutedCommand { command, args, hint: None, ..routed };
-            let too_much = || Reply::error("ERR the script has read or rewritten too much, and was ended");
-            self.execute_in_transaction(replica, origin, one, allowance, cx).ok_or_else(too_much)
+            if replica.has_locks() && !mutant!("script_of_one_partition_ignores_locks") {
+                locked = Some(KeySet::of(command, args)).filter(|keys| replica.is_locked(keys, clock.now));
+            }
+            if locked.is_some() {
+                return Err(Reply::Declined(Declined::Conflict));
+            }
+            let database = calls.database;
+            let routed = RoutedCommand { command, partition, database, args, hint: None, may_use_mirror: false };
+            let too_much = |_| Reply::error("ERR the script has read or rewritten too much, and was ended");
+            self.execute_step(replica, origin, routed, allowance, cx).map_err(too_much)
         });
         cx.effects.work += ran.work;
-        match ran.result {
-            _ if caller_undoes => {}
-            Err(_) if !mutant!("stopped_script_keeps_its_changes") => {
-                cx.shared.partitions.accounted(replica, Replica::undo_changes)
-            }
-            _ => replica.keep_changes(),
-        }
-        // Otherwise it would run again.
-        ran.result.map(|reply| {
-            if script::is_elsewhere(&reply) { Reply::error(format!("ERR {}", script::ELSEWHERE)) } else { reply }
-        })
+        ran.result.map_err(|reply| locked.map_or(Halt::Failed(reply), Halt::Locked))
     }
 }

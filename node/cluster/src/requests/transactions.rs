@@ -1,17 +1,37 @@
-//! `EXEC`: commands run under one lock of their partition, so nobody sees a state between them (rule C3, several keys).
+//! Transactions and scripts of one partition. They run under its lock, so nobody sees a state between their commands (rule C3, several
+//! keys; rule C6, scripts).
 
 use mizuya_store::{
     commands::{
-        Access, Args, command_table, script,
-        transaction::{self, MAX_PROCESSED_BYTES, MAX_READ_BYTES, MAX_WORK},
+        Access, Database, MAX_WORK, borrow_args,
+        command_table::{self, Cost},
+        request::{AtLimit, KeySet, Request, Step, Transaction, WatchedKey, size_of_args},
+        transaction::{MAX_PROCESSED_BYTES, MAX_READ_BYTES},
     },
     entries::mix,
-    resp::Reply,
+    partition::Partition,
+    resp::{Declined, Reply},
     version,
 };
 
-use super::{Requests, RoutedCommand};
+use super::{
+    Envelope, Requests, RoutedCommand,
+    execute::{Execution, Needs},
+    queue::Queued,
+};
 use crate::{call::CallContext, origin::Origin, replica::Replica};
+
+/// Why a transaction or script has not run to its end.
+pub(super) enum Halt {
+    /// It has to wait for these keys (rule X6, waiters).
+    Locked(KeySet),
+    /// With this reply: an error, or why it is declined.
+    Failed(Reply),
+}
+
+impl Halt {
+    pub(super) const TOO_LARGE: Self = Self::Failed(Reply::Declined(Declined::TooLarge));
+}
 
 /// What a transaction or script has used so far. Other clients of the partition wait for it (rule M3, short work).
 pub(super) struct Allowance {
@@ -23,12 +43,8 @@ pub(super) struct Allowance {
 }
 
 impl Allowance {
-    pub(super) fn new(request: &Args<'_>, cx: &CallContext<'_>) -> Self {
-        Self { reply_bytes: 0, written_bytes: 0, request_bytes: size(request), work_before: cx.effects.work }
-    }
-
-    fn add_reply(&mut self, reply: &Reply) {
-        self.reply_bytes += reply.size_hint();
+    fn new(request_bytes: usize, cx: &CallContext<'_>) -> Self {
+        Self { reply_bytes: 0, written_bytes: 0, request_bytes, work_before: cx.effects.work }
     }
 
     fn is_used_up(&self, cx: &CallContext<'_>) -> bool {
@@ -37,99 +53,150 @@ impl Allowance {
     }
 }
 
-fn size(args: &Args<'_>) -> usize {
-    args.iter().map(|arg| arg.len()).sum()
+/// Where the commands of a transaction or script run, and for whom.
+#[derive(Clone, Copy)]
+pub(super) struct Scope<'a> {
+    pub(super) origin: &'a Origin,
+    pub(super) partition: Partition,
+    pub(super) database: Database,
 }
 
 impl Requests {
-    pub(super) fn execute_transaction(
+    /// Executes a [`Request::Script`] or a [`Request::Transaction`]: all of it, or nothing.
+    pub(super) fn execute_together(&self, queued: &Queued, cx: &mut CallContext<'_>) -> Execution {
+        let Envelope { origin, partition, database, body, .. } = &queued.request;
+        let words = body.words();
+        let access = body.access();
+        let needs = Needs { access, may_grow: body.cost() == Cost::Large, words: &words };
+        let mut replica = match Self::admit(*partition, needs, queued.deadline, cx) {
+            Ok(replica) => replica,
+            Err(execution) => return execution,
+        };
+        let before = replica.last().sequence;
+        let result = match body {
+            Request::Script(script) => {
+                replica.begin_undoable();
+                let scope = Scope { origin, partition: *partition, database: *database };
+                self.run_script(&mut replica, scope, script, &mut Allowance::new(size_of_args(&words), cx), cx)
+            }
+            Request::Transaction(transaction) => {
+                if let Some(keys) = replica.has_locks().then(|| transaction.keys())
+                    && replica.is_locked(&keys, cx.now())
+                {
+                    return Execution::Locked(keys);
+                }
+                if transaction.at_limit == AtLimit::Undo {
+                    replica.begin_undoable();
+                }
+                self.execute_steps(&mut replica, origin, *partition, transaction, cx)
+            }
+            _ => Err(Halt::TOO_LARGE),
+        };
+        if result.is_err() && !mutant!("stopped_script_keeps_its_changes") {
+            cx.shared.partitions.accounted(&mut replica, Replica::undo_changes);
+        }
+        replica.keep_changes();
+        match result {
+            Err(Halt::Locked(keys)) => Execution::Locked(keys),
+            Err(Halt::Failed(reply)) => Execution::Answered(reply, 0),
+            Ok(reply) if access == Access::Read && replica.last().sequence == before => {
+                let reply = replica.answer_read(origin, reply, cx.now());
+                if reply.is_none() {
+                    cx.shared.outboxes.schedule_replication(&replica, cx.effects);
+                }
+                Execution::of(reply)
+            }
+            Ok(reply) => Execution::of(answer_together(&mut replica, origin, reply, before, cx)),
+        }
+    }
+
+    /// Returns a transaction's reply. After an error the caller undoes its changes.
+    pub(super) fn execute_steps(
         &self,
         replica: &mut Replica,
         origin: &Origin,
-        routed: RoutedCommand<'_>,
+        partition: Partition,
+        transaction: &Transaction,
         cx: &mut CallContext<'_>,
-    ) -> Option<Reply> {
-        let Some(commands) = transaction::commands_in(routed.args) else { return Some(transaction::malformed()) };
-        let map = routed.database.map(&cx.shared.partitions.default_map);
-        let (watched, _) = transaction::watched_in(routed.args).unwrap_or_default();
-        let has_changed = |[key, version]: &[&[u8]; 2]| {
-            let entry = replica.store.peek(map, *key, cx.clock.now);
-            version::watched(entry.map(|entry| entry.version())) != **version
+    ) -> Result<Reply, Halt> {
+        let Transaction { watched, steps, at_limit } = transaction;
+        let has_changed = |WatchedKey { database, key, version }: &WatchedKey| {
+            let entry = replica.store.peek(database.map(&cx.shared.partitions.default_map), &key[..], cx.clock.now);
+            version::watched(entry.map(|entry| entry.version())) != *version
         };
-        let before = replica.last().sequence;
         if watched.iter().any(has_changed) && !mutant!("transaction_ignores_changes_of_watched_keys") {
-            return answer_together(replica, origin, Reply::NilArray, before, cx);
+            return Ok(Reply::NilArray);
         }
-        // `RENAME` reads a value with its version, and needs it whole.
-        let only_reads = watched.is_empty()
-            && commands.iter().all(|(command, _)| command.access == Access::Read && !command.is_watch());
-        if !watched.is_empty() {
-            replica.begin_undoable();
+        let stops = *at_limit == AtLimit::Stop;
+        let max_reply_bytes = if stops && transaction.access() == Access::Read { MAX_READ_BYTES } else { usize::MAX };
+        let mut allowance = Allowance::new(size_of_args(&transaction.words()), cx);
+        let mut replies = Vec::with_capacity(steps.len());
+        for step in steps {
+            let result = match step {
+                Step::Command(database, args) => {
+                    let args = &borrow_args(args);
+                    command_table::lookup(args).map_or_else(Ok, |command| {
+                        let database = *database;
+                        let routed =
+                            RoutedCommand { command, partition, database, args, hint: None, may_use_mirror: false };
+                        self.execute_step(replica, origin, routed, &mut allowance, cx)
+                    })
+                }
+                Step::Script(..) if stops || allowance.is_used_up(cx) => Err(Halt::TOO_LARGE),
+                Step::Script(database, script) => {
+                    let scope = Scope { origin, partition, database: *database };
+                    let result = self.run_script(replica, scope, script, &mut allowance, cx);
+                    result.inspect(|reply| allowance.reply_bytes += reply.size_hint())
+                }
+            };
+            match result {
+                Ok(reply) if allowance.reply_bytes <= max_reply_bytes => replies.push(reply),
+                Err(halt) if !stops => return Err(halt),
+                _ => break,
+            }
         }
-        let mut allowance = Allowance::new(routed.args, cx);
-        let mut replies = Vec::with_capacity(commands.len());
-        for (command, args) in &commands {
-            let one = RoutedCommand { command, args, hint: None, ..routed };
-            let reply = self.execute_in_transaction(replica, origin, one, &mut allowance, cx);
-            let Some(reply) = reply.filter(|_| !only_reads || allowance.reply_bytes <= MAX_READ_BYTES) else { break };
-            replies.push(reply);
-        }
-        if replies.len() < commands.len() && !watched.is_empty() {
-            cx.shared.partitions.accounted(replica, Replica::undo_changes);
-            return Some(transaction::not_atomic());
-        }
-        replica.keep_changes();
-        replies.resize_with(commands.len(), transaction::too_long);
-        answer_together(replica, origin, Reply::Array(replies), before, cx)
+        replies.resize(steps.len(), Reply::Declined(Declined::TooLarge));
+        Ok(Reply::Array(replies))
     }
 
-    /// Executes a command of a transaction or script. None: the allowance is used up, or it is a script that can't run here.
-    pub(super) fn execute_in_transaction(
+    /// Executes one command of a transaction or script, unless the allowance is used up.
+    pub(super) fn execute_step(
         &self,
         replica: &mut Replica,
         origin: &Origin,
         routed: RoutedCommand<'_>,
         allowance: &mut Allowance,
         cx: &mut CallContext<'_>,
-    ) -> Option<Reply> {
+    ) -> Result<Reply, Halt> {
         let RoutedCommand { command, args, .. } = routed;
         if allowance.is_used_up(cx) {
-            return None;
+            return Err(Halt::TOO_LARGE);
         }
         // Each command needs its own random number.
         cx.random = mix(cx.random);
-        if command.names_script() {
-            return Some(script::no_script());
-        }
-        if command.is_script() {
-            return self
-                .run_script(replica, origin, routed, allowance, cx)
-                .ok()
-                .inspect(|reply| allowance.add_reply(reply));
-        }
         if command.is_mget()
             && let Some(get) = command_table::find(b"get")
         {
             // One by one, because it may name a long value many times.
             let read = |key: &&[u8]| {
                 let one = RoutedCommand { command: get, args: &[&b"get"[..], *key], ..routed };
-                let reply = self.execute_in_transaction(replica, origin, one, allowance, cx)?;
-                Some(if reply.is_error() { Reply::Nil } else { reply })
+                let reply = self.execute_step(replica, origin, one, allowance, cx)?;
+                Ok(if reply.is_error() { Reply::Nil } else { reply })
             };
-            return args[1..].iter().map(read).collect::<Option<_>>().map(Reply::Array);
+            return args[1..].iter().map(read).collect::<Result<_, _>>().map(Reply::Array);
         }
         let hint = cx.shared.partitions.hint_for(command, routed.database, args);
         let done = self.execute_on_store(replica, origin, RoutedCommand { hint, ..routed }, None, cx);
         if done.last_change.is_some() {
             // Keys take memory, too.
-            allowance.written_bytes += done.written.max(size(args));
+            allowance.written_bytes += done.written.max(size_of_args(args));
         }
-        allowance.add_reply(&done.reply);
-        Some(done.reply)
+        allowance.reply_bytes += done.reply.size_hint();
+        Ok(done.reply)
     }
 }
 
-/// Copies get the changes after `before` all together or not at all (rule W11, batches), and the reply waits for them.
+/// Replicas get the changes after `before` all together or not at all (rule W11, batches), and the reply waits for them.
 pub(super) fn answer_together(
     replica: &mut Replica,
     origin: &Origin,

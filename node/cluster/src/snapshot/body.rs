@@ -160,7 +160,7 @@ fn entry(record: &Record, clock: Clock) -> Option<EntryBody> {
             continues: edit.base.is_some(),
             ..body
         }),
-        Op::Remove { .. } | Op::Clear { .. } => None,
+        Op::Patch { .. } | Op::Remove { .. } | Op::Clear { .. } => None,
     }
 }
 

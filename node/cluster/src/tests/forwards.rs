@@ -2,6 +2,7 @@
 
 use mizuya_store::{
     commands::Database,
+    commands::request::Request,
     entries::{Op, Record, Tags},
     version::{PartitionEpoch, Version},
 };
@@ -173,7 +174,9 @@ fn a_command_does_not_overtake_an_earlier_one_that_is_on_its_way_back() {
             hops: 1,
             partition,
             database: Database::default(),
-            args,
+            body: Request::Command(args),
+            connection: 1,
+            no_touch: false,
             mirrors: false,
             room: 1024,
             request: id,
@@ -277,7 +280,9 @@ fn messages_for_partitions_that_are_not_there_change_nothing() {
         hops: 1,
         partition,
         database: Database::default(),
-        args,
+        body: Request::Command(args),
+        connection: 1,
+        no_touch: false,
         mirrors: false,
         room: u32::MAX,
         request: 1,

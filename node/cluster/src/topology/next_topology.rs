@@ -340,8 +340,7 @@ impl Next<'_> {
         let topology = &self.topology;
         let has_volumes = input.restoring.is_some();
         if topology.live().next().is_some() {
-            let is_known = topology.protocols().newest >= ProtocolRange::CLOSING;
-            self.topology.closed = has_volumes && is_known && topology.all_restart();
+            self.topology.closed = has_volumes && topology.all_restart();
         }
     }
 

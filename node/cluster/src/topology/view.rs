@@ -43,13 +43,6 @@ impl View {
         self.routing.load()
     }
 
-    /// Whether all members speak this version of the peer protocol (rule T12, protocol versions).
-    pub(crate) fn all_speak(&self, version: u32) -> bool {
-        let routing = self.routing();
-        let protocols = routing.topology.as_ref().map(|topology| topology.protocols());
-        protocols.is_none_or(|protocols| protocols.newest >= version)
-    }
-
     pub(crate) fn publish(&self, topology: &Arc<Topology>, me: Option<MemberId>) {
         let is_newer = |known: &Arc<Topology>| known.cluster == topology.cluster && known.epoch > topology.epoch;
         debug_assert!(
@@ -63,6 +56,10 @@ impl View {
     /// Whether this member may answer commands (rule W7, leases).
     pub(crate) fn has_lease(&self, now: Millis) -> bool {
         now.0 < self.lease_until.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn lease_until(&self) -> Millis {
+        Millis(self.lease_until.load(Ordering::Acquire))
     }
 
     /// None ends the lease at once.

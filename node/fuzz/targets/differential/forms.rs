@@ -19,7 +19,7 @@ pub(super) const FORMS: &[&str] = &[
     "SETNX K V",
     "MGET K K K",
     "MSET K V K V",
-    "MSETNX T V T V",
+    "MSETNX K V K V",
     "DEL K",
     "DEL K K",
     "EXISTS K K",
@@ -243,3 +243,20 @@ pub(super) const NAMES: [&str; 7] = ["-", "+", "[f1", "(f1", "[g", "(h", "["];
 pub(super) const NONSENSE: [&str; 6] = ["", "x", "-1", "99999999999999999999", "1.0", "nan"];
 /// Replies without an order.
 pub(super) const UNORDERED: [&str; 7] = ["HKEYS", "HVALS", "KEYS", "SMEMBERS", "SUNION", "SINTER", "SDIFF"];
+
+pub(super) const CONDITION_FORMS: &[&str] = &[
+    "SET K V",
+    "SET K V IFEQ|IFNE V GET|",
+    "SET K V IFEQ|IFNE V EX 1000",
+    "SET K V NX|XX IFEQ V",
+    "DELEX K",
+    "DELEX K IFEQ|IFNE V",
+    "DELEX K IFEQ",
+    "MSETEX 2 K V K V NX|XX| KEEPTTL|",
+    "MSETEX 2 K V K V NX|XX| EX 1000|0",
+    "MSETEX 0|1|3 K V",
+    "SADD K F",
+    "DEL K",
+    "GET K",
+    "TTL K",
+];

@@ -30,6 +30,8 @@ pub enum Suite {
     Large,
     /// Needs Redis 8.
     FieldExpiry,
+    /// Needs Redis 8: `SET … IFEQ`, `DELEX` and `MSETEX`.
+    Conditions,
 }
 
 pub struct Generator<C> {
@@ -65,15 +67,16 @@ impl<C: FnMut(usize) -> usize> Generator<C> {
             (Suite::Small, 1) => return self.script(forms::WIDE_SCRIPTS, &forms::KEYS),
             (Suite::Large, 0..5) => self.one_of(forms::LARGE_FORMS),
             (Suite::FieldExpiry, _) => self.one_of(forms::FIELD_EXPIRY_FORMS),
+            (Suite::Conditions, _) => self.one_of(forms::CONDITION_FORMS),
             _ => self.one_of(forms::FORMS),
         };
         if self.suite == Suite::Large && form.contains("SCAN") {
             return vec!["PING".to_owned()];
         }
         let mut words: Words = form.split(' ').flat_map(|word| self.words_for(word)).collect();
-        // Here a cluster needs keys of one partition, newer versions of Redis take one more argument, and other cursors mean something
-        // else. `HGETEX` has the errors of `HGETDEL` here, and others in each version of Redis.
-        let is_different = [" T", "RANK K", "SCAN", " Z ", "HGETEX"].iter().any(|word| form.contains(word));
+        // Other cursors mean something else here, and the errors for wrong arguments of the others differ between versions of Redis.
+        let differing = [" T", "RANK K", "SCAN", " Z ", "FIELDS", "DELEX", "BITCOUNT", "BITPOS"];
+        let is_different = differing.iter().any(|word| form.contains(word));
         if !is_different && words.len() > 1 && (self.choose)(25) == 0 {
             let at = 1 + (self.choose)(words.len() - 1);
             match (self.choose)(3) {

@@ -21,7 +21,9 @@ use std::{
 };
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+use bytes::Bytes;
 use mizuya_store::{
+    commands::Database,
     commands::{Args, command_table::Command},
     resp::Reply,
 };
@@ -209,9 +211,9 @@ impl Login {
     }
 
     /// What the user may do, if that isn't everything.
-    pub(super) fn permissions(&self) -> Option<&str> {
+    pub(super) fn permissions(&self) -> Option<Bytes> {
         let permissions = self.user.as_ref()?.permissions.as_ref()?;
-        Some(&permissions.text)
+        Some(Bytes::copy_from_slice(permissions.text.as_bytes()))
     }
 
     /// None: the user has no limit.
@@ -229,11 +231,17 @@ impl Login {
     }
 
     /// Why this request is not allowed, if it isn't.
-    pub(super) fn refuses(&self, command: &Command, args: &Args<'_>, default_map: &[u8]) -> Option<Refusal> {
+    pub(super) fn refuses(
+        &self,
+        command: &Command,
+        args: &Args<'_>,
+        database: Database,
+        default_map: &[u8],
+    ) -> Option<Refusal> {
         match &self.user {
             _ if command.is_for_login() => None,
             None => Some(Refusal::NotAuthenticated),
-            Some(user) => user.permissions.as_ref()?.refuse(command, args, default_map),
+            Some(user) => user.permissions.as_ref()?.refuse(command, args, database, default_map),
         }
     }
 

@@ -4,9 +4,9 @@ use std::cell::RefCell;
 
 use mizuya_store::{
     commands::{
-        Args,
+        Args, CopyOptions, Database,
         command_table::{self, Command, KeyAccess},
-        glob,
+        glob, parse_database,
     },
     resp::Reply,
 };
@@ -20,6 +20,8 @@ pub(in crate::client) struct Permissions {
     /// For each command of the table, whether it is allowed. Those with subcommands are looked up in the rules.
     commands: Vec<bool>,
     keys: Vec<KeyPattern>,
+    /// Numbers of the databases that are allowed. None: all.
+    databases: Option<Vec<u8>>,
 }
 
 #[derive(Debug)]
@@ -36,6 +38,8 @@ pub(in crate::client) enum Refusal {
     /// With the name of the subcommand, as `client|list`.
     Command(String),
     Key(Vec<u8>),
+    /// With its number.
+    Database(String),
 }
 
 impl Refusal {
@@ -50,6 +54,7 @@ impl Refusal {
             Self::Command(name) => {
                 Reply::error(format!("NOPERM this user has no permissions to run the '{name}' command"))
             }
+            Self::Database(_) => Reply::error("NOPERM No permissions to access database"),
             Self::Key(_) => {
                 Reply::error("NOPERM this user has no permissions to access one of the keys used as arguments")
             }
@@ -61,6 +66,7 @@ impl Permissions {
     pub(super) fn parse(user: &str, text: &str) -> Result<Self, String> {
         let rules = permissions::parse(user, text)?;
         let mut keys = Vec::new();
+        let mut databases = None;
         for rule in &rules {
             match rule {
                 Rule::Keys { pattern, reads, writes } => {
@@ -72,15 +78,22 @@ impl Permissions {
                     }
                 }
                 Rule::ResetKeys => keys.clear(),
+                Rule::Databases(numbers) => databases.clone_from(numbers),
                 Rule::Commands { .. } => {}
             }
         }
         let commands = command_table::all().iter().map(|command| allows(&rules, command, "")).collect();
-        Ok(Self { text: permissions::to_text(&rules), rules, commands, keys })
+        Ok(Self { text: permissions::to_text(&rules), rules, commands, keys, databases })
     }
 
     /// None: it is allowed.
-    pub(in crate::client) fn refuse(&self, command: &Command, args: &Args<'_>, default_map: &[u8]) -> Option<Refusal> {
+    pub(in crate::client) fn refuse(
+        &self,
+        command: &Command,
+        args: &Args<'_>,
+        database: Database,
+        default_map: &[u8],
+    ) -> Option<Refusal> {
         if command.subcommands.is_empty() {
             if !self.commands[command.index()] {
                 return Some(Refusal::Command(command.name.to_owned()));
@@ -92,9 +105,14 @@ impl Permissions {
                 return Some(Refusal::Command(name));
             }
         }
-        let KeyAccess { reads, writes } = command.key_access(args);
+        if let Some(allowed) = &self.databases
+            && let Some(other) =
+                databases_of(command, args, database).into_iter().find(|used| !allowed.contains(&used.number()))
+        {
+            return Some(Refusal::Database(other.number().to_string()));
+        }
         // One pattern has to allow both, as in Redis.
-        let is_allowed = |key: &[u8]| {
+        let is_allowed = |key: &[u8], KeyAccess { reads, writes }| {
             let allows = |pattern: &&KeyPattern| (pattern.reads || !reads) && (pattern.writes || !writes);
             self.keys.iter().filter(allows).any(|pattern| glob::matches(pattern.pattern.as_bytes(), key))
         };
@@ -103,9 +121,9 @@ impl Permissions {
         if let Some(prefix) = command.prefix_in(args).filter(|prefix| !self.allows_prefix(prefix)) {
             return Some(Refusal::Key(prefix.to_vec()));
         }
-        command.keys_in(args).find_map(|key| {
+        command.key_accesses(args).find_map(|(key, access)| {
             let key = map.map_or_else(|| key.to_vec(), |map| [map, &b"/"[..], key].concat());
-            (!is_allowed(&key)).then_some(Refusal::Key(key))
+            (!is_allowed(&key, access)).then_some(Refusal::Key(key))
         })
     }
 
@@ -118,23 +136,44 @@ impl Permissions {
     }
 }
 
+/// The databases that a command reads, changes or selects. An invalid number counts as none: the command fails because of it.
+fn databases_of(command: &Command, args: &Args<'_>, selected: Database) -> Vec<Database> {
+    let and_selected = |other: Option<Database>| other.into_iter().chain([selected]).collect();
+    match command.name {
+        "select" => parse_database(args[1]).into_iter().collect(),
+        "move" => and_selected(parse_database(args[2]).ok()),
+        "copy" => and_selected(CopyOptions::parse(&args[3..], selected).ok().map(|options| options.database)),
+        "flushall" | "invalidate" | "invalidateprefix" | "invalidatetag" => Database::all().collect(),
+        // Named maps lie beside database 0.
+        _ if command.names_map() => vec![Database::default()],
+        _ if command.is_for_scripts() || command.is_watch() || command.is_fetch() => vec![selected],
+        _ => Vec::new(),
+    }
+}
+
 thread_local! {
     /// Those of the last script that asked.
     static LAST: RefCell<Option<(Vec<u8>, Permissions)>> = const { RefCell::new(None) };
 }
 
 /// Why a script whose user has these permissions may not give a command, if it may not.
-pub(in crate::client) fn authorize_script(permissions: &[u8], command: &Command, args: &Args<'_>) -> Option<Reply> {
+pub(in crate::client) fn authorize_script(
+    permissions: &[u8],
+    command: &Command,
+    args: &Args<'_>,
+    database: Database,
+) -> Option<Reply> {
     LAST.with_borrow_mut(|last| {
         if last.as_ref().is_none_or(|(text, _)| text != permissions) {
             let parsed = Permissions::parse("", &String::from_utf8_lossy(permissions));
             *last = parsed.ok().map(|parsed| (permissions.to_vec(), parsed));
         }
         match last {
-            Some((_, permissions)) => {
-                permissions.refuse(command, args, b"").map(|refusal| refusal.reply_to(command.name))
+            // The name of the default map isn't known here, so keys of named maps can't be checked.
+            Some((_, permissions)) if !command.names_map() => {
+                permissions.refuse(command, args, database, b"").map(|refusal| refusal.reply_to(command.name))
             }
-            None => Some(Refusal::Command(command.name.to_owned()).reply_to(command.name)),
+            _ => Some(Refusal::Command(command.name.to_owned()).reply_to(command.name)),
         }
     })
 }
@@ -164,7 +203,7 @@ mod tests {
         let args = inline::split(request.as_bytes()).unwrap();
         let args = borrow_args(&args);
         let command = command_table::lookup(&args).unwrap();
-        match Permissions::parse("app", rules).unwrap().refuse(command, &args, b"default-map") {
+        match Permissions::parse("app", rules).unwrap().refuse(command, &args, Database::default(), b"default-map") {
             None => String::new(),
             Some(Refusal::Command(name)) => name,
             Some(refusal) => format!("{refusal:?}"),
@@ -187,6 +226,31 @@ mod tests {
             ("~* +@all -get +get", "GET a", ""),
         ] {
             assert_eq!(refusal(rules, request), expected, "{rules}: {request}");
+        }
+    }
+
+    #[test]
+    fn every_database_of_a_request_must_be_allowed() {
+        for (databases, request, refused) in [
+            ("db=0", "GET a", None),
+            ("db=0", "FLUSHDB", None),
+            ("db=0", "SELECT 1", Some(1)),
+            ("db=0", "MOVE a 2", Some(2)),
+            ("db=0", "COPY a b DB 3", Some(3)),
+            ("db=0,1", "FLUSHALL", Some(2)),
+            ("db=0", "INVALIDATETAG t", Some(1)),
+            ("db=1", "GET a", Some(0)),
+            ("db=1", "DM.GET map a", Some(0)),
+            ("db=1", "SELECT 1", None),
+            ("resetdbs", "DBSIZE", Some(0)),
+            ("db=1 alldbs", "FLUSHALL", None),
+        ] {
+            let expected = refused.map(|number: u8| format!("{:?}", Refusal::Database(number.to_string())));
+            assert_eq!(
+                refusal(&format!("~* +@all {databases}"), request),
+                expected.unwrap_or_default(),
+                "{databases}: {request}"
+            );
         }
     }
 

@@ -108,10 +108,13 @@ fn dry_run(user: &User, request: &[Bytes], context: &CommandContext<'_>) -> Repl
     };
     let map = context.engine.settings().dmap_name.as_bytes();
     let permissions = user.permissions.as_ref().filter(|_| !command.is_for_login());
-    match permissions.and_then(|permissions| permissions.refuse(command, &args, map)) {
+    match permissions.and_then(|permissions| permissions.refuse(command, &args, context.database, map)) {
         None => Reply::OK,
         Some(Refusal::Key(key)) => {
             Reply::text(&format!("This user has no permissions to access the '{}' key", String::from_utf8_lossy(&key)))
+        }
+        Some(Refusal::Database(number)) => {
+            Reply::text(&format!("This user has no permissions to access database {number}"))
         }
         Some(_) => Reply::text(&format!("This user has no permissions to run the '{}' command", command.name)),
     }

@@ -1,6 +1,6 @@
 //! `CLIENT`: names and lists the connections of this node.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::atomic::Ordering};
 
 use bytes::Bytes;
 use mizuya_store::resp::{Reply, integer};
@@ -24,6 +24,10 @@ const HELP: &[&str] = &[
     "      Return clients of specified type.",
     "    * ID <id> [<id> ...]",
     "      Return clients with these ids.",
+    "NO-EVICT (ON|OFF)",
+    "    Close the current connection last when unread replies take too much memory.",
+    "NO-TOUCH (ON|OFF)",
+    "    Reads of the current connection don't protect keys from eviction, except for TOUCH.",
     "SETINFO (LIB-NAME|LIB-VER) <value>",
     "    Assign the name or version of the client library to the current connection.",
     "SETNAME <name>",
@@ -41,6 +45,18 @@ pub(super) fn answer(args: &[Bytes], context: &CommandContext<'_>) -> Reply {
         "id" => Reply::Integer(client.id as i64),
         "info" => Reply::Verbatim(client.line(context.engine.clock().now)),
         "list" => list(&args[2..], context).unwrap_or_else(|error| error),
+        flag @ ("no-evict" | "no-touch") => {
+            let is_on = args[2].eq_ignore_ascii_case(b"on");
+            if !is_on && !args[2].eq_ignore_ascii_case(b"off") {
+                return Reply::error("ERR syntax error");
+            }
+            if flag == "no-evict" {
+                client.no_evict.store(is_on, Ordering::Relaxed)
+            } else {
+                context.set_no_touch(is_on)
+            }
+            Reply::OK
+        }
         "setinfo" => set_info(args, context),
         "setname" => match label(&args[2], BAD_NAME) {
             Ok(name) => {

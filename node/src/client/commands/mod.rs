@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use mizuya_store::{
     commands::{Database, command_table::Command, parse_database, script},
-    resp::{Protocol, Reply},
+    resp::{Protocol, Reply, integer},
 };
 
 use super::{
@@ -53,6 +53,11 @@ impl CommandContext<'_> {
         self.client.resp3.store(protocol == Protocol::Resp3, Ordering::Relaxed);
     }
 
+    fn set_no_touch(&self, is_on: bool) {
+        self.client.no_touch.store(is_on, Ordering::Relaxed);
+        self.engine.node().set_no_touch(self.client.id, is_on);
+    }
+
     fn select(&mut self, database: Database) {
         self.database = database;
         self.client.database.store(database.number(), Ordering::Relaxed);
@@ -82,13 +87,16 @@ pub(super) fn answer(command: &Command, args: &[Bytes], context: &mut CommandCon
         "reset" => {
             context.set_protocol(Protocol::Resp2);
             context.select(Database::default());
+            context.set_no_touch(false);
+            context.client.no_evict.store(false, Ordering::Relaxed);
             *context.login = Login::new(context.access);
             context.client.labels.lock().name.clear();
             context.show_user();
             Reply::Simple("RESET")
         }
         "select" => select(args, context),
-        "time" => script::time(context.engine.clock()),
+        "time" => script::time(context.engine.node().executor().time_in_micros(context.engine.clock())),
+        "wait" => wait(args, context.engine),
         name => Reply::error(format!("ERR '{name}' is not supported by this server")),
     }
 }
@@ -99,6 +107,24 @@ fn ping(args: &[Bytes]) -> Reply {
         [_] => Reply::Simple("PONG"),
         [_, message] => Reply::Bulk(message.clone()),
         _ => Reply::error("ERR wrong number of arguments for 'ping' command"),
+    }
+}
+
+/// WAIT replicas timeout
+///
+/// A write is acknowledged only when its replicas have it (rule W2, acknowledged writes), and the session has waited for the connection's
+/// earlier writes. So this returns at once, with the number of in-sync replicas that every partition has.
+fn wait(args: &[Bytes], engine: &Engine) -> Reply {
+    match (integer::parse(&args[1]), integer::parse(&args[2])) {
+        (None, _) => Reply::error("ERR value is not an integer or out of range"),
+        (_, None) => Reply::error("ERR timeout is not an integer or out of range"),
+        (_, Some(..0)) => Reply::error("ERR timeout is negative"),
+        _ => {
+            let routing = engine.node().routing();
+            let partitions = routing.topology.iter().flat_map(|topology| &topology.partitions);
+            let replicas = partitions.map(|assignment| assignment.in_sync().count().saturating_sub(1));
+            Reply::Integer(replicas.min().unwrap_or(0) as i64)
+        }
     }
 }
 

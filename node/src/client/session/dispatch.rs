@@ -1,7 +1,9 @@
-//! Executes a command where it belongs: on the connection, on one partition, on several at once, or on one after the other.
+//! Executes a command where it belongs: on the connection, on one partition, on several at once, or as a task.
+
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use mizuya_cluster::{ListPart, RoutedCommand};
+use mizuya_cluster::{ListPart, RoutedCommand, multi::Task};
 use mizuya_store::{
     commands::{self, Access, Args, MAX_KEYS_AT_ONCE, ReplyMerge, Route, command_table::Command, copy_args, partition},
     partition::Partition,
@@ -21,7 +23,6 @@ use crate::{
         commands::{self as connection_commands, CommandContext},
         long_reply::PartReply,
         reply_queue::{Parts, SLOW_COMMAND_WEIGHT},
-        walk::Walk,
     },
     engine::Batch,
 };
@@ -30,10 +31,11 @@ impl Session {
     /// Executes any command whose arguments fit it.
     pub(super) fn execute(&mut self, batch: &mut Batch, command: &'static Command, args: &Args<'_>) -> Outcome {
         if is_long_list(command, args.len()) {
-            return Outcome::MustWait;
+            self.start(batch, Task::long_list(self.task_context().0, args));
+            return Outcome::Accepted;
         }
-        if command.is_watch() {
-            return self.watch(batch, args);
+        if command.is_watch() && self.refuses_watch(args) {
+            return Outcome::Accepted;
         }
         if command.is_mget() && self.read_all(batch, args, ListPart::Whole) {
             return Outcome::Accepted;
@@ -41,37 +43,31 @@ impl Session {
         match commands::route(command, args, self.port.engine.partitions()) {
             Err(error) => self.answer(error),
             Ok(Route::Connection) if is_control(command) => self.control_transaction(batch, command, args),
-            Ok(Route::Connection) if command.name == "script" => return self.control_scripts(batch, args),
-            Ok(Route::Connection) => {
+            Ok(Route::Connection) if command.name == "wait" && !self.replies.awaited().is_empty() => {
+                return Outcome::MustWait;
+            }
+            Ok(Route::Connection) if command.name != "script" => {
                 let reply = self.execute_on_connection(command, &copy_args(args));
                 self.answer(reply);
             }
-            Ok(Route::Partition(partition)) => {
+            Ok(Route::Partition(partition)) if !command.is_watch() => {
                 return self.execute_on_partition(batch, KeyCommand { command, partition, hint: None }, args);
             }
-            Ok(Route::Split(parts, merge)) if args.len() > MAX_KEYS_AT_ONCE && !command.is_mget() => {
-                self.begin_steps(batch, command, &parts, merge);
-            }
-            Ok(Route::Split(parts, merge)) => {
+            Ok(Route::Split(parts, merge))
+                if command.is_mget() || args.len() <= MAX_KEYS_AT_ONCE && !command.is_watch() =>
+            {
                 let (partitions, requests): (Vec<_>, Vec<_>) = parts.into_iter().unzip();
                 return self.execute_in_parts(batch, command, &partitions, merge, |part| &requests[part]);
             }
-            // `FLUSHDB` has to look at each entry where a partition has several databases.
-            Ok(Route::AllPartitions(merge)) if command.access == Access::Write => {
-                let parts: Vec<_> =
-                    (0..self.port.engine.partitions()).map(|number| (Partition(number), args.to_vec())).collect();
-                self.begin_steps(batch, command, &parts, merge);
-            }
-            Ok(Route::AllPartitions(merge)) => {
+            // Not `FLUSHDB`, which has to look at each entry where a partition has several databases.
+            Ok(Route::AllPartitions(merge)) if command.access == Access::Read => {
                 let all: Vec<_> = (0..self.port.engine.partitions()).map(Partition).collect();
                 return self.execute_in_parts(batch, command, &all, merge, |_| args);
             }
-            Ok(Route::Scan(mut scan)) => {
-                scan.set_form(self.port.engine.node().cursor_form());
-                return self.begin_walk(batch, Walk::Scan(scan));
+            Ok(route) => {
+                let (context, caller) = self.task_context();
+                self.start(batch, Task::command(context, caller, command, args, route));
             }
-            Ok(Route::CrossSlot(_)) => return self.begin_walk(batch, Walk::CrossSlot(command, copy_args(args))),
-            Ok(Route::Script) => return self.execute_script(batch, command, args),
         }
         Outcome::Accepted
     }
@@ -105,7 +101,7 @@ impl Session {
 
     /// Writes the values of an `MGET` directly from the store to the output. False: nothing was done.
     pub(super) fn read_all<'a>(&mut self, batch: &mut Batch, args: &Args<'a>, part: ListPart) -> bool {
-        if !self.replies.is_empty() || !self.database.is_default() {
+        if !self.replies.is_empty() || !self.database.is_default() || self.client.no_touch.load(Ordering::Relaxed) {
             return false;
         }
         let partition = |key: &&'a [u8]| Some((partition(key, self.port.engine.partitions()).ok()?, *key));

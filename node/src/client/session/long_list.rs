@@ -3,8 +3,8 @@
 use mizuya_cluster::ListPart;
 use mizuya_store::{
     commands::{
-        self, Args, MAX_KEYS_AT_ONCE, ReplyMerge, Route, borrow_args, command_table::Command, partition,
-        transaction::CommandQueue,
+        self, Args, MAX_KEYS_AT_ONCE, ReplyMerge, Route,
+        command_table::{self, Command},
     },
     resp::ReplyWriter,
 };
@@ -12,70 +12,36 @@ use mizuya_store::{
 use super::{End, Outcome, Session};
 use crate::engine::Batch;
 
+const MGET: usize = command_table::position("mget");
+
 /// A longer `MGET` continues when the client has read the first values. Those may be in memory twice.
 pub(super) fn is_long_list(command: &Command, args: usize) -> bool {
     args > MAX_KEYS_AT_ONCE + 1 && command.is_mget()
 }
 
-/// The keys that are not read yet. They are packed, because a slow client keeps them here: as separate arguments, short keys would
-/// take several times the memory that they are charged with.
-pub(super) struct LongList {
-    /// One `MGET` for each step.
-    pub(super) steps: CommandQueue,
-    keys: usize,
-    /// The client has the beginning of the reply.
-    pub(super) has_begun: bool,
-}
-
-impl LongList {
-    /// None: this is another command, or a short `MGET`.
-    pub(super) fn of(command: &Command, args: &Args<'_>) -> Option<Self> {
-        let (name, keys) = args.split_first().filter(|_| is_long_list(command, args.len()))?;
-        let mut steps = CommandQueue::default();
-        for keys in keys.chunks(MAX_KEYS_AT_ONCE) {
-            steps.push(&[&[*name], keys].concat());
-        }
-        Some(Self { steps, keys: keys.len(), has_begun: false })
-    }
-}
-
 impl Session {
-    /// Reads the next keys of a long `MGET`, as far as the client has read the values before.
-    pub(super) fn read_list(&mut self, batch: &mut Batch, list: &mut LongList) -> Outcome {
-        while !list.steps.is_empty() {
-            if self.end != End::Open {
-                // The user is gone.
-                self.end = if list.has_begun { End::Broken } else { self.end };
+    /// Reads the next keys of a long `MGET`, once the values before them are written. With `length`, these are its first keys.
+    pub(super) fn read_items(&mut self, batch: &mut Batch, args: &Args<'_>, length: Option<usize>) -> Outcome {
+        let command = &command_table::all()[MGET];
+        if !self.replies.is_empty() {
+            return Outcome::MustWait;
+        }
+        if let Some(length) = length {
+            // Permissions may have changed while it waited.
+            if !self.login.may_do_everything() && self.refuses(batch, command, args) {
+                self.abandon_top_task();
                 return Outcome::Accepted;
             }
-            if !self.replies.is_empty() {
-                return Outcome::MustWait;
-            }
-            if !self.accepts_commands() {
-                self.backlog.waits_for_reader = true;
-                return Outcome::MustWait;
-            }
-            if !list.has_begun {
-                let partitions = self.port.engine.partitions();
-                let mut keys = list.steps.iter().flat_map(|(_, args)| args.into_iter().skip(1));
-                if let Some(error) = keys.find_map(|key| partition(key, partitions).err()) {
-                    self.answer(error);
-                    return Outcome::Accepted;
-                }
-                ReplyWriter { sink: &mut self.output, protocol: self.protocol }.array(list.keys);
-            }
-            list.has_begun = true;
-            let Some((command, args)) = list.steps.pop() else { break };
-            let args = borrow_args(&args);
-            if !self.read_all(batch, &args, ListPart::Items) {
-                self.read_next_items(batch, command, &args);
-            }
+            ReplyWriter { sink: &mut self.output, protocol: self.protocol }.array(length);
+        }
+        if !self.read_all(batch, args, ListPart::Items) {
+            self.send_for_items(batch, command, args);
         }
         Outcome::Accepted
     }
 
     /// Sends for the values of these keys, which continue the list that is at the end of the output.
-    fn read_next_items(&mut self, batch: &mut Batch, command: &'static Command, args: &Args<'_>) {
+    fn send_for_items(&mut self, batch: &mut Batch, command: &'static Command, args: &Args<'_>) {
         let (partitions, requests, positions) = match commands::route(command, args, self.port.engine.partitions()) {
             Ok(Route::Split(parts, ReplyMerge::InOrder(positions))) => {
                 let (partitions, requests) = parts.into_iter().unzip();

@@ -4,6 +4,7 @@
 //! share the bytes. Deadlines travel as time left, because members' clocks differ (rule W9, time left).
 
 mod records;
+mod requests;
 mod topology;
 
 use std::sync::Arc;
@@ -77,7 +78,7 @@ pub fn to_wire(message: Message, now: Millis) -> wire::Message {
         Message::Chunk(chunk) => Kind::Chunk(records::chunk_out(chunk, now)),
         Message::Digests(digests) => Kind::Digests(records::digests_out(digests)),
         Message::Confirm(confirm) => Kind::Confirm(records::confirm_out(&confirm)),
-        Message::Forward(forward) => Kind::Forward(records::forward_out(forward)),
+        Message::Forward(forward) => Kind::Forward(requests::forward_out(forward)),
         Message::Forwarded { id, outcome } => Kind::Forwarded(records::forwarded_out(id, outcome)),
         Message::Fetch { id, bytes } => Kind::Fetch(wire::Fetch { id, bytes }),
         Message::MirrorsEnd { partition, key } => {
@@ -132,7 +133,7 @@ pub fn from_wire(message: wire::Message, now: Millis) -> Result<Option<Message>,
         Kind::Chunk(chunk) => Message::Chunk(records::chunk_in(chunk, now)?),
         Kind::Digests(digests) => Message::Digests(records::digests_in(digests)?),
         Kind::Confirm(confirm) => Message::Confirm(records::confirm_in(confirm)?),
-        Kind::Forward(forward) => Message::Forward(records::forward_in(forward)?),
+        Kind::Forward(forward) => Message::Forward(requests::forward_in(forward)?),
         Kind::Forwarded(forwarded) => match records::forwarded_in(forwarded) {
             Some((id, outcome)) => Message::Forwarded { id, outcome },
             None => return Ok(None),
@@ -250,8 +251,6 @@ fn totals_out(totals: Totals) -> wire::Totals {
         moved_bytes: totals.moved_bytes,
         rejected_callers: totals.rejected_callers,
         compared_values: totals.compared_values,
-        collections: totals.collections,
-        expiring_hashes: totals.expiring_hashes,
         differing_values: totals.differing_values,
         stored: totals.stored,
     }
@@ -275,8 +274,6 @@ fn totals_in(totals: wire::Totals) -> Totals {
         moved_bytes: totals.moved_bytes,
         rejected_callers: totals.rejected_callers,
         compared_values: totals.compared_values,
-        collections: totals.collections,
-        expiring_hashes: totals.expiring_hashes,
         differing_values: totals.differing_values,
         stored: totals.stored,
     }

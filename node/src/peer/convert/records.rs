@@ -1,13 +1,15 @@
-//! Changes of partitions, and forwarded commands.
+//! Changes of partitions, and the outcomes of forwarded requests.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use mizuya_cluster::message::{Append, Chunk, Confirm, Digests, Forward, Forwarded};
+use mizuya_cluster::message::{Append, Chunk, Confirm, Digests, Forwarded};
 use mizuya_store::{
     clock::Millis,
-    commands::Database,
-    entries::{Cause, CollectionEdit, Op, Piece, RangeDigest, Record, Tags, collection::Kind as CollectionKind},
+    commands::MAX_VALUE_BYTES,
+    entries::{
+        Cause, CollectionEdit, Op, Piece, RangeDigest, Record, StringPatch, Tags, collection::Kind as CollectionKind,
+    },
     version::PartitionEpoch,
 };
 use mizuya_wire::peer as wire;
@@ -18,17 +20,27 @@ fn op_out(op: Op, now: Millis) -> wire::Op {
     use wire::op::Kind;
     let kind = match op {
         Op::Put { map, key, value, expires, tags } => {
-            let left_ms = expires.map(|deadline| deadline.since(now));
-            let ended_ms = expires.map_or(0, |deadline| now.since(deadline));
+            let (left_ms, ended_ms) = deadline_out(expires, now);
             let tags = Bytes::copy_from_slice(tags.as_bytes());
             Kind::Put(wire::Put { map, key, value, left_ms, ended_ms, tags })
         }
         Op::Edit { map, key, edit, expires } => {
             let CollectionEdit { kind, base, elements } = edit.with_times_left(now);
-            let left_ms = expires.map(|deadline| deadline.since(now));
-            let ended_ms = expires.map_or(0, |deadline| now.since(deadline));
+            let (left_ms, ended_ms) = deadline_out(expires, now);
             let base = base.map(version_out);
             Kind::Edit(wire::Edit { map, key, kind: kind as u32, base, elements, left_ms, ended_ms })
+        }
+        Op::Patch { map, key, patch: StringPatch { base, offset, bytes }, expires } => {
+            let (left_ms, ended_ms) = deadline_out(expires, now);
+            Kind::Patch(wire::Patch {
+                map,
+                key,
+                base: Some(version_out(base)),
+                offset: offset as u32,
+                bytes,
+                left_ms,
+                ended_ms,
+            })
         }
         Op::Remove { map, key, cause } => {
             let cause = match cause {
@@ -56,6 +68,13 @@ fn op_in(op: wire::Op, now: Millis) -> Result<Op, Malformed> {
             let edit = CollectionEdit { kind, base: base.map(version_in), elements }.with_deadlines(now);
             Op::Edit { map, key, edit, expires: deadline_in(left_ms, ended_ms, now) }
         }
+        Kind::Patch(wire::Patch { map, key, base, offset, bytes, left_ms, ended_ms }) => {
+            if offset as usize > MAX_VALUE_BYTES {
+                return Err(Malformed::Range("offset", offset.into()));
+            }
+            let patch = StringPatch { base: version_in(need(base, "base")?), offset: offset as usize, bytes };
+            Op::Patch { map, key, patch, expires: deadline_in(left_ms, ended_ms, now) }
+        }
         Kind::Remove(wire::Remove { map, key, cause }) => {
             // The cause is only for statistics, so one from a newer version may count as a deletion.
             let cause = match wire::Cause::try_from(cause) {
@@ -67,6 +86,11 @@ fn op_in(op: wire::Op, now: Millis) -> Result<Op, Malformed> {
         }
         Kind::Clear(wire::Clear { map }) => Op::Clear { map },
     })
+}
+
+/// Milliseconds until a deadline, and since it.
+fn deadline_out(expires: Option<Millis>, now: Millis) -> (Option<u64>, u64) {
+    (expires.map(|deadline| deadline.since(now)), expires.map_or(0, |deadline| now.since(deadline)))
 }
 
 fn deadline_in(left_ms: Option<u64>, ended_ms: u64, now: Millis) -> Option<Millis> {
@@ -190,41 +214,6 @@ pub(super) fn confirm_in(confirm: wire::Confirm) -> Result<Confirm, Malformed> {
         urgent: confirm.urgent,
         has_entries: confirm.has_entries,
         differs: confirm.differs,
-    })
-}
-
-pub(super) fn forward_out(forward: Forward) -> wire::Forward {
-    wire::Forward {
-        id: forward.id,
-        epoch: forward.epoch,
-        hops: u32::from(forward.hops),
-        partition: u32::from(forward.partition.0),
-        database: forward.database.number().into(),
-        args: forward.args,
-        mirrors: forward.mirrors,
-        room: forward.room,
-        request: forward.request,
-    }
-}
-
-pub(super) fn forward_in(forward: wire::Forward) -> Result<Forward, Malformed> {
-    if forward.args.is_empty() {
-        return Err(Malformed::Missing("args"));
-    }
-    Ok(Forward {
-        id: forward.id,
-        epoch: forward.epoch,
-        hops: u8::try_from(forward.hops).map_err(|_| Malformed::Range("hops", u64::from(forward.hops)))?,
-        partition: partition_in(forward.partition)?,
-        database: u8::try_from(forward.database)
-            .ok()
-            .and_then(Database::of_member)
-            .ok_or(Malformed::Range("database", forward.database.into()))?,
-        args: forward.args,
-        mirrors: forward.mirrors,
-        room: forward.room,
-        // Earlier versions don't name it.
-        request: if forward.request == 0 { forward.id } else { forward.request },
     })
 }
 

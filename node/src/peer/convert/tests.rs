@@ -10,7 +10,12 @@ use mizuya_cluster::{
     },
 };
 use mizuya_store::{
-    commands::Database,
+    commands::{
+        Access, Database,
+        request::{
+            AtLimit, AttemptId, Call, CallAction, KeySet, LockMode, Request, Script, Step, Transaction, WatchedKey,
+        },
+    },
     entries::{Cause, Op, Piece, RangeDigest, Record, Tags},
 };
 use mizuya_wire::quorum::MemberQuorum;
@@ -35,6 +40,35 @@ fn epoch() -> impl Strategy<Value = Epoch> {
 
 fn version() -> impl Strategy<Value = Version> {
     any::<(u64, u64)>().prop_map(|(epoch, sequence)| Version { epoch: PartitionEpoch(epoch), sequence })
+}
+
+fn request() -> impl Strategy<Value = Request> {
+    (vec(bytes(), 1..4), bytes(), option::of(bytes()), any::<bool>(), 0..9_u8).prop_map(
+        |(args, key, permissions, flag, kind)| {
+            let database = Database::new(kind).unwrap();
+            let access = if flag { Access::Read } else { Access::Write };
+            let script =
+                Script { source: key.clone(), keys: vec![key.clone()], args: args.clone(), access, permissions };
+            let transaction = Transaction {
+                watched: vec![WatchedKey { database, key: key.clone(), version: args[0].clone() }],
+                steps: vec![Step::Command(database, args.clone()), Step::Script(database, script.clone())],
+                at_limit: if flag { AtLimit::Stop } else { AtLimit::Undo },
+            };
+            let keys = [(key, LockMode::Shared), (args[0].clone(), LockMode::Exclusive)].into();
+            let call = |action| Request::Call(Box::new(Call { attempt: AttemptId(u64::MAX), action }));
+            match kind {
+                0 => Request::Command(args),
+                1 => Request::Script(Box::new(script)),
+                2 => Request::Transaction(Box::new(transaction)),
+                3 => call(CallAction::Begin(transaction)),
+                4 => call(CallAction::Run(transaction)),
+                5 => call(CallAction::Lock(KeySet { keys, is_everything: false })),
+                6 => call(CallAction::Commit),
+                7 => call(CallAction::Release),
+                _ => Request::KillScripts,
+            }
+        },
+    )
 }
 
 fn partition() -> impl Strategy<Value = Partition> {
@@ -264,10 +298,22 @@ fn data() -> impl Strategy<Value = Message> {
                 urgent,
             })
         }),
-        (any::<(u64, u64, u8, bool, u32)>(), partition(), vec(bytes(), 1..4)).prop_map(|(numbers, partition, args)| {
+        (any::<(u64, u64, u8, bool, u32)>(), partition(), request()).prop_map(|(numbers, partition, body)| {
             let (id, epoch, hops, mirrors, room) = numbers;
             let database = Database::of_member((id % 16) as u8).unwrap_or_default();
-            Message::Forward(Forward { id, epoch, hops, partition, database, args, mirrors, room, request: id | 1 })
+            Message::Forward(Forward {
+                id,
+                epoch,
+                hops,
+                partition,
+                database,
+                body,
+                mirrors,
+                room,
+                request: id | 1,
+                connection: !id,
+                no_touch: !mirrors,
+            })
         }),
         any::<(u64, u64)>().prop_map(|(id, bytes)| Message::Fetch { id, bytes }),
         (any::<u64>(), outcome).prop_map(|(id, outcome)| Message::Forwarded { id, outcome }),
@@ -388,7 +434,9 @@ fn values_are_shared_not_copied() {
         epoch: 1,
         hops: 0,
         partition: Partition(0),
-        args: vec![value],
+        body: Request::Command(vec![value]),
+        connection: 1,
+        no_touch: false,
         mirrors: false,
         room: 0,
         request: 1,

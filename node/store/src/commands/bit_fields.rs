@@ -160,7 +160,11 @@ fn run(call: &mut CommandCall<'_, '_>, access: Access) -> CommandResult {
         replies.push(reply(if let Operation::Set(..) = operation { after.and(Some(before)) } else { after }));
     }
     if value != old {
-        call.update(key, value.freeze(), found.as_ref());
+        // Only what differs goes to the replicas.
+        let first = value.iter().zip(old).position(|(new, old)| new != old).unwrap_or(old.len());
+        let same_at_end = || value.iter().rev().zip(old.iter().rev()).take_while(|(new, old)| new == old).count();
+        let end = value.len() - if value.len() == old.len() { same_at_end() } else { 0 };
+        call.overwrite(key, found.as_ref(), first, &value[first..end]);
     }
     Ok(Reply::Array(replies))
 }

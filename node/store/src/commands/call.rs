@@ -16,8 +16,10 @@ use super::{Args, Context, Lookup, Outcome, errors, write_value};
 use crate::{
     clock::Millis,
     entries::{
-        Cause, Change, CollectionEdit, DELETED, Database, Entry, Key, LookupHint, NewValue, Store, Tags, Value,
+        Cause, Change, CollectionEdit, DELETED, Database, Entry, Key, LookupHint, MIN_SHARED_VALUE, NewValue, Store,
+        StringPatch, Tags, Value,
         collection::{CollectionView, Elements, Excerpt, Kind},
+        overwritten,
     },
     resp::{Listing, Reply, ReplyWriter, Shape, integer},
     rules::Visibility,
@@ -52,6 +54,7 @@ pub(super) struct StoredValue {
     pub(super) data: StoredData,
     pub(super) expires: Option<Millis>,
     pub(super) tags: Tags,
+    version: Version,
 }
 
 #[derive(Clone, Debug)]
@@ -60,7 +63,6 @@ pub(super) enum StoredData {
     /// Its elements aren't copied: see [`CommandCall::read_collection`].
     Collection {
         kind: Kind,
-        version: Version,
     },
 }
 
@@ -70,11 +72,9 @@ impl StoredValue {
         let data = match entry.value() {
             Value::Embedded(value) => StoredData::String(Bytes::copy_from_slice(value)),
             Value::Shared(value) => StoredData::String(value.clone()),
-            Value::Collection(collection) => {
-                StoredData::Collection { kind: collection.kind(), version: entry.version() }
-            }
+            Value::Collection(collection) => StoredData::Collection { kind: collection.kind() },
         };
-        Self { data, expires: entry.expires(), tags }
+        Self { data, expires: entry.expires(), tags, version: entry.version() }
     }
 
     /// The value, or the error for a command that needs a string.
@@ -386,9 +386,10 @@ impl<'a> CommandCall<'a, '_> {
     /// Gives a key that exists another deadline.
     pub(super) fn set_deadline(&mut self, key: &'a [u8], found: StoredValue, expires: Option<Millis>) {
         match found.data {
-            StoredData::String(value) => self.put(key, found.tags, value, expires),
-            StoredData::Collection { kind, version } => {
-                let edit = CollectionEdit { kind, base: Some(version), elements: Bytes::new() };
+            StoredData::String(value) if value.len() < MIN_SHARED_VALUE => self.put(key, found.tags, value, expires),
+            StoredData::String(_) => self.patch(key, &found, 0, &[], expires),
+            StoredData::Collection { kind } => {
+                let edit = CollectionEdit { kind, base: Some(found.version), elements: Bytes::new() };
                 self.edit_until(key, edit, expires);
             }
         }
@@ -423,6 +424,23 @@ impl<'a> CommandCall<'a, '_> {
         match old {
             Some(old) => self.put(key, old.tags.clone(), value, old.expires),
             None => self.set(key, value, None),
+        }
+    }
+
+    /// Writes `bytes` at `offset` of a string, which is padded with zeros as needed. The cost doesn't depend on the length of a long one.
+    pub(super) fn overwrite(&mut self, key: &'a [u8], old: Option<&StoredValue>, offset: usize, bytes: &[u8]) {
+        let value = old.and_then(|old| old.string().ok()).map_or(&[][..], |value| value);
+        // Much padding is stored whole, so that limits on growth count it.
+        if let Some(old) = old.filter(|_| value.len() >= MIN_SHARED_VALUE && offset <= value.len() + MIN_SHARED_VALUE) {
+            return self.patch(key, old, offset, bytes, old.expires);
+        }
+        self.update(key, overwritten(value.to_vec(), offset, bytes), old);
+    }
+
+    fn patch(&mut self, key: &'a [u8], old: &StoredValue, offset: usize, bytes: &[u8], expires: Option<Millis>) {
+        if let Some(Admitted { expires }) = self.admit(key, &old.tags, expires) {
+            let patch = StringPatch { base: old.version, offset, bytes: Bytes::copy_from_slice(bytes) };
+            self.outcome.changes.push(Change::Patch { map: self.map, key: self.key(key), patch, expires });
         }
     }
 

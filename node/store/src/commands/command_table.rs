@@ -7,8 +7,9 @@
 use std::ptr;
 
 use super::{
-    Access, Args, bit_fields, bits, call::Handler, combined_scores, dump, errors, expiry, field_expiry, hashes, keys,
-    lists, merge::ResponsePolicy, name_index::NameIndex, named_maps, numbers, refill, scan, sets, sorted_sets, strings,
+    Access, Args, bit_fields, bits, call::Handler, combined_scores, dump, errors, expiry, field_expiry, hashes,
+    hyperloglog, keys, lists, merge::ResponsePolicy, name_index::NameIndex, named_maps, numbers, refill, scan, sets,
+    sorted_sets, strings,
 };
 use crate::resp::{Reply, integer};
 
@@ -31,6 +32,7 @@ pub struct Command {
     pub subcommands: &'static [Subcommand],
     pub(super) request_policy: RequestPolicy,
     pub cost: Cost,
+    key_use: KeyUse,
 }
 
 /// How the time and memory of a command relate to the sizes of its request and reply.
@@ -76,7 +78,23 @@ impl Keys {
     }
 }
 
-/// What a request does with the data of its keys.
+/// What a command does to each of its keys, for locks and for the permissions `%R~` and `%W~`. Unless its row says otherwise, a write
+/// also counts as a read: so a new command that returns data can't leak it.
+#[derive(Clone, Copy, Debug)]
+struct KeyUse {
+    first: KeyAccess,
+    others: KeyAccess,
+    /// For a write that returns data with some options.
+    also_reads_if: Option<fn(&Args<'_>) -> bool>,
+}
+
+/// As in Redis, neither a value's type nor its length is data.
+const METADATA: KeyAccess = KeyAccess { reads: false, writes: false };
+const READS: KeyAccess = KeyAccess { reads: true, writes: false };
+const WRITES: KeyAccess = KeyAccess { reads: false, writes: true };
+const READS_AND_WRITES: KeyAccess = KeyAccess { reads: true, writes: true };
+
+/// What a request does with the data of a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyAccess {
     pub reads: bool,
@@ -114,8 +132,8 @@ pub(super) enum RequestPolicy {
 /// What a command that can't be split by key does if its keys are in several partitions (rule C3, several keys).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CrossSlot {
-    /// It gets the error `CROSSSLOT`, because it is of no use unless it is atomic.
-    Refuse,
+    /// `MSETNX` and `MSETEX`, which are of no use unless they are atomic.
+    SetAll,
     /// `SUNION`, `ZINTERSTORE` and the like run on copies of their sources.
     Combine,
     /// `RENAME` and `RENAMENX`.
@@ -154,15 +172,10 @@ impl Command {
         ptr::eq(self, &raw const ALL[FETCH])
     }
 
-    /// Whether this is `EXEC`, which nodes send each other with the commands of a transaction.
-    pub fn is_exec(&self) -> bool {
-        ptr::eq(self, &raw const ALL[EXEC])
-    }
-
     /// Whether the node of the client passes a partition's reply on without looking into it, so that a long one can go in pieces.
     pub fn has_plain_reply(&self) -> bool {
         match self.request_policy {
-            RequestPolicy::SingleKey(_) | RequestPolicy::OnePartition(..) => self.name != "restore",
+            RequestPolicy::SingleKey(_) | RequestPolicy::OnePartition(..) => true,
             _ => self.category == "string",
         }
     }
@@ -180,7 +193,7 @@ impl Command {
 
     /// Whether it becomes several commands if its keys are in several partitions: see [`CrossSlot`].
     pub fn spans_slots_in_steps(&self) -> bool {
-        matches!(self.request_policy, RequestPolicy::OnePartition(_, cross_slot) if cross_slot != CrossSlot::Refuse)
+        matches!(self.request_policy, RequestPolicy::OnePartition(..)) && self.keys != SECOND_IS_KEY
     }
 
     /// Whether this is `EVAL` or a relative.
@@ -212,8 +225,6 @@ impl Command {
             RequestPolicy::Connection => "none",
             RequestPolicy::SingleKey(_) => "one",
             RequestPolicy::OnePartition(..) if self.keys == SECOND_IS_KEY => "one",
-            RequestPolicy::OnePartition(_, CrossSlot::Refuse) => "of one slot",
-            RequestPolicy::EachKey(..) if self.is_watch() => "of one slot",
             RequestPolicy::OnePartition(..) | RequestPolicy::EachKey(..) | RequestPolicy::Script => "any",
             RequestPolicy::AllPartitions(..) | RequestPolicy::Scan(_) => "all",
         }
@@ -240,7 +251,7 @@ impl Command {
     pub fn categories(&self, subcommand: &str) -> impl Iterator<Item = &'static str> {
         let has = |flag| self.flags.contains(&flag);
         let is_admin = self.category == "admin" && !matches!(subcommand, "cat" | "help" | "whoami")
-            || (self.name, subcommand) == ("client", "list");
+            || matches!((self.name, subcommand), ("client", "list" | "no-evict"));
         let is_dangerous = is_admin
             || self.category == "dangerous"
             || matches!(self.name, "flushall" | "flushdb" | "keys" | "restore");
@@ -255,10 +266,12 @@ impl Command {
             (own("hash"), "hash"),
             (own("string"), "string"),
             (own("bitmap"), "bitmap"),
+            (own("hyperloglog"), "hyperloglog"),
             (own("pubsub"), "pubsub"),
             (is_admin, "admin"),
             (has("fast"), "fast"),
             (!has("fast"), "slow"),
+            (has("blocking"), "blocking"),
             (is_dangerous, "dangerous"),
             (own("connection"), "connection"),
             (own("transaction"), "transaction"),
@@ -273,26 +286,13 @@ impl Command {
         self.flags.contains(&"no_auth")
     }
 
-    /// What a request does with the data of its keys, for the permissions `%R~` and `%W~`. As in Redis, neither a value's type nor its
-    /// length is data.
-    pub fn key_access(&self, args: &Args<'_>) -> KeyAccess {
-        let reads = match self.name {
-            "exists" | "hexists" | "hlen" | "hstrlen" | "llen" | "memory" | "scard" | "sismember" | "strlen"
-            | "touch" | "type" | "zcard" => false,
-            "bitfield" | "bitop" | "copy" | "decr" | "decrby" | "getdel" | "getex" | "getset" | "hgetdel"
-            | "hgetex" | "hincrby" | "hincrbyfloat" | "incr" | "incrby" | "incrbyfloat" | "lmove" | "lmpop"
-            | "lpop" | "move" | "rename" | "renamenx" | "rpop" | "rpoplpush" | "sdiffstore" | "setbit"
-            | "sinterstore" | "smove" | "spop" | "sunionstore" | "zdiffstore" | "zincrby" | "zinterstore" | "zmpop"
-            | "zpopmax" | "zpopmin" | "zrangestore" | "zunionstore" => true,
-            // What it does is checked when it does it.
-            "eval" | "evalsha" | "eval_ro" | "evalsha_ro" => return KeyAccess { reads: false, writes: false },
-            "set" => {
-                let mut options = args.iter().skip(3).take_while(|option| !option.eq_ignore_ascii_case(b"tags"));
-                options.any(|option| option.eq_ignore_ascii_case(b"get"))
-            }
-            _ => self.access == Access::Read,
-        };
-        KeyAccess { reads, writes: self.access == Access::Write }
+    /// Each key of a request, with what the request does to its data.
+    pub fn key_accesses<'a>(&self, args: &'a Args<'a>) -> impl Iterator<Item = (&'a [u8], KeyAccess)> + use<'a> {
+        let KeyUse { first, others, also_reads_if } = self.key_use;
+        let also_reads = also_reads_if.is_some_and(|reads| reads(args));
+        let accesses = std::iter::once(first).chain(std::iter::repeat(others));
+        let accesses = accesses.map(move |access| KeyAccess { reads: access.reads || also_reads, ..access });
+        self.keys_in(args).copied().zip(accesses)
     }
 
     /// The keys among a request's arguments.
@@ -304,7 +304,7 @@ impl Command {
                 // The command refuses a wrong number. Until then any argument could be a key.
                 let count = args.get(first - 1).and_then(|count| integer::parse(count.as_ref()));
                 let count = count.and_then(|count| usize::try_from(count).ok()).unwrap_or(args.len());
-                first.saturating_add(count).min(args.len())
+                first.saturating_add(count.saturating_mul(step)).min(args.len())
             }
             last if last < 0 => args.len(),
             last => last as usize + 1,
@@ -385,14 +385,6 @@ pub const fn position(name: &str) -> usize {
     }
 }
 
-pub fn exec() -> &'static Command {
-    &ALL[EXEC]
-}
-
-pub fn watch() -> &'static Command {
-    &ALL[WATCH]
-}
-
 pub fn scan() -> &'static Command {
     &ALL[SCAN]
 }
@@ -417,6 +409,7 @@ type Flags = &'static [&'static str];
 
 const COUNTED_KEYS: Keys = Keys { first: 2, last: BY_COUNT, step: 1 };
 const ONE_AND_COUNTED_KEYS: Keys = Keys { first: 1, last: ONE_AND_BY_COUNT, step: 1 };
+const COUNTED_PAIRS: Keys = Keys { first: 2, last: BY_COUNT, step: 2 };
 const TWO_KEYS: Keys = Keys { first: 1, last: 2, step: 1 };
 const READ: Flags = &["readonly"];
 const READ_FAST: Flags = &["readonly", "fast"];
@@ -438,6 +431,7 @@ const fn access(flags: &[&str]) -> Access {
 }
 
 const fn connection(name: &'static str, arity: i8, flags: Flags, category: &'static str) -> Command {
+    let each_key = if matches!(access(flags), Access::Write) { READS_AND_WRITES } else { READS };
     Command {
         name,
         arity,
@@ -448,6 +442,7 @@ const fn connection(name: &'static str, arity: i8, flags: Flags, category: &'sta
         subcommands: &[],
         request_policy: RequestPolicy::Connection,
         cost: Cost::Small,
+        key_use: KeyUse { first: each_key, others: each_key, also_reads_if: None },
     }
 }
 
@@ -455,6 +450,18 @@ impl Command {
     /// Marks a row as [`Cost::Large`].
     const fn costly(self) -> Self {
         Self { cost: Cost::Large, ..self }
+    }
+
+    const fn uses(self, each_key: KeyAccess) -> Self {
+        self.uses_each(each_key, each_key)
+    }
+
+    const fn uses_each(self, first: KeyAccess, others: KeyAccess) -> Self {
+        Self { key_use: KeyUse { first, others, also_reads_if: None }, ..self }
+    }
+
+    const fn also_reads_if(self, reads: fn(&Args<'_>) -> bool) -> Self {
+        Self { key_use: KeyUse { also_reads_if: Some(reads), ..self.key_use }, ..self }
     }
 }
 
@@ -496,17 +503,21 @@ const fn combine(
     keys: Keys,
     handler: Handler,
 ) -> Command {
-    of_keys(name, arity, flags, category, keys, handler, CrossSlot::Combine).costly()
+    let first = if matches!(access(flags), Access::Write) { WRITES } else { READS };
+    of_keys(name, arity, flags, category, keys, handler, CrossSlot::Combine).costly().uses_each(first, READS)
 }
 
 const fn key(name: &'static str, arity: i8, flags: Flags, keys: Keys, policy: RequestPolicy) -> Command {
     Command { keys, request_policy: policy, ..connection(name, arity, flags, "keyspace") }
 }
 
-/// `EVAL` and its relatives. What a script does isn't known before, so all but the read-only forms count as writes.
+/// `EVAL` and its relatives. What a script does isn't known before, so all but the read-only forms count as writes. Its use of
+/// keys is checked at each of its commands.
 const fn script(name: &'static str, access: Access, flags: Flags) -> Command {
     let keys = Keys { first: 3, last: BY_COUNT, step: 1 };
-    Command { access, keys, request_policy: RequestPolicy::Script, ..connection(name, -3, flags, "scripting") }.costly()
+    Command { access, keys, request_policy: RequestPolicy::Script, ..connection(name, -3, flags, "scripting") }
+        .costly()
+        .uses(METADATA)
 }
 
 const fn sub(name: &'static str, arity: i8) -> Subcommand {
@@ -531,6 +542,8 @@ const CLIENT: &[Subcommand] = &[
     sub("id", 2),
     sub("info", 2),
     sub("list", -2),
+    sub("no-evict", 3),
+    sub("no-touch", 3),
     sub("setinfo", 4),
     sub("setname", 3),
 ];
@@ -567,14 +580,13 @@ const INDEX: NameIndex<{ COMMANDS.len() }> = {
 const GET: usize = position("get");
 const MGET: usize = position("mget");
 const FETCH: usize = position("fetch");
-const EXEC: usize = position("exec");
 const SCAN: usize = position("scan");
 const WATCH: usize = position("watch");
 
 /// Sorted by name.
 const COMMANDS: &[Command] = &[
     parent("acl", -2, "admin", ACL),
-    string("append", 3, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::append)).costly(),
+    string("append", 3, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::append)).costly().uses(WRITES),
     connection("auth", -2, HANDSHAKE, "connection"),
     of_key("bitcount", -2, READ, "bitmap", bits::bit_count).costly(),
     of_key("bitfield", -2, WRITE_MEMORY, "bitmap", bit_fields::bit_field).costly(),
@@ -585,29 +597,39 @@ const COMMANDS: &[Command] = &[
     parent("cluster", -2, "keyspace", CLUSTER),
     parent("command", -1, "connection", COMMAND),
     parent("config", -2, "admin", CONFIG),
-    of_keys("copy", -3, WRITE_MEMORY, "keyspace", TWO_KEYS, keys::copy, CrossSlot::Copy).costly(),
+    of_keys("copy", -3, WRITE_MEMORY, "keyspace", TWO_KEYS, keys::copy, CrossSlot::Copy)
+        .costly()
+        .uses_each(READS, WRITES),
     key("dbsize", 1, READ_FAST, NO_KEYS, RequestPolicy::AllPartitions(keys::db_size, ResponsePolicy::Sum)),
     string("decr", 2, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(numbers::decr)),
     string("decrby", 3, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(numbers::decr_by)),
-    key("del", -2, WRITE, ALL_KEYS, RequestPolicy::EachKey(keys::del, ResponsePolicy::Sum)),
+    key("del", -2, WRITE, ALL_KEYS, RequestPolicy::EachKey(keys::del, ResponsePolicy::SumOfChanges)).uses(WRITES),
+    string("delex", -2, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::del_ex)),
     connection("discard", 1, TRANSACTION, "transaction"),
-    string("dm.del", -3, WRITE, KEYS_FROM_SECOND, RequestPolicy::EachKey(named_maps::del, ResponsePolicy::Sum)),
+    string(
+        "dm.del",
+        -3,
+        WRITE,
+        KEYS_FROM_SECOND,
+        RequestPolicy::EachKey(named_maps::del, ResponsePolicy::SumOfChanges),
+    )
+    .uses(WRITES),
     string("dm.get", -3, READ_FAST, SECOND_IS_KEY, RequestPolicy::SingleKey(named_maps::get)),
-    string("dm.put", -4, WRITE_MEMORY, SECOND_IS_KEY, RequestPolicy::SingleKey(named_maps::put)),
+    string("dm.put", -4, WRITE_MEMORY, SECOND_IS_KEY, RequestPolicy::SingleKey(named_maps::put)).uses(WRITES),
     key("dump", 2, READ, ONE_KEY, RequestPolicy::SingleKey(dump::dump)).costly(),
     connection("echo", 2, &["loading", "stale", "fast"], "connection"),
     script("eval", Access::Write, SCRIPTS),
     script("eval_ro", Access::Read, READING_SCRIPTS),
     script("evalsha", Access::Write, SCRIPTS),
     script("evalsha_ro", Access::Read, READING_SCRIPTS),
-    // Redis has 1. Between nodes it has arguments: see `transaction`.
-    Command { access: Access::Write, ..connection("exec", -1, EXECUTION, "transaction") }.costly(),
-    key("exists", -2, READ_FAST, ALL_KEYS, RequestPolicy::EachKey(keys::exists, ResponsePolicy::Sum)),
-    key("expire", -3, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::expire)),
-    key("expireat", -3, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::expire_at)),
+    // Redis has 1. The session checks the number, because a wrong one also discards the transaction.
+    connection("exec", -1, EXECUTION, "transaction"),
+    key("exists", -2, READ_FAST, ALL_KEYS, RequestPolicy::EachKey(keys::exists, ResponsePolicy::Sum)).uses(METADATA),
+    key("expire", -3, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::expire)).uses(WRITES),
+    key("expireat", -3, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::expire_at)).uses(WRITES),
     key("expiretime", 2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::expire_time)),
     string("fetch", -2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(refill::fetch)),
-    string("fill", -4, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(refill::fill)),
+    string("fill", -4, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(refill::fill)).uses(WRITES),
     key("flushall", -1, WRITE, NO_KEYS, RequestPolicy::AllPartitions(keys::flush_all, ResponsePolicy::AllOk)),
     key("flushdb", -1, WRITE, NO_KEYS, RequestPolicy::AllPartitions(keys::flush_db, ResponsePolicy::AllOk)),
     string("get", 2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::get)),
@@ -616,11 +638,11 @@ const COMMANDS: &[Command] = &[
     string("getex", -2, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::get_ex)),
     of_key("getrange", 4, READ, "string", strings::get_range),
     string("getset", 3, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::get_set)),
-    of_key("hdel", -3, WRITE_FAST, "hash", hashes::h_del),
+    of_key("hdel", -3, WRITE_FAST, "hash", hashes::h_del).uses(WRITES),
     connection("hello", -1, HANDSHAKE, "connection"),
-    of_key("hexists", 3, READ_FAST, "hash", hashes::h_exists),
-    of_key("hexpire", -6, WRITE_FAST, "hash", field_expiry::h_expire),
-    of_key("hexpireat", -6, WRITE_FAST, "hash", field_expiry::h_expire_at),
+    of_key("hexists", 3, READ_FAST, "hash", hashes::h_exists).uses(METADATA),
+    of_key("hexpire", -6, WRITE_FAST, "hash", field_expiry::h_expire).uses(WRITES),
+    of_key("hexpireat", -6, WRITE_FAST, "hash", field_expiry::h_expire_at).uses(WRITES),
     of_key("hexpiretime", -5, READ_FAST, "hash", field_expiry::h_expire_time),
     of_key("hget", 3, READ_FAST, "hash", hashes::h_get),
     of_key("hgetall", 2, READ, "hash", hashes::h_get_all),
@@ -629,27 +651,28 @@ const COMMANDS: &[Command] = &[
     of_key("hincrby", 4, WRITE_MEMORY_FAST, "hash", hashes::h_incr_by),
     of_key("hincrbyfloat", 4, WRITE_MEMORY_FAST, "hash", hashes::h_incr_by_float),
     of_key("hkeys", 2, READ, "hash", hashes::h_keys),
-    of_key("hlen", 2, READ_FAST, "hash", hashes::h_len),
+    of_key("hlen", 2, READ_FAST, "hash", hashes::h_len).uses(METADATA),
     of_key("hmget", -3, READ_FAST, "hash", hashes::h_m_get),
-    of_key("hmset", -4, WRITE_MEMORY_FAST, "hash", hashes::h_m_set),
-    of_key("hpersist", -5, WRITE_FAST, "hash", field_expiry::h_persist),
-    of_key("hpexpire", -6, WRITE_FAST, "hash", field_expiry::h_p_expire),
-    of_key("hpexpireat", -6, WRITE_FAST, "hash", field_expiry::h_p_expire_at),
+    of_key("hmset", -4, WRITE_MEMORY_FAST, "hash", hashes::h_m_set).uses(WRITES),
+    of_key("hpersist", -5, WRITE_FAST, "hash", field_expiry::h_persist).uses(WRITES),
+    of_key("hpexpire", -6, WRITE_FAST, "hash", field_expiry::h_p_expire).uses(WRITES),
+    of_key("hpexpireat", -6, WRITE_FAST, "hash", field_expiry::h_p_expire_at).uses(WRITES),
     of_key("hpexpiretime", -5, READ_FAST, "hash", field_expiry::h_p_expire_time),
     of_key("hpttl", -5, READ_FAST, "hash", field_expiry::h_p_ttl),
     of_key("hrandfield", -2, READ, "hash", hashes::h_rand_field).costly(),
     of_key("hscan", -3, READ, "hash", hashes::h_scan).costly(),
-    of_key("hset", -4, WRITE_MEMORY_FAST, "hash", hashes::h_set),
-    of_key("hsetex", -6, WRITE_MEMORY_FAST, "hash", field_expiry::h_set_ex),
-    of_key("hsetnx", 4, WRITE_MEMORY_FAST, "hash", hashes::h_set_nx),
-    of_key("hstrlen", 3, READ_FAST, "hash", hashes::h_str_len),
+    of_key("hset", -4, WRITE_MEMORY_FAST, "hash", hashes::h_set).uses(WRITES),
+    of_key("hsetex", -6, WRITE_MEMORY_FAST, "hash", field_expiry::h_set_ex).uses(WRITES),
+    of_key("hsetnx", 4, WRITE_MEMORY_FAST, "hash", hashes::h_set_nx).uses(WRITES),
+    of_key("hstrlen", 3, READ_FAST, "hash", hashes::h_str_len).uses(METADATA),
     of_key("httl", -5, READ_FAST, "hash", field_expiry::h_ttl),
     of_key("hvals", 2, READ, "hash", hashes::h_vals),
     string("incr", 2, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(numbers::incr)),
     string("incrby", 3, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(numbers::incr_by)),
     string("incrbyfloat", 3, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(numbers::incr_by_float)),
     connection("info", -1, INFORMATION, "dangerous"),
-    key("invalidate", -2, WRITE, ALL_KEYS, RequestPolicy::EachKey(refill::invalidate, ResponsePolicy::Sum)),
+    key("invalidate", -2, WRITE, ALL_KEYS, RequestPolicy::EachKey(refill::invalidate, ResponsePolicy::SumOfChanges))
+        .uses(WRITES),
     key(
         "invalidateprefix",
         2,
@@ -666,83 +689,103 @@ const COMMANDS: &[Command] = &[
     ),
     key("keys", 2, READ, NO_KEYS, RequestPolicy::Scan(scan::scan)),
     of_key("lindex", 3, READ, "list", lists::l_index),
-    of_key("linsert", 5, WRITE_MEMORY, "list", lists::l_insert).costly(),
-    of_key("llen", 2, READ_FAST, "list", lists::l_len),
-    of_keys("lmove", 5, WRITE_MEMORY, "list", TWO_KEYS, lists::l_move, CrossSlot::MoveItem),
+    of_key("linsert", 5, WRITE_MEMORY, "list", lists::l_insert).costly().uses(WRITES),
+    of_key("llen", 2, READ_FAST, "list", lists::l_len).uses(METADATA),
+    of_keys("lmove", 5, WRITE_MEMORY, "list", TWO_KEYS, lists::l_move, CrossSlot::MoveItem)
+        .uses_each(READS_AND_WRITES, WRITES),
     of_keys("lmpop", -4, WRITE_COUNTED, "list", COUNTED_KEYS, lists::l_m_pop, CrossSlot::PopFirst),
     of_key("lpop", -2, WRITE_FAST, "list", lists::l_pop),
     of_key("lpos", -3, READ, "list", lists::l_pos).costly(),
-    of_key("lpush", -3, WRITE_MEMORY_FAST, "list", lists::l_push),
-    of_key("lpushx", -3, WRITE_MEMORY_FAST, "list", lists::l_push_x),
+    of_key("lpush", -3, WRITE_MEMORY_FAST, "list", lists::l_push).uses(WRITES),
+    of_key("lpushx", -3, WRITE_MEMORY_FAST, "list", lists::l_push_x).uses(WRITES),
     of_key("lrange", 4, READ, "list", lists::l_range),
-    of_key("lrem", 4, WRITE, "list", lists::l_rem),
-    of_key("lset", 4, WRITE_MEMORY, "list", lists::l_set),
-    of_key("ltrim", 4, WRITE, "list", lists::l_trim),
-    Command { subcommands: MEMORY, ..of_keys("memory", -2, READ, "", SECOND_IS_KEY, keys::memory, CrossSlot::Refuse) },
+    of_key("lrem", 4, WRITE, "list", lists::l_rem).uses(WRITES),
+    of_key("lset", 4, WRITE_MEMORY, "list", lists::l_set).uses(WRITES),
+    of_key("ltrim", 4, WRITE, "list", lists::l_trim).uses(WRITES),
+    Command {
+        subcommands: MEMORY,
+        ..of_keys("memory", -2, READ, "", SECOND_IS_KEY, keys::memory, CrossSlot::Combine).uses(METADATA)
+    },
     string("mget", -2, READ_FAST, ALL_KEYS, RequestPolicy::EachKey(strings::m_get, ResponsePolicy::InOrder)),
     key("move", 3, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(keys::r#move)).costly(),
-    string("mset", -3, WRITE_MEMORY, PAIRS, RequestPolicy::EachKey(strings::m_set, ResponsePolicy::AllOk)),
-    of_keys("msetnx", -3, WRITE_MEMORY, "string", PAIRS, strings::m_set_nx, CrossSlot::Refuse),
+    string("mset", -3, WRITE_MEMORY, PAIRS, RequestPolicy::EachKey(strings::m_set, ResponsePolicy::AllOk)).uses(WRITES),
+    of_keys("msetex", -4, STORE_COUNTED, "string", COUNTED_PAIRS, strings::m_set_all, CrossSlot::SetAll).uses(WRITES),
+    of_keys("msetnx", -3, WRITE_MEMORY, "string", PAIRS, strings::m_set_all, CrossSlot::SetAll).uses(WRITES),
     connection("multi", 1, TRANSACTION, "transaction"),
-    key("persist", 2, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::persist)),
-    key("pexpire", -3, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::p_expire)),
-    key("pexpireat", -3, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::p_expire_at)),
+    key("persist", 2, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::persist)).uses(WRITES),
+    key("pexpire", -3, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::p_expire)).uses(WRITES),
+    key("pexpireat", -3, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::p_expire_at)).uses(WRITES),
     key("pexpiretime", 2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::p_expire_time)),
+    of_key("pfadd", -2, WRITE_MEMORY_FAST, "hyperloglog", hyperloglog::pf_add).uses(WRITES),
+    combine("pfcount", -2, READ, "hyperloglog", ALL_KEYS, hyperloglog::pf_count),
+    combine("pfmerge", -2, WRITE_MEMORY, "hyperloglog", ALL_KEYS, hyperloglog::pf_merge)
+        .uses_each(READS_AND_WRITES, READS),
     connection("ping", -1, &["fast"], "connection"),
-    string("psetex", 4, WRITE_MEMORY, ONE_KEY, RequestPolicy::SingleKey(strings::p_set_ex)),
+    string("psetex", 4, WRITE_MEMORY, ONE_KEY, RequestPolicy::SingleKey(strings::p_set_ex)).uses(WRITES),
     key("pttl", 2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::p_ttl)),
     connection("publish", 3, &["pubsub", "loading", "stale", "fast"], "pubsub"),
     connection("quit", -1, HANDSHAKE, "connection"),
+    key("randomkey", 1, READ, NO_KEYS, RequestPolicy::AllPartitions(keys::random_key, ResponsePolicy::Lowest)).costly(),
     connection("readonly", 1, &["loading", "stale", "fast"], "connection"),
     connection("readwrite", 1, &["loading", "stale", "fast"], "connection"),
-    of_keys("rename", 3, WRITE, "keyspace", TWO_KEYS, keys::rename, CrossSlot::Rename).costly(),
-    of_keys("renamenx", 3, WRITE_FAST, "keyspace", TWO_KEYS, keys::rename_nx, CrossSlot::Rename).costly(),
+    of_keys("rename", 3, WRITE, "keyspace", TWO_KEYS, keys::rename, CrossSlot::Rename)
+        .costly()
+        .uses_each(READS_AND_WRITES, WRITES),
+    of_keys("renamenx", 3, WRITE_FAST, "keyspace", TWO_KEYS, keys::rename_nx, CrossSlot::Rename)
+        .costly()
+        .uses_each(READS_AND_WRITES, WRITES),
     connection("reset", 1, HANDSHAKE, "connection"),
-    key("restore", -4, WRITE_MEMORY, ONE_KEY, RequestPolicy::SingleKey(dump::restore)),
+    key("restore", -4, WRITE_MEMORY, ONE_KEY, RequestPolicy::SingleKey(dump::restore)).uses(WRITES),
     of_key("rpop", -2, WRITE_FAST, "list", lists::r_pop),
-    of_keys("rpoplpush", 3, WRITE_MEMORY, "list", TWO_KEYS, lists::r_pop_l_push, CrossSlot::MoveItem),
-    of_key("rpush", -3, WRITE_MEMORY_FAST, "list", lists::r_push),
-    of_key("rpushx", -3, WRITE_MEMORY_FAST, "list", lists::r_push_x),
-    of_key("sadd", -3, WRITE_MEMORY_FAST, "set", sets::s_add),
+    of_keys("rpoplpush", 3, WRITE_MEMORY, "list", TWO_KEYS, lists::r_pop_l_push, CrossSlot::MoveItem)
+        .uses_each(READS_AND_WRITES, WRITES),
+    of_key("rpush", -3, WRITE_MEMORY_FAST, "list", lists::r_push).uses(WRITES),
+    of_key("rpushx", -3, WRITE_MEMORY_FAST, "list", lists::r_push_x).uses(WRITES),
+    of_key("sadd", -3, WRITE_MEMORY_FAST, "set", sets::s_add).uses(WRITES),
     key("scan", -2, &["readonly"], NO_KEYS, RequestPolicy::Scan(scan::scan)),
-    of_key("scard", 2, READ_FAST, "set", sets::s_card),
+    of_key("scard", 2, READ_FAST, "set", sets::s_card).uses(METADATA),
     parent("script", -2, "scripting", SCRIPT),
     combine("sdiff", -2, READ, "set", ALL_KEYS, sets::s_diff),
     combine("sdiffstore", -3, WRITE_MEMORY, "set", ALL_KEYS, sets::s_diff_store),
     connection("select", 2, &["loading", "stale", "fast"], "connection"),
-    string("set", -3, WRITE_MEMORY, ONE_KEY, RequestPolicy::SingleKey(strings::set)),
+    string("set", -3, WRITE_MEMORY, ONE_KEY, RequestPolicy::SingleKey(strings::set))
+        .uses(WRITES)
+        .also_reads_if(strings::set_reads),
     of_key("setbit", 4, WRITE_MEMORY, "bitmap", bits::set_bit).costly(),
-    string("setex", 4, WRITE_MEMORY, ONE_KEY, RequestPolicy::SingleKey(strings::set_ex)),
-    string("setnx", 3, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::set_nx)),
-    of_key("setrange", 4, WRITE_MEMORY, "string", strings::set_range).costly(),
+    string("setex", 4, WRITE_MEMORY, ONE_KEY, RequestPolicy::SingleKey(strings::set_ex)).uses(WRITES),
+    string("setnx", 3, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::set_nx)).uses(WRITES),
+    of_key("setrange", 4, WRITE_MEMORY, "string", strings::set_range).costly().uses(WRITES),
     combine("sinter", -2, READ, "set", ALL_KEYS, sets::s_inter),
     combine("sintercard", -3, READ_COUNTED, "set", COUNTED_KEYS, sets::s_inter_card),
     combine("sinterstore", -3, WRITE_MEMORY, "set", ALL_KEYS, sets::s_inter_store),
-    of_key("sismember", 3, READ_FAST, "set", sets::s_is_member),
+    of_key("sismember", 3, READ_FAST, "set", sets::s_is_member).uses(METADATA),
     of_key("smembers", 2, READ, "set", sets::s_members),
     of_key("smismember", -3, READ_FAST, "set", sets::s_m_is_member),
-    of_keys("smove", 4, WRITE_FAST, "set", TWO_KEYS, sets::s_move, CrossSlot::MoveMember),
+    of_keys("smove", 4, WRITE_FAST, "set", TWO_KEYS, sets::s_move, CrossSlot::MoveMember)
+        .uses_each(READS_AND_WRITES, WRITES),
     of_key("spop", -2, WRITE_FAST, "set", sets::s_pop),
     of_key("srandmember", -2, READ, "set", sets::s_rand_member).costly(),
-    of_key("srem", -3, WRITE_FAST, "set", sets::s_rem),
+    of_key("srem", -3, WRITE_FAST, "set", sets::s_rem).uses(WRITES),
     of_key("sscan", -3, READ, "set", sets::s_scan).costly(),
-    string("strlen", 2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::str_len)),
+    string("strlen", 2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::str_len)).uses(METADATA),
     of_key("substr", 4, READ, "string", strings::get_range),
     combine("sunion", -2, READ, "set", ALL_KEYS, sets::s_union),
     combine("sunionstore", -3, WRITE_MEMORY, "set", ALL_KEYS, sets::s_union_store),
     connection("time", 1, &["loading", "stale", "fast"], ""),
-    key("touch", -2, READ_FAST, ALL_KEYS, RequestPolicy::EachKey(keys::touch, ResponsePolicy::Sum)),
+    key("touch", -2, READ_FAST, ALL_KEYS, RequestPolicy::EachKey(keys::touch, ResponsePolicy::Sum)).uses(METADATA),
     key("ttl", 2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::ttl)),
-    key("type", 2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(keys::r#type)),
-    key("unlink", -2, WRITE_FAST, ALL_KEYS, RequestPolicy::EachKey(keys::del, ResponsePolicy::Sum)),
+    key("type", 2, READ_FAST, ONE_KEY, RequestPolicy::SingleKey(keys::r#type)).uses(METADATA),
+    key("unlink", -2, WRITE_FAST, ALL_KEYS, RequestPolicy::EachKey(keys::del, ResponsePolicy::SumOfChanges))
+        .uses(WRITES),
     connection("unwatch", 1, TRANSACTION, "transaction"),
+    connection("wait", 3, &["blocking"], "connection"),
     Command {
         keys: ALL_KEYS,
         request_policy: RequestPolicy::EachKey(keys::watch, ResponsePolicy::InOrder),
         ..connection("watch", -2, TRANSACTION, "transaction")
     },
-    of_key("zadd", -4, WRITE_MEMORY_FAST, "sortedset", sorted_sets::z_add),
-    of_key("zcard", 2, READ_FAST, "sortedset", sorted_sets::z_card),
+    of_key("zadd", -4, WRITE_MEMORY_FAST, "sortedset", sorted_sets::z_add).uses(WRITES),
+    of_key("zcard", 2, READ_FAST, "sortedset", sorted_sets::z_card).uses(METADATA),
     of_key("zcount", 4, READ_FAST, "sortedset", sorted_sets::z_count),
     combine("zdiff", -3, READ_COUNTED, "sortedset", COUNTED_KEYS, combined_scores::z_diff),
     combine("zdiffstore", -4, STORE_COUNTED, "sortedset", ONE_AND_COUNTED_KEYS, combined_scores::z_diff_store),
@@ -761,10 +804,10 @@ const COMMANDS: &[Command] = &[
     of_key("zrangebyscore", -4, READ, "sortedset", sorted_sets::z_range_by_score),
     combine("zrangestore", -5, WRITE_MEMORY, "sortedset", TWO_KEYS, sorted_sets::z_range_store),
     of_key("zrank", -3, READ_FAST, "sortedset", sorted_sets::z_rank),
-    of_key("zrem", -3, WRITE_FAST, "sortedset", sorted_sets::z_rem),
-    of_key("zremrangebylex", 4, WRITE, "sortedset", sorted_sets::z_rem_range_by_lex),
-    of_key("zremrangebyrank", 4, WRITE, "sortedset", sorted_sets::z_rem_range_by_rank),
-    of_key("zremrangebyscore", 4, WRITE, "sortedset", sorted_sets::z_rem_range_by_score),
+    of_key("zrem", -3, WRITE_FAST, "sortedset", sorted_sets::z_rem).uses(WRITES),
+    of_key("zremrangebylex", 4, WRITE, "sortedset", sorted_sets::z_rem_range_by_lex).uses(WRITES),
+    of_key("zremrangebyrank", 4, WRITE, "sortedset", sorted_sets::z_rem_range_by_rank).uses(WRITES),
+    of_key("zremrangebyscore", 4, WRITE, "sortedset", sorted_sets::z_rem_range_by_score).uses(WRITES),
     of_key("zrevrange", -4, READ, "sortedset", sorted_sets::z_rev_range),
     of_key("zrevrangebylex", -4, READ, "sortedset", sorted_sets::z_rev_range_by_lex),
     of_key("zrevrangebyscore", -4, READ, "sortedset", sorted_sets::z_rev_range_by_score),
@@ -786,7 +829,7 @@ mod tests {
             assert_eq!(find(command.name.to_ascii_uppercase().as_bytes()).map(|found| found.name), Some(command.name));
             assert!(ptr::eq(&raw const ALL[command.index()], command));
             let is_script = command.is_script() && !command.flags.contains(&"readonly");
-            let is_write = command.flags.contains(&"write") || command.is_exec() || is_script;
+            let is_write = command.flags.contains(&"write") || is_script;
             assert_eq!(command.access == Access::Write, is_write, "{}", command.name);
             // There may be no key if another argument counts them, or is a subcommand.
             let has_key = command.keys.last != BY_COUNT && command.subcommands.is_empty();

@@ -5,11 +5,10 @@ use std::collections::BTreeSet;
 use smallvec::SmallVec;
 
 use super::{
-    Args, Context,
+    Args, Context, MAX_WORK,
     call::{CommandCall, CommandResult, FoundCollection, WORK_OF_ELEMENT, check_elements_at_once},
     errors,
     glob::Matcher,
-    transaction::MAX_WORK,
 };
 use crate::{
     entries::{

@@ -11,10 +11,6 @@ pub(super) fn syntax() -> Reply {
     Reply::error("ERR syntax error")
 }
 
-pub(super) fn several_partitions() -> Reply {
-    Reply::error("CROSSSLOT Keys in request don't hash to the same slot; give them a common {hash tag}")
-}
-
 pub(super) fn not_positive() -> Reply {
     Reply::error("ERR value is out of range, must be positive")
 }

@@ -226,7 +226,7 @@ pub(super) fn h_set_ex(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// The arguments of `HSETEX`.
 struct SetFields<'a> {
-    condition: Option<Condition>,
+    condition: Option<Condition<'static>>,
     /// None: fields keep their deadlines.
     life: Option<Life>,
     pairs: &'a [[&'a [u8]; 2]],

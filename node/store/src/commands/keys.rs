@@ -1,12 +1,18 @@
 //! Commands about keys of any kind: whether they exist, how many there are, and deleting them.
 
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+
 use super::{
     Args, Database,
+    call::WORK_OF_ELEMENT,
     call::{CommandCall, CommandResult, StoredData},
     errors,
 };
 use crate::{
     entries::SCRIPTS,
+    entries::{HASH_BITS, mix},
     resp::{Reply, integer},
     version,
 };
@@ -155,6 +161,31 @@ pub(super) fn watch(call: &mut CommandCall<'_, '_>) -> CommandResult {
 /// `DBSIZE`
 pub(super) fn db_size(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(Reply::Integer(call.store.map_len(call.map) as i64))
+}
+
+/// `RANDOMKEY` in one partition: a lot and a key, or nil.
+///
+/// The lot is exponentially distributed, with the number of keys as its rate. So a partition has the lowest of all in proportion to its keys
+/// (Efraimidis and Spirakis, "Weighted random sampling with a reservoir", 2006).
+pub(super) fn random_key(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    /// Keys are drawn from so many neighbours, because the gaps between single ones differ.
+    const CANDIDATES: usize = 8;
+    let (keys, random) = (call.store.map_len(call.map), mix(call.context.random));
+    let mut found = Vec::new();
+    for position in [random >> (u64::BITS - HASH_BITS), 0] {
+        if found.len() < keys.min(CANDIDATES) {
+            let (_, examined) = call.store.scan(call.map, position, usize::MAX, call.now(), |key, _| {
+                if !found.iter().any(|known: &Bytes| known == key) {
+                    found.push(Bytes::copy_from_slice(key));
+                }
+                if found.len() < CANDIDATES { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+            });
+            call.outcome.work += examined * WORK_OF_ELEMENT;
+        }
+    }
+    let Some(key) = found.get(random as usize % found.len().max(1)) else { return Ok(Reply::Nil) };
+    let uniform = (f64::from(mix(random) as u32) + 1.0) / (f64::from(u32::MAX) + 2.0);
+    Ok(Reply::Array(vec![Reply::Double(-uniform.ln() / keys as f64), Reply::Bulk(key.clone())]))
 }
 
 /// `FLUSHDB [ASYNC | SYNC]`.

@@ -9,12 +9,16 @@ use crate::resp::Reply;
 /// How a command's partial replies are combined, as the command table lists it.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ResponsePolicy {
-    /// `DEL`, `DBSIZE`: numbers are added up.
+    /// `EXISTS`, `DBSIZE`: numbers are added up.
     Sum,
+    /// `DEL`: numbers of changed keys are added up.
+    SumOfChanges,
     /// `MSET`, `FLUSHALL`: `OK` if all partitions replied `OK`.
     AllOk,
     /// `MGET`: one item for each key, in the order of the request.
     InOrder,
+    /// `RANDOMKEY`: each partition draws a number, and the lowest wins.
+    Lowest,
 }
 
 impl ResponsePolicy {
@@ -22,7 +26,9 @@ impl ResponsePolicy {
     pub(super) fn merge(self, positions: Vec<Vec<usize>>) -> ReplyMerge {
         match self {
             Self::Sum => ReplyMerge::Sum,
+            Self::SumOfChanges => ReplyMerge::SumOfChanges,
             Self::AllOk => ReplyMerge::AllOk,
+            Self::Lowest => ReplyMerge::Lowest,
             Self::InOrder => ReplyMerge::InOrder(positions),
         }
     }
@@ -33,8 +39,12 @@ impl ResponsePolicy {
 pub enum ReplyMerge {
     /// Adds up integers.
     Sum,
+    /// Adds up the integers of parts that write.
+    SumOfChanges,
     /// `OK` if no part failed.
     AllOk,
+    /// Of pairs of a number and a value, the value with the lowest number. Nil if all parts are nil.
+    Lowest,
     /// Sorts the items of lists. For each part, the positions of its items in the merged list.
     InOrder(Vec<Vec<usize>>),
     /// As [`ReplyMerge::InOrder`], for the next items of a list that the client is reading already.
@@ -46,19 +56,24 @@ impl ReplyMerge {
     pub fn positions(&self) -> Option<&[Vec<usize>]> {
         match self {
             Self::InOrder(positions) | Self::NextItems(positions) => Some(positions),
-            Self::Sum | Self::AllOk => None,
+            Self::Sum | Self::SumOfChanges | Self::AllOk | Self::Lowest => None,
         }
     }
 
-    /// Merges replies, which are in the order of the request's parts. If a part failed, the first error is the reply
-    /// (rule C3, several keys).
+    /// Merges replies, which are in the order of the request's parts. If a part failed, the first error is the reply,
+    /// or `OUTCOMEUNKNOWN` if other parts may have written (rule C3, several keys).
     pub fn merge(self, parts: Vec<Reply>) -> Reply {
         if let Some(error) = parts.iter().find(|part| part.is_error()) {
-            return error.clone();
+            let may_have_written = |part: &Reply| !part.promises_no_effect();
+            let is_partial = matches!(self, Self::SumOfChanges | Self::AllOk) && parts.iter().any(may_have_written);
+            return if is_partial { error.clone().after_writes() } else { error.clone() };
         }
         match self {
-            Self::Sum => parts.iter().try_fold(0_i64, add).map_or_else(|| unexpected(&parts), Reply::Integer),
+            Self::Sum | Self::SumOfChanges => {
+                parts.iter().try_fold(0_i64, add).map_or_else(|| unexpected(&parts), Reply::Integer)
+            }
             Self::AllOk => Reply::OK,
+            Self::Lowest => lowest(&parts),
             Self::InOrder(positions) => in_order(&positions, parts).map_or_else(|error| error, Reply::Array),
             Self::NextItems(positions) => in_order(&positions, parts).map_or_else(|error| error, Reply::NextItems),
         }
@@ -67,6 +82,14 @@ impl ReplyMerge {
 
 fn add(sum: i64, part: &Reply) -> Option<i64> {
     if let Reply::Integer(n) = part { sum.checked_add(*n) } else { None }
+}
+
+fn lowest(parts: &[Reply]) -> Reply {
+    let pairs = parts.iter().filter_map(|part| {
+        let Reply::Array(items) = part else { return None };
+        if let [Reply::Double(number), value] = &items[..] { Some((number, value)) } else { None }
+    });
+    pairs.min_by(|one, other| one.0.total_cmp(other.0)).map_or(Reply::Nil, |(_, value)| value.clone())
 }
 
 fn in_order(positions: &[Vec<usize>], parts: Vec<Reply>) -> Result<Vec<Reply>, Reply> {

@@ -31,6 +31,7 @@ mod field_expiry;
 mod fill_budget;
 pub mod glob;
 mod hashes;
+mod hyperloglog;
 mod keys;
 mod lists;
 mod long_double;
@@ -39,6 +40,7 @@ mod name_index;
 mod named_maps;
 mod numbers;
 mod refill;
+pub mod request;
 pub mod route;
 mod samples;
 pub mod scan;
@@ -64,6 +66,7 @@ pub use self::{
     refill::{fetch_patience, is_wait_reply, wait_reply},
     route::{MAX_KEY_BYTES, MAX_KEYS_AT_ONCE, Route, partition, partition_of_only_key, route},
     samples::Samples,
+    strings::MultiSet,
 };
 pub use crate::entries::Database;
 use crate::{
@@ -72,6 +75,9 @@ use crate::{
     resp::{Reply, ReplyWriter},
     rules::Rules,
 };
+
+/// Most [`work`](Outcome::work) of a transaction, or of one command that repeats a step: about 50 ms.
+pub const MAX_WORK: usize = 50_000_000;
 
 /// Longest value that any node accepts, and longest argument of a request.
 pub const MAX_VALUE_BYTES: usize = 64 << 20;
@@ -157,11 +163,6 @@ pub struct Outcome<'a> {
     pub delayed_fills: u32,
     /// About how many nanoseconds the command took to go through large values. Callers let others have their turn by it, without a clock.
     pub work: usize,
-}
-
-/// Whether a request can change the partition. An unknown command counts as a read, because it only gets an error.
-pub fn access(args: &[Bytes]) -> Access {
-    args.first().and_then(|name| command_table::find(name)).map_or(Access::Read, |command| command.access)
 }
 
 /// Runs a command on one partition and returns its reply. `args` must have passed [`command_table::lookup`].

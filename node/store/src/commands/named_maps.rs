@@ -11,6 +11,7 @@ use super::{
 };
 use crate::{
     clock::Millis,
+    entries::Database,
     resp::{Reply, integer},
     rules::Visibility,
 };
@@ -70,6 +71,12 @@ fn select_map(call: &mut CommandCall<'_, '_>) -> Result<(), Reply> {
     let map = call.arg(1);
     if map.first() == Some(&0) {
         return Err(Reply::error("INVALIDARGUMENT the name of a map can't begin with a zero byte"));
+    }
+    // Permissions for databases would not hold otherwise.
+    if Database::all().skip(1).any(|database| database.map(b"") == map) {
+        return Err(Reply::error(
+            "INVALIDARGUMENT the names db1 to db15 are those of databases; use SELECT, or another name",
+        ));
     }
     call.select_map(map);
     Ok(())

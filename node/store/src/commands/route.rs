@@ -11,6 +11,7 @@ use super::{
     command_table::{Command, CrossSlot, RequestPolicy},
     errors,
     merge::{ReplyMerge, ResponsePolicy},
+    request::size_of_args,
     scan::ClusterScan,
 };
 use crate::{
@@ -74,17 +75,13 @@ fn together<'a>(
         let of_key = partition(key, partitions)?;
         is_one_partition &= *first.get_or_insert(of_key) == of_key;
     }
-    match cross_slot {
-        // Any partition can say what is wrong with a command without keys.
-        _ if is_one_partition => Ok(Route::Partition(first.unwrap_or(Partition(0)))),
-        CrossSlot::Refuse => Err(errors::several_partitions()),
-        _ => Ok(Route::CrossSlot(cross_slot)),
-    }
+    // Any partition can say what is wrong with a command without keys.
+    Ok(if is_one_partition { Route::Partition(first.unwrap_or(Partition(0))) } else { Route::CrossSlot(cross_slot) })
 }
 
 /// Whether these arguments are too long for a copy in each partition.
 fn is_long(args: &Args<'_>) -> bool {
-    args.iter().map(|arg| arg.len()).sum::<usize>() > MAX_REPEATED_BYTES
+    size_of_args(args) > MAX_REPEATED_BYTES
 }
 
 /// The partition of the key, if the command takes exactly one and that is not too long. [`route`] handles all other commands.
@@ -118,8 +115,7 @@ fn split<'a>(command: &Command, policy: ResponsePolicy, args: &Args<'a>, partiti
         partition_of_group.push(partition(group[0], partitions)?);
     }
     let first = partition_of_group[0];
-    let bytes = |args: &[&[u8]]| args.iter().map(|arg| arg.len()).sum::<usize>();
-    let is_one_part = groups.len() <= MAX_KEYS_AT_ONCE && bytes(keyed) <= MAX_BYTES_AT_ONCE;
+    let is_one_part = groups.len() <= MAX_KEYS_AT_ONCE && size_of_args(keyed) <= MAX_BYTES_AT_ONCE;
     if is_one_part && partition_of_group.iter().all(|partition| *partition == first) {
         return Ok(Route::Partition(first));
     }
@@ -131,7 +127,7 @@ fn split<'a>(command: &Command, policy: ResponsePolicy, args: &Args<'a>, partiti
     let mut positions = Vec::with_capacity(positions_in.len());
     let group = |position: usize| &keyed[position * command.keys.step..][..command.keys.step];
     for (partition, of_partition) in positions_in {
-        for of_part in parts(&of_partition, |position| bytes(group(position))) {
+        for of_part in parts(&of_partition, |position| size_of_args(group(position))) {
             let groups = of_part.iter().flat_map(|position| group(*position));
             requests.push((partition, common.iter().chain(groups).copied().collect()));
             positions.push(of_part);

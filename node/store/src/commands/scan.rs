@@ -2,7 +2,7 @@
 //!
 //! A cursor holds a partition and a position in the hash order of that partition's entries (rule C2, cursors). No node
 //! keeps state for it, so a client may continue on any node, at any time, and a position stays valid while the hash
-//! table grows and shrinks. [`CursorForm`] says how both become one number.
+//! table grows and shrinks.
 //!
 //! [`ClusterScan`] serves a client's `SCAN`. It sends a `SCAN` with the bare position to one partition after the other
 //! until it has `COUNT` keys; the handler `scan` executes these. For example, with cursor 0 and three keys in partition 0:
@@ -53,22 +53,10 @@ const MAX_GROWN_STEP: usize = 1000;
 /// Most requests to partitions for one `SCAN`, which otherwise could visit thousands of empty ones.
 const MAX_REQUESTS: usize = 256;
 
-/// A short cursor has this in its upper 15 bits, then 14 bits of the partition, then the position without the bits that are always
-/// zero. So a long one is hardly ever taken for a short one.
-const SHORT_MARK: u64 = 0x5A5A;
-const PARTITION_BITS: u32 = 14;
+/// Bits of a cursor for the position, without those that are always zero. The partition is above them.
 const POSITION_BITS: u32 = HASH_BITS - SCAN_STEP_BITS;
 
-/// How a cursor is written. Both can be read at any time.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CursorForm {
-    /// The partition in the upper 16 bits, and the position in the lower 48. Members that speak an older protocol know only this one.
-    Long,
-    /// Below 2^53, up to which JavaScript's numbers are exact.
-    Short,
-}
-
-/// Where a scan continues.
+/// Where a scan continues. As a number it is below 2^53, up to which JavaScript's numbers are exact.
 struct Cursor {
     partition: u16,
     position: u64,
@@ -76,22 +64,12 @@ struct Cursor {
 
 impl Cursor {
     fn decode(cursor: u64) -> Self {
-        if cursor >> (PARTITION_BITS + POSITION_BITS) == SHORT_MARK {
-            let partition = (cursor >> POSITION_BITS) & ((1 << PARTITION_BITS) - 1);
-            let position = (cursor & ((1 << POSITION_BITS) - 1)) << SCAN_STEP_BITS;
-            return Self { partition: partition as u16, position };
-        }
-        Self { partition: (cursor >> HASH_BITS) as u16, position: cursor & ((1 << HASH_BITS) - 1) }
+        let partition = u16::try_from(cursor >> POSITION_BITS).unwrap_or(u16::MAX);
+        Self { partition, position: (cursor & ((1 << POSITION_BITS) - 1)) << SCAN_STEP_BITS }
     }
 
-    fn encode(&self, form: CursorForm) -> u64 {
-        let partition = u64::from(self.partition);
-        match form {
-            CursorForm::Long => partition << HASH_BITS | self.position,
-            CursorForm::Short => {
-                (SHORT_MARK << PARTITION_BITS | partition) << POSITION_BITS | self.position >> SCAN_STEP_BITS
-            }
-        }
+    fn encode(&self) -> u64 {
+        u64::from(self.partition) << POSITION_BITS | self.position >> SCAN_STEP_BITS
     }
 }
 
@@ -154,7 +132,6 @@ pub struct ClusterScan {
     keys: Vec<Reply>,
     requests: usize,
     examined: usize,
-    form: CursorForm,
     purpose: Purpose,
     /// How many partitions are asked next.
     width: u16,
@@ -179,7 +156,7 @@ impl ClusterScan {
         Ok(Self { purpose: Purpose::AllKeys { bytes: 0 }, width: MAX_WIDTH, ..Self::begin(&args, partitions)? })
     }
 
-    /// Parses a client's `SCAN`. The reply has a long cursor, unless [`ClusterScan::set_form`] changes that.
+    /// Parses a client's `SCAN`.
     pub(super) fn begin(args: &Args<'_>, partitions: u16) -> Result<Self, Reply> {
         let cursor = args.get(1).and_then(|arg| parse_cursor(arg)).ok_or_else(|| Reply::error("ERR invalid cursor"))?;
         let Options { count, pattern, kind } = Options::parse(&args[2..])?;
@@ -195,14 +172,9 @@ impl ClusterScan {
             keys: Vec::new(),
             requests: 0,
             examined: 0,
-            form: CursorForm::Long,
             purpose: Purpose::Page,
             width: 1,
         })
-    }
-
-    pub fn set_form(&mut self, form: CursorForm) {
-        self.form = form;
     }
 
     /// The next partitions, each with its request. They may be asked at the same time. None: the client's cursor is beyond the last
@@ -283,7 +255,7 @@ impl ClusterScan {
     pub fn reply(&mut self) -> Reply {
         let end = self.partition >= self.partitions;
         let next = Cursor { partition: self.partition, position: self.position };
-        let cursor = if end { 0 } else { next.encode(self.form) };
+        let cursor = if end { 0 } else { next.encode() };
         let keys = Reply::Array(std::mem::take(&mut self.keys));
         match self.purpose {
             Purpose::Page => Reply::Array(vec![Reply::text(&cursor.to_string()), keys]),
@@ -303,7 +275,7 @@ struct Page {
 fn parse_page(reply: Reply) -> Result<Page, Reply> {
     let unexpected = || Reply::error("ERR unexpected reply to SCAN from a partition");
     let items = match reply {
-        Reply::Error(_) => return Err(reply),
+        _ if reply.is_error() => return Err(reply),
         Reply::Array(items) => items,
         _ => return Err(unexpected()),
     };
@@ -345,16 +317,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_short_cursor_is_exact_in_javascript_and_both_forms_can_be_read() {
+    fn a_cursor_is_exact_in_javascript() {
         let last = (1 << HASH_BITS) - (1 << SCAN_STEP_BITS);
         for (partition, position) in [(0, 1 << SCAN_STEP_BITS), (1, 0), (270, 77 << SCAN_STEP_BITS), (16_383, last)] {
-            let cursor = Cursor { partition, position };
-            for form in [CursorForm::Long, CursorForm::Short] {
-                let encoded = cursor.encode(form);
-                let Cursor { partition: decoded, position: at } = Cursor::decode(encoded);
-                assert_eq!((decoded, at), (partition, position), "{form:?}");
-                assert!(form == CursorForm::Long || (encoded as f64) as u64 == encoded && encoded < 1 << 53);
-            }
+            let encoded = Cursor { partition, position }.encode();
+            let decoded = Cursor::decode(encoded);
+            assert_eq!((decoded.partition, decoded.position), (partition, position));
+            assert!(encoded < 1 << 53);
         }
         let start = Cursor::decode(0);
         assert_eq!((start.partition, start.position), (0, 0));

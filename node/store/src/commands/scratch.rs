@@ -7,8 +7,17 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Args, Context, Database, Outcome, Samples, command_table, execute};
-use crate::{clock::Clock, entries::Store, resp::Reply, rules::Rules, version::Version};
+use super::{
+    Args, Context, Database, Outcome, Samples, borrow_args, command_table, execute,
+    request::{Request, RunReply, Step, Transaction},
+};
+use crate::{
+    clock::Clock,
+    entries::Store,
+    resp::{Declined, Reply},
+    rules::Rules,
+    version::Version,
+};
 
 /// What commands see of their node: see [`Context`].
 pub struct Scratch {
@@ -22,6 +31,34 @@ pub struct Scratch {
 }
 
 impl Scratch {
+    /// Mode `disabled`: answers a request as an empty partition would, and keeps nothing.
+    pub fn answer(&mut self, request: &Request) -> Reply {
+        match request {
+            Request::Command(args) => self.answer_command(args),
+            Request::Script(_) => Reply::Declined(Declined::NeedsOtherPartitions),
+            Request::Transaction(transaction) => self.answer_steps(transaction),
+            Request::Call(call) => call.commands().map_or(Reply::OK, |commands| {
+                RunReply { lease: u32::MAX.into(), needs_commit: false, reply: self.answer_steps(commands) }
+                    .into_reply()
+            }),
+            Request::KillScripts => Reply::Nil,
+        }
+    }
+
+    fn answer_steps(&mut self, transaction: &Transaction) -> Reply {
+        let answer =
+            |step: &Step| if let Step::Command(_, args) = step { Some(self.answer_command(args)) } else { None };
+        let replies: Option<_> = transaction.steps.iter().map(answer).collect();
+        replies.map_or(Reply::Declined(Declined::NeedsOtherPartitions), Reply::Array)
+    }
+
+    /// The same for one command.
+    pub fn answer_command(&mut self, args: &[impl AsRef<[u8]>]) -> Reply {
+        let reply = self.run(&borrow_args(args)).unwrap_or_else(|error| error);
+        self.store = Store::new(0);
+        reply
+    }
+
     /// Runs a command and makes its changes.
     pub fn run(&mut self, args: &Args<'_>) -> Result<Reply, Reply> {
         let command = command_table::lookup(args)?;

@@ -1,111 +1,134 @@
-//! Scripts: the arguments of `EVAL`, as clients and nodes send them, and which commands a script may give.
+//! Scripts: the arguments of `EVAL`, the flags in a script's first line, and which commands a script may call.
 
 use bytes::Bytes;
 
 use super::{
-    Access, Args,
+    Access, Args, Database,
     command_table::{self, Command},
+    parse_database,
+    request::Script,
 };
-use crate::{
-    clock::Clock,
-    resp::{Reply, integer},
-};
+use crate::resp::{Reply, integer};
 
-/// Before the text of a script whose user may not do everything. A line follows that says what they may do, and then the script.
-const PERMISSIONS: &[u8] = b"#!permissions ";
-
-/// A call of a script.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Request<'a> {
-    pub text: &'a [u8],
+/// `KEYS` and `ARGV` of a script.
+#[derive(Clone, Copy, Debug)]
+pub struct Arguments<'a> {
     pub keys: &'a Args<'a>,
     pub args: &'a Args<'a>,
-    /// What its user may do. None: everything.
-    pub permissions: Option<&'a [u8]>,
 }
 
-impl<'a> Request<'a> {
-    /// `EVAL script numkeys [key ...] [arg ...]`
+impl<'a> Arguments<'a> {
+    /// Parses `EVAL script numkeys [key ...] [arg ...]`.
     pub fn parse(args: &'a Args<'a>) -> Result<Self, Reply> {
-        let [_, text, count, rest @ ..] = args else { return Err(Reply::error("ERR syntax error")) };
+        let [_, _, count, rest @ ..] = args else { return Err(Reply::error("ERR syntax error")) };
         let count = integer::parse(count).ok_or_else(|| Reply::error("ERR value is not an integer or out of range"))?;
         let count = usize::try_from(count).map_err(|_| Reply::error("ERR Number of keys can't be negative"))?;
         let too_many = || Reply::error("ERR Number of keys can't be greater than number of args");
         let (keys, args) = rest.split_at_checked(count).ok_or_else(too_many)?;
-        let restricted = text.strip_prefix(PERMISSIONS).and_then(|rest| {
-            let end = memchr::memchr(b'\n', rest)?;
-            Some((&rest[..end], &rest[end + 1..]))
-        });
-        Ok(match restricted {
-            Some((permissions, text)) => Self { text, keys, args, permissions: Some(permissions) },
-            None => Self { text, keys, args, permissions: None },
-        })
+        Ok(Self { keys, args })
     }
 }
 
-/// The text that a node sends for a user who may only do this.
-pub fn restricted(text: &[u8], permissions: &str) -> Vec<u8> {
-    [PERMISSIONS, permissions.as_bytes(), b"\n", text].concat()
+/// Parses a first line such as `#!lua flags=no-writes`. Returns whether the script declares that it writes, or none without such a line.
+pub fn declared_access(source: &[u8]) -> Result<Option<Access>, Reply> {
+    /// Bytes of a word that an error repeats.
+    const SHOWN: usize = 128;
+    if !source.starts_with(b"#!") {
+        return Ok(None);
+    }
+    let error = |what: &str, word: &[u8]| {
+        Reply::error(format!("ERR {what}: {}", String::from_utf8_lossy(&word[..word.len().min(SHOWN)])))
+    };
+    let end = memchr::memchr(b'\n', source).ok_or_else(|| Reply::error("ERR Invalid script shebang"))?;
+    let mut words = source[..end].split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
+    if let Some(engine) = words.next().filter(|engine| *engine != b"#!lua") {
+        return Err(error("Unexpected engine in script shebang", engine));
+    }
+    let mut access = Access::Write;
+    for option in words {
+        let flags = option.strip_prefix(b"flags=").ok_or_else(|| error("Unknown lua shebang option", option))?;
+        for flag in flags.split(|byte| *byte == b',').filter(|_| !flags.is_empty()) {
+            match flag {
+                b"no-writes" => access = Access::Read,
+                // Each holds anyway: a cache evicts instead of refusing, and acts as one server with all keys.
+                b"allow-oom" | b"allow-stale" | b"no-cluster" | b"allow-cross-slot-keys" => {}
+                _ => return Err(error("Unexpected flag in script shebang", flag)),
+            }
+        }
+    }
+    Ok(Some(access))
 }
 
-/// The answer to a command that a user with these permissions may not give. None: it is allowed.
-pub type Authorize = fn(permissions: &[u8], command: &Command, args: &Args<'_>) -> Option<Reply>;
-
-/// The reply for a script that wants something of another partition. Nothing of it was done.
-pub const ELSEWHERE: &str = "ELSEWHERE the script uses several partitions";
-
-pub fn elsewhere() -> Reply {
-    Reply::error(ELSEWHERE)
-}
+/// Checks a command against ACL rules. Returns the error for the client if the command is not allowed.
+pub type Authorize = fn(permissions: &[u8], command: &Command, args: &Args<'_>, database: Database) -> Option<Reply>;
 
 pub fn no_script() -> Reply {
     Reply::error("NOSCRIPT No matching script. Please use EVAL.")
 }
 
-pub fn is_elsewhere(reply: &Reply) -> bool {
-    matches!(reply, Reply::Error(text) if text == ELSEWHERE)
+/// Resolves and authorizes each `redis.call` of one run of a script.
+pub struct Calls<'a, C> {
+    script: &'a Script,
+    /// None: a script with restricted permissions may do nothing.
+    authorize: Option<Authorize>,
+    /// Reads the Unix time in microseconds.
+    clock: C,
+    /// As in Redis, `TIME` stands still within a script.
+    time: Option<u64>,
+    /// `SELECT` changes it until the script ends.
+    pub database: Database,
 }
 
-/// The command that a script gives, if it may. `runs`: `EVAL` or `EVAL_RO`.
-pub fn command(
-    permissions: Option<&[u8]>,
-    runs: &Command,
-    args: &Args<'_>,
-    authorize: Option<&Authorize>,
-) -> Result<&'static Command, Reply> {
-    let command =
-        command_table::lookup(args).map_err(|_| match args.first().map(|name| command_table::find(name)) {
-            None => Reply::error("ERR Please specify at least one argument for this redis lib call"),
-            Some(None) => Reply::error("ERR Unknown Redis command called from script"),
-            Some(Some(_)) => Reply::error("ERR Wrong number of args calling Redis command from script"),
-        })?;
-    if !command.is_for_scripts() {
-        return Err(Reply::error("ERR This Redis command is not allowed from script"));
+impl<'a, C: Fn() -> u64> Calls<'a, C> {
+    pub fn new(script: &'a Script, database: Database, authorize: Option<Authorize>, clock: C) -> Self {
+        Self { script, authorize, clock, time: None, database }
     }
-    if runs.access == Access::Read && command.access == Access::Write {
-        return Err(Reply::error("ERR Write commands are not allowed from read-only scripts."));
+
+    /// Returns the command that has to be executed on entries.
+    ///
+    /// # Errors
+    /// The reply for the script, if the call is refused or needs no entries.
+    pub fn resolve(&mut self, args: &Args<'_>) -> Result<&'static Command, Reply> {
+        let command =
+            command_table::lookup(args).map_err(|_| match args.first().map(|name| command_table::find(name)) {
+                None => Reply::error("ERR Please specify at least one argument for this redis lib call"),
+                Some(None) => Reply::error("ERR Unknown Redis command called from script"),
+                Some(Some(_)) => Reply::error("ERR Wrong number of args calling Redis command from script"),
+            })?;
+        let needs_no_entries = matches!(command.name, "echo" | "ping" | "publish" | "select" | "time");
+        if !command.is_for_scripts() && !needs_no_entries {
+            return Err(Reply::error("ERR This Redis command is not allowed from script"));
+        }
+        if self.script.access == Access::Read && (command.access == Access::Write || command.name == "publish") {
+            return Err(Reply::error("ERR Write commands are not allowed from read-only scripts."));
+        }
+        if let Some(permissions) = &self.script.permissions {
+            let authorize = self.authorize.ok_or_else(|| Reply::error("NOPERM this user can't run scripts here"))?;
+            authorize(permissions, command, args, self.database).map_or(Ok(()), Err)?;
+        }
+        if needs_no_entries { Err(self.answer(command, args)) } else { Ok(command) }
     }
-    let Some(permissions) = permissions else { return Ok(command) };
-    let nobody = || Some(Reply::error("NOPERM this user can't run scripts here"));
-    match authorize.map_or_else(nobody, |authorize| authorize(permissions, command, args)) {
-        Some(refusal) => Err(refusal),
-        None => Ok(command),
+
+    fn answer(&mut self, command: &Command, args: &Args<'_>) -> Reply {
+        match (command.name, args) {
+            ("time", _) => time(*self.time.get_or_insert_with(&self.clock)),
+            ("publish", _) => Reply::Integer(0),
+            ("select", [_, number]) => match parse_database(number) {
+                Ok(database) => {
+                    self.database = database;
+                    Reply::OK
+                }
+                Err(error) => error,
+            },
+            (_, [_]) => Reply::Simple("PONG"),
+            (_, [_, text]) => Reply::Bulk(Bytes::copy_from_slice(text)),
+            _ => Reply::error("ERR wrong number of arguments for 'ping' command"),
+        }
     }
 }
 
-/// The reply to a command that needs no entries: `TIME`, `PING`, `ECHO` and `PUBLISH`.
-pub fn answer_at_once(args: &Args<'_>, clock: Clock) -> Option<Reply> {
-    match args {
-        [name] if name.eq_ignore_ascii_case(b"time") => Some(time(clock)),
-        [name] if name.eq_ignore_ascii_case(b"ping") => Some(Reply::Simple("PONG")),
-        [name, text] if name.eq_ignore_ascii_case(b"echo") => Some(Reply::Bulk(Bytes::copy_from_slice(text))),
-        [name, _, _] if name.eq_ignore_ascii_case(b"publish") => Some(Reply::Integer(0)),
-        _ => None,
-    }
-}
-
-/// The reply to `TIME`: seconds, and microseconds of the present one.
-pub fn time(clock: Clock) -> Reply {
+/// The reply to `TIME` for a Unix time in microseconds: seconds, and microseconds of the present one.
+pub fn time(micros: u64) -> Reply {
     let text = |number: u64| Reply::text(itoa::Buffer::new().format(number));
-    Reply::Array(vec![text(clock.wall / 1000), text(clock.wall % 1000 * 1000)])
+    Reply::Array(vec![text(micros / 1_000_000), text(micros % 1_000_000)])
 }

@@ -1,6 +1,12 @@
 //! The options of `SET`, `GETEX` and `FILL`, such as `NX PX 500`.
 
-use super::{Args, call::CommandCall, errors};
+use std::mem::discriminant;
+
+use super::{
+    Args,
+    call::{CommandCall, StoredValue},
+    errors,
+};
 use crate::{
     entries::{MAX_TAG_BYTES, MAX_TAGS, Tags},
     resp::{Reply, integer},
@@ -10,17 +16,36 @@ use crate::{
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum OptionsOf {
     Set,
+    MSetEx,
     GetEx,
     Fill,
 }
 
-/// Whether the key must exist for `SET` to do anything.
+/// What the key must have for `SET` to do anything.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Condition {
+pub(super) enum Condition<'a> {
     /// NX
     Absent,
     /// XX
     Present,
+    /// IFEQ
+    Equal(&'a [u8]),
+    /// IFNE. A key that doesn't exist differs from every value.
+    Different(&'a [u8]),
+}
+
+impl Condition<'_> {
+    /// Fails if it compares a value that is no string.
+    pub(super) fn holds(self, found: Option<&StoredValue>) -> Result<bool, Reply> {
+        let is_equal =
+            |value: &[u8]| Ok::<_, Reply>(found.map(StoredValue::string).transpose()?.is_some_and(|own| own == value));
+        Ok(match self {
+            Self::Absent => found.is_none(),
+            Self::Present => found.is_some(),
+            Self::Equal(value) => is_equal(value)?,
+            Self::Different(value) => !is_equal(value)?,
+        })
+    }
 }
 
 /// The argument of `EX`, `PX`, `EXAT` or `PXAT`.
@@ -79,7 +104,7 @@ pub(super) enum Expiry<'a> {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Options<'a> {
-    pub(super) condition: Option<Condition>,
+    pub(super) condition: Option<Condition<'a>>,
     pub(super) get: bool,
     /// ABSENT
     pub(super) absent: bool,
@@ -96,11 +121,19 @@ impl<'a> Options<'a> {
             args = rest;
             let name = arg.to_ascii_uppercase();
             match (&name[..], taker) {
-                (b"NX", OptionsOf::Set) => options.only_if(Condition::Absent)?,
-                (b"XX", OptionsOf::Set) => options.only_if(Condition::Present)?,
+                (b"NX", OptionsOf::Set | OptionsOf::MSetEx) => options.only_if(Condition::Absent)?,
+                (b"XX", OptionsOf::Set | OptionsOf::MSetEx) => options.only_if(Condition::Present)?,
+                (b"IFEQ" | b"IFNE", OptionsOf::Set) => {
+                    let value = args.split_off_first().ok_or_else(errors::syntax)?;
+                    options.only_if(if name == b"IFEQ" {
+                        Condition::Equal(value)
+                    } else {
+                        Condition::Different(value)
+                    })?;
+                }
                 (b"GET", OptionsOf::Set) => options.get = true,
                 (b"ABSENT", OptionsOf::Fill) => options.absent = true,
-                (b"KEEPTTL", OptionsOf::Set) => options.expire(Expiry::Keep)?,
+                (b"KEEPTTL", OptionsOf::Set | OptionsOf::MSetEx) => options.expire(Expiry::Keep)?,
                 (b"PERSIST", OptionsOf::GetEx) => options.expire(Expiry::Persist)?,
                 (b"TAGS", OptionsOf::Set | OptionsOf::Fill) => {
                     options.tags = checked_tags(std::mem::take(&mut args))?;
@@ -116,8 +149,8 @@ impl<'a> Options<'a> {
         Ok(options)
     }
 
-    fn only_if(&mut self, condition: Condition) -> Result<(), Reply> {
-        if self.condition.is_some_and(|other| other != condition) {
+    fn only_if(&mut self, condition: Condition<'a>) -> Result<(), Reply> {
+        if self.condition.is_some_and(|other| discriminant(&other) != discriminant(&condition)) {
             return Err(errors::syntax());
         }
         self.condition = Some(condition);

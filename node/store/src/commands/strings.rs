@@ -1,8 +1,9 @@
 //! `GET`, `SET` and the other commands that read and write whole values.
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 
 use super::{
+    Args,
     call::{CommandCall, CommandResult, StoredValue},
     errors,
     lists::range_in,
@@ -10,7 +11,7 @@ use super::{
 };
 use crate::{
     entries::{DELETED, NewValue},
-    resp::Reply,
+    resp::{Reply, integer},
 };
 
 fn value_or_nil(found: Option<&StoredValue>) -> CommandResult {
@@ -41,22 +42,60 @@ pub(super) fn set(call: &mut CommandCall<'_, '_>) -> CommandResult {
         Expiry::At(time) => Some(time.to_unix(call)?),
         _ => None,
     };
-    let present = old.is_some();
-    let allowed = options.condition.is_none_or(|condition| present == (condition == Condition::Present));
+    let allowed = options.condition.map_or(Ok(true), |condition| condition.holds(old.as_ref()))?;
     if allowed {
-        match unix {
-            Some(unix) => set_until(call, key, value, unix),
-            None if options.expiry == Expiry::Keep && present => {
-                call.put(key, options.tags, value, old.as_ref().and_then(|old| old.expires));
-            }
-            None => call.set(key, value, None),
-        }
+        replace(call, [key, value], unix, old.filter(|_| options.expiry == Expiry::Keep));
     }
     Ok(match (options.get, allowed) {
         (true, _) => old_value,
         (false, true) => Reply::OK,
         (false, false) => Reply::Nil,
     })
+}
+
+/// Whether a `SET` tells its client something about the old value.
+pub(super) fn set_reads(args: &Args<'_>) -> bool {
+    Options::parse(args.get(3..).unwrap_or_default(), OptionsOf::Set).is_ok_and(|options| {
+        options.get || matches!(options.condition, Some(Condition::Equal(_) | Condition::Different(_)))
+    })
+}
+
+/// Sets a value until a Unix time in milliseconds, or with the TTL of `kept`, or without one.
+fn replace<'a>(
+    call: &mut CommandCall<'a, '_>,
+    [key, value]: [&'a [u8]; 2],
+    unix: Option<i64>,
+    kept: Option<StoredValue>,
+) {
+    match (unix, kept) {
+        (Some(unix), _) => set_until(call, key, value, unix),
+        (None, Some(kept)) => call.put(key, call.tags.clone(), value, kept.expires),
+        (None, None) => call.set(key, value, None),
+    }
+}
+
+/// `DELEX key [IFEQ value | IFNE value]`
+pub(super) fn del_ex(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    let key = call.arg(1);
+    match call.args[2..] {
+        [] => {}
+        [name, value] => {
+            let Some(found) = call.lookup_write(key) else { return Ok(Reply::Integer(0)) };
+            let own = found
+                .string()
+                .map_err(|_| Reply::error("ERR Key should be of string type if conditions are specified"))?;
+            let must_be_equal = match &name.to_ascii_uppercase()[..] {
+                b"IFEQ" => true,
+                b"IFNE" => false,
+                _ => return Err(Reply::error("ERR Invalid condition. Use IFEQ or IFNE")),
+            };
+            if (own == value) != must_be_equal {
+                return Ok(Reply::Integer(0));
+            }
+        }
+        _ => return Err(errors::arity(call.name)),
+    }
+    Ok(Reply::Integer(call.delete_existing(&[key])))
 }
 
 /// Sets a value with a deadline in Unix time. If the deadline has passed, the key is deleted instead.
@@ -125,7 +164,7 @@ pub(super) fn get_ex(call: &mut CommandCall<'_, '_>) -> CommandResult {
             call.tags = found.tags;
             set_until(call, key, value.clone(), time.to_unix(call)?);
         }
-        Expiry::Persist if found.expires.is_some() => call.put(key, found.tags, value.clone(), None),
+        Expiry::Persist if found.expires.is_some() => call.set_deadline(key, found, None),
         _ => {}
     }
     Ok(Reply::Bulk(value))
@@ -148,17 +187,49 @@ pub(super) fn m_set(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(Reply::OK)
 }
 
-/// `MSETNX key value [key value ...]`
-pub(super) fn m_set_nx(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let (pairs, rest) = call.args[1..].as_chunks();
-    if !rest.is_empty() {
-        return Err(errors::arity(call.name));
+/// The arguments of `MSETNX key value [key value ...]` and of `MSETEX count key value [key value ...] [NX | XX] [TTL option]`.
+pub struct MultiSet<'a> {
+    pub pairs: &'a [[&'a [u8]; 2]],
+    /// Whether all keys must exist, or none.
+    pub must_exist: Option<bool>,
+    /// The TTL option, as `SET` takes it.
+    pub expiry: Vec<&'a [u8]>,
+}
+
+impl<'a> MultiSet<'a> {
+    /// `name`: of the command, in lower case.
+    pub fn parse(name: &str, args: &'a Args<'a>) -> Result<Self, Reply> {
+        if name == "msetnx" {
+            let (pairs, []) = args[1..].as_chunks() else { return Err(errors::arity(name)) };
+            return Ok(Self { pairs, must_exist: Some(false), expiry: Vec::new() });
+        }
+        let count = integer::parse(args[1]).filter(|count| (1..=i32::MAX.into()).contains(count));
+        let count = count.ok_or_else(|| Reply::error("ERR invalid numkeys value"))?;
+        let too_few = || Reply::error("ERR wrong number of key-value pairs");
+        let (pairs, options) = args[2..].split_at_checked(2 * count as usize).ok_or_else(too_few)?;
+        let condition = Options::parse(options, OptionsOf::MSetEx)?.condition;
+        let is_condition = |word: &&[u8]| word.eq_ignore_ascii_case(b"nx") || word.eq_ignore_ascii_case(b"xx");
+        Ok(Self {
+            pairs: pairs.as_chunks().0,
+            must_exist: condition.map(|condition| condition == Condition::Present),
+            expiry: options.iter().copied().filter(|word| !is_condition(word)).collect(),
+        })
     }
-    if pairs.iter().any(|[key, _]| call.lookup_write(key).is_some()) {
+}
+
+/// `MSETNX` and `MSETEX`: see [`MultiSet`].
+pub(super) fn m_set_all(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    let MultiSet { pairs, must_exist, .. } = MultiSet::parse(call.name, call.args)?;
+    let options = call.args.get(2 + 2 * pairs.len()..).unwrap_or_default();
+    let expiry = Options::parse(options, OptionsOf::MSetEx)?.expiry;
+    let unix = if let Expiry::At(time) = &expiry { Some(time.to_unix(call)?) } else { None };
+    if must_exist.is_some_and(|must_exist| pairs.iter().any(|[key, _]| call.lookup_write(key).is_some() != must_exist))
+    {
         return Ok(Reply::Integer(0));
     }
-    for [key, value] in pairs {
-        call.set(key, *value, None);
+    for pair in pairs {
+        let kept = if expiry == Expiry::Keep { call.lookup_write(pair[0]) } else { None };
+        replace(call, *pair, unix, kept);
     }
     Ok(Reply::Integer(1))
 }
@@ -189,12 +260,8 @@ pub(super) fn set_range(call: &mut CommandCall<'_, '_>) -> CommandResult {
     if end > call.context.max_value {
         return Err(errors::value_too_long());
     }
-    let mut value = BytesMut::from(old);
-    value.resize(old.len().max(end), 0);
-    value[offset..end].copy_from_slice(part);
-    let length = value.len();
-    call.update(key, value.freeze(), found.as_ref());
-    Ok(Reply::Integer(length as i64))
+    call.overwrite(key, found.as_ref(), offset, part);
+    Ok(Reply::Integer(old.len().max(end) as i64))
 }
 
 /// `APPEND key value`
@@ -206,12 +273,8 @@ pub(super) fn append(call: &mut CommandCall<'_, '_>) -> CommandResult {
     if old.len() + more.len() > call.context.max_value && !mutant!("values_grow_without_a_limit") {
         return Err(errors::value_too_long());
     }
-    let mut value = BytesMut::with_capacity(old.len() + more.len());
-    value.extend_from_slice(old);
-    value.extend_from_slice(more);
-    let length = value.len();
-    call.update(key, value.freeze(), found.as_ref());
-    Ok(Reply::Integer(length as i64))
+    call.overwrite(key, found.as_ref(), old.len(), more);
+    Ok(Reply::Integer((old.len() + more.len()) as i64))
 }
 
 /// `STRLEN key`

@@ -904,7 +904,7 @@ proptest::proptest! {
         args.extend(rest.into_iter().map(Bytes::from));
         let context = Context { clock: Clock::default(), random: 0, database: Database::default(), default_map: &Bytes::new(), max_value: 1000, hint: None, rules: &rules::NONE, reader: 0, fills: Some(&FillBudget::default()), samples: &Samples::default() };
         let slices = borrow_args(&args);
-        let _ = (checked(&slices, &mut Store::new(0), &context), routed(&slices, 16), access(&args));
+        let _ = (checked(&slices, &mut Store::new(0), &context), routed(&slices, 16), request::Request::Command(args.clone()).access());
     }
 }
 
@@ -1054,4 +1054,40 @@ fn no_command_does_unbounded_work_on_a_large_value() {
     }
     assert_eq!(world.line("LINSERT list BEFORE x first"), r":600004\r\n");
     assert_eq!(world.line("LPOS list x RANK -2"), r":600001\r\n");
+}
+
+#[test]
+fn a_small_change_of_a_long_string_neither_copies_nor_replicates_it() {
+    let default_map = Bytes::new();
+    let context = Context {
+        clock: Clock::default(),
+        random: 0,
+        database: Database::default(),
+        default_map: &default_map,
+        max_value: 2 << 20,
+        hint: None,
+        rules: &rules::NONE,
+        reader: 0,
+        fills: None,
+        samples: &Samples::default(),
+    };
+    let mut store = Store::new(0);
+    let mut run = |line: &str| {
+        let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+        let mut outcome = Outcome::default();
+        execute(command_table::lookup(&args).unwrap(), &args, &mut store, &context, None, &mut outcome);
+        let [change] = &outcome.changes[..] else { panic!("{line}: {:?}", outcome.changes.len()) };
+        store.change(change, Version::default());
+        (change.value_len(), store.peek(b"", &b"key"[..], Millis(0)).unwrap().string().unwrap().as_ptr())
+    };
+    let (_, address) = run("SETBIT key 10000000 1");
+    for (line, bytes) in [
+        ("SETBIT key 7 1", 1),
+        ("SETRANGE key 9 abc", 3),
+        ("APPEND key ab", 2),
+        ("EXPIRE key 9", 0),
+        ("PERSIST key", 0),
+    ] {
+        assert_eq!(run(line), (bytes, address), "{line}");
+    }
 }

@@ -9,6 +9,7 @@ use std::ops::Deref;
 use bytes::Bytes;
 
 use super::{
+    allocation::allocated_size,
     collection::{Edit, Element, Elements, Kind, pack},
     key::Key,
     tags::Tags,
@@ -93,6 +94,16 @@ pub enum Op {
         /// Deadline of the whole collection, by this node's monotonic clock.
         expires: Option<Millis>,
     },
+    /// Changes a part of a long string, or only its deadline (rule W10, changes of elements).
+    Patch {
+        /// Name of its map.
+        map: Bytes,
+        /// Unique in the map.
+        key: Bytes,
+        patch: StringPatch,
+        /// Deadline by this node's monotonic clock.
+        expires: Option<Millis>,
+    },
     /// Removes an entry, if it exists.
     Remove {
         /// Name of its map.
@@ -107,6 +118,26 @@ pub enum Op {
         /// None stands for all maps.
         map: Option<Bytes>,
     },
+}
+
+/// Bytes for a string that is padded with zeros up to their offset.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StringPatch {
+    /// As [`CollectionEdit::base`].
+    pub base: Version,
+    pub offset: usize,
+    pub bytes: Bytes,
+}
+
+/// Writes `bytes` at `offset`. The value grows in place up to the size that it is accounted with.
+pub(crate) fn overwritten(mut value: Vec<u8>, offset: usize, bytes: &[u8]) -> Bytes {
+    let end = offset + bytes.len();
+    if end > value.capacity() {
+        value.reserve_exact(allocated_size(end) as usize - value.len());
+    }
+    value.resize(value.len().max(end), 0);
+    value[offset..end].copy_from_slice(bytes);
+    value.into()
 }
 
 /// A change that borrows its data.
@@ -135,6 +166,16 @@ pub enum Change<'a> {
         /// Deadline of the whole collection, by this node's monotonic clock.
         expires: Option<Millis>,
     },
+    /// Changes a part of a long string, or only its deadline (rule W10, changes of elements).
+    Patch {
+        /// Name of its map.
+        map: &'a [u8],
+        /// Unique in the map.
+        key: Key<'a>,
+        patch: StringPatch,
+        /// Deadline by this node's monotonic clock.
+        expires: Option<Millis>,
+    },
     /// Removes an entry, if it exists.
     Remove {
         /// Name of its map.
@@ -155,9 +196,10 @@ impl Change<'_> {
     /// Map and key of the entry that it changes. None: it concerns many.
     pub fn entry(&self) -> Option<(&[u8], &[u8])> {
         match self {
-            Self::Put { map, key, .. } | Self::Edit { map, key, .. } | Self::Remove { map, key, .. } => {
-                Some((map, key))
-            }
+            Self::Put { map, key, .. }
+            | Self::Edit { map, key, .. }
+            | Self::Patch { map, key, .. }
+            | Self::Remove { map, key, .. } => Some((map, key)),
             Self::Clear { .. } => None,
         }
     }
@@ -168,6 +210,7 @@ impl Change<'_> {
         match self {
             Self::Put { value, .. } => value.len(),
             Self::Edit { edit, .. } => edit.elements.len(),
+            Self::Patch { patch, .. } => patch.bytes.len(),
             Self::Remove { .. } | Self::Clear { .. } => 0,
         }
     }
@@ -192,6 +235,9 @@ impl Change<'_> {
             Self::Edit { map, key, edit, expires } => {
                 Op::Edit { map: shared(map), key: copy(key), edit: edit.clone(), expires: *expires }
             }
+            Self::Patch { map, key, patch, expires } => {
+                Op::Patch { map: shared(map), key: copy(key), patch: patch.clone(), expires: *expires }
+            }
             Self::Remove { map, key, cause } => Op::Remove { map: shared(map), key: copy(key), cause: *cause },
             Self::Clear { map } => Op::Clear { map: map.map(shared) },
         }
@@ -204,9 +250,38 @@ impl Op {
         match self {
             Self::Put { map, key, value, tags, .. } => map.len() + key.len() + value.len() + tags.as_bytes().len(),
             Self::Edit { map, key, edit, .. } => map.len() + key.len() + edit.elements.len(),
+            Self::Patch { map, key, patch, .. } => map.len() + key.len() + patch.bytes.len(),
             Self::Remove { map, key, .. } => map.len() + key.len(),
             Self::Clear { map } => map.as_ref().map_or(0, Bytes::len),
         }
+    }
+
+    /// Map and key of the entry that it changes. None: it concerns many.
+    pub fn entry(&self) -> Option<(&Bytes, &Bytes)> {
+        match self {
+            Self::Put { map, key, .. }
+            | Self::Edit { map, key, .. }
+            | Self::Patch { map, key, .. }
+            | Self::Remove { map, key, .. } => Some((map, key)),
+            Self::Clear { .. } => None,
+        }
+    }
+
+    /// The deadline that it gives its entry.
+    pub fn expires_mut(&mut self) -> Option<&mut Millis> {
+        match self {
+            Self::Put { expires, .. } | Self::Edit { expires, .. } | Self::Patch { expires, .. } => expires.as_mut(),
+            Self::Remove { .. } | Self::Clear { .. } => None,
+        }
+    }
+
+    /// As [`Op::change`], but the store shares a long value instead of copying it. The value must not be a part of a larger buffer.
+    pub fn shared_change(&self) -> Change<'_> {
+        let mut change = self.change();
+        if let (Change::Put { value, .. }, Self::Put { value: own, .. }) = (&mut change, self) {
+            *value = NewValue::Owned(own.clone());
+        }
+        change
     }
 
     /// Borrows this change's data.
@@ -221,6 +296,9 @@ impl Op {
             },
             Self::Edit { map, key, edit, expires } => {
                 Change::Edit { map, key: key[..].into(), edit: edit.clone(), expires: *expires }
+            }
+            Self::Patch { map, key, patch, expires } => {
+                Change::Patch { map, key: key[..].into(), patch: patch.clone(), expires: *expires }
             }
             Self::Remove { map, key, cause } => Change::Remove { map, key: key[..].into(), cause: *cause },
             Self::Clear { map } => Change::Clear { map: map.as_deref() },

@@ -401,6 +401,14 @@ impl EntryBox {
         Value::Shared(unsafe { &*handle(self.block()) })
     }
 
+    /// Takes out a string of at least [`MIN_SHARED_VALUE`] bytes. The caller then has to [`EntryBox::replace`] the contents.
+    pub(super) fn take_long_string(&mut self) -> Option<Bytes> {
+        matches!(self.value(), Value::Shared(_)).then(|| {
+            // SAFETY: (4); the handle is as good as borrowed mutably, because `self` is.
+            std::mem::take(unsafe { &mut *handle(self.block()) })
+        })
+    }
+
     /// Changes the elements of a collection, and returns it for [`EntryBox::replace`].
     pub(super) fn edited(&mut self, kind: Kind, edits: &[u8], order: HashOrder) -> Edited {
         let header = self.header();

@@ -34,9 +34,9 @@ use std::{ops::ControlFlow, sync::Arc};
 use bytes::Bytes;
 use mizuya_wire::settings::Eviction;
 
-pub(crate) use self::invalidations::invalidation;
+pub(crate) use self::{change::overwritten, invalidations::invalidation};
 pub use self::{
-    change::{Cause, Change, CollectionEdit, NewValue, Op, Record},
+    change::{Cause, Change, CollectionEdit, NewValue, Op, Record, StringPatch},
     digest::RangeDigest,
     entry::{DEADLINE_BYTES, Entry, MIN_SHARED_VALUE, SLOT_BYTES, Value},
     groups::{GroupRule, Groups},
@@ -113,11 +113,12 @@ impl std::fmt::Debug for Discarded {
 }
 
 /// An entry as it was, for [`Store::restore`].
+#[derive(Clone)]
 pub struct SavedEntry {
     value: EntryValue<'static>,
     tags: Tags,
     expires: u64,
-    version: Version,
+    pub version: Version,
 }
 
 /// The entries of one partition.
@@ -132,8 +133,6 @@ pub struct Store {
     invalidated: Invalidated,
     /// Accounted bytes of all entries. `maps` accounts for the names of maps.
     bytes: u64,
-    /// How many entries are hashes, sets or lists.
-    collections: usize,
     groups: Arc<Groups>,
     /// Accounted bytes of each group. Empty if there are none.
     group_bytes: Vec<u64>,
@@ -142,6 +141,8 @@ pub struct Store {
     discarded: Vec<Discarded>,
     /// Where the next search for expired entries begins.
     next_expired: Option<TickAndHash>,
+    /// While this is set, [`Store::get`] doesn't count as a use.
+    pub no_touch: bool,
 }
 
 /// Which entries may be evicted.
@@ -184,12 +185,12 @@ impl Store {
             evictions: Evictions::default(),
             invalidated: Invalidated::default(),
             bytes: 0,
-            collections: 0,
             groups: Arc::default(),
             group_bytes: Vec::new(),
             digest: 0,
             discarded: Vec::new(),
             next_expired: None,
+            no_touch: false,
         }
     }
 
@@ -226,10 +227,19 @@ impl Store {
     pub fn get<'k>(&mut self, map: &[u8], key: impl Into<Key<'k>>, now: Millis) -> Option<Entry<'_>> {
         let key = key.into();
         let location = self.find(map, key)?.1?;
-        let entry = self.table.touch(location)?;
-        entry.set_uses(entry.uses() + 1);
-        let entry = entry.view(now)?;
+        let entry = Self::used(&mut self.table, self.no_touch, location)?.view(now)?;
         self.invalidated.ended(map, &key, entry).is_none().then_some(entry)
+    }
+
+    /// The entry at a location, with one more use.
+    #[inline]
+    fn used(table: &mut HashTable<EntryBox>, no_touch: bool, location: Location) -> Option<&EntryBox> {
+        if no_touch {
+            return table.at(location);
+        }
+        let entry = table.touch(location)?;
+        entry.set_uses(entry.uses() + 1);
+        Some(entry)
     }
 
     /// As [`Store::get`], also if the entry has ended and is still here. With the time when it did, if it has a deadline or was
@@ -241,10 +251,8 @@ impl Store {
     ) -> Option<(Entry<'_>, Option<Millis>)> {
         let key = key.into();
         let location = self.find(map, key)?.1?;
-        let entry = self.table.touch(location)?;
-        entry.set_uses(entry.uses() + 1);
         // Every deadline is later.
-        let entry = entry.view(Millis(0))?;
+        let entry = Self::used(&mut self.table, self.no_touch, location)?.view(Millis(0))?;
         let invalidated = self.invalidated.ended(map, &key, entry);
         Some((entry, entry.expires().into_iter().chain(invalidated).min()))
     }
@@ -315,6 +323,7 @@ impl Store {
                 }
             }
             Change::Edit { map, key, edit, expires } => return self.edit(map, *key, edit, *expires, version),
+            Change::Patch { map, key, patch, expires } => return self.patch(map, *key, patch, *expires, version),
             Change::Remove { map, key, cause } => self.remove(map, *key, *cause),
             Change::Clear { map: Some(map) } => self.clear_map(map),
             Change::Clear { map: None } => self.clear_databases(),
@@ -358,6 +367,44 @@ impl Store {
         };
         self.put(map, key.into(), &tags, value, expires, version);
         self.index_field_deadlines(map, key);
+    }
+
+    fn patch(
+        &mut self,
+        map: &[u8],
+        key: Key<'_>,
+        patch: &StringPatch,
+        expires: Option<Millis>,
+        version: Version,
+    ) -> Applied {
+        let location = self.find(map, key).and_then(|(_, location)| location);
+        let entry = location.and_then(|location| self.table.touch(location));
+        let entry = entry.filter(|entry| entry.version() == patch.base);
+        let Some((value, tags)) =
+            entry.and_then(|entry| Some((entry.take_long_string()?, Tags::from_bytes(entry.tags()))))
+        else {
+            return Applied::NotForThisCopy;
+        };
+        // This copies the value only if a reply or the log still shares it.
+        let value = if patch.bytes.is_empty() { value } else { overwritten(value.into(), patch.offset, &patch.bytes) };
+        self.put(map, key, &tags, EntryValue::String(value.into()), expires.map_or(entry::NEVER, |at| at.0), version);
+        Applied::Whole
+    }
+
+    /// The length of a string, even if it has ended. 0 for anything else.
+    pub fn string_len(&self, map: &[u8], key: &[u8]) -> usize {
+        self.stored(map, key).and_then(|entry| entry.view(Millis(0))?.string()).map_or(0, <[u8]>::len)
+    }
+
+    /// The version of an entry, even if it has ended.
+    pub fn stored_version(&self, map: &[u8], key: &[u8]) -> Option<Version> {
+        self.stored(map, key).map(EntryBox::version)
+    }
+
+    /// The change that gives a key what it has now, even if that is nothing.
+    pub fn recreating(&self, map: &Bytes, key: &Bytes) -> Op {
+        let removal = || Op::Remove { map: map.clone(), key: key.clone(), cause: Cause::Deleted };
+        self.stored(map, key).map_or_else(removal, |entry| self.record_of(entry).op)
     }
 
     fn stored(&self, map: &[u8], key: &[u8]) -> Option<&EntryBox> {
@@ -678,16 +725,6 @@ impl Store {
         self.len() - self.maps.hidden_entries()
     }
 
-    /// How many entries of all maps are hashes, sets or lists.
-    pub fn collections(&self) -> usize {
-        self.collections
-    }
-
-    /// How many hashes have fields with a deadline.
-    pub fn expiring_hashes(&self) -> usize {
-        self.field_deadlines.len()
-    }
-
     /// Whether no map has an entry.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
@@ -788,7 +825,6 @@ impl Store {
 
     /// The entry at this position doesn't have its collection any more.
     fn collection_removed(&mut self, hash: u64, large: Option<Collection>) {
-        self.collections -= 1;
         self.field_deadlines.remove(hash);
         if let Some(large) = large.filter(|large| large.bytes() > MAX_FREED_AT_ONCE) {
             let mut discarded = Discarded::new(HashTable::new());
@@ -808,7 +844,6 @@ impl Store {
             let (before, after) = entry.replace(hash, &new);
             entry.set_uses(entry.uses() + 1);
             self.bytes = self.bytes - before.bytes + after.bytes;
-            self.collections += usize::from(after.is_collection);
             if before.is_collection {
                 // After a change of some elements, the entry still has it.
                 self.collection_removed(hash, former.and_then(Arc::into_inner));
@@ -822,7 +857,6 @@ impl Store {
             entry.set_uses(self.evictions.entry_added(self.table.bucket_of(hash), entry.tag()));
             let stats = entry.stats(hash);
             self.bytes += stats.bytes;
-            self.collections += usize::from(stats.is_collection);
             self.count_in_group(map, &key, stats.bytes as i64);
             self.digest = self.digest.wrapping_add(stats.digest);
             let maps = &self.maps;

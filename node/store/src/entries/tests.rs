@@ -57,7 +57,7 @@ fn apply(model: &mut Model, op: &Op, version: Version) {
         Op::Remove { map, key, .. } => {
             model.remove(&(map, key));
         }
-        Op::Edit { .. } => panic!("the model has strings only"),
+        Op::Edit { .. } | Op::Patch { .. } => panic!("the model has whole strings only"),
         Op::Clear { map: Some(name) } => model.retain(|(map, _), _| *map != name),
         Op::Clear { map: None } => model.clear(),
     }
@@ -86,14 +86,6 @@ fn all_records(store: &Store, max_bytes: usize) -> Vec<Record> {
     records
 }
 
-/// Map and key of a change of one entry.
-fn map_and_key(op: &Op) -> Option<(&Bytes, &Bytes)> {
-    match op {
-        Op::Put { map, key, .. } | Op::Edit { map, key, .. } | Op::Remove { map, key, .. } => Some((map, key)),
-        Op::Clear { .. } => None,
-    }
-}
-
 #[test]
 fn a_change_for_another_version_of_a_collection_changes_nothing() {
     let mut store = Store::new(1);
@@ -117,7 +109,7 @@ fn a_change_for_another_version_of_a_collection_changes_nothing() {
 
 /// The hint that prefetching returns for the key of a change.
 fn seen(store: &Store, op: &Op) -> Option<LookupHint> {
-    let (map, key) = map_and_key(op)?;
+    let (map, key) = Op::entry(op)?;
     Some(store.prefetch_entry(LookupHint::new(HashOrder::new(3, map).position(key))))
 }
 
@@ -134,7 +126,7 @@ proptest! {
             let next = ops.get(sequence + 1).and_then(|op| seen(&store, op));
             let mut change = op.change();
             if let Change::Put { key, .. } | Change::Remove { key, .. } = &mut change
-                && let (Some(hint), Some((_, bytes))) = (hint, map_and_key(op))
+                && let (Some(hint), Some((_, bytes))) = (hint, Op::entry(op))
             {
                 *key = Key::at(bytes, hint);
             }

@@ -6,7 +6,7 @@
 
 use bytes::{Buf, Bytes};
 
-use super::{Reply, integer};
+use super::{Declined, Reply, integer};
 
 /// Deepest nesting that is accepted. Replies of commands have up to three levels.
 pub const MAX_DEPTH: usize = 16;
@@ -37,6 +37,17 @@ impl Reply {
     }
 }
 
+/// How many replies, nested ones included, decoding would create. Each takes more memory than a short value's encoding.
+pub fn count_replies(mut bytes: &[u8]) -> usize {
+    let mut count = 0;
+    while let Some(end) = memchr::memchr(b'\n', bytes) {
+        let string = bytes[..end].strip_prefix(b"$").and_then(|line| length(line.strip_suffix(b"\r")?).ok());
+        bytes = bytes.get((end + 1).saturating_add(string.map_or(0, |length| length + 2))..).unwrap_or_default();
+        count += 1;
+    }
+    count
+}
+
 /// The fast path for the most frequent reply, a single bulk string.
 fn single_value(bytes: &Bytes) -> Option<Bytes> {
     let rest = bytes.strip_prefix(b"$")?;
@@ -55,6 +66,7 @@ fn read(rest: &mut Bytes, depth: usize) -> Result<Reply, DecodeError> {
         b'+' => Ok(status(&text(&line)?)),
         b'-' => Ok(Reply::Error(text(&line)?)),
         b':' => Ok(Reply::Integer(number(&line)?)),
+        b'!' => Declined::from_number(number(&line)?).map(Reply::Declined).ok_or(DecodeError::Malformed),
         b'$' => Ok(Reply::Bulk(block(rest, &line)?)),
         b'=' => Ok(Reply::Verbatim(text(block(rest, &line)?.strip_prefix(b"txt:").ok_or(DecodeError::Malformed)?)?)),
         b'_' if line.is_empty() => Ok(Reply::Nil),
@@ -152,6 +164,7 @@ mod tests {
             ".{0,20}".prop_map(Reply::Verbatim),
             Just(Reply::Nil),
             Just(Reply::NilArray),
+            Just(Reply::Declined(Declined::Conflict)),
             any::<f64>().prop_filter("nan equals nothing", |n| !n.is_nan()).prop_map(Reply::Double),
             any::<bool>().prop_map(Reply::Boolean),
         ];
@@ -168,6 +181,7 @@ mod tests {
     proptest! {
         #[test]
         fn replies_between_nodes_round_trip(reply in replies()) {
+            prop_assert!(count_replies(&reply.to_resp3()) > reply.item_count());
             prop_assert_eq!(Reply::from_resp3(&reply.to_resp3()), Ok(reply));
         }
 

@@ -273,6 +273,9 @@ fn write(reply: &Reply, dialect: Dialect, out: &mut (impl Sink + ?Sized)) {
         Reply::Map(items) => pairs(Aggregate::Map, items, dialect, out),
         Reply::Pairs(items) => pairs(Aggregate::Pairs, items, dialect, out),
         Reply::Listing(listing) => write_listing(listing, dialect, out),
+        // No command replies with a bulk error, so its type can stand for this.
+        Reply::Declined(reason) if dialect == Dialect::Peer => header(b'!', *reason as i64, out),
+        Reply::Declined(reason) => line(b'-', reason.text(), out),
     }
 }
 

@@ -13,10 +13,10 @@ mod relay;
 pub mod reply;
 pub mod request;
 
-pub use decode::DecodeError;
+pub use decode::{DecodeError, count_replies};
 pub use encode::{Protocol, ReplyWriter, Sink, double};
 pub use listing::{Listing, Shape};
 pub use output_buffer::OutputBuffer;
 pub use relay::Relay;
-pub use reply::Reply;
+pub use reply::{Declined, Reply};
 pub use request::{Limits, ProtocolError, Request, RequestParser};

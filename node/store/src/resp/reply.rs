@@ -43,6 +43,44 @@ pub enum Reply {
     Pairs(Vec<(Reply, Reply)>),
     /// Elements of a collection: clients see an array, set, map or pairs.
     Listing(Box<Listing>),
+    /// A request was not executed, and the node that sent it may try in another way.
+    Declined(Declined),
+}
+
+/// Why a request was not executed. Unlike an error's text, no script or value can imitate it. The numbers are sent between nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub enum Declined {
+    /// A script has used a key of another partition, and was undone.
+    NeedsOtherPartitions = 1,
+    /// It is beyond the limits for atomic work.
+    TooLarge = 2,
+    /// Another command has locked one of its keys, or waits for it (rule X1, locks).
+    Conflict = 3,
+    /// The partition is being handed over, has no primary, or is short of memory (rule X9, handovers).
+    NotNow = 4,
+    /// The primary doesn't know the attempt any more (rule X8, leases).
+    LeaseExpired = 5,
+    /// The attempt that it belongs to has failed already.
+    Aborted = 6,
+}
+
+impl Declined {
+    pub(super) fn from_number(number: i64) -> Option<Self> {
+        use Declined::{Aborted, Conflict, LeaseExpired, NeedsOtherPartitions, NotNow, TooLarge};
+        let all = [NeedsOtherPartitions, TooLarge, Conflict, NotNow, LeaseExpired, Aborted];
+        all.into_iter().find(|reason| *reason as i64 == number)
+    }
+
+    /// The error for a client, if its node has no other way.
+    pub(super) fn text(self) -> &'static str {
+        match self {
+            Self::TooLarge => {
+                "ERR not executed: the commands before it in this transaction have read or rewritten too much; send it on its own"
+            }
+            _ => "UNAVAILABLE not executed: its keys are in use or on their way to another node; try again",
+        }
+    }
 }
 
 impl Reply {
@@ -61,7 +99,32 @@ impl Reply {
 
     /// Whether the command failed.
     pub fn is_error(&self) -> bool {
-        matches!(self, Self::Error(_))
+        matches!(self, Self::Error(_) | Self::Declined(_))
+    }
+
+    /// Whether this is an error with this prefix.
+    pub fn starts_with(&self, prefix: &str) -> bool {
+        matches!(self, Self::Error(text) if text.starts_with(prefix))
+    }
+
+    /// Whether this is an error of the cluster that promises that nothing was executed.
+    pub fn promises_no_effect(&self) -> bool {
+        const PREFIXES: [&str; 6] =
+            ["LOADING ", "CLUSTERQUORUM ", "UNAVAILABLE ", "WRITEQUORUM ", "READQUORUM ", "OVERLOADED "];
+        PREFIXES.iter().any(|prefix| self.starts_with(prefix))
+    }
+
+    /// For a command of which other parts have written: an error that promises no effect becomes `OUTCOMEUNKNOWN`. Otherwise clients
+    /// would repeat the command.
+    #[must_use]
+    pub fn after_writes(self) -> Self {
+        match &self {
+            Self::Error(text) if self.promises_no_effect() => {
+                let cause = text.replacen(" not executed:", "", 1);
+                Self::Error(format!("OUTCOMEUNKNOWN the command was executed in part; read before you retry ({cause})"))
+            }
+            _ => self,
+        }
     }
 
     /// How many replies are nested in this one, at any depth.

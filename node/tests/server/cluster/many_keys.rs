@@ -2,6 +2,8 @@
 
 use std::{net::SocketAddr, thread};
 
+use mizuya_wire::settings::{Environment, Settings};
+
 use crate::support::{
     Member, Place,
     client::{Answer, Client},
@@ -41,7 +43,8 @@ fn use_keys(address: SocketAddr, keys: &[String]) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_keys_in_one_command_are_counted_once_and_keep_its_place_among_others() {
     let place = Place::new();
-    let _members = place.cluster(3).await;
+    // Its commands keep a busy machine from heartbeats for longer than the environment `local` allows.
+    let _members = place.cluster_with(3, |settings| Settings { environment: Environment::Wan, ..settings }).await;
     let addresses: Vec<SocketAddr> = (1..=3).map(|member| place.address(member, 3320)).collect();
     let used = move || {
         let everywhere: Vec<String> = (0..KEYS).map(|key| format!("key-{key}")).collect();

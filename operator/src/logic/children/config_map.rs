@@ -99,6 +99,7 @@ pub fn settings(desired: &DesiredState<'_>) -> Result<Settings, RenderError> {
             None => Settings::default().snapshot_interval,
         },
         restore: spec.storage.as_ref().map(|storage| storage.restore.into()).unwrap_or_default(),
+        isolation: spec.isolation.into(),
         hot_key_mirror: match &spec.hot_keys.mirror {
             Some(mirror) => duration("hotKeys.mirror", mirror)?,
             None => Settings::default().hot_key_mirror,

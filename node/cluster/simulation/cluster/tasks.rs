@@ -1,0 +1,114 @@
+//! Drives commands with several steps, as a client's connection does in the server.
+//!
+//! A transaction is written as one command: `MULTI SET a 1 ; INCR b`. It uses the keys of the last `WATCH` on its host.
+
+use bytes::Bytes;
+use mizuya_cluster::{
+    effects::{Effects, LongReply},
+    multi::{Caller, Output, Progress, Task},
+    origin::RequestId,
+};
+use mizuya_store::{
+    commands::{Route, borrow_args, command_table, route, transaction::CommandQueue},
+    resp::Reply,
+};
+use rand::RngExt;
+
+use super::Cluster;
+use crate::world::{Arrival, Event};
+
+/// Marks the requests of tasks. The highest bit is left to those of scenarios.
+const OF_TASK: u64 = 1 << 62;
+
+fn is_of_task(id: RequestId) -> bool {
+    id.request >> 62 == 1
+}
+
+impl Cluster {
+    /// Starts a task for a client's request. False: the command needs none.
+    pub(crate) fn start_task(&mut self, host: usize, client: RequestId, args: &[Bytes]) -> bool {
+        let Some(process) = self.nodes.process_mut(host) else { return false };
+        let args = &borrow_args(args)[..];
+        let number = OF_TASK | (process.tasks.started + 1);
+        let mut context =
+            || process.node.task_context(RequestId { request: number, ..client }, self.world.rng.random());
+        let task = if args[0] == b"MULTI" {
+            let mut queue = CommandQueue::default();
+            args[1..].split(|word| word == b";").for_each(|command| queue.push(command));
+            Task::transaction(context(), Caller::default(), queue, std::mem::take(&mut process.tasks.watched))
+        } else {
+            let Ok(command) = command_table::lookup(args) else { return false };
+            match route(command, args, self.spec.partitions) {
+                Ok(route) if command.is_watch() || matches!(route, Route::Script | Route::CrossSlot(_)) => {
+                    Task::command(context(), Caller::default(), command, args, route)
+                }
+                _ => return false,
+            }
+        };
+        process.tasks.started += 1;
+        process.tasks.running.insert(number, (task, client.request));
+        self.advance_task(host, number);
+        true
+    }
+
+    /// Gives a reply to its task, or returns it if it is for a client.
+    pub(super) fn reply_to_task(&mut self, host: usize, id: RequestId, reply: Reply) -> Option<Reply> {
+        if !is_of_task(id) {
+            return Some(reply);
+        }
+        self.nodes.process_mut(host)?.tasks.running.get_mut(&id.request)?.0.receive(id.part, reply);
+        self.advance_task(host, id.request);
+        None
+    }
+
+    pub(super) fn long_reply_to_task(&mut self, host: usize, id: RequestId, reply: LongReply) -> Option<LongReply> {
+        if !is_of_task(id) {
+            return Some(reply);
+        }
+        self.nodes.process_mut(host)?.tasks.running.get_mut(&id.request)?.0.receive_long(id.part, reply);
+        self.advance_task(host, id.request);
+        None
+    }
+
+    pub(super) fn advance_task(&mut self, host: usize, number: u64) {
+        let Some(process) = self.nodes.process_mut(host) else { return };
+        let Some((mut task, client)) = process.tasks.running.remove(&number) else { return };
+        let clock = process.clock.read(self.world.now);
+        let mut effects = Effects::default();
+        let reply = loop {
+            match process.node.advance(&mut task, clock, &mut effects) {
+                Progress::Done(reply) => break Some(reply),
+                // No simulated time passes, because how often a task yields depends on the real clock.
+                Progress::Yield => effects.work = 0,
+                Progress::Emit(Output::Watched(keys)) => process.tasks.watched = keys,
+                Progress::Emit(output) => panic!("no simulated client takes {output:?}"),
+                Progress::Compute(id, job) => {
+                    job();
+                    task.receive(id.part, Reply::OK);
+                }
+                Progress::Wait(until) => {
+                    if let Some(until) = until {
+                        let wake = Event::Deliver(host, process.generation, Arrival::TaskTimer(number));
+                        self.world.schedule(self.world.now + until.since(clock.now).max(1), wake);
+                    }
+                    process.tasks.running.insert(number, (task, client));
+                    break None;
+                }
+            }
+        };
+        self.apply_effects(host, effects);
+        if let Some(reply) = reply {
+            self.answer_client(host, client, &reply, true);
+        }
+    }
+
+    /// The clients of all tasks on a host have gone.
+    pub(crate) fn abandon_tasks(&mut self, host: usize) {
+        let Some(process) = self.nodes.process_mut(host) else { return };
+        let mut effects = Effects::default();
+        for (task, _) in std::mem::take(&mut process.tasks.running).into_values() {
+            process.node.abandon(task, process.clock.read(self.world.now), &mut effects);
+        }
+        self.apply_effects(host, effects);
+    }
+}

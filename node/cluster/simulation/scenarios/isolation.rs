@@ -1,0 +1,269 @@
+//! Commands with keys in several partitions (rules X1 to X10, isolation).
+
+use mizuya_cluster::{
+    executor::report::{Ending, Kind},
+    membership::member::Intent,
+};
+use mizuya_store::{partition::partition_of, resp::Reply};
+use mizuya_wire::settings::Isolation;
+use rand::{SeedableRng, rngs::StdRng};
+
+use super::{failures::hosts_of, transactions::words};
+use crate::{
+    cluster::Cluster,
+    histories::{number, play_with},
+    spec::{ClusterSpec, FaultModel, Variation},
+    world::{PARTITIONS, Trace},
+};
+
+/// `ISOLATION_HISTORIES` changes it.
+const HISTORIES: u64 = 150;
+/// Adds 1 to each of its `ARGV`, in their order, by a read and a write.
+const INCREMENT_ALL: &str =
+    "for\t_,k\tin\tipairs(ARGV)do\tredis.call('SET',k,(redis.call('GET',k)or\t0)+1)end\treturn\t1";
+
+/// A healthy cluster of three nodes, and for each host a key whose primary is there.
+fn cluster_with_keys(seed: u64) -> (Cluster, [String; 3]) {
+    let mut cluster = Cluster::healthy(ClusterSpec::THREE_NODES, seed);
+    cluster.run_for(1000);
+    let primary = |key: &String| hosts_of(&cluster, partition_of(key.as_bytes(), PARTITIONS).index()).0;
+    let keys = [0, 1, 2].map(|host| (0..1000).map(|n| format!("key{n}")).find(|key| primary(key) == host).unwrap());
+    (cluster, keys)
+}
+
+impl Cluster {
+    fn expired_leases(&self) -> u64 {
+        self.nodes.processes().map(|process| process.node.executor().report.expired_leases()).sum()
+    }
+
+    fn run_until_answers(&mut self, count: usize) -> Vec<Reply> {
+        self.wait_until("all answers", |c| c.answers.len() >= count);
+        std::mem::take(&mut self.answers)
+    }
+
+    /// Host 0 begins a script, and stands still for `millis` as soon as its first `Run` has left.
+    fn begin_and_pause(&mut self, script: &str, millis: u64) {
+        // From then on the node knows the script, and need not store it.
+        self.ask(0, &format!("EVAL if(ARGV[1])then\t{script}\tend 0"));
+        self.begin(0, &words(&format!("EVAL if(ARGV[1])then\t{script}\tend 0 go")));
+        self.flush_now(0);
+        self.pause(0, millis);
+        self.run_for(30);
+    }
+}
+
+/// Random histories of the fault models that lose no acknowledged write: rolls, scaling, crashes, pauses and network faults.
+#[test]
+fn scripts_and_transactions_are_strictly_serializable() {
+    let keeps_all = |seed: &u64| {
+        let (model, spec) = FaultModel::draw(&mut StdRng::seed_from_u64(*seed));
+        matches!(model, FaultModel::PlannedOnly | FaultModel::Linearizable) && !spec.evicts()
+    };
+    let seeds = (number("SEED").unwrap_or(0)..).filter(keeps_all);
+    for seed in seeds.take(number("ISOLATION_HISTORIES").unwrap_or(HISTORIES) as usize) {
+        let play = |trace| {
+            play_with(seed, trace, |cluster| {
+                cluster.isolation = Isolation::Strict;
+                cluster.spec.variation = Variation::None;
+                cluster.clients.use_logs();
+            })
+        };
+        if let Some(violation) = play(Trace::default()).violation {
+            panic!("SEED={seed}: {violation:?}\n{}", play(Trace::recorded()).trace.text());
+        }
+    }
+}
+
+#[test]
+fn scripts_that_use_the_same_keys_in_opposite_orders_all_finish_soon() {
+    for seed in 900..905 {
+        let (mut cluster, [a, b, c]) = cluster_with_keys(seed);
+        for n in 0..30 {
+            let keys = [format!("{a} {b} {c}"), format!("{c} {b} {a}")];
+            cluster.begin(n % 3, &words(&format!("EVAL {INCREMENT_ALL} 0 {}", keys[n % 2])));
+        }
+        assert_eq!(cluster.run_until_answers(30), vec![Reply::Integer(1); 30], "seed {seed}");
+        assert_eq!([a, b, c].map(|key| cluster.ask(0, &format!("GET {key}"))), [(); 3].map(|()| Reply::text("30")));
+        let retries: u64 = cluster.nodes.processes().map(|process| process.node.executor().report.retries()).sum();
+        assert!(retries <= 30 * 6 && cluster.expired_leases() == 0, "seed {seed}: {retries} retries");
+    }
+}
+
+/// At any time, some reader holds a shared lock.
+#[test]
+fn readers_do_not_starve_a_writer() {
+    let (mut cluster, [_, b, c]) = cluster_with_keys(910);
+    let read = format!("EVAL for\ti=1,5\tdo\tredis.call('MGET',ARGV[1],ARGV[2])end\treturn\t0 0 {b} {c}");
+    for millis in 0..1000 {
+        cluster.begin(0, &words(&read));
+        if millis == 50 {
+            cluster.begin(1, &words(&format!("SET {b} 1")));
+        }
+        cluster.run_for(1);
+    }
+    assert!(cluster.answers.contains(&Reply::OK));
+}
+
+#[test]
+fn a_command_that_waits_for_a_lock_holds_up_its_own_connection_only() {
+    let (mut cluster, [_, b, _]) = cluster_with_keys(920);
+    cluster.begin_and_pause(&format!("redis.call('SET','{b}','script')"), 300);
+    cluster.begin(2, &words(&format!("SET {b} data")));
+    cluster.begin(2, &words(&format!("SET {{{b}}}ready 1")));
+    cluster.run_for(50);
+    assert_eq!(cluster.ask(1, &format!("GET {{{b}}}ready")), Reply::Nil);
+    cluster.run_for(500);
+    assert_eq!(
+        cluster.ask(1, &format!("MGET {b} {{{b}}}ready")),
+        Reply::Array(vec![Reply::text("data"), Reply::text("1")])
+    );
+}
+
+/// As after a pipelined script that needs other partitions for the first time.
+#[test]
+fn a_commit_passes_the_commands_that_wait_for_it() {
+    let (mut cluster, [a, b, _]) = cluster_with_keys(924);
+    cluster.world.network.extra_delay[1][0] = 50;
+    let script = format!("EVAL redis.call('INCR','{b}')redis.call('INCR','{a}') 0");
+    cluster.ask(0, &script);
+    cluster.begin(0, &words(&script));
+    cluster.begin(0, &words(&format!("INCR {b}")));
+    let answers = cluster.run_until_answers(2);
+    assert!(answers.contains(&Reply::Nil) && answers.contains(&Reply::Integer(3)), "{answers:?}");
+}
+
+/// The commit for `c` is slower than that for `b`.
+#[test]
+fn a_client_that_has_seen_one_write_of_a_script_sees_the_other() {
+    let (mut cluster, [_, b, c]) = cluster_with_keys(927);
+    cluster.world.network.extra_delay[0][2] = 100;
+    cluster.begin(0, &words(&format!("EVAL {INCREMENT_ALL} 0 {b} {c}")));
+    while cluster.execute(1, &words(&format!("GET {b}"))) != Some(Reply::text("1")) {
+        cluster.run_for(5);
+    }
+    assert_ne!(cluster.execute(2, &words(&format!("GET {c}"))), Some(Reply::Nil));
+}
+
+#[test]
+fn a_commit_does_not_bring_back_a_flushed_value() {
+    let (mut cluster, [_, b, _]) = cluster_with_keys(930);
+    cluster.ask(1, &format!("SET {b} old"));
+    cluster.begin_and_pause(&format!("redis.call('APPEND','{b}','er')"), 300);
+    let reply = cluster.execute_on(1, 1, partition_of(b.as_bytes(), PARTITIONS), &words("FLUSHDB"));
+    cluster.answers.extend(reply);
+    cluster.run_until_answers(2);
+    assert_eq!(cluster.ask(1, &format!("GET {b}")), Reply::Nil);
+}
+
+/// Expiry removes the hash between the script's commands.
+#[test]
+fn a_key_that_expires_under_a_lock_is_committed_whole() {
+    let (mut cluster, [_, b, _]) = cluster_with_keys(940);
+    cluster.ask(1, &format!("HSET {b} old 1"));
+    cluster.ask(1, &format!("PEXPIRE {b} 200"));
+    cluster.begin_and_pause(&format!("redis.call('HSET','{b}','new',2)redis.call('PERSIST','{b}')"), 350);
+    assert_eq!(cluster.run_until_answers(1), [Reply::Nil]);
+    assert_eq!(cluster.ask(1, &format!("HLEN {b}")), Reply::Integer(2));
+    cluster.run_for(500);
+    assert!(cluster.check_at_rest().is_none());
+}
+
+#[test]
+fn the_locks_of_a_dead_owner_end_with_their_lease() {
+    let (mut cluster, [_, b, _]) = cluster_with_keys(950);
+    cluster.begin_and_pause(&format!("redis.call('SET','{b}','script')"), 300);
+    cluster.crash(0);
+    assert_eq!(cluster.ask(1, &format!("GET {b}")), Reply::Nil);
+    assert_eq!(cluster.expired_leases(), 1);
+}
+
+#[test]
+fn a_client_that_leaves_releases_its_locks_at_once() {
+    let (mut cluster, [a, b, c]) = cluster_with_keys(955);
+    for _ in 0..5 {
+        cluster.begin(0, &words(&format!("EVAL {INCREMENT_ALL} 0 {b} {c} {a} {b} {c}")));
+    }
+    cluster.run_for(20);
+    cluster.abandon_tasks(0);
+    cluster.run_for(3000);
+    assert_eq!(cluster.expired_leases(), 0);
+}
+
+/// While the first reply is on its way, its lease ends, and a client changes `b` and then `c`.
+#[test]
+fn a_script_that_has_lost_a_lock_begins_again() {
+    for (seed, reads_b_again) in [(960, false), (961, true)] {
+        let (mut cluster, [_, b, c]) = cluster_with_keys(seed);
+        let again = if reads_b_again { format!("redis.call('GET','{b}')") } else { String::new() };
+        let script = format!("local\tb=redis.call('EXISTS','{b}'){again}return{{b,redis.call('EXISTS','{c}')}}");
+        cluster.ask(0, &format!("EVAL {script} 0"));
+        cluster.world.network.extra_delay[1][0] = 1100;
+        cluster.begin(0, &words(&format!("EVAL {script} 0")));
+        cluster.run_for(30);
+        cluster.world.network.extra_delay[1][0] = 0;
+        assert_eq!(cluster.execute(1, &words(&format!("SET {b} 1"))), None);
+        cluster.run_for(1010);
+        assert_eq!(cluster.execute(2, &words(&format!("SET {c} 1"))), None);
+        let both = Reply::Array(vec![Reply::Integer(1); 2]);
+        assert!(cluster.run_until_answers(3).contains(&both), "seed {seed}");
+    }
+}
+
+/// Scripts hold locks on the node all the time while it hands over its partitions.
+#[test]
+fn a_handover_neither_splits_a_commit_nor_waits_for_a_lease() {
+    for seed in 970..980 {
+        let (mut cluster, _) = cluster_with_keys(seed);
+        let mut sent = 0;
+        for millis in 0..1500 {
+            if millis == 100 {
+                cluster.begin_leave(1, Intent::Restart);
+            }
+            if millis % 2 == 0 {
+                let keys: Vec<_> = (0..6).map(|n| format!("{}:{n}", millis % 100)).collect();
+                cluster.begin([0, 2][sent % 2], &words(&format!("EVAL {INCREMENT_ALL} 0 {}", keys.join(" "))));
+                sent += 1;
+            }
+            cluster.run_for(1);
+        }
+        assert_eq!(cluster.nodes.primaries(1), 0, "seed {seed}");
+        let failed: Vec<_> = cluster.run_until_answers(sent).into_iter().filter(Reply::is_error).collect();
+        assert!(failed.is_empty() && cluster.expired_leases() == 0, "seed {seed}: {failed:?}");
+    }
+}
+
+/// The primary of `c` dies at each moment of the script, one after the other.
+#[test]
+fn a_script_whose_primary_dies_has_written_all_or_nothing_or_says_that_it_does_not_know() {
+    let mut unknown = 0;
+    for (seed, delay) in (1000..).zip(0..40) {
+        let (mut cluster, [_, b, c]) = cluster_with_keys(seed);
+        cluster.faults.no_automatic_restarts = true;
+        cluster.begin(0, &words(&format!("EVAL return{{redis.call('INCR','{b}'),redis.call('INCR','{c}')}} 0")));
+        cluster.run_for(delay);
+        cluster.crash(2);
+        let reply = cluster.run_until_answers(1).remove(0);
+        cluster.run_for(5000);
+        let counts = [b, c].map(|key| cluster.ask(0, &format!("INCRBY {key} 0")));
+        if reply.starts_with("OUTCOMEUNKNOWN") {
+            unknown += cluster.nodes.node(0).unwrap().executor().report.count_of(Kind::Script, Ending::OutcomeUnknown);
+            assert!(!counts.contains(&Reply::Integer(2)), "seed {seed}: {counts:?}");
+        } else {
+            assert_eq!(counts, [(); 2].map(|()| Reply::Integer((!reply.is_error()).into())), "seed {seed}: {reply:?}");
+        }
+    }
+    assert!(unknown > 0);
+}
+
+/// The commit for `b` arrives after its lease has ended.
+#[test]
+fn a_commit_that_one_partition_declines_is_not_repeated() {
+    let (mut cluster, [a, b, _]) = cluster_with_keys(1050);
+    cluster.begin_and_pause(&format!("redis.call('INCR','{b}')redis.call('INCR','{a}')"), 100);
+    cluster.world.network.extra_delay[0][1] = 1200;
+    cluster.run_for(100);
+    cluster.world.network.extra_delay[0][1] = 0;
+    assert!(cluster.run_until_answers(1)[0].starts_with("OUTCOMEUNKNOWN"));
+    cluster.run_for(3000);
+    assert_eq!(cluster.ask(0, &format!("GET {a}")), Reply::text("1"));
+}

@@ -1,0 +1,74 @@
+//! The scripts that this node's clients have used, by their SHA-1.
+//!
+//! This is a cache. Scripts are entries of a hidden map, where every node finds them: behind one address, a client's next command may reach
+//! another node.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+};
+
+use bytes::Bytes;
+use mizuya_script::sha;
+use parking_lot::Mutex;
+
+/// Beyond this many bytes, all scripts are forgotten.
+const MAX_BYTES: usize = 8 << 20;
+/// Bytes of each beside its source.
+const OVERHEAD: usize = 200;
+
+#[derive(Debug)]
+pub(crate) struct KnownScript {
+    pub(crate) sha: Bytes,
+    pub(crate) source: Bytes,
+    has_stayed: AtomicBool,
+    has_left: AtomicBool,
+}
+
+impl KnownScript {
+    /// Whether it has always stayed in the partition of its `KEYS`. Then later commands of a pipeline need not wait for it.
+    pub(crate) fn stays_in_its_partition(&self) -> bool {
+        self.has_stayed.load(Ordering::Relaxed) && !self.has_left.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn record_run(&self, has_stayed: bool) {
+        if has_stayed { &self.has_stayed } else { &self.has_left }.store(true, Ordering::Relaxed);
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct KnownScripts(Mutex<Table>);
+
+#[derive(Debug, Default)]
+struct Table {
+    by_sha: BTreeMap<Bytes, Arc<KnownScript>>,
+    bytes: usize,
+}
+
+impl KnownScripts {
+    pub(crate) fn remember(&self, source: &[u8]) -> Arc<KnownScript> {
+        let sha = Bytes::from(sha(source));
+        let mut table = self.0.lock();
+        if table.bytes > MAX_BYTES {
+            *table = Table::default();
+        }
+        let Table { by_sha, bytes } = &mut *table;
+        let new = || {
+            *bytes += source.len() + OVERHEAD;
+            let source = Bytes::copy_from_slice(source);
+            Arc::new(KnownScript { sha: sha.clone(), source, has_stayed: false.into(), has_left: false.into() })
+        };
+        by_sha.entry(sha.clone()).or_insert_with(new).clone()
+    }
+
+    pub(crate) fn find(&self, sha: &[u8]) -> Option<Arc<KnownScript>> {
+        self.0.lock().by_sha.get(&sha.to_ascii_lowercase()[..]).cloned()
+    }
+
+    pub(crate) fn forget_all(&self) {
+        *self.0.lock() = Table::default();
+    }
+}

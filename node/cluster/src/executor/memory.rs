@@ -1,0 +1,94 @@
+//! One limit for the values that all tasks of a node hold (rule M5, memory of tasks).
+//!
+//! Tasks share as many bytes as the longest value has. A task learns only step by step how much it needs, so two of them could each wait
+//! for the other's share. Therefore one task at a time may overdraw the pool: it never waits, ends, and frees its share.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+/// Bytes that a task may hold without a share, like a client's own small commands.
+const FREE_BYTES: usize = 64 << 10;
+
+pub(crate) struct MemoryPool {
+    capacity: usize,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    used: usize,
+    is_overdrawn: bool,
+    /// The process is near its memory limit: only the overdraft is left.
+    is_short: bool,
+}
+
+/// What one task may hold.
+pub(crate) struct Reservation {
+    pool: Arc<MemoryPool>,
+    bytes: usize,
+    has_overdraft: bool,
+}
+
+impl MemoryPool {
+    pub(crate) fn new(capacity: usize) -> Self {
+        Self { capacity, state: Mutex::default() }
+    }
+
+    pub(crate) fn set_short(&self, is_short: bool) {
+        self.state.lock().is_short = is_short;
+    }
+}
+
+impl Reservation {
+    pub(crate) fn new(pool: Arc<MemoryPool>) -> Self {
+        Self { pool, bytes: 0, has_overdraft: false }
+    }
+
+    /// Makes room for this many bytes in all. False: other tasks have to end first.
+    pub(crate) fn try_grow(&mut self, bytes: usize) -> bool {
+        if bytes <= self.bytes.max(FREE_BYTES) || self.has_overdraft {
+            return true;
+        }
+        let mut state = self.pool.state.lock();
+        if !state.is_short && state.used - self.bytes + bytes <= self.pool.capacity {
+            state.used += bytes - self.bytes;
+            self.bytes = bytes;
+            return true;
+        }
+        self.has_overdraft = !std::mem::replace(&mut state.is_overdrawn, true);
+        self.has_overdraft
+    }
+
+    pub(crate) fn release(&mut self) {
+        if self.bytes > 0 || self.has_overdraft {
+            let mut state = self.pool.state.lock();
+            state.used -= std::mem::take(&mut self.bytes);
+            state.is_overdrawn &= !std::mem::take(&mut self.has_overdraft);
+        }
+    }
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.release();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_task_at_a_time_overdraws_the_pool() {
+        let pool = Arc::new(MemoryPool::new(4 << 20));
+        let [mut a, mut b, mut c] = [(); 3].map(|()| Reservation::new(pool.clone()));
+        assert!(a.try_grow(2 << 20) && b.try_grow(2 << 20));
+        assert!(c.try_grow(FREE_BYTES), "small commands never wait");
+        assert!(a.try_grow(3 << 20) && a.try_grow(100 << 20));
+        assert!(!b.try_grow(3 << 20) && !c.try_grow(1 << 20));
+        drop(a);
+        assert!(b.try_grow(3 << 20) && c.try_grow(1 << 20));
+        assert!(!pool.state.lock().is_overdrawn);
+    }
+}

@@ -1,0 +1,107 @@
+//! What all [tasks](crate::multi) of a node share: known scripts, limits on running scripts and on memory, and counters.
+
+pub(crate) mod known_scripts;
+pub(crate) mod memory;
+pub mod report;
+pub(crate) mod running_scripts;
+
+use std::{
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use mizuya_store::{
+    clock::Clock,
+    commands::{max_value_bytes, request::AttemptId, script::Authorize},
+    entries::mix,
+};
+use mizuya_wire::settings::Isolation;
+use parking_lot::Mutex;
+
+use self::{known_scripts::KnownScripts, memory::MemoryPool, report::Report, running_scripts::RunningScripts};
+use crate::{config::Config, origin::RequestId};
+
+/// CPU time of a script that keeps other clients from its partition or its keys.
+pub(crate) const MAX_ATOMIC_SCRIPT_TIME: Duration = Duration::from_millis(100);
+
+/// What scripts need from the server.
+#[derive(Clone, Copy)]
+pub struct ScriptHost {
+    /// Checks the commands of users with restricted permissions.
+    pub authorize: Authorize,
+    /// Reads the Unix time in microseconds.
+    pub read_time: fn() -> u64,
+}
+
+pub struct Executor {
+    pub(crate) partitions: u16,
+    pub(crate) max_value: usize,
+    pub(crate) default_map: Bytes,
+    pub(crate) isolation: Isolation,
+    pub(crate) keeps_nothing: bool,
+    pub(crate) known_scripts: KnownScripts,
+    pub(crate) running_scripts: RunningScripts,
+    pub(crate) memory: Arc<MemoryPool>,
+    pub report: Report,
+    /// Tasks that can continue because another one has ended.
+    pub(crate) woken: Mutex<Vec<RequestId>>,
+    host: OnceLock<ScriptHost>,
+    last_time: AtomicU64,
+    next_attempt: AtomicU64,
+}
+
+impl Executor {
+    pub(crate) fn new(config: &Config) -> Self {
+        let max_value = max_value_bytes(config.max_bytes);
+        // Two members may have started in the same millisecond.
+        let name = config.identity.name.as_str().bytes();
+        let first_attempt = name.fold(mix(config.identity.generation.0), |hash, byte| mix(hash ^ u64::from(byte)));
+        Self {
+            partitions: config.partitions,
+            max_value,
+            default_map: Bytes::copy_from_slice(config.identity.default_map.as_bytes()),
+            isolation: config.isolation,
+            keeps_nothing: config.keeps_nothing,
+            known_scripts: KnownScripts::default(),
+            running_scripts: RunningScripts::default(),
+            memory: Arc::new(MemoryPool::new(max_value)),
+            report: Report::default(),
+            woken: Mutex::default(),
+            host: OnceLock::new(),
+            last_time: AtomicU64::new(0),
+            next_attempt: AtomicU64::new(first_attempt),
+        }
+    }
+
+    /// Without a host, scripts of users with restricted permissions may do nothing, and `TIME` counts from the caller's clock.
+    pub fn set_script_host(&self, host: ScriptHost) {
+        self.host.get_or_init(|| host);
+    }
+
+    /// While the process is near its memory limit, tasks with large values run one at a time.
+    pub fn set_short_of_memory(&self, is_short: bool) {
+        self.memory.set_short(is_short);
+    }
+
+    pub(crate) fn authorize(&self) -> Option<Authorize> {
+        self.host.get().map(|host| host.authorize)
+    }
+
+    /// Unix time for `TIME`. No two calls return the same, because rate limiters use it as the member of a sorted set.
+    pub fn time_in_micros(&self, clock: Clock) -> u64 {
+        /// A clock that is set back further than this is followed.
+        const MAX_AHEAD: u64 = 1_000_000;
+        let now = self.host.get().map_or(clock.wall * 1000, |host| (host.read_time)());
+        let next = |last: u64| if (now..now + MAX_AHEAD).contains(&last) { last + 1 } else { now };
+        let last = self.last_time.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |last| Some(next(last)));
+        last.map_or(now, next)
+    }
+
+    pub(crate) fn new_attempt(&self) -> AttemptId {
+        AttemptId(self.next_attempt.fetch_add(1, Ordering::Relaxed))
+    }
+}

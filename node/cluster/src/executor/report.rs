@@ -1,0 +1,139 @@
+//! Counters and problems of commands with keys in several partitions (rule X10, limits of isolation).
+
+use std::{
+    collections::BTreeMap,
+    sync::atomic::{AtomicU64, Ordering},
+    time::Duration,
+};
+
+use mizuya_store::{clock::Millis, partition::Partition};
+use mizuya_wire::admin::Problem;
+use parking_lot::Mutex;
+
+/// A problem is reported for this long after its last occurrence.
+const PROBLEM_LASTS: Duration = Duration::from_mins(1);
+const MAX_PROBLEMS: usize = 8;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kind {
+    Script,
+    Transaction,
+    /// `RENAME`, `MSETNX` and the like.
+    Command,
+}
+
+impl Kind {
+    const ALL: [(Self, &str); 3] =
+        [(Self::Script, "script"), (Self::Transaction, "transaction"), (Self::Command, "command")];
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ending {
+    Isolated,
+    /// It ran without isolation, or was refused.
+    TooLarge,
+    /// It was not executed.
+    TimedOut,
+    OutcomeUnknown,
+}
+
+impl Ending {
+    const ALL: [(Self, &str); 4] = [
+        (Self::Isolated, "isolated"),
+        (Self::TooLarge, "too_large"),
+        (Self::TimedOut, "timed_out"),
+        (Self::OutcomeUnknown, "outcome_unknown"),
+    ];
+}
+
+/// Since the start of the process.
+#[derive(Default)]
+pub struct Report {
+    endings: [[AtomicU64; Ending::ALL.len()]; Kind::ALL.len()],
+    retries: AtomicU64,
+    waited_millis: AtomicU64,
+    expired_leases: AtomicU64,
+    problems: Mutex<RecentProblems>,
+}
+
+/// By code and command: the message, and until when it is shown.
+type RecentProblems = BTreeMap<(&'static str, String), (String, Millis)>;
+
+impl Report {
+    /// The labels `kind` and `result`, with the number of such commands.
+    pub fn endings(&self) -> impl Iterator<Item = (&'static str, &'static str, u64)> {
+        Kind::ALL.into_iter().flat_map(move |(kind, kind_label)| {
+            Ending::ALL.map(|(ending, label)| (kind_label, label, self.count_of(kind, ending)))
+        })
+    }
+
+    pub fn count_of(&self, kind: Kind, ending: Ending) -> u64 {
+        self.endings[kind as usize][ending as usize].load(Ordering::Relaxed)
+    }
+
+    /// Attempts after the first one of their command.
+    pub fn retries(&self) -> u64 {
+        self.retries.load(Ordering::Relaxed)
+    }
+
+    /// How long commands have waited for locks before those attempts.
+    pub fn waited(&self) -> Duration {
+        Duration::from_millis(self.waited_millis.load(Ordering::Relaxed))
+    }
+
+    /// Locks on this node that ended because their owner didn't release them.
+    pub fn expired_leases(&self) -> u64 {
+        self.expired_leases.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn count(&self, kind: Kind, ending: Ending) {
+        self.endings[kind as usize][ending as usize].fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(crate) fn count_retry(&self, waited_millis: u64) {
+        self.retries.fetch_add(1, Ordering::Relaxed);
+        self.waited_millis.fetch_add(waited_millis, Ordering::Relaxed);
+    }
+
+    pub(crate) fn count_expired_leases(&self, count: usize) {
+        self.expired_leases.fetch_add(count as u64, Ordering::Relaxed);
+    }
+
+    /// `command` has run without isolation, because of `limit`.
+    pub(crate) fn not_isolated(&self, command: &str, limit: &str, now: Millis) {
+        let message = format!(
+            "{command} ran without isolation, because it {limit}: other clients may have seen a part of its writes; split it, or \
+             set isolation to strict to refuse such commands"
+        );
+        self.add_problem("NotIsolated", command, message, now);
+    }
+
+    pub(crate) fn lock_contention(&self, command: &str, partition: Partition, now: Millis) {
+        let message = format!(
+            "{command} was not executed, because others kept its keys in partition {} locked for 2 s; give its keys a common \
+             {{hash tag}}, so that it needs no locks",
+            partition.0
+        );
+        self.add_problem("LockContention", command, message, now);
+    }
+
+    fn add_problem(&self, code: &'static str, command: &str, message: String, now: Millis) {
+        let mut problems = self.problems.lock();
+        problems.retain(|_, (_, until)| now < *until);
+        let name = (code, command.to_owned());
+        if problems.len() < MAX_PROBLEMS || problems.contains_key(&name) {
+            problems.insert(name, (message, now + PROBLEM_LASTS));
+        }
+    }
+
+    pub(crate) fn problems(&self, node: &str, now: Millis) -> Vec<Problem> {
+        let problems = self.problems.lock();
+        let recent = problems.iter().filter(|(_, (_, until))| now < *until);
+        let problem = |((code, _), (message, _)): (&(&str, _), &(String, _))| Problem {
+            code: (*code).to_owned(),
+            subject: node.to_owned(),
+            message: message.clone(),
+        };
+        recent.map(problem).collect()
+    }
+}

@@ -1,0 +1,72 @@
+//! Limits on the scripts that wait for other partitions, and `SCRIPT KILL`.
+
+use std::sync::{
+    Arc, Weak,
+    atomic::{AtomicU8, Ordering},
+};
+
+use async_lock::Semaphore;
+use mizuya_store::resp::Reply;
+use parking_lot::Mutex;
+
+/// Isolated scripts that run at a time. Each has an interpreter and a stack.
+const MAX_ISOLATED: usize = 64;
+/// The same for those that are too large for isolation. They have slots of their own, because they take seconds, and wait for locks.
+const MAX_UNISOLATED: usize = 16;
+
+const KILLABLE: u8 = 0;
+const HAS_WRITTEN: u8 = 1;
+const KILLED: u8 = 2;
+
+pub(crate) struct RunningScripts {
+    pub(crate) isolated: Arc<Semaphore>,
+    pub(crate) unisolated: Arc<Semaphore>,
+    slow: Mutex<Vec<Weak<SlowScript>>>,
+}
+
+/// A script that runs without isolation. Others end within 100 ms by themselves.
+pub(crate) struct SlowScript(AtomicU8);
+
+impl SlowScript {
+    pub(crate) fn is_killed(&self) -> bool {
+        self.0.load(Ordering::Relaxed) == KILLED
+    }
+
+    /// As in Redis, a script that has written can't be killed.
+    pub(crate) fn will_write(&self) {
+        self.leave_killable(HAS_WRITTEN);
+    }
+
+    /// Returns the state afterwards.
+    fn leave_killable(&self, state: u8) -> u8 {
+        self.0.compare_exchange(KILLABLE, state, Ordering::Relaxed, Ordering::Relaxed).err().unwrap_or(state)
+    }
+}
+
+impl Default for RunningScripts {
+    fn default() -> Self {
+        Self {
+            isolated: Arc::new(Semaphore::new(MAX_ISOLATED)),
+            unisolated: Arc::new(Semaphore::new(MAX_UNISOLATED)),
+            slow: Mutex::default(),
+        }
+    }
+}
+
+impl RunningScripts {
+    /// Lists a script until the result is dropped.
+    pub(crate) fn add_slow(&self) -> Arc<SlowScript> {
+        let script = Arc::new(SlowScript(AtomicU8::new(KILLABLE)));
+        let mut slow = self.slow.lock();
+        slow.retain(|other| other.strong_count() > 0);
+        slow.push(Arc::downgrade(&script));
+        script
+    }
+
+    /// Stops the slow scripts that have not written. Returns true if there were any, false if all have written, and nil if none runs.
+    pub(crate) fn kill(&self) -> Reply {
+        let slow = self.slow.lock();
+        let killed = slow.iter().filter_map(Weak::upgrade).map(|script| script.leave_killable(KILLED) == KILLED);
+        killed.max().map_or(Reply::Nil, Reply::Boolean)
+    }
+}

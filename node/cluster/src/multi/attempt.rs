@@ -1,0 +1,140 @@
+//! The owner's record of one attempt of an isolated command: where it has locks, and why it has failed.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use mizuya_store::{
+    clock::Millis,
+    commands::{
+        request::{AttemptId, CallAction, KeySet, RunReply, Transaction, size_of_args},
+        transaction::MAX_PROCESSED_BYTES,
+    },
+    partition::Partition,
+    resp::{Declined, Reply},
+};
+
+use super::mailbox::Outgoing;
+
+/// Limits of an isolated command (rule X10, limits of isolation).
+const MAX_KEYS: usize = 1024;
+const MAX_ROUND_TRIPS: usize = 200;
+
+/// What makes a command too large for isolation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Limit {
+    Keys,
+    RoundTrips,
+    Bytes,
+    Time,
+    AllKeys,
+}
+
+impl Limit {
+    /// Completes "because it".
+    pub(super) fn text(self) -> &'static str {
+        match self {
+            Self::Keys => "uses more than 1,024 keys",
+            Self::RoundTrips => "needs more than 200 round trips",
+            Self::Bytes => "reads or writes more than 7 MiB, or keeps a partition busy",
+            Self::Time => "computes for more than 100 ms",
+            Self::AllKeys => "has a command about all keys, such as SCAN or FLUSHDB",
+        }
+    }
+}
+
+/// Why an attempt can't commit.
+#[derive(Debug)]
+pub(super) enum Failure {
+    /// These keys were refused. The next attempt waits for them first (rule X3, retries).
+    Conflict(Vec<(Partition, KeySet)>),
+    /// A partition can't take part at present, or a lease has ended.
+    NotNow,
+    /// The next attempt reserves this many bytes before it locks (rule X5, no waiting with locks).
+    NeedsMemory(usize),
+    TooLarge(Limit),
+    /// There is no further attempt: this is the reply.
+    Final(Reply),
+}
+
+/// A partition that has executed commands of the attempt.
+pub(super) struct Participant {
+    /// Half of its lease is over then (rule X8, leases).
+    pub(super) is_stale_at: Millis,
+    pub(super) needs_commit: bool,
+}
+
+pub(super) struct Attempt {
+    pub(super) id: AttemptId,
+    pub(super) participants: BTreeMap<Partition, Participant>,
+    pub(super) failure: Option<Failure>,
+    /// Of all requests and replies.
+    pub(super) bytes: usize,
+    keys: KeySet,
+    round_trips: usize,
+}
+
+impl Attempt {
+    pub(super) fn new(id: AttemptId) -> Self {
+        Self { id, participants: BTreeMap::new(), failure: None, bytes: 0, keys: KeySet::default(), round_trips: 0 }
+    }
+
+    /// The first failure counts, except that conflicts add up, and that no retry follows a final one.
+    pub(super) fn fail(&mut self, failure: Failure) {
+        match (&mut self.failure, failure) {
+            (Some(Failure::Conflict(known)), Failure::Conflict(more)) => known.extend(more),
+            (Some(Failure::Final(_)), _) => {}
+            (None, failure) | (_, failure @ Failure::Final(_)) => self.failure = Some(failure),
+            _ => {}
+        }
+    }
+
+    /// Returns one round of `Run`s, each with its keys. None: the attempt has failed.
+    pub(super) fn prepare(&mut self, runs: Vec<(Partition, Transaction)>) -> Option<Vec<(Outgoing, KeySet)>> {
+        let mut calls = Vec::with_capacity(runs.len());
+        for (partition, commands) in runs {
+            let keys = commands.keys();
+            self.keys.extend(&keys);
+            self.bytes += size_of_args(&commands.words());
+            let has_begun = self.participants.contains_key(&partition);
+            let action = if has_begun { CallAction::Run(commands) } else { CallAction::Begin(commands) };
+            calls.push((Outgoing::call(partition, self.id, action), keys));
+        }
+        self.round_trips += usize::from(calls.iter().any(|(_, keys)| !keys.is_empty()));
+        self.check_limits();
+        self.failure.is_none().then_some(calls)
+    }
+
+    /// Takes in the reply to a `Run` that was sent at `sent`. Returns the reply to its commands.
+    pub(super) fn on_reply(&mut self, partition: Partition, keys: KeySet, sent: Millis, reply: Reply) -> Reply {
+        self.bytes += reply.size_hint();
+        self.check_limits();
+        let failure = match RunReply::from_reply(reply) {
+            Ok(RunReply { lease, needs_commit, reply }) => {
+                let is_stale_at = sent + Duration::from_millis(lease / 2);
+                self.participants.insert(partition, Participant { is_stale_at, needs_commit });
+                return reply;
+            }
+            Err(Reply::Declined(Declined::Conflict)) => Failure::Conflict(vec![(partition, keys)]),
+            Err(Reply::Declined(Declined::TooLarge)) => Failure::TooLarge(Limit::Bytes),
+            Err(error)
+                if error.is_error() && !error.starts_with("OUTCOMEUNKNOWN") && !matches!(error, Reply::Declined(_)) =>
+            {
+                Failure::Final(error)
+            }
+            // Whatever was lost, nothing is written yet.
+            Err(_) => Failure::NotNow,
+        };
+        self.fail(failure);
+        Reply::Declined(Declined::Aborted)
+    }
+
+    fn check_limits(&mut self) {
+        let limits = [
+            (self.keys.keys.len() > MAX_KEYS, Limit::Keys),
+            (self.round_trips > MAX_ROUND_TRIPS, Limit::RoundTrips),
+            (self.bytes > MAX_PROCESSED_BYTES, Limit::Bytes),
+        ];
+        if let Some((_, limit)) = limits.into_iter().find(|(is_passed, _)| *is_passed) {
+            self.fail(Failure::TooLarge(limit));
+        }
+    }
+}

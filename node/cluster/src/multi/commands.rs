@@ -1,0 +1,162 @@
+//! The commands that run as a task, apart from `EXEC`.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use mizuya_store::{
+    commands::{
+        Args, Database, ReplyMerge,
+        command_table::{Command, CrossSlot},
+        partition,
+        request::{Request, WatchedKey},
+        script::{Arguments, declared_access},
+        transaction::{CommandQueue, only_partition},
+    },
+    partition::Partition,
+    resp::{Declined, Reply},
+};
+
+use super::{
+    isolation::{Body, isolated},
+    keys,
+    mailbox::{Outgoing, Output},
+    router::{CommandResult, Part, Router},
+    script::{self, Caller},
+};
+use crate::executor::known_scripts::KnownScript;
+
+/// `RENAME`, `SUNIONSTORE`, `MSETNX` and their relatives, with keys in several partitions.
+pub(super) async fn cross_slot(
+    router: &mut Router,
+    database: Database,
+    command: &'static Command,
+    kind: CrossSlot,
+    args: &[Bytes],
+) -> CommandResult {
+    isolate_if_possible(router, Body::Command(database, command, args), kind == CrossSlot::SetAll).await
+}
+
+async fn isolate_if_possible(router: &mut Router, body: Body<'_>, needs_isolation: bool) -> CommandResult {
+    let limit = match isolated(router, body).await {
+        Ok(reply) => return Ok(reply),
+        Err(limit) => limit,
+    };
+    body.allow_unisolated(router, limit, needs_isolation)?;
+    router.start_over();
+    body.run(router).await.map_err(|error| if router.has_written { error.after_writes() } else { error })
+}
+
+/// `EVAL` and its relatives. A script runs in the partition of its `KEYS` if that is all it needs, and on this node otherwise.
+pub(super) async fn eval(
+    router: &mut Router,
+    caller: &Caller,
+    command: &'static Command,
+    args: &Args<'_>,
+    known: Option<Arc<KnownScript>>,
+) -> CommandResult {
+    Arguments::parse(args)?;
+    let known = match known {
+        Some(known) => known,
+        None => script::find(router, command, args).await?,
+    };
+    let script = script::call_of(&known, command, args, caller)?;
+    if let Some(partition) = only_partition(command, args, router.executor.partitions) {
+        let reply = router.request(partition, caller.database, Request::Script(Box::new(script.clone()))).await;
+        match reply {
+            Reply::Declined(Declined::NeedsOtherPartitions) => known.record_run(false),
+            Reply::Declined(Declined::TooLarge) => return Err(Reply::error("ERR the script's result is too long")),
+            reply => return reply.into_result().inspect(|_| known.record_run(true)),
+        }
+    }
+    isolate_if_possible(router, Body::Script(caller.database, &script), false).await
+}
+
+/// `SCRIPT LOAD | EXISTS | FLUSH | KILL | HELP`
+pub(super) async fn control_scripts(router: &mut Router, args: &Args<'_>) -> CommandResult {
+    /// Names that `SCRIPT EXISTS` asks for at a time.
+    const AT_ONCE: usize = 256;
+    let executor = router.executor.clone();
+    let all = (0..executor.partitions).map(Partition);
+    match (&args[1].to_ascii_lowercase()[..], &args[2..]) {
+        (b"load", [source]) => {
+            declared_access(source)?;
+            mizuya_script::check(source)?;
+            let script = executor.known_scripts.remember(source);
+            router.call(Database::SCRIPTS, &[b"set", &script.sha, &script.source]).await?;
+            Ok(Reply::Bulk(script.sha.clone()))
+        }
+        (b"exists", names) => {
+            let mut found = Vec::new();
+            for names in names.chunks(AT_ONCE) {
+                let exists = |name: &&[u8]| router.part(Database::SCRIPTS, &[b"exists", &name.to_ascii_lowercase()]);
+                let parts = names.iter().map(exists).collect::<Result<_, _>>()?;
+                found.extend(router.scatter(parts).await);
+            }
+            found.into_iter().map(Reply::into_result).collect::<Result<_, _>>().map(Reply::Array)
+        }
+        (b"flush", options) => {
+            let is_mode = |word: &&[u8]| word.eq_ignore_ascii_case(b"sync") || word.eq_ignore_ascii_case(b"async");
+            if options.len() > 1 || !options.iter().all(is_mode) {
+                return Err(Reply::error("ERR SCRIPT FLUSH only support SYNC|ASYNC option"));
+            }
+            executor.known_scripts.forget_all();
+            let flush =
+                |partition| Part { partition, database: Database::SCRIPTS, args: vec![Bytes::from_static(b"flushdb")] };
+            Ok(ReplyMerge::AllOk.merge(router.scatter(all.map(flush).collect()).await))
+        }
+        (b"kill", _) => {
+            // The script's client may be connected to any node.
+            let own = executor.running_scripts.kill();
+            let kill = |partition| Outgoing { partition, database: Database::default(), request: Request::KillScripts };
+            let mut replies = router.exchange(all.map(kill).collect()).await;
+            replies.push(own);
+            if replies.contains(&Reply::Boolean(true)) {
+                return Ok(Reply::OK);
+            }
+            Err(Reply::error(if replies.contains(&Reply::Boolean(false)) {
+                "UNKILLABLE the script has written already; it ends by itself after at most 5 s of computing"
+            } else {
+                "NOTBUSY No scripts in execution right now."
+            }))
+        }
+        (b"help", _) => {
+            let title = "SCRIPT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:";
+            let lines = [title, "EXISTS <sha1> [<sha1> ...]", "FLUSH [ASYNC|SYNC]", "KILL", "LOAD <script>"];
+            Ok(Reply::Array(lines.into_iter().map(Reply::Simple).collect()))
+        }
+        _ => Err(Reply::error("ERR the debugger isn't available")),
+    }
+}
+
+/// `WATCH`: gives the connection the version of each key.
+pub(super) async fn watch(
+    router: &mut Router,
+    database: Database,
+    command: &'static Command,
+    args: &[Bytes],
+) -> CommandResult {
+    let reply = keys::execute(router, database, command, args).await.and_then(Reply::into_result);
+    let versions = if let Ok(Reply::Array(versions)) = &reply { &versions[..] } else { &[] };
+    let watched = |(position, key): (usize, &Bytes)| {
+        let version = match versions.get(position) {
+            Some(Reply::Bulk(version)) => Bytes::copy_from_slice(version),
+            // No key ever has it. A client that pipelines doesn't see the error in time, so its `EXEC` must execute nothing.
+            _ => Bytes::from_static(b"unknown"),
+        };
+        WatchedKey { database, key: key.clone(), version }
+    };
+    router.emit(Output::Watched(args[1..].iter().enumerate().map(watched).collect())).await;
+    reply.map(|_| Reply::OK)
+}
+
+/// An `MGET` with many keys, as fast as its client reads. `steps` has one `MGET` for each part of the `length` keys.
+pub(super) async fn long_list(router: &mut Router, mut steps: CommandQueue, length: usize) -> CommandResult {
+    for (_, args) in steps.iter() {
+        args[1..].iter().try_for_each(|key| partition(key, router.executor.partitions).map(drop))?;
+    }
+    let mut length = Some(length);
+    while let Some((_, args)) = steps.pop() {
+        router.emit(Output::Items { args, length: length.take() }).await;
+    }
+    Ok(Reply::Written)
+}

@@ -1,0 +1,346 @@
+//! Commands whose keys are in several partitions, and that can't be split by key (rule C3, several keys).
+//!
+//! Each becomes a few commands about one key:
+//!
+//! | command | steps |
+//! |---|---|
+//! | `SUNIONSTORE c a b` | `DUMP a`, `DUMP b`, the command itself in a [`Scratch`], `RESTORE c` |
+//! | `RENAME a b` | `DUMP a`, `RESTORE b`, `DEL a` |
+//! | `SMOVE a b member` | `SREM a member`, `SADD b member` |
+//! | `LMPOP 2 a b` | `LMPOP 1 a`, `LMPOP 1 b` |
+//! | `MSETNX a 1 b 2` | `EXISTS a`, `EXISTS b`, `SET a 1`, `SET b 2` |
+//!
+//! The first two bring whole values to this node. So they ask for their sizes first, and reserve memory. With values that are too large for
+//! isolation they run without it, in an order that loses no value.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use mizuya_store::{
+    commands::{
+        Args, CopyOptions, Database, MultiSet, borrow_args,
+        command_table::{Command, CrossSlot},
+        copy_args,
+        request::{Request, Step, Transaction, WatchedKey, unexpected_reply},
+        scratch::Scratch,
+        transaction::MAX_PROCESSED_BYTES,
+    },
+    resp::Reply,
+};
+
+use super::{
+    attempt::Limit,
+    router::{CommandResult, Router},
+};
+
+/// A value is in memory about this often: as it was read, unpacked, combined, and as it is written.
+const COPIES: usize = 4;
+/// Values up to this size are combined on the client's thread.
+const SMALL_BYTES: usize = 16 << 10;
+/// How often a `RENAME` without isolation begins again because its key has changed.
+const MAX_RENAME_ATTEMPTS: u32 = 100;
+
+pub(super) async fn execute(
+    router: &mut Router,
+    database: Database,
+    command: &'static Command,
+    kind: CrossSlot,
+    args: &Args<'_>,
+) -> CommandResult {
+    let mut steps = Steps { router, database, command, args };
+    match kind {
+        CrossSlot::SetAll => steps.set_all().await,
+        CrossSlot::Combine => steps.combine().await,
+        CrossSlot::Rename => steps.rename().await,
+        CrossSlot::Copy => steps.copy().await,
+        CrossSlot::MoveMember => steps.move_member().await,
+        CrossSlot::MoveItem => steps.move_item().await,
+        CrossSlot::PopFirst => steps.pop_first().await,
+    }
+}
+
+/// One command on its way.
+struct Steps<'a> {
+    router: &'a mut Router,
+    database: Database,
+    command: &'static Command,
+    args: &'a Args<'a>,
+}
+
+/// A key's value, as `DUMP` returns it.
+struct Dump {
+    payload: Bytes,
+    /// In milliseconds, as `RESTORE` takes it: 0 is no TTL.
+    ttl: i64,
+}
+
+impl Dump {
+    /// From the replies to `DUMP` and `PTTL`. None: the key doesn't exist.
+    fn new(payload: Reply, ttl: &Reply) -> Option<Self> {
+        let Reply::Bulk(payload) = payload else { return None };
+        let ttl = match ttl {
+            // `PTTL` is 0 in the last millisecond.
+            Reply::Integer(ttl @ 0..) => (*ttl).max(1),
+            _ => 0,
+        };
+        Some(Self { payload, ttl })
+    }
+}
+
+impl Steps<'_> {
+    async fn set_all(&mut self) -> CommandResult {
+        self.check_syntax()?;
+        let MultiSet { pairs, must_exist, expiry } = MultiSet::parse(self.command.name, self.args)?;
+        if let Some(must_exist) = must_exist {
+            let found = self.call_all(pairs.iter().map(|[key, _]| vec![b"exists", *key]).collect()).await?;
+            if found.iter().any(|found| *found != Reply::Integer(must_exist.into())) {
+                return Ok(Reply::Integer(0));
+            }
+        }
+        self.call_all(pairs.iter().map(|pair| [&[&b"set"[..]], &pair[..], &expiry].concat()).collect()).await?;
+        Ok(Reply::Integer(1))
+    }
+
+    async fn combine(&mut self) -> CommandResult {
+        let keys: Vec<_> = self.command.key_accesses(self.args).collect();
+        let destination = keys.iter().find(|(_, access)| access.writes).map(|(key, _)| *key);
+        let sources = keys.iter().filter(|(_, access)| access.reads || !access.writes).map(|(key, _)| *key);
+        let sources: Vec<&[u8]> = sources.collect::<BTreeSet<_>>().into_iter().collect();
+        let bytes = self.reserve_for(&sources).await?;
+        let reads = sources.iter().flat_map(|key| [vec![&b"pttl"[..], key], vec![b"dump", key]]);
+        let mut replies = self.call_all(reads.collect()).await?.into_iter();
+        let mut dump = |key: &&[u8]| {
+            let ttl = replies.next()?;
+            Some((Bytes::copy_from_slice(key), Dump::new(replies.next()?, &ttl)?))
+        };
+        let combination = self.combination(sources.iter().filter_map(&mut dump).collect(), destination);
+        let (reply, result) =
+            if bytes <= SMALL_BYTES { combination.run()? } else { self.router.compute(|| combination.run()).await?? };
+        match (destination, result) {
+            (Some(key), Some(dump)) => self.restore(self.database, key, &dump, true).await?,
+            (Some(key), None) => self.call(&[b"del", key]).await?,
+            (None, _) => return Ok(reply),
+        };
+        Ok(reply)
+    }
+
+    /// Without isolation, both keys have the value for a moment.
+    async fn rename(&mut self) -> CommandResult {
+        let [_, source, target] = *self.args else { return Err(unexpected_reply()) };
+        let replaces = self.command.name == "rename";
+        let done = if replaces { Reply::OK } else { Reply::Integer(1) };
+        self.reserve_for(&[source]).await?;
+        for attempt in 0..MAX_RENAME_ATTEMPTS {
+            let Some((dump, watched)) = self.dump(source).await? else {
+                // If somebody has deleted it since the last attempt, the target has its value all the same.
+                return if attempt == 0 { Err(Reply::error("ERR no such key")) } else { Ok(done) };
+            };
+            // From the second attempt on, the target has an older value of the source.
+            let options = CopyOptions { database: self.database, replaces: replaces || attempt > 0 };
+            if !self.write_copy(target, &dump, options).await? {
+                return Ok(Reply::Integer(0));
+            }
+            if self.delete_unchanged(watched).await? {
+                return Ok(done);
+            }
+        }
+        Err(Reply::error(
+            "ERR the key changes too often to be renamed, and was only copied; give both keys a common {hash tag}",
+        ))
+    }
+
+    async fn copy(&mut self) -> CommandResult {
+        let [_, source, target, options @ ..] = self.args else { return Err(unexpected_reply()) };
+        let options = CopyOptions::parse(options, self.database)?;
+        self.reserve_for(&[source]).await?;
+        let Some((dump, _)) = self.dump(source).await? else { return Ok(Reply::Integer(0)) };
+        Ok(Reply::Integer(self.write_copy(target, &dump, options).await?.into()))
+    }
+
+    async fn move_member(&mut self) -> CommandResult {
+        let [_, source, target, member] = *self.args else { return Err(unexpected_reply()) };
+        if !self.has_elements(b"scard", source, target).await? {
+            return Ok(Reply::Integer(0));
+        }
+        let removed = self.call(&[b"srem", source, member]).await?;
+        if removed == Reply::Integer(1) {
+            self.add_or_put_back(&[b"sadd", target, member], &[b"sadd", source, member]).await?;
+        }
+        Ok(removed)
+    }
+
+    async fn move_item(&mut self) -> CommandResult {
+        self.check_syntax()?;
+        let [_, source, target, ends @ ..] = self.args else { return Err(unexpected_reply()) };
+        // `RPOPLPUSH` names no ends.
+        let takes_left = ends.first().is_some_and(|end| end.eq_ignore_ascii_case(b"left"));
+        let adds_left = ends.last().is_none_or(|end| end.eq_ignore_ascii_case(b"left"));
+        let (pop, put_back) = if takes_left { (b"lpop", b"lpush") } else { (b"rpop", b"rpush") };
+        let push = if adds_left { b"lpush" } else { b"rpush" };
+        if !self.has_elements(b"llen", source, target).await? {
+            return Ok(Reply::Nil);
+        }
+        let popped = self.call(&[pop, source]).await?;
+        if let Reply::Bulk(item) = &popped {
+            self.add_or_put_back(&[push, target, item], &[put_back, source, item]).await?;
+        }
+        Ok(popped)
+    }
+
+    async fn pop_first(&mut self) -> CommandResult {
+        self.check_syntax()?;
+        let keys: Vec<&[u8]> = self.command.keys_in(self.args).copied().collect();
+        let options = &self.args[2 + keys.len()..];
+        for key in keys {
+            let popped = self.call(&[&[self.args[0], b"1", key], options].concat()).await?;
+            if !matches!(popped, Reply::Nil | Reply::NilArray) {
+                return Ok(popped);
+            }
+        }
+        Ok(Reply::NilArray)
+    }
+
+    /// Whether `source` has elements. Then fails if `target` is of another type. `length`: the command that counts them.
+    async fn has_elements(&mut self, length: &[u8], source: &[u8], target: &[u8]) -> Result<bool, Reply> {
+        let parts = vec![
+            self.router.part(self.database, &[length, source])?,
+            self.router.part(self.database, &[length, target])?,
+        ];
+        let [source, target] = self.router.scatter(parts).await.try_into().map_err(|_| unexpected_reply())?;
+        Ok(source.into_result()? != Reply::Integer(0) && target.into_result().map(|_| true)?)
+    }
+
+    async fn add_or_put_back(&mut self, add: &Args<'_>, put_back: &Args<'_>) -> CommandResult {
+        let added = self.call(add).await;
+        if added.is_err() {
+            self.call(put_back).await?;
+        }
+        added
+    }
+
+    /// Where no key exists, a command can only fail because of its arguments.
+    fn check_syntax(&mut self) -> Result<(), Reply> {
+        self.combination(Vec::new(), None).run().map(drop)
+    }
+
+    fn combination(&mut self, sources: Vec<(Bytes, Dump)>, destination: Option<&[u8]>) -> Combination {
+        let scratch = self.router.scratch(self.database);
+        Combination {
+            scratch,
+            sources,
+            args: copy_args(self.args),
+            destination: destination.map(Bytes::copy_from_slice),
+        }
+    }
+
+    /// Reserves memory for the values of these keys, and returns their size.
+    async fn reserve_for(&mut self, keys: &[&[u8]]) -> Result<usize, Reply> {
+        let sizes = self.call_all(keys.iter().map(|key| vec![&b"memory"[..], b"usage", key]).collect()).await?;
+        let bytes = sizes.iter().map(|size| if let Reply::Integer(bytes) = size { *bytes as usize } else { 0 }).sum();
+        let limit = self.router.executor.max_value;
+        if bytes > limit && keys.len() > 1 {
+            return Err(Reply::error(format!(
+                "ERR keys of several slots can be combined if they have at most {limit} bytes together; give them a common {{hash tag}}"
+            )));
+        }
+        if bytes > MAX_PROCESSED_BYTES {
+            self.router.exceed(Limit::Bytes)?;
+        }
+        self.router.reserve(bytes * COPIES).await?;
+        Ok(bytes)
+    }
+
+    /// Reads a key's value with the TTL and version that belong to it. None: it doesn't exist.
+    async fn dump(&mut self, key: &[u8]) -> Result<Option<(Dump, WatchedKey)>, Reply> {
+        let reads = [&b"watch"[..], b"pttl", b"dump"].map(|name| vec![name, key]).to_vec();
+        let replies = if self.router.attempt.is_some() {
+            self.call_all(reads).await?
+        } else {
+            self.together(key, None, reads).await?
+        };
+        let Ok([Reply::Array(mut versions), ttl, payload]) = <[Reply; 3]>::try_from(replies) else {
+            return Err(unexpected_reply());
+        };
+        let Some(Reply::Bulk(version)) = versions.pop() else { return Err(unexpected_reply()) };
+        let watched = WatchedKey { database: self.database, key: Bytes::copy_from_slice(key), version };
+        Ok(Dump::new(payload.into_result()?, &ttl).map(|dump| (dump, watched)))
+    }
+
+    async fn delete_unchanged(&mut self, watched: WatchedKey) -> Result<bool, Reply> {
+        let key = watched.key.clone();
+        if self.router.attempt.is_some() {
+            return self.call(&[b"del", &key]).await.map(|_| true);
+        }
+        Ok(!self.together(&key, Some(watched), vec![vec![b"del", &key]]).await?.is_empty())
+    }
+
+    /// False: the key exists, and stays as it is.
+    async fn write_copy(&mut self, key: &[u8], dump: &Dump, options: CopyOptions) -> Result<bool, Reply> {
+        match self.restore(options.database, key, dump, options.replaces).await {
+            Err(error) if error.starts_with("BUSYKEY") => Ok(false),
+            result => result.map(|_| true),
+        }
+    }
+
+    async fn restore(&mut self, database: Database, key: &[u8], dump: &Dump, replaces: bool) -> CommandResult {
+        let ttl = dump.ttl.to_string();
+        let replace: &Args<'_> = if replaces { &[b"replace"] } else { &[] };
+        let mut part = self.router.part(database, &[&[b"restore", key, ttl.as_bytes(), b""], replace].concat())?;
+        part.args[3] = dump.payload.clone();
+        self.router.scatter(vec![part]).await.pop().ok_or_else(unexpected_reply)?.into_result()
+    }
+
+    /// Without isolation: runs commands as one transaction in the partition of `key`. No replies: the watched key has changed.
+    async fn together(
+        &mut self,
+        key: &[u8],
+        watched: Option<WatchedKey>,
+        commands: Vec<Vec<&[u8]>>,
+    ) -> Result<Vec<Reply>, Reply> {
+        let partition = self.router.part(self.database, &[b"get", key])?.partition;
+        let steps = commands.iter().map(|args| Step::Command(self.database, copy_args(args))).collect();
+        let transaction = Transaction { watched: watched.into_iter().collect(), steps, ..Transaction::default() };
+        let reply = self.router.request(partition, self.database, Request::Transaction(Box::new(transaction))).await;
+        Ok(if let Reply::Array(replies) = reply.into_result()? { replies } else { Vec::new() })
+    }
+
+    async fn call(&mut self, args: &Args<'_>) -> CommandResult {
+        self.router.call(self.database, args).await
+    }
+
+    /// Executes commands about one key each at the same time. Fails with the first error.
+    async fn call_all(&mut self, commands: Vec<Vec<&[u8]>>) -> Result<Vec<Reply>, Reply> {
+        /// Without isolation each is a request of its own.
+        const AT_ONCE: usize = 2048;
+        let mut replies = Vec::with_capacity(commands.len());
+        for commands in commands.chunks(AT_ONCE) {
+            let parts = commands.iter().map(|args| self.router.part(self.database, args)).collect::<Result<_, _>>()?;
+            for reply in self.router.scatter(parts).await {
+                replies.push(reply.into_result()?);
+            }
+        }
+        Ok(replies)
+    }
+}
+
+/// A command with copies of its sources. It owns all of it, so that another thread can run it.
+struct Combination {
+    scratch: Scratch,
+    sources: Vec<(Bytes, Dump)>,
+    args: Vec<Bytes>,
+    destination: Option<Bytes>,
+}
+
+impl Combination {
+    /// Returns the reply, and what the destination has afterwards.
+    fn run(self) -> Result<(Reply, Option<Dump>), Reply> {
+        let Self { mut scratch, sources, args, destination } = self;
+        for (key, Dump { payload, ttl }) in sources {
+            scratch.run(&[b"restore", &key, ttl.to_string().as_bytes(), &payload])?;
+        }
+        let reply = scratch.run(&borrow_args(&args))?;
+        let Some(key) = destination else { return Ok((reply, None)) };
+        let result = Dump::new(scratch.run(&[b"dump", &key])?, &scratch.run(&[b"pttl", &key])?);
+        Ok((reply, result))
+    }
+}

@@ -1,0 +1,215 @@
+//! The owner's side of isolation: lock on first use, write at the end, retry on a conflict (rules X1 to X10, isolation).
+//!
+//! This is two-phase locking with the "no wait" policy, and private copies instead of an undo log. A command that was refused waits for the
+//! refused keys in partition order before its next attempt, so nobody starves and nobody deadlocks.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use bytes::Bytes;
+use mizuya_store::{
+    commands::{
+        Database,
+        command_table::Command,
+        request::{CallAction, KeySet, Script, Transaction, WatchedKey},
+    },
+    partition::Partition,
+    resp::{Declined, Reply},
+};
+use mizuya_wire::settings::Isolation;
+
+use super::{
+    attempt::{Attempt, Failure, Limit},
+    keys,
+    mailbox::Outgoing,
+    router::{CommandResult, Router},
+    script,
+    steps::{self, Step},
+};
+use crate::{
+    executor::report::{Ending, Kind},
+    replica::MAX_QUEUE_WAIT,
+};
+
+/// Between two attempts while a partition is being handed over (rule X9, handovers).
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
+
+/// What takes effect at one moment.
+#[derive(Clone, Copy)]
+pub(super) enum Body<'a> {
+    Command(Database, &'static Command, &'a [Bytes]),
+    Script(Database, &'a Script),
+    Transaction(&'a [Step], &'a [WatchedKey]),
+}
+
+impl Body<'_> {
+    pub(super) async fn run(self, router: &mut Router) -> CommandResult {
+        match self {
+            Self::Command(database, command, args) => keys::execute(router, database, command, args).await,
+            Self::Script(database, script) => script::run(router, database, script).await,
+            Self::Transaction(steps, watched) => steps::run(router, steps, watched).await,
+        }
+    }
+
+    fn kind(self) -> Kind {
+        match self {
+            Self::Command(..) => Kind::Command,
+            Self::Script(..) => Kind::Script,
+            Self::Transaction(..) => Kind::Transaction,
+        }
+    }
+
+    /// For problems and errors. It has no keys or values.
+    fn name(self) -> String {
+        match self {
+            Self::Command(_, command, _) => command.name.to_ascii_uppercase(),
+            Self::Script(_, script) => format!("the script {}", mizuya_script::sha(&script.source)),
+            Self::Transaction(..) => "a MULTI".to_owned(),
+        }
+    }
+
+    /// Counts a command that is too large for isolation. Fails if it must not run without (rule X10, limits of isolation).
+    pub(super) fn allow_unisolated(self, router: &Router, limit: Limit, needs_isolation: bool) -> Result<(), Reply> {
+        let report = &router.executor.report;
+        report.count(self.kind(), Ending::TooLarge);
+        if needs_isolation || router.executor.isolation == Isolation::Strict {
+            return Err(Reply::error(format!(
+                "CROSSSLOT not executed: {} can't be isolated, because it {}; split it, or give its keys a common {{hash tag}}",
+                self.name(),
+                limit.text()
+            )));
+        }
+        report.not_isolated(&self.name(), limit.text(), router.clock().now);
+        Ok(())
+    }
+}
+
+/// Runs a command so that it takes effect at one moment, or not at all.
+///
+/// # Errors
+/// The limit that it has passed. Nothing is written then.
+pub(super) async fn isolated(router: &mut Router, body: Body<'_>) -> Result<Reply, Limit> {
+    let executor = router.executor.clone();
+    let mut deadline = router.clock() + MAX_QUEUE_WAIT;
+    let mut refused: BTreeMap<Partition, KeySet> = BTreeMap::new();
+    let mut retried_since = None;
+    loop {
+        router.attempt = Some(Attempt::new(executor.new_attempt()));
+        lock_in_order(router, &refused).await;
+        if let Some(since) = retried_since {
+            executor.report.count_retry(router.clock().now.since(since));
+        }
+        let reply = if router.has_failed() { Reply::Nil } else { body.run(router).await.unwrap_or_else(|error| error) };
+        let result = finish(router, reply).await;
+        router.mailbox.lock().release_locks();
+        router.attempt = None;
+        let now = router.clock().now;
+        retried_since = Some(now);
+        let contended = match result {
+            Ok((reply, ending)) => {
+                executor.report.count(body.kind(), ending);
+                return Ok(reply);
+            }
+            Err(Failure::Final(reply)) => return Ok(reply),
+            Err(Failure::TooLarge(limit)) => return Err(limit),
+            Err(Failure::Conflict(_)) if mutant!("retry_takes_no_locks_first") => {
+                router.sleep_until(now + Duration::from_millis(1)).await;
+                None
+            }
+            Err(Failure::Conflict(keys)) => {
+                for (partition, keys) in &keys {
+                    refused.entry(*partition).or_default().extend(keys);
+                }
+                keys.first().map(|(partition, _)| *partition)
+            }
+            Err(Failure::NotNow) => {
+                router.sleep_until(now + RETRY_PAUSE).await;
+                None
+            }
+            Err(Failure::NeedsMemory(bytes)) => {
+                if let Err(error) = router.reserve(2 * bytes).await {
+                    return Ok(error);
+                }
+                deadline = deadline + Duration::from_millis(router.clock().now.since(now));
+                None
+            }
+        };
+        if router.clock().now >= deadline {
+            executor.report.count(body.kind(), Ending::TimedOut);
+            if let Some(partition) = contended {
+                executor.report.lock_contention(&body.name(), partition, now);
+            }
+            return Ok(Reply::error(
+                "UNAVAILABLE not executed: its keys were locked by others, or had no primary, for 2 s; try again",
+            ));
+        }
+    }
+}
+
+/// Waits for the keys that earlier attempts were refused, in ascending order of their partitions (rule X3, retries).
+async fn lock_in_order(router: &mut Router, refused: &BTreeMap<Partition, KeySet>) {
+    let mut refused: Vec<_> = refused.iter().collect();
+    if mutant!("locks_are_taken_in_any_order") && router.random().is_multiple_of(2) {
+        refused.reverse();
+    }
+    for (partition, keys) in refused {
+        let Some(id) = router.attempt.as_ref().map(|attempt| attempt.id) else { return };
+        router.may_lock(*partition);
+        match router.exchange(vec![Outgoing::call(*partition, id, CallAction::Lock(keys.clone()))]).await.pop() {
+            Some(reply) if reply == Reply::OK => {}
+            Some(Reply::Declined(Declined::Conflict)) => {
+                return router.fail(Failure::Conflict(vec![(*partition, keys.clone())]));
+            }
+            _ => return router.fail(Failure::NotNow),
+        }
+    }
+}
+
+/// Commits the attempt if it still has all of its locks. Returns the client's reply.
+async fn finish(router: &mut Router, reply: Reply) -> Result<(Reply, Ending), Failure> {
+    // A `Run` without commands shows that the primary still knows the attempt, and returns a new lease (rule X8, leases).
+    let renewals: Vec<_> =
+        stale_partitions(router).into_iter().map(|partition| (partition, Transaction::default())).collect();
+    if !renewals.is_empty() {
+        router.run(renewals).await;
+        if !stale_partitions(router).is_empty() {
+            router.fail(Failure::NotNow);
+        }
+    }
+    let Some(attempt) = &mut router.attempt else { return Err(Failure::NotNow) };
+    if let Some(failure) = attempt.failure.take() {
+        return Err(failure);
+    }
+    let written = attempt.participants.iter().filter(|(_, participant)| participant.needs_commit);
+    let commits: Vec<_> =
+        written.map(|(partition, _)| Outgoing::call(*partition, attempt.id, CallAction::Commit)).collect();
+    {
+        // Nothing more is read, so the other partitions are free at once.
+        let mut mailbox = router.mailbox.lock();
+        mailbox.locked.retain(|(partition, _)| commits.iter().all(|commit| commit.partition != *partition));
+        mailbox.release_locks();
+    }
+    let partitions: Vec<_> = commits.iter().map(|commit| commit.partition).collect();
+    let replies = router.exchange(commits).await;
+    for (partition, _) in partitions.into_iter().zip(&replies).filter(|(_, reply)| **reply != Reply::OK) {
+        router.may_lock(partition);
+    }
+    let is_not_executed = |reply: &Reply| matches!(reply, Reply::Declined(_)) || reply.promises_no_effect();
+    if replies.iter().all(|reply| *reply == Reply::OK) || mutant!("failed_commit_is_ignored") {
+        Ok((reply, Ending::Isolated))
+    } else if replies.iter().all(is_not_executed) || mutant!("partial_commit_is_retried") {
+        Err(Failure::NotNow)
+    } else {
+        let error = "OUTCOMEUNKNOWN the command may have been executed in some partitions only: one of them lost its primary or \
+                     replicas; read before you retry";
+        Ok((Reply::error(error), Ending::OutcomeUnknown))
+    }
+}
+
+/// The partitions in which half of the attempt's lease is over.
+fn stale_partitions(router: &Router) -> Vec<Partition> {
+    let now = router.clock().now;
+    let participants = router.attempt.iter().flat_map(|attempt| &attempt.participants);
+    let stale =
+        participants.filter(|(_, participant)| now >= participant.is_stale_at && !mutant!("owner_ignores_leases"));
+    stale.map(|(partition, _)| *partition).collect()
+}

@@ -1,0 +1,97 @@
+//! Executes any command about keys, in the partitions that it needs.
+
+use bytes::Bytes;
+use mizuya_store::{
+    commands::{
+        Args, Database, ReplyMerge, Route, borrow_args, command_table::Command, copy_args, request::unexpected_reply,
+        route, scan::ClusterScan,
+    },
+    partition::Partition,
+    resp::Reply,
+};
+
+use super::{
+    attempt::Limit,
+    cross_slot,
+    router::{CommandResult, Part, Router},
+};
+
+/// A command that takes one round: its parts, and how their replies become one.
+pub(super) struct Scatter {
+    pub(super) parts: Vec<Part>,
+    /// None: there is one part.
+    pub(super) merge: Option<ReplyMerge>,
+}
+
+impl Scatter {
+    /// None: the command has another route than to the partitions of its keys.
+    pub(super) fn of(route: Route<'_>, database: Database, args: &[Bytes]) -> Option<Self> {
+        match route {
+            Route::Partition(partition) => {
+                Some(Self { parts: vec![Part { partition, database, args: args.to_vec() }], merge: None })
+            }
+            Route::Split(parts, merge) => {
+                let parts =
+                    parts.into_iter().map(|(partition, args)| Part { partition, database, args: copy_args(&args) });
+                Some(Self { parts: parts.collect(), merge: Some(merge) })
+            }
+            _ => None,
+        }
+    }
+
+    pub(super) async fn execute(self, router: &mut Router) -> Reply {
+        merge(self.merge, router.scatter(self.parts).await)
+    }
+}
+
+/// One reply from those to the parts of a [`Scatter`].
+pub(super) fn merge(merge: Option<ReplyMerge>, mut replies: Vec<Reply>) -> Reply {
+    match merge {
+        Some(merge) => merge.merge(replies),
+        None => replies.pop().unwrap_or_else(unexpected_reply),
+    }
+}
+
+pub(super) async fn execute(
+    router: &mut Router,
+    database: Database,
+    command: &'static Command,
+    args: &[Bytes],
+) -> CommandResult {
+    let borrowed: &Args<'_> = &borrow_args(args);
+    let partitions = router.executor.partitions;
+    match route(command, borrowed, partitions)? {
+        Route::CrossSlot(kind) => cross_slot::execute(router, database, command, kind, borrowed).await,
+        Route::AllPartitions(merge) => {
+            router.exceed(Limit::AllKeys)?;
+            let part = |number| Part { partition: Partition(number), database, args: args.to_vec() };
+            Ok(merge.merge(router.scatter((0..partitions).map(part).collect()).await))
+        }
+        Route::Scan(scan) => {
+            router.exceed(Limit::AllKeys)?;
+            Ok(scan_keys(router, database, scan).await)
+        }
+        route => {
+            let scatter =
+                Scatter::of(route, database, args).ok_or_else(|| Reply::error("ERR this command isn't about keys"))?;
+            Ok(scatter.execute(router).await)
+        }
+    }
+}
+
+/// `SCAN` and `KEYS`: some partitions after the other, until the page is full.
+async fn scan_keys(router: &mut Router, database: Database, mut scan: ClusterScan) -> Reply {
+    loop {
+        let parts: Vec<_> =
+            scan.next_requests().into_iter().map(|(partition, args)| Part { partition, database, args }).collect();
+        if parts.is_empty() {
+            return scan.reply();
+        }
+        if let Some(reply) = scan.on_replies(router.scatter(parts).await) {
+            return reply;
+        }
+        if scan.pauses() {
+            router.pause().await;
+        }
+    }
+}

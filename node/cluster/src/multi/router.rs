@@ -1,0 +1,368 @@
+//! All that a command with several steps can do: send requests to partitions, reserve memory, wait, and give output to its connection.
+//!
+//! During an [`Attempt`], [`Router::scatter`] sends commands as `Run`s, which lock their keys. So a command's function is the same with and
+//! without isolation.
+
+use std::{collections::BTreeMap, future::poll_fn, pin::pin, sync::Arc, task::Poll, time::Duration};
+
+use bytes::{Bytes, BytesMut};
+use mizuya_store::{
+    clock::{Clock, Millis},
+    commands::{
+        Access, Args, Database, command_table, copy_args, partition,
+        request::{Request, Step, Transaction, WatchedKey, unexpected_reply},
+        scratch::Scratch,
+    },
+    entries::{Store, mix},
+    partition::Partition,
+    resp::{Declined, Reply, count_replies},
+    rules::Rules,
+};
+use parking_lot::Mutex;
+
+use super::{
+    attempt::{Attempt, Failure, Limit},
+    mailbox::{Intent, Mailbox, Outgoing, Output, Slot},
+};
+use crate::{
+    executor::{Executor, memory::Reservation},
+    origin::RequestId,
+};
+
+/// How often a task asks for memory that other tasks have, and for how long.
+const MEMORY_POLL: Duration = Duration::from_millis(5);
+const MAX_MEMORY_WAIT: Duration = Duration::from_secs(30);
+/// The replies of one round may be as long as two values, and this many bytes more.
+const MAX_ROUND_BYTES: usize = 16 << 20;
+/// For the commands of an attempt that has failed.
+pub(super) const ABORTED: Reply = Reply::Declined(Declined::Aborted);
+
+/// The reply, or an error reply.
+pub(super) type CommandResult = Result<Reply, Reply>;
+
+/// From [`Node::task_context`](crate::Node::task_context).
+pub struct TaskContext {
+    pub(crate) executor: Arc<Executor>,
+    pub(crate) rules: Arc<Rules>,
+    pub(crate) id: RequestId,
+    pub(crate) random: u64,
+}
+
+/// A command for one partition.
+pub(super) struct Part {
+    pub(super) partition: Partition,
+    pub(super) database: Database,
+    pub(super) args: Vec<Bytes>,
+}
+
+pub(super) struct Router {
+    pub(super) executor: Arc<Executor>,
+    pub(super) mailbox: Arc<Mutex<Mailbox>>,
+    pub(super) attempt: Option<Attempt>,
+    /// A write outside of an attempt may have taken effect.
+    pub(super) has_written: bool,
+    rules: Arc<Rules>,
+    memory: Reservation,
+    random: u64,
+}
+
+impl Router {
+    pub(super) fn new(context: TaskContext, mailbox: Arc<Mutex<Mailbox>>) -> Self {
+        let TaskContext { executor, rules, random, .. } = context;
+        let memory = Reservation::new(executor.memory.clone());
+        Self { executor, mailbox, attempt: None, has_written: false, rules, memory, random }
+    }
+
+    pub(super) fn clock(&self) -> Clock {
+        self.mailbox.lock().clock
+    }
+
+    pub(super) fn random(&mut self) -> u64 {
+        self.random = mix(self.random.wrapping_add(1));
+        self.random
+    }
+
+    /// An empty store on which commands run as they would in a partition.
+    pub(super) fn scratch(&mut self, database: Database) -> Scratch {
+        Scratch {
+            clock: self.clock(),
+            random: self.random(),
+            database,
+            default_map: self.executor.default_map.clone(),
+            max_value: self.executor.max_value,
+            rules: self.rules.clone(),
+            store: Store::new(self.random()),
+        }
+    }
+
+    // ---- commands
+
+    /// A command about one key, for the partition of that key.
+    pub(super) fn part(&self, database: Database, args: &Args<'_>) -> Result<Part, Reply> {
+        let key = command_table::lookup(args)?.keys_in(args).next().ok_or_else(unexpected_reply)?;
+        Ok(Part { partition: partition(key, self.executor.partitions)?, database, args: copy_args(args) })
+    }
+
+    /// Executes a command about one key.
+    pub(super) async fn call(&mut self, database: Database, args: &Args<'_>) -> CommandResult {
+        let part = self.part(database, args)?;
+        self.scatter(vec![part]).await.pop().ok_or_else(unexpected_reply)?.into_result()
+    }
+
+    /// Executes commands at the same time, those of one partition in their order. Returns a reply for each.
+    pub(super) async fn scatter(&mut self, parts: Vec<Part>) -> Vec<Reply> {
+        if self.attempt.is_some() {
+            return self.scatter_in_attempt(parts, Vec::new()).await;
+        }
+        let request =
+            |Part { partition, database, args }| Outgoing { partition, database, request: Request::Command(args) };
+        self.exchange(parts.into_iter().map(request).collect()).await
+    }
+
+    /// Sends one `Run` to each partition (rule X1, locks). The attempt ends with a nil array if a watched key has changed.
+    pub(super) async fn scatter_in_attempt(
+        &mut self,
+        parts: Vec<Part>,
+        watched: Vec<(Partition, WatchedKey)>,
+    ) -> Vec<Reply> {
+        let mut replies = vec![ABORTED; parts.len()];
+        let mut runs: BTreeMap<Partition, (Transaction, Vec<usize>)> = BTreeMap::new();
+        for (position, Part { partition, database, args }) in parts.into_iter().enumerate() {
+            let (commands, positions) = runs.entry(partition).or_default();
+            commands.steps.push(Step::Command(database, args));
+            positions.push(position);
+        }
+        for (partition, key) in watched {
+            runs.entry(partition).or_default().0.watched.push(key);
+        }
+        let (runs, positions): (Vec<_>, Vec<_>) =
+            runs.into_iter().map(|(partition, (commands, positions))| ((partition, commands), positions)).unzip();
+        for (reply, positions) in self.run(runs).await.into_iter().zip(positions) {
+            match reply {
+                Reply::Array(items) => positions.into_iter().zip(items).for_each(|(at, item)| replies[at] = item),
+                Reply::NilArray => self.fail(Failure::Final(Reply::NilArray)),
+                _ => {}
+            }
+        }
+        if self.has_failed() {
+            replies.fill(ABORTED);
+        }
+        replies
+    }
+
+    /// Sends these `Run`s of the attempt, and returns the replies to their commands. Empty if it has failed before.
+    pub(super) async fn run(&mut self, runs: Vec<(Partition, Transaction)>) -> Vec<Reply> {
+        let Some(calls) = self.attempt.as_mut().and_then(|attempt| attempt.prepare(runs)) else { return Vec::new() };
+        let (calls, keys): (Vec<_>, Vec<_>) = calls.into_iter().unzip();
+        let partitions: Vec<_> = calls.iter().map(|call| call.partition).collect();
+        for partition in &partitions {
+            self.may_lock(*partition);
+        }
+        let sent = self.clock().now;
+        let replies = self.exchange(calls).await;
+        let Some(attempt) = &mut self.attempt else { return Vec::new() };
+        let answered = partitions.into_iter().zip(keys).zip(replies);
+        answered.map(|((partition, keys), reply)| attempt.on_reply(partition, keys, sent, reply)).collect()
+    }
+
+    /// Remembers that this partition needs a `Release` or a `Commit`.
+    pub(super) fn may_lock(&self, partition: Partition) {
+        let mut mailbox = self.mailbox.lock();
+        if let Some(attempt) =
+            self.attempt.as_ref().filter(|attempt| !mailbox.locked.contains(&(partition, attempt.id)))
+        {
+            mailbox.locked.push((partition, attempt.id));
+        }
+    }
+
+    pub(super) fn fail(&mut self, failure: Failure) {
+        if let Some(attempt) = &mut self.attempt {
+            attempt.fail(failure);
+        }
+    }
+
+    pub(super) fn has_failed(&self) -> bool {
+        self.attempt.as_ref().is_some_and(|attempt| attempt.failure.is_some())
+    }
+
+    /// The next step is beyond a limit of isolation. Fails during an attempt.
+    pub(super) fn exceed(&mut self, limit: Limit) -> Result<(), Reply> {
+        self.fail(Failure::TooLarge(limit));
+        if self.has_failed() { Err(ABORTED) } else { Ok(()) }
+    }
+
+    // ---- requests
+
+    /// As [`Router::exchange`], for one request.
+    pub(super) async fn request(&mut self, partition: Partition, database: Database, request: Request) -> Reply {
+        self.exchange(vec![Outgoing { partition, database, request }]).await.pop().unwrap_or_else(unexpected_reply)
+    }
+
+    /// Sends requests, and returns a reply for each. A read whose reply doesn't fit in memory is [`Declined::TooLarge`].
+    pub(super) async fn exchange(&mut self, requests: Vec<Outgoing>) -> Vec<Reply> {
+        if self.executor.keeps_nothing {
+            return requests.iter().map(|outgoing| self.scratch(outgoing.database).answer(&outgoing.request)).collect();
+        }
+        if requests.is_empty() {
+            return Vec::new();
+        }
+        let accesses: Vec<_> = requests.iter().map(|outgoing| outgoing.request.access()).collect();
+        self.mailbox.lock().send(requests);
+        let max_bytes = 2 * self.executor.max_value + MAX_ROUND_BYTES;
+        loop {
+            poll_fn(|_| if self.mailbox.lock().pending == 0 { Poll::Ready(()) } else { Poll::Pending }).await;
+            let mut bytes = self.drop_replies_beyond(max_bytes, &accesses);
+            bytes += self.attempt.as_ref().map_or(0, |attempt| attempt.bytes);
+            // A commit's reply is short, and nothing may fail after it.
+            let is_commit = self.attempt.is_some() && accesses.contains(&Access::Write);
+            if !is_commit && self.reserve(bytes).await.is_err() {
+                self.drop_replies_beyond(0, &accesses);
+            }
+            if !self.fetch_held_replies() {
+                break;
+            }
+        }
+        let mut mailbox = self.mailbox.lock();
+        let round = mailbox.round.iter_mut().map(|slot| std::mem::replace(slot, Slot::Here(Reply::Nil)));
+        let replies: Vec<_> = round.zip(&accesses).map(|(slot, access)| decode(slot, *access, max_bytes)).collect();
+        let has_written = |(reply, access): (&Reply, &Access)| {
+            *access == Access::Write && !reply.promises_no_effect() && !matches!(reply, Reply::Declined(_))
+        };
+        self.has_written |= replies.iter().zip(&accesses).any(has_written);
+        replies
+    }
+
+    /// Returns the bytes of the remaining ones.
+    fn drop_replies_beyond(&self, max_bytes: usize, accesses: &[Access]) -> usize {
+        /// Such as `OK`, numbers and errors.
+        const ALWAYS_KEPT: usize = 1 << 10;
+        let mut mailbox = self.mailbox.lock();
+        let Mailbox { round, fetches, .. } = &mut *mailbox;
+        let mut bytes = 0;
+        for (slot, access) in round.iter_mut().zip(accesses) {
+            if slot.bytes() <= ALWAYS_KEPT || bytes + slot.bytes() <= max_bytes {
+                bytes += slot.bytes();
+            } else if let Slot::Held { id, .. } = std::mem::replace(slot, Slot::Here(too_long(*access))) {
+                fetches.push((id, 0));
+            }
+        }
+        bytes
+    }
+
+    /// Returns whether there is anything to wait for.
+    fn fetch_held_replies(&self) -> bool {
+        let mut mailbox = self.mailbox.lock();
+        let Mailbox { round, fetches, pending, .. } = &mut *mailbox;
+        for slot in round {
+            if let Slot::Held { id, bytes } = *slot {
+                fetches.push((id, bytes as u64));
+                *slot = Slot::Fetching { id, bytes, received: BytesMut::with_capacity(bytes) };
+                *pending += 1;
+            }
+        }
+        *pending > 0
+    }
+
+    // ---- memory and time
+
+    /// Waits until the task may hold this many bytes in all. An attempt fails instead of waiting (rule X5, no waiting with locks).
+    pub(super) async fn reserve(&mut self, bytes: usize) -> Result<(), Reply> {
+        let mut deadline = None;
+        while !self.memory.try_grow(bytes) {
+            if self.attempt.is_some() {
+                self.fail(Failure::NeedsMemory(bytes));
+                return Err(ABORTED);
+            }
+            let now = self.clock().now;
+            if now >= *deadline.get_or_insert(now + MAX_MEMORY_WAIT) {
+                return Err(Reply::error(
+                    "OVERLOADED not executed: other commands hold too many large values; try again later",
+                ));
+            }
+            self.sleep_until(now + MEMORY_POLL).await;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn sleep_until(&self, time: Millis) {
+        self.until(time, std::future::pending::<()>()).await;
+    }
+
+    /// None: the time has come first.
+    pub(super) async fn until<T>(&self, time: Millis, future: impl Future<Output = T>) -> Option<T> {
+        let mut future = pin!(future);
+        poll_fn(|context| {
+            let poll = future.as_mut().poll(context).map(Some);
+            let mut mailbox = self.mailbox.lock();
+            if poll.is_ready() {
+                return poll;
+            }
+            if mailbox.clock.now >= time {
+                return Poll::Ready(None);
+            }
+            mailbox.intent = Some(Intent::Sleep(time));
+            Poll::Pending
+        })
+        .await
+    }
+
+    /// Lets other clients of the thread go first.
+    pub(super) async fn pause(&self) {
+        self.suspend(Intent::Yield).await;
+    }
+
+    /// Runs `job` on a thread that serves no clients.
+    pub(super) async fn compute<T: Send + 'static>(
+        &self,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Reply> {
+        let result = Arc::new(Mutex::new(None));
+        let shared = result.clone();
+        let part = self.mailbox.lock().begin_round(1);
+        self.suspend(Intent::Compute(part, Box::new(move || *shared.lock() = Some(job())))).await;
+        poll_fn(|_| if self.mailbox.lock().pending == 0 { Poll::Ready(()) } else { Poll::Pending }).await;
+        result.lock().take().ok_or_else(|| Reply::error("ERR the command failed"))
+    }
+
+    /// Continues when the connection can take more. That may depend on its client, so the task's memory counts as the connection's.
+    pub(super) async fn emit(&mut self, output: Output) {
+        self.memory.release();
+        self.suspend(Intent::Emit(output)).await;
+    }
+
+    /// Forgets the writes and the memory of a command's earlier steps.
+    pub(super) fn start_over(&mut self) {
+        self.has_written = false;
+        self.memory.release();
+    }
+
+    async fn suspend(&self, intent: Intent) {
+        let mut intent = Some(intent);
+        poll_fn(|_| match intent.take() {
+            None => Poll::Ready(()),
+            intent => {
+                self.mailbox.lock().intent = intent;
+                Poll::Pending
+            }
+        })
+        .await;
+    }
+}
+
+fn decode(slot: Slot, access: Access, max_bytes: usize) -> Reply {
+    match slot {
+        Slot::Here(reply) => reply,
+        Slot::Fetching { received, .. } if count_replies(&received) * size_of::<Reply>() > max_bytes => {
+            too_long(access)
+        }
+        Slot::Fetching { received, .. } => Reply::from_resp3(&received.freeze()).unwrap_or_else(|_| unexpected_reply()),
+        Slot::Unanswered | Slot::Held { .. } => unexpected_reply(),
+    }
+}
+
+fn too_long(access: Access) -> Reply {
+    match access {
+        Access::Read => Reply::Declined(Declined::TooLarge),
+        Access::Write => Reply::error("ERR executed, but the reply is too long for the memory that is left"),
+    }
+}

@@ -1,0 +1,172 @@
+//! Finds scripts, and runs them on this node with their commands in any partitions (rule C6, scripts).
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use mizuya_script::{Limits, Progress, Suspendable, sha};
+use mizuya_store::{
+    commands::{
+        Access, Args, Database, borrow_args,
+        command_table::Command,
+        copy_args,
+        request::Script,
+        script::{Arguments, Calls, declared_access, no_script},
+    },
+    resp::{Declined, Reply},
+};
+
+use super::{
+    attempt::{Failure, Limit},
+    keys,
+    router::{ABORTED, CommandResult, Router},
+};
+use crate::executor::{Executor, MAX_ATOMIC_SCRIPT_TIME, known_scripts::KnownScript, running_scripts::SlowScript};
+
+/// CPU time of a script that is too large for isolation.
+const MAX_TIME: Duration = Duration::from_secs(5);
+/// The same together with its commands. A script that deletes a site's keys one by one waits for other nodes most of the time.
+const MAX_TOTAL_TIME: Duration = Duration::from_mins(1);
+/// How long a script with locks waits for its slot.
+const MAX_SLOT_WAIT: Duration = Duration::from_millis(400);
+/// Nanoseconds after which other clients of the thread go first.
+const MAX_WORK_AT_ONCE: usize = 1_000_000;
+/// For how many seconds the hidden map has a script that came with `EVAL`. Some applications make a new one for each call.
+const EVAL_TTL: &[u8] = b"3600";
+
+/// The state of a client's connection that its commands depend on.
+#[derive(Clone, Debug, Default)]
+pub struct Caller {
+    pub database: Database,
+    /// The user's ACL rules. None: everything is allowed.
+    pub permissions: Option<Bytes>,
+}
+
+/// The script that `EVAL` or a relative names, if this node knows it.
+pub(super) fn known(executor: &Executor, command: &Command, args: &Args<'_>) -> Option<Arc<KnownScript>> {
+    let scripts = &executor.known_scripts;
+    if command.names_script() { scripts.find(args[1]) } else { scripts.find(sha(args[1]).as_bytes()) }
+}
+
+/// As [`known`], with the help of the hidden map. A new script is stored there, so that `EVALSHA` works through every node.
+pub(super) async fn find(router: &mut Router, command: &Command, args: &Args<'_>) -> Result<Arc<KnownScript>, Reply> {
+    if let Some(script) = known(&router.executor, command, args) {
+        return Ok(script);
+    }
+    if command.names_script() {
+        return match router.call(Database::SCRIPTS, &[b"get", &args[1].to_ascii_lowercase()]).await? {
+            Reply::Bulk(source) => Ok(router.executor.known_scripts.remember(&source)),
+            _ => Err(no_script()),
+        };
+    }
+    declared_access(args[1])?;
+    let script = router.executor.known_scripts.remember(args[1]);
+    // If this fails, a client sends the source again when it needs to.
+    let _ = router.call(Database::SCRIPTS, &[b"set", &script.sha, &script.source, b"nx", b"ex", EVAL_TTL]).await;
+    Ok(script)
+}
+
+/// The call of a script by `EVAL` or a relative.
+pub(super) fn call_of(
+    known: &KnownScript,
+    command: &Command,
+    args: &Args<'_>,
+    caller: &Caller,
+) -> Result<Script, Reply> {
+    let Arguments { keys, args } = Arguments::parse(args)?;
+    let declared = declared_access(&known.source)?;
+    if command.access == Access::Read && declared == Some(Access::Write) {
+        return Err(Reply::error("ERR Can not execute a script with write flag using *_ro command."));
+    }
+    Ok(Script {
+        source: known.source.clone(),
+        keys: copy_args(keys),
+        args: copy_args(args),
+        access: declared.unwrap_or(command.access),
+        permissions: caller.permissions.clone(),
+    })
+}
+
+/// Runs a script, in the router's attempt if there is one. The script never sees why a command of the cluster has failed: it is stopped.
+pub(super) async fn run(router: &mut Router, database: Database, script: &Script) -> CommandResult {
+    let executor = router.executor.clone();
+    let scripts = &executor.running_scripts;
+    let is_isolated = router.attempt.is_some();
+    let started = router.clock();
+    let (slots, max_wait, max_time) = if is_isolated {
+        (&scripts.isolated, MAX_SLOT_WAIT, MAX_ATOMIC_SCRIPT_TIME)
+    } else {
+        (&scripts.unisolated, MAX_TOTAL_TIME, MAX_TIME)
+    };
+    let Some(_slot) = router.until(started + max_wait, slots.acquire_arc()).await else {
+        router.fail(Failure::NotNow);
+        return Err(Reply::error("OVERLOADED not executed: too many long scripts are running; try again later"));
+    };
+    let slow = (!is_isolated).then(|| scripts.add_slow());
+    let mut calls = Calls::new(script, database, executor.authorize(), || executor.time_in_micros(started));
+    let mut lua = Suspendable::new(script.clone(), Limits::new(max_time, executor.max_value), router.random())?;
+    let deadline = router.clock() + MAX_TOTAL_TIME;
+    let mut input = Ok(Reply::OK);
+    loop {
+        let before = lua.work();
+        let progress = lua.resume(input);
+        router.mailbox.lock().work += lua.work().saturating_sub(before);
+        let command = match progress {
+            Progress::Ended(ran) => {
+                if ran.result.is_err() && ran.work >= MAX_ATOMIC_SCRIPT_TIME.as_nanos() as usize {
+                    router.exceed(Limit::Time)?;
+                }
+                // As in one partition, a script that is stopped leaves nothing.
+                return ran.result.inspect_err(|reason| router.fail(Failure::Final(reason.clone())));
+            }
+            Progress::Paused => None,
+            Progress::Command(args) => Some(args),
+        };
+        router.reserve(lua.memory()).await?;
+        if router.clock().now >= deadline {
+            return Err(Reply::error("ERR the script and its commands took longer than a minute, and it was ended"));
+        }
+        input = Ok(match command {
+            None => {
+                router.pause().await;
+                Reply::OK
+            }
+            Some(args) => match calls.resolve(&borrow_args(&args)) {
+                Ok(command) => execute(router, calls.database, command, &args, slow.as_deref()).await?,
+                Err(reply) => reply,
+            },
+        });
+        // Commands that need no partition, such as `TIME`, never suspend the task.
+        if router.mailbox.lock().work > MAX_WORK_AT_ONCE {
+            router.pause().await;
+        }
+        check_killed(slow.as_deref())?;
+    }
+}
+
+fn check_killed(slow: Option<&SlowScript>) -> Result<(), Reply> {
+    if slow.is_some_and(SlowScript::is_killed) {
+        Err(Reply::error("ERR Script killed by user with SCRIPT KILL..."))
+    } else {
+        Ok(())
+    }
+}
+
+/// Returns the reply for the script, or why it must stop.
+async fn execute(
+    router: &mut Router,
+    database: Database,
+    command: &'static Command,
+    args: &[Bytes],
+    slow: Option<&SlowScript>,
+) -> CommandResult {
+    if let Some(slow) = slow.filter(|_| command.access == Access::Write) {
+        slow.will_write();
+    }
+    check_killed(slow)?;
+    match keys::execute(router, database, command, args).await.unwrap_or_else(|error| error) {
+        _ if router.has_failed() => Err(ABORTED),
+        Reply::Declined(Declined::TooLarge) => Err(Reply::error("ERR the script has read too much, and was ended")),
+        reply if reply.promises_no_effect() || reply.starts_with("OUTCOMEUNKNOWN") => Err(reply),
+        reply => Ok(reply),
+    }
+}

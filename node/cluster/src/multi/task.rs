@@ -1,0 +1,235 @@
+//! A command with several steps, and the loop that drives it.
+
+use std::{
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, Wake, Waker},
+};
+
+use mizuya_store::{
+    clock::Millis,
+    commands::{
+        Args, MAX_KEYS_AT_ONCE, Route, borrow_args,
+        command_table::Command,
+        copy_args,
+        request::{Request, size_of_args, unexpected_reply},
+        transaction::{CommandQueue, only_partition},
+    },
+    entries::mix,
+    partition::Partition,
+    resp::Reply,
+};
+use parking_lot::Mutex;
+
+use super::{
+    commands,
+    keys::{self, Scatter},
+    mailbox::{Intent, Job, Mailbox, Outgoing, Output},
+    router::{CommandResult, Router, TaskContext},
+    script::{self, Caller},
+    transaction::{self, Watched},
+};
+use crate::{call::CallContext, effects::LongReply, executor::Executor, origin::RequestId, requests::Requests};
+
+/// About the nanoseconds that a request takes, and each of its arguments.
+const REQUEST_WORK: usize = 2000;
+const ARG_WORK: usize = 300;
+/// The part whose reply only wakes a task.
+const WAKE_UP: u32 = u32::MAX;
+
+/// Where a task has stopped.
+pub enum Progress {
+    /// It waits for replies, or until this time.
+    Wait(Option<Millis>),
+    /// It continues after other clients of this thread.
+    Yield,
+    /// It continues once its connection has dealt with this.
+    Emit(Output),
+    /// The caller runs the job on another thread, and then gives the task any reply with this id.
+    Compute(RequestId, Job),
+    /// With the client's reply. [`Reply::Written`]: all of it was emitted.
+    Done(Reply),
+}
+
+/// A command with several steps. Give it to [`Node::advance`](crate::Node::advance) until it is done, or else to
+/// [`Node::abandon`](crate::Node::abandon).
+pub struct Task {
+    future: Pin<Box<dyn Future<Output = CommandResult> + Send>>,
+    mailbox: Arc<Mutex<Mailbox>>,
+    waker: Waker,
+    id: RequestId,
+    random: u64,
+    /// Its partition, if it is expected to send one request there at once. Then later commands need not wait for it.
+    pub pipelined_to: Option<Partition>,
+    /// Bytes of the client's request that it keeps.
+    pub request_bytes: usize,
+}
+
+/// Wakes a task by a reply, which the next call of any task passes on.
+struct WakeByReply(Arc<Executor>, RequestId);
+
+impl Wake for WakeByReply {
+    fn wake(self: Arc<Self>) {
+        self.0.woken.lock().push(self.1);
+    }
+}
+
+impl Task {
+    fn new<F>(context: TaskContext, request_bytes: usize, command: impl FnOnce(Router) -> F) -> Self
+    where
+        F: Future<Output = CommandResult> + Send + 'static,
+    {
+        let TaskContext { id, random, .. } = context;
+        let waker = Arc::new(WakeByReply(context.executor.clone(), RequestId { part: WAKE_UP, ..id })).into();
+        let mailbox = Arc::new(Mutex::new(Mailbox::default()));
+        let future = Box::pin(command(Router::new(context, mailbox.clone())));
+        Self { future, mailbox, waker, id, random, pipelined_to: None, request_bytes }
+    }
+
+    /// Any command that is not about its connection. `route` must be the route of `args`.
+    pub fn command(
+        context: TaskContext,
+        caller: Caller,
+        command: &'static Command,
+        args: &Args<'_>,
+        route: Route<'_>,
+    ) -> Self {
+        let (bytes, database) = (size_of_args(args), caller.database);
+        if matches!(route, Route::Split(..)) && !command.is_watch() {
+            // The parts have their own copies of the arguments.
+            let scatter = Scatter::of(route, database, &[]).ok_or_else(unexpected_reply);
+            return Self::new(context, bytes, async move |mut router| Ok(scatter?.execute(&mut router).await));
+        }
+        let owned = copy_args(args);
+        match route {
+            Route::Script => {
+                let known = script::known(&context.executor, command, args);
+                let stays = known.as_ref().is_some_and(|known| known.stays_in_its_partition());
+                let pipelined_to = only_partition(command, args, context.executor.partitions).filter(|_| stays);
+                let eval = async move |mut router| {
+                    commands::eval(&mut router, &caller, command, &borrow_args(&owned), known).await
+                };
+                Self { pipelined_to, ..Self::new(context, bytes, eval) }
+            }
+            Route::Connection => Self::new(context, bytes, async move |mut router| {
+                commands::control_scripts(&mut router, &borrow_args(&owned)).await
+            }),
+            Route::CrossSlot(kind) => Self::new(context, bytes, async move |mut router| {
+                commands::cross_slot(&mut router, database, command, kind, &owned).await
+            }),
+            _ if command.is_watch() => Self::new(context, bytes, async move |mut router| {
+                commands::watch(&mut router, database, command, &owned).await
+            }),
+            _ => Self::new(context, bytes, async move |mut router| {
+                keys::execute(&mut router, database, command, &owned).await
+            }),
+        }
+    }
+
+    /// An `MGET` whose values go to the client in parts.
+    pub fn long_list(context: TaskContext, args: &Args<'_>) -> Self {
+        // Packed, because a slow client keeps them here: short keys would take several times their bytes as separate arguments.
+        let mut steps = CommandQueue::default();
+        for keys in args[1..].chunks(MAX_KEYS_AT_ONCE) {
+            steps.push(&[&args[..1], keys].concat());
+        }
+        let length = args.len() - 1;
+        Self::new(context, steps.bytes(), async move |mut router| commands::long_list(&mut router, steps, length).await)
+    }
+
+    /// `EXEC`.
+    pub fn transaction(context: TaskContext, caller: Caller, queue: CommandQueue, watched: Watched) -> Self {
+        Self::new(context, queue.bytes(), async move |mut router| {
+            transaction::exec(&mut router, &caller, queue, watched).await
+        })
+    }
+
+    /// `EXEC` without `WATCH`, for [short writes](CommandQueue::partition_of_short_writes) to this partition.
+    pub fn short_transaction(context: TaskContext, caller: &Caller, queue: CommandQueue, partition: Partition) -> Self {
+        let (bytes, database) = (queue.bytes(), caller.database);
+        let request = Request::Transaction(Box::new(queue.into_transaction(database)));
+        let task =
+            Self::new(context, bytes, async move |mut router| Ok(router.request(partition, database, request).await));
+        Self { pipelined_to: Some(partition), ..task }
+    }
+
+    /// The `request` of its [`RequestId`]s.
+    pub fn number(&self) -> u64 {
+        self.id.request
+    }
+
+    /// A reply to one of its requests has arrived.
+    pub fn receive(&mut self, part: u32, reply: Reply) {
+        if part != WAKE_UP {
+            self.mailbox.lock().receive(part, reply);
+        }
+    }
+
+    pub fn receive_long(&mut self, part: u32, reply: LongReply) {
+        self.mailbox.lock().receive_long(part, reply);
+    }
+
+    pub(crate) fn advance(&mut self, requests: &Requests, cx: &mut CallContext<'_>) -> Progress {
+        self.mailbox.lock().clock = cx.clock;
+        let progress = loop {
+            let poll = self.future.as_mut().poll(&mut Context::from_waker(&self.waker));
+            let is_answered = self.submit(requests, cx);
+            let mut mailbox = self.mailbox.lock();
+            cx.effects.work += std::mem::take(&mut mailbox.work);
+            break match (poll, mailbox.intent.take()) {
+                (Poll::Ready(result), _) => Progress::Done(result.unwrap_or_else(|error| error)),
+                (_, Some(Intent::Emit(output))) => Progress::Emit(output),
+                (_, Some(Intent::Compute(part, job))) => Progress::Compute(RequestId { part, ..self.id }, job),
+                (_, Some(Intent::Sleep(until))) => Progress::Wait(Some(until)),
+                (_, Some(Intent::Yield)) => Progress::Yield,
+                (_, None) if !mailbox.unsent.is_empty() || is_answered && cx.effects.took_long() => Progress::Yield,
+                (_, None) if is_answered => continue,
+                (_, None) => Progress::Wait(None),
+            };
+        };
+        wake_others(cx);
+        progress
+    }
+
+    /// Submits requests until that has taken long. Returns whether any were, and the whole round is answered now.
+    fn submit(&mut self, requests: &Requests, cx: &mut CallContext<'_>) -> bool {
+        let mut mailbox = self.mailbox.lock();
+        for (id, bytes) in mailbox.fetches.drain(..) {
+            requests.fetch_reply(id, bytes, cx.shared, cx.effects);
+        }
+        let mut has_sent = false;
+        while let Some((part, next)) = mailbox.unsent.pop_front() {
+            // The commits of an attempt all leave at once, whatever becomes of the task (rule X4, commits).
+            if has_sent && cx.effects.took_long() && !matches!(next.request, Request::Call(_)) {
+                mailbox.unsent.push_front((part, next));
+                break;
+            }
+            let Outgoing { partition, database, request } = next;
+            has_sent = true;
+            cx.effects.work +=
+                REQUEST_WORK + if let Request::Command(args) = &request { ARG_WORK * args.len() } else { 0 };
+            self.random = mix(self.random.wrapping_add(1));
+            cx.random = self.random;
+            if let Some(reply) =
+                requests.submit_request(RequestId { part, ..self.id }, partition, database, request, cx)
+            {
+                mailbox.receive(part, reply);
+            }
+        }
+        has_sent && mailbox.pending == 0
+    }
+
+    pub(crate) fn abandon(mut self, requests: &Requests, cx: &mut CallContext<'_>) {
+        let mut mailbox = self.mailbox.lock();
+        mailbox.unsent.clear();
+        mailbox.release_locks();
+        drop(mailbox);
+        self.submit(requests, cx);
+        drop(self);
+        wake_others(cx);
+    }
+}
+
+fn wake_others(cx: &mut CallContext<'_>) {
+    cx.effects.replies.extend(cx.shared.executor.woken.lock().drain(..).map(|id| (id, Reply::OK)));
+}

@@ -1,0 +1,141 @@
+//! `EXEC`: chooses how the commands of a transaction run (rule C3, several keys; rule X10, limits of isolation).
+//!
+//! | transaction | how it runs |
+//! |---|---|
+//! | all keys in one partition | as one request, under that partition's lock |
+//! | no `WATCH`, and each command stays in one partition | as one batch for each partition, all at once and without locks |
+//! | any other; with `isolation: strict` also the former | isolated |
+//! | too large for that | command by command; refused with `WATCH` or `strict` |
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use mizuya_store::{
+    commands::{
+        Database,
+        request::{self, AtLimit, Request, Transaction, WatchedKey, unexpected_reply},
+        transaction::CommandQueue,
+    },
+    partition::{Partition, partition_of},
+    resp::{Declined, Reply},
+};
+use mizuya_wire::settings::Isolation;
+
+use super::{
+    attempt::Limit,
+    isolation::{Body, isolated},
+    mailbox::{Outgoing, Output},
+    router::{CommandResult, Router},
+    script::Caller,
+    steps::{self, Step, Work},
+};
+
+/// The keys that a connection watches.
+pub type Watched = Vec<WatchedKey>;
+
+const TOO_LARGE: Reply = Reply::Declined(Declined::TooLarge);
+
+/// Returns [`Reply::Written`] if the reply was emitted in parts.
+pub(super) async fn exec(
+    router: &mut Router,
+    caller: &Caller,
+    mut queue: CommandQueue,
+    watched: Watched,
+) -> CommandResult {
+    if queue.is_too_long() {
+        Body::Transaction(&[], &[]).allow_unisolated(router, Limit::Keys, !watched.is_empty())?;
+        return one_by_one(router, queue.len(), std::iter::from_fn(|| queue.pop()).map(|(_, args)| args)).await;
+    }
+    let steps = steps::plan(router, queue, caller).await?;
+    match atomically(router, &steps, &watched).await {
+        Ok(Reply::Array(replies)) => answer(router, steps, replies).await,
+        Ok(reply) => Ok(reply),
+        Err(limit) => {
+            Body::Transaction(&[], &[]).allow_unisolated(router, limit, !watched.is_empty())?;
+            one_by_one(router, steps.len(), steps.into_iter().map(|step| step.args)).await
+        }
+    }
+}
+
+/// Returns an array with the replies of the steps that use keys, or the whole reply if none was executed.
+async fn atomically(router: &mut Router, steps: &[Step], watched: &[WatchedKey]) -> Result<Reply, Limit> {
+    let keyed = || steps.iter().filter(|step| step.uses_keys());
+    let has_scripts = keyed().any(|step| matches!(step.work, Work::Script(_)));
+    let is_batch = watched.is_empty() && !has_scripts && router.executor.isolation == Isolation::Auto;
+    if is_batch && keyed().all(|step| step.partition.is_some()) {
+        return Ok(batches(router, steps).await);
+    }
+    let of_watched = watched.iter().map(|watched| Some(partition_of(&watched.key, router.executor.partitions)));
+    let mut partitions = keyed().map(|step| step.partition).chain(of_watched);
+    if let Some(partition) = partitions.next().flatten().filter(|first| partitions.all(|other| other == Some(*first))) {
+        let steps = keyed().map(for_partition).collect();
+        let transaction = Transaction { watched: watched.to_vec(), steps, at_limit: AtLimit::Undo };
+        match router.request(partition, Database::default(), Request::Transaction(Box::new(transaction))).await {
+            Reply::Declined(Declined::NeedsOtherPartitions) => {}
+            Reply::Declined(Declined::TooLarge) => return Err(Limit::Bytes),
+            reply => return Ok(reply),
+        }
+    }
+    isolated(router, Body::Transaction(steps, watched)).await
+}
+
+fn for_partition(step: &Step) -> request::Step {
+    match &step.work {
+        Work::Script(script) => request::Step::Script(step.database, script.clone()),
+        _ => request::Step::Command(step.database, step.args.clone()),
+    }
+}
+
+/// Each partition runs its commands with nothing in between. Those beyond its limits are [`TOO_LARGE`], and not executed.
+async fn batches(router: &mut Router, steps: &[Step]) -> Reply {
+    let keyed = || steps.iter().filter(|step| step.uses_keys()).filter_map(|step| Some((step.partition?, step)));
+    let mut batches: BTreeMap<Partition, Vec<request::Step>> = BTreeMap::new();
+    keyed().for_each(|(partition, step)| batches.entry(partition).or_default().push(for_partition(step)));
+    let partitions: Vec<_> = batches.keys().copied().collect();
+    let request = |(partition, steps)| {
+        let transaction = Transaction { watched: Vec::new(), steps, at_limit: AtLimit::Stop };
+        Outgoing { partition, database: Database::default(), request: Request::Transaction(Box::new(transaction)) }
+    };
+    let replies = router.exchange(batches.into_iter().map(request).collect()).await;
+    let has_failed =
+        |reply: &Reply| reply.promises_no_effect() || replies.len() == 1 && matches!(reply, Reply::Error(_));
+    if let Some(error) = replies.first().filter(|_| replies.iter().all(has_failed)) {
+        return error.clone();
+    }
+    let of_commands = |reply| -> Box<dyn Iterator<Item = Reply>> {
+        if let Reply::Array(items) = reply { Box::new(items.into_iter()) } else { Box::new(std::iter::repeat(reply)) }
+    };
+    let mut replies: BTreeMap<_, _> = partitions.into_iter().zip(replies.into_iter().map(of_commands)).collect();
+    let reply = |(partition, _)| replies.get_mut(&partition).and_then(Iterator::next).unwrap_or_else(unexpected_reply);
+    Reply::Array(keyed().map(reply).collect())
+}
+
+/// Completes the replies of the steps that use keys. The connection executes the other steps, and those that were too large.
+async fn answer(router: &mut Router, steps: Vec<Step>, replies: Vec<Reply>) -> CommandResult {
+    let is_cut_short = replies.contains(&TOO_LARGE);
+    if !is_cut_short && steps.iter().all(Step::uses_keys) {
+        return Ok(Reply::Array(replies));
+    }
+    if is_cut_short {
+        Body::Transaction(&[], &[]).allow_unisolated(router, Limit::Bytes, false)?;
+    }
+    router.emit(Output::Reply(Reply::ArrayHeader(steps.len()))).await;
+    let mut replies = replies.into_iter();
+    for Step { args, work, .. } in steps {
+        let reply = match work {
+            Work::Connection => None,
+            Work::Failed(error) => Some(error),
+            Work::Keys | Work::Script(_) => replies.next().filter(|reply| *reply != TOO_LARGE),
+        };
+        router.emit(reply.map_or(Output::Command(args), Output::Reply)).await;
+    }
+    Ok(Reply::Written)
+}
+
+async fn one_by_one(router: &mut Router, count: usize, commands: impl Iterator<Item = Vec<Bytes>>) -> CommandResult {
+    router.emit(Output::Reply(Reply::ArrayHeader(count))).await;
+    for args in commands {
+        router.emit(Output::Command(args)).await;
+    }
+    Ok(Reply::Written)
+}

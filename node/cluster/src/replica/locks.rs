@@ -1,0 +1,203 @@
+//! Key locks and private copies of commands that are isolated across partitions (rules X1, X2, X7 and X8, isolation).
+//!
+//! Only the primary knows them, and they end with its role. An attempt's writes are invisible until it commits: each `Run` puts the
+//! attempt's private copies into the store, executes, saves them again, and undoes all of it under one lock of the partition.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use bytes::Bytes;
+use mizuya_store::{
+    clock::{Clock, Millis},
+    commands::request::{AttemptId, KeySet},
+    entries::{Op, SavedEntry, Store},
+    version::Version,
+};
+
+/// How long locks outlive an owner that has died.
+pub(crate) const LOCK_LEASE: Duration = Duration::from_secs(1);
+/// Attempts that may hold locks in one partition. Each command that finds a lock compares its keys with all of them.
+const MAX_ATTEMPTS: usize = 512;
+/// Bytes of an attempt's changes that are not counted, like a client's own small commands.
+const UNCOUNTED_BYTES: usize = 16 << 10;
+
+/// The attempts that hold locks in one partition.
+#[derive(Default)]
+pub(crate) struct Locks {
+    attempts: BTreeMap<AttemptId, Attempt>,
+    /// A handover waits for them, so no attempt may begin (rule X9, handovers).
+    pub(crate) is_closing: bool,
+}
+
+/// What an attempt has in one partition.
+pub(crate) struct Attempt {
+    pub(crate) keys: KeySet,
+    /// When its lease ends.
+    pub(crate) until: Millis,
+    /// The time of its first `Run`, which all of its commands see: no key expires halfway. None: it has only locked.
+    pub(crate) clock: Option<Clock>,
+    /// It has executed a write, even if that changed nothing.
+    pub(crate) has_written: bool,
+    /// By map and key.
+    copies: BTreeMap<(Bytes, Bytes), PrivateCopy>,
+    changes: Vec<Op>,
+    /// Bytes of `changes`, which are part of `uncommitted`.
+    counted: usize,
+    /// Of all attempts on this node.
+    uncommitted: Arc<AtomicUsize>,
+}
+
+/// An entry as one attempt sees it.
+struct PrivateCopy {
+    /// The version in the store when the attempt first used it.
+    base: Option<Version>,
+    entry: Option<SavedEntry>,
+    is_changed: bool,
+    /// The length of a string that a patch has copied.
+    copied_bytes: usize,
+}
+
+impl Locks {
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.attempts.is_empty()
+    }
+
+    pub(crate) fn accepts_attempts(&self) -> bool {
+        !self.is_closing && self.attempts.len() < MAX_ATTEMPTS
+    }
+
+    /// Whether a lock with a running lease conflicts with these keys.
+    pub(crate) fn conflict_with(&self, keys: &KeySet, now: Millis) -> bool {
+        self.live(now).any(|attempt| attempt.keys.conflicts_with(keys))
+    }
+
+    pub(crate) fn are_held(&self, now: Millis) -> bool {
+        self.live(now).next().is_some()
+    }
+
+    fn live(&self, now: Millis) -> impl Iterator<Item = &Attempt> {
+        self.attempts.values().filter(move |attempt| attempt.is_live(now))
+    }
+
+    /// Takes an attempt out of the table. None: it is unknown, or its lease has ended.
+    pub(crate) fn take(&mut self, id: AttemptId, now: Millis) -> Option<Attempt> {
+        self.attempts.get(&id).filter(|attempt| attempt.is_live(now))?;
+        self.attempts.remove(&id)
+    }
+
+    pub(crate) fn insert(&mut self, id: AttemptId, attempt: Attempt) {
+        self.attempts.insert(id, attempt);
+    }
+
+    /// Drops the attempts whose lease has ended, and returns how many.
+    pub(crate) fn remove_expired(&mut self, now: Millis) -> usize {
+        self.attempts.extract_if(.., |_, attempt| !attempt.is_live(now)).count()
+    }
+}
+
+impl Attempt {
+    pub(crate) fn new(now: Millis, uncommitted: Arc<AtomicUsize>) -> Self {
+        Self {
+            keys: KeySet::default(),
+            until: now + LOCK_LEASE,
+            clock: None,
+            has_written: false,
+            copies: BTreeMap::new(),
+            changes: Vec::new(),
+            counted: 0,
+            uncommitted,
+        }
+    }
+
+    fn is_live(&self, now: Millis) -> bool {
+        now < self.until || mutant!("lock_has_no_lease")
+    }
+
+    pub(crate) fn needs_commit(&self) -> bool {
+        self.has_written || !self.changes.is_empty()
+    }
+
+    /// Bytes of the changes and copies that wait for `Commit`.
+    pub(crate) fn changed_bytes(&self) -> usize {
+        self.changes.iter().map(Op::size).chain(self.copies.values().map(|copy| copy.copied_bytes)).sum()
+    }
+
+    /// The same for the other large attempts on this node.
+    pub(crate) fn uncommitted_by_others(&self) -> usize {
+        self.uncommitted.load(Ordering::Relaxed) - self.counted
+    }
+
+    /// Keeps an entry as it is now. If it expires or is evicted, the attempt's later commands still find it: otherwise
+    /// `if EXISTS then INCR` would create a counter without a TTL.
+    pub(crate) fn keep(&mut self, map: &[u8], key: &[u8], store: &Store) {
+        self.copies.entry((Bytes::copy_from_slice(map), Bytes::copy_from_slice(key))).or_insert_with(|| {
+            let entry = store.save(map, key);
+            PrivateCopy { base: entry.as_ref().map(|entry| entry.version), entry, is_changed: false, copied_bytes: 0 }
+        });
+    }
+
+    /// The private copies that differ from the store.
+    pub(super) fn own_entries(&self, store: &Store) -> Vec<(Bytes, Bytes, Option<SavedEntry>)> {
+        let copies = self.copies.iter();
+        let own = copies.filter(|((map, key), copy)| copy.is_changed || store.stored_version(map, key) != copy.base);
+        own.map(|((map, key), copy)| (map.clone(), key.clone(), copy.entry.clone())).collect()
+    }
+
+    /// Adds changes that `store` has now. `base` returns an entry's version before them.
+    pub(super) fn record(
+        &mut self,
+        changes: Vec<Op>,
+        store: &Store,
+        base: impl Fn(&(Bytes, Bytes)) -> Option<Version>,
+    ) {
+        for change in &changes {
+            let Some(name) = entry_name(change) else { continue };
+            let copied_bytes = match change {
+                Op::Patch { map, key, patch, .. } if !patch.bytes.is_empty() => store.string_len(map, key),
+                _ => self.copies.get(&name).map_or(0, |copy| copy.copied_bytes),
+            };
+            let entry = store.save(&name.0, &name.1);
+            let base = self.copies.get(&name).map_or_else(|| base(&name), |copy| copy.base);
+            self.copies.insert(name, PrivateCopy { base, entry, is_changed: true, copied_bytes });
+        }
+        self.changes.extend(changes);
+        let counted = self.changed_bytes().saturating_sub(UNCOUNTED_BYTES);
+        self.uncommitted.fetch_add(counted, Ordering::Relaxed);
+        self.uncommitted.fetch_sub(std::mem::replace(&mut self.counted, counted), Ordering::Relaxed);
+    }
+
+    /// The changes to commit. An entry that eviction or expiry has changed meanwhile is stored whole (rule X7, eviction).
+    pub(super) fn into_changes(mut self, store: &mut Store) -> Vec<Op> {
+        let mut changes = std::mem::take(&mut self.changes);
+        for (name, copy) in std::mem::take(&mut self.copies) {
+            let (map, key) = &name;
+            let is_as_it_was = store.stored_version(map, key) == copy.base;
+            if !copy.is_changed || is_as_it_was || mutant!("commit_edits_an_entry_that_is_gone") {
+                continue;
+            }
+            changes.retain(|change| entry_name(change).as_ref() != Some(&name));
+            let stored = store.save(map, key);
+            store.restore(map, key, copy.entry);
+            changes.push(store.recreating(map, key));
+            store.restore(map, key, stored);
+        }
+        changes
+    }
+}
+
+impl Drop for Attempt {
+    fn drop(&mut self) {
+        self.uncommitted.fetch_sub(self.counted, Ordering::Relaxed);
+    }
+}
+
+fn entry_name(change: &Op) -> Option<(Bytes, Bytes)> {
+    change.entry().map(|(map, key)| (map.clone(), key.clone()))
+}

@@ -1,0 +1,194 @@
+//! The primary's side of commands that are isolated across partitions: `Run`, `Lock`, `Commit` and `Release` (rules X1 to X9, isolation).
+//!
+//! Only `Lock` ever waits. Every other call is executed or declined at once, because its attempt may hold locks that others wait for.
+
+use mizuya_store::{
+    commands::{
+        Access, borrow_args,
+        request::{AttemptId, Call, CallAction, KeySet, LockMode, RunReply, Step, Transaction},
+        transaction::MAX_PROCESSED_BYTES,
+    },
+    partition::Partition,
+    resp::{Declined, Reply},
+};
+
+use super::{
+    Requests,
+    execute::{Execution, answers, known_command, too_large},
+    transactions::{Halt, answer_together},
+};
+use crate::{
+    call::CallContext,
+    origin::Origin,
+    replica::{
+        Replica,
+        locks::{Attempt, LOCK_LEASE},
+    },
+};
+
+/// A call with what the primary knows of it.
+#[derive(Clone, Copy)]
+pub(super) struct RoutedCall<'a> {
+    pub(super) origin: &'a Origin,
+    pub(super) partition: Partition,
+    pub(super) call: &'a Call,
+    /// The keys that requests before it wait for.
+    pub(super) wanted: &'a KeySet,
+}
+
+fn declined(reason: Declined) -> Execution {
+    Execution::Answered(Reply::Declined(reason), 0)
+}
+
+impl Requests {
+    pub(super) fn execute_call(&self, routed: RoutedCall<'_>, cx: &mut CallContext<'_>) -> Execution {
+        let RoutedCall { origin, partition, call, wanted } = routed;
+        let now = cx.now();
+        Self::make_room_for_call(call, cx);
+        let mut replica = cx.shared.partitions.lock(partition);
+        if !answers(&mut replica, now, cx.shared) && call.action != CallAction::Release {
+            return declined(Declined::NotNow);
+        }
+        let Some(locks) = replica.locks_mut() else { return declined(Declined::NotNow) };
+        let known = locks.take(call.attempt, now);
+        let new = || Attempt::new(now, cx.shared.partitions.uncommitted.clone());
+        match (&call.action, known) {
+            (CallAction::Release, _) => Execution::Answered(Reply::OK, 0),
+            (CallAction::Lock(_) | CallAction::Begin(_), None) if !locks.accepts_attempts() => {
+                declined(Declined::NotNow)
+            }
+            (CallAction::Lock(keys), _) if locks.conflict_with(keys, now) || wanted.conflicts_with(keys) => {
+                Execution::Locked(keys.clone())
+            }
+            (CallAction::Lock(keys), _) => {
+                let mut attempt = new();
+                attempt.keys = keys.clone();
+                locks.insert(call.attempt, attempt);
+                Execution::Answered(Reply::OK, 0)
+            }
+            (CallAction::Begin(commands), known) => {
+                self.run(&mut replica, routed, known.unwrap_or_else(new), commands, cx)
+            }
+            (CallAction::Run(commands), Some(attempt)) => self.run(&mut replica, routed, attempt, commands, cx),
+            (CallAction::Run(commands), None) if mutant!("run_goes_on_after_its_lease") => {
+                self.run(&mut replica, routed, new(), commands, cx)
+            }
+            (CallAction::Commit, Some(attempt)) => self.commit(&mut replica, origin, attempt, cx),
+            (CallAction::Run(_) | CallAction::Commit, None) => declined(Declined::LeaseExpired),
+        }
+    }
+
+    /// Locks the keys of these commands, and executes them on private copies. An attempt that is declined loses its locks here.
+    fn run(
+        &self,
+        replica: &mut Replica,
+        routed: RoutedCall<'_>,
+        mut attempt: Attempt,
+        commands: &Transaction,
+        cx: &mut CallContext<'_>,
+    ) -> Execution {
+        let RoutedCall { origin, partition, call, wanted } = routed;
+        let now = cx.now();
+        let partitions = &cx.shared.partitions;
+        let keys = commands.keys().without(&attempt.keys);
+        if keys.is_everything {
+            return declined(Declined::TooLarge);
+        }
+        if replica.is_locked(&keys, now) || wanted.conflicts_with(&keys) && !mutant!("new_locks_pass_waiters") {
+            if mutant!("run_waits_for_locks") {
+                keep(replica, call.attempt, attempt);
+                return Execution::Locked(keys);
+            }
+            return declined(Declined::Conflict);
+        }
+        if let Some(refusal) = refusal(replica, &attempt, commands, cx) {
+            return Execution::Answered(refusal, 0);
+        }
+        attempt.keys.extend(&keys);
+        attempt.has_written |= commands.access() == Access::Write;
+        // Nobody is kept waiting by a longer lease, so slow attempts get one.
+        let is_closing = replica.locks_mut().is_some_and(|locks| locks.is_closing);
+        if !is_closing && (attempt.clock.is_none() || !wanted.conflicts_with(&attempt.keys)) {
+            attempt.until = now + LOCK_LEASE;
+        }
+        for step in &commands.steps {
+            if let Step::Command(database, args) = step
+                && let Some(command) = known_command(args).filter(|command| !command.names_map())
+            {
+                let map = database.map(&partitions.default_map);
+                command.keys_in(args).for_each(|key| attempt.keep(map, key, &replica.store));
+            }
+        }
+        let present = cx.clock;
+        cx.clock = *attempt.clock.get_or_insert(present);
+        partitions.accounted(replica, |replica| replica.begin_private(&attempt));
+        let result = self.execute_steps(replica, origin, partition, commands, cx);
+        if mutant!("run_writes_to_the_store") {
+            replica.keep_changes();
+            cx.shared.outboxes.schedule_replication(replica, cx.effects);
+        }
+        partitions.accounted(replica, |replica| replica.end_private(&mut attempt));
+        cx.clock = present;
+        let reply = match result {
+            Ok(reply) if attempt.changed_bytes() <= MAX_PROCESSED_BYTES => reply,
+            Err(Halt::Failed(reply)) => return Execution::Answered(reply, 0),
+            Ok(_) | Err(Halt::Locked(_)) => return declined(Declined::TooLarge),
+        };
+        let lease = attempt.until.min(cx.shared.view.lease_until()).since(now);
+        let reply = RunReply { lease, needs_commit: attempt.needs_commit(), reply }.into_reply();
+        keep(replica, call.attempt, attempt);
+        let reply = replica.answer_read(origin, reply, now);
+        if reply.is_none() {
+            cx.shared.outboxes.schedule_replication(replica, cx.effects);
+        }
+        Execution::of(reply)
+    }
+
+    /// Neither a full log nor the memory budget stops a commit: `Run` has checked both (rule X5, no waiting with locks).
+    fn commit(
+        &self,
+        replica: &mut Replica,
+        origin: &Origin,
+        mut attempt: Attempt,
+        cx: &mut CallContext<'_>,
+    ) -> Execution {
+        let before = replica.last().sequence;
+        let keys = std::mem::take(&mut attempt.keys);
+        cx.effects.work += attempt.changed_bytes() / 4;
+        cx.shared.partitions.count_growth(attempt.changed_bytes());
+        cx.shared.partitions.accounted(replica, |replica| replica.commit(attempt));
+        let written = keys.keys.iter().filter(|(_, mode)| **mode == LockMode::Exclusive);
+        self.mirrors.tell_of_changes(replica.partition(), written.map(|(key, _)| Some(&key[..])), cx);
+        Execution::of(answer_together(replica, origin, Reply::OK, before, cx))
+    }
+
+    /// Evicts what the commands of a `Run` will need. To be called while no partition is locked.
+    fn make_room_for_call(call: &Call, cx: &mut CallContext<'_>) {
+        let Some(commands) = call.commands() else { return };
+        for step in commands.steps.iter().filter(|step| step.access() == Access::Write) {
+            if let Step::Command(_, args) = step {
+                Self::make_room(&borrow_args(args), cx);
+            }
+        }
+    }
+}
+
+fn keep(replica: &mut Replica, id: AttemptId, attempt: Attempt) {
+    if let Some(locks) = replica.locks_mut() {
+        locks.insert(id, attempt);
+    }
+}
+
+/// Checks now what an ordinary write would wait for or fail on, because a commit must do neither.
+fn refusal(replica: &mut Replica, attempt: &Attempt, commands: &Transaction, cx: &CallContext<'_>) -> Option<Reply> {
+    if commands.access() == Access::Read {
+        return replica.refuses_read();
+    }
+    let partitions = &cx.shared.partitions;
+    let must_wait = !replica.has_log_room(partitions.log_limit())
+        || partitions.is_growing_too_fast()
+        || attempt.uncommitted_by_others() > partitions.max_value;
+    (replica.refuses_write(cx.now()).or_else(|| replica.refuses_read()))
+        .or_else(|| too_large(&commands.words(), partitions.budget()))
+        .or_else(|| must_wait.then_some(Reply::Declined(Declined::NotNow)))
+}

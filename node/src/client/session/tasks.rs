@@ -1,0 +1,294 @@
+//! Drives commands with several steps ([`Task`]s), and keeps commands that can't be executed yet.
+//!
+//! Nobody knows in advance which partitions a task visits. So it begins when the earlier commands of its connection are answered, and later
+//! ones wait for it (rule F2, order of commands). Otherwise `RENAME a b` and `GET b` in one pipeline would find nothing. A task that is
+//! expected to send one request to one partition is pipelined instead, like a command about one key.
+
+use std::time::Duration;
+
+use mizuya_cluster::{
+    multi::{Caller, Output, Progress, Task, TaskContext},
+    origin::RequestId,
+};
+use mizuya_store::{
+    clock::Millis,
+    commands::{Args, borrow_args, command_table, request::size_of_args},
+    resp::Reply,
+};
+use smallvec::smallvec;
+use tokio::{task::spawn_blocking, time::Instant};
+
+use super::{End, Outcome, Session};
+use crate::{
+    client::reply_queue::{Parts, SLOW_COMMAND_WEIGHT},
+    engine::{Batch, reply_router::LateReply},
+};
+
+/// Marks the requests of tasks. The other bits are the number of the task's command on its connection.
+const OF_TASK: u64 = 1 << 63;
+/// About the nanoseconds that one output of a task takes.
+const OUTPUT_WORK: usize = 1000;
+
+/// What a connection waits for.
+enum Wait {
+    /// For earlier commands, or until the client has read replies: a client's command, or the output of the task below it.
+    Output(Output),
+    /// For the replies to all earlier commands.
+    Begin(Task),
+    /// For nothing but other clients of this thread.
+    Turn(Task),
+    /// For replies to the task's requests, or until this time.
+    Replies(Task, Option<Millis>),
+}
+
+impl Wait {
+    fn task(&mut self) -> Option<&mut Task> {
+        match self {
+            Self::Output(_) => None,
+            Self::Begin(task) | Self::Turn(task) | Self::Replies(task, _) => Some(task),
+        }
+    }
+
+    fn bytes(&self) -> usize {
+        match self {
+            Self::Output(Output::Command(args)) => size_of_args(args),
+            Self::Output(_) => 0,
+            Self::Begin(task) | Self::Turn(task) | Self::Replies(task, _) => task.request_bytes,
+        }
+    }
+}
+
+/// Everything that waits on one connection.
+#[derive(Default)]
+pub(super) struct Waits {
+    /// Later commands wait for these. The last goes first: it may be a command of the transaction below it.
+    stack: Vec<Wait>,
+    /// Tasks whose replies have their place in the reply queue.
+    pipelined: Vec<Wait>,
+}
+
+impl Session {
+    /// Whether later commands have to wait.
+    #[inline]
+    pub(super) fn is_blocked(&self) -> bool {
+        self.backlog.waits.as_ref().is_some_and(|waits| !waits.stack.is_empty())
+    }
+
+    /// Bytes of the requests that block later commands.
+    pub(super) fn blocking_bytes(&self) -> usize {
+        self.backlog.waits.iter().flat_map(|waits| &waits.stack).map(Wait::bytes).sum()
+    }
+
+    fn next_waits(&self) -> impl Iterator<Item = &Wait> {
+        self.backlog.waits.iter().flat_map(|waits| waits.pipelined.iter().chain(waits.stack.last()))
+    }
+
+    /// Whether a task continues after other clients of this thread.
+    pub(super) fn has_ready_task(&self) -> bool {
+        self.next_waits().any(|wait| matches!(wait, Wait::Turn(_)))
+    }
+
+    /// When a task continues although no reply arrives.
+    pub(in crate::client) fn task_deadline(&self) -> Option<Instant> {
+        let until = |wait: &Wait| if let Wait::Replies(_, until) = wait { *until } else { None };
+        let next = self.next_waits().filter_map(until).min()?;
+        Some(Instant::now() + Duration::from_millis(next.since(self.port.engine.clock().now)))
+    }
+
+    fn waits(&mut self) -> &mut Waits {
+        self.backlog.waits.get_or_insert_default()
+    }
+
+    /// Keeps a command until it may be sent.
+    #[cold]
+    pub(super) fn hold(&mut self, output: Output) {
+        self.waits().stack.push(Wait::Output(output));
+    }
+
+    /// For the task of the newest command.
+    pub(super) fn task_context(&self) -> (TaskContext, Caller) {
+        let id = RequestId { connection: self.client.id, request: OF_TASK | self.replies.next_request(), part: 0 };
+        let caller = Caller { database: self.database, permissions: self.login.permissions() };
+        (self.port.engine.node().task_context(id, rand::random()), caller)
+    }
+
+    /// Starts the task of the newest command as soon as it may.
+    pub(super) fn start(&mut self, batch: &mut Batch, task: Task) {
+        let Some(partition) = task.pipelined_to.filter(|partition| self.may_send(&[*partition])) else {
+            return self.waits().stack.push(Wait::Begin(task));
+        };
+        let request_bytes = task.request_bytes as u32;
+        match self.advance(batch, task) {
+            Ok(reply) => self.answer(reply),
+            Err((wait, _)) => {
+                let (partitions, replies) = (smallvec![partition], smallvec![None]);
+                let parts = Parts { partitions, replies, merge: None, values: SLOW_COMMAND_WEIGHT, request_bytes };
+                self.replies.push_pending(parts, self.protocol, batch.context.epoch());
+                self.waits().pipelined.push(wait);
+            }
+        }
+    }
+
+    /// Continues whatever need not wait any longer.
+    pub(super) fn continue_waits(&mut self, batch: &mut Batch) {
+        let now = batch.context.clock().now;
+        for wait in std::mem::take(&mut self.waits().pipelined) {
+            match self.take_if_ready(wait, now) {
+                Ok(task) => {
+                    let request_id =
+                        RequestId { connection: self.client.id, request: task.number() & !OF_TASK, part: 0 };
+                    match self.advance(batch, task) {
+                        Ok(reply) => {
+                            self.receive_reply(request_id, LateReply::Whole(reply));
+                            // A long reply may be the next one now, and nothing else would start it.
+                            self.continue_long_reply();
+                        }
+                        Err((wait, _)) => self.waits().pipelined.push(wait),
+                    }
+                }
+                Err(wait) => self.waits().pipelined.push(wait),
+            }
+        }
+        while let Some(wait) = self.waits().stack.pop() {
+            if !self.continue_stack(batch, wait) || batch.effects.took_long() {
+                break;
+            }
+        }
+        self.backlog.waits.take_if(|waits| waits.stack.is_empty() && waits.pipelined.is_empty());
+    }
+
+    fn take_if_ready(&self, wait: Wait, now: Millis) -> Result<Task, Wait> {
+        match wait {
+            Wait::Begin(task) if self.replies.awaited().is_empty() => Ok(task),
+            Wait::Replies(task, Some(until)) if now >= until => Ok(task),
+            Wait::Turn(task) => Ok(task),
+            wait => Err(wait),
+        }
+    }
+
+    /// Continues what was on top of the stack. Returns whether the stack can be continued at once.
+    fn continue_stack(&mut self, batch: &mut Batch, wait: Wait) -> bool {
+        let (wait, output) = match self.take_if_ready(wait, batch.context.clock().now) {
+            Ok(task) => match self.advance(batch, task) {
+                Ok(reply) => {
+                    if reply != Reply::Written {
+                        self.answer(reply);
+                    }
+                    return true;
+                }
+                Err(stopped) => stopped,
+            },
+            Err(Wait::Output(output)) => match self.take_output(batch, output) {
+                Ok(()) => return self.end != End::Broken,
+                Err(output) => (Wait::Output(output), None),
+            },
+            Err(wait) => (wait, None),
+        };
+        let has_output = output.is_some();
+        self.waits().stack.extend([wait].into_iter().chain(output.map(Wait::Output)));
+        has_output
+    }
+
+    /// Returns the task's reply, or else what it waits for and its output.
+    #[expect(clippy::result_large_err, reason = "the task is given back, which a box would make slower")]
+    fn advance(&self, batch: &mut Batch, mut task: Task) -> Result<Reply, (Wait, Option<Output>)> {
+        let engine = &self.port.engine;
+        Err(match engine.node().advance(&mut task, batch.context.clock(), &mut batch.effects) {
+            Progress::Done(reply) => return Ok(reply),
+            Progress::Wait(until) => (Wait::Replies(task, until), None),
+            Progress::Yield => (Wait::Turn(task), None),
+            Progress::Emit(output) => (Wait::Turn(task), Some(output)),
+            Progress::Compute(request_id, job) => {
+                let engine = engine.clone();
+                spawn_blocking(move || {
+                    job();
+                    engine.answer(request_id, Reply::OK);
+                });
+                (Wait::Replies(task, None), None)
+            }
+        })
+    }
+
+    /// Gives the output back if it has to wait.
+    fn take_output(&mut self, batch: &mut Batch, output: Output) -> Result<(), Output> {
+        if self.end != End::Open && self.is_blocked() {
+            // The user is gone, and the client may have a part of the reply.
+            self.end = End::Broken;
+            return Ok(());
+        }
+        if self.end == End::Open && !self.has_room_for_commands() {
+            self.backlog.waits_for_reader |= self.has_output();
+            return Err(output);
+        }
+        batch.effects.work += OUTPUT_WORK;
+        match output {
+            Output::Reply(reply) => self.answer(reply),
+            Output::Watched(keys) => self.transaction.add_watched(keys),
+            Output::Items { args, length } => {
+                if self.read_items(batch, &borrow_args(&args), length) == Outcome::MustWait {
+                    return Err(Output::Items { args, length });
+                }
+            }
+            Output::Command(args) => {
+                if self.execute_held(batch, &borrow_args(&args)) == Outcome::MustWait {
+                    return Err(Output::Command(args));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn execute_held(&mut self, batch: &mut Batch, args: &Args<'_>) -> Outcome {
+        match command_table::lookup(args) {
+            Err(error) => self.answer(error),
+            // Permissions may have changed while it waited.
+            Ok(command) if !self.login.may_do_everything() && self.refuses(batch, command, args) => {}
+            Ok(command) => return self.execute(batch, command, args),
+        }
+        Outcome::Accepted
+    }
+
+    /// Passes a reply on to its task. Gives it back if it isn't for one.
+    #[inline]
+    pub(super) fn receive_for_task(&mut self, request_id: RequestId, reply: LateReply) -> Option<LateReply> {
+        if request_id.request & OF_TASK == 0 {
+            return Some(reply);
+        }
+        let lists = self.backlog.waits.iter_mut().flat_map(|waits| [&mut waits.stack, &mut waits.pipelined]);
+        for list in lists {
+            let is_its = |wait: &mut Wait| wait.task().is_some_and(|task| task.number() == request_id.request);
+            let Some(wait) = list.iter_mut().position(is_its).map(|at| &mut list[at]) else { continue };
+            match (wait.task(), reply) {
+                (Some(task), LateReply::Whole(reply)) => task.receive(request_id.part, reply),
+                (Some(task), LateReply::Long(reply)) => task.receive_long(request_id.part, reply),
+                _ => {}
+            }
+            if let Wait::Replies(_, until) = wait {
+                *until = Some(Millis(0));
+            }
+            break;
+        }
+        None
+    }
+
+    /// Stops the task on top of the stack, whose output the connection has refused.
+    pub(super) fn abandon_top_task(&mut self) {
+        let top = self.waits().stack.pop();
+        self.abandon(top);
+    }
+
+    /// Releases the locks of all tasks.
+    pub(super) fn abandon_tasks(&mut self) {
+        if let Some(waits) = self.backlog.waits.take() {
+            self.abandon(waits.stack.into_iter().chain(waits.pipelined));
+        }
+    }
+
+    fn abandon(&self, waits: impl IntoIterator<Item = Wait>) {
+        for wait in waits {
+            if let Wait::Begin(task) | Wait::Turn(task) | Wait::Replies(task, _) = wait {
+                self.port.engine.call(|node, clock, _, effects| node.abandon(task, clock, effects));
+            }
+        }
+    }
+}

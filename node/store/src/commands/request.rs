@@ -1,0 +1,339 @@
+//! The requests that a node sends to the primary of a partition.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use super::{
+    Access, Args, Database, borrow_args,
+    command_table::{self, Command, Cost},
+};
+use crate::resp::Reply;
+
+/// A request for one partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Request {
+    /// A command's name and arguments.
+    Command(Vec<Bytes>),
+    /// Runs under the partition's lock, and is undone if it needs another partition (rule C6, scripts).
+    Script(Box<Script>),
+    /// Runs under the partition's lock (rule C3, several keys).
+    Transaction(Box<Transaction>),
+    /// One step of a command that is isolated across partitions (rules X1 to X4, isolation).
+    Call(Box<Call>),
+    /// `SCRIPT KILL`. It concerns the primary's node, not the partition.
+    KillScripts,
+}
+
+/// One call of a Lua script.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Script {
+    pub source: Bytes,
+    pub keys: Vec<Bytes>,
+    pub args: Vec<Bytes>,
+    /// [`Access::Read`] for `EVAL_RO`, and with the flag `no-writes`.
+    pub access: Access,
+    /// The caller's ACL rules. None: everything is allowed.
+    pub permissions: Option<Bytes>,
+}
+
+/// Commands that run with nothing in between. The reply is an array with a reply for each step, or a nil array if a watched key has
+/// changed.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Transaction {
+    pub watched: Vec<WatchedKey>,
+    pub steps: Vec<Step>,
+    pub at_limit: AtLimit,
+}
+
+/// What happens to a transaction that reads, writes or computes too much.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum AtLimit {
+    /// All of it is undone and declined.
+    #[default]
+    Undo,
+    /// The steps so far stay, and each further step is declined.
+    Stop,
+}
+
+/// A key that must not change before `EXEC`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct WatchedKey {
+    pub database: Database,
+    pub key: Bytes,
+    /// As [`version::watched`](crate::version::watched) writes it.
+    pub version: Bytes,
+}
+
+/// A part of a [`Transaction`], with the database that it uses.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    Command(Database, Vec<Bytes>),
+    Script(Database, Script),
+}
+
+/// Names one attempt of an isolated command in the whole cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct AttemptId(pub u64);
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Call {
+    pub attempt: AttemptId,
+    pub action: CallAction,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum CallAction {
+    /// The attempt's first [`CallAction::Run`] in this partition, which starts its lease.
+    Begin(Transaction),
+    /// Locks the keys of these commands and executes them on private copies, or is declined at once. The reply is a [`RunReply`].
+    Run(Transaction),
+    /// Waits until it has locked these keys.
+    Lock(KeySet),
+    /// Applies the attempt's changes, and unlocks.
+    Commit,
+    /// Drops the attempt's changes, and unlocks.
+    Release,
+}
+
+/// The reply to a [`CallAction::Run`] that was executed.
+#[derive(Clone, Debug, PartialEq)]
+pub struct RunReply {
+    /// Milliseconds for which the attempt's locks certainly last (rule X8, leases).
+    pub lease: u64,
+    /// The attempt has executed a write in this partition, or has changed something.
+    pub needs_commit: bool,
+    /// As for a [`Transaction`].
+    pub reply: Reply,
+}
+
+impl RunReply {
+    pub fn into_reply(self) -> Reply {
+        Reply::Array(vec![Reply::Integer(self.lease as i64), Reply::Boolean(self.needs_commit), self.reply])
+    }
+
+    /// The reverse of [`Self::into_reply`].
+    ///
+    /// # Errors
+    /// The reply itself, if the call was declined or has failed.
+    pub fn from_reply(reply: Reply) -> Result<Self, Reply> {
+        let Reply::Array(items) = reply else { return Err(reply) };
+        match <[Reply; 3]>::try_from(items) {
+            Ok([Reply::Integer(lease @ 0..), Reply::Boolean(needs_commit), reply]) => {
+                Ok(Self { lease: lease as u64, needs_commit, reply })
+            }
+            _ => Err(unexpected_reply()),
+        }
+    }
+}
+
+pub fn unexpected_reply() -> Reply {
+    Reply::error("ERR unexpected reply from a partition")
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum LockMode {
+    Shared,
+    Exclusive,
+}
+
+/// Keys by name, in all databases, with the lock that each needs.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct KeySet {
+    pub keys: BTreeMap<Bytes, LockMode>,
+    /// All keys of the partition are written, as by `FLUSHDB`.
+    pub is_everything: bool,
+}
+
+impl KeySet {
+    pub fn of(command: &Command, args: &Args<'_>) -> Self {
+        let mut set = Self::default();
+        set.add_command(command, args);
+        set
+    }
+
+    fn add_command(&mut self, command: &Command, args: &Args<'_>) {
+        self.is_everything |= command.keys.first == 0 && command.access == Access::Write;
+        for (key, access) in command.key_accesses(args) {
+            self.add(key, if access.writes { LockMode::Exclusive } else { LockMode::Shared });
+        }
+    }
+
+    fn add(&mut self, key: &[u8], mode: LockMode) {
+        match self.keys.get_mut(key) {
+            Some(known) => *known = mode.max(*known),
+            None => drop(self.keys.insert(Bytes::copy_from_slice(key), mode)),
+        }
+    }
+
+    /// Adds the other keys. Of two modes for one key the stronger one stays.
+    pub fn extend(&mut self, other: &Self) {
+        self.is_everything |= other.is_everything;
+        other.keys.iter().for_each(|(key, mode)| self.add(key, *mode));
+    }
+
+    /// The keys for which `held` has no lock, or a weaker one.
+    #[must_use]
+    pub fn without(mut self, held: &Self) -> Self {
+        self.keys.retain(|key, mode| held.keys.get(key) < Some(mode));
+        self
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.keys.is_empty() && !self.is_everything
+    }
+
+    /// Whether both have a key that at least one of them writes.
+    pub fn conflicts_with(&self, other: &Self) -> bool {
+        if self.is_everything || other.is_everything {
+            return !self.is_empty() && !other.is_empty();
+        }
+        let [few, many] = if self.keys.len() <= other.keys.len() { [self, other] } else { [other, self] };
+        few.keys.iter().any(|(key, mode)| many.keys.get(key).is_some_and(|its| *mode.max(its) == LockMode::Exclusive))
+    }
+}
+
+impl Script {
+    fn words(&self) -> impl Iterator<Item = &Bytes> {
+        std::iter::once(&self.source).chain(&self.keys).chain(&self.args)
+    }
+}
+
+impl Step {
+    /// None for a script, and for a command that this program doesn't know.
+    fn command(&self) -> Option<&'static Command> {
+        if let Self::Command(_, args) = self { command_of(args) } else { None }
+    }
+
+    pub fn access(&self) -> Access {
+        match self {
+            Self::Script(_, script) => script.access,
+            Self::Command(..) => self.command().map_or(Access::Read, |command| command.access),
+        }
+    }
+}
+
+impl Transaction {
+    /// The keys of its commands and those that it watches. Scripts say only while they run which keys they use.
+    pub fn keys(&self) -> KeySet {
+        let mut set = KeySet::default();
+        self.watched.iter().for_each(|watched| set.add(&watched.key, LockMode::Shared));
+        for step in &self.steps {
+            if let (Step::Command(_, args), Some(command)) = (step, step.command()) {
+                set.add_command(command, &borrow_args(args));
+            }
+        }
+        set
+    }
+
+    fn cost(&self) -> Cost {
+        let is_small = |step: &Step| step.command().is_some_and(|command| command.cost == Cost::Small);
+        if self.steps.iter().all(is_small) { Cost::Small } else { Cost::Large }
+    }
+
+    pub fn access(&self) -> Access {
+        if self.steps.iter().any(|step| step.access() == Access::Write) { Access::Write } else { Access::Read }
+    }
+
+    /// All names, keys and values in it.
+    pub fn words(&self) -> Vec<&[u8]> {
+        let mut words: Vec<&[u8]> = self.watched.iter().map(|watched| &watched.key[..]).collect();
+        for step in &self.steps {
+            match step {
+                Step::Command(_, args) => words.extend(args.iter().map(Bytes::as_ref)),
+                Step::Script(_, script) => words.extend(script.words().map(Bytes::as_ref)),
+            }
+        }
+        words
+    }
+}
+
+impl Call {
+    /// The commands of a `Run`.
+    pub fn commands(&self) -> Option<&Transaction> {
+        if let CallAction::Begin(commands) | CallAction::Run(commands) = &self.action { Some(commands) } else { None }
+    }
+}
+
+impl Request {
+    /// Whether it can change the partition. An unknown command counts as a read, because it only gets an error.
+    pub fn access(&self) -> Access {
+        match self {
+            Self::Command(args) => command_of(args).map_or(Access::Read, |command| command.access),
+            Self::Script(script) => script.access,
+            Self::Transaction(transaction) => transaction.access(),
+            Self::Call(call) if call.action == CallAction::Commit => Access::Write,
+            Self::Call(_) | Self::KillScripts => Access::Read,
+        }
+    }
+
+    pub fn cost(&self) -> Cost {
+        match self {
+            Self::Command(args) => command_of(args).map_or(Cost::Large, |command| command.cost),
+            Self::Script(_) => Cost::Large,
+            Self::Transaction(transaction) => transaction.cost(),
+            Self::Call(call) => call.commands().map_or(Cost::Small, Transaction::cost),
+            Self::KillScripts => Cost::Small,
+        }
+    }
+
+    /// All names, keys and values in it.
+    pub fn words(&self) -> Vec<&[u8]> {
+        match self {
+            Self::Command(args) => args.iter().map(Bytes::as_ref).collect(),
+            Self::Script(script) => script.words().map(Bytes::as_ref).collect(),
+            Self::Transaction(transaction) => transaction.words(),
+            Self::Call(call) => match &call.action {
+                CallAction::Begin(transaction) | CallAction::Run(transaction) => transaction.words(),
+                CallAction::Lock(set) => set.keys.keys().map(Bytes::as_ref).collect(),
+                CallAction::Commit | CallAction::Release => Vec::new(),
+            },
+            Self::KillScripts => Vec::new(),
+        }
+    }
+
+    /// Bytes of its [words](Self::words).
+    pub fn size(&self) -> usize {
+        if let Self::Command(args) = self { size_of_args(args) } else { size_of_args(&self.words()) }
+    }
+}
+
+/// The sum of the arguments' lengths, in bytes.
+#[inline]
+pub fn size_of_args(args: &[impl AsRef<[u8]>]) -> usize {
+    args.iter().map(|arg| arg.as_ref().len()).sum()
+}
+
+fn command_of(args: &[Bytes]) -> Option<&'static Command> {
+    command_table::find(args.first()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn keys(line: &str) -> KeySet {
+        let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
+        KeySet::of(command_table::lookup(&args).unwrap(), &args)
+    }
+
+    #[test]
+    fn commands_conflict_if_one_writes_a_key_of_the_other() {
+        for (one, other, conflicts) in [
+            ("GET a", "MGET b a", false),
+            ("GET a", "INCR a", true),
+            ("SET a 1", "SET b 1", false),
+            ("SUNIONSTORE c a b", "SMEMBERS a", false),
+            ("SUNIONSTORE c a b", "SMEMBERS c", true),
+            ("COPY a b", "EXISTS a", false),
+            ("RENAME a b", "EXISTS a", true),
+            ("FLUSHDB", "GET a", true),
+            ("INVALIDATETAG t", "GET a", true),
+            ("DBSIZE", "SET a 1", false),
+        ] {
+            assert_eq!(keys(one).conflicts_with(&keys(other)), conflicts, "{one}; {other}");
+            assert_eq!(keys(other).conflicts_with(&keys(one)), conflicts, "{other}; {one}");
+        }
+        assert_eq!(keys("MSET a 1 b 2").without(&keys("COPY a b")), keys("DEL a"));
+    }
+}

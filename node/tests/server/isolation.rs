@@ -1,0 +1,295 @@
+//! Commands with keys in several partitions give Redis' answers while other clients use the same keys. The cache is full and evicts
+//! meanwhile. Each invariant is checked on a real Redis first, so that it demands no more than Redis gives.
+
+use std::{
+    sync::{
+        Barrier,
+        atomic::{AtomicBool, AtomicUsize, Ordering},
+    },
+    thread::{scope, sleep},
+    time::Duration,
+};
+
+use mizuya_wire::settings::{Isolation, Settings};
+
+use crate::{
+    differential::{Connection, Received},
+    reference,
+    support::{http, nodes::Nodes},
+};
+
+/// Opens the connection of the client with this number.
+type Connect<'a> = &'a (dyn Fn(usize) -> Connection + Sync);
+
+fn call(connection: &mut Connection, words: &[&str]) -> Received {
+    connection.ask(&[words.iter().map(|word| (*word).to_owned()).collect()]).remove(0)
+}
+
+/// Sends commands as one pipeline, and returns the last reply.
+fn last(connection: &mut Connection, lines: &str) -> Received {
+    let commands: Vec<_> = lines.split("; ").map(|line| line.split(' ').map(str::to_owned).collect()).collect();
+    connection.ask(&commands).pop().unwrap()
+}
+
+#[track_caller]
+fn number(reply: &Received) -> i64 {
+    let text = reply.text.rsplit("\\n").next().unwrap().trim_start_matches(':');
+    text.parse().unwrap_or_else(|_| panic!("no number: {reply:?}"))
+}
+
+/// Runs `client` on so many threads, each with its number and a connection, and returns the sum of the results.
+fn together(clients: usize, connect: Connect<'_>, client: impl Fn(usize, &mut Connection) -> i64 + Sync) -> i64 {
+    let client = &client;
+    scope(|threads| {
+        let running: Vec<_> = (0..clients).map(|n| threads.spawn(move || client(n, &mut connect(n)))).collect();
+        running.into_iter().map(|thread| thread.join().unwrap()).sum()
+    })
+}
+
+fn through(nodes: &Nodes) -> impl Fn(usize) -> Connection + Sync + use<> {
+    let addresses = [1, 2, 3].map(|member| nodes.place.address(member, 3320));
+    move |n| Connection::open(addresses[n % 3])
+}
+
+/// Runs `check` on Redis, and on three full nodes.
+async fn on_redis_and_on_a_full_cache(check: impl Fn(Connect<'_>)) -> Nodes {
+    let redis = reference::redis();
+    check(&|_| redis.connect());
+    // A key of the check that is evicted would look like a lost write, so the filler has to go first.
+    let maps = serde_json::from_str(r#"[{"rules": [{"evict_last": true}, {"prefix": "filler"}]}]"#).unwrap();
+    let nodes = Nodes::new(3)
+        .with(move |settings| Settings { max_memory: Some(16 << 20), maps: Vec::clone(&maps), ..settings })
+        .patient()
+        .started()
+        .await;
+    let (connect, value, is_over) = (through(&nodes), "x".repeat(20_000), AtomicBool::new(false));
+    let mut filler = connect(0);
+    let mut fill = |n: usize| drop(call(&mut filler, &["SET", &format!("filler{n}"), &value]));
+    (0..1500).for_each(&mut fill);
+    scope(|threads| {
+        threads.spawn(|| {
+            for n in (1500..usize::MAX).take_while(|_| !is_over.load(Ordering::Relaxed)) {
+                fill(n);
+                sleep(Duration::from_millis(5));
+            }
+        });
+        let checked = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| check(&connect)));
+        is_over.store(true, Ordering::Relaxed);
+        checked.unwrap();
+    });
+    assert!(metric(&nodes, "mizuya_evictions_total").await > 0);
+    nodes
+}
+
+/// The sum over all nodes of the samples that begin so.
+async fn metric(nodes: &Nodes, prefix: &str) -> u64 {
+    let mut sum = 0;
+    for member in 1..=3 {
+        let (_, text) = http(nodes.place.address(member, 8080), "/metrics").await;
+        let samples = text.lines().filter(|line| line.starts_with(prefix));
+        sum += samples.map(|line| line.rsplit(' ').next().unwrap().parse::<u64>().unwrap()).sum::<u64>();
+    }
+    sum
+}
+
+#[tokio::test]
+async fn scripts_on_two_keys_count_lock_and_limit_as_in_redis() {
+    let nodes = on_redis_and_on_a_full_cache(|connect| {
+        count_with_a_second_key(connect);
+        lock_two_keys(connect);
+        limit_a_user_and_a_team(connect);
+    })
+    .await;
+    assert!(metric(&nodes, r#"mizuya_cross_slot_total{kind="script",result="isolated"}"#).await > 2000);
+    assert!(metric(&nodes, "mizuya_cross_slot_retries_total").await > 0);
+    assert_eq!(metric(&nodes, "mizuya_problems").await, 0);
+}
+
+fn count_with_a_second_key(connect: Connect<'_>) {
+    let script = "local n = (redis.call('GET', KEYS[1]) or 0) + 1 redis.call('SET', KEYS[1], n) \
+        return redis.call('SET', KEYS[2] or ARGV[1], n) and n";
+    for (keys, counter) in [("2", "declared"), ("1", "undeclared")] {
+        together(2, connect, |_, client| {
+            (0..500).map(|_| number(&call(client, &["EVAL", script, keys, counter, "latest"]))).sum()
+        });
+        assert_eq!([counter, "latest"].map(|key| number(&call(&mut connect(0), &["GET", key]))), [1000, 1000]);
+    }
+}
+
+fn lock_two_keys(connect: Connect<'_>) {
+    let acquire = "for _, key in ipairs(KEYS) do if redis.call('EXISTS', key) == 1 then return 0 end end \
+        for _, key in ipairs(KEYS) do redis.call('SET', key, ARGV[1], 'PX', 60000) end return 1";
+    let release = "return redis.call('DEL', KEYS[1]) + redis.call('DEL', KEYS[2])";
+    let holders = AtomicUsize::new(0);
+    let held = together(20, connect, |n, client| {
+        let keys = if n % 2 == 0 { ["lock:a", "lock:b"] } else { ["lock:b", "lock:a"] };
+        let mut hold = |_: &_| {
+            let is_held = number(&call(client, &["EVAL", acquire, "2", keys[0], keys[1], "token"])) == 1;
+            if is_held {
+                assert_eq!(holders.fetch_add(1, Ordering::SeqCst), 0, "two holders");
+                sleep(Duration::from_millis(2));
+                holders.fetch_sub(1, Ordering::SeqCst);
+                assert_eq!(number(&call(client, &["EVAL", release, "2", keys[0], keys[1]])), 2);
+            }
+            is_held
+        };
+        (0..25).filter(&mut hold).count() as i64
+    });
+    assert!(held > 0);
+}
+
+fn limit_a_user_and_a_team(connect: Connect<'_>) {
+    let script = "if (redis.call('GET', KEYS[1]) or 0) + 0 >= 10 or (redis.call('GET', KEYS[2]) or 0) + 0 >= 50 then return 0 end \
+        redis.call('INCR', KEYS[2]) redis.call('INCR', KEYS[1]) return 1";
+    assert_eq!(together(20, connect, |_, client| number(&call(client, &["EVAL", script, "2", "user", "team"]))), 10);
+}
+
+#[tokio::test]
+async fn commands_and_transactions_on_several_keys_have_one_winner_and_keep_sums() {
+    on_redis_and_on_a_full_cache(|connect| {
+        race(connect, |round, n| format!("RENAME source{round} target{round}:{n}"), "+OK");
+        race(connect, |round, n| format!("SMOVE set{round} moved{round}:{n} member"), ":1");
+        race(connect, |round, n| format!("MSETNX own{round}:{n} 1 shared{round} 1"), ":1");
+        race(connect, |round, n| format!("MSETEX 2 mine{round}:{n} 1 ours{round} 1 NX EX 100"), ":1");
+        transfer_between_accounts(connect);
+    })
+    .await;
+}
+
+/// Three clients send their commands at the same moment, and only one may get the reply `won`.
+fn race(connect: Connect<'_>, command: impl Fn(usize, usize) -> String + Sync, won: &str) {
+    const ROUNDS: usize = 100;
+    if last(&mut connect(0), &command(ROUNDS, 0)).text.starts_with("-ERR unknown command") {
+        return eprintln!("skipped, because it needs Redis 8: {}", command(0, 0));
+    }
+    let mut client = connect(0);
+    (0..ROUNDS).for_each(|round| drop(last(&mut client, &format!("SET source{round} 1; SADD set{round} member"))));
+    let start = Barrier::new(3);
+    let winners = together(3, connect, |n, client| {
+        (0..ROUNDS).filter(|round| (start.wait(), last(client, &command(*round, n))).1.text == won).count() as i64
+    });
+    assert_eq!(winners, ROUNDS as i64, "{}", command(0, 0));
+}
+
+/// Half of the clients move money with `WATCH` or with a script, and the others add up all accounts.
+fn transfer_between_accounts(connect: Connect<'_>) {
+    last(&mut connect(0), "MSET account0 100 account1 100 account2 100 account3 100");
+    together(6, connect, |n, client| {
+        for round in 0..100 {
+            let [from, to] = [n + round, n + round + 1].map(|at| format!("account{}", at % 4));
+            if n >= 3 {
+                let reply = last(client, "MULTI; MGET account0 account1 account2 account3; EXEC");
+                assert_eq!(reply.items[0].items.iter().map(number).sum::<i64>(), 400);
+            } else if round % 2 == 0 {
+                let found = last(client, &format!("WATCH {from} {to}; MGET {from} {to}")).items;
+                let (less, more) = (number(&found[0]) - 7, number(&found[1]) + 7);
+                let reply = last(client, &format!("MULTI; SET {from} {less}; SET {to} {more}; EXEC"));
+                assert!(reply.text.starts_with('*'), "{reply:?}");
+            } else {
+                let script = "redis.call('DECRBY', KEYS[1], 3) return redis.call('INCRBY', KEYS[2], 3)";
+                number(&call(client, &["EVAL", script, "2", &from, &to]));
+            }
+        }
+        0
+    });
+}
+
+/// The script has incremented its first key when it finds the second key's primary dead.
+#[tokio::test]
+async fn a_script_that_is_not_executed_has_written_nothing() {
+    let mut nodes = Nodes::new(3).started().await;
+    let mut client = through(&nodes)(0);
+    let script = "redis.call('INCR', KEYS[1]) return redis.call('INCR', KEYS[2])";
+    call(&mut client, &["SCRIPT", "LOAD", script]);
+    nodes.freeze(3);
+    let replies = together(20, &|_| through(&nodes)(0), |n, client| {
+        let reply = call(client, &["EVAL", script, "2", &format!("first{n}"), &format!("second{n}")]);
+        call(client, &["SET", &format!("{{result}}{n}"), &reply.text]);
+        i64::from(reply.text.starts_with('-'))
+    });
+    nodes.kill(3);
+    nodes.voted_out(3).await;
+    eprintln!("{replies} of 20 scripts have failed");
+    let mut client = through(&nodes)(0);
+    for n in 0..20 {
+        let reply = last(&mut client, &format!("GET {{result}}{n}")).text;
+        let written = number(&last(&mut client, &format!("EXISTS first{n} second{n}")));
+        let expected = if reply.contains("not executed") {
+            0..=0
+        } else if reply.ends_with(":1") {
+            2..=2
+        } else {
+            0..=2
+        };
+        assert!(expected.contains(&written), "{written} keys after {reply}");
+    }
+}
+
+const MANY_KEYS: &str = "for i = 1, 2000 do redis.call('SET', 'many' .. i, i) end return 1";
+
+#[tokio::test]
+async fn a_script_that_is_too_large_runs_without_isolation_and_is_named() {
+    let nodes = Nodes::new(3).patient().started().await;
+    let mut client = through(&nodes)(0);
+    assert_eq!(number(&call(&mut client, &["EVAL", MANY_KEYS, "0"])), 1);
+    assert_eq!(number(&last(&mut client, "DBSIZE")), 2000);
+    let sha = mizuya_script::sha(MANY_KEYS.as_bytes());
+    nodes
+        .until(1, "the problem", |status| {
+            status.problems.iter().any(|p| p.code == "NotIsolated" && p.message.contains(&sha))
+        })
+        .await;
+    assert_eq!(metric(&nodes, r#"mizuya_cross_slot_total{kind="script",result="too_large"}"#).await, 1);
+    assert!(last(&mut client, "WATCH a; MULTI; SET a 1; FLUSHDB; EXEC").text.starts_with("-CROSSSLOT not executed"));
+    assert_eq!(number(&last(&mut client, "DBSIZE")), 2000);
+}
+
+#[tokio::test]
+async fn strict_isolation_covers_a_plain_multi_and_refuses_what_is_too_large() {
+    let nodes =
+        Nodes::new(3).with(|settings| Settings { isolation: Isolation::Strict, ..settings }).patient().started().await;
+    let connect = through(&nodes);
+    together(4, &connect, |_, client| {
+        for _ in 0..200 {
+            let counts = last(client, "MULTI; INCR a; INCR b; INCR c; EXEC").items;
+            assert!(counts.iter().all(|count| number(count) == number(&counts[0])), "{counts:?}");
+        }
+        0
+    });
+    assert!(call(&mut connect(0), &["EVAL", MANY_KEYS, "0"]).text.starts_with("-CROSSSLOT not executed"));
+    assert_eq!(number(&last(&mut connect(0), "DBSIZE")), 3);
+}
+
+#[tokio::test]
+async fn slow_scripts_hold_up_no_others_and_can_be_killed_through_any_node() {
+    const SLOW: usize = 6;
+    let nodes = Nodes::new(3).patient().started().await;
+    let connect = through(&nodes);
+    let ended = AtomicUsize::new(0);
+    let killed = together(SLOW + 1, &|n| connect(usize::from(n == SLOW)), |n, client| {
+        if n < SLOW {
+            let reply = call(client, &["EVAL", "while true do redis.call('GET', 'a') redis.call('GET', 'b') end", "0"]);
+            ended.fetch_add(1, Ordering::Relaxed);
+            return i64::from(reply.text.contains("SCRIPT KILL"));
+        }
+        let short = ["EVAL", "return redis.call('INCR', 'c') - redis.call('INCR', 'd')", "0"];
+        (0..50).for_each(|_| assert_eq!(number(&call(&mut connect(0), &short)), 0));
+        assert_eq!(ended.load(Ordering::Relaxed), 0);
+        while ended.load(Ordering::Relaxed) < SLOW {
+            last(client, "SCRIPT KILL");
+        }
+        0
+    });
+    assert_eq!(killed, SLOW as i64);
+    assert!(last(&mut connect(2), "SCRIPT KILL").text.starts_with("-NOTBUSY"));
+}
+
+/// Each call is a member of its own only if `TIME` differs.
+#[tokio::test]
+async fn a_sliding_window_limiter_admits_exactly_its_limit() {
+    let nodes = Nodes::new(3).patient().started().await;
+    let script = "local time = redis.call('TIME') local now = time[1] * 1000000 + time[2] \
+        if redis.call('ZCARD', KEYS[1]) >= 100 then return 0 end redis.call('ZADD', KEYS[1], now, now) return 1";
+    let calls = vec![["EVAL", script, "1", "window"].map(str::to_owned).to_vec(); 250];
+    assert_eq!(together(4, &through(&nodes), |_, client| client.ask(&calls).iter().map(number).sum()), 100);
+}
