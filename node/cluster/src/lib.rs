@@ -149,7 +149,7 @@ impl Node {
         self.shared.partitions.max_value
     }
 
-    /// What commands with several steps share.
+    /// Shared state of all tasks: scripts, memory pool and counters.
     pub fn executor(&self) -> &Executor {
         &self.shared.executor
     }

@@ -1,4 +1,4 @@
-//! What the cluster consists of: programs from conda-forge or Go modules, and container images.
+//! The cluster's artifacts: programs from conda-forge or Go modules, and container images.
 
 pub(crate) mod go_modules;
 pub(crate) mod images;

@@ -47,7 +47,7 @@ pub(crate) struct Operation {
 #[derive(Default)]
 pub(crate) struct Logs {
     pub(crate) operations: Vec<Operation>,
-    /// What the last read of each key has returned.
+    /// The value of each key at its last `GET`.
     pub(crate) values: [Bytes; KEYS],
 }
 

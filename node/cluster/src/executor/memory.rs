@@ -23,7 +23,7 @@ struct State {
     is_short: bool,
 }
 
-/// What one task may hold.
+/// One task's share of the pool, released when it is dropped.
 pub(crate) struct Reservation {
     pool: Arc<MemoryPool>,
     bytes: usize,

@@ -1,4 +1,4 @@
-//! What all [tasks](crate::multi) of a node share: known scripts, limits on running scripts and on memory, and counters.
+//! State shared by all [tasks](crate::multi) of a node: known scripts, limits on running scripts and on memory, and counters.
 
 pub(crate) mod known_scripts;
 pub(crate) mod memory;
@@ -28,7 +28,7 @@ use crate::{config::Config, origin::RequestId};
 /// CPU time of a script that keeps other clients from its partition or its keys.
 pub(crate) const MAX_ATOMIC_SCRIPT_TIME: Duration = Duration::from_millis(100);
 
-/// What scripts need from the server.
+/// The server's callbacks for scripts.
 #[derive(Clone, Copy)]
 pub struct ScriptHost {
     /// Checks the commands of users with restricted permissions.

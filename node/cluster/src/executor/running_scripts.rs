@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 
 /// Isolated scripts that run at a time. Each has an interpreter and a stack.
 const MAX_ISOLATED: usize = 64;
-/// The same for those that are too large for isolation. They have slots of their own, because they take seconds, and wait for locks.
+/// Scripts without isolation that run at a time. They have separate slots, because they take seconds and wait for locks.
 const MAX_UNISOLATED: usize = 16;
 
 const KILLABLE: u8 = 0;
