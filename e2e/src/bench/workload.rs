@@ -29,11 +29,19 @@ pub(super) enum Request {
     /// Reads this many keys with one command.
     GetMany(usize),
     Collection(CollectionRequest),
-    /// Reads and writes two keys, with a script or else in a plain `MULTI`. A hot first key is the same for all clients.
+    /// Reads and writes two keys. A hot first key is the same for all clients.
     TwoKeys {
-        is_script: bool,
+        form: Form,
         is_hot: bool,
     },
+}
+
+/// How a client groups commands.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Form {
+    Script,
+    /// Without `WATCH`.
+    Multi,
 }
 
 /// The keys that requests use, by their numbers.
@@ -120,10 +128,10 @@ impl Workload {
                 all.push(Self { name, nodes: CLUSTER, connections: CLUSTER_CONNECTIONS, ..alone });
             }
         }
-        for (form, is_script) in [("script", true), ("MULTI", false)] {
+        for (form_name, form) in [("script", Form::Script), ("MULTI", Form::Multi)] {
             for (keys, is_hot) in [("", false), (", one of them hot", true)] {
-                let name = format!("two keys: {form} by 3 nodes{keys}");
-                let alone = Self::short(Request::TwoKeys { is_script, is_hot }, 1);
+                let name = format!("two keys: {form_name} by 3 nodes{keys}");
+                let alone = Self::short(Request::TwoKeys { form, is_hot }, 1);
                 all.push(Self { name, nodes: CLUSTER, connections: CLUSTER_CONNECTIONS, ..alone });
             }
         }
@@ -287,8 +295,8 @@ impl Workload {
                 array_bytes(count, self.value)
             }
             (true, Request::Collection(request)) => request.write(&key(any()), out),
-            (true, Request::TwoKeys { is_script, is_hot }) => {
-                write_two_keys(is_script, [&key(if is_hot { 0 } else { any() }), &key(any())], &value, out)
+            (true, Request::TwoKeys { form, is_hot }) => {
+                write_two_keys(form, [&key(if is_hot { 0 } else { any() }), &key(any())], &value, out)
             }
             (false, Request::Set) => {
                 out.extend_from_slice(b"set ");
@@ -310,10 +318,10 @@ impl Workload {
 }
 
 /// Appends a request that reads the first key and writes both, and returns the length of its replies.
-fn write_two_keys(is_script: bool, [first, second]: [&[u8]; 2], value: &[u8], out: &mut Vec<u8>) -> usize {
+fn write_two_keys(form: Form, [first, second]: [&[u8]; 2], value: &[u8], out: &mut Vec<u8>) -> usize {
     const SCRIPT: &[u8] =
         b"redis.call('GET', KEYS[1]) redis.call('SET', KEYS[1], ARGV[1]) return redis.call('SET', KEYS[2], ARGV[1])";
-    if is_script {
+    if form == Form::Script {
         command(out, &[b"EVAL", SCRIPT, b"2", first, second, value]);
         return "+OK\r\n".len();
     }

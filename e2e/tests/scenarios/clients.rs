@@ -26,6 +26,22 @@ fn clients_redis_cli_redis_benchmark_redis_py_and_django_work() {
     });
 }
 
+#[test]
+fn clients_get_an_error_instead_of_an_unisolated_script_with_strict_isolation() {
+    scenario("strict", Duration::from_secs(400), async |scenario| {
+        let cache = scenario.cache("strict");
+        cache.apply(&json!({ "replicas": 1, "isolation": "strict" })).await?;
+        cache.wait_until_ready(READY_LIMIT).await?;
+        let script = "for i = 1, 2000 do redis.call('SET', i, i) end";
+        let service = cache.service_address().await?;
+        let reply = client("redis-cli", service, &["EVAL", script, "0"]).await?;
+        ensure!(reply.starts_with("CROSSSLOT not executed"), "{reply}");
+        let keys = client("redis-cli", service, &["DBSIZE"]).await?;
+        ensure!(keys.trim() == "0", "{keys} keys were written");
+        Ok(())
+    });
+}
+
 async fn redis_cli(service: SocketAddr) -> Result<()> {
     let call = async |args: &[&str]| client("redis-cli", service, args).await;
     for protocol in ["-2", "-3"] {

@@ -7,6 +7,9 @@ use mizuya_store::{entries::Discarded, resp::Reply};
 
 use crate::{membership::member::MemberName, origin::RequestId, topology::Topology};
 
+/// Work after which other clients of the thread go first: about a millisecond, in nanoseconds.
+pub(crate) const MAX_WORK_AT_ONCE: usize = 1_000_000;
+
 #[derive(Debug, Default)]
 pub struct Effects {
     /// To be written to clients.
@@ -37,9 +40,7 @@ impl Effects {
     /// Whether the caller should let other tasks of its thread run before it continues (rule M3, short work).
     #[inline]
     pub fn took_long(&self) -> bool {
-        /// About a millisecond.
-        const MAX_WORK: usize = 1_000_000;
-        self.work > MAX_WORK
+        self.work > MAX_WORK_AT_ONCE
     }
 
     pub(crate) fn wake_peer(&mut self, peer: &MemberName) {

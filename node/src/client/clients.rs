@@ -214,3 +214,27 @@ impl Clients {
         open.values().filter(|client| which(client.id)).map(|client| client.line(now)).collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_connection_with_no_evict_is_closed_last() {
+        let address = SocketAddr::from(([127, 0, 0, 1], 3320));
+        let clients = Clients::default();
+        let add = |id, unread| {
+            let client = Arc::new(Client::new(id, address, address, Millis(0)));
+            client.buffered.1.store(unread, Ordering::Relaxed);
+            clients.add(client.clone());
+            client
+        };
+        let slowest = add(1, 9000);
+        add(2, 2000);
+        assert_eq!(clients.slowest_reader(1000), Some(1));
+        slowest.no_evict.store(true, Ordering::Relaxed);
+        assert_eq!(clients.slowest_reader(1000), Some(2));
+        clients.remove(2);
+        assert_eq!(clients.slowest_reader(1000), Some(1));
+    }
+}

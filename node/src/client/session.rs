@@ -444,7 +444,3 @@ impl Drop for Session {
         self.port.memory.requests.charge(&mut self.charged.requests, 0);
     }
 }
-
-fn size(args: &Args<'_>) -> u32 {
-    args.iter().map(|arg| arg.len() as u32).sum()
-}

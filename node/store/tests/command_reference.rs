@@ -11,7 +11,7 @@ const HEADER: &str = "| command | keys | ACL categories | notes |\n|---|---|---|
 
 fn note(command: &Command) -> &'static str {
     match command.name {
-        "delex" | "msetex" => "As in Redis 8, without the conditions on digests.",
+        "delex" => "As in Redis 8, without the conditions on digests.",
         "randomkey" => "Asks every partition.",
         "wait" => "Returns at once: an acknowledged write is on its replicas already.",
         "acl" => "Users are changed in the CacheCluster: see [security](security.md).",

@@ -92,6 +92,46 @@ async fn a_script_may_do_what_its_user_may() {
 }
 
 #[tokio::test]
+async fn a_user_reaches_only_its_databases() {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("app"), "one").unwrap();
+    fs::write(dir.path().join("default"), "two").unwrap();
+    let permissions = [("app", "~* db=0 +@all"), ("default", "~* +@all")];
+    let auth = Auth {
+        dir: Some(dir.path().to_string_lossy().into_owned()),
+        anonymous: false,
+        permissions: permissions.map(|(name, rules)| (name.to_owned(), rules.to_owned())).into(),
+    };
+    let port = Port::with(settings(auth, Tls::default())).await;
+    let mut client = port.client().await;
+    for (command, reply) in [
+        ("AUTH two", "+OK"),
+        ("SELECT 1", "+OK"),
+        ("SET secret x", "+OK"),
+        // The connection keeps its database when the user changes.
+        ("AUTH app one", "+OK"),
+        ("GET secret", "-NOPERM"),
+        ("FLUSHDB", "-NOPERM"),
+        ("SELECT 0", "+OK"),
+        ("SET own y", "+OK"),
+        ("SELECT 1", "-NOPERM"),
+        ("COPY own secret DB 1 REPLACE", "-NOPERM"),
+        ("FLUSHALL", "-NOPERM"),
+        ("EVAL \"redis.call('SELECT', 1) return redis.call('GET', 'secret')\" 0", "-NOPERM"),
+        ("MULTI", "+OK"),
+        ("SELECT 1", "-NOPERM"),
+        ("FLUSHDB", "+QUEUED"),
+        ("EXEC", "-EXECABORT"),
+        ("AUTH two", "+OK"),
+        ("SELECT 1", "+OK"),
+        ("GET secret", "$1\r\nx"),
+    ] {
+        let answer = ask(&mut client, command).await;
+        assert!(answer.starts_with(reply), "{command}: {answer}");
+    }
+}
+
+#[tokio::test]
 async fn users_log_in_and_do_what_they_may_as_in_redis() {
     let dir = tempfile::tempdir().unwrap();
     let port = Port::with(settings(users(dir.path()), Tls::default())).await;

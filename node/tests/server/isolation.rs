@@ -62,7 +62,9 @@ async fn on_redis_and_on_a_full_cache(check: impl Fn(Connect<'_>)) -> Nodes {
         .patient()
         .started()
         .await;
-    let (connect, value, is_over) = (through(&nodes), "x".repeat(20_000), AtomicBool::new(false));
+    let connect = through(&nodes);
+    let value = "x".repeat(20_000);
+    let is_over = AtomicBool::new(false);
     let mut filler = connect(0);
     let mut fill = |n: usize| drop(call(&mut filler, &["SET", &format!("filler{n}"), &value]));
     (0..1500).for_each(&mut fill);
@@ -182,7 +184,8 @@ fn transfer_between_accounts(connect: Connect<'_>) {
                 assert_eq!(reply.items[0].items.iter().map(number).sum::<i64>(), 400);
             } else if round % 2 == 0 {
                 let found = last(client, &format!("WATCH {from} {to}; MGET {from} {to}")).items;
-                let (less, more) = (number(&found[0]) - 7, number(&found[1]) + 7);
+                let less = number(&found[0]) - 7;
+                let more = number(&found[1]) + 7;
                 let reply = last(client, &format!("MULTI; SET {from} {less}; SET {to} {more}; EXEC"));
                 assert!(reply.text.starts_with('*'), "{reply:?}");
             } else {

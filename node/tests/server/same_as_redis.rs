@@ -163,7 +163,8 @@ async fn a_ttl_that_is_given_as_a_unix_time_is_never_too_long() {
 #[tokio::test]
 async fn reads_with_no_touch_keep_no_key_from_eviction() {
     let nodes = Nodes::new(3).with(|settings| Settings { max_memory: Some(8 << 20), ..settings }).started().await;
-    let (mut touching, mut untouching) = (connect(&nodes, 1), connect(&nodes, 1));
+    let mut touching = connect(&nodes, 1);
+    let mut untouching = connect(&nodes, 1);
     assert_eq!(untouching.ask(&parse("CLIENT NO-TOUCH on"))[0].text, "+OK");
     let keys = |name: &str| (0..200).map(|number| format!("{name}{number}")).collect::<Vec<_>>();
     let value = "x".repeat(2000);

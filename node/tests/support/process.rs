@@ -51,7 +51,8 @@ pub struct Process {
 fn settings_file(settings: &Settings) -> PathBuf {
     let name = settings.name.as_deref().unwrap();
     let key = settings.data_key.as_ref().map(|key| format!("data_key: {key}\n")).unwrap_or_default();
-    let (isolation, maps) = (serde_json::json!(settings.isolation), serde_json::json!(settings.maps));
+    let isolation = serde_json::json!(settings.isolation);
+    let maps = serde_json::json!(settings.maps);
     let interval = settings.snapshot_interval.as_millis();
     let text = format!("snapshot_interval: {interval}ms\nisolation: {isolation}\nmaps: {maps}\n{key}");
     let file = PathBuf::from(settings.security.dir.as_deref().unwrap()).join(format!("{name}.yaml"));

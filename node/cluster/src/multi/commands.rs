@@ -17,7 +17,7 @@ use mizuya_store::{
 };
 
 use super::{
-    isolation::{Body, isolated},
+    isolation::{Body, Fallback, isolated},
     keys,
     mailbox::{Outgoing, Output},
     router::{CommandResult, Part, Router},
@@ -33,15 +33,16 @@ pub(super) async fn cross_slot(
     kind: CrossSlot,
     args: &[Bytes],
 ) -> CommandResult {
-    isolate_if_possible(router, Body::Command(database, command, args), kind == CrossSlot::SetAll).await
+    let fallback = if kind == CrossSlot::SetAll { Fallback::Refuse } else { Fallback::StepByStep };
+    isolate_if_possible(router, Body::Command(database, command, args), fallback).await
 }
 
-async fn isolate_if_possible(router: &mut Router, body: Body<'_>, needs_isolation: bool) -> CommandResult {
+async fn isolate_if_possible(router: &mut Router, body: Body<'_>, fallback: Fallback) -> CommandResult {
     let limit = match isolated(router, body).await {
         Ok(reply) => return Ok(reply),
         Err(limit) => limit,
     };
-    body.allow_unisolated(router, limit, needs_isolation)?;
+    body.allow_unisolated(router, limit, fallback)?;
     router.start_over();
     body.run(router).await.map_err(|error| if router.has_written { error.after_writes() } else { error })
 }
@@ -68,7 +69,7 @@ pub(super) async fn eval(
             reply => return reply.into_result().inspect(|_| known.record_run(true)),
         }
     }
-    isolate_if_possible(router, Body::Script(caller.database, &script), false).await
+    isolate_if_possible(router, Body::Script(caller.database, &script), Fallback::StepByStep).await
 }
 
 /// `SCRIPT LOAD | EXISTS | FLUSH | KILL | HELP`

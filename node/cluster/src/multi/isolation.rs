@@ -68,10 +68,10 @@ impl Body<'_> {
     }
 
     /// Counts a command that is too large for isolation. Fails if it must not run without (rule X10, limits of isolation).
-    pub(super) fn allow_unisolated(self, router: &Router, limit: Limit, needs_isolation: bool) -> Result<(), Reply> {
+    pub(super) fn allow_unisolated(self, router: &Router, limit: Limit, fallback: Fallback) -> Result<(), Reply> {
         let report = &router.executor.report;
         report.count(self.kind(), Ending::TooLarge);
-        if needs_isolation || router.executor.isolation == Isolation::Strict {
+        if fallback == Fallback::Refuse || router.executor.isolation == Isolation::Strict {
             return Err(Reply::error(format!(
                 "CROSSSLOT not executed: {} can't be isolated, because it {}; split it, or give its keys a common {{hash tag}}",
                 self.name(),
@@ -81,6 +81,14 @@ impl Body<'_> {
         report.not_isolated(&self.name(), limit.text(), router.clock().now);
         Ok(())
     }
+}
+
+/// What happens under `isolation: auto` to a command that is too large for isolation.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Fallback {
+    StepByStep,
+    /// The command checks a condition, so its reply could be wrong.
+    Refuse,
 }
 
 /// Runs a command so that it takes effect at one moment, or not at all.

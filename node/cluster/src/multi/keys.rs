@@ -30,13 +30,15 @@ impl Scatter {
             Route::Partition(partition) => {
                 Some(Self { parts: vec![Part { partition, database, args: args.to_vec() }], merge: None })
             }
-            Route::Split(parts, merge) => {
-                let parts =
-                    parts.into_iter().map(|(partition, args)| Part { partition, database, args: copy_args(&args) });
-                Some(Self { parts: parts.collect(), merge: Some(merge) })
-            }
+            Route::Split(parts, merge) => Some(Self::split(parts, merge, database)),
             _ => None,
         }
+    }
+
+    /// Copies the arguments of each part of a [`Route::Split`].
+    pub(super) fn split(parts: Vec<(Partition, Vec<&[u8]>)>, merge: ReplyMerge, database: Database) -> Self {
+        let parts = parts.into_iter().map(|(partition, args)| Part { partition, database, args: copy_args(&args) });
+        Self { parts: parts.collect(), merge: Some(merge) }
     }
 
     pub(super) async fn execute(self, router: &mut Router) -> Reply {

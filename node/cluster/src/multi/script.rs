@@ -20,7 +20,10 @@ use super::{
     keys,
     router::{ABORTED, CommandResult, Router},
 };
-use crate::executor::{Executor, MAX_ATOMIC_SCRIPT_TIME, known_scripts::KnownScript, running_scripts::SlowScript};
+use crate::{
+    effects::MAX_WORK_AT_ONCE,
+    executor::{Executor, MAX_ATOMIC_SCRIPT_TIME, known_scripts::KnownScript, running_scripts::SlowScript},
+};
 
 /// CPU time of a script that is too large for isolation.
 const MAX_TIME: Duration = Duration::from_secs(5);
@@ -28,8 +31,6 @@ const MAX_TIME: Duration = Duration::from_secs(5);
 const MAX_TOTAL_TIME: Duration = Duration::from_mins(1);
 /// How long a script with locks waits for its slot.
 const MAX_SLOT_WAIT: Duration = Duration::from_millis(400);
-/// Nanoseconds after which other clients of the thread go first.
-const MAX_WORK_AT_ONCE: usize = 1_000_000;
 /// For how many seconds the hidden map has a script that came with `EVAL`. Some applications make a new one for each call.
 const EVAL_TTL: &[u8] = b"3600";
 

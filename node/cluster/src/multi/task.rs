@@ -12,7 +12,7 @@ use mizuya_store::{
         Args, MAX_KEYS_AT_ONCE, Route, borrow_args,
         command_table::Command,
         copy_args,
-        request::{Request, size_of_args, unexpected_reply},
+        request::{Request, size_of_args},
         transaction::{CommandQueue, only_partition},
     },
     entries::mix,
@@ -94,12 +94,15 @@ impl Task {
         args: &Args<'_>,
         route: Route<'_>,
     ) -> Self {
-        let (bytes, database) = (size_of_args(args), caller.database);
-        if matches!(route, Route::Split(..)) && !command.is_watch() {
-            // The parts have their own copies of the arguments.
-            let scatter = Scatter::of(route, database, &[]).ok_or_else(unexpected_reply);
-            return Self::new(context, bytes, async move |mut router| Ok(scatter?.execute(&mut router).await));
-        }
+        let bytes = size_of_args(args);
+        let database = caller.database;
+        let route = match route {
+            Route::Split(parts, merge) if !command.is_watch() => {
+                let scatter = Scatter::split(parts, merge, database);
+                return Self::new(context, bytes, async move |mut router| Ok(scatter.execute(&mut router).await));
+            }
+            route => route,
+        };
         let owned = copy_args(args);
         match route {
             Route::Script => {
@@ -146,7 +149,8 @@ impl Task {
 
     /// `EXEC` without `WATCH`, for [short writes](CommandQueue::partition_of_short_writes) to this partition.
     pub fn short_transaction(context: TaskContext, caller: &Caller, queue: CommandQueue, partition: Partition) -> Self {
-        let (bytes, database) = (queue.bytes(), caller.database);
+        let bytes = queue.bytes();
+        let database = caller.database;
         let request = Request::Transaction(Box::new(queue.into_transaction(database)));
         let task =
             Self::new(context, bytes, async move |mut router| Ok(router.request(partition, database, request).await));

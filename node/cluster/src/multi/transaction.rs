@@ -23,7 +23,7 @@ use mizuya_wire::settings::Isolation;
 
 use super::{
     attempt::Limit,
-    isolation::{Body, isolated},
+    isolation::{Body, Fallback, isolated},
     mailbox::{Outgoing, Output},
     router::{CommandResult, Router},
     script::Caller,
@@ -42,8 +42,9 @@ pub(super) async fn exec(
     mut queue: CommandQueue,
     watched: Watched,
 ) -> CommandResult {
+    let fallback = if watched.is_empty() { Fallback::StepByStep } else { Fallback::Refuse };
     if queue.is_too_long() {
-        Body::Transaction(&[], &[]).allow_unisolated(router, Limit::Keys, !watched.is_empty())?;
+        Body::Transaction(&[], &[]).allow_unisolated(router, Limit::Keys, fallback)?;
         return one_by_one(router, queue.len(), std::iter::from_fn(|| queue.pop()).map(|(_, args)| args)).await;
     }
     let steps = steps::plan(router, queue, caller).await?;
@@ -51,7 +52,7 @@ pub(super) async fn exec(
         Ok(Reply::Array(replies)) => answer(router, steps, replies).await,
         Ok(reply) => Ok(reply),
         Err(limit) => {
-            Body::Transaction(&[], &[]).allow_unisolated(router, limit, !watched.is_empty())?;
+            Body::Transaction(&[], &[]).allow_unisolated(router, limit, fallback)?;
             one_by_one(router, steps.len(), steps.into_iter().map(|step| step.args)).await
         }
     }
@@ -117,7 +118,7 @@ async fn answer(router: &mut Router, steps: Vec<Step>, replies: Vec<Reply>) -> C
         return Ok(Reply::Array(replies));
     }
     if is_cut_short {
-        Body::Transaction(&[], &[]).allow_unisolated(router, Limit::Bytes, false)?;
+        Body::Transaction(&[], &[]).allow_unisolated(router, Limit::Bytes, Fallback::StepByStep)?;
     }
     router.emit(Output::Reply(Reply::ArrayHeader(steps.len()))).await;
     let mut replies = replies.into_iter();

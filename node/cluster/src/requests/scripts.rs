@@ -31,9 +31,11 @@ impl Requests {
         cx: &mut CallContext<'_>,
     ) -> Result<Reply, Halt> {
         let Scope { origin, partition, database } = scope;
-        let (executor, clock) = (&cx.shared.executor, cx.clock);
+        let executor = &cx.shared.executor;
+        let clock = cx.clock;
         let mut calls = Calls::new(script, database, executor.authorize(), || executor.time_in_micros(clock));
-        let (keys, args) = (borrow_args(&script.keys), borrow_args(&script.args));
+        let keys = borrow_args(&script.keys);
+        let args = borrow_args(&script.args);
         let limits = Limits::new(MAX_ATOMIC_SCRIPT_TIME, executor.max_value);
         cx.random = mix(cx.random);
         let call = Call { text: &script.source, keys: &keys, args: &args, limits, random: cx.random };

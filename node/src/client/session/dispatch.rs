@@ -5,7 +5,10 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use mizuya_cluster::{ListPart, RoutedCommand, multi::Task};
 use mizuya_store::{
-    commands::{self, Access, Args, MAX_KEYS_AT_ONCE, ReplyMerge, Route, command_table::Command, copy_args, partition},
+    commands::{
+        self, Access, Args, MAX_KEYS_AT_ONCE, ReplyMerge, Route, command_table::Command, copy_args, partition,
+        request::size_of_args,
+    },
     partition::Partition,
     resp::{Reply, ReplyWriter},
 };
@@ -15,7 +18,6 @@ use super::{
     End, Outcome, Session,
     long_list::is_long_list,
     parsing::{KeyCommand, limits},
-    size,
     transactions::{TransactionState, is_control},
 };
 use crate::{
@@ -151,7 +153,7 @@ impl Session {
             let partitions = smallvec![partition];
             let replies = smallvec![None];
             let values = if command.may_take_long() { SLOW_COMMAND_WEIGHT } else { values.unwrap_or(1) as u32 };
-            let request_bytes = size(args);
+            let request_bytes = size_of_args(args) as u32;
             let parts = Parts { partitions, replies, merge, values, request_bytes };
             self.replies.push_pending(parts, self.protocol, batch.context.epoch());
         }
@@ -185,7 +187,8 @@ impl Session {
         let is_answered = replies.iter().all(Option::is_some);
         let replies = replies.into_iter().map(|reply| reply.map(PartReply::Here)).collect();
         let values = merge.positions().map_or(1, |positions| positions.iter().map(|part| part.len() as u32).sum());
-        let request_bytes = (0..partitions.len()).map(|part| size(args(part))).fold(0, u32::saturating_add);
+        let request_bytes =
+            (0..partitions.len()).map(|part| size_of_args(args(part)) as u32).fold(0, u32::saturating_add);
         let parts = Parts { partitions: partitions.into(), replies, merge: Some(merge), values, request_bytes };
         if is_answered {
             self.replies.push_answered(parts, self.protocol, &mut self.output);

@@ -121,7 +121,8 @@ impl Session {
         match self.advance(batch, task) {
             Ok(reply) => self.answer(reply),
             Err((wait, _)) => {
-                let (partitions, replies) = (smallvec![partition], smallvec![None]);
+                let partitions = smallvec![partition];
+                let replies = smallvec![None];
                 let parts = Parts { partitions, replies, merge: None, values: SLOW_COMMAND_WEIGHT, request_bytes };
                 self.replies.push_pending(parts, self.protocol, batch.context.epoch());
                 self.waits().pipelined.push(wait);

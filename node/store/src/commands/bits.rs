@@ -52,7 +52,8 @@ pub(super) fn set_bit(call: &mut CommandCall<'_, '_>) -> CommandResult {
     }
     let was_set = is_set(old, bit);
     if was_set != new || at >= old.len() {
-        let (byte, mask) = (old.get(at).copied().unwrap_or(0), 0x80 >> (bit % 8));
+        let byte = old.get(at).copied().unwrap_or(0);
+        let mask = 0x80 >> (bit % 8);
         call.overwrite(key, found.as_ref(), at, &[if new { byte | mask } else { byte & !mask }]);
     }
     Ok(Reply::Integer(was_set.into()))

@@ -170,7 +170,8 @@ pub(super) fn db_size(call: &mut CommandCall<'_, '_>) -> CommandResult {
 pub(super) fn random_key(call: &mut CommandCall<'_, '_>) -> CommandResult {
     /// Keys are drawn from so many neighbours, because the gaps between single ones differ.
     const CANDIDATES: usize = 8;
-    let (keys, random) = (call.store.map_len(call.map), mix(call.context.random));
+    let keys = call.store.map_len(call.map);
+    let random = mix(call.context.random);
     let mut found = Vec::new();
     for position in [random >> (u64::BITS - HASH_BITS), 0] {
         if found.len() < keys.min(CANDIDATES) {
