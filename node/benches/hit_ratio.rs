@@ -16,7 +16,11 @@ use bytes::Bytes;
 use mizuya_cluster::budget::lottery::Lottery;
 use mizuya_store::{
     clock::Millis,
-    entries::{self, Op, Store},
+    entries::{
+        self, Op, Store, Victims, WINDOW_GENERATIONS, WINDOW_SHARE,
+        miniatures::{Capacity, Miniatures},
+    },
+    partition::Partition,
     version::Version,
 };
 use mizuya_wire::settings::Eviction;
@@ -109,11 +113,13 @@ impl Tags {
 }
 
 struct Ours {
-    eviction: Eviction,
+    miniatures: Miniatures,
     tags: Tags,
     stores: Vec<Store>,
     lottery: Lottery,
-    learnt: i32,
+    written: u64,
+    /// Since the tickets were dealt.
+    freed: u64,
     limit: u64,
     bytes: u64,
     requests: u64,
@@ -123,21 +129,43 @@ impl Ours {
     fn new(fits: u64, eviction: Eviction, tags: Tags) -> Self {
         let mut one = Store::new(1);
         let before = one.bytes();
-        one.apply(&put(1), Version::default());
+        let version = Version { sequence: 1 << 20, ..Version::default() };
+        one.apply(&put(1), version);
         let first = one.bytes() - before;
-        one.apply(&put(2), Version::default());
+        one.apply(&put(2), version);
         let each = one.bytes() - first;
         let map = first * 2 - one.bytes();
         Self {
-            eviction,
+            miniatures: Miniatures::new(eviction),
             tags,
             stores: (0..PARTITIONS).map(Store::new).collect(),
             lottery: Lottery::new(PARTITIONS as u16),
             limit: fits * each + map * PARTITIONS,
-            learnt: 0,
+            written: 0,
+            freed: 0,
             bytes: 0,
             requests: 0,
         }
+    }
+
+    /// What a node does every 20 ms.
+    fn tick(&mut self) {
+        let now = Millis(self.requests / REQUESTS_PER_TICK * 20);
+        let entries = self.stores.iter().map(Store::len).sum();
+        self.miniatures.prepare(Capacity { nodes: 1, factor: 1, bytes: self.limit, entries }, now);
+        for (number, store) in (0..).zip(&mut self.stores) {
+            self.miniatures.collect(Partition(number), store);
+        }
+        self.miniatures.replay(now);
+        self.deal_tickets();
+    }
+
+    fn deal_tickets(&mut self) {
+        self.freed = 0;
+        self.written += self.stores.iter_mut().map(Store::take_written).sum::<u64>();
+        self.stores.iter_mut().for_each(|store| store.advance_window(self.written, self.limit / WINDOW_SHARE));
+        let weights: Vec<u64> = self.stores.iter().map(|store| store.eviction_weight(Victims::Old)).collect();
+        self.lottery.deal(&weights, random(self.requests));
     }
 }
 
@@ -145,28 +173,27 @@ impl Cache for Ours {
     fn read(&mut self, key: u64) -> bool {
         self.requests += 1;
         if self.requests.is_multiple_of(REQUESTS_PER_TICK) {
-            let weights: Vec<u64> = self.stores.iter().map(Store::eviction_weight).collect();
-            self.lottery.deal(&weights, random(self.requests));
-            let stores = self.stores.iter_mut().enumerate();
-            self.learnt = stores
-                .map(|(number, store)| store.learn_eviction(self.learnt, number as f64 / PARTITIONS as f64))
-                .sum();
+            self.tick();
         }
         let partition = self.tags.partition(key, self.stores.len() as u64);
         let store = &mut self.stores[partition];
-        if store.get(b"m", &key.to_le_bytes(), Millis(0)).is_some() {
+        if store.read(b"m", &key.to_le_bytes(), Millis(0)).is_some() {
             return true;
         }
         let before = store.bytes();
-        store.apply(&put(key), Version::default());
+        store.apply(&put(key), Version { sequence: self.requests, ..Version::default() });
         self.bytes += store.bytes() - before;
         let mut number = random(!self.requests);
         while self.bytes > self.limit {
             number = random(number);
             let store = &mut self.stores[self.lottery.draw(number).index()];
             let before = store.bytes();
-            store.evict(self.bytes - self.limit, self.eviction, number, |_, _| ());
+            store.evict(self.bytes - self.limit, Victims::Any, self.miniatures.policy(), number, |_, _| ());
             self.bytes -= before - store.bytes();
+            self.freed += before - store.bytes();
+        }
+        if self.freed > self.limit / WINDOW_SHARE / WINDOW_GENERATIONS {
+            self.deal_tickets();
         }
         false
     }

@@ -11,10 +11,9 @@ use std::{fs, time::Duration};
 use bytes::Bytes;
 use mizuya_store::{
     clock::Millis,
-    entries::{Cause, Op, Store, Tags},
+    entries::{Cause, Op, Policy, Store, Tags, Victims},
     version::{PartitionEpoch, Version},
 };
-use mizuya_wire::settings::Eviction;
 use nix::time::{ClockId, clock_gettime};
 
 #[global_allocator]
@@ -95,7 +94,7 @@ impl Bench {
             let store = &mut self.stores[partition];
             let over = self.bytes - self.limit;
             let before = store.bytes();
-            store.evict(over, Eviction::Auto, shuffled(number, 4), |_, _| ());
+            store.evict(over, Victims::Any, Policy::Lfu, shuffled(number, 4), |_, _| ());
             self.bytes -= before - store.bytes();
         }
     }

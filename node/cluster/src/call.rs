@@ -41,15 +41,17 @@ impl Shared {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let partitions = &self.partitions;
         let counters = &self.counters;
-        let (evictions, expirations) = partitions.removed();
         let (compared_values, differing_values) = partitions.protection.samples.counts();
         let mut totals = Totals {
             compared_values,
             differing_values,
             bytes: partitions.bytes(),
             max_bytes: self.config.max_bytes,
-            evictions,
-            expirations,
+            evictions: partitions.eviction.evictions(),
+            protected_evictions: partitions.eviction.protected_evictions(),
+            expirations: partitions.expirations(),
+            matched_rules: partitions.protection.quotas().matched_rules(),
+            miniatures: partitions.miniature_counts(),
             connections: load(&counters.connections),
             lost_partitions: load(&counters.lost_partitions),
             diverged_copies: load(&counters.diverged_copies),
@@ -62,6 +64,7 @@ impl Shared {
             let replica = replica.lock();
             let keys = replica.store.visible_len() as u64;
             *(if replica.is_primary() { &mut totals.keys } else { &mut totals.replica_keys }) += keys;
+            totals.protected_bytes += replica.store.protected_bytes();
             totals.commands += replica.served.commands;
             totals.hits += replica.served.hits;
             totals.misses += replica.served.misses;

@@ -47,15 +47,19 @@ pub mod protection;
 pub mod replica;
 pub mod requests;
 mod sending;
+mod sizing;
 pub mod snapshot;
 pub mod status;
 #[cfg(test)]
 mod tests;
 pub mod topology;
 
-use std::sync::{
-    Arc,
-    atomic::{self, AtomicU64, Ordering},
+use std::{
+    sync::{
+        Arc,
+        atomic::{self, AtomicU64, Ordering},
+    },
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -91,7 +95,7 @@ use crate::{
     message::{Append, Change, Confirm, Forward, Lane, Message},
     multi::{Progress, Task, TaskContext},
     origin::RequestId,
-    partitions::{Partitions, TICK_LOOKS_AT, room::RoomContext},
+    partitions::{Partitions, PrimaryLoad, TICK_LOOKS_AT, room::RoomContext},
     peers::{Outboxes, pacing::Pace},
     protection::Protection,
     replica::ServingState,
@@ -105,6 +109,8 @@ use crate::{
 pub struct Node {
     control: Mutex<Control>,
     requests: Requests,
+    /// Locked before `control`, never after it.
+    sizing: Mutex<sizing::Windows>,
     shared: Shared,
 }
 
@@ -114,6 +120,7 @@ impl Node {
         Self {
             control: Mutex::new(Control::new(&config, clock.now)),
             requests: Requests::new(&config),
+            sizing: Mutex::default(),
             shared: Shared {
                 view: View::default(),
                 partitions: Partitions::new(&config),
@@ -159,6 +166,7 @@ impl Node {
         self.shared.partitions.take_discarded(effects);
         self.control.lock().tick(&mut self.call(clock, random, effects));
         self.tick_partitions(clock, random, effects);
+        self.tick_sizing(clock.now);
         self.protection().tick(self.members(), clock, effects);
         self.shared.outboxes.tick(self.shared.config.move_rate, clock, effects);
         self.requests.tick(&mut self.call(clock, random, effects));
@@ -174,6 +182,7 @@ impl Node {
         let mut log_bytes = 0;
         let mut held = 0;
         let mut counted = 0;
+        let mut primaries = PrimaryLoad::default();
         let quotas = partitions.protection.quotas();
         for replica in partitions.iter() {
             let mut replica = replica.lock();
@@ -186,6 +195,8 @@ impl Node {
             if !replica.is_primary() {
                 continue;
             }
+            primaries.entries += replica.store.len();
+            primaries.bytes += replica.store.bytes();
             let partition = replica.partition();
             if let Some(locks) = replica.locks_mut().filter(|locks| !locks.is_empty()) {
                 self.shared.executor.report.count_expired_leases(locks.remove_expired(clock.now));
@@ -204,12 +215,28 @@ impl Node {
             }
         }
         partitions.set_log_bytes(log_bytes);
+        if let Some(topology) = &self.shared.view.routing().topology {
+            partitions.run_miniatures(topology, primaries, clock.now);
+        }
         partitions.remove_expired(clock, outboxes, effects);
         let mut room = RoomContext { clock, random, outboxes, effects };
         partitions.evict_excess(&mut room);
         partitions.keep_quotas(held, &mut room);
         outboxes.reply_all(due, effects);
         self.control.lock().report_copies(reports);
+    }
+
+    fn tick_sizing(&self, now: Millis) {
+        let mut sizing = self.sizing.lock();
+        if sizing.is_due(self.epoch(), now) {
+            let totals = status::totals_of_all(&self.shared, &self.control.lock());
+            sizing.observe(totals.as_deref(), now);
+        }
+    }
+
+    /// Sets the shortest duration of a window of the miss-ratio curve (rule Z2, windows).
+    pub fn set_sizing_window(&self, length: Duration) {
+        self.sizing.lock().set_length(length);
     }
 
     // ---- clients
@@ -476,6 +503,13 @@ impl Node {
             Message::Confirm(confirm) if partitions.get(confirm.partition).is_some() => {
                 self.receive_confirm(from, generation, &confirm, &mut cx);
             }
+            Message::Usage { partition, buckets } => {
+                if let Some(mut replica) = partitions.get(partition).map(Mutex::lock) {
+                    for usage in &buckets {
+                        replica.store.apply_usage(usage);
+                    }
+                }
+            }
             Message::Append(_) | Message::Chunk(_) | Message::Digests(_) | Message::Confirm(_) => {}
             Message::Forward(forward) => self.requests.receive_forward(from, forward, &mut cx),
             Message::Forwarded { id, outcome } => self.requests.receive_outcome(id, outcome, &mut cx),
@@ -722,7 +756,8 @@ impl Node {
 
     /// The admin service's status.
     pub fn status(&self, clock: Clock) -> admin::StatusReply {
-        status::status(&self.shared, &self.control.lock(), clock)
+        let sizing_windows = self.sizing.lock().closed(clock.now);
+        admin::StatusReply { sizing_windows, ..status::status(&self.shared, &self.control.lock(), clock) }
     }
 
     /// The admin service's topology: who owns which partition.

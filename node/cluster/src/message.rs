@@ -11,6 +11,7 @@
 //! | agreeing on a topology | `Prepare`, `Promise`, `Propose`, `ProposeChange`, `Accepted`, `Committed`, `Commit`, `TopologyWanted` |
 //! | asking the coordinator | `Request` |
 //! | replication, from primary to copy and back | [`Append`], [`Chunk`], [`Digests`]; [`Confirm`] |
+//! | handing a partition over | `Usage` |
 //! | commands of clients | [`Forward`], [`Forwarded`], `Fetch`, `MirrorsEnd` |
 
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mizuya_store::{
     commands::{Database, request::Request},
-    entries::{Op, Piece, RangeDigest, Record},
+    entries::{BucketUsage, Op, Piece, RangeDigest, Record, Victims, miniatures},
     partition::Partition,
     version::{PartitionEpoch, Version},
 };
@@ -107,7 +108,15 @@ pub struct Totals {
     pub differing_values: u64,
     /// A snapshot is on its volume now.
     pub stored: bool,
+    /// The parts of `bytes` and `evictions` that concern protected entries.
+    pub protected_bytes: u64,
+    pub protected_evictions: u64,
+    pub matched_rules: MatchedRules,
+    pub miniatures: miniatures::Counts,
 }
+
+/// A bit for each key rule of the settings: whether it has matched a key.
+pub type MatchedRules = [u64; 4];
 
 /// What a member asks the coordinator for, again and again until the committed topology shows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -150,6 +159,8 @@ pub struct Chunk {
     pub epoch: PartitionEpoch,
     /// The entries were read at this version. The copy must be exactly there.
     pub at: Version,
+    /// Entries with higher versions are in the primary's window of new entries.
+    pub window_start: Version,
     /// First position in hash order. 0 is the start: the copy empties the partition first.
     pub from: u64,
     /// Where the next chunk starts; none: this was the last.
@@ -200,11 +211,9 @@ pub struct Confirm {
     pub differs: bool,
     /// The highest one that it has seen.
     pub read_barrier: u64,
-    /// Its member is over its memory budget: the primary should evict something in this partition (rule W4, expiry and
-    /// eviction).
-    pub pressure: bool,
-    /// Far over it: entries that are to go last have to go, too.
-    pub urgent: bool,
+    /// Its member is over its memory budget: the primary should evict such entries in this partition (rule W4, expiry
+    /// and eviction).
+    pub wanted_room: Option<Victims>,
 }
 
 /// A client's command for a partition whose primary is another member (rule F1, repeated commands).
@@ -317,6 +326,12 @@ pub enum Message {
     Chunk(Chunk),
     Digests(Digests),
     Confirm(Confirm),
+    /// From a former primary to its successor. It is sent once, because a loss only costs misses (rule W13, usage
+    /// follows the primary).
+    Usage {
+        partition: Partition,
+        buckets: Vec<BucketUsage>,
+    },
     Forward(Forward),
     /// The answer to the forward with this id.
     Forwarded {
@@ -373,6 +388,9 @@ impl Message {
             Self::Append(append) => append.records.iter().map(|record| op(&record.op)).sum(),
             Self::Chunk(chunk) => chunk.entries.iter().map(|record| op(&record.op)).sum(),
             Self::Digests(digests) => digests.ranges.len() * 20,
+            Self::Usage { buckets, .. } => {
+                buckets.iter().map(|bucket| 20 + bucket.entries.len() + bucket.ghosts.len()).sum()
+            }
             Self::Forward(forward) => forward.body.size(),
             Self::Forwarded { outcome: Forwarded::Reply { bytes, .. } | Forwarded::Piece(bytes), .. } => bytes.len(),
             Self::MirrorsEnd { key: Some(key), .. } => key.len(),

@@ -8,26 +8,29 @@ pub(crate) mod room;
 
 use std::sync::{
     Arc,
-    atomic::{AtomicI32, AtomicU64, AtomicUsize, Ordering},
+    atomic::{AtomicU64, AtomicUsize, Ordering},
 };
 
 use bytes::Bytes;
 use mizuya_store::{
-    clock::Clock,
+    clock::{Clock, Millis},
     commands::{Args, Database, command_table::Command, max_value_bytes},
-    entries::{Cause, Change, Discarded, HashOrder, LookupHint, Op},
+    entries::{
+        Cause, Change, Discarded, HashOrder, LookupHint, Op,
+        miniatures::{Capacity, Counts, Miniatures},
+    },
     partition::Partition,
 };
-use mizuya_wire::settings::Eviction;
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::{
-    budget::{account::Account, lottery::Lottery},
+    budget::{account::Account, plan::EvictionState},
     config::Config,
     effects::Effects,
     peers::Outboxes,
     protection::Protection,
     replica::{MAX_LOG_BYTES, Replica, ServingState},
+    topology::Topology,
 };
 
 /// Partitions that one tick searches for expired entries, and entries removed from each at most.
@@ -60,7 +63,9 @@ pub(crate) struct Partitions {
     account: Account,
     /// `max_memory`; the budget may be less for a while.
     max_bytes: u64,
-    eviction: EvictionState,
+    pub(crate) eviction: EvictionState,
+    /// Locked before a partition, never after one.
+    miniatures: Mutex<Miniatures>,
     expiry: ExpiryState,
     /// Entries that were dropped all at once. The server frees them in small steps.
     discarded: Mutex<Vec<Discarded>>,
@@ -72,18 +77,11 @@ pub(crate) struct Partitions {
     pub(crate) uncommitted: Arc<AtomicUsize>,
 }
 
-struct EvictionState {
-    policy: Eviction,
-    /// What the partitions found out together about policy `auto`: [`Store::learn_eviction`].
-    ///
-    /// [`Store::learn_eviction`]: mizuya_store::entries::Store::learn_eviction
-    learnt: AtomicI32,
-    /// Among the partitions that are here.
-    held: Lottery,
-    /// Among those of which this member is primary.
-    primaries: Lottery,
-    /// Entries that were evicted since the start.
-    evicted: AtomicU64,
+/// The entries of the partitions of which this member is primary.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct PrimaryLoad {
+    pub(crate) entries: usize,
+    pub(crate) bytes: u64,
 }
 
 #[derive(Default)]
@@ -103,18 +101,13 @@ impl Partitions {
         Self {
             replicas: (0..config.partitions).map(|p| Mutex::new(Replica::new(Partition(p), seed))).collect(),
             order: HashOrder::new(seed, &default_map),
-            protection: Protection::new(&default_map),
+            protection: Protection::new(&default_map, config.eviction),
             default_map,
             max_value: max_value_bytes(config.max_bytes),
             account: Account::new(config.max_bytes),
             max_bytes: config.max_bytes,
-            eviction: EvictionState {
-                policy: config.eviction,
-                learnt: AtomicI32::new(0),
-                held: Lottery::new(config.partitions),
-                primaries: Lottery::new(config.partitions),
-                evicted: AtomicU64::new(0),
-            },
+            eviction: EvictionState::new(config),
+            miniatures: Mutex::new(Miniatures::new(config.eviction)),
             expiry: ExpiryState::default(),
             discarded: Mutex::default(),
             log_bytes: AtomicUsize::new(0),
@@ -188,7 +181,7 @@ impl Partitions {
         self.account.excess() > 0
     }
 
-    /// By so much that entries have to go which are to go last.
+    /// By so much that protected entries are evicted if there are no others.
     pub(crate) fn far_over_budget(&self) -> bool {
         self.account.excess() > self.account.budget() / 64
     }
@@ -307,8 +300,37 @@ impl Partitions {
         if changes.iter().map(Op::size).sum::<usize>() >= EXPIRED_FIELDS_BATCH { EXPIRED_BATCH } else { changes.len() }
     }
 
-    /// Entries that were evicted and that expired, since the start.
-    pub(crate) fn removed(&self) -> (u64, u64) {
-        (self.eviction.evicted.load(Ordering::Relaxed), self.expiry.expired.load(Ordering::Relaxed))
+    /// Entries that expired since the start.
+    pub(crate) fn expirations(&self) -> u64 {
+        self.expiry.expired.load(Ordering::Relaxed)
+    }
+
+    // ---- the miss-ratio curve
+
+    /// Replays the sampled accesses of the last tick (rule Z1, miniatures), and adopts the policy that misses less.
+    pub(crate) fn run_miniatures(&self, topology: &Topology, primaries: PrimaryLoad, now: Millis) {
+        let nodes = topology.members.len() as u32;
+        let factor = topology.live.factor;
+        let share = match self.bytes() {
+            0 => 1.0 / f64::from(factor.min(nodes).max(1)),
+            held => (primaries.bytes as f64 / held as f64).min(1.0),
+        };
+        let bytes = (self.budget() as f64 * share) as u64;
+        let mut miniatures = self.miniatures.lock();
+        miniatures.prepare(Capacity { nodes, factor, bytes, entries: primaries.entries }, now);
+        for replica in &self.replicas {
+            let mut replica = replica.lock();
+            if replica.is_primary() {
+                miniatures.collect(replica.partition(), &mut replica.store);
+            } else {
+                miniatures.exclude(replica.partition(), &mut replica.store);
+            }
+        }
+        miniatures.replay(now);
+        self.eviction.set_policy(miniatures.policy());
+    }
+
+    pub(crate) fn miniature_counts(&self) -> Counts {
+        self.miniatures.lock().counts()
     }
 }

@@ -16,6 +16,8 @@ use crate::{
 const STALLED_AFTER: Duration = Duration::from_secs(10);
 /// How long a member may be down before it is reported.
 const LOST_AFTER: Duration = Duration::from_mins(10);
+/// How long the eviction of a protected entry is reported.
+const EVICTION_REPORTED_FOR: Duration = Duration::from_mins(10);
 
 fn problem(code: &str, subject: impl Into<String>, message: String) -> Problem {
     Problem { code: code.to_owned(), subject: subject.into(), message }
@@ -71,6 +73,12 @@ pub(crate) fn of_this_member(shared: &Shared, control: &Control, now: Millis) ->
                 drill.max_reads_per_second
             ),
         ));
+    }
+    let last_eviction = shared.partitions.eviction.last_protected_eviction();
+    if last_eviction.is_some_and(|at| now < at + EVICTION_REPORTED_FOR) {
+        let message = "a node has no unprotected entries left, so entries with evictLast (under volatile-lru: without a \
+                       TTL) are evicted; raise the memory limit or add nodes";
+        problems.push(problem("ProtectedEntriesEvicted", name, message.to_owned()));
     }
     let lost = shared.counters.lost_partitions.load(Ordering::Relaxed);
     if lost > 0 && shared.config.live.factor == 1 {

@@ -137,8 +137,27 @@ pub(crate) fn status(shared: &Shared, control: &Control, clock: Clock) -> admin:
     let routing = shared.view.routing();
     if let Some(topology) = &routing.topology {
         ClusterView { shared, control, topology, own: &own, clock }.add_to(&mut reply);
+        let members = with_other_members(&own, topology, shared, control).unwrap_or_default();
+        if members.iter().any(|totals| totals.keys > 0) {
+            let matched: Vec<_> = members.iter().map(|totals| totals.matched_rules).collect();
+            reply.unmatched_prefixes = shared.partitions.protection.quotas().unmatched_prefixes(&matched);
+        }
     }
     reply
+}
+
+/// The totals of all members, from their last heartbeats. None if a member's present run was not heard yet.
+pub(crate) fn totals_of_all(shared: &Shared, control: &Control) -> Option<Vec<Totals>> {
+    with_other_members(&shared.totals(), shared.view.routing().topology.as_ref()?, shared, control)
+}
+
+fn with_other_members(own: &Totals, topology: &Topology, shared: &Shared, control: &Control) -> Option<Vec<Totals>> {
+    let totals = |member: &Member| {
+        let contact = control.reachability.heartbeats.get(&member.name);
+        let heard = contact.filter(|contact| contact.generation == member.generation).map(|contact| contact.totals);
+        if member.name == shared.config.identity.name { Some(*own) } else { heard }
+    };
+    topology.members.iter().map(totals).collect()
 }
 
 /// The part of a status that needs a topology.
@@ -166,8 +185,7 @@ impl ClusterView<'_> {
         reply.voters_reachable = self.topology.voters().filter(|voter| self.is_reachable(voter)).count() as u32;
         reply.partitions_short_of_copies = count(&|each| topology.is_short(each));
         reply.partitions_unavailable = count(&|each| !self.is_served(each));
-        reply.partitions_moving =
-            count(&|each| each.copies.iter().any(|copy| !copy.in_sync()) || each.former_primary.is_some());
+        reply.partitions_moving = count(&|each| each.copies.iter().any(|copy| !copy.in_sync()));
         let last_heard = |name: &MemberName| {
             let contact = self.control.reachability.heartbeats.get(name);
             contact.map_or(self.control.started, |contact| contact.heard.max(self.control.started))
@@ -283,5 +301,7 @@ fn wire_totals(totals: &Totals) -> admin::Totals {
         rejected_callers: totals.rejected_callers,
         compared_values: totals.compared_values,
         differing_values: totals.differing_values,
+        protected_bytes: totals.protected_bytes,
+        protected_evictions: totals.protected_evictions,
     }
 }

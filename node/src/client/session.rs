@@ -20,7 +20,7 @@ use bytes::{Buf, Bytes};
 use mizuya_cluster::{multi::Output, origin::RequestId};
 use mizuya_store::{
     commands::{
-        Args, Database, borrow_args,
+        Database, borrow_args,
         command_table::{self, Command},
         copy_args,
     },

@@ -78,6 +78,7 @@ impl Engine {
     pub fn new(settings: Settings, config: Config, volume: Option<VolumeQueue>, now: Clock) -> Self {
         let node = Node::new(config, now);
         node.protection().set_rules(Rules::new(&settings.maps, &settings.dmap_name));
+        node.set_sizing_window(settings.sizing_window);
         Self {
             node,
             settings,

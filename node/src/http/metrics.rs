@@ -106,6 +106,7 @@ pub(super) fn text(values: &Values) -> String {
     node(&mut registry, values);
     protection(&mut registry, &values.protection);
     cluster(&mut registry, &values.status);
+    miss_ratio_curve(&mut registry, &values.status);
     volume(&mut registry, &values.volume);
     cross_slot(&mut registry, &values.cross_slot);
     http(&mut registry, &values.http);
@@ -187,6 +188,10 @@ fn node(registry: &mut Registry, values: &Values) {
     counter(registry, "mirror_hits", "Hits that a mirror of another node's hot key answered", values.mirror_hits);
     counter(registry, "misses", "Reads that found no value", totals.misses);
     counter(registry, "evictions", "Entries removed to free memory", totals.evictions);
+    let protected = "Bytes of entries with `evictLast`, or without a TTL under `volatile-lru`, replicas included";
+    gauge(registry, "protected_bytes", protected, totals.protected_bytes);
+    let protected = "Protected entries that were evicted because a node had no others";
+    counter(registry, "protected_evictions", protected, totals.protected_evictions);
     counter(registry, "expirations", "Entries removed because their time to live was over", totals.expirations);
     counter(registry, "commands", "Commands executed on partitions of this node", totals.commands);
     counter(registry, "moved_keys", "Entries sent to other nodes to build copies there", totals.moved_keys);
@@ -263,6 +268,17 @@ fn cluster(registry: &mut Registry, status: &StatusReply) {
     by_label(registry, "problems", "Open problems by code", "code", problems);
 }
 
+fn miss_ratio_curve(registry: &mut Registry, status: &StatusReply) {
+    let ratios = Family::<[(&str, u32); 1], Gauge<f64, AtomicU64>>::default();
+    if let Some(window) = status.sizing_windows.last() {
+        for point in &window.curve {
+            ratios.get_or_create(&[("nodes", point.nodes)]).set(window.miss_ratio(point.nodes).unwrap_or_default());
+        }
+    }
+    let help = "Share of the cluster's reads that would have missed with this many `nodes`, in the last window";
+    registry.register("estimated_miss_ratio", help, ratios);
+}
+
 /// A member's state in lower case, such as `active`.
 pub(super) fn state_name(state: i32) -> String {
     let name = MemberState::try_from(state).unwrap_or_default().as_str_name();
@@ -271,7 +287,7 @@ pub(super) fn state_name(state: i32) -> String {
 
 #[cfg(test)]
 mod tests {
-    use mizuya_wire::admin::{MemberSummary, Problem, Totals};
+    use mizuya_wire::admin::{CurvePoint, MemberSummary, Problem, SizingWindow, Totals};
 
     use super::*;
 
@@ -289,6 +305,11 @@ mod tests {
             totals: Some(Totals { keys: 5, hits: 9, ..Totals::default() }),
             members: vec![member("a", MemberState::Active), member("b", MemberState::Down)],
             problems: vec![Problem { code: "PeerUnresolved".to_owned(), ..Problem::default() }],
+            sizing_windows: vec![SizingWindow {
+                reads: 8,
+                curve: vec![CurvePoint { nodes: 6, misses: 2, variance: 0 }],
+                ..SizingWindow::default()
+            }],
             ..StatusReply::default()
         };
         text(&Values {
@@ -331,6 +352,7 @@ mod tests {
             "mizuya_differing_values_total 6",
             "mizuya_slowed_reads_total 2",
             "mizuya_limited_reads_total 5",
+            "mizuya_estimated_miss_ratio{nodes=\"6\"} 0.25",
             "mizuya_ready 1",
             "mizuya_epoch 7",
             "mizuya_primaries 3",

@@ -193,6 +193,7 @@ impl Server {
         let listed_peers = Mutex::new(None);
         let on_load = move |settings: &Settings| {
             engine.set_maps(&settings.maps);
+            engine.node().set_sizing_window(settings.sizing_window);
             if let Some(log_filter) = &log_filter {
                 log_filter.set(&settings.log);
             }

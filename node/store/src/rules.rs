@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
 use crc::{CRC_32_ISO_HDLC, Crc};
-use mizuya_wire::settings::{Drill, KeyRule, MapSettings};
+use mizuya_wire::settings::{Drill, Eviction, KeyRule, MapSettings};
 
 use crate::{
     clock::{Clock, Millis},
@@ -120,7 +120,7 @@ impl Rules {
     }
 
     /// What they say about eviction.
-    pub fn eviction_rules(&self) -> EvictionRules {
+    pub fn eviction_rules(&self, eviction: Eviction) -> EvictionRules {
         let all = || self.maps.iter().flat_map(|map| map.rules.iter().map(|rule| (&map.names, rule)));
         let groups = all().map(|(maps, rule)| GroupRule {
             maps: maps.clone(),
@@ -129,7 +129,7 @@ impl Rules {
             evict_last: rule.evict_last,
         });
         let limits = all().map(|(_, rule)| rule.max_memory).filter(|limit| *limit > 0).collect();
-        EvictionRules { groups: Groups::new(groups), limits }
+        EvictionRules { groups: Groups::new(groups, eviction), limits }
     }
 
     /// Whether readers may not find what is stored.

@@ -11,6 +11,7 @@ mod connection_balance;
 #[path = "../../fuzz/targets/differential/mod.rs"]
 mod differential;
 mod embedded_cache;
+mod full_cache;
 mod hostile_commands;
 mod hot_key_mirrors;
 mod isolation;

@@ -7,6 +7,7 @@ pub mod client_port;
 pub mod nodes;
 pub mod process;
 pub mod volume;
+pub mod workload;
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},

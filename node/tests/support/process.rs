@@ -54,7 +54,11 @@ fn settings_file(settings: &Settings) -> PathBuf {
     let isolation = serde_json::json!(settings.isolation);
     let maps = serde_json::json!(settings.maps);
     let interval = settings.snapshot_interval.as_millis();
-    let text = format!("snapshot_interval: {interval}ms\nisolation: {isolation}\nmaps: {maps}\n{key}");
+    let eviction = serde_json::json!(settings.eviction);
+    let window = settings.sizing_window.as_millis();
+    let text = format!(
+        "snapshot_interval: {interval}ms\nsizing_window: {window}ms\neviction: {eviction}\nisolation: {isolation}\nmaps: {maps}\n{key}"
+    );
     let file = PathBuf::from(settings.security.dir.as_deref().unwrap()).join(format!("{name}.yaml"));
     fs::write(&file, text).unwrap();
     file

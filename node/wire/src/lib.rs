@@ -6,6 +6,7 @@ pub mod invalidation;
 pub mod permissions;
 pub mod quorum;
 pub mod settings;
+pub mod sizing;
 pub mod tls;
 pub mod wording;
 

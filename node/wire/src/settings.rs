@@ -22,6 +22,7 @@ pub use self::{
 use crate::{
     permissions,
     quorum::{MemberQuorum, Quorums},
+    sizing,
 };
 
 /// The newest version of the file's format that this program reads.
@@ -84,7 +85,7 @@ pub enum Eviction {
     Lru,
     /// The least frequently used.
     Lfu,
-    /// The least recently used of those with a time to live. Others only if hardly any of those are left.
+    /// The least recently used of those with a time to live. Others only if none of those is left on the node.
     #[serde(rename = "volatile-lru")]
     VolatileLru,
 }
@@ -223,6 +224,10 @@ pub struct Settings {
     /// Replies to `GET` may be that old. 0 turns it off (rule C4, mirrors).
     #[serde(with = "duration")]
     pub hot_key_mirror: Duration,
+    /// The shortest span of time over which the miss-ratio curve is estimated; at least a second. It can change while
+    /// the node runs.
+    #[serde(with = "duration")]
+    pub sizing_window: Duration,
     /// Which commands with keys in several partitions take effect at one moment.
     pub isolation: Isolation,
     /// Certificates and keys for the connections between members.
@@ -382,6 +387,7 @@ impl Default for Settings {
             snapshot_interval: Duration::from_mins(5),
             restore: Restore::Strict,
             hot_key_mirror: Duration::ZERO,
+            sizing_window: sizing::DEFAULT_WINDOW,
             isolation: Isolation::Auto,
             security: Security::default(),
             auth: Auth::default(),
@@ -493,6 +499,9 @@ impl Settings {
                     self.replica_count
                 ));
             }
+        }
+        if self.sizing_window < Duration::from_secs(1) {
+            return invalid(format!("sizing_window: {} ms must be at least 1s", self.sizing_window.as_millis()));
         }
         if self.hot_key_mirror > LONGEST_MIRROR {
             return invalid(format!(

@@ -125,6 +125,15 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "victims_come_from_the_partition_that_is_written",
         "scenarios::load::a_hash_tag_that_fills_all_nodes_makes_room_for_keys_that_are_used_more",
     ),
+    mutant(
+        "each_partition_chooses_what_kind_of_entries_go",
+        "scenarios::eviction::no_session_is_evicted_while_a_node_has_a_page",
+    ),
+    mutant("new_entries_are_evicted_like_others", "scenarios::eviction::a_new_lock_outlives_pages_that_were_read"),
+    mutant(
+        "new_primary_starts_without_use_counts",
+        "scenarios::eviction::entries_that_were_read_before_a_roll_outlive_a_scan_after_it",
+    ),
     mutant("long_replies_are_pushed", memory_and_queues_are_bounded::NAME),
     mutant("values_grow_without_a_limit", "scenarios::load::no_value_grows_beyond_its_limit"),
     mutant(

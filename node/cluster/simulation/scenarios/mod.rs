@@ -2,6 +2,7 @@
 //! what must come of them.
 
 mod collections;
+mod eviction;
 mod failures;
 mod isolation;
 mod load;

@@ -117,7 +117,7 @@ fn a_newer_protocol_is_used_when_the_last_member_speaks_it_and_a_rollback_ends_t
     cluster.check_without_errors();
 }
 
-fn restart(cluster: &mut Cluster, host: usize) {
+pub(super) fn restart(cluster: &mut Cluster, host: usize) {
     cluster.begin_leave(host, Intent::Restart);
     cluster.wait_until_handed_over(host);
     // Its clients connect to another node before it ends.

@@ -23,7 +23,7 @@ impl Cluster {
         self.set_rules(&MapSettings { rules: vec![rule], ..MapSettings::default() });
     }
 
-    fn set_rules(&mut self, map: &MapSettings) {
+    pub(super) fn set_rules(&mut self, map: &MapSettings) {
         for host in self.nodes.running() {
             let node = self.nodes.node(host).expect("the node runs");
             node.protection().set_rules(Rules::new(std::slice::from_ref(map), MAPS[0]));

@@ -3,3 +3,4 @@
 pub(crate) mod account;
 pub mod headroom;
 pub mod lottery;
+pub(crate) mod plan;

@@ -99,6 +99,9 @@ impl Control {
             restored.count(recovered.filter(|_| goes_on), former);
             replica.release_replies(&mut due);
             cx.shared.outboxes.schedule_replication(&replica, cx.effects);
+            if let Some(successor) = replica.usage_recipient() {
+                cx.shared.outboxes.schedule_send(successor, partition, cx.effects);
+            }
         }
         if lost > 0 {
             add(&cx.shared.counters.lost_partitions, lost);

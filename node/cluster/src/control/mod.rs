@@ -189,6 +189,7 @@ impl Control {
             Message::Append(_)
             | Message::Chunk(_)
             | Message::Digests(_)
+            | Message::Usage { .. }
             | Message::Confirm(_)
             | Message::Forward(_)
             | Message::Forwarded { .. }

@@ -1,7 +1,7 @@
 //! Makes room for new entries (rule W4, expiry and eviction).
 //!
 //! The budget is one for all partitions, and so is the search for entries to evict. Otherwise a partition that was small when memory
-//! filled up would stay small, however much its keys are used.
+//! filled up would stay small, however much its keys are used. The node's [`Plan`] says which kind of entries may go.
 //!
 //! | who is short of room | what it does |
 //! |---|---|
@@ -12,20 +12,20 @@
 //! | a group of keys that is over its limit | evicts from this group, in each tick |
 //!
 //! [`Lottery`]: crate::budget::lottery::Lottery
-
-use std::sync::atomic::Ordering;
+//! [`Plan`]: crate::budget::plan::Plan
 
 use mizuya_store::{
     clock::Clock,
     commands::{Args, Changes},
-    entries::mix,
+    entries::{Evicted, Victims, WINDOW_GENERATIONS, WINDOW_SHARE, mix},
 };
 
 use super::{Partitions, TICK_LOOKS_AT};
 use crate::{
+    budget::plan::Weights,
     effects::Effects,
     peers::Outboxes,
-    replica::{Replica, ServingState, Victims},
+    replica::{Replica, ServingState},
 };
 
 /// What an argument takes beside its bytes, if it becomes an entry.
@@ -67,6 +67,14 @@ pub(crate) struct RoomContext<'a> {
     pub(crate) effects: &'a mut Effects,
 }
 
+/// The result of [`Partitions::evict_anywhere`].
+#[derive(Default)]
+struct Freed {
+    bytes: u64,
+    /// A partition was drawn that has lost all its victims since the tickets were dealt.
+    has_stale_tickets: bool,
+}
+
 impl Partitions {
     // ---- writes
 
@@ -89,11 +97,15 @@ impl Partitions {
             return;
         }
         let missing = self.account.missing(needed).min(needed + WRITE_FREES);
-        self.ask_for_room(missing, cx);
-        let freed = self.evict_anywhere(missing, Victims::ExceptEvictLast, MAX_EMPTY_DRAWS_OF_WRITE, cx);
-        if freed < missing && self.far_over_budget() {
-            self.evict_anywhere(missing - freed, Victims::Any, MAX_EMPTY_DRAWS_OF_WRITE, cx);
+        // Unprotected entries may have been written since the last tick.
+        let would_evict_protected = self.far_over_budget() && self.eviction.plan().own == Victims::Any;
+        // A small cache under heavy load turns over within a few ticks, and all of it would count as new.
+        let generation = self.account.budget() / WINDOW_SHARE / WINDOW_GENERATIONS;
+        if self.eviction.count_write(missing) > generation || would_evict_protected {
+            self.deal_tickets(cx);
         }
+        self.ask_for_room(missing, cx);
+        self.free(missing, MAX_EMPTY_DRAWS_OF_WRITE, cx);
     }
 
     /// Makes a command's changes and returns the sequence of the last one. What they add is charged only if it fits beside what
@@ -114,8 +126,9 @@ impl Partitions {
         let most = delta(replica).max(0) as u64 + WRITE_FREES;
         self.account.charge_or_free(delta(replica), |over| {
             random = random.wrapping_add(1);
-            let victims = if self.far_over_budget() { Victims::Any } else { Victims::ExceptEvictLast };
-            (self.evict(replica, over.min(most), victims, random) > 0).then(|| delta(replica))
+            // Only new tickets prove that no other partition has an unprotected entry, and dealing needs their locks.
+            let victims = self.eviction.plan().own.min(Victims::Unprotected);
+            (self.evict(replica, over.min(most), victims, random).entries > 0).then(|| delta(replica))
         });
         self.collect_discarded(replica);
         sequence
@@ -123,23 +136,44 @@ impl Partitions {
 
     // ---- victims
 
-    /// Evicts about this many bytes wherever this member is primary. Gives up after `patience` draws in a row without a victim.
-    /// Returns how many bytes are free now.
-    fn evict_anywhere(&self, bytes: u64, victims: Victims, patience: usize, cx: &mut RoomContext<'_>) -> u64 {
+    /// What a plan's `victims` allow now. Protected entries may pass the budget a little, so that a burst of other
+    /// writes, which a later tick evicts again, costs none of them.
+    fn allowed(&self, victims: Victims) -> Option<Victims> {
+        (victims != Victims::Any || self.far_over_budget()).then_some(victims)
+    }
+
+    /// Evicts about this many bytes wherever this member is primary, with a new plan each time one is used up.
+    fn free(&self, mut bytes: u64, patience: usize, cx: &mut RoomContext<'_>) {
+        for _ in Victims::ALL {
+            let freed = self.evict_anywhere(bytes, patience, cx);
+            bytes = bytes.saturating_sub(freed.bytes);
+            if bytes == 0 || !freed.has_stale_tickets {
+                return;
+            }
+            self.deal_tickets(cx);
+        }
+    }
+
+    /// Evicts by the present plan. Gives up after `patience` draws in a row without a victim.
+    fn evict_anywhere(&self, bytes: u64, patience: usize, cx: &mut RoomContext<'_>) -> Freed {
+        let mut freed = Freed::default();
+        let plan = self.eviction.plan();
         let step = (bytes / DRAWS).clamp(DRAW_FREES.0, DRAW_FREES.1);
         let mut place = mix(cx.random);
-        let mut freed = 0;
         let mut evicted = 0;
         let mut fruitless = 0;
-        while freed < bytes && evicted < MOST_EVICTED && fruitless < patience {
+        while freed.bytes < bytes && evicted < MOST_EVICTED && fruitless < patience {
+            let Some(victims) = self.allowed(plan.own).filter(|_| plan.has_own) else { break };
             place = place.wrapping_add(GOLDEN_STEP);
             let mut replica = self.lock(self.eviction.primaries.draw(place));
             let before = replica.store.bytes();
-            let count = self.evict_from(&mut replica, step.min(bytes - freed), victims, mix(place), cx);
-            freed += before - replica.store.bytes();
+            let count = self.evict_from(&mut replica, step.min(bytes - freed.bytes), victims, mix(place), cx);
+            freed.bytes += before - replica.store.bytes();
             evicted += count;
             fruitless = if count == 0 { fruitless + 1 } else { 0 };
+            freed.has_stale_tickets |= count == 0 && replica.store.evictable_bytes(victims) == 0;
         }
+        freed.has_stale_tickets &= fruitless == patience;
         freed
     }
 
@@ -157,40 +191,37 @@ impl Partitions {
             return 0;
         }
         let evicted = self.accounted(replica, |replica| self.evict(replica, bytes, victims, random));
-        if evicted > 0 {
+        self.eviction.count_protected(evicted, cx.clock.now);
+        if evicted.entries > 0 {
             cx.outboxes.schedule_replication(replica, cx.effects);
         }
-        evicted
+        evicted.entries
     }
 
-    /// Removes entries of a primary so that `bytes` become free, or fewer if its copies are behind. Returns how many. The caller charges
+    /// Removes entries of a primary so that `bytes` become free, or fewer if its copies are behind. The caller charges
     /// them.
-    fn evict(&self, replica: &mut Replica, bytes: u64, victims: Victims, mut random: u64) -> usize {
+    fn evict(&self, replica: &mut Replica, bytes: u64, victims: Victims, mut random: u64) -> Evicted {
+        let mut evicted = Evicted::default();
+        // Until a tick has applied new rules to the partition, it doesn't know which of its entries they protect.
+        if !self.protection.quotas().are_counted_by(&replica.store) || mutant!("nothing_is_evicted") {
+            return evicted;
+        }
+        let victims = mutant!("each_partition_chooses_what_kind_of_entries_go", victims, Victims::Any);
         let before = replica.store.bytes();
-        let mut evicted = 0;
-        loop {
+        let policy = self.eviction.policy();
+        while evicted.entries < MAX_EVICTED && (evicted.entries == 0 || may_remove_more(replica)) {
             let missing = bytes.saturating_sub(before - replica.store.bytes());
-            if missing == 0
-                || mutant!("nothing_is_evicted")
-                || evicted >= MAX_EVICTED
-                || evicted > 0 && !may_remove_more(replica)
-            {
-                break;
-            }
-            let step = missing.min(EVICTED_AT_ONCE);
             random = random.wrapping_add(1);
-            let mut count = replica.evict(step, self.eviction.policy, random);
-            if count == 0 && victims == Victims::Any {
-                count = replica.evict_any(step, self.eviction.policy, random);
-            }
-            if count == 0 {
+            let step = replica.evict(missing.min(EVICTED_AT_ONCE), victims, policy, random);
+            if step.entries == 0 {
                 break;
             }
-            evicted += count;
+            evicted.entries += step.entries;
+            evicted.protected += step.protected;
         }
         // A copy that is being built may start again, but not keep a long log.
         replica.has_log_room(self.log_limit());
-        self.eviction.evicted.fetch_add(evicted as u64, Ordering::Relaxed);
+        self.eviction.count(evicted.entries);
         evicted
     }
 
@@ -199,7 +230,7 @@ impl Partitions {
     /// Copies here take memory, too, and only their primaries can evict. Asks some of them, so that in the long run they free their
     /// share of these bytes.
     fn ask_for_room(&self, bytes: u64, cx: &mut RoomContext<'_>) {
-        let victims = if self.far_over_budget() { Victims::Any } else { Victims::ExceptEvictLast };
+        let Some(victims) = self.allowed(self.eviction.plan().asked) else { return };
         let mut place = mix(cx.random ^ GOLDEN_STEP);
         // They evict more at a time than most writes need.
         let asked = (bytes + place % ROOM_FOR_COPY) / ROOM_FOR_COPY;
@@ -228,36 +259,33 @@ impl Partitions {
 
     /// Brings entries back into their budget, which may have been cut, or passed by copies.
     pub(crate) fn evict_excess(&self, cx: &mut RoomContext<'_>) {
-        if self.account.bytes() < self.account.budget() / 2 {
+        let mut history = self.eviction.history.lock();
+        history.observe(self.account.bytes(), self.account.budget(), cx.clock.now);
+        // Even a node with much room moves its window on now and then, because its replicas may ask for old entries.
+        if self.account.bytes() < self.account.budget() / 2 && !history.is_window_due(cx.clock.now) {
             return;
         }
-        self.deal_tickets(cx.random);
+        drop(history);
+        self.deal_tickets(cx);
         let over = self.account.excess().min(TICK_FREES);
-        if over == 0 {
-            return;
-        }
-        self.ask_for_room(over.max(ROOM_FOR_COPY), cx);
-        let freed = self.evict_anywhere(over, Victims::ExceptEvictLast, MAX_EMPTY_DRAWS_OF_TICK, cx);
-        if freed == 0 && self.far_over_budget() {
-            self.evict_anywhere(over, Victims::Any, MAX_EMPTY_DRAWS_OF_TICK, cx);
+        if over > 0 {
+            self.ask_for_room(over.max(ROOM_FOR_COPY), cx);
+            self.free(over, MAX_EMPTY_DRAWS_OF_TICK, cx);
         }
     }
 
-    fn deal_tickets(&self, random: u64) {
-        let mut held = Vec::with_capacity(self.replicas.len());
-        let mut primaries = Vec::with_capacity(self.replicas.len());
-        let learnt = self.eviction.learnt.load(Ordering::Relaxed);
-        let mut next = 0;
-        for (number, replica) in self.replicas.iter().enumerate() {
+    /// Moves the window of new entries on, and makes a new plan. To be called while no partition is locked.
+    fn deal_tickets(&self, cx: &RoomContext<'_>) {
+        let mut history = self.eviction.history.lock();
+        history.written += self.iter().map(|replica| replica.lock().store.take_written()).sum::<u64>();
+        let window = mutant!("new_entries_are_evicted_like_others", self.account.budget() / WINDOW_SHARE, 0);
+        let weights = self.iter().map(|replica| {
             let mut replica = replica.lock();
-            next += replica.store.learn_eviction(learnt, number as f64 / self.replicas.len() as f64);
-            let weight = replica.store.eviction_weight();
-            held.push(weight);
-            primaries.push(if replica.is_primary() { weight } else { 0 });
-        }
-        self.eviction.learnt.store(next, Ordering::Relaxed);
-        self.eviction.held.deal(&held, random);
-        self.eviction.primaries.deal(&primaries, random);
+            replica.store.advance_window(history.written, window);
+            let by_victims = Victims::ALL.map(|victims| replica.store.eviction_weight(victims));
+            Weights { by_victims, is_primary: replica.is_primary() }
+        });
+        self.eviction.deal(&weights.collect::<Vec<_>>(), history.relief(cx.clock.now), cx.random);
     }
 
     /// Brings groups of keys back below their limits. A write doesn't: its partition may have no other entry of the group. `held`: how
@@ -280,7 +308,7 @@ impl Partitions {
             let evict = |replica: &mut Replica| replica.evict_groups(&mut wanted, &mut searched, random);
             let evicted = self.accounted(&mut replica, evict);
             if evicted > 0 {
-                self.eviction.evicted.fetch_add(evicted as u64, Ordering::Relaxed);
+                self.eviction.count(evicted);
                 cx.outboxes.schedule_replication(&replica, cx.effects);
             }
         }

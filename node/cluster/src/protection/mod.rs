@@ -33,7 +33,7 @@ use mizuya_store::{
     commands::{Args, FillBudget, Outcome, Samples, command_table::Command},
     rules::{self, Rules},
 };
-use mizuya_wire::settings::Drill;
+use mizuya_wire::settings::{Drill, Eviction};
 use parking_lot::Mutex;
 
 use self::{
@@ -49,6 +49,7 @@ use crate::{
 pub struct Protection {
     /// Map of the commands that name none, such as `GET`.
     default_map: Bytes,
+    eviction: Eviction,
     rules: ArcSwap<Rules>,
     /// False: nothing in here has to be asked when a command runs.
     has_rules: AtomicBool,
@@ -104,15 +105,16 @@ impl Deref for CurrentRules {
 }
 
 impl Protection {
-    pub(crate) fn new(default_map: &Bytes) -> Self {
+    pub(crate) fn new(default_map: &Bytes, eviction: Eviction) -> Self {
         Self {
             default_map: default_map.clone(),
+            eviction,
             rules: ArcSwap::default(),
             has_rules: AtomicBool::new(false),
             fills: FillBudget::default(),
             samples: Samples::default(),
             drills: Mutex::default(),
-            quotas: ArcSwap::default(),
+            quotas: ArcSwap::from_pointee(Quotas::new(rules::NONE.eviction_rules(eviction))),
             reads: ReadCounters::default(),
         }
     }
@@ -183,7 +185,7 @@ impl Protection {
         let has_rules = rules != rules::NONE;
         // Set before there are quotas and until there are none, so that no change of an entry that they count is missed.
         self.has_rules.store(true, Ordering::Relaxed);
-        if let Some(quotas) = self.quotas.load().changed(rules.eviction_rules()) {
+        if let Some(quotas) = self.quotas.load().changed(rules.eviction_rules(self.eviction)) {
             self.quotas.store(Arc::new(quotas));
         }
         self.rules.store(Arc::new(rules));

@@ -10,12 +10,11 @@ use mizuya_store::{
 };
 use smallvec::SmallVec;
 
-use crate::{budget::account::Account, replica::Replica};
+use crate::{budget::account::Account, message::MatchedRules, replica::Replica};
 
 /// Bytes of each group in one partition.
 pub(crate) type GroupBytes = SmallVec<[u64; 4]>;
 
-#[derive(Default)]
 pub(crate) struct Quotas {
     groups: Arc<Groups>,
     /// One for each group.
@@ -23,14 +22,38 @@ pub(crate) struct Quotas {
 }
 
 impl Quotas {
+    pub(super) fn new(EvictionRules { groups, limits }: EvictionRules) -> Self {
+        Self { groups: Arc::new(groups), accounts: limits.into_iter().map(Account::new).collect() }
+    }
+
     /// None: the groups stay the same, and only their limits were changed.
     pub(super) fn changed(&self, rules: EvictionRules) -> Option<Self> {
-        let EvictionRules { groups, limits } = rules;
-        if groups == *self.groups {
-            self.accounts.iter().zip(limits).for_each(|(account, limit)| account.set_budget(limit));
+        if rules.groups == *self.groups {
+            self.accounts.iter().zip(rules.limits).for_each(|(account, limit)| account.set_budget(limit));
             return None;
         }
-        Some(Self { groups: Arc::new(groups), accounts: limits.into_iter().map(Account::new).collect() })
+        Some(Self::new(rules))
+    }
+
+    /// A bit for each rule that has matched a key on this node.
+    pub(crate) fn matched_rules(&self) -> MatchedRules {
+        let mut bits = MatchedRules::default();
+        for (number, _) in self.groups.matches().enumerate().filter(|(_, (_, has_matched))| *has_matched) {
+            if let Some(word) = bits.get_mut(number / 64) {
+                *word |= 1 << (number % 64);
+            }
+        }
+        bits
+    }
+
+    /// The prefixes of the rules whose bits no member has set.
+    pub(crate) fn unmatched_prefixes(&self, members: &[MatchedRules]) -> Vec<String> {
+        let has = |bits: &MatchedRules, number: usize| {
+            bits.get(number / 64).is_none_or(|word| word >> (number % 64) & 1 == 1)
+        };
+        let rules = self.groups.matches().enumerate();
+        let unmatched = rules.filter(|(number, _)| !members.iter().any(|bits| has(bits, *number)));
+        unmatched.map(|(_, (prefix, _))| String::from_utf8_lossy(prefix).into_owned()).collect()
     }
 
     /// Counts the groups of a partition that doesn't yet. Returns how many entries it has looked at.

@@ -9,11 +9,10 @@
 use bytes::Bytes;
 use mizuya_store::{
     clock::Millis,
-    entries::{Cause, Change, NewValue, Op, Record, Store},
+    entries::{Cause, Change, Evicted, NewValue, Op, Policy, Record, Store},
     resp::Reply,
     version::Version,
 };
-use mizuya_wire::settings::Eviction;
 
 use super::{
     MAX_WAIT_FOR_NEW_COPY, ReadyReply, Replica, Role, ServeFrom, Victims, WRITE_TIMEOUT,
@@ -159,24 +158,18 @@ impl Replica {
         self.last.sequence
     }
 
-    /// Evicts entries of at least `bytes`, or all (rule W4, expiry and eviction), and logs their removal. Returns how
-    /// many.
-    pub fn evict(&mut self, bytes: u64, eviction: Eviction, random: u64) -> usize {
-        self.log_evictions(|store, removed| store.evict(bytes, eviction, random, removed))
+    /// Evicts entries as [`Store::evict`] does (rule W4, expiry and eviction), and logs their removal.
+    pub fn evict(&mut self, bytes: u64, victims: Victims, policy: Policy, random: u64) -> Evicted {
+        self.log_evictions(|store, removed| store.evict(bytes, victims, policy, random, removed))
     }
 
-    /// As [`Replica::evict`], also those that are to go last.
-    pub fn evict_any(&mut self, bytes: u64, eviction: Eviction, random: u64) -> usize {
-        self.log_evictions(|store, removed| store.evict_any(bytes, eviction, random, removed))
-    }
-
-    /// The same for groups of keys: see [`Store::evict_groups`].
+    /// Evicts entries as [`Store::evict_groups`] does, and logs their removal.
     pub fn evict_groups(&mut self, wanted: &mut [u64], searched: &mut usize, random: u64) -> usize {
         self.log_evictions(|store, removed| store.evict_groups(wanted, searched, random, removed))
     }
 
-    fn log_evictions(&mut self, evict: impl FnOnce(&mut Store, &mut dyn FnMut(&Bytes, &[u8])) -> usize) -> usize {
-        let Role::Primary(primary) = &self.role else { return 0 };
+    fn log_evictions<T: Default>(&mut self, evict: impl FnOnce(&mut Store, &mut dyn FnMut(&Bytes, &[u8])) -> T) -> T {
+        let Role::Primary(primary) = &self.role else { return T::default() };
         let epoch = primary.epoch;
         let followed = !primary.copies.is_empty();
         let mut last = self.last;

@@ -18,6 +18,9 @@ use crate::{
     topology::SyncState,
 };
 
+/// Buckets in one message of usage: about 16 KiB.
+const USAGE_BUCKETS: usize = 128;
+
 /// What applying a message led to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AppendOutcome {
@@ -39,6 +42,8 @@ pub(super) struct Following {
     pub(super) has_entries: bool,
     pub(super) incomplete: Option<Box<IncompleteEntry>>,
     pub(super) confirmation: NextConfirmation,
+    /// Set on a former primary: the position from which the new one still lacks the usage of the entries.
+    pub(super) unsent_usage: Option<u64>,
 }
 
 /// The pieces that have arrived of the large collection at [`Missing::from`].
@@ -152,9 +157,23 @@ impl Replica {
             has_entries: following.has_entries,
             differs: following.missing.is_some_and(|missing| missing.differs),
             read_barrier: following.confirmation.read_barrier,
-            pressure: wanted_room.is_some(),
-            urgent: wanted_room == Some(Victims::Any),
+            wanted_room,
         }))
+    }
+
+    /// The next page of usage for the member that has taken over from this one (rule W13, usage follows the primary).
+    pub(super) fn usage_for(&mut self, to: &MemberName) -> Option<Message> {
+        let Role::Follower(following) = &mut self.role else { return None };
+        let position = following.unsent_usage.filter(|_| following.primary == *to)?;
+        let buckets = self.store.read_usage(position, USAGE_BUCKETS);
+        following.unsent_usage = buckets.last().map(|last| last.hashes.end);
+        (!buckets.is_empty()).then_some(Message::Usage { partition: self.partition, buckets })
+    }
+
+    /// The member that waits for [`Replica::usage_for`], if any.
+    pub fn usage_recipient(&self) -> Option<&MemberName> {
+        let Role::Follower(following) = &self.role else { return None };
+        following.unsent_usage.map(|_| &following.primary)
     }
 
     /// The next confirmation asks the primary to evict something in this partition. Returns to whom it goes; none: this is no copy.
@@ -249,6 +268,7 @@ impl Replica {
             following.has_entries = false;
             following.confirmation.gap = false;
             mutant!("entries_survive_the_start_of_a_sync", self.start_from(chunk.at), self.restart_log(chunk.at));
+            self.store.restart_window(chunk.window_start, chunk.at);
         } else if following.needs_from() != Some(chunk.from) || chunk.at != last {
             following.confirmation.gap = true;
             return true;

@@ -58,6 +58,7 @@ impl Replica {
     /// All entries of the snapshot are here.
     pub fn finish_recovery(&mut self, recovered: Recovered) {
         self.restart_log(recovered.last);
+        self.store.restart_window(recovered.last, recovered.last);
         self.recovered = Some(recovered);
     }
 

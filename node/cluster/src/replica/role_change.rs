@@ -131,6 +131,9 @@ impl Replica {
             Role::Follower(following) => following.missing.is_none(),
             _ => mine.in_sync() || self.last != Version::default(),
         };
+        let has_handed_over = assignment.former_primary == Some(change.me)
+            && !self.store.is_empty()
+            && !mutant!("new_primary_starts_without_use_counts");
         self.role = Role::Follower(Following {
             epoch,
             primary,
@@ -140,6 +143,7 @@ impl Replica {
             has_entries: !self.store.is_empty(),
             incomplete: None,
             confirmation: NextConfirmation::default(),
+            unsent_usage: has_handed_over.then_some(0),
         });
     }
 

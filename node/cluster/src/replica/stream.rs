@@ -8,12 +8,12 @@ use std::{collections::VecDeque, time::Duration};
 
 use mizuya_store::{
     clock::{Clock, Millis},
-    entries::Record,
+    entries::{Piece, Record, Store},
     version::Version,
 };
 
 use super::{
-    CHUNK_TIMEOUT, COMPARE_EVERY, MAX_LOG_BYTES, RANGE_BYTES, RANGES, RESEND, ReadyReply, Replica, Role, Victims,
+    CHUNK_TIMEOUT, COMPARE_EVERY, MAX_LOG_BYTES, RANGE_BYTES, RANGES, RESEND, ReadyReply, Replica, Role,
     copy_progress::CopyProgress,
     copy_state::{Build, ChunkState, CopyState, Step},
     record_bytes,
@@ -52,7 +52,9 @@ impl Replica {
         match &mut self.role {
             Role::None => Outgoing::default(),
             Role::Follower(_) => {
-                Outgoing { messages: self.confirm_for(to).into_iter().collect(), ..Outgoing::default() }
+                let usage = self.usage_for(to);
+                let more = usage.is_some();
+                Outgoing { messages: self.confirm_for(to).into_iter().chain(usage).collect(), more, builds: false }
             }
             Role::Primary(_) => self.stream_for(to, max_bytes, chunk, clock.now).unwrap_or_default(),
         }
@@ -134,20 +136,14 @@ impl Replica {
                 Step::Range => RANGE_BYTES,
                 Step::Chunk => max_bytes,
             };
-            let (entries, next, piece) = if let Some(next_piece) = build.next_piece
-                && let Some(large) = self.store.large_entry_at(from, max_bytes)
-            {
-                let (record, piece) = large.read_piece(next_piece, max_bytes);
-                (vec![record], Some(from + 1), Some(piece))
-            } else {
-                let (entries, next) = self.store.read_from(from, max_bytes);
-                (entries, next, None)
-            };
+            let (entries, next, piece) = read_chunk(&self.store, from, build.next_piece, max_bytes);
             if piece.is_none_or(|piece| piece.next.is_none()) {
                 self.moved.0 += entries.len() as u64;
             }
             self.moved.1 += entries.iter().map(|record| record_bytes(record) as u64).sum::<u64>();
-            outgoing.messages.push(Message::Chunk(Chunk { partition, epoch, at, from, next, entries, piece }));
+            let window_start = self.store.window_start();
+            let chunk = Chunk { partition, epoch, at, window_start, from, next, entries, piece };
+            outgoing.messages.push(Message::Chunk(chunk));
         }
         Some(outgoing)
     }
@@ -172,9 +168,7 @@ impl Replica {
             return false;
         }
         copy.flow.heard = now;
-        if confirm.pressure {
-            copy.wanted_room = Some(if confirm.urgent { Victims::Any } else { Victims::ExceptEvictLast });
-        }
+        copy.wanted_room = confirm.wanted_room.or(copy.wanted_room);
         copy.has_entries = confirm.has_entries;
         copy.flow.read_barrier_confirmed = copy.flow.read_barrier_confirmed.max(confirm.read_barrier);
         if copy.state.holds_high_watermark() {
@@ -295,6 +289,23 @@ impl Replica {
             }
         }
     }
+}
+
+/// Returns the `entries`, `next` and `piece` of a [`Chunk`].
+fn read_chunk(
+    store: &Store,
+    from: u64,
+    next_piece: Option<u64>,
+    max_bytes: usize,
+) -> (Vec<Record>, Option<u64>, Option<Piece>) {
+    if let Some(next_piece) = next_piece
+        && let Some(large) = store.large_entry_at(from, max_bytes)
+    {
+        let (record, piece) = large.read_piece(next_piece, max_bytes);
+        return (vec![record], Some(from + 1), Some(piece));
+    }
+    let (entries, next) = store.read_from(from, max_bytes);
+    (entries, next, None)
 }
 
 /// Whether a change belongs to the one before it.

@@ -160,7 +160,16 @@ fn demoted(primary: &mut Replica, mark: SyncState) -> (Replica, Assignment) {
 /// The first chunk of a primary that takes a copy for empty.
 fn first_chunk(primary: &Replica) -> Chunk {
     let (entries, next) = primary.store.read_from(0, 1);
-    Chunk { partition: Partition(0), epoch: PartitionEpoch(1), at: primary.last(), from: 0, next, entries, piece: None }
+    Chunk {
+        partition: Partition(0),
+        epoch: PartitionEpoch(1),
+        at: primary.last(),
+        window_start: Version::default(),
+        from: 0,
+        next,
+        entries,
+        piece: None,
+    }
 }
 
 fn said(copy: &mut Replica) -> Confirm {

@@ -15,6 +15,7 @@ use mizuya_cluster::{
     topology::Epoch,
     topology::saved_state::SavedState,
 };
+use mizuya_store::entries::miniatures::Counts;
 use mizuya_store::{
     clock::Millis,
     partition::Partition,
@@ -47,7 +48,7 @@ pub fn to_wire(message: Message, now: Millis) -> wire::Message {
                 sent,
                 accepted: Some(epoch_out(accepted)),
                 committed: Some(epoch_out(committed)),
-                totals: Some(totals_out(*totals)),
+                totals: Some(totals_out(&totals)),
                 silent: silent.into_iter().map(|member| member.0).collect(),
             }))
         }
@@ -77,6 +78,7 @@ pub fn to_wire(message: Message, now: Millis) -> wire::Message {
         Message::Append(append) => Kind::Append(records::append_out(append, now)),
         Message::Chunk(chunk) => Kind::Chunk(records::chunk_out(chunk, now)),
         Message::Digests(digests) => Kind::Digests(records::digests_out(digests)),
+        Message::Usage { partition, buckets } => Kind::Usage(records::usage_out(partition, buckets)),
         Message::Confirm(confirm) => Kind::Confirm(records::confirm_out(&confirm)),
         Message::Forward(forward) => Kind::Forward(requests::forward_out(forward)),
         Message::Forwarded { id, outcome } => Kind::Forwarded(records::forwarded_out(id, outcome)),
@@ -132,6 +134,7 @@ pub fn from_wire(message: wire::Message, now: Millis) -> Result<Option<Message>,
         Kind::Append(append) => Message::Append(records::append_in(append, now)?),
         Kind::Chunk(chunk) => Message::Chunk(records::chunk_in(chunk, now)?),
         Kind::Digests(digests) => Message::Digests(records::digests_in(digests)?),
+        Kind::Usage(usage) => records::usage_in(usage)?,
         Kind::Confirm(confirm) => Message::Confirm(records::confirm_in(confirm)?),
         Kind::Forward(forward) => Message::Forward(requests::forward_in(forward)?),
         Kind::Forwarded(forwarded) => match records::forwarded_in(forwarded) {
@@ -233,7 +236,7 @@ fn hello_in(hello: wire::Hello) -> Result<Hello, Malformed> {
     })
 }
 
-fn totals_out(totals: Totals) -> wire::Totals {
+fn totals_out(totals: &Totals) -> wire::Totals {
     wire::Totals {
         keys: totals.keys,
         replica_keys: totals.replica_keys,
@@ -253,7 +256,26 @@ fn totals_out(totals: Totals) -> wire::Totals {
         compared_values: totals.compared_values,
         differing_values: totals.differing_values,
         stored: totals.stored,
+        protected_bytes: totals.protected_bytes,
+        protected_evictions: totals.protected_evictions,
+        matched_rules: totals.matched_rules.to_vec(),
+        miniatures: Some(wire::MiniatureCounts {
+            nodes: totals.miniatures.nodes,
+            sampled_reads: totals.miniatures.sampled_reads,
+            misses: totals.miniatures.misses.to_vec(),
+            variances: totals.miniatures.variances.to_vec(),
+        }),
     }
+}
+
+/// None if the sender simulates another number of sizes.
+fn counts_in(counts: wire::MiniatureCounts) -> Option<Counts> {
+    Some(Counts {
+        nodes: counts.nodes,
+        sampled_reads: counts.sampled_reads,
+        misses: counts.misses.try_into().ok()?,
+        variances: counts.variances.try_into().ok()?,
+    })
 }
 
 fn totals_in(totals: wire::Totals) -> Totals {
@@ -276,6 +298,10 @@ fn totals_in(totals: wire::Totals) -> Totals {
         compared_values: totals.compared_values,
         differing_values: totals.differing_values,
         stored: totals.stored,
+        protected_bytes: totals.protected_bytes,
+        protected_evictions: totals.protected_evictions,
+        matched_rules: totals.matched_rules.try_into().unwrap_or_default(),
+        miniatures: totals.miniatures.and_then(counts_in).unwrap_or_default(),
     }
 }
 

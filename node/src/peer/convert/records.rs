@@ -3,13 +3,15 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use mizuya_cluster::message::{Append, Chunk, Confirm, Digests, Forwarded};
+use mizuya_cluster::message::{Append, Chunk, Confirm, Digests, Forwarded, Message};
 use mizuya_store::{
     clock::Millis,
     commands::MAX_VALUE_BYTES,
     entries::{
-        Cause, CollectionEdit, Op, Piece, RangeDigest, Record, StringPatch, Tags, collection::Kind as CollectionKind,
+        BucketUsage, Cause, CollectionEdit, Op, Piece, RangeDigest, Record, StringPatch, Tags, Victims,
+        collection::Kind as CollectionKind,
     },
+    partition::Partition,
     version::PartitionEpoch,
 };
 use mizuya_wire::peer as wire;
@@ -140,6 +142,7 @@ pub(super) fn chunk_out(chunk: Chunk, now: Millis) -> wire::Chunk {
         partition: u32::from(chunk.partition.0),
         epoch: chunk.epoch.0,
         at: Some(version_out(chunk.at)),
+        window_start: Some(version_out(chunk.window_start)),
         from: chunk.from,
         next: chunk.next,
         entries: records_out(chunk.entries, now),
@@ -152,6 +155,7 @@ pub(super) fn chunk_in(chunk: wire::Chunk, now: Millis) -> Result<Chunk, Malform
         partition: partition_in(chunk.partition)?,
         epoch: PartitionEpoch(chunk.epoch),
         at: version_in(need(chunk.at, "at")?),
+        window_start: version_in(need(chunk.window_start, "window_start")?),
         from: chunk.from,
         next: chunk.next,
         entries: records_in(chunk.entries, now)?,
@@ -181,6 +185,26 @@ pub(super) fn digests_in(digests: wire::Digests) -> Result<Digests, Malformed> {
     })
 }
 
+pub(super) fn usage_out(partition: Partition, buckets: Vec<BucketUsage>) -> wire::Usage {
+    let bucket = |BucketUsage { hashes, entries, ghosts }| wire::BucketUsage {
+        start: hashes.start,
+        end: hashes.end,
+        entries: entries.into(),
+        ghosts: ghosts.into(),
+    };
+    wire::Usage { partition: u32::from(partition.0), buckets: buckets.into_iter().map(bucket).collect() }
+}
+
+pub(super) fn usage_in(usage: wire::Usage) -> Result<Message, Malformed> {
+    let bucket = |wire::BucketUsage { start, end, entries, ghosts }| BucketUsage {
+        hashes: start..end,
+        entries: entries.into(),
+        ghosts: ghosts.into(),
+    };
+    let partition = partition_in(usage.partition)?;
+    Ok(Message::Usage { partition, buckets: usage.buckets.into_iter().map(bucket).collect() })
+}
+
 pub(super) fn confirm_out(confirm: &Confirm) -> wire::Confirm {
     wire::Confirm {
         partition: u32::from(confirm.partition.0),
@@ -191,8 +215,13 @@ pub(super) fn confirm_out(confirm: &Confirm) -> wire::Confirm {
         needs_from: confirm.needs_from,
         needs_piece: confirm.needs_piece,
         read_barrier: confirm.read_barrier,
-        pressure: confirm.pressure,
-        urgent: confirm.urgent,
+        wanted_room: match confirm.wanted_room {
+            None => wire::Victims::None,
+            Some(Victims::Old) => wire::Victims::Old,
+            Some(Victims::Unprotected) => wire::Victims::Unprotected,
+            Some(Victims::Any) => wire::Victims::Any,
+        }
+        .into(),
         has_entries: confirm.has_entries,
         differs: confirm.differs,
         since: confirm.since,
@@ -210,8 +239,12 @@ pub(super) fn confirm_in(confirm: wire::Confirm) -> Result<Confirm, Malformed> {
         needs_from: confirm.needs_from,
         needs_piece: confirm.needs_piece,
         read_barrier: confirm.read_barrier,
-        pressure: confirm.pressure,
-        urgent: confirm.urgent,
+        wanted_room: match confirm.wanted_room() {
+            wire::Victims::None => None,
+            wire::Victims::Old => Some(Victims::Old),
+            wire::Victims::Unprotected => Some(Victims::Unprotected),
+            wire::Victims::Any => Some(Victims::Any),
+        },
         has_entries: confirm.has_entries,
         differs: confirm.differs,
     })

@@ -16,7 +16,7 @@ use mizuya_store::{
             AtLimit, AttemptId, Call, CallAction, KeySet, LockMode, Request, Script, Step, Transaction, WatchedKey,
         },
     },
-    entries::{Cause, Op, Piece, RangeDigest, Record, Tags},
+    entries::{BucketUsage, Cause, Op, Piece, RangeDigest, Record, Tags, Victims, miniatures::Counts},
 };
 use mizuya_wire::quorum::MemberQuorum;
 use proptest::{collection::vec, option, prelude::*};
@@ -228,7 +228,12 @@ fn control() -> impl Strategy<Value = Message> {
         any::<(String, String)>().prop_map(|(code, message)| Message::Refused(Refusal { code, message })),
         (any::<(u64, u64)>(), epoch(), epoch(), vec(any::<u32>().prop_map(MemberId), 0..3)).prop_map(
             |((sent, keys), accepted, committed, silent)| {
-                let totals = Box::new(Totals { keys, ..Totals::default() });
+                let totals = Box::new(Totals {
+                    keys,
+                    matched_rules: [keys; 4],
+                    miniatures: Counts { misses: [keys; 6], ..Counts::default() },
+                    ..Totals::default()
+                });
                 Message::Heartbeat { sent, accepted, committed, totals, silent }
             }
         ),
@@ -271,7 +276,7 @@ fn data() -> impl Strategy<Value = Message> {
         (numbers(), records(), any::<(u64, Option<u64>)>()).prop_map(
             |((partition, epoch, at), entries, (from, next))| {
                 let piece = next.map(|next| Piece { from: next, next: from.checked_sub(next), length: from });
-                Message::Chunk(Chunk { partition, epoch, at, from, next, entries, piece })
+                Message::Chunk(Chunk { partition, epoch, at, window_start: at, from, next, entries, piece })
             }
         ),
         (numbers(), any::<u64>(), vec(any::<(Option<u64>, u64)>(), 0..4)).prop_map(
@@ -280,6 +285,9 @@ fn data() -> impl Strategy<Value = Message> {
                 Message::Digests(Digests { partition, epoch, at, from, ranges })
             }
         ),
+        (partition(), any::<(u64, u64, Vec<u8>, Vec<u8>)>()).prop_map(|(partition, (start, end, entries, ghosts))| {
+            Message::Usage { partition, buckets: vec![BucketUsage { hashes: start..end, entries, ghosts }] }
+        }),
         (numbers(), any::<([bool; 6], u64, u64, Option<u64>)>()).prop_map(|((partition, epoch, version), rest)| {
             let ([gap, refused, pressure, urgent, has_entries, differs], since, read_barrier, needs_from) = rest;
             Message::Confirm(Confirm {
@@ -294,8 +302,7 @@ fn data() -> impl Strategy<Value = Message> {
                 has_entries,
                 differs,
                 read_barrier,
-                pressure,
-                urgent,
+                wanted_room: pressure.then_some(Victims::ALL[usize::from(urgent) + usize::from(gap)]),
             })
         }),
         (any::<(u64, u64, u8, bool, u32)>(), partition(), request()).prop_map(|(numbers, partition, body)| {
@@ -362,6 +369,7 @@ fn put(expires: Option<Millis>) -> Message {
         partition: Partition(0),
         epoch: PartitionEpoch(1),
         at: Version::default(),
+        window_start: Version::default(),
         from: 0,
         next: None,
         entries: vec![Record {

@@ -185,9 +185,14 @@ impl<'a> CommandCall<'a, '_> {
 
     /// Looks up a key whose value the client asked for.
     pub(super) fn lookup_read(&mut self, key: &'a [u8]) -> Option<StoredValue> {
-        let found = self.lookup_write(key);
+        let found = self.lookup_sampled(key);
         self.count(found.is_some());
         found
+    }
+
+    /// As [`CommandCall::lookup_read`], but the caller counts the hit or miss.
+    pub(super) fn lookup_sampled(&mut self, key: &'a [u8]) -> Option<StoredValue> {
+        self.store.read(self.map, self.key(key), self.context.clock.now).map(StoredValue::of)
     }
 
     /// Looks up a key without counting a hit or a miss, as writes do.
@@ -250,7 +255,7 @@ impl<'a> CommandCall<'a, '_> {
     pub(super) fn read_collection(&mut self, key: &'a [u8], kind: Kind) -> Result<Option<FoundCollection<'_>>, Reply> {
         let is_visible = self.visibility(key) == Visibility::Visible;
         let now = self.now();
-        let entry = self.store.get(self.map, self.key(key), now).filter(|_| is_visible);
+        let entry = self.store.read(self.map, self.key(key), now).filter(|_| is_visible);
         self.outcome.hits += u32::from(entry.is_some());
         self.outcome.misses += u32::from(entry.is_none());
         FoundCollection::of(entry, kind, now)
@@ -502,6 +507,7 @@ impl<'a> CommandCall<'a, '_> {
         {
             self.delete(key);
         } else {
+            self.store.sample_deletion(self.map, self.key(key));
             self.end_refill(key);
         }
     }

@@ -220,7 +220,7 @@ pub enum Lookup {
 /// it is a hit.
 #[inline]
 pub fn write_value(store: &mut Store, map: &[u8], key: Key<'_>, now: Millis, writer: &mut ReplyWriter<'_>) -> Lookup {
-    match store.get(map, key, now).map(|entry| entry.value()) {
+    match store.read(map, key, now).map(|entry| entry.value()) {
         Some(Value::Embedded(value)) => writer.bulk(value),
         Some(Value::Shared(value)) => writer.shared_bulk(value),
         Some(Value::Collection(_)) => return Lookup::WrongKind,

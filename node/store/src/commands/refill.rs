@@ -131,7 +131,7 @@ pub(super) fn fetch(call: &mut CommandCall<'_, '_>) -> CommandResult {
         let token = if let Some(Role::Refresh(token)) = role { token } else { None };
         return reply("absent", "refresh", token, None);
     }
-    if let Some(found) = call.lookup_write(key) {
+    if let Some(found) = call.lookup_sampled(key) {
         let value = found.string()?.clone();
         call.outcome.hits += 1;
         let token = call.begin_comparison(key);
@@ -299,7 +299,7 @@ impl<'a> CommandCall<'a, '_> {
         if self.visibility(key) != Visibility::Visible {
             return Served::Nothing;
         }
-        let found = match self.lookup_write(key) {
+        let found = match self.lookup_sampled(key) {
             Some(found) => found.string().map_or(Served::WrongKind, |value| Served::Value(value.clone())),
             None => self.lookup_stale(key).map_or(Served::Nothing, Served::Value),
         };

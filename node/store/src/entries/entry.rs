@@ -64,6 +64,7 @@ use super::{
     key::bytes_equal,
     maps::MapId,
     tags,
+    uses::Uses,
 };
 use crate::{
     clock::Millis,
@@ -79,13 +80,11 @@ pub const SLOT_BYTES: u64 = 16;
 pub const DEADLINE_BYTES: u64 = 20;
 /// The deadline of an entry that never expires.
 pub(super) const NEVER: u64 = u64::MAX;
-/// The use count stays at this number once it is reached.
-pub(super) const MAX_USES: u8 = 15;
 
 const ALIGN: usize = 16;
 const _: () = assert!(usize::BITS == 64, "addresses are taken apart as those of 64-bit systems");
 /// Bits of an [`EntryBox`].
-const USES: usize = MAX_USES as usize;
+const USES: usize = Uses::MASK as usize;
 const ADDRESS: usize = ((1 << TAG_SHIFT) - 1) & !USES;
 const TAG_SHIFT: u32 = 48;
 
@@ -268,6 +267,7 @@ pub(super) struct EntryStats {
     /// A deadline or [`NEVER`].
     pub(super) expires: u64,
     pub(super) is_collection: bool,
+    pub(super) version: Version,
     /// See [`digest`](super::digest). Nodes of different versions compare it, so it must never be computed differently.
     pub(super) digest: u64,
 }
@@ -275,7 +275,7 @@ pub(super) struct EntryStats {
 impl EntryStats {
     fn new(hash: u64, version: Version, expires: u64, flags: u8, bytes: u64) -> Self {
         let digest = mix(mix(mix(hash << 1 | u64::from(expires != NEVER)) ^ version.epoch.0) ^ version.sequence);
-        Self { bytes, expires, is_collection: is_collection(flags), digest }
+        Self { bytes, expires, is_collection: is_collection(flags), version, digest }
     }
 }
 
@@ -338,16 +338,14 @@ impl EntryBox {
         (self.0.addr() >> TAG_SHIFT) as u16
     }
 
-    /// How often it was used, up to [`MAX_USES`]. Eviction halves it now and then.
     #[inline]
-    pub(super) fn uses(&self) -> u8 {
-        (self.0.addr() & USES) as u8
+    pub(super) fn uses(&self) -> Uses {
+        Uses::from_bits(self.0.addr() as u8)
     }
 
-    /// Sets the use count, or [`MAX_USES`] if `uses` is higher.
     #[inline]
-    pub(super) fn set_uses(&mut self, uses: u8) {
-        self.0 = self.0.map_addr(|address| address & !USES | usize::from(uses.min(MAX_USES)));
+    pub(super) fn set_uses(&mut self, uses: Uses) {
+        self.0 = self.0.map_addr(|address| address & !USES | usize::from(uses.bits()));
     }
 
     pub(super) fn map(&self) -> MapId {
@@ -873,7 +871,7 @@ mod tests {
 
         #[test]
         fn an_entry_returns_its_contents(
-            map: u32, key in long(), hash: u64, uses in 0..=MAX_USES,
+            map: u32, key in long(), hash: u64, uses in (0..=Uses::MASK).prop_map(Uses::from_bits),
             states in prop::collection::vec((long(), number(), number(), number()), 1..4))
         {
             let mut entry: Option<EntryBox> = None;

@@ -1,4 +1,4 @@
-//! Chooses the entries to evict.
+//! Chooses the entries to evict from one hash table: a partition's, or a miniature's.
 //!
 //! # LFU and LRU
 //!
@@ -6,26 +6,17 @@
 //! samples are whole buckets of the hash table, which keep their entries sorted by last use:
 //!
 //! - `lru` evicts the least recently used entry of a bucket: its first one.
-//! - `lfu` evicts the entry with the fewest uses, of equal ones the least recently used. Uses are counted up to 15,
-//!   in four bits beside the entry's pointer. Now and then the counts of a bucket are halved, so that former favourites
-//!   leave.
+//! - `lfu` evicts the entry with the fewest [`Uses`], of equal ones the least recently used. Now and then the counts of
+//!   a bucket are halved, so that former favourites leave.
 //!
 //! Buckets are picked at random and not in turn, because a clock hand favours keys behind a gap, and whoever knows
-//! where it is could aim at certain keys.
+//! where it is could aim at certain keys. Only if the samples have no entry that may go are buckets searched in turn.
 //!
 //! # Ghosts
 //!
 //! An evicted entry leaves a ghost of two bytes ([`Ghosts`]) with its use count. If the key is added again soon, it
 //! continues with that count plus one. So a key that is read every few minutes differs from one that is read once, even
 //! though both are evicted before their next use.
-//!
-//! # `auto`
-//!
-//! `lfu` keeps a scan from emptying the cache, but `lru` is better where mostly recent keys are read again. `auto` lets
-//! them compete (set dueling: Qureshi and others, "Adaptive insertion policies for high performance caching"). One
-//! bucket in 256 always uses LRU, another one always LFU. A ghost that returns to one of them is a miss that the policy
-//! caused. All other buckets use the policy with fewer such misses at present. Small partitions have few such buckets, or none, so
-//! all partitions of a node learn together ([`Evictions::learn`]).
 //!
 //! # Batches
 //!
@@ -36,15 +27,15 @@ use mizuya_wire::settings::Eviction;
 use smallvec::{SmallVec, smallvec};
 
 use super::{
-    entry::{EntryBox, MAX_USES, prefetch_all},
+    entry::prefetch_all,
     hash::{GOLDEN_GAMMA, mix},
-    hash_table::{HashTable, Location},
+    hash_table::{HashTable, Location, Tagged},
+    uses::Uses,
 };
 
-/// In `auto`, one of this many buckets always uses LRU, and another one LFU.
-const DUEL_BUCKETS: usize = 256;
-/// Limit of [`Evictions::lfu_lead`], so that a new workload is noticed after a few misses.
-const MAX_LEAD: i32 = 64;
+/// Buckets that one search in turn looks at, and unprotected entries whose blocks it reads: about 0.1 ms each.
+const MAX_SEARCHED_BUCKETS: usize = 4096;
+const MAX_SEARCHED_ENTRIES: usize = 1024;
 /// How many buckets are sampled for a victim, unless one has an entry that was never used again. About one sample in
 /// five is rejected.
 const SAMPLES: usize = 5;
@@ -72,28 +63,56 @@ pub(super) const BUCKET_BYTES: usize = size_of::<Ghosts>() + size_of::<Ghosts>()
 const INDEX_BITS: u32 = 32;
 
 /// Entries to evict, each of another bucket.
-pub(super) type Victims = SmallVec<[Location; MAX_BATCH]>;
+pub(super) type Batch = SmallVec<[Location; MAX_BATCH]>;
 
-/// A partition's memory of its evictions.
-#[derive(Default)]
-pub(super) struct Evictions {
-    /// Misses that LRU caused in its buckets, minus those that LFU caused in its own. Keys that are added for the first
-    /// time don't count, since no policy could have kept them.
-    lfu_lead: i32,
-    /// The same of the node's other partitions.
-    lead_elsewhere: i32,
-    /// Shifts which buckets always use the same policy: in small partitions they would otherwise be many.
-    shift: usize,
-    /// For each bucket. Empty before the first eviction.
-    ghosts: Vec<Ghosts>,
-    /// Share of the latest evictions that were a mistake, because the entry returned soon: a moving average, up to [`REGRET`].
-    regret: u32,
+/// An item of a table from which [`Evictions`] chooses.
+pub(super) trait Evictable: Tagged {
+    fn uses(&self) -> Uses;
+    fn set_uses(&mut self, uses: Uses);
 }
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Policy {
+/// Which entries may be evicted. Each variant includes the former ones, which go first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Victims {
+    /// Unprotected entries that have left the window of new entries.
+    Old,
+    /// Also new entries.
+    Unprotected,
+    /// Also entries with `evictLast` and, under `volatile-lru`, entries without a TTL.
+    Any,
+}
+
+impl Victims {
+    pub const ALL: [Self; 3] = [Self::Old, Self::Unprotected, Self::Any];
+}
+
+/// The order in which old entries are evicted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Policy {
     Lru,
     Lfu,
+}
+
+impl Policy {
+    /// The policy with which a node starts.
+    pub fn initial(eviction: Eviction) -> Self {
+        match eviction {
+            Eviction::Lru | Eviction::VolatileLru => Self::Lru,
+            Eviction::Lfu | Eviction::Auto => Self::Lfu,
+        }
+    }
+}
+
+/// The eviction history of one table.
+#[derive(Clone, Default)]
+pub(super) struct Evictions {
+    /// For each bucket. Empty before the first eviction.
+    ghosts: Vec<Ghosts>,
+    /// Share of the latest evictions that were a mistake, because the entry returned soon: a moving average, up to
+    /// [`REGRET`].
+    regret: u32,
+    /// The bucket at which the next search in turn begins.
+    cursor: usize,
 }
 
 /// The latest evicted entries of a bucket, in eight sets of four; three bits of the hash choose the set. A ghost has
@@ -101,10 +120,10 @@ enum Policy {
 /// from new to old, and a new ghost replaces the one with the fewest uses.
 #[derive(Clone, Default)]
 #[repr(align(64))]
-struct Ghosts([[u16; 4]; 8]);
+pub(super) struct Ghosts(pub(super) [[u16; 4]; 8]);
 
 /// The hash's bits in a ghost.
-const HASH_MASK: u16 = !(MAX_USES as u16);
+const HASH_MASK: u16 = !(Uses::MASK as u16);
 
 impl Ghosts {
     fn add(&mut self, tag: u16, uses: u8) {
@@ -139,32 +158,38 @@ impl Evictions {
     }
 
     /// Notes that an entry is added. Returns the use count that it starts with.
-    pub(super) fn entry_added(&mut self, bucket: usize, tag: u16) -> u8 {
+    pub(super) fn entry_added(&mut self, bucket: usize, tag: u16) -> Uses {
         let uses = self.ghosts.get_mut(bucket).map_or(0, |ghosts| ghosts.take(tag));
         if uses > 0 {
             self.regret += (REGRET - self.regret) / REGRET_MEMORY;
         }
-        let step = match self.place_in_duel(bucket) {
-            0 if uses > 0 => 1,
-            1 if uses > 0 => -1,
-            _ => 0,
-        };
-        self.lfu_lead = (self.lfu_lead + step).clamp(-MAX_LEAD, MAX_LEAD);
-        uses
+        Uses::from_bits(uses).min(Uses::MAX)
     }
 
     /// Notes that an entry was evicted from a bucket, of which there are `buckets` in all.
-    pub(super) fn entry_evicted(&mut self, bucket: usize, buckets: usize, entry: &EntryBox) {
-        if self.ghosts.len() != buckets {
-            self.resize(buckets);
+    pub(super) fn entry_evicted(&mut self, bucket: usize, buckets: usize, entry: &impl Evictable) {
+        if !entry.uses().is_protected() {
+            self.ghosts_mut(bucket, buckets).add(entry.tag(), entry.uses().bits());
         }
-        self.ghosts[bucket].add(entry.tag(), entry.uses());
         self.regret -= self.regret / REGRET_MEMORY;
     }
 
-    /// Only entries are left that are to go last.
-    pub(super) fn only_last_left(&mut self) {
-        self.regret = REGRET;
+    /// None before the first eviction.
+    pub(super) fn ghosts(&self, bucket: usize) -> Option<&Ghosts> {
+        self.ghosts.get(bucket)
+    }
+
+    pub(super) fn ghosts_mut(&mut self, bucket: usize, buckets: usize) -> &mut Ghosts {
+        if self.ghosts.len() != buckets {
+            self.resize(buckets);
+        }
+        &mut self.ghosts[bucket]
+    }
+
+    /// Bytes that the ghosts have allocated.
+    #[cfg(test)]
+    pub(super) fn memory(&self) -> usize {
+        self.ghosts.capacity() * size_of::<Ghosts>()
     }
 
     /// What a partition of `bytes` should lose, compared with others. Of partitions of one size, those lose less whose entries
@@ -172,7 +197,7 @@ impl Evictions {
     pub(super) fn weight(&self, bytes: u64) -> u64 {
         // If all return, half of all evictions and returns are returns.
         let kept = REGRET.saturating_sub(2 * self.regret).max(REGRET / LEAST_WEIGHT);
-        (u128::from(bytes) * u128::from(kept) / u128::from(REGRET)) as u64
+        (u128::from(bytes) * u128::from(kept)).div_ceil(u128::from(REGRET)) as u64
     }
 
     /// Follows the hash table's size. Both halves of a bucket that was split get its ghosts.
@@ -190,102 +215,147 @@ impl Evictions {
         }
     }
 
-    /// Learns what all partitions of the node have found out together. `place` is that of this one among them, from 0 to 1. Returns
-    /// what it adds.
-    pub(super) fn learn(&mut self, lfu_lead: i32, place: f64) -> i32 {
-        self.lead_elsewhere = lfu_lead - self.lfu_lead;
-        self.shift = (place * DUEL_BUCKETS as f64) as usize;
-        self.lfu_lead
-    }
-
-    /// In `auto`, a bucket at place 0 always uses LRU, and one at place 1 LFU.
-    fn place_in_duel(&self, bucket: usize) -> usize {
-        (bucket + self.shift) % DUEL_BUCKETS
-    }
-
-    fn policy(&self, bucket: usize, eviction: Eviction) -> Policy {
-        match (eviction, self.place_in_duel(bucket)) {
-            (Eviction::Lru | Eviction::VolatileLru, _) | (Eviction::Auto, 0) => Policy::Lru,
-            (Eviction::Lfu, _) | (Eviction::Auto, 1) => Policy::Lfu,
-            (Eviction::Auto, _) if self.lfu_lead + self.lead_elsewhere < 0 => Policy::Lru,
-            (Eviction::Auto, _) => Policy::Lfu,
-        }
-    }
-
-    /// Chooses at least one victim, unless the table is empty.
-    pub(super) fn choose_victims(
-        &self,
-        table: &mut HashTable<EntryBox>,
-        eviction: Eviction,
+    /// Chooses entries that `victims` allows. `may_go` says what the use counts don't: whether an entry is old, or may
+    /// be evicted at all. The batch is empty if a bounded search found no such entry; the next search continues there.
+    pub(super) fn choose_victims<T: Evictable>(
+        &mut self,
+        table: &mut HashTable<T>,
+        victims: Victims,
+        policy: Policy,
         mut random: u64,
-    ) -> Victims {
+        may_go: impl Fn(&T) -> bool,
+    ) -> Batch {
+        // New and protected entries go in LRU order, so that the newest lock and the active session go last.
+        let policy = if victims == Victims::Old { policy } else { Policy::Lru };
+        let highest = if victims == Victims::Any { Uses::from_bits(Uses::MASK) } else { Uses::MAX };
+        let filter = Filter { policy, highest, may_go };
         let batch = (table.buckets() / BUCKETS_PER_VICTIM).clamp(1, MAX_BATCH);
         let mut searches: SmallVec<[Search; MAX_BATCH]> = smallvec![Search::default(); batch];
         let mut open: SmallVec<[usize; MAX_BATCH]> = (0..batch).collect();
         for _ in 0..SAMPLES {
             for at in &open {
-                let random = next_random(&mut random);
-                searches[*at].sample = (random, table.random_bucket(random));
-                table.prefetch(searches[*at].sample.1);
+                let search = &mut searches[*at];
+                search.random = next_random(&mut random);
+                search.bucket = table.random_bucket(search.random);
+                table.prefetch(search.bucket);
             }
             for at in &open {
-                table.prefetch_items(searches[*at].sample.1);
+                table.prefetch_items(searches[*at].bucket);
+            }
+            for at in &open {
+                let search = &mut searches[*at];
+                search.candidate = filter.next_rank(table.bucket(search.bucket), 0);
+                if let Some(rank) = search.candidate {
+                    table.bucket(search.bucket)[index_of(rank)].prefetch_head();
+                }
             }
             open.retain(|at| {
-                let (random, bucket) = searches[*at].sample;
+                let Search { random, bucket, .. } = searches[*at];
                 let taken = searches.iter().any(|other| other.victim.is_some_and(|victim| victim.bucket == bucket));
-                !(table.accepts_sample(bucket, random) && !taken && self.search(table, eviction, &mut searches[*at]))
+                !(table.accepts_sample(bucket, random) && !taken && searches[*at].improve(table, &filter))
             });
         }
-        let mut victims: Victims = searches.iter().filter_map(|search| search.victim).collect();
-        if victims.is_empty() {
-            victims.extend(table.first_from(table.random_bucket(next_random(&mut random))));
+        let mut batch: Batch = searches.iter().filter_map(|search| search.victim).collect();
+        if batch.is_empty() {
+            batch.extend(self.search_in_turn(table, &filter));
         }
-        for victim in &victims {
-            table.at(*victim).into_iter().for_each(EntryBox::prefetch_head);
+        for victim in &batch {
             self.prefetch(victim.bucket);
         }
-        victims
+        batch
     }
 
-    /// Looks for a better victim in the sampled bucket. Returns true if no other sample can have a better one. The last
-    /// entry of a bucket is spared, since it may have been written just now.
-    fn search(&self, table: &mut HashTable<EntryBox>, eviction: Eviction, search: &mut Search) -> bool {
-        let (random, bucket) = search.sample;
-        let policy = self.policy(bucket, eviction);
-        if search.victim.is_some() && policy == Policy::Lru {
-            return false;
+    fn search_in_turn<T: Evictable>(
+        &mut self,
+        table: &HashTable<T>,
+        filter: &Filter<impl Fn(&T) -> bool>,
+    ) -> Option<Location> {
+        let mut entries_read = 0;
+        for _ in 0..table.buckets().min(MAX_SEARCHED_BUCKETS) {
+            self.cursor = (self.cursor + 1) % table.buckets();
+            let entries = table.bucket(self.cursor);
+            let Some(first) = filter.next_rank(entries, 0) else { continue };
+            if let Some(rank) = filter.first_that_may_go(entries, first, usize::MAX) {
+                return Some(Location { bucket: self.cursor, index: index_of(rank) });
+            }
+            entries_read += entries.len();
+            if entries_read >= MAX_SEARCHED_ENTRIES {
+                break;
+            }
         }
-        let Some((_, entries)) = table.bucket(bucket).split_last() else { return false };
-        // Use count and index in one integer: comparing pairs would take longer than everything else here.
-        let mut ranks =
-            entries.iter().enumerate().map(|(index, entry)| usize::from(entry.uses()) << INDEX_BITS | index);
-        let lowest = match policy {
-            Policy::Lru => ranks.next(),
-            Policy::Lfu => ranks.min(),
-        };
-        let Some(rank) = lowest else { return false };
-        let uses = rank >> INDEX_BITS;
-        let index = rank & ((1 << INDEX_BITS) - 1);
-        if search.victim.is_none() && mix(random).is_multiple_of(HALVE_INTERVAL) {
-            table.bucket_mut(bucket).iter_mut().for_each(|entry| entry.set_uses(entry.uses() / 2));
+        None
+    }
+}
+
+/// Which entries of a bucket are victims, and in which order.
+///
+/// The order is that of *ranks*: the use count (0 under LRU) and the index in one integer. Comparing pairs would take
+/// longer than everything else here.
+struct Filter<F> {
+    policy: Policy,
+    highest: Uses,
+    may_go: F,
+}
+
+fn index_of(rank: usize) -> usize {
+    rank & ((1 << INDEX_BITS) - 1)
+}
+
+impl<F> Filter<F> {
+    /// The lowest rank from `least` on. Reads no block.
+    fn next_rank<T: Evictable>(&self, entries: &[T], least: usize) -> Option<usize> {
+        if self.policy == Policy::Lru {
+            return (least..entries.len()).find(|index| entries[*index].uses() <= self.highest);
         }
-        if search.victim.is_none() || uses < search.uses {
-            *search = Search { uses, victim: Some(Location { bucket, index }), ..*search };
+        let rank = |(index, entry): (usize, &T)| usize::from(entry.uses().bits()) << INDEX_BITS | index;
+        // Ranks below `least` wrap around, and so are higher than all others.
+        let distance = entries.iter().enumerate().map(|entry| rank(entry).wrapping_sub(least)).min()?;
+        least.checked_add(distance).filter(|rank| rank >> INDEX_BITS <= usize::from(self.highest.bits()))
+    }
+
+    /// The lowest rank in `first..end` whose entry may go. `first` must be an entry's rank.
+    fn first_that_may_go<T: Evictable>(&self, entries: &[T], first: usize, end: usize) -> Option<usize>
+    where
+        F: Fn(&T) -> bool,
+    {
+        let mut rank = first;
+        while rank < end {
+            if (self.may_go)(&entries[index_of(rank)]) {
+                return Some(rank);
+            }
+            rank = self.next_rank(entries, rank + 1)?;
         }
-        uses == 0 || policy == Policy::Lru
+        None
     }
 }
 
 /// The search for one victim.
 #[derive(Clone, Copy, Default)]
 struct Search {
-    /// The best one so far.
+    /// The best victim so far.
     victim: Option<Location>,
-    /// Its use count.
+    /// Its use count; 0 under LRU.
     uses: usize,
-    /// The latest random number and the bucket that it picked.
-    sample: (u64, usize),
+    /// The latest random number, the bucket that it picked, and the lowest rank there.
+    random: u64,
+    bucket: usize,
+    candidate: Option<usize>,
+}
+
+impl Search {
+    /// Looks for a better victim in the sampled bucket. Returns true if no other sample can have a better one.
+    fn improve<T: Evictable>(&mut self, table: &mut HashTable<T>, filter: &Filter<impl Fn(&T) -> bool>) -> bool {
+        let bucket = self.bucket;
+        let end = if self.victim.is_some() { self.uses << INDEX_BITS } else { usize::MAX };
+        let found = self.candidate.and_then(|first| filter.first_that_may_go(table.bucket(bucket), first, end));
+        let Some(rank) = found else { return false };
+        if self.victim.is_none() && mix(self.random).is_multiple_of(HALVE_INTERVAL) {
+            table.bucket_mut(bucket).iter_mut().for_each(|entry| entry.set_uses(entry.uses().halved()));
+        }
+        self.uses = rank >> INDEX_BITS;
+        self.victim = Some(Location { bucket, index: index_of(rank) });
+        self.uses == 0
+    }
 }
 
 /// `SplitMix64` (Steele, Lea, Flood: "Fast splittable pseudorandom number generators").
@@ -301,7 +371,7 @@ mod tests {
 
     #[test]
     fn a_ghost_returns_once_with_its_uses_and_at_first_with_one_more() {
-        for uses in 0..=MAX_USES {
+        for uses in 0..=Uses::MAX.bits() {
             let mut ghosts = Ghosts::default();
             ghosts.add(0x1230, uses);
             ghosts.add(0x4560, 0);
@@ -335,7 +405,7 @@ mod tests {
         evictions.ghosts[0].add(0x1230, 3);
         evictions.resize(2);
         evictions.resize(5);
-        assert_eq!([0, 1, 2, 3, 4].map(|bucket| evictions.entry_added(bucket, 0x1230)), [4; 5]);
+        assert_eq!([0, 1, 2, 3, 4].map(|bucket| evictions.entry_added(bucket, 0x1230).bits()), [4; 5]);
         evictions.resize(2);
         assert_eq!(evictions.ghosts.len(), 2);
     }

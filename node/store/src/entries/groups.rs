@@ -1,8 +1,14 @@
 //! Groups of keys that are evicted by rules of their own.
 
-use bytes::Bytes;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::map_names::is_hidden;
+use bytes::Bytes;
+use mizuya_wire::settings::Eviction;
+
+use super::{
+    map_names::{SCRIPTS, is_hidden, is_invalidation},
+    uses::Protection,
+};
 
 /// How the keys of some maps that begin with a prefix are evicted.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,52 +22,100 @@ pub struct GroupRule {
 }
 
 /// The rules, of which one at most holds for a key.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub struct Groups {
-    /// Those with longer prefixes first, and the number of the group whose bytes are counted.
-    rules: Vec<(GroupRule, Option<usize>)>,
-    any_is_last: bool,
+    /// Those with longer prefixes first.
+    all: Vec<Group>,
+    /// The policy is `volatile-lru`.
+    is_volatile: bool,
+    /// Entries of visible maps may be protected.
+    protects: bool,
+}
+
+#[derive(Debug)]
+struct Group {
+    rule: GroupRule,
+    /// Its number among the groups whose bytes are counted.
+    number: Option<usize>,
+    /// A key was stored for which the rule holds.
+    has_matched: AtomicBool,
+}
+
+/// What the rules say about an entry.
+#[derive(Clone, Copy)]
+pub(super) struct Class {
+    /// The number of the group that its bytes count for.
+    pub(super) group: Option<usize>,
+    pub(super) protection: Protection,
+}
+
+impl PartialEq for Groups {
+    fn eq(&self, other: &Self) -> bool {
+        self.is_volatile == other.is_volatile && self.rules().eq(other.rules())
+    }
 }
 
 impl Groups {
     /// Longer prefixes come first.
-    pub fn new(rules: impl IntoIterator<Item = GroupRule>) -> Self {
-        let mut groups = 0..;
-        let numbered = |rule: GroupRule| {
-            let group = if rule.is_limited { groups.next() } else { None };
-            (rule, group)
+    pub fn new(rules: impl IntoIterator<Item = GroupRule>, eviction: Eviction) -> Self {
+        let mut numbers = 0..;
+        let group = |rule: GroupRule| {
+            let number = if rule.is_limited { numbers.next() } else { None };
+            Group { rule, number, has_matched: AtomicBool::new(false) }
         };
-        let rules: Vec<_> = rules.into_iter().map(numbered).collect();
-        let any_is_last = rules.iter().any(|(rule, _)| rule.evict_last);
-        // Without an effect, they need not be looked at.
-        if any_is_last || rules.iter().any(|(rule, _)| rule.is_limited) {
-            Self { rules, any_is_last }
-        } else {
-            Self::default()
-        }
+        let all: Vec<Group> = rules.into_iter().map(group).collect();
+        let is_volatile = eviction == Eviction::VolatileLru;
+        let protects = is_volatile || all.iter().any(|group| group.rule.evict_last);
+        Self { all, is_volatile, protects }
+    }
+
+    fn rules(&self) -> impl Iterator<Item = &GroupRule> {
+        self.all.iter().map(|group| &group.rule)
     }
 
     /// The prefixes of those whose bytes are counted, in the order of their numbers.
     pub fn prefixes(&self) -> impl Iterator<Item = &Bytes> {
-        self.rules.iter().filter(|(_, group)| group.is_some()).map(|(rule, _)| &rule.prefix)
+        self.rules().filter(|rule| rule.is_limited).map(|rule| &rule.prefix)
+    }
+
+    /// The prefix of each rule, and whether this node has stored a key for which the rule holds.
+    pub fn matches(&self) -> impl Iterator<Item = (&Bytes, bool)> {
+        self.all.iter().map(|group| (&group.rule.prefix, group.has_matched.load(Ordering::Relaxed)))
     }
 
     pub(super) fn of(&self, map: &[u8], key: &[u8]) -> Option<usize> {
-        self.find(map, key)?.1
+        self.find(map, key)?.number
     }
 
-    /// Whether [`Self::evicts_last`] has to be asked.
+    /// Classifies an entry that is stored, and notes that its rule has matched.
     #[inline]
-    pub(super) fn any_is_last(&self) -> bool {
-        self.any_is_last
+    pub(super) fn classify(&self, map: &[u8], key: &[u8], has_ttl: bool) -> Class {
+        if self.all.is_empty() && !self.protects && !is_hidden(map) {
+            return Class { group: None, protection: Protection::None };
+        }
+        self.classify_by_rules(map, key, has_ttl)
     }
 
-    /// Hidden maps say how to treat entries, so they stay as long as those.
-    pub(super) fn evicts_last(&self, map: &[u8], key: &[u8]) -> bool {
-        is_hidden(map) || self.find(map, key).is_some_and(|(rule, _)| rule.evict_last)
+    fn classify_by_rules(&self, map: &[u8], key: &[u8], has_ttl: bool) -> Class {
+        let group = self.find(map, key);
+        if let Some(group) = group.filter(|group| !group.has_matched.load(Ordering::Relaxed)) {
+            group.has_matched.store(true, Ordering::Relaxed);
+        }
+        let is_protected = if map == SCRIPTS {
+            // Nodes run a loaded script from their own memory, so its entry looks unused.
+            !has_ttl
+        } else if is_hidden(map) {
+            // Hidden maps say how to treat entries, so they stay as long as those.
+            self.protects || is_invalidation(map)
+        } else {
+            self.is_volatile && !has_ttl || group.is_some_and(|group| group.rule.evict_last)
+        };
+        let protection = if is_protected { Protection::EvictLast } else { Protection::None };
+        Class { group: group.and_then(|group| group.number), protection }
     }
 
-    fn find(&self, map: &[u8], key: &[u8]) -> Option<&(GroupRule, Option<usize>)> {
-        self.rules.iter().find(|(rule, _)| key.starts_with(&rule.prefix) && rule.maps.iter().any(|name| name == map))
+    fn find(&self, map: &[u8], key: &[u8]) -> Option<&Group> {
+        let holds = |rule: &GroupRule| key.starts_with(&rule.prefix) && rule.maps.iter().any(|name| name == map);
+        self.all.iter().find(|group| holds(&group.rule))
     }
 }

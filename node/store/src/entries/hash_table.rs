@@ -21,6 +21,8 @@
 //! Within a bucket, items are sorted by their last use, so eviction finds the least recently used one without
 //! timestamps.
 
+use std::ops::Range;
+
 use super::{entry::prefetch_all, hash::HASH_BITS};
 
 /// Most items per bucket on average, before another bucket is added.
@@ -43,6 +45,7 @@ pub(super) struct Location {
 }
 
 /// A table of items. Several may have the same hash.
+#[derive(Clone)]
 pub(super) struct HashTable<T> {
     /// 2^`bits` buckets and `split` more.
     buckets: Vec<Vec<T>>,
@@ -143,12 +146,6 @@ impl<T: Tagged> HashTable<T> {
         prefetch_all(self.bucket(bucket));
     }
 
-    /// The first item of this bucket or, if it is empty, of the next one that isn't.
-    pub(super) fn first_from(&self, bucket: usize) -> Option<Location> {
-        let buckets = (bucket..self.buckets.len()).chain(0..bucket);
-        buckets.map(|bucket| Location { bucket, index: 0 }).find(|location| self.at(*location).is_some())
-    }
-
     /// Adds an item as the most recently used of its bucket. It replaces none. `hash_of` computes any item's hash.
     pub(super) fn insert(&mut self, hash: u64, item: T, hash_of: impl Fn(&T) -> u64) {
         let bucket = self.bucket_of(hash);
@@ -207,19 +204,32 @@ impl<T: Tagged> HashTable<T> {
 
     /// Iterates over the items from this hash on, in hash order.
     pub(super) fn from(&self, hash: u64, hash_of: impl Fn(&T) -> u64 + Copy) -> impl Iterator<Item = (u64, &T)> {
-        let mut next = Some(hash).filter(|hash| hash >> HASH_BITS == 0);
-        let buckets = std::iter::from_fn(move || {
-            let at = next?;
-            let bucket = self.bucket_of(at);
-            let unit = 1 << (HASH_BITS - self.prefix_bits(bucket));
-            next = Some((at / unit + 1) * unit).filter(|next| next >> HASH_BITS == 0);
+        self.buckets_from(hash).flat_map(move |(bucket, hashes)| {
             self.buckets[bucket].iter().for_each(T::prefetch_head);
             let mut items: Vec<_> = self.buckets[bucket].iter().map(|item| (hash_of(item), item)).collect();
-            items.retain(|(hash, _)| *hash >= at);
+            items.retain(|(hash, _)| *hash >= hashes.start);
             items.sort_by_key(|(hash, _)| *hash);
-            Some(items)
-        });
-        buckets.flatten()
+            items
+        })
+    }
+
+    /// Iterates over the buckets from this hash on, in hash order, each with the hashes from there on that it covers.
+    pub(super) fn buckets_from(&self, hash: u64) -> impl Iterator<Item = (usize, Range<u64>)> {
+        let mut start = hash;
+        std::iter::from_fn(move || {
+            let bucket = (start >> HASH_BITS == 0).then(|| self.bucket_of(start))?;
+            let unit = 1 << (HASH_BITS - self.prefix_bits(bucket));
+            let hashes = start..(start / unit + 1) * unit;
+            start = hashes.end;
+            Some((bucket, hashes))
+        })
+    }
+
+    /// Bytes that the table has allocated.
+    #[cfg(test)]
+    pub(super) fn memory(&self) -> usize {
+        let items: usize = self.buckets.iter().map(Vec::capacity).sum();
+        items * size_of::<T>() + self.buckets.capacity() * size_of::<Vec<T>>()
     }
 
     /// Splits the next bucket by one more bit.

@@ -8,7 +8,8 @@
 //!   synchronisation of replicas are such positions;
 //! - one block of memory for each entry (`entry`), and the maps' names (`maps`);
 //! - the deadlines in order (`deadlines`, `field_deadlines`), prefixes whose keys were invalidated (`invalidations`), and what eviction
-//!   remembers (`eviction`);
+//!   remembers (`eviction`, `window`);
+//! - a sample of its accesses (`sampler`), from which a node estimates the miss-ratio curve (`miniatures`);
 //! - the accounted bytes, also those of keys whose memory has a limit (`groups`), and a digest by which two stores are compared (`digest`).
 
 mod allocation;
@@ -24,41 +25,54 @@ mod hash;
 mod hash_table;
 mod invalidations;
 mod key;
+mod make_room;
 mod map_names;
 mod maps;
+pub mod miniatures;
 mod pieces;
+mod sampler;
 mod tags;
+mod usage;
+mod uses;
+mod window;
 
 use std::{ops::ControlFlow, sync::Arc};
 
 use bytes::Bytes;
-use mizuya_wire::settings::Eviction;
 
 pub(crate) use self::{change::overwritten, invalidations::invalidation};
 pub use self::{
     change::{Cause, Change, CollectionEdit, NewValue, Op, Record, StringPatch},
     digest::RangeDigest,
     entry::{DEADLINE_BYTES, Entry, MIN_SHARED_VALUE, SLOT_BYTES, Value},
+    eviction::{Policy, Victims},
     groups::{GroupRule, Groups},
     hash::{HASH_BITS, HashOrder, mix},
     key::{Key, LookupHint},
+    make_room::Evicted,
     map_names::{
         DELETED, DELETIONS, Database, FLUSHES, INVALIDATED, INVALIDATED_TAGS, INVALIDATIONS, SCRIPTS, is_invalidation,
     },
     maps::MAP_OVERHEAD,
     pieces::{LargeEntry, Piece},
     tags::{MAX_TAG_BYTES, MAX_TAGS, Tags},
+    usage::BucketUsage,
+    window::{WINDOW_GENERATIONS, WINDOW_SHARE},
 };
 use self::{
     collection::{Collection, DiscardedPages, Edit, Element, Kind, edit_packed, push},
     deadlines::{Deadlines, TickAndHash},
-    entry::{EntryBox, EntryValue, MAX_USES, NewEntry},
-    eviction::Evictions,
+    entry::{EntryBox, EntryValue, NewEntry},
+    eviction::{Evictable, Evictions},
     field_deadlines::FieldDeadlines,
+    groups::Class,
     hash_table::{HashTable, Location, Tagged},
     invalidations::Invalidated,
     map_names::{is_hidden, is_refills},
     maps::{MapId, Maps},
+    sampler::{Access, Contents, Sampler},
+    uses::{Protection, Uses},
+    window::Window,
 };
 use crate::{clock::Millis, version::Version};
 
@@ -72,11 +86,6 @@ const SWEPT_AT_ONCE: usize = 2000;
 const KEPT_FOR_EACH: usize = 2;
 /// The names of all collections' elements are in the order of this map's keys.
 const ELEMENTS: &[u8] = b"\0elements";
-/// An eviction of several victims frees at least this many bytes, even if fewer are needed: their memory was prefetched
-/// together.
-const MIN_EVICTION: u64 = 1 << 10;
-/// An eviction that finds this many entries which are to go last gives up: there are hardly any others.
-const MAX_SPARED: usize = 16;
 /// A collection of more bytes is freed in steps.
 const MAX_FREED_AT_ONCE: usize = 256 << 10;
 
@@ -130,9 +139,13 @@ pub struct Store {
     deadlines: Deadlines,
     field_deadlines: FieldDeadlines,
     evictions: Evictions,
+    window: Window,
+    sampler: Sampler,
     invalidated: Invalidated,
     /// Accounted bytes of all entries. `maps` accounts for the names of maps.
     bytes: u64,
+    /// The part of `bytes` that is evicted last.
+    protected_bytes: u64,
     groups: Arc<Groups>,
     /// Accounted bytes of each group. Empty if there are none.
     group_bytes: Vec<u64>,
@@ -145,12 +158,31 @@ pub struct Store {
     pub no_touch: bool,
 }
 
-/// Which entries may be evicted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Victims {
-    /// All but those that a rule with `evictLast` protects.
-    ExceptEvictLast,
-    Any,
+/// The arguments of [`Store::put`].
+struct Put<'a> {
+    map: &'a [u8],
+    key: Key<'a>,
+    tags: &'a Tags,
+    value: EntryValue<'a>,
+    expires: u64,
+    version: Version,
+}
+
+/// How much of an existing entry a change writes.
+#[derive(Clone, Copy)]
+enum Written {
+    Whole,
+    Part,
+}
+
+impl Written {
+    /// What counts for the window of new entries. One changed field of a huge hash must not flush the window.
+    fn bytes(self, before: u64, after: u64) -> u64 {
+        match self {
+            Self::Whole => after,
+            Self::Part => after.saturating_sub(before).max(after.min(MIN_SHARED_VALUE as u64)),
+        }
+    }
 }
 
 /// What became of a change.
@@ -172,6 +204,16 @@ impl Tagged for EntryBox {
     }
 }
 
+impl Evictable for EntryBox {
+    fn uses(&self) -> Uses {
+        Self::uses(self)
+    }
+
+    fn set_uses(&mut self, uses: Uses) {
+        Self::set_uses(self, uses);
+    }
+}
+
 impl Store {
     /// An empty store. All nodes of a cluster use the same `seed`, which decides the order of entries.
     pub fn new(seed: u64) -> Self {
@@ -184,7 +226,10 @@ impl Store {
             field_deadlines: FieldDeadlines::default(),
             evictions: Evictions::default(),
             invalidated: Invalidated::default(),
+            window: Window::new(Version::default(), Version::default()),
+            sampler: Sampler::default(),
             bytes: 0,
+            protected_bytes: 0,
             groups: Arc::default(),
             group_bytes: Vec::new(),
             digest: 0,
@@ -231,6 +276,20 @@ impl Store {
         self.invalidated.ended(map, &key, entry).is_none().then_some(entry)
     }
 
+    /// As [`Store::get`], for a read that counts as a hit or a miss. Such reads feed the miss-ratio curve.
+    #[inline]
+    pub fn read<'k>(&mut self, map: &[u8], key: impl Into<Key<'k>>, now: Millis) -> Option<Entry<'_>> {
+        let key = key.into();
+        let (hash, location) = self.find(map, key).unwrap_or_else(|| (self.position_in(map, key), None));
+        let stored = location.and_then(|location| Self::used(&mut self.table, self.no_touch, location));
+        let entry = stored.and_then(|entry| entry.view(now));
+        let entry = entry.filter(|entry| self.invalidated.ended(map, &key, *entry).is_none());
+        if self.sampler.selects(hash) {
+            self.sampler.record(hash, Access::Read(entry.and(stored).map(Contents::of)));
+        }
+        entry
+    }
+
     /// The entry at a location, with one more use.
     #[inline]
     fn used(table: &mut HashTable<EntryBox>, no_touch: bool, location: Location) -> Option<&EntryBox> {
@@ -238,7 +297,7 @@ impl Store {
             return table.at(location);
         }
         let entry = table.touch(location)?;
-        entry.set_uses(entry.uses() + 1);
+        entry.set_uses(entry.uses().incremented());
         Some(entry)
     }
 
@@ -317,7 +376,8 @@ impl Store {
         match change {
             Change::Put { map, key, value, expires, tags } => {
                 let expires = expires.map_or(entry::NEVER, |at| at.0);
-                self.put(map, *key, tags, EntryValue::String(value.clone()), expires, version);
+                let put = Put { map, key: *key, tags, value: EntryValue::String(value.clone()), expires, version };
+                self.put(put, Written::Whole);
                 if is_invalidation(map) {
                     self.invalidated.of_kind_mut(map).add(key, value, Millis(expires), version);
                 }
@@ -365,7 +425,7 @@ impl Store {
         let Some(SavedEntry { value, tags, expires, version }) = saved else {
             return self.remove(map, key.into(), Cause::Deleted);
         };
-        self.put(map, key.into(), &tags, value, expires, version);
+        self.put(Put { map, key: key.into(), tags: &tags, value, expires, version }, Written::Whole);
         self.index_field_deadlines(map, key);
     }
 
@@ -387,7 +447,11 @@ impl Store {
         };
         // This copies the value only if a reply or the log still shares it.
         let value = if patch.bytes.is_empty() { value } else { overwritten(value.into(), patch.offset, &patch.bytes) };
-        self.put(map, key, &tags, EntryValue::String(value.into()), expires.map_or(entry::NEVER, |at| at.0), version);
+        let expires = expires.map_or(entry::NEVER, |at| at.0);
+        self.put(
+            Put { map, key, tags: &tags, value: EntryValue::String(value.into()), expires, version },
+            Written::Part,
+        );
         Applied::Whole
     }
 
@@ -551,147 +615,32 @@ impl Store {
         removed
     }
 
-    /// Evicts entries until at least `bytes` are free, or hardly any are left but those that are to go last. `eviction` chooses them.
-    /// Returns their number, and passes map and key of each to `removed`, because replicas must remove them too.
-    pub fn evict(&mut self, bytes: u64, eviction: Eviction, random: u64, removed: impl FnMut(&Bytes, &[u8])) -> usize {
-        self.evict_some(bytes, eviction, Victims::ExceptEvictLast, random, removed)
-    }
-
-    /// As [`Store::evict`], until at least `bytes` are free or nothing is left.
-    pub fn evict_any(
-        &mut self,
-        bytes: u64,
-        eviction: Eviction,
-        random: u64,
-        removed: impl FnMut(&Bytes, &[u8]),
-    ) -> usize {
-        self.evict_some(bytes, eviction, Victims::Any, random, removed)
-    }
-
-    fn evict_some(
-        &mut self,
-        bytes: u64,
-        eviction: Eviction,
-        victims: Victims,
-        random: u64,
-        mut removed: impl FnMut(&Bytes, &[u8]),
-    ) -> usize {
-        let before = self.bytes();
-        let target = self.bytes().saturating_sub(bytes);
-        let mut count = 0;
-        let mut kept = 0;
-        let mut spared = 0;
-        while self.bytes() > target && self.len() > self.invalidations_len() && spared < MAX_SPARED {
-            for victim in self.evictions.choose_victims(&mut self.table, eviction, mix(random ^ (count + kept) as u64))
-            {
-                if self.is_invalidation(victim) {
-                    // Without it, invalid entries would be valid again. From now on others of its bucket go first.
-                    if let Some(entry) = self.table.touch(victim) {
-                        entry.set_uses(MAX_USES);
-                    }
-                    kept += 1;
-                    continue;
-                }
-                let victim =
-                    if victims == Victims::ExceptEvictLast { self.not_last(victim, eviction) } else { Some(victim) };
-                let Some(victim) = victim else {
-                    kept += 1;
-                    spared += 1;
-                    continue;
-                };
-                let Some(entry) = self.table.take(victim) else { continue };
-                removed(self.maps.name(entry.map()), entry.key());
-                self.evictions.entry_evicted(victim.bucket, self.table.buckets(), &entry);
-                self.entry_removed(self.hash_of(&entry), &entry);
-                count += 1;
-                if self.bytes() <= target && before - self.bytes() >= MIN_EVICTION {
-                    break;
-                }
-            }
-            self.table.shrink();
-        }
-        if count == 0 && spared > 0 {
-            self.evictions.only_last_left();
-        }
-        count
-    }
-
-    /// In policy `auto`, the partitions of a node learn together which of LRU and LFU is better now. Takes the sum of what they have
-    /// found out, and the place of this one among them, from 0 to 1. Returns its part of the next sum.
-    pub fn learn_eviction(&mut self, sum: i32, place: f64) -> i32 {
-        self.evictions.learn(sum, place)
-    }
-
-    /// How much of what all partitions lose should come from this one, compared with others.
-    pub fn eviction_weight(&self) -> u64 {
-        if self.is_empty() { 0 } else { self.evictions.weight(self.bytes()) }
-    }
-
-    /// Evicts entries of each group until as many of its bytes are free as `wanted` says, or until `searched` entries were looked at.
-    /// Lowers both. Otherwise as [`Store::evict`].
-    ///
-    /// The search passes through the buckets from a random one on. What was used since the last time gets a second chance.
-    pub fn evict_groups(
-        &mut self,
-        wanted: &mut [u64],
-        searched: &mut usize,
-        random: u64,
-        mut removed: impl FnMut(&Bytes, &[u8]),
-    ) -> usize {
-        let first = self.table.random_bucket(random);
-        let buckets = self.table.buckets();
-        let mut count = 0;
-        for bucket in (first..buckets).chain(0..first) {
-            if *searched == 0 || wanted.iter().all(|bytes| *bytes == 0) {
-                break;
-            }
-            self.table.bucket(bucket).iter().for_each(EntryBox::prefetch_head);
-            let mut index = 0;
-            while let Some(entry) = self.table.bucket(bucket).get(index) {
-                *searched = searched.saturating_sub(1);
-                let group = self.group_of(entry.map(), entry.key());
-                let uses = entry.uses();
-                let Some(group) = group.filter(|group| wanted[*group] > 0) else {
-                    index += 1;
-                    continue;
-                };
-                if uses > 0 {
-                    self.table.bucket_mut(bucket)[index].set_uses(uses / 2);
-                    index += 1;
-                    continue;
-                }
-                let Some(entry) = self.table.take(Location { bucket, index }) else { break };
-                wanted[group] = wanted[group].saturating_sub(entry.bytes());
-                removed(self.maps.name(entry.map()), entry.key());
-                self.evictions.entry_evicted(bucket, buckets, &entry);
-                self.entry_removed(self.hash_of(&entry), &entry);
-                count += 1;
-            }
-        }
-        self.table.shrink();
-        count
-    }
-
     /// Whether [`Store::group_bytes`] is about these groups.
     #[inline]
     pub fn counts(&self, groups: &Arc<Groups>) -> bool {
         Arc::ptr_eq(&self.groups, groups)
     }
 
-    /// Counts these groups from now on. Looks at all entries.
+    /// Applies these rules from now on. Looks at all entries.
     pub fn count_groups(&mut self, groups: &Arc<Groups>) {
         self.groups = groups.clone();
-        self.group_bytes = vec![0; groups.prefixes().count()];
-        if self.group_bytes.is_empty() {
-            return;
-        }
+        self.recount();
+    }
+
+    /// Classifies all entries again, and recomputes the byte counts that depend on their classes.
+    fn recount(&mut self) {
+        self.group_bytes = vec![0; self.groups.prefixes().count()];
+        self.protected_bytes = 0;
+        self.window.reset_bytes();
         for bucket in 0..self.table.buckets() {
-            let entries = self.table.bucket(bucket);
-            entries.iter().for_each(EntryBox::prefetch_head);
-            for entry in entries {
-                if let Some(group) = groups.of(self.maps.name(entry.map()), entry.key()) {
-                    self.group_bytes[group] += entry.bytes();
-                }
+            self.table.bucket(bucket).iter().for_each(EntryBox::prefetch_head);
+            for index in 0..self.table.bucket(bucket).len() {
+                let entry = &mut self.table.bucket_mut(bucket)[index];
+                let class = self.groups.classify(self.maps.name(entry.map()), entry.key(), entry.deadline().is_some());
+                entry.set_uses(entry.uses().with_protection(class.protection));
+                let version = entry.version();
+                let bytes = entry.bytes() as i64;
+                self.account(class, version, bytes);
             }
         }
     }
@@ -706,12 +655,15 @@ impl Store {
         self.groups.of(self.maps.name(map), key)
     }
 
+    /// Adds an entry's bytes to the counts of its class, or subtracts them if `bytes` is negative.
     #[inline]
-    fn count_in_group(&mut self, map: MapId, key: &[u8], more: i64) {
-        if !self.group_bytes.is_empty()
-            && let Some(group) = self.group_of(map, key)
-        {
-            self.group_bytes[group] = self.group_bytes[group].wrapping_add_signed(more);
+    fn account(&mut self, class: Class, version: Version, bytes: i64) {
+        match class.protection {
+            Protection::EvictLast => self.protected_bytes = self.protected_bytes.wrapping_add_signed(bytes),
+            Protection::None => self.window.account(version, bytes),
+        }
+        if let Some(group) = class.group {
+            self.group_bytes[group] = self.group_bytes[group].wrapping_add_signed(bytes);
         }
     }
 
@@ -778,6 +730,12 @@ impl Store {
         key.hint.map_or_else(|| self.maps.position(map, &key), LookupHint::position)
     }
 
+    /// As [`Store::position`], also for a map without entries.
+    #[cold]
+    fn position_in(&self, map: &[u8], key: Key<'_>) -> u64 {
+        key.hint.map_or_else(|| HashOrder::new(self.seed, map).position(&key), LookupHint::position)
+    }
+
     #[inline]
     fn locate(&self, map: MapId, key: Key<'_>, hash: u64) -> Option<Location> {
         self.table.find(hash, key.hint.and_then(LookupHint::index), |entry| entry.is(map, &key))
@@ -809,7 +767,8 @@ impl Store {
         };
         let expires = expires.map_or(entry::NEVER, |at| at.0);
         let may_have_deadlines = *kind == Kind::Hash && (self.field_deadlines.len() > 0 || edit.has_deadlines());
-        self.put(map, key, &Tags::default(), EntryValue::Collection(value), expires, version);
+        let put = Put { map, key, tags: &Tags::default(), value: EntryValue::Collection(value), expires, version };
+        self.put(put, if base.is_some() { Written::Part } else { Written::Whole });
         if may_have_deadlines {
             self.index_field_deadlines(map, &key);
         }
@@ -833,65 +792,51 @@ impl Store {
         }
     }
 
-    fn put(&mut self, map: &[u8], key: Key<'_>, tags: &Tags, value: EntryValue<'_>, expires: u64, version: Version) {
+    fn put(&mut self, put: Put<'_>, written: Written) {
+        let Put { map, key, tags, value, expires, version } = put;
+        let class = self.groups.classify(map, &key, expires != entry::NEVER);
         let map = self.maps.find_or_add(map);
         let hash = self.position(map, key);
         self.evictions.prefetch(self.table.bucket_of(hash));
         let location = self.locate(map, key, hash);
         let new = NewEntry { map, key: &key, tags: tags.as_bytes(), value, expires, version };
-        if let Some(entry) = location.and_then(|location| self.table.touch(location)) {
+        let bytes = if let Some(entry) = location.and_then(|location| self.table.touch(location)) {
             let former = entry.large_collection().cloned();
             let (before, after) = entry.replace(hash, &new);
-            entry.set_uses(entry.uses() + 1);
+            let protection = entry.uses().protection();
+            entry.set_uses(entry.uses().with_protection(class.protection).incremented());
             self.bytes = self.bytes - before.bytes + after.bytes;
             if before.is_collection {
                 // After a change of some elements, the entry still has it.
                 self.collection_removed(hash, former.and_then(Arc::into_inner));
             }
-            self.count_in_group(map, &key, after.bytes as i64 - before.bytes as i64);
+            self.account(Class { protection, ..class }, before.version, -(before.bytes as i64));
+            self.window.count_write(version, written.bytes(before.bytes, after.bytes));
             self.digest = self.digest.wrapping_sub(before.digest).wrapping_add(after.digest);
             self.remove_deadline(before.expires, hash);
+            after.bytes
         } else {
             self.maps.entry_added(map);
             let mut entry = EntryBox::new(hash, &new);
-            entry.set_uses(self.evictions.entry_added(self.table.bucket_of(hash), entry.tag()));
+            let uses = self.evictions.entry_added(self.table.bucket_of(hash), entry.tag());
+            entry.set_uses(uses.with_protection(class.protection));
             let stats = entry.stats(hash);
             self.bytes += stats.bytes;
-            self.count_in_group(map, &key, stats.bytes as i64);
+            self.window.count_write(version, stats.bytes);
             self.digest = self.digest.wrapping_add(stats.digest);
             let maps = &self.maps;
             self.table.insert(hash, entry, |entry| maps.position(entry.map(), entry.key()));
-        }
+            stats.bytes
+        };
+        self.account(class, version, bytes as i64);
         self.deadlines.add(expires, hash);
+        if self.sampler.selects(hash) {
+            self.sampler.record(hash, Access::Write(Contents::new(bytes, expires, class.protection)));
+        }
     }
 
     fn invalidations_len(&self) -> usize {
         self.map_len(INVALIDATIONS) + self.map_len(INVALIDATED_TAGS)
-    }
-
-    fn is_invalidation(&self, location: Location) -> bool {
-        let is_one = |entry: &EntryBox| is_invalidation(self.maps.name(entry.map()));
-        let has_any = !self.invalidated.is_empty();
-        has_any && self.table.at(location).is_some_and(is_one)
-    }
-
-    /// The victim, or another one of its bucket if it is to go last. The newest entry may have been written just now.
-    fn not_last(&self, victim: Location, eviction: Eviction) -> Option<Location> {
-        let is_volatile = eviction == Eviction::VolatileLru;
-        let has_rules = is_volatile || self.groups.any_is_last();
-        let is_last = |entry: &EntryBox| {
-            let map = self.maps.name(entry.map());
-            // Nodes run a loaded script from their own memory, so its entry looks unused.
-            (is_volatile || map == SCRIPTS) && entry.deadline().is_none()
-                || has_rules && self.groups.evicts_last(map, entry.key())
-        };
-        if !self.table.at(victim).is_some_and(is_last) {
-            return Some(victim);
-        }
-        let (_, entries) = self.table.bucket(victim.bucket).split_last()?;
-        let others = entries.iter().enumerate().filter(|(_, entry)| !is_last(entry));
-        let (index, _) = others.min_by_key(|(_, entry)| entry.uses())?;
-        Some(Location { index, ..victim })
     }
 
     fn remove(&mut self, map: &[u8], key: Key<'_>, cause: Cause) {
@@ -900,6 +845,8 @@ impl Store {
         let Some(entry) = self.table.remove(location) else { return };
         if cause == Cause::Evicted {
             self.evictions.entry_evicted(location.bucket, buckets, &entry);
+        } else if self.sampler.selects(hash) {
+            self.sampler.record(hash, Access::Delete);
         }
         if is_invalidation(map) {
             self.invalidated.of_kind_mut(map).remove(&key);
@@ -916,7 +863,8 @@ impl Store {
         }
         self.digest = self.digest.wrapping_sub(stats.digest);
         self.remove_deadline(stats.expires, hash);
-        self.count_in_group(entry.map(), entry.key(), -(stats.bytes as i64));
+        let group = if self.group_bytes.is_empty() { None } else { self.group_of(entry.map(), entry.key()) };
+        self.account(Class { group, protection: entry.uses().protection() }, stats.version, -(stats.bytes as i64));
         self.maps.entry_removed(entry.map());
     }
 
@@ -964,7 +912,8 @@ impl Store {
             self.remove_deadline(expires, hash);
         }
         self.maps.remove(map);
-        self.count_groups(&self.groups.clone());
+        self.recount();
+        self.sampler = Sampler::default();
     }
 
     /// Entries from a position on, with their positions, in hash order.

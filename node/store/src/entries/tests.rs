@@ -5,9 +5,10 @@ use std::{
     time::Duration,
 };
 
+use mizuya_wire::settings::Eviction;
 use proptest::prelude::*;
 
-use super::*;
+use super::{make_room::MIN_EVICTION, *};
 use crate::version::PartitionEpoch;
 
 type Model = BTreeMap<(Bytes, Bytes), (Bytes, Option<Millis>, Version)>;
@@ -45,8 +46,8 @@ fn ops() -> impl Strategy<Value = Op> {
     ]
 }
 
-fn policies() -> impl Strategy<Value = Eviction> {
-    prop::sample::select(vec![Eviction::Auto, Eviction::Lru, Eviction::Lfu])
+fn policies() -> impl Strategy<Value = Policy> {
+    prop::sample::select(vec![Policy::Lru, Policy::Lfu])
 }
 
 fn apply(model: &mut Model, op: &Op, version: Version) {
@@ -289,8 +290,8 @@ let (next, _) = store.scan(b"m", at, count, Millis(0), |key, _| { keys.push(Byte
         }
         let before = store.bytes();
         let mut removed = Vec::new();
-        let count = store.evict(want, how, random, |map, key| removed.push((map.clone(), Bytes::copy_from_slice(key))));
-        prop_assert_eq!(count, removed.len());
+        let count = store.evict(want, Victims::Any, how, random, |map, key| removed.push((map.clone(), Bytes::copy_from_slice(key))));
+        prop_assert_eq!(count.entries, removed.len());
         prop_assert!(before - store.bytes() >= want || store.is_empty());
         // A replica that removes the same entries is equal.
         for (map, key) in removed {
@@ -309,16 +310,19 @@ proptest! {
     #[test]
     fn the_bytes_of_groups_are_those_of_their_entries(ops in prop::collection::vec(ops(), 0..60), random: u64) {
         let rule = |map, prefix, is_limited| GroupRule { is_limited, ..group_rule(map, prefix) };
-        let groups = Arc::new(Groups::new([rule("a", "bc", false), rule("a", "b", true), rule("ab", "", true)]));
+        let groups = Arc::new(Groups::new([rule("a", "bc", false), rule("a", "b", true), rule("ab", "", true)], Eviction::VolatileLru));
         let mut store = Store::new(1);
         store.count_groups(&groups);
         for (op, sequence) in ops.iter().zip(1..) {
             store.apply(op, version(sequence));
+            store.advance_window(sequence, 16);
         }
         let counted = store.group_bytes().to_vec();
+        let evictable = Victims::ALL.map(|victims| store.evictable_bytes(victims));
         let others = |store: &Store| store.bytes - store.group_bytes().iter().sum::<u64>();
         store.count_groups(&groups);
         prop_assert_eq!(&counted, store.group_bytes());
+        prop_assert_eq!(evictable, Victims::ALL.map(|victims| store.evictable_bytes(victims)));
         let before = others(&store);
         let mut removed = Vec::new();
         // What was used goes after several times.
@@ -388,6 +392,8 @@ fn entries_that_are_kept_after_their_end_hold_up_no_others() {
 /// A store of 2000 entries, `n0` to `n1999`.
 fn full() -> Store {
     let mut store = Store::new(2);
+    // All entries of these tests are old.
+    store.restart_window(version(0), version(0));
     for i in 0..2000 {
         store.apply(&put("m", &format!("n{i}"), "v", None), version(0));
     }
@@ -405,11 +411,11 @@ fn remaining(store: &Store, numbers: impl Iterator<Item = u64>) -> usize {
 }
 
 /// Adds entries that are never read, within the present size.
-fn scan(store: &mut Store, count: u64, how: Eviction) {
+fn scan(store: &mut Store, count: u64, how: Policy) {
     let limit = store.bytes();
     for i in 0..count {
         store.apply(&put("m", &format!("s{i}"), "v", None), version(0));
-        store.evict(store.bytes().saturating_sub(limit), how, i, |_, _| ());
+        store.evict(store.bytes().saturating_sub(limit), Victims::Old, how, i, |_, _| ());
         assert!(store.bytes() <= limit && store.bytes() + 4 * MIN_EVICTION > limit);
     }
 }
@@ -420,24 +426,47 @@ fn group_rule(map: &str, prefix: &str) -> GroupRule {
 
 #[test]
 #[cfg_attr(miri, ignore = "minutes of steps")]
-fn entries_that_are_to_be_evicted_last_stay_until_there_are_hardly_any_others() {
-    for how in [Eviction::Auto, Eviction::Lru, Eviction::Lfu] {
+fn old_entries_go_before_new_ones_and_protected_entries_last() {
+    for how in [Policy::Lru, Policy::Lfu] {
         let mut store = full();
-        store.count_groups(&Arc::new(Groups::new([GroupRule { evict_last: true, ..group_rule("m", "n3") }])));
-        let is_last = |i: &u64| i.to_string().starts_with('3');
-        let all = store.len();
-        let last = (0..2000).filter(is_last).count();
-        for random in 0..200 {
-            if store.len() > last + all / 20 {
-                store.evict(store.bytes() / 100, how, random, |_, _| ());
-            }
+        let rule = GroupRule { evict_last: true, ..group_rule("m", "session") };
+        store.count_groups(&Arc::new(Groups::new([rule], Eviction::Auto)));
+        uses(&mut store, (0..2000).cycle().take(6000));
+        for i in 0..20_000 {
+            let key = if i % 200 == 0 { format!("lock{i}") } else { format!("session{i}") };
+            store.apply(&put("m", &key, "v", None), version(i + 1));
         }
-        let kept = remaining(&store, (0..2000).filter(is_last));
-        assert!(kept == last && store.len() <= last + all / 20, "{how:?}: {kept} of {last}");
-        store.evict(u64::MAX, how, 7, |_, _| ());
-        assert_eq!(remaining(&store, (0..2000).filter(is_last)), last);
-        store.evict_any(u64::MAX, how, 7, |_, _| ());
-        assert!(store.is_empty());
+        for (victims, prefix, entries, protected) in [
+            (Victims::Old, "n", 2000, 0),
+            (Victims::Unprotected, "lock", 100, 0),
+            (Victims::Any, "session", 19_900, 19_900),
+        ] {
+            let is_expected =
+                |_: &Bytes, key: &[u8]| assert!(key.starts_with(prefix.as_bytes()), "{how:?}, {victims:?}");
+            // A search for a rare victim may end early.
+            let steps: Vec<Evicted> =
+                (0..20).map(|random| store.evict(u64::MAX, victims, how, random, is_expected)).collect();
+            assert_eq!(steps.iter().map(|step| step.entries).sum::<usize>(), entries);
+            assert_eq!(steps.iter().map(|step| step.protected).sum::<usize>(), protected);
+        }
+    }
+}
+
+#[test]
+#[cfg_attr(miri, ignore = "minutes of steps")]
+fn a_store_with_the_usage_of_another_keeps_the_entries_that_were_used_there() {
+    for how in [Policy::Lru, Policy::Lfu] {
+        let mut former = full();
+        uses(&mut former, 0..1000);
+        let mut store = full();
+        // Its table has more buckets.
+        let gone = (0..500).map(|i| format!("gone{i}"));
+        for op in gone.clone().map(|key| put("m", &key, "v", None)).chain(gone.map(|key| remove("m", &key))) {
+            store.apply(&op, version(0));
+        }
+        former.read_usage(0, usize::MAX).iter().for_each(|usage| store.apply_usage(usage));
+        store.evict(store.bytes() / 4, Victims::Old, how, 7, |_, _| ());
+        assert!(remaining(&store, 0..1000) > 950, "{how:?}: {}", remaining(&store, 0..1000));
     }
 }
 
@@ -449,18 +478,18 @@ fn a_loaded_script_is_evicted_last() {
     for key in 0..2000 {
         store.apply(&put("m", &format!("n{key}"), "v", None), version(0));
     }
-    store.evict(u64::MAX, Eviction::Auto, 7, |_, _| ());
-    assert!(store.map_len(SCRIPTS) == 1 && store.len() < 100, "{} entries are left", store.len());
+    store.evict(u64::MAX, Victims::Unprotected, Policy::Lfu, 7, |_, _| ());
+    assert_eq!([store.map_len(SCRIPTS), store.len()], [1, 1]);
 }
 
 #[test]
 #[cfg_attr(miri, ignore = "minutes of steps")]
 fn recently_used_entries_stay() {
-    for how in [Eviction::Auto, Eviction::Lru, Eviction::Lfu] {
+    for how in [Policy::Lru, Policy::Lfu] {
         let mut store = full();
         uses(&mut store, 0..1000);
         for random in 0..30 {
-            store.evict(store.bytes() / 100, how, random, |_, _| ());
+            store.evict(store.bytes() / 100, Victims::Old, how, random, |_, _| ());
         }
         let used = remaining(&store, 0..1000);
         let unused = remaining(&store, 1000..2000);
@@ -471,7 +500,7 @@ fn recently_used_entries_stay() {
 #[test]
 #[cfg_attr(miri, ignore = "minutes of steps")]
 fn often_used_entries_outlive_a_scan_except_under_lru() {
-    for (how, outlives) in [(Eviction::Auto, true), (Eviction::Lfu, true), (Eviction::Lru, false)] {
+    for (how, outlives) in [(Policy::Lfu, true), (Policy::Lru, false)] {
         let mut store = full();
         uses(&mut store, (0..1000).cycle().take(4000));
         scan(&mut store, 8000, how);
@@ -486,7 +515,7 @@ fn under_lru_only_the_last_use_counts() {
     let mut store = full();
     uses(&mut store, (0..1000).cycle().take(8000));
     uses(&mut store, 1000..2000);
-    scan(&mut store, 1000, Eviction::Lru);
+    scan(&mut store, 1000, Policy::Lru);
     let often = remaining(&store, 0..1000);
     let lately = remaining(&store, 1000..2000);
     assert!(lately > 850 && often < 250, "{lately} that were used lately, {often} that were used often");
@@ -495,14 +524,14 @@ fn under_lru_only_the_last_use_counts() {
 #[test]
 #[cfg_attr(miri, ignore = "minutes of steps")]
 fn entries_that_return_outlive_those_that_do_not() {
-    for (how, told) in [(Eviction::Lfu, true), (Eviction::Lru, false)] {
+    for (how, told) in [(Policy::Lfu, true), (Policy::Lru, false)] {
         let mut store = full();
         let limit = store.bytes();
         // A hundred keys are written repeatedly, never read, and evicted each time before they return.
         for i in 0..20_000 {
             let key = if i % 20 == 0 { format!("n{}", i / 20 % 100) } else { format!("s{i}") };
             store.apply(&put("m", &key, "v", None), version(0));
-            store.evict(store.bytes().saturating_sub(limit / 4), how, i, |_, _| ());
+            store.evict(store.bytes().saturating_sub(limit / 4), Victims::Old, how, i, |_, _| ());
         }
         let back = remaining(&store, 0..100);
         assert!(if told { back > 80 } else { back < 50 }, "{how:?}: {back} of 100 that come back");
@@ -608,13 +637,13 @@ fn entries_end_when_they_are_invalidated_although_that_happens_more_often_than_s
 
 #[test]
 fn an_invalidation_is_never_evicted() {
-    for policy in [Eviction::Auto, Eviction::Lru, Eviction::Lfu] {
+    for policy in [Policy::Lru, Policy::Lfu] {
         let mut store = Store::new(1);
         for number in 0..300 {
             invalidate(&mut store, &number.to_string(), 200, 2 * number);
             store.apply(&put("m", &number.to_string(), "1", None), version(2 * number + 1));
         }
-        assert_eq!(store.evict(u64::MAX, policy, 7, |_, _| {}), 300);
+        assert_eq!(store.evict(u64::MAX, Victims::Any, policy, 7, |_, _| {}).entries, 300);
         assert_eq!((store.len(), store.map_len(INVALIDATIONS)), (300, 300));
     }
 }
@@ -630,7 +659,7 @@ fn with_volatile_lru_keys_without_a_deadline_go_last() {
             Version::default(),
         );
     }
-    store.evict(store.bytes() / 2, Eviction::VolatileLru, 7, |_, _| ());
-    assert!(store.len() < 2500);
-    assert_eq!(store.len() - store.expiring(), 400);
+    store.count_groups(&Arc::new(Groups::new([], Eviction::VolatileLru)));
+    store.evict(u64::MAX, Victims::Unprotected, Policy::Lru, 7, |_, _| ());
+    assert_eq!([store.len(), store.expiring()], [400, 0]);
 }

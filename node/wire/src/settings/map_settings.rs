@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::{SettingsError, bytes, duration, is_default};
 
@@ -37,7 +37,8 @@ pub struct MapSettings {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct KeyRule {
-    /// Empty: all keys.
+    /// Empty: all keys. A trailing `*` in the file is dropped.
+    #[serde(deserialize_with = "deserialize_prefix")]
     pub prefix: String,
     /// How long after its end a value is served to everybody but the one client that renews it (rule R1, refills).
     #[serde(with = "duration", skip_serializing_if = "is_default")]
@@ -69,6 +70,17 @@ pub struct KeyRule {
     /// Readers don't find a part of the keys for a while, or wait for them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drill: Option<Drill>,
+}
+
+impl KeyRule {
+    /// The prefix that a user means: `session:*` is `session:`.
+    pub fn normalized_prefix(written: &str) -> String {
+        written.trim_end_matches('*').to_owned()
+    }
+}
+
+fn deserialize_prefix<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    String::deserialize(deserializer).map(|written| KeyRule::normalized_prefix(&written))
 }
 
 /// Shows what the database and its applications do when the cache lacks a part of its keys, or is slow.
@@ -110,6 +122,11 @@ pub(super) fn check(maps: &[MapSettings], default_map: &str) -> Result<(), Setti
             let prefix = &rule.prefix;
             if map.rules[..number].iter().any(|other| other.prefix == *prefix) {
                 return invalid(format!("maps: {name}: the prefix '{prefix}' has two rules; make them one"));
+            }
+            if let Some((start, _)) = prefix.split_once('*') {
+                return invalid(format!(
+                    "maps: {name}: the prefix '{prefix}' is no pattern: '*' works only at its end, as in '{start}*'"
+                ));
             }
             if !(rule.serve_stale + rule.fill_window).is_zero() && name != default_map {
                 return invalid(format!(
@@ -163,6 +180,8 @@ mod tests {
         for (maps, words) in [
             ("[{}, { name: m }]", "m is there twice"),
             ("[{ rules: [{ prefix: a }, { prefix: a }] }]", "'a' has two rules"),
+            ("[{ rules: [{ prefix: a }, { prefix: 'a*' }] }]", "'a' has two rules"),
+            ("[{ rules: [{ prefix: 'user:*:cart' }] }]", "only at its end, as in 'user:*'"),
             ("[{ rules: [{ jitter: 91 }] }]", "at most 90 %"),
             ("[{ name: other, rules: [{ serve_stale: 1s }] }]", "Redis clients only"),
             ("[{ rules: [{ negative_ttl: 9000h }] }]", "at most 366 days"),

@@ -216,7 +216,7 @@ fn map_settings(spec: &crd::MapRules) -> Result<MapSettings, RenderError> {
     };
     let rule = |rule: &crd::KeyRule| {
         Ok(KeyRule {
-            prefix: rule.prefix.clone(),
+            prefix: KeyRule::normalized_prefix(&rule.prefix),
             serve_stale: time("serveStale", &rule.serve_stale)?,
             jitter: number(rule.jitter_percent),
             negative_ttl: time("negativeTtl", &rule.negative_ttl)?,

@@ -1,0 +1,161 @@
+//! Evicts entries from a [`Store`], and keeps the byte counts by which a node decides which kind of entries may go.
+
+use bytes::Bytes;
+
+use super::{
+    Store,
+    entry::EntryBox,
+    eviction::{Policy, Victims},
+    hash::mix,
+    hash_table::Location,
+    map_names::is_invalidation,
+    window::Window,
+};
+use crate::version::Version;
+
+/// An eviction of several victims frees at least this many bytes, even if fewer are needed: their memory was prefetched
+/// together.
+pub(super) const MIN_EVICTION: u64 = 1 << 10;
+
+/// The number of entries that were evicted.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Evicted {
+    pub entries: usize,
+    /// Those of them that were protected.
+    pub protected: usize,
+}
+
+impl Store {
+    /// Accounted bytes of the entries that `victims` allows to evict.
+    pub fn evictable_bytes(&self, victims: Victims) -> u64 {
+        match victims {
+            Victims::Old => self.bytes - self.protected_bytes - self.window.bytes(),
+            Victims::Unprotected => self.bytes - self.protected_bytes,
+            Victims::Any if self.len() == self.invalidations_len() => 0,
+            Victims::Any => self.bytes,
+        }
+    }
+
+    /// Accounted bytes of the entries that are evicted last.
+    pub fn protected_bytes(&self) -> u64 {
+        self.protected_bytes
+    }
+
+    /// How much of what all partitions lose should come from this one, compared with others. 0 only if it has no
+    /// such victims.
+    pub fn eviction_weight(&self, victims: Victims) -> u64 {
+        self.evictions.weight(self.evictable_bytes(victims))
+    }
+
+    /// Evicts entries until at least `bytes` are free, and passes map and key of each to `removed`, because replicas
+    /// must remove them too. Frees less if `victims` allows no more, or if those entries are so rare that a bounded
+    /// search finds none.
+    pub fn evict(
+        &mut self,
+        bytes: u64,
+        victims: Victims,
+        policy: Policy,
+        random: u64,
+        mut removed: impl FnMut(&Bytes, &[u8]),
+    ) -> Evicted {
+        let before = self.bytes();
+        let target = before.saturating_sub(bytes);
+        let mut evicted = Evicted::default();
+        while self.bytes() > target {
+            let first = Victims::ALL.into_iter().find(|first| self.evictable_bytes(*first) > 0);
+            let Some(first) = first.filter(|first| *first <= victims) else { break };
+            let Self { table, evictions, window, maps, .. } = self;
+            let may_go = |entry: &EntryBox| match first {
+                Victims::Old => !window.contains(entry.version()),
+                Victims::Unprotected => true,
+                // Without its invalidation, an invalid entry would be valid again.
+                Victims::Any => !is_invalidation(maps.name(entry.map())),
+            };
+            let batch = evictions.choose_victims(table, first, policy, mix(random ^ evicted.entries as u64), may_go);
+            if batch.is_empty() {
+                break;
+            }
+            for victim in batch {
+                let Some(entry) = self.table.take(victim) else { continue };
+                removed(self.maps.name(entry.map()), entry.key());
+                self.evictions.entry_evicted(victim.bucket, self.table.buckets(), &entry);
+                self.entry_removed(self.hash_of(&entry), &entry);
+                evicted.entries += 1;
+                evicted.protected += usize::from(first == Victims::Any);
+                if self.bytes() <= target && (first != Victims::Old || before - self.bytes() >= MIN_EVICTION) {
+                    break;
+                }
+            }
+            self.table.shrink();
+        }
+        evicted
+    }
+
+    /// Evicts entries of each group until as many of its bytes are free as `wanted` says, or until `searched` entries were looked at.
+    /// Lowers both. Returns the number of entries, and passes map and key of each to `removed`.
+    ///
+    /// The search passes through the buckets from a random one on. What was used since the last time gets a second chance.
+    pub fn evict_groups(
+        &mut self,
+        wanted: &mut [u64],
+        searched: &mut usize,
+        random: u64,
+        mut removed: impl FnMut(&Bytes, &[u8]),
+    ) -> usize {
+        let first = self.table.random_bucket(random);
+        let buckets = self.table.buckets();
+        let mut count = 0;
+        for bucket in (first..buckets).chain(0..first) {
+            if *searched == 0 || wanted.iter().all(|bytes| *bytes == 0) {
+                break;
+            }
+            self.table.bucket(bucket).iter().for_each(EntryBox::prefetch_head);
+            let mut index = 0;
+            while let Some(entry) = self.table.bucket(bucket).get(index) {
+                *searched = searched.saturating_sub(1);
+                let group = self.group_of(entry.map(), entry.key());
+                let uses = entry.uses();
+                let Some(group) = group.filter(|group| wanted[*group] > 0) else {
+                    index += 1;
+                    continue;
+                };
+                if !uses.is_unused() {
+                    self.table.bucket_mut(bucket)[index].set_uses(uses.halved());
+                    index += 1;
+                    continue;
+                }
+                let Some(entry) = self.table.take(Location { bucket, index }) else { break };
+                wanted[group] = wanted[group].saturating_sub(entry.bytes());
+                removed(self.maps.name(entry.map()), entry.key());
+                self.evictions.entry_evicted(bucket, buckets, &entry);
+                self.entry_removed(self.hash_of(&entry), &entry);
+                count += 1;
+            }
+        }
+        self.table.shrink();
+        count
+    }
+
+    /// Bytes that were written since the last call. Entries that are only copied from another node don't count.
+    pub fn take_written(&mut self) -> u64 {
+        self.window.take_written()
+    }
+
+    /// Lets entries leave the window of new entries. `written` is the sum of [`Store::take_written`] over all
+    /// partitions and all time, and `size` the window's size in bytes.
+    pub fn advance_window(&mut self, written: u64, size: u64) {
+        self.window.advance(written, size);
+    }
+
+    /// Entries with higher versions are new.
+    pub fn window_start(&self) -> Version {
+        self.window.start()
+    }
+
+    /// Begins a window for entries that will be copied from a primary or a snapshot: `last` is the last change there,
+    /// and entries up to `start` are old. Call it while the store is empty, or it looks at all entries.
+    pub fn restart_window(&mut self, start: Version, last: Version) {
+        self.window = Window::new(start, last);
+        self.recount();
+    }
+}

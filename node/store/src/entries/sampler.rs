@@ -1,0 +1,89 @@
+//! Records the accesses to a sample of a partition's keys, for the node's [miniatures](super::miniatures).
+//!
+//! The sample is the keys whose hash is below a threshold (Waldspurger and others: "Efficient MRC construction with
+//! SHARDS"). A command on another key pays one comparison. Accesses wait here under the partition's lock until the next
+//! tick, so commands share no lock for them.
+
+use super::{Key, Store, entry::EntryBox, uses::Protection};
+use crate::clock::Millis;
+
+/// Accesses that wait at most. Further ones are dropped; at such a rate the threshold is about to fall.
+const MAX_WAITING: usize = 4096;
+
+#[derive(Default)]
+pub(super) struct Sampler {
+    /// Accesses to lower hashes are recorded. 0 on a replica, and after entries were flushed: then the miniatures drop
+    /// the partition and read it again.
+    pub(super) threshold: u64,
+    pub(super) samples: Vec<Sample>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Sample {
+    pub(super) hash: u64,
+    pub(super) access: Access,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Access {
+    /// With what the store found.
+    Read(Option<Contents>),
+    Write(Contents),
+    Delete,
+}
+
+/// What a miniature knows of a value.
+#[derive(Clone, Copy)]
+pub(super) struct Contents {
+    pub(super) bytes: u32,
+    pub(super) expires: CoarseTime,
+    pub(super) protection: Protection,
+}
+
+/// [`Millis`] in steps of 32, which last for four years. Later deadlines never come.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct CoarseTime(u32);
+
+impl CoarseTime {
+    const STEP: u64 = 32;
+
+    pub(super) fn of(time: Millis) -> Self {
+        Self(u32::try_from(time.0 / Self::STEP).unwrap_or(u32::MAX))
+    }
+}
+
+impl Contents {
+    /// `expires` is a deadline or `u64::MAX`.
+    pub(super) fn new(bytes: u64, expires: u64, protection: Protection) -> Self {
+        let expires = CoarseTime::of(Millis(expires));
+        Self { bytes: u32::try_from(bytes).unwrap_or(u32::MAX), expires, protection }
+    }
+
+    pub(super) fn of(entry: &EntryBox) -> Self {
+        Self::new(entry.bytes(), entry.expires(), entry.uses().protection())
+    }
+}
+
+impl Sampler {
+    #[inline]
+    pub(super) fn selects(&self, hash: u64) -> bool {
+        hash < self.threshold
+    }
+
+    #[cold]
+    pub(super) fn record(&mut self, hash: u64, access: Access) {
+        if self.samples.len() < MAX_WAITING {
+            self.samples.push(Sample { hash, access });
+        }
+    }
+}
+
+impl Store {
+    /// Notes the deletion of a key that this store lacks. A larger cache might still have had it.
+    pub(crate) fn sample_deletion(&mut self, map: &[u8], key: Key<'_>) {
+        let hash = self.position_in(map, key);
+        if self.sampler.selects(hash) {
+            self.sampler.record(hash, Access::Delete);
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! An application that reads keys and writes those that it misses, in pipelines.
+
+use super::client::{Answer, Client};
+
+/// Commands in a pipeline.
+const PIPELINE: usize = 100;
+
+/// Keys from 0 to `keys`, whose popularity follows Zipf's law with exponent 0.8.
+pub fn zipf(keys: u64, seed: u64) -> impl Iterator<Item = u64> {
+    (seed << 40..u64::MAX).map(move |request| {
+        let uniform = (mizuya_store::entries::mix(request) >> 11) as f64 / (1_u64 << 53) as f64;
+        (uniform.powi(5) * keys as f64) as u64
+    })
+}
+
+/// Keys with one prefix and one size of values.
+#[derive(Clone, Copy)]
+pub struct Keys {
+    pub prefix: &'static str,
+    pub value_bytes: usize,
+    /// Follow the value in `SET`, such as `PX 1000`.
+    pub options: &'static [&'static str],
+}
+
+impl Keys {
+    pub const fn new(prefix: &'static str, value_bytes: usize) -> Self {
+        Self { prefix, value_bytes, options: &[] }
+    }
+
+    fn name(self, key: u64) -> Vec<u8> {
+        format!("{}{key}", self.prefix).into_bytes()
+    }
+
+    /// Returns how many writes were answered with `OK`. Any error panics.
+    pub fn write(self, client: &mut Client, keys: impl IntoIterator<Item = u64>) -> usize {
+        let value = vec![b'x'; self.value_bytes];
+        let keys: Vec<u64> = keys.into_iter().collect();
+        let mut written = 0;
+        for keys in keys.chunks(PIPELINE.min((1 << 20) / self.value_bytes)) {
+            for key in keys {
+                let name = self.name(*key);
+                let options = self.options.iter().map(|word| word.as_bytes());
+                client.add(&[&b"SET"[..], &name, &value].into_iter().chain(options).collect::<Vec<_>>());
+            }
+            client.send();
+            written += keys.iter().filter(|_| is_present(client.answer())).count();
+        }
+        written
+    }
+
+    /// Reads the keys, and returns those that are missing. Any error panics.
+    pub fn missing(self, client: &mut Client, keys: impl IntoIterator<Item = u64>) -> Vec<u64> {
+        let keys: Vec<u64> = keys.into_iter().collect();
+        let mut missing = Vec::new();
+        for keys in keys.chunks(PIPELINE) {
+            for key in keys {
+                client.add(&[b"GET", &self.name(*key)]);
+            }
+            client.send();
+            missing.extend(keys.iter().filter(|_| !is_present(client.answer())));
+        }
+        missing
+    }
+
+    /// Reads the keys and writes those that are missing. Returns the share of misses, from 0 to 1.
+    pub fn cache_aside(self, client: &mut Client, keys: impl IntoIterator<Item = u64>) -> f64 {
+        let keys: Vec<u64> = keys.into_iter().collect();
+        let misses = keys.chunks(PIPELINE).map(|keys| {
+            let missing = self.missing(client, keys.iter().copied());
+            self.write(client, missing)
+        });
+        misses.sum::<usize>() as f64 / keys.len() as f64
+    }
+}
+
+fn is_present(answer: Answer<'_>) -> bool {
+    match answer {
+        Answer::Value(_) | Answer::Line("+OK") => true,
+        Answer::Line("$-1") => false,
+        Answer::Line(line) => panic!("{line}"),
+    }
+}

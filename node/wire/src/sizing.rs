@@ -1,0 +1,62 @@
+//! Arithmetic on the miss-ratio curves that nodes report (rule Z2, windows).
+
+use std::time::Duration;
+
+use crate::admin::{CurvePoint, SizingWindow};
+
+/// Default of [`Settings::sizing_window`](crate::settings::Settings::sizing_window).
+pub const DEFAULT_WINDOW: Duration = Duration::from_mins(5);
+/// Closed windows that a node keeps: an hour by default.
+pub const KEPT_WINDOWS: usize = 12;
+
+impl SizingWindow {
+    /// One window for several that follow each other, as one node reports them. None if there are none.
+    pub fn merged(windows: &[Self]) -> Option<Self> {
+        let (last, earlier) = windows.split_last()?;
+        let mut sum = last.clone();
+        for window in earlier.iter().filter(|window| window.nodes == last.nodes) {
+            sum.duration_ms += window.duration_ms;
+            sum.reads += window.reads;
+            sum.sampled_reads += window.sampled_reads;
+            for (sum, point) in sum.curve.iter_mut().zip(&window.curve) {
+                sum.misses += point.misses;
+                sum.variance = sum.variance.saturating_add(point.variance);
+            }
+        }
+        Some(sum)
+    }
+
+    /// The curve at a size, linear between the simulated sizes. None outside of them.
+    pub fn at(&self, nodes: u32) -> Option<CurvePoint> {
+        let above = self.curve.iter().find(|point| point.nodes >= nodes)?;
+        let below = self.curve.iter().rfind(|point| point.nodes <= nodes)?;
+        let part = f64::from(nodes - below.nodes) / f64::from(above.nodes.saturating_sub(below.nodes).max(1));
+        let between = |low: u64, high: u64| (low as f64 + (high as f64 - low as f64) * part).round() as u64;
+        Some(CurvePoint {
+            nodes,
+            misses: between(below.misses, above.misses),
+            variance: between(below.variance, above.variance),
+        })
+    }
+
+    /// The share of reads that would have missed with this many nodes, from 0 to 1. None as for [`Self::at`].
+    pub fn miss_ratio(&self, nodes: u32) -> Option<f64> {
+        Some(self.at(nodes)?.misses as f64 / self.reads.max(1) as f64)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn windows_add_up_and_sizes_between_points_are_interpolated() {
+        let point = |nodes, misses| CurvePoint { nodes, misses, variance: 0 };
+        let curve = vec![point(2, 50), point(4, 30), point(8, 10)];
+        let window = SizingWindow { nodes: 4, reads: 100, curve, ..SizingWindow::default() };
+        let sum = SizingWindow::merged(&[window.clone(), window]).unwrap();
+        assert_eq!(sum.reads, 200);
+        let ratios = [1, 2, 3, 4, 7, 8, 9].map(|nodes| sum.miss_ratio(nodes));
+        assert_eq!(ratios, [None, Some(0.5), Some(0.4), Some(0.3), Some(0.15), Some(0.1), None]);
+    }
+}
