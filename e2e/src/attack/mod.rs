@@ -1,7 +1,7 @@
 //! Hostile and clumsy clients against a cache with little memory, while a checked load uses it.
 //!
-//! Each attack runs for a few seconds. No pod may restart, and no acknowledged key may be lost or wrong. Attacks store so
-//! little that nothing is evicted. Then all run again while the cache is full, when only restarts count. `make test` runs one of them.
+//! Each attack runs for a few seconds. No pod may restart, and no acknowledged key may be lost or wrong. The attacks run on
+//! an empty cache and again on a full one, where `evictLast` protects the load's keys. `make test` runs one of them.
 
 mod client;
 mod collections;
@@ -51,6 +51,13 @@ struct Target {
     other: Vec<SocketAddr>,
     /// Bytes of a value that is about half as long as the pods accept.
     long_value: usize,
+}
+
+/// The state of the cache before the first attack.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Fullness {
+    Empty,
+    Full,
 }
 
 /// Which attacks to run.
@@ -104,6 +111,7 @@ async fn start_attacked(cache: &Cache, memory: &str) -> Result<TlsConnector> {
     cache
         .apply(&json!({
             "resources": { "limits": { "memory": memory } },
+            "maps": [{ "rules": [{ "prefix": "load:", "evictLast": true }] }],
             "auth": { "secretName": "users", "allowAnonymous": true },
             "tls": { "secretName": "certificate", "mode": "optional" },
         }))
@@ -126,67 +134,75 @@ async fn attack_all(
     other.apply(&json!({ "resources": { "limits": { "memory": memory } } })).await?;
     other.wait_until_ready(READY_LIMIT).await?;
     cache.wait_until_ready(READY_LIMIT).await?;
-    let caches = [cache, other];
-    let mut load = Load::start(cache.load_options(Retries::Once).await?).await?;
-    load.wait_for_writes(WRITES_AFTER).await?;
     let target = Target {
         addresses: cache.pod_addresses().await?,
         tls,
         other: other.pod_addresses().await?,
         long_value: if memory == "1Gi" { 40 << 20 } else { 9 << 20 },
     };
-    println!(
-        "{:<64} {:>12} {:>12} {:>8} {:>9}",
-        format!("pods with {memory}"),
-        "longest wait",
-        "peak memory",
-        "errors",
-        "restarts"
-    );
+    let states: &[Fullness] =
+        if matches!(selection, Selection::Named(_)) { &[Fullness::Empty, Fullness::Full] } else { &[Fullness::Empty] };
     let mut failed = Vec::new();
-    let mut restarts = restarts_of(&caches).await?;
+    for fullness in states {
+        let title = format!("{fullness:?} pods with {memory}");
+        println!("{title:<64} {:>12} {:>12} {:>8} {:>9}", "longest wait", "peak memory", "errors", "restarts");
+        failed.extend(attack_under_load(&[cache, other], &target, attacks, *fullness).await?);
+    }
+    if failed.is_empty() {
+        println!("{} passed, 0 failed", attacks.len() * states.len());
+        return Ok(());
+    }
+    bail!("{}", failed.join("\n"))
+}
+
+/// Runs the attacks one after the other on the first cache, while a checked load uses it. Returns what failed.
+async fn attack_under_load(
+    caches: &[&Cache; 2],
+    target: &Target,
+    attacks: &[&Attack],
+    fullness: Fullness,
+) -> Result<Vec<String>> {
+    let [cache, _] = caches;
+    if fullness == Fullness::Full {
+        kinds::fill(target, FILL_BYTES).await?;
+    }
+    let mut load = Load::start(cache.load_options(Retries::Once).await?).await?;
+    load.wait_for_writes(WRITES_AFTER).await?;
+    let mut failed = Vec::new();
+    let mut restarts = restarts_of(caches).await?;
     for attack in attacks {
         let errors = load.errors();
         load.take_longest_downtime();
         cache.reset_peak_memory().await?;
-        let ended = run_alone(attack, &target)?;
+        let ended = run_alone(attack, target)?;
         load.wait_for_writes(WRITES_AFTER).await.with_context(|| format!("after: {}", attack.name))?;
-        let before = restarts;
-        let after = restarts_of(&caches).await?;
-        restarts = after;
+        let before = std::mem::replace(&mut restarts, restarts_of(caches).await?);
         println!(
             "{:<64} {:>9} ms {:>8} MiB {:>8} {:>9}",
             attack.name,
             load.take_longest_downtime().0,
             peak_mebibytes(cache, attack).await?,
             load.errors() - errors,
-            after - before
+            restarts - before
         );
         for text in load.take_error_texts() {
             println!("    {text}");
         }
-        if after > before {
-            failed.push(format!("{}: {} restarts", attack.name, after - before));
+        if restarts > before {
+            failed.push(format!("{} ({fullness:?}): {} restarts", attack.name, restarts - before));
         }
-        if let Err(error) = ended {
+        // A full cache may evict the attack's own keys.
+        if let (Err(error), Fullness::Empty) = (ended, fullness) {
             failed.push(format!("{}: {error:#}", attack.name));
         }
     }
     let report = load.finish(&cache.pod_addresses().await?).await?;
     println!("{report}");
     if !report.is_correct() {
-        failed.push(format!("acknowledged data was lost or changed:\n{}", report.examples.join("\n")));
+        failed.push(format!("acknowledged data was lost or changed ({fullness:?}):\n{}", report.examples.join("\n")));
     }
-    cache.require_no_evictions().await?;
-    let fills = matches!(selection, Selection::Named(_));
-    if fills {
-        failed.extend(attack_full(&caches, &target, attacks).await?);
-    }
-    if failed.is_empty() {
-        println!("{} passed, 0 failed", attacks.len() * if fills { 2 } else { 1 });
-        return Ok(());
-    }
-    bail!("{}", failed.join("\n"))
+    cache.require_no_checked_key_evicted().await?;
+    Ok(failed)
 }
 
 /// Runs an attack on a thread of its own. Hostile clients run on other machines, so this thread only gets what the pods and the checked load
@@ -200,28 +216,6 @@ fn run_alone(attack: &Attack, target: &Target) -> Result<Result<()>> {
     block_in_place(|| {
         thread::scope(|scope| scope.spawn(run).join()).map_err(|_| anyhow!("{} panicked", attack.name))?
     })
-}
-
-/// Returns what failed.
-async fn attack_full(caches: &[&Cache; 2], target: &Target, attacks: &[&Attack]) -> Result<Vec<String>> {
-    let [cache, _] = caches;
-    kinds::fill(target, FILL_BYTES).await?;
-    println!("{:<64} {:>12} {:>9}", "the same with a full cache", "peak memory", "restarts");
-    let mut failed = Vec::new();
-    for attack in attacks {
-        let before = restarts_of(caches).await?;
-        cache.reset_peak_memory().await?;
-        // Its keys may be evicted, so it may fail.
-        let _ = run_alone(attack, target)?;
-        let peak = peak_mebibytes(cache, attack).await?;
-        cache.wait_until_ready(READY_LIMIT).await?;
-        let restarts = restarts_of(caches).await? - before;
-        println!("{:<64} {peak:>8} MiB {restarts:>9}", attack.name);
-        if restarts > 0 {
-            failed.push(format!("{} with a full cache: {restarts} restarts", attack.name));
-        }
-    }
-    Ok(failed)
 }
 
 async fn peak_mebibytes(cache: &Cache, attack: &Attack) -> Result<u64> {

@@ -1,4 +1,4 @@
-//! Injects faults into a cache, sometimes two at once, while clients write, delete and read strings and collections.
+//! Injects faults into a full cache, sometimes two at once, while clients write, delete and read strings and collections.
 //!
 //! At most one copy of a key is lost at a time, which a cache with `factor: 2, writeQuorum: 2` must survive. So the
 //! next fault is only injected when the cache has recovered. After a power cut of all pods the cache may be empty, but must
@@ -9,7 +9,7 @@ mod fault;
 mod summary;
 
 use crate::load::{Load, Retries};
-use crate::testbed::cache::READY_LIMIT;
+use crate::testbed::cache::{Ballast, READY_LIMIT};
 use crate::testbed::{Cache, Kubernetes, Wait, operator};
 use anyhow::{Context, Result, bail, ensure};
 use collections::CollectionLoad;
@@ -50,8 +50,9 @@ pub async fn run(duration: Duration, seed: u64, only: &str) -> Result<()> {
 
 async fn inject_faults(cache: &Cache, kinds: Vec<Fault>, seed: u64, duration: Duration) -> Result<()> {
     let replication = json!({ "factor": 2, "writeQuorum": 2 });
-    cache.apply(&json!({ "replicas": 3, "replication": replication, "storage": {} })).await?;
+    cache.apply(&Ballast::spec(json!({ "replicas": 3, "replication": replication, "storage": {} }))).await?;
     cache.wait_until_ready(READY_LIMIT).await?;
+    let mut ballast = Ballast::start(cache).await?;
     let mut collections = CollectionLoad::start(cache.service_address().await?);
     let mut load = Load::start(cache.load_options(Retries::Once).await?).await?;
     let start = Instant::now();
@@ -66,6 +67,7 @@ async fn inject_faults(cache: &Cache, kinds: Vec<Fault>, seed: u64, duration: Du
             let description = inject_and_recover(cache, &mut injector, fault).await?;
             println!("{description}: recovered after {:.1} s", start.elapsed().as_secs_f64());
             summary.add(fault, start.elapsed(), 0);
+            ballast = Ballast::start(cache).await?;
             collections = CollectionLoad::start(cache.service_address().await?);
             load = Load::start(cache.load_options(Retries::Once).await?).await?;
             load.wait_for_writes(WRITES_BETWEEN).await?;
@@ -94,6 +96,7 @@ async fn inject_faults(cache: &Cache, kinds: Vec<Fault>, seed: u64, duration: Du
         collections.require_correct()?;
         summary.add(fault, injected.elapsed(), errors);
     }
+    drop(ballast);
     println!("\n{summary}");
     finish(cache, load, collections).await
 }
@@ -101,7 +104,7 @@ async fn inject_faults(cache: &Cache, kinds: Vec<Fault>, seed: u64, duration: Du
 /// Reads every key once more, and fails if acknowledged data was lost.
 async fn finish(cache: &Cache, load: Load, collections: CollectionLoad) -> Result<()> {
     let report = load.finish(&cache.pod_addresses().await?).await?;
-    cache.require_no_evictions().await?;
+    cache.require_no_checked_key_evicted().await?;
     println!("{report}");
     if !report.is_correct() {
         bail!("acknowledged data was lost or changed:\n{}", report.examples.join("\n"));

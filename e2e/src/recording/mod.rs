@@ -70,7 +70,7 @@ impl RecordedLoad {
     pub async fn finish(mut self, cache: &Cache) -> Result<Outcome> {
         self.load.wait_for_writes(WRITES_AROUND).await?;
         let report = self.load.finish(&cache.pod_addresses().await?).await?;
-        cache.require_no_evictions().await?;
+        cache.require_no_checked_key_evicted().await?;
         Ok(Outcome {
             report,
             ready_pods: self.ready_pods.stop()?,

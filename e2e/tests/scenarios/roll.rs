@@ -7,7 +7,7 @@ use kube::core::DynamicObject;
 use mizuya_e2e::load::Retries;
 use mizuya_e2e::recording::RecordedLoad;
 use mizuya_e2e::testbed::audit_log::AuditLog;
-use mizuya_e2e::testbed::cache::{READY_LIMIT, condition};
+use mizuya_e2e::testbed::cache::{Ballast, READY_LIMIT, condition};
 use mizuya_e2e::testbed::{Cache, Scenario, scenario};
 use serde_json::json;
 use std::time::Duration;
@@ -140,11 +140,12 @@ async fn take_images_from_elsewhere(scenario: &Scenario) -> Result<()> {
     Ok(())
 }
 
-/// Starts a rolling restart of a cache under load, and checks the recordings when every pod was replaced.
+/// Starts a rolling restart of a full cache under load, and checks the recordings when every pod was replaced.
 async fn rolled(scenario: &Scenario, start: impl AsyncFnOnce(&Cache) -> Result<()>) -> Result<Cache> {
     let cache = scenario.cache("rolled");
-    cache.apply(&json!({ "replicas": 3 })).await?;
+    cache.apply(&Ballast::spec(json!({ "replicas": 3 }))).await?;
     cache.wait_until_ready(READY_LIMIT).await?;
+    let _ballast = Ballast::start(&cache).await?;
     let pods = cache.pod_names().await?;
     let mut before = Vec::new();
     for pod in &pods {

@@ -6,21 +6,21 @@ use kube::core::DynamicObject;
 use mizuya_e2e::load::Retries;
 use mizuya_e2e::load::connection::{Command, Connection, Reply};
 use mizuya_e2e::recording::RecordedLoad;
-use mizuya_e2e::testbed::cache::{READY_LIMIT, condition};
+use mizuya_e2e::testbed::cache::{Ballast, READY_LIMIT, condition};
 use mizuya_e2e::testbed::{Cache, Scenario, scenario};
 use mizuya_wire::admin::MemberState;
 use serde_json::json;
 use std::time::{Duration, Instant};
 
 const LIMIT: Duration = Duration::from_mins(8);
-/// More entries than the load has, so that a drain takes long enough to be observed. With two copies they have 120 MB.
-const BULK: usize = 30_000;
+/// Entries with `evictLast` that the load never changes. With two copies they have 20 MB.
+const BULK: usize = 5_000;
 const BULK_BYTES: usize = 2_000;
 
 #[test]
 fn scale_from_3_to_2_loses_nothing_and_causes_no_client_errors() {
     scenario("scale-3-2", LIMIT, async |scenario| {
-        let cache = create_cache(scenario, 3).await?;
+        let (cache, _ballast) = create_full_cache(scenario, 3).await?;
         let load = RecordedLoad::start(&cache, Retries::Off).await?;
         let scale_down = async {
             cache.scale(2).await?;
@@ -47,7 +47,7 @@ fn scale_from_3_to_2_loses_nothing_and_causes_no_client_errors() {
 #[test]
 fn scale_from_2_to_4_loses_nothing_and_causes_no_client_errors() {
     scenario("scale-2-4", LIMIT, async |scenario| {
-        let cache = create_cache(scenario, 2).await?;
+        let (cache, _ballast) = create_full_cache(scenario, 2).await?;
         let load = RecordedLoad::start(&cache, Retries::Off).await?;
         let start = Instant::now();
         cache.scale(4).await?;
@@ -67,7 +67,7 @@ fn scale_from_2_to_4_loses_nothing_and_causes_no_client_errors() {
 #[test]
 fn scale_from_4_to_2_and_back_to_4_in_the_middle_removes_nothing() {
     scenario("scale-4-2-4", LIMIT, async |scenario| {
-        let cache = create_cache(scenario, 4).await?;
+        let (cache, _ballast) = create_full_cache(scenario, 4).await?;
         let before = cache.pod_uids().await?;
         let load = RecordedLoad::start(&cache, Retries::Off).await?;
         cache.scale(2).await?;
@@ -127,14 +127,15 @@ fn scale_stays_when_replicas_are_removed_by_a_client_side_apply() {
     });
 }
 
-async fn create_cache(scenario: &Scenario, replicas: u32) -> Result<Cache> {
+async fn create_full_cache(scenario: &Scenario, replicas: u32) -> Result<(Cache, Ballast)> {
     let cache = scenario.cache("scaled");
-    cache.apply(&json!({ "replicas": replicas })).await?;
+    cache.apply(&Ballast::spec(json!({ "replicas": replicas }))).await?;
     cache.wait_until_ready(READY_LIMIT).await?;
     let write = |key: usize| -> Command { ["SET".to_owned(), format!("bulk:{key}"), bulk_value(key)].to_vec() };
     let writes: Vec<Command> = (0..BULK).map(write).collect();
     Connection::open(cache.service_address().await?).await?.execute_all(&writes).await?;
-    Ok(cache)
+    let ballast = Ballast::start(&cache).await?;
+    Ok((cache, ballast))
 }
 
 async fn require_bulk_entries(cache: &Cache) -> Result<()> {

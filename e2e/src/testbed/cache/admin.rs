@@ -1,7 +1,7 @@
 //! What a cache's nodes report through their admin service.
 
 use super::Cache;
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use k8s_openapi::api::core::v1::Secret;
 use kube::Api;
 use mizuya_wire::admin::admin_client::AdminClient;
@@ -71,17 +71,6 @@ impl Cache {
     pub async fn topology(&self, pod: &str) -> Result<TopologyReply> {
         let mut node = self.admin_client(pod, Credentials::Operator).await?;
         Ok(node.table(TopologyRequest {}).await.with_context(|| format!("{pod} reports no topology"))?.into_inner())
-    }
-
-    /// Fails if a node has evicted entries: then a test can't tell evicted entries from lost ones.
-    pub async fn require_no_evictions(&self) -> Result<()> {
-        for status in self.node_statuses().await? {
-            let evictions = status.totals.unwrap_or_default().evictions;
-            if evictions > 0 {
-                bail!("{} evicted {evictions} entries: give the test's cache more memory", status.member);
-            }
-        }
-        Ok(())
     }
 }
 

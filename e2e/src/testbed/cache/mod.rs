@@ -1,8 +1,11 @@
 //! One CacheCluster, as its users see it.
 
 pub mod admin;
+mod ballast;
 mod crash;
 mod memory;
+
+pub use ballast::Ballast;
 
 use super::kubernetes::Kubernetes;
 use super::pods::is_up;

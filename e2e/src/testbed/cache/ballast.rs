@@ -1,0 +1,83 @@
+//! Evictable entries that keep a cache full and evicting, as a real one always is.
+
+use super::Cache;
+use crate::load::connection::{Command, Connection};
+use anyhow::{Context, Result, bail, ensure};
+use serde_json::{Value, json};
+use std::net::SocketAddr;
+use std::ops::Range;
+use std::time::Duration;
+use tokio::time::sleep;
+use tokio_util::task::AbortOnDropHandle;
+
+const PREFIX: &str = "ballast:";
+const VALUE_BYTES: usize = 20_000;
+/// Values that are written at once, and the pause after them once the cache is full: 1 MB a second.
+const BATCH: usize = 5;
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// Writes new evictable keys until it is dropped.
+#[derive(Debug)]
+pub struct Ballast {
+    _writer: AbortOnDropHandle<()>,
+}
+
+impl Ballast {
+    /// Adds to a spec what a full cache needs: little memory, `evictLast` for all keys but the ballast, and the
+    /// permission to scale down.
+    pub fn spec(mut spec: Value) -> Value {
+        spec["memory"] = json!({ "maxMemory": "48Mi" });
+        spec["maps"] = json!([{ "rules": [{ "prefix": "", "evictLast": true }, { "prefix": PREFIX }] }]);
+        spec["scaleDown"] = json!({ "allowEviction": true });
+        spec
+    }
+
+    /// Returns when the cache evicts.
+    pub async fn start(cache: &Cache) -> Result<Self> {
+        let address = cache.service_address().await?;
+        let totals = cache.node_statuses().await?.into_iter().filter_map(|status| status.totals);
+        // With two copies, this is a fifth more than fits.
+        let values = totals.map(|totals| totals.max_bytes as usize).sum::<usize>() * 6 / 10 / VALUE_BYTES;
+        let mut connection = Connection::open(address).await?;
+        for first in (0..values).step_by(10 * BATCH) {
+            connection.execute_all(&writes(first..first + 10 * BATCH)).await.context("can't fill the cache")?;
+        }
+        let statuses = cache.node_statuses().await?;
+        ensure!(statuses.iter().any(|status| status.totals.unwrap_or_default().evictions > 0), "the cache is not full");
+        Ok(Self { _writer: AbortOnDropHandle::new(tokio::spawn(keep_writing(address, values))) })
+    }
+}
+
+fn writes(keys: Range<usize>) -> Vec<Command> {
+    keys.map(|key| vec!["SET".to_owned(), format!("{PREFIX}{key}"), "x".repeat(VALUE_BYTES)]).collect()
+}
+
+/// Errors don't count here: the checked load finds those that matter.
+async fn keep_writing(address: SocketAddr, mut next: usize) {
+    loop {
+        if let Ok(mut connection) = Connection::open(address).await {
+            while connection.execute_all(&writes(next..next + BATCH)).await.is_ok() {
+                next += BATCH;
+                sleep(PAUSE).await;
+            }
+        }
+        sleep(PAUSE).await;
+    }
+}
+
+impl Cache {
+    /// Fails if a node may have evicted checked keys, because a test can't tell those from lost ones. In a cache that
+    /// evicts, they must have `evictLast`.
+    pub async fn require_no_checked_key_evicted(&self) -> Result<()> {
+        for status in self.node_statuses().await? {
+            let totals = status.totals.unwrap_or_default();
+            if totals.protected_evictions > 0 {
+                bail!("{} evicted {} entries with evictLast", status.member, totals.protected_evictions);
+            }
+            if totals.evictions > 0 && totals.protected_bytes == 0 {
+                bail!("{} evicted {} entries: give the test's keys evictLast", status.member, totals.evictions);
+            }
+        }
+        Ok(())
+    }
+}
