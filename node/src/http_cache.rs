@@ -5,10 +5,7 @@ use std::{collections::BTreeMap, net::SocketAddr, sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures::{FutureExt, future::BoxFuture};
 use mizuya_http_cache::{MIN_MEMORY, Proxy, SOCKET_BUFFER, Storage, serve_connection};
-use mizuya_store::{
-    commands::{command_table::position, max_value_bytes},
-    resp::Reply,
-};
+use mizuya_store::{commands::command_table::position, resp::Reply};
 use mizuya_wire::settings::Origin;
 use parking_lot::Mutex;
 use socket2::SockRef;
@@ -71,13 +68,13 @@ pub(crate) async fn run(
     origins: Arc<Origins>,
     mut wanted: watch::Receiver<Vec<Origin>>,
 ) {
-    let memory = (engine.node().config().max_bytes / MEMORY_SHARE / 1024).clamp(MEMORY.0, MEMORY.1);
     let shared = Limits {
-        memory: Arc::new(Semaphore::new(memory as usize)),
+        memory: Arc::new(Semaphore::new(0)),
         connections: Arc::new(Semaphore::new(MAX_CONNECTIONS.min(open_files::for_http_services()))),
     };
     let mut running: Vec<(Origin, CancellationToken)> = Vec::new();
     let mut tasks = JoinSet::new();
+    tasks.spawn(size_body_memory(shared.memory.clone(), engine.watch_max_bytes()));
     loop {
         let now = wanted.borrow_and_update().clone();
         for (origin, _) in &mut running {
@@ -98,12 +95,29 @@ pub(crate) async fn run(
             let stop = CancellationToken::new();
             let served = serve(engine.clone(), threads.clone(), origins.clone(), shared.clone(), origin.clone());
             let until = stop.clone();
-            tasks.spawn(async move { until.run_until_cancelled(served).await });
+            tasks.spawn(async move { until.run_until_cancelled(served).await.unwrap_or_default() });
             running.push((origin, stop));
         }
         if wanted.changed().await.is_err() {
             // The settings are not read again.
             std::future::pending::<()>().await;
+        }
+    }
+}
+
+/// Keeps the permits of `memory`, one for each KiB, at their share of `max_memory`.
+async fn size_body_memory(memory: Arc<Semaphore>, mut max_bytes: watch::Receiver<u64>) {
+    let mut permits = 0;
+    loop {
+        let wanted = (*max_bytes.borrow_and_update() / MEMORY_SHARE / 1024).clamp(MEMORY.0, MEMORY.1) as u32;
+        if wanted >= permits {
+            memory.add_permits((wanted - permits) as usize);
+        } else if let Ok(surplus) = memory.acquire_many(permits - wanted).await {
+            surplus.forget();
+        }
+        permits = wanted;
+        if max_bytes.changed().await.is_err() {
+            return;
         }
     }
 }
@@ -125,10 +139,8 @@ async fn serve(engine: Arc<Engine>, threads: Arc<Threads>, origins: Arc<Origins>
         sleep(PAUSE).await;
     };
     // Its tasks must not run on the thread of the heartbeats.
-    let max_value = max_value_bytes(engine.node().config().max_bytes);
-    let storage = threads
-        .least_busy()
-        .spawn(async move { NodeStorage { client: LocalClient::new(engine.clone()), engine, max_value } });
+    let storage =
+        threads.least_busy().spawn(async move { NodeStorage { client: LocalClient::new(engine.clone()), engine } });
     let Ok(storage) = storage.await else { return };
     let name = origin.name.clone();
     let url = origin.url.clone();
@@ -166,7 +178,6 @@ async fn serve(engine: Arc<Engine>, threads: Arc<Threads>, origins: Arc<Origins>
 struct NodeStorage {
     engine: Arc<Engine>,
     client: LocalClient,
-    max_value: usize,
 }
 
 fn milliseconds(ttl: Duration) -> String {
@@ -215,7 +226,7 @@ impl Storage for NodeStorage {
     }
 
     fn max_value(&self) -> usize {
-        self.max_value
+        self.engine.node().max_value()
     }
 
     fn nodes(&self) -> usize {

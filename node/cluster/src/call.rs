@@ -46,7 +46,7 @@ impl Shared {
             compared_values,
             differing_values,
             bytes: partitions.bytes(),
-            max_bytes: self.config.max_bytes,
+            max_bytes: partitions.max_bytes(),
             evictions: partitions.eviction.evictions(),
             protected_evictions: partitions.eviction.protected_evictions(),
             expirations: partitions.expirations(),

@@ -27,7 +27,7 @@ pub struct Config {
     pub timing: Timing,
     /// Host and peer port of the other nodes.
     pub peers: Vec<(String, u16)>,
-    /// Budget of all entries. It may be cut for a while: see [`Node::set_budget`](crate::Node::set_budget).
+    /// Budget of all entries at the start. [`Node::max_bytes`](crate::Node::max_bytes) returns the current value.
     pub max_bytes: u64,
     /// Which entries are evicted when it is used up.
     pub eviction: Eviction,

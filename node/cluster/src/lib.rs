@@ -153,7 +153,7 @@ impl Node {
 
     /// The longest value (rule M2, longest value).
     pub fn max_value(&self) -> usize {
-        self.shared.partitions.max_value
+        self.shared.partitions.max_value()
     }
 
     /// Shared state of all tasks: scripts, memory pool and counters.
@@ -727,6 +727,19 @@ impl Node {
     /// Entries may take this many bytes from now on, at most what is configured. The excess is evicted little by little.
     pub fn set_budget(&self, bytes: u64) {
         self.shared.partitions.set_budget(bytes);
+    }
+
+    /// The current `max_memory`, in bytes.
+    pub fn max_bytes(&self) -> u64 {
+        self.shared.partitions.max_bytes()
+    }
+
+    /// Replaces [`Config::max_bytes`], [`Config::reply_room`] and every limit that is derived from them. A lower value
+    /// cuts the budget at once; after a higher one, the caller raises it with [`Node::set_budget`].
+    pub fn resize(&self, max_bytes: u64, reply_room: u64) {
+        self.shared.partitions.set_max_bytes(max_bytes);
+        self.shared.executor.set_max_value(self.max_value());
+        self.requests.set_reply_room(reply_room);
     }
 
     // ---- status

@@ -56,13 +56,12 @@ pub(crate) struct Partitions {
     replicas: Box<[Mutex<Replica>]>,
     /// Map of the commands that name none, such as `GET`.
     pub(crate) default_map: Bytes,
-    pub(crate) max_value: usize,
     pub(crate) protection: Protection,
     /// Where the keys of that map are in the hash order.
     order: HashOrder,
     account: Account,
     /// `max_memory`; the budget may be less for a while.
-    max_bytes: u64,
+    max_bytes: AtomicU64,
     pub(crate) eviction: EvictionState,
     /// Locked before a partition, never after one.
     miniatures: Mutex<Miniatures>,
@@ -103,9 +102,8 @@ impl Partitions {
             order: HashOrder::new(seed, &default_map),
             protection: Protection::new(&default_map, config.eviction),
             default_map,
-            max_value: max_value_bytes(config.max_bytes),
             account: Account::new(config.max_bytes),
-            max_bytes: config.max_bytes,
+            max_bytes: AtomicU64::new(config.max_bytes),
             eviction: EvictionState::new(config),
             miniatures: Mutex::new(Miniatures::new(config.eviction)),
             expiry: ExpiryState::default(),
@@ -174,7 +172,23 @@ impl Partitions {
     }
 
     pub(crate) fn set_budget(&self, bytes: u64) {
-        self.account.set_budget(bytes.min(self.max_bytes));
+        self.account.set_budget(bytes.min(self.max_bytes()));
+    }
+
+    #[inline]
+    pub(crate) fn max_bytes(&self) -> u64 {
+        self.max_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Changes `max_memory`. The budget falls with it at once, and rises only by [`Partitions::set_budget`].
+    pub(crate) fn set_max_bytes(&self, bytes: u64) {
+        self.max_bytes.store(bytes, Ordering::Relaxed);
+        self.set_budget(self.budget());
+    }
+
+    #[inline]
+    pub(crate) fn max_value(&self) -> usize {
+        max_value_bytes(self.max_bytes())
     }
 
     pub(crate) fn over_budget(&self) -> bool {
@@ -203,11 +217,12 @@ impl Partitions {
 
     /// Whether costly writes must wait until eviction and replication have caught up (rule M4, growth).
     pub(crate) fn is_growing_too_fast(&self) -> bool {
-        self.growth.load(Ordering::Relaxed) > self.max_value / 2 && !mutant!("large_values_are_written_without_waiting")
+        self.growth.load(Ordering::Relaxed) > self.max_value() / 2
+            && !mutant!("large_values_are_written_without_waiting")
     }
 
     fn max_log_bytes(&self) -> usize {
-        usize::try_from(self.max_bytes / LOGS_SHARE).unwrap_or(usize::MAX).max(MIN_LOGS_BYTES)
+        usize::try_from(self.max_bytes() / LOGS_SHARE).unwrap_or(usize::MAX).max(MIN_LOGS_BYTES)
     }
 
     pub(crate) fn log_bytes(&self) -> usize {

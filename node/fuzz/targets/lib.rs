@@ -28,7 +28,7 @@ use mizuya_node::{
     peer::convert,
     process::{
         listeners::Listeners,
-        server::{Server, StartOptions},
+        server::{MaxMemorySource, Server, StartOptions},
     },
     security::init_secrets,
 };
@@ -165,6 +165,7 @@ fn start_node() -> (u16, Server, Runtime) {
             owns_process: false,
             threads: Some(0),
             log_filter: None,
+            max_memory_source: MaxMemorySource::Fixed,
         };
         let server = Server::start(options, Listeners::default()).expect("a node");
         while server.engine().ready().is_err() {

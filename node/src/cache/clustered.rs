@@ -18,7 +18,7 @@ use crate::{
     process::{
         listeners::Listeners,
         own_address,
-        server::{Server, StartError, StartOptions},
+        server::{MaxMemorySource, Server, StartError, StartOptions},
         shutdown,
     },
 };
@@ -56,6 +56,7 @@ impl Clustered {
             owns_process: false,
             threads: Some(0),
             log_filter: None,
+            max_memory_source: MaxMemorySource::Fixed,
         };
         let server = Server::start(options, listeners)?;
         let engine = server.engine().clone();

@@ -48,7 +48,7 @@ impl ClientPort {
         access: Arc<Access>,
     ) -> Self {
         engine.node().executor().set_script_host(ScriptHost { authorize: authorize_script, read_time: unix_micros });
-        let memory = Arc::new(ClientMemory::new(engine.node().config().max_bytes));
+        let memory = Arc::new(ClientMemory::new(engine.node().max_bytes()));
         let admission = Admission::default();
         let clients = Arc::<Clients>::default();
         Self { threads, context: Arc::new(PortContext { engine, throttle, memory, access, admission, clients }) }

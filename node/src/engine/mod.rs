@@ -61,8 +61,17 @@ pub struct Engine {
     problems: Problems,
     /// The cluster has continued without this node.
     must_restart: watch::Sender<bool>,
+    /// The current `max_memory`, for tasks that size their own buffers by it.
+    max_bytes: watch::Sender<u64>,
     started: Millis,
     last_tick: AtomicU64,
+}
+
+/// Returns the bytes that are reserved for replies of other members when entries may take `max_bytes`.
+pub(crate) fn reply_room(max_bytes: u64) -> u64 {
+    const SHARE: u64 = 16;
+    const MAX_BYTES: u64 = 64 << 20;
+    (max_bytes / SHARE).min(MAX_BYTES)
 }
 
 /// Commands that arrived together. The clock and the topology are read once for all of them, and their effects are applied once.
@@ -80,6 +89,7 @@ impl Engine {
         node.protection().set_rules(Rules::new(&settings.maps, &settings.dmap_name));
         node.set_sizing_window(settings.sizing_window);
         Self {
+            max_bytes: watch::Sender::new(node.max_bytes()),
             node,
             settings,
             replies: ReplyRouter::default(),
@@ -106,6 +116,16 @@ impl Engine {
     /// What maps do with their keys from now on.
     pub fn set_maps(&self, maps: &[MapSettings]) {
         self.node.protection().set_rules(Rules::new(maps, &self.settings.dmap_name));
+    }
+
+    /// Changes `max_memory`, and the limits that are derived from it.
+    pub(crate) fn resize(&self, max_bytes: u64) {
+        self.node.resize(max_bytes, reply_room(max_bytes));
+        self.max_bytes.send_replace(max_bytes);
+    }
+
+    pub(crate) fn watch_max_bytes(&self) -> watch::Receiver<u64> {
+        self.max_bytes.subscribe()
     }
 
     /// Name, ports and generation of this member.

@@ -51,15 +51,20 @@ const RETRY: Duration = Duration::from_millis(50);
 /// What all connections hold of one kind.
 pub(crate) struct Account {
     bytes: AtomicUsize,
-    limit: usize,
+    limit: AtomicUsize,
     /// What each connection may hold.
-    most: usize,
+    most: AtomicUsize,
     most_when_full: usize,
 }
 
 impl Account {
-    fn new(limit: usize, most: usize, most_when_full: usize) -> Self {
-        Self { bytes: AtomicUsize::new(0), limit, most, most_when_full }
+    fn new(most_when_full: usize) -> Self {
+        Self { bytes: AtomicUsize::new(0), limit: AtomicUsize::new(0), most: AtomicUsize::new(0), most_when_full }
+    }
+
+    fn resize(&self, limit: usize, most: usize) {
+        self.limit.store(limit, Ordering::Relaxed);
+        self.most.store(most, Ordering::Relaxed);
     }
 
     /// A connection holds `now` bytes; `charged` is what the account knows of, at most 4 GiB.
@@ -76,12 +81,12 @@ impl Account {
     /// How much a connection may hold before it executes no more commands.
     #[inline]
     pub(crate) fn limit(&self) -> usize {
-        if self.is_full() { self.most_when_full } else { self.most }
+        if self.is_full() { self.most_when_full } else { self.most.load(Ordering::Relaxed) }
     }
 
     #[inline]
     pub(crate) fn is_full(&self) -> bool {
-        self.bytes.load(Ordering::Relaxed) >= self.limit
+        self.bytes.load(Ordering::Relaxed) >= self.limit.load(Ordering::Relaxed)
     }
 }
 
@@ -90,7 +95,6 @@ pub struct ClientMemory {
     pub(crate) replies: Account,
     /// Unanswered requests. Other members may keep them until they can be executed.
     pub(crate) requests: Account,
-    limit: usize,
     /// Bytes that connections have received and not answered, without those of the one that goes beyond the limit.
     received: AtomicUsize,
     /// For the one connection that may go beyond the limit.
@@ -101,15 +105,27 @@ pub struct ClientMemory {
 impl ClientMemory {
     /// `max_bytes`: what entries may take.
     pub fn new(max_bytes: u64) -> Self {
-        let limit = (max_bytes / SHARE).clamp(LIMITS.0, LIMITS.1) as usize;
-        Self {
-            replies: Account::new(limit, MAX_UNREAD, MAX_UNREAD_WHEN_FULL),
-            requests: Account::new(limit, MAX_UNREAD.min(limit / SENT_SHARE), MAX_SENT_WHEN_FULL),
-            limit,
+        let memory = Self {
+            replies: Account::new(MAX_UNREAD_WHEN_FULL),
+            requests: Account::new(MAX_SENT_WHEN_FULL),
             received: AtomicUsize::new(0),
             beyond: Arc::new(Semaphore::new(1)),
             waiting: AtomicUsize::new(0),
-        }
+        };
+        memory.resize(max_bytes);
+        memory
+    }
+
+    /// Derives the limits from a new `max_memory`. Connections keep what they already hold.
+    pub(super) fn resize(&self, max_bytes: u64) {
+        let limit = (max_bytes / SHARE).clamp(LIMITS.0, LIMITS.1) as usize;
+        self.replies.resize(limit, MAX_UNREAD);
+        self.requests.resize(limit, MAX_UNREAD.min(limit / SENT_SHARE));
+    }
+
+    /// Returns the limit that each of the accounts has.
+    fn limit(&self) -> usize {
+        self.replies.limit.load(Ordering::Relaxed)
     }
 
     /// Bytes of requests and commands that clients have sent. They are soon gone again.
@@ -120,7 +136,7 @@ impl ClientMemory {
 
     /// How much of a long reply to ask another member for.
     pub(crate) fn window(&self) -> usize {
-        let free = self.limit.saturating_sub(self.replies.bytes.load(Ordering::Relaxed));
+        let free = self.limit().saturating_sub(self.replies.bytes.load(Ordering::Relaxed));
         (free / 64).clamp(WINDOW.0, WINDOW.1)
     }
 }
@@ -163,7 +179,7 @@ impl InputReservation {
             return true;
         }
         let received = self.memory.received.fetch_add(more, Ordering::Relaxed) + more;
-        if bytes <= self.memory.limit.saturating_sub(received) {
+        if bytes <= self.memory.limit().saturating_sub(received) {
             self.counted = bytes;
             return true;
         }

@@ -1,12 +1,21 @@
 //! How much memory this process may use and does use: the container's limit (control groups, version 1 and 2) and the
 //! kernel's counters (`proc(5)`).
 
-use std::{fs, path::Path};
+use std::{
+    collections::BTreeSet,
+    fs::{self, File},
+    io,
+    os::unix::fs::FileExt,
+    path::Path,
+};
 
 /// Share of the container's limit that entries may take; the rest is for connections, buffers and the allocator.
 const ENTRIES_PERCENT: u64 = 70;
 /// That rest is at least this much, but entries get a third of the limit in any case.
 const MIN_REST: u64 = 96 << 20;
+/// A configured `max_memory` is capped at this share of the limit, less [`IDLE_NODE`]. The process can't hold more.
+const MAX_ENTRIES_PERCENT: u64 = 85;
+const IDLE_NODE: u64 = 32 << 20;
 /// Minimum that a process may take beside its entries where only their budget is known; an idle node takes 30 MiB.
 const MIN_BESIDE_ENTRIES: u64 = 128 << 20;
 /// Budget of the entries where no limit is known.
@@ -14,24 +23,55 @@ const DEFAULT_BUDGET: u64 = 1 << 30;
 /// Version 1 of control groups writes a huge number where there is no limit.
 const NO_LIMIT: u64 = 1 << 60;
 
-/// How many bytes entries may take when the settings have no `max_memory`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Budget {
-    pub(crate) bytes: u64,
-    /// For the log, when there was no limit to derive the budget from.
-    pub(crate) warning: Option<String>,
+/// The memory limits that follow from the setting `max_memory` and the container's limit, in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct MemoryLimits {
+    /// For all entries: the effective `max_memory`.
+    pub(crate) entries: u64,
+    /// For the whole process.
+    pub(crate) process: u64,
 }
 
-/// Derives the budget from the container's limit.
-pub(crate) fn default_budget() -> Budget {
-    budget_of(container_limit())
+impl MemoryLimits {
+    /// Derives the limits from the container's current limit.
+    pub(crate) fn read(max_memory: Option<u64>) -> Self {
+        Self::new(max_memory, container_limit())
+    }
+
+    pub(super) fn new(max_memory: Option<u64>, container: Option<u64>) -> Self {
+        let Some(limit) = container else {
+            let entries = max_memory.unwrap_or(DEFAULT_BUDGET);
+            return Self { entries, process: implied_limit(entries) };
+        };
+        let default = (limit / 100 * ENTRIES_PERCENT).min(limit.saturating_sub(MIN_REST)).max(limit / 3);
+        let most = (limit / 100 * MAX_ENTRIES_PERCENT).saturating_sub(IDLE_NODE).max(default);
+        Self { entries: max_memory.unwrap_or(default).min(most), process: limit }
+    }
+
+    /// Logs a warning if the limit for entries is a guess, or lower than configured.
+    pub(crate) fn warn_if_unexpected(self, max_memory: Option<u64>) {
+        let entries_mib = self.entries >> 20;
+        match max_memory {
+            None if container_limit().is_none() => tracing::warn!(
+                "the settings have no max_memory and the container has no memory limit: entries may take \
+                 {entries_mib} MiB; set max_memory"
+            ),
+            Some(configured) if configured > self.entries => tracing::warn!(
+                "max_memory of {} MiB doesn't fit the container's memory limit of {} MiB: entries may take \
+                 {entries_mib} MiB; raise the limit or lower max_memory",
+                configured >> 20,
+                self.process >> 20
+            ),
+            _ => {}
+        }
+    }
 }
 
 /// What this process may take in all when its entries may take `max_bytes`: the container's limit, or without one a limit
 /// that leaves at least 128 MiB beside the entries. A budget far below the container's limit does not lower it: then the
 /// container has memory for other things.
 pub fn process_limit(max_bytes: u64) -> u64 {
-    container_limit().unwrap_or_else(|| implied_limit(max_bytes))
+    MemoryLimits::read(Some(max_bytes)).process
 }
 
 fn implied_limit(max_bytes: u64) -> u64 {
@@ -40,45 +80,50 @@ fn implied_limit(max_bytes: u64) -> u64 {
 }
 
 fn container_limit() -> Option<u64> {
-    limit(Path::new("/sys/fs/cgroup"), &fs::read_to_string("/proc/self/cgroup").unwrap_or_default())
+    CgroupLimit::open().read().ok().flatten()
 }
 
-fn budget_of(limit: Option<u64>) -> Budget {
-    match limit {
-        Some(limit) => {
-            let bytes = (limit / 100 * ENTRIES_PERCENT).min(limit.saturating_sub(MIN_REST)).max(limit / 3);
-            Budget { bytes, warning: None }
+/// The limit files of this process's cgroup and of its ancestors. They stay open, so that reading them is cheap and
+/// works when the process is out of file descriptors.
+pub(super) struct CgroupLimit {
+    files: Vec<File>,
+}
+
+impl CgroupLimit {
+    pub(super) fn open() -> Self {
+        Self::open_in(Path::new("/sys/fs/cgroup"), &fs::read_to_string("/proc/self/cgroup").unwrap_or_default())
+    }
+
+    /// Inside a container, the files of its own cgroup are at the root.
+    fn open_in(root: &Path, groups: &str) -> Self {
+        let mut paths = BTreeSet::from([root.join("memory.max"), root.join("memory/memory.limit_in_bytes")]);
+        for line in groups.lines() {
+            let mut parts = line.splitn(3, ':').skip(1);
+            let (Some(controllers), Some(path)) = (parts.next(), parts.next()) else { continue };
+            let (base, name) = match controllers {
+                "" => (root.to_owned(), "memory.max"),
+                list if list.split(',').any(|controller| controller == "memory") => {
+                    (root.join("memory"), "memory.limit_in_bytes")
+                }
+                _ => continue,
+            };
+            let own = base.join(path.trim_start_matches('/'));
+            paths.extend(own.ancestors().take_while(|group| group.starts_with(&base)).map(|group| group.join(name)));
         }
-        None => Budget {
-            bytes: DEFAULT_BUDGET,
-            warning: Some(format!(
-                "the settings have no max_memory and the container has no memory limit: entries may take {} MiB; set \
-                 max_memory",
-                DEFAULT_BUDGET >> 20
-            )),
-        },
+        Self { files: paths.iter().filter_map(|path| File::open(path).ok()).collect() }
     }
-}
 
-/// The lowest limit of the group that this process is in and of the groups above it. Inside a container the group's
-/// own files are at the root.
-fn limit(root: &Path, groups: &str) -> Option<u64> {
-    let mut files = vec![root.join("memory.max"), root.join("memory/memory.limit_in_bytes")];
-    for line in groups.lines() {
-        let mut parts = line.splitn(3, ':');
-        let (Some(_), Some(controllers), Some(path)) = (parts.next(), parts.next(), parts.next()) else { continue };
-        let (base, name) = match controllers {
-            "" => (root.to_owned(), "memory.max"),
-            list if list.split(',').any(|controller| controller == "memory") => {
-                (root.join("memory"), "memory.limit_in_bytes")
-            }
-            _ => continue,
-        };
-        let own = base.join(path.trim_start_matches('/'));
-        files.extend(own.ancestors().take_while(|group| group.starts_with(&base)).map(|group| group.join(name)));
+    /// Returns the lowest limit, or none if no cgroup has one.
+    pub(super) fn read(&self) -> io::Result<Option<u64>> {
+        let mut lowest = NO_LIMIT;
+        for file in &self.files {
+            let mut text = [0; 32];
+            let length = file.read_at(&mut text, 0)?;
+            // Version 2 writes `max` where there is no limit.
+            lowest = lowest.min(String::from_utf8_lossy(&text[..length]).trim().parse().unwrap_or(NO_LIMIT));
+        }
+        Ok((lowest < NO_LIMIT).then_some(lowest))
     }
-    let read = |file: &std::path::PathBuf| fs::read_to_string(file).ok()?.trim().parse::<u64>().ok();
-    files.iter().filter_map(read).filter(|limit| *limit < NO_LIMIT).min()
 }
 
 /// Bytes that this process holds, program and mapped files included (resident set).
@@ -134,12 +179,31 @@ mod tests {
         ];
         for (files, groups, expected) in cases {
             let root = with(&files);
-            let budget = budget_of(limit(root.path(), groups));
-            assert_eq!(budget.bytes, expected.map_or(DEFAULT_BUDGET, |mib| mib << 20), "{files:?}");
-            assert_eq!(budget.warning.is_none(), expected.is_some());
+            let limits = MemoryLimits::new(None, CgroupLimit::open_in(root.path(), groups).read().unwrap());
+            assert_eq!(limits.entries, expected.map_or(DEFAULT_BUDGET, |mib| mib << 20), "{files:?}");
         }
         assert!(resident() > resident_anonymous());
         assert!(resident_anonymous() > 0);
+    }
+
+    #[test]
+    fn a_changed_limit_is_read_in_both_cgroup_versions() {
+        let versions =
+            [("memory.max", "0::/", "max"), ("memory/memory.limit_in_bytes", "4:memory:/", "9223372036854771712")];
+        for (file, groups, unlimited) in versions {
+            let root = with(&[(file, "2000\n")]);
+            let cgroup = CgroupLimit::open_in(root.path(), groups);
+            for (text, expected) in [("100\n", Some(100)), (unlimited, None), ("3000\n", Some(3000))] {
+                fs::write(root.path().join(file), text).unwrap();
+                assert_eq!(cgroup.read().unwrap(), expected);
+            }
+        }
+    }
+
+    #[test]
+    fn a_configured_max_memory_is_capped_by_the_limit_of_the_container() {
+        let entries = |limit: u64| MemoryLimits::new(Some(180 << 20), Some(limit << 20)).entries >> 20;
+        assert_eq!([1024, 256, 192, 96, 48].map(entries), [180, 180, 131, 49, 16]);
     }
 
     #[test]

@@ -1,16 +1,19 @@
-//! Adjusts the budget of the entries to the memory that the process holds, every 20 ms.
+//! Adjusts the budget of the entries to the container's limit and to the memory that the process holds, every 20 ms.
 
 use std::{sync::Arc, time::Duration};
 
 use mizuya_cluster::Headroom;
 use mizuya_store::clock::Millis;
-use tokio::time::{sleep, timeout};
+use tokio::{
+    sync::watch,
+    time::{sleep, timeout},
+};
 
 use super::{
     allocator::return_free_memory,
     client_memory::ClientMemory,
     huge_pages::HugePages,
-    limit::{process_limit, resident_anonymous},
+    limit::{CgroupLimit, MemoryLimits, process_limit, resident_anonymous},
     read_throttle::ReadThrottle,
 };
 use crate::{engine::Engine, log::LogLimit, threads::Threads};
@@ -33,14 +36,22 @@ pub(crate) struct Watch {
     threads: Arc<Threads>,
     throttle: Arc<ReadThrottle>,
     clients: Arc<ClientMemory>,
+    cgroup: CgroupLimit,
+    /// The setting `max_memory`.
+    max_memory: watch::Receiver<Option<u64>>,
     headroom: Headroom,
     huge_pages: HugePages,
     /// What the process held after free memory was last returned, and when that was.
     held: u64,
     returned: Millis,
-    throttle_log: LogLimit,
-    budget_log: LogLimit,
-    readers_log: LogLimit,
+    logs: LogLimits,
+}
+
+#[derive(Default)]
+struct LogLimits {
+    throttle: LogLimit,
+    budget: LogLimit,
+    readers: LogLimit,
 }
 
 impl Watch {
@@ -49,20 +60,21 @@ impl Watch {
         threads: Arc<Threads>,
         throttle: Arc<ReadThrottle>,
         clients: Arc<ClientMemory>,
+        max_memory: watch::Receiver<Option<u64>>,
     ) -> Self {
-        let max_bytes = engine.node().config().max_bytes;
+        let max_bytes = engine.node().max_bytes();
         Self {
             engine,
             threads,
             throttle,
             clients,
+            cgroup: CgroupLimit::open(),
+            max_memory,
             headroom: Headroom::new(process_limit(max_bytes), max_bytes),
             huge_pages: HugePages::default(),
             held: 0,
             returned: Millis::default(),
-            throttle_log: LogLimit::default(),
-            budget_log: LogLimit::default(),
-            readers_log: LogLimit::default(),
+            logs: LogLimits::default(),
         }
     }
 
@@ -78,6 +90,7 @@ impl Watch {
     async fn check(&mut self, drop_unread_replies: impl Fn() -> bool) -> Duration {
         let now = self.engine.clock().now;
         let mut resident = resident_anonymous();
+        self.follow_limits(resident);
         self.huge_pages.allow(self.headroom.has_room_for_huge_pages(resident) && !self.engine.node().is_being_filled());
         let is_short = self.headroom.is_short(resident);
         let grew = self.headroom.is_growth(resident.saturating_sub(self.held));
@@ -95,7 +108,7 @@ impl Watch {
         }
         self.throttle_clients(resident, now);
         self.adjust_budget(resident, now);
-        if self.headroom.is_at_limit(resident) && drop_unread_replies() && self.readers_log.allows(now, LOG_EVERY) {
+        if self.headroom.is_at_limit(resident) && drop_unread_replies() && self.logs.readers.allows(now, LOG_EVERY) {
             tracing::warn!(
                 "the process is at its memory limit: connections of clients that leave many replies unread are closed"
             );
@@ -103,10 +116,32 @@ impl Watch {
         if is_short { CHECK_EVERY_WHEN_SHORT } else { CHECK_EVERY }
     }
 
+    /// Resizes the node if the cgroup's limit or the setting `max_memory` has changed.
+    fn follow_limits(&mut self, resident: u64) {
+        // A failed read must not be taken for a removed limit.
+        let Ok(container) = self.cgroup.read() else { return };
+        let max_memory = *self.max_memory.borrow();
+        let limits = MemoryLimits::new(max_memory, container);
+        let node = self.engine.node();
+        if limits == (MemoryLimits { entries: node.max_bytes(), process: self.headroom.limit() }) {
+            return;
+        }
+        self.headroom.resize(limits.process, limits.entries, resident, node.bytes());
+        self.clients.resize(limits.entries);
+        self.engine.resize(limits.entries);
+        tracing::info!(
+            limit_mib = limits.process >> 20,
+            max_memory_mib = limits.entries >> 20,
+            entries_mib = node.bytes() >> 20,
+            "the memory limits have changed"
+        );
+        limits.warn_if_unexpected(max_memory);
+    }
+
     fn throttle_clients(&mut self, resident: u64, now: Millis) {
         let is_near_limit = self.headroom.is_near_limit(resident);
         self.engine.node().executor().set_short_of_memory(is_near_limit);
-        if self.throttle.set(is_near_limit) && is_near_limit && self.throttle_log.allows(now, LOG_EVERY) {
+        if self.throttle.set(is_near_limit) && is_near_limit && self.logs.throttle.allows(now, LOG_EVERY) {
             tracing::warn!(
                 process_mib = resident >> 20,
                 limit_mib = self.headroom.limit() >> 20,
@@ -126,13 +161,13 @@ impl Watch {
             if self.headroom.is_near_limit(resident) { resident } else { resident.saturating_sub(on_its_way) };
         let budget = self.headroom.budget_for(lasting, entries);
         node.set_budget(budget);
-        if budget < before && entries > budget && self.budget_log.allows(now, LOG_EVERY) {
+        if budget < before && entries > budget && self.logs.budget.allows(now, LOG_EVERY) {
             tracing::warn!(
                 process_mib = resident >> 20,
                 limit_mib = self.headroom.limit() >> 20,
                 entries_mib = entries >> 20,
                 budget_mib = budget >> 20,
-                max_memory_mib = node.config().max_bytes >> 20,
+                max_memory_mib = node.max_bytes() >> 20,
                 "the process is near its memory limit: entries are evicted although they take less than max_memory. \
                  Connections hold much, or values of changing sizes leave gaps; raise the container's memory limit or \
                  lower max_memory"

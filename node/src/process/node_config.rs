@@ -13,20 +13,18 @@ use mizuya_wire::{
     settings::{Mode, Settings},
 };
 
-use crate::memory::limit;
+use crate::{engine::reply_room, memory::limit::MemoryLimits};
 
 /// Bytes per second and core that may go to one peer while a copy only moves: a small share of what a core can send.
 const MOVE_RATE_PER_CORE: u64 = 1 << 20;
-
-/// Room for replies of other members: this part of what entries may take, at most this many bytes.
-const REPLY_ROOM_SHARE: u64 = 16;
-const MAX_REPLY_ROOM: u64 = 64 << 20;
 
 /// `hash_seed` is that of a cluster, `zone` is empty when unknown. Logs a warning when the memory budget is a guess.
 pub(super) fn node_config(settings: &Settings, hash_seed: u64, zone: String) -> Config {
     let is_alone = settings.mode != Mode::Ha;
     let name = settings.name.clone().unwrap_or_else(host_name);
-    let max_bytes = settings.max_memory.unwrap_or_else(default_max_memory);
+    let limits = MemoryLimits::read(settings.max_memory);
+    limits.warn_if_unexpected(settings.max_memory);
+    let max_bytes = limits.entries;
     let peers = settings.peers.iter().filter_map(|peer| parse_peer(peer)).filter(|(host, _)| *host != name).collect();
     Config {
         identity: Identity {
@@ -60,17 +58,9 @@ pub(super) fn node_config(settings: &Settings, hash_seed: u64, zone: String) -> 
         isolation: settings.isolation,
         keeps_nothing: settings.mode == Mode::Disabled,
         mirroring: Mirroring { lasts: settings.hot_key_mirror, hot_reads: Mirroring::HOT_READS },
-        reply_room: (max_bytes / REPLY_ROOM_SHARE).min(MAX_REPLY_ROOM),
+        reply_room: reply_room(max_bytes),
         move_rate: thread::available_parallelism().map_or(1, |cores| cores.get() as u64) * MOVE_RATE_PER_CORE,
     }
-}
-
-fn default_max_memory() -> u64 {
-    let budget = limit::default_budget();
-    if let Some(warning) = budget.warning {
-        tracing::warn!("{warning}");
-    }
-    budget.bytes
 }
 
 fn host_name() -> String {

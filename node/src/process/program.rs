@@ -9,7 +9,7 @@ use super::{
     forget,
     listeners::{Listeners, load_security},
     own_address,
-    server::{Server, StartOptions},
+    server::{MaxMemorySource, Server, StartOptions},
     shutdown::{self, End, Signals},
     zone_file,
 };
@@ -112,8 +112,18 @@ async fn start(mut settings: Settings, run: &Run, log_filter: Option<LogFilter>)
     load_security(&settings)?;
     let listeners = Listeners::bind(&settings).await?;
     let threads = run.threads.map(NonZeroUsize::get);
+    // The flag has priority over the settings file.
+    let max_memory_source = run.max_memory.map_or(MaxMemorySource::SettingsFile, |_| MaxMemorySource::Fixed);
     let server = Server::start(
-        StartOptions { settings, settings_file: run.config.clone(), zone, owns_process: true, threads, log_filter },
+        StartOptions {
+            settings,
+            settings_file: run.config.clone(),
+            zone,
+            owns_process: true,
+            threads,
+            log_filter,
+            max_memory_source,
+        },
         listeners,
     )?;
     let engine = server.engine();

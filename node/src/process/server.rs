@@ -60,6 +60,17 @@ pub struct StartOptions {
     pub threads: Option<usize>,
     /// Follows the setting `log` of the settings file. None: the log never changes.
     pub log_filter: Option<LogFilter>,
+    /// Whether a new `max_memory` in the settings file takes effect. Only a node that owns its process is resized.
+    pub max_memory_source: MaxMemorySource,
+}
+
+/// Where the setting `max_memory` comes from while the node runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MaxMemorySource {
+    /// The node follows changes of the file.
+    SettingsFile,
+    /// The node keeps the value that it was started with.
+    Fixed,
 }
 
 /// What uses new settings while the node runs, besides its engine.
@@ -68,6 +79,7 @@ struct Followers {
     origins: Arc<Origins>,
     access: Arc<Access>,
     log_filter: Option<LogFilter>,
+    max_memory: Option<watch::Sender<Option<u64>>>,
 }
 
 /// Why a node cannot start.
@@ -115,7 +127,8 @@ pub struct Server {
 impl Server {
     /// Starts a node on these sockets. Must be called in a Tokio runtime.
     pub fn start(options: StartOptions, listeners: Listeners) -> Result<Self, StartError> {
-        let StartOptions { settings, settings_file, zone, owns_process, threads, log_filter } = options;
+        let StartOptions { settings, settings_file, zone, owns_process, threads, log_filter, max_memory_source } =
+            options;
         let security = Arc::new(load_security(&settings)?);
         let access = Arc::new(Access::load(&settings)?);
         let clock = read_clock().map_err(StartError::Clock)?;
@@ -145,12 +158,19 @@ impl Server {
         };
         server.spawn(tick(engine.clone(), threads.clone(), refusals.clone(), owns_process));
         let origins = Arc::<Origins>::default();
-        let followers =
-            Followers { threads: threads.clone(), origins: origins.clone(), access: access.clone(), log_filter };
+        let (max_memory_sender, max_memory) = watch::channel(engine.settings().max_memory);
+        let followers = Followers {
+            threads: threads.clone(),
+            origins: origins.clone(),
+            access: access.clone(),
+            log_filter,
+            max_memory: (max_memory_source == MaxMemorySource::SettingsFile).then_some(max_memory_sender),
+        };
         server.follow_settings(settings_file, followers);
         if owns_process {
             let port = server.client_port.clone();
-            let watch = memory::watch::Watch::new(engine.clone(), threads.clone(), throttle.clone(), port.memory());
+            let watch =
+                memory::watch::Watch::new(engine.clone(), threads.clone(), throttle.clone(), port.memory(), max_memory);
             server.spawn(watch.run(move || port.drop_unread_replies()));
         }
         let peer_port = PeerPort {
@@ -180,9 +200,9 @@ impl Server {
         Ok(server)
     }
 
-    /// Rules, users, certificates and HTTP services may change while the node runs.
+    /// Rules, users, certificates, HTTP services and `max_memory` may change while the node runs.
     fn follow_settings(&mut self, file: Option<PathBuf>, followers: Followers) {
-        let Followers { threads, origins, access, log_filter } = followers;
+        let Followers { threads, origins, access, log_filter, max_memory } = followers;
         let engine = self.engine.clone();
         let settings = self.engine.settings().clone();
         let wanted = watch::Sender::new(settings.origins.clone());
@@ -196,6 +216,9 @@ impl Server {
             engine.node().set_sizing_window(settings.sizing_window);
             if let Some(log_filter) = &log_filter {
                 log_filter.set(&settings.log);
+            }
+            if let Some(max_memory) = &max_memory {
+                max_memory.send_replace(settings.max_memory);
             }
             // The first file that is read here may list others than the command line did.
             let before: Option<Vec<String>> = listed_peers.lock().replace(settings.peers.clone());

@@ -15,6 +15,7 @@ mod full_cache;
 mod hostile_commands;
 mod hot_key_mirrors;
 mod isolation;
+mod memory_limit;
 mod ordinary_clients;
 mod recovery;
 mod redis_compatibility;

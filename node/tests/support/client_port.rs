@@ -8,7 +8,7 @@ use mizuya_node::{
     engine::Engine,
     process::{
         listeners::Listeners,
-        server::{Server, StartOptions},
+        server::{MaxMemorySource, Server, StartOptions},
     },
 };
 use mizuya_store::resp::{Protocol, Reply, inline};
@@ -49,6 +49,7 @@ impl Port {
             owns_process: false,
             threads: Some(0),
             log_filter: None,
+            max_memory_source: MaxMemorySource::Fixed,
         };
         let server = Server::start(options, Listeners::default()).unwrap();
         let began = Instant::now();

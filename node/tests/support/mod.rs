@@ -2,6 +2,7 @@
 
 #![allow(dead_code, missing_docs, unreachable_pub, clippy::unwrap_used, clippy::expect_used)]
 
+pub mod cgroup;
 pub mod client;
 pub mod client_port;
 pub mod nodes;
@@ -28,7 +29,7 @@ use mizuya_node::{
     },
     process::{
         listeners::Listeners,
-        server::{Server, StartOptions},
+        server::{MaxMemorySource, Server, StartOptions},
     },
     security::init_secrets,
 };
@@ -201,6 +202,7 @@ impl Member {
             owns_process: false,
             threads: Some(threads),
             log_filter: None,
+            max_memory_source: MaxMemorySource::Fixed,
         };
         let server = Server::start(options, listeners).unwrap();
         let (sender, replies) = mpsc::unbounded();

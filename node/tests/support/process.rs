@@ -16,7 +16,7 @@ use mizuya_wire::{
 use nix::{sys::signal::Signal, unistd::Pid};
 use tokio::time::sleep;
 
-use super::{LIMIT, Place};
+use super::{LIMIT, Place, cgroup::Cgroup};
 
 const NODE: &str = env!("CARGO_BIN_EXE_mizuya-node");
 
@@ -47,17 +47,18 @@ pub struct Process {
     child: Child,
 }
 
-/// What no flag can say.
-fn settings_file(settings: &Settings) -> PathBuf {
+/// Writes the settings that have no flag, or that a running node follows.
+pub fn settings_file(settings: &Settings) -> PathBuf {
     let name = settings.name.as_deref().unwrap();
     let key = settings.data_key.as_ref().map(|key| format!("data_key: {key}\n")).unwrap_or_default();
     let isolation = serde_json::json!(settings.isolation);
     let maps = serde_json::json!(settings.maps);
+    let max_memory = settings.max_memory.map(|bytes| format!("max_memory: {bytes}\n")).unwrap_or_default();
     let interval = settings.snapshot_interval.as_millis();
     let eviction = serde_json::json!(settings.eviction);
     let window = settings.sizing_window.as_millis();
     let text = format!(
-        "snapshot_interval: {interval}ms\nsizing_window: {window}ms\neviction: {eviction}\nisolation: {isolation}\nmaps: {maps}\n{key}"
+        "snapshot_interval: {interval}ms\nsizing_window: {window}ms\neviction: {eviction}\nisolation: {isolation}\nmaps: {maps}\n{key}{max_memory}"
     );
     let file = PathBuf::from(settings.security.dir.as_deref().unwrap()).join(format!("{name}.yaml"));
     fs::write(&file, text).unwrap();
@@ -77,6 +78,10 @@ impl Process {
     /// Of a user group of its own, by which its packets can be told from those of others.
     pub fn start_in_group(settings: &Settings, log: Stdio, group: u32) -> Self {
         Self::spawn(Command::new(NODE), settings, log, group)
+    }
+
+    pub fn start_in_cgroup(settings: &Settings, cgroup: &Cgroup) -> Self {
+        Self::spawn(cgroup.command(NODE), settings, Stdio::inherit(), nix::unistd::getgid().as_raw())
     }
 
     /// Looks names up in files of its own instead of `/etc/hosts` and `/etc/resolv.conf`. Needs root.
@@ -104,7 +109,6 @@ impl Process {
             ("--replica-count", settings.replica_count.to_string()),
             ("--partitions", settings.partitions.to_string()),
             ("--hot-key-mirror", format!("{}ms", settings.hot_key_mirror.as_millis())),
-            ("--max-memory", settings.max_memory.unwrap().to_string()),
             ("--threads", "2".to_owned()),
             ("--bootstrap-timeout", format!("{}ms", settings.bootstrap_timeout.as_millis())),
             ("--leave-timeout", format!("{}ms", settings.leave_timeout.as_millis())),

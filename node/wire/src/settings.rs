@@ -202,7 +202,7 @@ pub struct Settings {
     /// Number of partitions of a new cluster. It can't be changed later (rule T8, fixed settings).
     pub partitions: u16,
     /// Memory for all entries, in bytes or as `256Mi`. Default: 70 % of the container's memory limit,
-    /// or the limit less 96 MiB if that is lower.
+    /// or the limit less 96 MiB if that is lower. A running node follows changes of this setting and of the limit.
     #[serde(skip_serializing_if = "Option::is_none", with = "opt_bytes")]
     pub max_memory: Option<u64>,
     /// Which entries are evicted when `max_memory` is reached.

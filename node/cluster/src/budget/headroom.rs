@@ -35,6 +35,14 @@ impl Headroom {
         Self { limit, max, budget: max, cut_at: None }
     }
 
+    /// Switches to other limits, for a process with `resident` bytes and `accounted` bytes of entries.
+    pub fn resize(&mut self, limit: u64, max: u64, resident: u64, accounted: u64) {
+        // The cut for a process that is too large and the cut to a lower `max` overlap, so they are not added.
+        let mut resized = Self { budget: self.budget, ..Self::new(limit, max) };
+        resized.budget = resized.budget_for(resident, accounted).clamp(max / FLOOR, max);
+        *self = resized;
+    }
+
     fn percent(&self, percent: u64) -> u64 {
         self.limit / 100 * percent
     }
@@ -134,6 +142,16 @@ mod tests {
         assert_eq!(headroom.budget_for(790, 605), 615);
         assert_eq!(headroom.budget_for(790, 300), 615);
         assert_eq!(headroom.budget_for(300, 300), MAX);
+    }
+
+    #[test]
+    fn a_resize_cuts_the_budget_once_and_a_higher_limit_restores_it() {
+        let mut headroom = Headroom::new(LIMIT, MAX);
+        headroom.resize(800, 560, 760, 700);
+        assert_eq!(headroom.budget_for(760, 700), 560);
+        assert_eq!(headroom.budget_for(770, 560), 470);
+        headroom.resize(2000, 1400, 770, 470);
+        assert_eq!(headroom.budget_for(770, 470), 1300);
     }
 
     #[test]

@@ -11,12 +11,12 @@ use parking_lot::Mutex;
 const FREE_BYTES: usize = 64 << 10;
 
 pub(crate) struct MemoryPool {
-    capacity: usize,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
+    capacity: usize,
     used: usize,
     is_overdrawn: bool,
     /// The process is near its memory limit: only the overdraft is left.
@@ -32,7 +32,11 @@ pub(crate) struct Reservation {
 
 impl MemoryPool {
     pub(crate) fn new(capacity: usize) -> Self {
-        Self { capacity, state: Mutex::default() }
+        Self { state: Mutex::new(State { capacity, ..State::default() }) }
+    }
+
+    pub(crate) fn set_capacity(&self, capacity: usize) {
+        self.state.lock().capacity = capacity;
     }
 
     pub(crate) fn set_short(&self, is_short: bool) {
@@ -51,7 +55,7 @@ impl Reservation {
             return true;
         }
         let mut state = self.pool.state.lock();
-        if !state.is_short && state.used - self.bytes + bytes <= self.pool.capacity {
+        if !state.is_short && state.used - self.bytes + bytes <= state.capacity {
             state.used += bytes - self.bytes;
             self.bytes = bytes;
             return true;

@@ -8,7 +8,7 @@ pub(crate) mod running_scripts;
 use std::{
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -39,7 +39,7 @@ pub struct ScriptHost {
 
 pub struct Executor {
     pub(crate) partitions: u16,
-    pub(crate) max_value: usize,
+    max_value: AtomicUsize,
     pub(crate) default_map: Bytes,
     pub(crate) isolation: Isolation,
     pub(crate) keeps_nothing: bool,
@@ -62,7 +62,7 @@ impl Executor {
         let first_attempt = name.fold(mix(config.identity.generation.0), |hash, byte| mix(hash ^ u64::from(byte)));
         Self {
             partitions: config.partitions,
-            max_value,
+            max_value: AtomicUsize::new(max_value),
             default_map: Bytes::copy_from_slice(config.identity.default_map.as_bytes()),
             isolation: config.isolation,
             keeps_nothing: config.keeps_nothing,
@@ -75,6 +75,15 @@ impl Executor {
             last_time: AtomicU64::new(0),
             next_attempt: AtomicU64::new(first_attempt),
         }
+    }
+
+    pub(crate) fn max_value(&self) -> usize {
+        self.max_value.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_max_value(&self, bytes: usize) {
+        self.max_value.store(bytes, Ordering::Relaxed);
+        self.memory.set_capacity(bytes);
     }
 
     /// Without a host, scripts of users with restricted permissions may do nothing, and `TIME` counts from the caller's clock.

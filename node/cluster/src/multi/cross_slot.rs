@@ -237,7 +237,7 @@ impl Steps<'_> {
     async fn reserve_for(&mut self, keys: &[&[u8]]) -> Result<usize, Reply> {
         let sizes = self.call_all(keys.iter().map(|key| vec![&b"memory"[..], b"usage", key]).collect()).await?;
         let bytes = sizes.iter().map(|size| if let Reply::Integer(bytes) = size { *bytes as usize } else { 0 }).sum();
-        let limit = self.router.executor.max_value;
+        let limit = self.router.executor.max_value();
         if bytes > limit && keys.len() > 1 {
             return Err(Reply::error(format!(
                 "ERR keys of several slots can be combined if they have at most {limit} bytes together; give them a common {{hash tag}}"

@@ -89,7 +89,7 @@ impl Router {
             random: self.random(),
             database,
             default_map: self.executor.default_map.clone(),
-            max_value: self.executor.max_value,
+            max_value: self.executor.max_value(),
             rules: self.rules.clone(),
             store: Store::new(self.random()),
         }
@@ -208,7 +208,7 @@ impl Router {
         }
         let accesses: Vec<_> = requests.iter().map(|outgoing| outgoing.request.access()).collect();
         self.mailbox.lock().send(requests);
-        let max_bytes = 2 * self.executor.max_value + MAX_ROUND_BYTES;
+        let max_bytes = 2 * self.executor.max_value() + MAX_ROUND_BYTES;
         loop {
             poll_fn(|_| if self.mailbox.lock().pending == 0 { Poll::Ready(()) } else { Poll::Pending }).await;
             let mut bytes = self.drop_replies_beyond(max_bytes, &accesses);

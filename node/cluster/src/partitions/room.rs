@@ -81,7 +81,7 @@ impl Partitions {
     /// What a command may add, and a little more.
     fn needed(&self, args: &Args<'_>) -> u64 {
         let bytes: u64 = args.iter().map(|arg| arg.len() as u64).sum();
-        bytes + bytes / ROUNDING + ARG_OVERHEAD * args.len() as u64 + self.max_bytes / SPARE
+        bytes + bytes / ROUNDING + ARG_OVERHEAD * args.len() as u64 + self.max_bytes() / SPARE
     }
 
     #[inline]

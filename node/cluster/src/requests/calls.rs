@@ -187,7 +187,7 @@ fn refusal(replica: &mut Replica, attempt: &Attempt, commands: &Transaction, cx:
     let partitions = &cx.shared.partitions;
     let must_wait = !replica.has_log_room(partitions.log_limit())
         || partitions.is_growing_too_fast()
-        || attempt.uncommitted_by_others() > partitions.max_value;
+        || attempt.uncommitted_by_others() > partitions.max_value();
     (replica.refuses_write(cx.now()).or_else(|| replica.refuses_read()))
         .or_else(|| too_large(&commands.words(), partitions.budget()))
         .or_else(|| must_wait.then_some(Reply::Declined(Declined::NotNow)))

@@ -349,7 +349,7 @@ impl Requests {
             random,
             database: routed.database,
             default_map: &partitions.default_map,
-            max_value: partitions.max_value,
+            max_value: partitions.max_value(),
             hint,
             rules: &rules,
             reader: origin.request(cx.shared.config.identity.generation),

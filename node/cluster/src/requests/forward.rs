@@ -50,7 +50,7 @@ pub(super) struct Forwards {
     /// Replies that other members hold for this one.
     pub(super) held: HeldReplies,
     later_writes: LaterWrites,
-    room: Room,
+    pub(super) room: Room,
 }
 
 pub(super) struct Open {

@@ -34,15 +34,14 @@ const SHARE: i64 = 1024;
 
 /// Memory for replies that other members send without being asked again.
 pub(super) struct Room {
-    /// Below 0 while more than this many bytes are promised, because each reply gets a little.
-    left: i64,
-    least: i64,
+    capacity: i64,
+    /// Exceeds the capacity under load, because each reply gets a little.
+    reserved: i64,
 }
 
 impl Room {
     pub(super) fn new(bytes: u64) -> Self {
-        let left = i64::try_from(bytes).unwrap_or(i64::MAX);
-        Self { left, least: left.min(*ROOM.start()) }
+        Self { capacity: i64::try_from(bytes).unwrap_or(i64::MAX), reserved: 0 }
     }
 
     pub(super) fn reserve(&mut self, request: &Envelope) -> u32 {
@@ -50,14 +49,15 @@ impl Room {
         if !request.takes_pieces {
             return u32::MAX;
         }
-        let room = (self.left / SHARE).clamp(self.least, *ROOM.end());
-        self.left -= room;
+        let least = self.capacity.min(*ROOM.start());
+        let room = ((self.capacity - self.reserved) / SHARE).clamp(least, *ROOM.end());
+        self.reserved += room;
         room as u32
     }
 
     pub(super) fn release(&mut self, room: u32) {
         if room < u32::MAX {
-            self.left += i64::from(room);
+            self.reserved -= i64::from(room);
         }
     }
 }
@@ -151,7 +151,13 @@ impl Requests {
 
     /// Memory is short. Whoever holds more replies than a member has room for loses those that no client has begun to read.
     pub(crate) fn drop_held_replies(&self, shared: &Shared, effects: &mut Effects) {
-        shared.outboxes.drop_held(self.reply_room, &overloaded(), effects);
+        let reply_room = self.forwards.lock().room.capacity.unsigned_abs();
+        shared.outboxes.drop_held(reply_room, &overloaded(), effects);
+    }
+
+    pub(crate) fn set_reply_room(&self, bytes: u64) {
+        let room = &mut self.forwards.lock().room;
+        *room = Room { reserved: room.reserved, ..Room::new(bytes) };
     }
 
     pub(crate) fn connection_closed(&self, connection: u64, shared: &Shared, effects: &mut Effects) {

@@ -82,7 +82,6 @@ pub(crate) struct Requests {
     pub(crate) no_touch: NoTouch,
     /// Number of the next request that is queued or forwarded.
     next: AtomicU64,
-    reply_room: u64,
 }
 
 /// A request for one partition, with where it comes from.
@@ -192,7 +191,6 @@ impl Requests {
             mirrors: Mirrors::new(config.mirroring, config.partitions),
             no_touch: NoTouch::default(),
             next: AtomicU64::new(0),
-            reply_room: config.reply_room,
         }
     }
 

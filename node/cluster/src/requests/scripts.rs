@@ -36,7 +36,7 @@ impl Requests {
         let mut calls = Calls::new(script, database, executor.authorize(), || executor.time_in_micros(clock));
         let keys = borrow_args(&script.keys);
         let args = borrow_args(&script.args);
-        let limits = Limits::new(MAX_ATOMIC_SCRIPT_TIME, executor.max_value);
+        let limits = Limits::new(MAX_ATOMIC_SCRIPT_TIME, executor.max_value());
         cx.random = mix(cx.random);
         let call = Call { text: &script.source, keys: &keys, args: &args, limits, random: cx.random };
         let mut locked = None;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use mizuya_store::{
-    commands::{Database, glob, max_value_bytes},
+    commands::{Database, glob},
     resp::Reply,
 };
 use mizuya_wire::settings::Eviction;
@@ -57,11 +57,11 @@ fn parameters(context: &CommandContext<'_>) -> Vec<(&'static str, String)> {
         ("cluster-enabled", text(if redis_mode(engine) == "cluster" { "yes" } else { "no" })),
         ("databases", Database::COUNT.to_string()),
         ("maxclients", connections.limit().to_string()),
-        ("maxmemory", engine.node().config().max_bytes.to_string()),
+        ("maxmemory", engine.node().max_bytes().to_string()),
         ("maxmemory-policy", text(policy(settings.eviction))),
         ("maxmemory-samples", text("10")),
         ("port", settings.bind_addr.port().to_string()),
-        ("proto-max-bulk-len", max_value_bytes(engine.node().config().max_bytes).to_string()),
+        ("proto-max-bulk-len", engine.node().max_value().to_string()),
         ("requirepass", String::new()),
         ("save", String::new()),
         ("tcp-keepalive", text("300")),

@@ -8,7 +8,6 @@ use mizuya_store::{
     commands::{
         self, Args,
         command_table::{self, Command},
-        max_value_bytes,
     },
     entries::LookupHint,
     partition::Partition,
@@ -34,7 +33,7 @@ pub(super) fn limits(login: &Login, port: &PortContext) -> Limits {
     if !login.is_authenticated() {
         return BEFORE_LOGIN;
     }
-    let arg = max_value_bytes(port.engine.node().config().max_bytes);
+    let arg = port.engine.node().max_value();
     let most = Limits::default();
     let request = (2 * arg).clamp(MIN_MAX_REQUEST, most.request);
     Limits { arg, args: (request / BYTES_PER_ARG).min(MAX_ARGS), request, ..most }

@@ -1,0 +1,118 @@
+//! Nodes in real cgroups: the kernel kills a node that exceeds its memory limit.
+
+use std::{
+    ops::Range,
+    thread,
+    time::{Duration, Instant},
+};
+
+use mizuya_wire::settings::{Environment, Mode, Settings};
+
+use crate::support::{
+    Place,
+    cgroup::Cgroup,
+    client::{Answer, Client},
+    process::{Process, settings_file},
+};
+
+const MIB: u64 = 1 << 20;
+const TIMEOUT: Duration = Duration::from_mins(2);
+const PIPELINE_BYTES: usize = 256 << 10;
+const PAGE_BYTES: usize = 20_000;
+
+/// Returns the settings of a single node that derives `max_memory` from its cgroup.
+fn single(place: &Place) -> Settings {
+    Settings {
+        mode: Mode::Single,
+        peers: Vec::new(),
+        max_memory: None,
+        environment: Environment::Wan,
+        ..place.settings(1, 1)
+    }
+}
+
+async fn connect(place: &Place) -> Client {
+    place.until_within(TIMEOUT, 1, "ready", |status| status.ready && status.partitions_unavailable == 0).await;
+    Client::open(place.address(1, 3320))
+}
+
+/// Writes `command prefix:number arguments… value` for each number, in pipelines.
+fn write(client: &mut Client, command: &[&str], numbers: Range<usize>, value_bytes: usize) {
+    let value = vec![b'v'; value_bytes];
+    let numbers: Vec<usize> = numbers.collect();
+    for pipeline in numbers.chunks(PIPELINE_BYTES.div_ceil(value_bytes)) {
+        for number in pipeline {
+            let key = format!("{}:{number}", command[1]);
+            let mut args: Vec<&[u8]> = command.iter().map(|word| word.as_bytes()).collect();
+            args[1] = key.as_bytes();
+            args.push(&value);
+            client.add(&args);
+        }
+        client.send();
+        for _ in pipeline {
+            let answer = client.answer();
+            assert!(
+                matches!(answer, Answer::Line("+OK" | ":1")),
+                "the node was killed, or refused a write: {answer:?}"
+            );
+        }
+    }
+}
+
+fn memory_info(client: &mut Client, name: &str) -> u64 {
+    let Answer::Value(text) = client.call(&[b"INFO", b"memory"]) else { panic!("the node was killed") };
+    let text = String::from_utf8_lossy(text);
+    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')?.parse().ok()).unwrap()
+}
+
+fn until_memory_info(client: &mut Client, name: &str, wanted: impl Fn(u64) -> bool) {
+    let began = Instant::now();
+    loop {
+        let value = memory_info(client, name);
+        if wanted(value) {
+            return;
+        }
+        assert!(began.elapsed() < TIMEOUT, "{name} stays at {value}");
+        thread::sleep(Duration::from_millis(20));
+    }
+}
+
+fn accepts_value(place: &Place, bytes: u64) -> bool {
+    let mut client = Client::open(place.address(1, 3320));
+    client.call(&[b"SETRANGE", b"long", bytes.to_string().as_bytes(), b"v"]) == Answer::Line(&format!(":{}", bytes + 1))
+}
+
+#[tokio::test]
+async fn a_node_follows_the_limit_of_its_cgroup_down_and_up() {
+    for max_memory in [None, Some(180 * MIB)] {
+        let Some(cgroup) = Cgroup::new(256) else { return };
+        let place = Place::new();
+        let _process = Process::start_in_cgroup(&Settings { max_memory, ..single(&place) }, &cgroup);
+        let mut client = connect(&place).await;
+        let initial = memory_info(&mut client, "maxmemory");
+        assert_eq!(initial, max_memory.unwrap_or(160 * MIB));
+
+        cgroup.set_limit(128);
+        until_memory_info(&mut client, "maxmemory", |bytes| bytes < 80 * MIB);
+        write(&mut client, &["SET", "page"], 0..8000, PAGE_BYTES);
+        assert!(!accepts_value(&place, 12 * MIB), "the longest value is derived from the limit");
+
+        cgroup.set_limit(256);
+        until_memory_info(&mut client, "mizuya_memory_budget", |bytes| bytes == initial);
+        write(&mut client, &["SET", "page"], 8000..14_000, PAGE_BYTES);
+        assert!(memory_info(&mut client, "used_memory") > 128 * MIB);
+        assert!(accepts_value(&place, 12 * MIB));
+    }
+}
+
+#[tokio::test]
+async fn a_running_node_follows_max_memory_in_its_settings_file() {
+    let place = Place::new();
+    let settings = |max_memory| Settings { max_memory: Some(max_memory), ..single(&place) };
+    let _process = Process::start(&settings(32 * MIB));
+    let mut client = connect(&place).await;
+    write(&mut client, &["SET", "page"], 0..2000, PAGE_BYTES);
+    settings_file(&settings(8 * MIB));
+    until_memory_info(&mut client, "used_memory", |bytes| bytes <= 8 * MIB);
+    assert_eq!(memory_info(&mut client, "maxmemory"), 8 * MIB);
+}
