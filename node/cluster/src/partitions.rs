@@ -191,11 +191,7 @@ impl Partitions {
         max_value_bytes(self.max_bytes())
     }
 
-    pub(crate) fn over_budget(&self) -> bool {
-        self.account.excess() > 0
-    }
-
-    /// By so much that protected entries are evicted if there are no others.
+    /// Whether the budget is exceeded by so much that protected entries are evicted if there are no others.
     pub(crate) fn far_over_budget(&self) -> bool {
         self.account.excess() > self.account.budget() / 64
     }

@@ -31,7 +31,11 @@ use mizuya_store::{clock::Clock, partition::Partition};
 use mizuya_wire::settings::Restore;
 use sha2::{Digest, Sha256};
 
-use self::{encryption::Keys, folder::Folder, snapshot_file::Found};
+use self::{
+    encryption::Keys,
+    folder::Folder,
+    snapshot_file::{Found, Pass},
+};
 use crate::engine::{
     Engine,
     volume_queue::{SnapshotJob, VolumeInbox, VolumeQueue},
@@ -88,7 +92,11 @@ fn recover(folder: &Path, keys: &Keys, engine: &Engine) -> Result<(), StartError
     let mut unreadable = Vec::new();
     let refuses = |header: &_| node.recover().refuses(header);
     let unusable = |reason: &dyn std::fmt::Display| format!("the snapshot on the volume can't be used: {reason}");
-    match snapshot_file::read(folder, keys, engine.clock(), refuses, |section| recovery.take(section)) {
+    let take = |pass, section| match pass {
+        Pass::Check => recovery.measure(&section),
+        Pass::Load => recovery.take(section),
+    };
+    match snapshot_file::read(folder, keys, engine.clock(), refuses, take) {
         Ok(Found::Nothing | Found::Valid) => {}
         Ok(Found::Locked(reason)) => {
             return Err(StartError::Key(format!("the snapshot in {}: {reason}", folder.display())));

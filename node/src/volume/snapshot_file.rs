@@ -106,22 +106,32 @@ pub(super) fn sections_of(entries: Vec<Record>, max_bytes: usize) -> Vec<Section
     sections
 }
 
-/// Gives every section of the folder's snapshot to `take`. The file is read twice: nothing is given before all of it was
-/// found valid. `refuses` returns why a snapshot with this header is not for this member. After an error, sections that were given
+/// The two passes over a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Pass {
+    /// The file may still turn out to be damaged.
+    Check,
+    /// The whole file is valid.
+    Load,
+}
+
+/// Gives every section of the folder's snapshot to `take`, once in each [`Pass`].
+/// `refuses` returns why a snapshot with this header is not for this member. After an error, sections that were given
 /// are valid, but others are missing.
 pub(super) fn read(
     folder: &Path,
     keys: &Keys,
     clock: Clock,
     refuses: impl Fn(&Header) -> Option<String>,
-    mut take: impl FnMut(Section),
+    mut take: impl FnMut(Pass, Section),
 ) -> io::Result<Found> {
     atomic_file::remove_temporary(folder, FILE);
     let mut refused = None;
     let mut check = |section: Section| {
-        if let Section::Header(header) = section {
-            refused = refuses(&header);
+        if let Section::Header(header) = &section {
+            refused = refuses(header);
         }
+        take(Pass::Check, section);
     };
     let checked = match read_sections(folder, keys, clock, &mut check) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Found::Nothing),
@@ -135,7 +145,7 @@ pub(super) fn read(
     if let Some(reason) = reason {
         return Ok(Found::Unusable(format!("{reason}; {}", atomic_file::set_aside(folder, FILE))));
     }
-    read_sections(folder, keys, clock, &mut take)?.map_err(io::Error::other)?;
+    read_sections(folder, keys, clock, &mut |section| take(Pass::Load, section))?.map_err(io::Error::other)?;
     Ok(Found::Valid)
 }
 
@@ -215,7 +225,7 @@ mod tests {
             keys,
             CLOCK,
             |header| (header.cluster != ClusterId(1)).then(|| "it is foreign".to_owned()),
-            |section| sections.push(section),
+            |pass, section| sections.extend((pass == Pass::Load).then_some(section)),
         )
         .unwrap();
         (found, sections)

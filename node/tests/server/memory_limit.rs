@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use mizuya_wire::settings::{Environment, Mode, Settings};
+use mizuya_wire::settings::{Environment, KeyRule, MapSettings, Mode, Settings};
 
 use crate::support::{
     Place,
@@ -115,4 +115,36 @@ async fn a_running_node_follows_max_memory_in_its_settings_file() {
     settings_file(&settings(8 * MIB));
     until_memory_info(&mut client, "used_memory", |bytes| bytes <= 8 * MIB);
     assert_eq!(memory_info(&mut client, "maxmemory"), 8 * MIB);
+}
+
+#[tokio::test]
+async fn a_node_that_restarts_with_half_the_memory_loads_what_fits_and_all_protected_entries() {
+    const SESSIONS: usize = 20_000;
+    let Some(cgroup) = Cgroup::new(192) else { return };
+    let place = Place::new();
+    // Not on a tmpfs, whose files would count for the cgroup.
+    let volume = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let rule = KeyRule { prefix: "session:".to_owned(), evict_last: true, ..KeyRule::default() };
+    let settings = Settings {
+        data_dir: Some(volume.path().to_string_lossy().into_owned()),
+        maps: vec![MapSettings { rules: vec![rule], ..MapSettings::default() }],
+        ..single(&place)
+    };
+    let process = Process::start_in_cgroup(&settings, &cgroup);
+    let mut client = connect(&place).await;
+    write(&mut client, &["SET", "session"], 0..SESSIONS, 200);
+    write(&mut client, &["SET", "page"], 0..4500, PAGE_BYTES);
+    assert!(memory_info(&mut client, "used_memory") > 90 * MIB);
+    process.stop().await;
+
+    cgroup.set_limit(96);
+    let _process = Process::start_in_cgroup(&settings, &cgroup);
+    let mut client = connect(&place).await;
+    let loaded = memory_info(&mut client, "used_memory");
+    assert!((31 * MIB..=32 * MIB).contains(&loaded), "{loaded}");
+    let keys: Vec<String> = (0..SESSIONS).map(|number| format!("session:{number}")).collect();
+    for keys in keys.chunks(1000) {
+        let args: Vec<&[u8]> = std::iter::once(&b"EXISTS"[..]).chain(keys.iter().map(String::as_bytes)).collect();
+        assert_eq!(client.call(&args), Answer::Line(":1000"));
+    }
 }

@@ -34,7 +34,11 @@ impl Cluster {
         let mut recovery = node.recover();
         let mut reader = Reader::new(clock);
         reader.push(disk.snapshot.as_deref().unwrap_or_default());
-        while let Ok(Some(section)) = reader.next_section() {
+        let sections: Vec<Section> = std::iter::from_fn(|| reader.next_section().ok().flatten()).collect();
+        for section in &sections {
+            recovery.measure(section);
+        }
+        for section in sections {
             recovery.take(section);
         }
         let mut effects = Effects::default();

@@ -254,6 +254,11 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "scenarios::volumes::copies_that_were_written_while_they_changed_become_equal",
     ),
     mutant(
+        "partly_loaded_snapshot_counts_as_exact",
+        "scenarios::volumes::a_node_that_restarts_with_less_memory_loads_what_fits_and_its_copies_become_equal",
+    ),
+    mutant("half_a_collection_is_loaded", "scenarios::volumes::a_collection_is_loaded_completely_or_not_at_all"),
+    mutant(
         "periodic_snapshot_counts_as_final",
         "scenarios::volumes::periodic_snapshots_are_restored_after_a_crash_only_if_losses_are_allowed",
     ),

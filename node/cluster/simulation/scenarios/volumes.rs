@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use mizuya_cluster::membership::member::Intent;
+use mizuya_cluster::{Node, membership::member::Intent};
 use mizuya_store::resp::Reply;
 use mizuya_wire::{admin::Totals, settings::Restore};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
@@ -484,6 +484,59 @@ fn copies_that_were_written_while_they_changed_become_equal() {
         cluster.start_all(0..3);
         assert_eq!(cluster.keys(), 300, "{}", cluster.trace());
         assert!(copies_are_equal::check(&cluster.nodes).is_none(), "{}", cluster.trace());
+    }
+}
+
+/// Rule S3, snapshots that don't fit.
+#[test]
+fn a_node_that_restarts_with_less_memory_loads_what_fits_and_its_copies_become_equal() {
+    const LOWERED: u64 = 250_000;
+    for seed in 0..24 {
+        let spec = spec_for(seed);
+        let mut cluster = Cluster::with_volumes(FaultModel::PlannedOnly, spec, seed, Restore::Strict);
+        cluster.write_keys(0..1200, "1234567890");
+        let lowered = (seed / 8) as usize % spec.members;
+        if seed % 8 < 4 {
+            cluster.shut_down_all();
+        } else {
+            cluster.shut_down_gracefully(lowered);
+        }
+        cluster.spec.max_bytes = LOWERED;
+        cluster.start(lowered);
+        cluster.spec.max_bytes = spec.max_bytes;
+        let bytes = |cluster: &Cluster| cluster.nodes.node(lowered).map_or(0, Node::bytes);
+        assert!(bytes(&cluster) <= LOWERED + LOWERED / 64, "seed {seed}: {} bytes", bytes(&cluster));
+        cluster.start_all(0..spec.members);
+        cluster.run_for(5000);
+        assert!(cluster.world.violation.is_none(), "seed {seed}: {:?}", cluster.world.violation);
+        assert!(copies_are_equal::check(&cluster.nodes).is_none(), "seed {seed}\n{}", cluster.trace());
+        assert_eq!(cluster.sum(|totals| totals.diverged_copies), 0, "seed {seed}");
+        assert_eq!(cluster.world.statistics.emptied_partitions, 0, "seed {seed}");
+        assert!((1..=LOWERED).contains(&bytes(&cluster)), "seed {seed}: {} bytes", bytes(&cluster));
+    }
+}
+
+#[test]
+fn a_collection_is_loaded_completely_or_not_at_all() {
+    const HASHES: usize = 20;
+    const FIELDS: i64 = 100;
+    let spec = ClusterSpec { members: 1, factor: 1, max_bytes: 8 << 20, ..ClusterSpec::THREE_NODES };
+    for max_bytes in (30_000..100_000).step_by(7000) {
+        let mut cluster = Cluster::with_volumes(FaultModel::PlannedOnly, spec, max_bytes, Restore::Strict);
+        for hash in 0..HASHES {
+            let fields: Vec<String> = (0..FIELDS).map(|field| format!("{field} {}", "v".repeat(100))).collect();
+            cluster.execute(0, &words(&format!("HSET hash:{hash} {}", fields.join(" "))));
+        }
+        cluster.run_for(500);
+        cluster.shut_down_all();
+        cluster.spec.max_bytes = max_bytes;
+        cluster.start_all(0..1);
+        cluster.answers.clear();
+        (0..HASHES).for_each(|hash| cluster.begin(0, &words(&format!("HLEN hash:{hash}"))));
+        cluster.wait_until("all answers", |c| c.answers.len() == HASHES);
+        let lengths = &cluster.answers;
+        assert!(lengths.iter().all(|length| matches!(length, Reply::Integer(0 | FIELDS))), "{lengths:?}");
+        assert!(lengths.contains(&Reply::Integer(FIELDS)), "{lengths:?}");
     }
 }
 

@@ -2,5 +2,6 @@
 
 pub(crate) mod account;
 pub mod headroom;
+pub(crate) mod load_plan;
 pub mod lottery;
 pub(crate) mod plan;

@@ -1,26 +1,33 @@
 //! Reads back the snapshot of an earlier generation, before the node joins its cluster.
 
-use std::sync::atomic::Ordering;
+use std::sync::{Arc, atomic::Ordering};
 
-use mizuya_store::entries::Op;
+use mizuya_store::entries::{Cause, Groups, Op, Record, mix};
 use parking_lot::Mutex;
 
 use super::Control;
 use crate::{
+    budget::load_plan::{Candidate, LoadPlan},
     call::Shared,
     effects::{Effects, Level},
-    replica::{Recovered, Replica},
+    replica::Recovered,
     snapshot::{Header, Section},
     topology::Topology,
     topology::saved_state::{SavedPartition, SnapshotIndex},
 };
 
-/// Takes the sections of a snapshot that was found to be whole.
+/// Loads a snapshot in two passes: [`Recovery::measure`] gets every section, and once the file is known to be whole,
+/// [`Recovery::take`] gets every section again.
 pub struct Recovery<'a> {
     control: &'a Mutex<Control>,
     shared: &'a Shared,
     index: SnapshotIndex,
     open: Option<OpenPartition>,
+    groups: Arc<Groups>,
+    /// None in the second pass if everything fits.
+    plan: Option<LoadPlan>,
+    /// Whether entries were left out for lack of memory.
+    is_partial: bool,
 }
 
 /// The partition whose entries come next.
@@ -33,7 +40,15 @@ struct OpenPartition {
 
 impl<'a> Recovery<'a> {
     pub(crate) fn new(control: &'a Mutex<Control>, shared: &'a Shared) -> Self {
-        Self { control, shared, index: SnapshotIndex::default(), open: None }
+        Self {
+            control,
+            shared,
+            index: SnapshotIndex::default(),
+            open: None,
+            groups: shared.partitions.protection.quotas().groups(),
+            plan: Some(LoadPlan::new(shared.partitions.budget())),
+            is_partial: false,
+        }
     }
 
     /// Why a snapshot is not this member's.
@@ -46,11 +61,55 @@ impl<'a> Recovery<'a> {
             .then(|| format!("it has {} partitions, and the settings say {}", header.partitions, config.partitions))
     }
 
+    /// Adds up the memory that the entries need.
+    pub fn measure(&mut self, section: &Section) {
+        let Section::Entries(records) = section else { return };
+        for record in records {
+            let candidate = self.candidate(record);
+            if let Some(plan) = &mut self.plan {
+                plan.count(&candidate);
+            }
+        }
+    }
+
+    fn candidate(&self, record: &Record) -> Candidate {
+        // All copies of an entry have the same version, so members tend to choose the same entries.
+        let draw =
+            if continues_collection(record) { 0 } else { mix(record.version.sequence ^ mix(record.version.epoch.0)) };
+        let priority = record.load_priority(&self.groups);
+        Candidate { priority, bytes: record.loaded_bytes(), draw }
+    }
+
+    /// Loads an entry if the plan admits it.
+    fn load(&mut self, record: Record) {
+        let partitions = &self.shared.partitions;
+        let candidate = self.plan.is_some().then(|| self.candidate(&record));
+        let planned = self.plan.as_mut().zip(candidate);
+        let is_admitted = planned.is_none_or(|(plan, candidate)| plan.admits(&candidate, partitions.bytes()));
+        let Some(open) = &mut self.open else { return };
+        self.is_partial |= !is_admitted;
+        open.exact &= is_admitted || mutant!("partly_loaded_snapshot_counts_as_exact");
+        let record = match record.op {
+            _ if is_admitted => record,
+            // The store ignores later pieces of a collection that it doesn't have.
+            Op::Edit { map, key, edit, .. } if edit.base.is_some() && !mutant!("half_a_collection_is_loaded") => {
+                Record { version: record.version, op: Op::Remove { map, key, cause: Cause::Deleted } }
+            }
+            _ => return,
+        };
+        partitions.change(open.saved.partition, |replica| replica.recover_entries(&[record]));
+        // No tick runs yet that would free a removed collection.
+        partitions.take_discarded(&mut Effects::default());
+    }
+
     /// Sections come in the order of the file.
     pub fn take(&mut self, section: Section) {
         let partitions = &self.shared.partitions;
         match section {
-            Section::Header(header) => self.index.cluster = header.cluster,
+            Section::Header(header) => {
+                self.index.cluster = header.cluster;
+                self.plan.take_if(|plan| plan.fits());
+            }
             Section::Partition { partition, last, final_of, exact } => {
                 self.open =
                     Some(OpenPartition { saved: SavedPartition { partition, last, final_of }, exact, entries: 0 });
@@ -59,18 +118,16 @@ impl<'a> Recovery<'a> {
                 let Some(open) = &mut self.open else { return };
                 // A removal stands for an entry that was left out.
                 open.entries += records.iter().filter(|record| !matches!(record.op, Op::Remove { .. })).count() as u64;
-                partitions.change(open.saved.partition, |replica| replica.recover_entries(&records));
+                for record in records {
+                    self.load(record);
+                }
             }
             Section::PartitionEnd { entries } => {
                 let Some(OpenPartition { saved, exact, entries: came }) = self.open.take() else { return };
                 let recovered =
                     Recovered { last: saved.last, final_of: saved.final_of, exact: exact && came == entries };
                 partitions.lock(saved.partition).finish_recovery(recovered);
-                if partitions.over_budget() {
-                    partitions.change(saved.partition, Replica::drop_recovered);
-                } else {
-                    self.index.partitions.push(saved);
-                }
+                self.index.partitions.push(saved);
             }
             Section::End { .. } => {}
         }
@@ -89,8 +146,18 @@ impl<'a> Recovery<'a> {
         if count > 0 {
             effects.log(Level::Info, format!("{count} partitions were read from the snapshot of an earlier run"));
         }
+        if self.is_partial {
+            let loaded = self.shared.partitions.bytes() >> 20;
+            let text = format!("the snapshot is larger than max_memory: {loaded} MiB were loaded, the rest is evicted");
+            effects.log(Level::Warn, text);
+        }
         self.shared.counters.snapshot_stored.store(count > 0, Ordering::Relaxed);
         let topology = topology.filter(|topology| topology.partition_count() == self.shared.config.partitions);
         self.control.lock().volume.recover(topology, self.index);
     }
+}
+
+/// Whether a record is a further piece of a large collection.
+fn continues_collection(record: &Record) -> bool {
+    matches!(&record.op, Op::Edit { edit, .. } if edit.base.is_some())
 }

@@ -66,6 +66,10 @@ impl Quotas {
         store.len()
     }
 
+    pub(crate) fn groups(&self) -> Arc<Groups> {
+        self.groups.clone()
+    }
+
     pub(crate) fn are_counted_by(&self, store: &Store) -> bool {
         store.counts(&self.groups)
     }

@@ -19,8 +19,8 @@ pub struct Recovered {
     pub last: Version,
     /// The member that wrote them as its final state: it had every acknowledged write. None for a periodic snapshot.
     pub final_of: Option<MemberId>,
-    /// Whether the entries are exactly those at `last`. False if some were left out, because they may have expired meanwhile, or
-    /// if the partition changed while it was read.
+    /// Whether the entries are exactly those at `last`. False if some were left out, because they may have
+    /// expired meanwhile or did not fit, or if the partition changed while it was read.
     pub exact: bool,
 }
 

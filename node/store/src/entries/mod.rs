@@ -25,6 +25,7 @@ mod hash;
 mod hash_table;
 mod invalidations;
 mod key;
+mod loading;
 mod make_room;
 mod map_names;
 mod maps;
@@ -49,6 +50,7 @@ pub use self::{
     groups::{GroupRule, Groups},
     hash::{HASH_BITS, HashOrder, mix},
     key::{Key, LookupHint},
+    loading::LoadPriority,
     make_room::Evicted,
     map_names::{
         DELETED, DELETIONS, Database, FLUSHES, INVALIDATED, INVALIDATED_TAGS, INVALIDATIONS, SCRIPTS, is_invalidation,

@@ -1,0 +1,101 @@
+//! Chooses the entries of a snapshot that fit the budget (rule S3, snapshots that don't fit).
+//!
+//! A first pass over the file adds up the sizes. The second pass keeps room for the protected entries that are still to
+//! come, and loads each entry with the probability *free bytes / bytes still to come*. With 30 MiB free, and 10 MiB of
+//! protected and 80 MiB of ordinary entries to come, that is every protected entry and every fourth ordinary entry. So
+//! all partitions lose the same share, wherever they are in the file.
+
+use mizuya_store::entries::LoadPriority;
+
+/// The budget may be exceeded by this fraction before protected entries are left out, as before they are evicted.
+const TOLERANCE: u64 = 64;
+
+/// Bytes of the entries that the second pass has not reached yet.
+pub(crate) struct LoadPlan {
+    budget: u64,
+    protected: u64,
+    ordinary: u64,
+}
+
+/// An entry of the snapshot, or one piece of a large collection.
+pub(crate) struct Candidate {
+    pub(crate) priority: LoadPriority,
+    pub(crate) bytes: u64,
+    /// Evenly distributed. Entries with lower numbers are preferred, and 0 is loaded whenever it fits.
+    pub(crate) draw: u64,
+}
+
+impl LoadPlan {
+    pub(crate) fn new(budget: u64) -> Self {
+        Self { budget, protected: 0, ordinary: 0 }
+    }
+
+    /// Counts an entry in the first pass.
+    pub(crate) fn count(&mut self, candidate: &Candidate) {
+        *self.remaining(candidate.priority) += candidate.bytes;
+    }
+
+    /// Whether the whole snapshot fits. Valid between the two passes.
+    pub(crate) fn fits(&self) -> bool {
+        self.protected + self.ordinary <= self.tolerated()
+    }
+
+    /// Decides about an entry in the second pass, when `loaded` bytes are in memory.
+    pub(crate) fn admits(&mut self, candidate: &Candidate, loaded: u64) -> bool {
+        let free = match candidate.priority {
+            LoadPriority::Required => u64::MAX,
+            LoadPriority::Protected => self.tolerated().saturating_sub(loaded),
+            LoadPriority::Ordinary => self.budget.saturating_sub(loaded + self.protected),
+        };
+        let remaining = self.remaining(candidate.priority);
+        let is_drawn = (u128::from(candidate.draw) * u128::from(*remaining)) >> u64::BITS < u128::from(free);
+        *remaining = remaining.saturating_sub(candidate.bytes);
+        is_drawn && candidate.bytes <= free
+    }
+
+    fn tolerated(&self) -> u64 {
+        self.budget.saturating_add(self.budget / TOLERANCE)
+    }
+
+    fn remaining(&mut self, priority: LoadPriority) -> &mut u64 {
+        if priority == LoadPriority::Ordinary { &mut self.ordinary } else { &mut self.protected }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mizuya_store::entries::mix;
+
+    use super::*;
+
+    /// Loads runs of 1,000 entries of 100 bytes, and returns how many entries of each run are admitted.
+    fn load<const RUNS: usize>(budget: u64, runs: [LoadPriority; RUNS]) -> [u64; RUNS] {
+        let run = |priority| (1..=1000).map(move |number| Candidate { priority, bytes: 100, draw: mix(number) });
+        let mut plan = LoadPlan::new(budget);
+        runs.into_iter().flat_map(run).for_each(|candidate| plan.count(&candidate));
+        let mut loaded = 0;
+        runs.map(|priority| {
+            let before = loaded;
+            for candidate in run(priority) {
+                if plan.admits(&candidate, loaded) {
+                    loaded += candidate.bytes;
+                }
+            }
+            (loaded - before) / 100
+        })
+    }
+
+    #[test]
+    fn protected_entries_at_the_end_of_the_file_are_loaded_and_ordinary_ones_share_the_rest() {
+        use LoadPriority::{Ordinary, Protected};
+        let [first, second, protected] = load(160_000, [Ordinary, Ordinary, Protected]);
+        assert_eq!((first + second, protected), (600, 1000));
+        assert!((250..350).contains(&first), "{first}");
+        assert_eq!(load(64_000, [Ordinary, Protected]), [0, 650]);
+    }
+
+    #[test]
+    fn required_entries_are_loaded_beyond_the_budget() {
+        assert_eq!(load(100, [LoadPriority::Ordinary, LoadPriority::Required]), [0, 1000]);
+    }
+}
