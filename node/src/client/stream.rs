@@ -3,13 +3,15 @@
 use std::{
     io::{self, IoSlice},
     pin::Pin,
+    sync::Arc,
     task::{Context, Poll, Waker},
 };
 
 use mizuya_store::resp::OutputBuffer;
+use parking_lot::Mutex;
 use socket2::SockRef;
 use tokio::{
-    io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf, split},
+    io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf},
     net::{
         TcpStream,
         tcp::{OwnedReadHalf, OwnedWriteHalf},
@@ -22,18 +24,18 @@ pub(super) enum Stream {
     Tls(Box<TlsStream<TcpStream>>),
 }
 
-type TlsReader = tokio::io::ReadHalf<Box<TlsStream<TcpStream>>>;
-type TlsWriter = tokio::io::WriteHalf<Box<TlsStream<TcpStream>>>;
+/// Shared by reader and writer. The halves of `tokio::io::split` would hide the socket from [`Writer::cork`].
+type SharedTls = Arc<Mutex<Box<TlsStream<TcpStream>>>>;
 
 pub(super) enum Reader {
     Plain(OwnedReadHalf),
-    Tls(TlsReader),
+    Tls(SharedTls),
 }
 
 pub(super) enum Writer {
     Plain(OwnedWriteHalf),
     Tls {
-        writer: TlsWriter,
+        writer: SharedTls,
         /// TLS may hold bytes that the socket has not taken.
         is_unflushed: bool,
     },
@@ -54,8 +56,8 @@ impl Stream {
                 (Reader::Plain(reader), Writer::Plain(writer))
             }
             Self::Tls(stream) => {
-                let (reader, writer) = split(stream);
-                (Reader::Tls(reader), Writer::Tls { writer, is_unflushed: false })
+                let writer = Arc::new(Mutex::new(stream));
+                (Reader::Tls(writer.clone()), Writer::Tls { writer, is_unflushed: false })
             }
         }
     }
@@ -66,7 +68,7 @@ impl AsyncRead for Reader {
     fn poll_read(self: Pin<&mut Self>, context: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(reader) => Pin::new(reader).poll_read(context, buffer),
-            Self::Tls(reader) => Pin::new(reader).poll_read(context, buffer),
+            Self::Tls(reader) => Pin::new(&mut *reader.lock()).poll_read(context, buffer),
         }
     }
 }
@@ -118,11 +120,11 @@ impl Writer {
         matches!(self, Self::Plain(_))
     }
 
-    /// Lets the kernel collect what is written until the connection is closed.
+    /// Lets the kernel collect what is written until the connection is closed, TLS's `close_notify` included.
     pub(super) fn cork(&self) -> io::Result<()> {
         match self {
             Self::Plain(writer) => SockRef::from(writer.as_ref()).set_tcp_cork(true),
-            Self::Tls { .. } => Ok(()),
+            Self::Tls { writer, .. } => SockRef::from(writer.lock().get_ref().0).set_tcp_cork(true),
         }
     }
 }
@@ -148,7 +150,7 @@ impl AsyncWrite for Writer {
             Self::Plain(writer) => Pin::new(writer).poll_write_vectored(context, slices),
             Self::Tls { writer, is_unflushed } => {
                 *is_unflushed = true;
-                Pin::new(writer).poll_write_vectored(context, slices)
+                Pin::new(&mut *writer.lock()).poll_write_vectored(context, slices)
             }
         }
     }
@@ -161,7 +163,7 @@ impl AsyncWrite for Writer {
         match self.get_mut() {
             Self::Plain(writer) => Pin::new(writer).poll_flush(context),
             Self::Tls { writer, is_unflushed } => {
-                let flushed = Pin::new(writer).poll_flush(context);
+                let flushed = Pin::new(&mut *writer.lock()).poll_flush(context);
                 *is_unflushed = flushed.is_pending();
                 flushed
             }
@@ -171,7 +173,7 @@ impl AsyncWrite for Writer {
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
             Self::Plain(writer) => Pin::new(writer).poll_shutdown(context),
-            Self::Tls { writer, .. } => Pin::new(writer).poll_shutdown(context),
+            Self::Tls { writer, .. } => Pin::new(&mut *writer.lock()).poll_shutdown(context),
         }
     }
 }

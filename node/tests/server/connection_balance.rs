@@ -3,12 +3,19 @@
 use std::{
     io::{ErrorKind, Read, Write},
     net::{SocketAddr, TcpStream},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
-use tokio::time::sleep;
+use mizuya_node::security::init_secrets;
+use mizuya_wire::settings::{Mode, Settings, Tls};
+use rustls::{ClientConnection, StreamOwned, pki_types::ServerName};
+use tokio::{task::spawn_blocking, time::sleep};
 
-use crate::support::nodes::{Cut, Nodes};
+use crate::support::{
+    client_port::Port,
+    nodes::{Cut, Nodes},
+};
 
 const LIMIT: Duration = Duration::from_mins(2);
 const PING: &[u8] = b"PING\r\n";
@@ -104,4 +111,39 @@ async fn a_node_that_has_started_gets_its_share_of_pooled_connections() {
         sleep(Duration::from_millis(100)).await;
     }
     println!("after {:?} the nodes have {}, {} and {}", began.elapsed(), pool.count(0), pool.count(1), pool.count(2));
+}
+
+/// Sends commands until the node closes the connection. Returns whether a command was lost, although the client checks
+/// the connection after each reply as a pool does.
+fn loses_a_command(mut client: StreamOwned<ClientConnection, TcpStream>) -> bool {
+    loop {
+        if client.write_all(b"ECHO a\r\n").and_then(|()| client.read_exact(&mut [0; 7])).is_err() {
+            return true;
+        }
+        if client.conn.process_new_packets().unwrap().peer_has_closed() {
+            return false;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_last_reply_and_the_end_of_a_tls_connection_arrive_together() {
+    const ROUNDS: usize = 30;
+    let dir = tempfile::tempdir().unwrap();
+    init_secrets::init(dir.path(), &["127.0.0.1".to_owned()]).unwrap();
+    let tls = Tls { dir: Some(dir.path().to_string_lossy().into_owned()), ..Tls::default() };
+    let settings = Settings { mode: Mode::Single, max_memory: Some(64 << 20), tls, ..Settings::default() };
+    let config = Arc::new(mizuya_wire::tls::unverified().unwrap());
+    let mut lost = 0;
+    for _ in 0..ROUNDS {
+        let port = Port::with(settings.clone()).await;
+        let session = ClientConnection::new(config.clone(), ServerName::from(port.address.ip())).unwrap();
+        let mut client = StreamOwned::new(session, connect(port.address));
+        client.write_all(b"ECHO a\r\n").unwrap();
+        client.read_exact(&mut [0; 7]).unwrap();
+        port.close();
+        lost += usize::from(spawn_blocking(|| loses_a_command(client)).await.unwrap());
+    }
+    // A client that gets no CPU for 600 ms finds its idle connection closed.
+    assert!(lost <= 1, "{lost} of {ROUNDS} connections ended after their last reply");
 }
