@@ -5,7 +5,7 @@
 //! - A node that is cut off from the others closes its connections, and accepts none until it can answer again.
 //! - When another node has started, the nodes that have more than their share close some, each together with the reply to its
 //!   next command (rule L3, closed connections). This ends after a while: clients that know the address of one node
-//!   always come back to it.
+//!   always come back to it. Only connections of libraries that are known to reconnect without an error are closed.
 
 use std::{ops::Range, time::Duration};
 

@@ -14,10 +14,12 @@ use std::{
 use mizuya_store::{clock::Millis, commands::command_table};
 use parking_lot::Mutex;
 
-use super::access::DEFAULT_USER;
+use super::{access::DEFAULT_USER, stream::Transport};
 
 /// A client that has sent nothing for this long is idle.
 const IDLE: Duration = Duration::from_mins(1);
+/// A younger connection may still be in its handshake, which libraries don't retry.
+const MIN_AGE_TO_MOVE: Duration = Duration::from_secs(1);
 
 /// What a client has set with `CLIENT SETNAME`, `CLIENT SETINFO` or `HELLO`.
 #[derive(Clone, Debug, Default)]
@@ -35,6 +37,7 @@ pub(super) struct Client {
     pub(super) id: u64,
     peer: SocketAddr,
     local: SocketAddr,
+    transport: Transport,
     opened: Millis,
     pub(super) labels: Mutex<Labels>,
     /// When it last sent a command, in `Millis`.
@@ -53,11 +56,12 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn new(id: u64, peer: SocketAddr, local: SocketAddr, now: Millis) -> Self {
+    pub(super) fn new(id: u64, peer: SocketAddr, local: SocketAddr, transport: Transport, now: Millis) -> Self {
         Self {
             id,
             peer,
             local,
+            transport,
             opened: now,
             labels: Mutex::default(),
             last_used: AtomicU64::new(now.0),
@@ -91,17 +95,27 @@ impl Client {
 
     /// Whether its connection ends with the reply to its next command, because other nodes have fewer.
     pub(super) fn should_move(&self) -> bool {
-        self.should_move.load(Ordering::Relaxed)
+        // A pool that tests a connection with PING sends its real command without another check.
+        self.should_move.load(Ordering::Relaxed) && self.last_command_name() != Some("ping")
+    }
+
+    /// Whether closing the connection relieves this node and causes no error in the client.
+    fn can_move(&self, now: Millis) -> bool {
+        let is_idle = Millis(self.last_used.load(Ordering::Relaxed)) + IDLE <= now;
+        let is_new = now < self.opened + MIN_AGE_TO_MOVE;
+        !is_idle && !is_new && reconnects_without_error(&self.labels.lock().library.0, self.transport)
+    }
+
+    fn last_command_name(&self) -> Option<&'static str> {
+        let address = self.last_command.load(Ordering::Relaxed);
+        let is_last = |command: &&command_table::Command| ptr::from_ref(*command).addr() == address;
+        command_table::all().iter().find(is_last).map(|command| command.name)
     }
 
     /// The line of `CLIENT LIST`, with the fields of Redis.
     pub(super) fn line(&self, now: Millis) -> String {
         let labels = self.labels.lock().clone();
-        let place = self.last_command.load(Ordering::Relaxed);
-        let command = command_table::all()
-            .iter()
-            .find(|command| ptr::from_ref::<command_table::Command>(command).addr() == place);
-        let command = command.map_or("NULL", |command| command.name);
+        let command = self.last_command_name().unwrap_or("NULL");
         let idle = now.since(Millis(self.last_used.load(Ordering::Relaxed))) / 1000;
         let resp = if self.resp3.load(Ordering::Relaxed) { 3 } else { 2 };
         let flags = match [&self.no_evict, &self.no_touch].map(|flag| flag.load(Ordering::Relaxed)) {
@@ -126,6 +140,18 @@ impl Client {
             labels.library.0,
             labels.library.1,
         )
+    }
+}
+
+/// Whether a library, named by `CLIENT SETINFO LIB-NAME`, replaces a connection that ended with a reply without failing
+/// a command (rule L3, closed connections).
+fn reconnects_without_error(library: &str, transport: Transport) -> bool {
+    // Frameworks append their own name, as in `redis-py(django-redis_v6.0.0)`.
+    match library.split_once('(').map_or(library, |(name, _)| name) {
+        "redis-py" | "ioredis" | "Lettuce" => true,
+        // With TLS, each closed connection in its pool uses up one of a command's three retries.
+        "go-redis" => transport == Transport::Plain,
+        _ => false,
     }
 }
 
@@ -188,13 +214,11 @@ impl Clients {
         }
     }
 
-    /// Lets this many clients connect to another node: those that are connected longest and send commands, because an idle connection
-    /// costs nothing. All others stay.
+    /// Marks up to `count` connections that can move, the oldest first, to be closed with their next reply.
     pub(super) fn move_away(&self, count: usize, now: Millis) {
         let mut left = count;
         for client in self.open.lock().values() {
-            let is_idle = Millis(client.last_used.load(Ordering::Relaxed)) + IDLE <= now;
-            let moves = left > 0 && !is_idle;
+            let moves = left > 0 && client.can_move(now);
             left -= usize::from(moves);
             client.should_move.store(moves, Ordering::Relaxed);
         }
@@ -224,7 +248,7 @@ mod tests {
         let address = SocketAddr::from(([127, 0, 0, 1], 3320));
         let clients = Clients::default();
         let add = |id, unread| {
-            let client = Arc::new(Client::new(id, address, address, Millis(0)));
+            let client = Arc::new(Client::new(id, address, address, Transport::Plain, Millis(0)));
             client.buffered.1.store(unread, Ordering::Relaxed);
             clients.add(client.clone());
             client
@@ -236,5 +260,41 @@ mod tests {
         assert_eq!(clients.slowest_reader(1000), Some(2));
         clients.remove(2);
         assert_eq!(clients.slowest_reader(1000), Some(1));
+    }
+
+    fn client(library: &str, transport: Transport) -> Client {
+        let address = SocketAddr::from(([127, 0, 0, 1], 1));
+        let client = Client::new(1, address, address, transport, Millis(0));
+        client.labels.lock().library.0 = library.to_owned();
+        client
+    }
+
+    #[test]
+    fn only_busy_connections_of_libraries_that_reconnect_can_move() {
+        for (library, transport, age, expected) in [
+            ("redis-py", Transport::Tls, 1000, true),
+            ("redis-py", Transport::Plain, 999, false),
+            ("redis-py", Transport::Plain, 60_000, false),
+            ("redis-py-fork", Transport::Plain, 1000, false),
+            ("Lettuce(spring-data-redis_v4.0.0)", Transport::Plain, 1000, true),
+            ("ioredis", Transport::Plain, 1000, true),
+            ("go-redis(,go1.25.1)", Transport::Plain, 1000, true),
+            ("go-redis(,go1.25.1)", Transport::Tls, 1000, false),
+            ("jedis", Transport::Plain, 1000, false),
+            ("node-redis", Transport::Plain, 1000, false),
+            ("", Transport::Plain, 1000, false),
+        ] {
+            assert_eq!(client(library, transport).can_move(Millis(age)), expected, "{library} {transport:?} {age}");
+        }
+    }
+
+    #[test]
+    fn a_connection_does_not_move_with_the_reply_to_ping() {
+        let client = client("redis-py", Transport::Plain);
+        client.should_move.store(true, Ordering::Relaxed);
+        for (name, expected) in [("ping", false), ("get", true)] {
+            client.set_last_command(&command_table::all()[command_table::position(name)], Millis(0));
+            assert_eq!(client.should_move(), expected, "{name}");
+        }
     }
 }

@@ -288,7 +288,7 @@ impl Connection {
         let (sender, late_replies) = mpsc::unbounded();
         let engine = &port.engine;
         let registration = Registration { id: engine.replies().open(sender), port: port.clone() };
-        let client = Arc::new(Client::new(registration.id, peer, local, engine.clock().now));
+        let client = Arc::new(Client::new(registration.id, peer, local, stream.transport(), engine.clock().now));
         port.clients.add(client.clone());
         let (reader, writer) = stream.into_split();
         Ok(Self {

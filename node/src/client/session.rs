@@ -187,7 +187,7 @@ impl Session {
 
     /// Whether the client should connect to another node, and has a reply to take with it.
     pub(super) fn ends_with_this_reply(&self) -> bool {
-        self.client.should_move() && self.has_output()
+        self.has_output() && self.client.should_move() && !self.has_transaction_state()
     }
 
     /// Whether a long reply continues only when the client has read more.

@@ -41,7 +41,21 @@ pub(super) enum Writer {
     },
 }
 
+/// Whether a connection is encrypted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Transport {
+    Plain,
+    Tls,
+}
+
 impl Stream {
+    pub(super) fn transport(&self) -> Transport {
+        match self {
+            Self::Plain(_) => Transport::Plain,
+            Self::Tls(_) => Transport::Tls,
+        }
+    }
+
     pub(super) fn socket(&self) -> &TcpStream {
         match self {
             Self::Plain(socket) => socket,

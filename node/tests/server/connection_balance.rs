@@ -18,7 +18,6 @@ use crate::support::{
 };
 
 const LIMIT: Duration = Duration::from_mins(2);
-const PING: &[u8] = b"PING\r\n";
 
 fn connect(address: SocketAddr) -> TcpStream {
     let stream = TcpStream::connect(address).unwrap();
@@ -55,6 +54,13 @@ async fn a_node_that_is_cut_off_sends_its_clients_away_until_it_can_answer_again
     assert!(!ends(&elsewhere), "the others kept their clients");
 }
 
+fn call(mut stream: &TcpStream, command: &str, expected: &str) {
+    stream.write_all(format!("{command}\r\n").as_bytes()).unwrap();
+    let mut reply = vec![0; expected.len()];
+    stream.read_exact(&mut reply).unwrap_or_else(|error| panic!("{command} is lost: {error}"));
+    assert_eq!(reply, expected.as_bytes());
+}
+
 /// A pool that keeps its connections, and opens new ones to any node, as through the address of a Kubernetes Service.
 struct Pool {
     nodes: Vec<SocketAddr>,
@@ -66,12 +72,14 @@ impl Pool {
     fn open(&mut self) {
         let node = self.opened % self.nodes.len();
         self.opened += 1;
-        self.connections.push((node, connect(self.nodes[node])));
+        let stream = connect(self.nodes[node]);
+        call(&stream, "CLIENT SETINFO LIB-NAME redis-py", "+OK\r\n");
+        self.connections.push((node, stream));
     }
 
     /// Uses each connection once. Those that the node has closed before are replaced, as pools do.
     fn use_all(&mut self) {
-        for (node, mut stream) in std::mem::take(&mut self.connections) {
+        for (node, stream) in std::mem::take(&mut self.connections) {
             stream.set_nonblocking(true).unwrap();
             let is_open = stream.peek(&mut [0]).is_err_and(|error| error.kind() == ErrorKind::WouldBlock);
             stream.set_nonblocking(false).unwrap();
@@ -79,10 +87,7 @@ impl Pool {
                 self.open();
                 continue;
             }
-            stream.write_all(PING).unwrap();
-            let mut reply = [0; 7];
-            stream.read_exact(&mut reply).expect("no command is lost");
-            assert_eq!(&reply, b"+PONG\r\n");
+            call(&stream, "ECHO a", "$1\r\na\r\n");
             self.connections.push((node, stream));
         }
     }
@@ -98,6 +103,16 @@ async fn a_node_that_has_started_gets_its_share_of_pooled_connections() {
     nodes.terminate(3);
     nodes.ended(3).await;
     let address = |member| nodes.place.address(member, 3320);
+    // These are the oldest connections, and their clients never reconnect.
+    let [unnamed, jedis, watching] = [(); 3].map(|()| connect(address(1)));
+    call(&jedis, "CLIENT SETINFO LIB-NAME jedis", "+OK\r\n");
+    call(&watching, "CLIENT SETINFO LIB-NAME Lettuce", "+OK\r\n");
+    call(&watching, "WATCH key", "+OK\r\n");
+    let use_others = || {
+        for stream in [&unnamed, &jedis, &watching] {
+            call(stream, "ECHO b", "$1\r\nb\r\n");
+        }
+    };
     let mut pool = Pool { nodes: vec![address(1), address(2)], connections: Vec::new(), opened: 0 };
     (0..30).for_each(|_| pool.open());
     pool.use_all();
@@ -107,9 +122,11 @@ async fn a_node_that_has_started_gets_its_share_of_pooled_connections() {
     let began = Instant::now();
     while pool.count(2) < 5 {
         assert!(began.elapsed() < LIMIT, "the new node has {} of 30 connections", pool.count(2));
+        use_others();
         pool.use_all();
         sleep(Duration::from_millis(100)).await;
     }
+    use_others();
     println!("after {:?} the nodes have {}, {} and {}", began.elapsed(), pool.count(0), pool.count(1), pool.count(2));
 }
 

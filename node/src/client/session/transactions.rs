@@ -68,6 +68,11 @@ impl Session {
         self.transaction.open.is_some()
     }
 
+    /// Whether a new connection would lose queued commands or watched keys.
+    pub(super) fn has_transaction_state(&self) -> bool {
+        self.is_in_transaction() || self.transaction.watched.is_some()
+    }
+
     /// The database of the client's next command, also within a transaction.
     pub(super) fn next_database(&self) -> Database {
         self.transaction.open.as_ref().and_then(|transaction| transaction.database).unwrap_or(self.database)
