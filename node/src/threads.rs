@@ -24,8 +24,10 @@ use tokio::{
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// There is at most one thread per this many bytes of entries, because each keeps some free memory for itself.
+/// By default there is one thread per this many bytes of entries, because each keeps some free memory for itself.
 const BYTES_PER_THREAD: u64 = 256 << 20;
+/// A node that was given CPUs has a thread for each, as long as every thread has this many bytes of entries.
+const MIN_BYTES_PER_THREAD: u64 = 64 << 20;
 /// A busy thread checks for new tasks from other threads after this many tasks of its own.
 const GLOBAL_QUEUE_INTERVAL: u32 = 2;
 /// It looks at its sockets after this many tasks: a client that reads large values can take a millisecond.
@@ -73,14 +75,18 @@ fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-/// How many threads to start when the command line gives no number, for entries that may take `max_bytes`. With several
-/// cores: one for each that this process may use, but at most one per 256 MiB, and at least one; with more, the process
-/// would pass its memory limit where the sizes of values change. With one core: 0.
-pub(crate) fn default_count(max_bytes: u64) -> usize {
-    match thread::available_parallelism().map_or(1, NonZeroUsize::get) {
-        1 => 0,
-        cores => cores.min((max_bytes / BYTES_PER_THREAD) as usize).max(1),
+/// Returns how many threads to start when the command line gives no number, for entries that may take `max_bytes`.
+/// `cpus`: how many the user has given this node, if known.
+pub(crate) fn default_count(max_bytes: u64, cpus: Option<NonZeroUsize>) -> usize {
+    count_for(thread::available_parallelism().map_or(1, NonZeroUsize::get), max_bytes, cpus)
+}
+
+fn count_for(cores: usize, max_bytes: u64, cpus: Option<NonZeroUsize>) -> usize {
+    if cores == 1 {
+        return 0;
     }
+    let requested = cpus.map_or(1, NonZeroUsize::get).min((max_bytes / MIN_BYTES_PER_THREAD) as usize);
+    requested.max((max_bytes / BYTES_PER_THREAD) as usize).clamp(1, cores)
 }
 
 /// The running threads. They end when this is dropped.
@@ -305,11 +311,21 @@ mod tests {
     }
 
     #[test]
-    fn a_small_cache_has_one_thread_and_a_large_one_as_many_as_cores() {
-        let cores = thread::available_parallelism().unwrap().get();
-        let expected = |fits: usize| if cores == 1 { 0 } else { fits.min(cores) };
-        let limits = [0, BYTES_PER_THREAD, 2 * BYTES_PER_THREAD - 1, 2 * BYTES_PER_THREAD, u64::MAX];
-        assert_eq!(limits.map(default_count), [1, 1, 1, 2, cores].map(expected));
+    fn threads_follow_the_given_cpus_as_far_as_cores_and_memory_allow() {
+        for (cores, max_mib, cpus, expected) in [
+            (1, 4096, 4, 0),
+            (16, 0, 0, 1),
+            (16, 358, 0, 1),
+            (16, 512, 0, 2),
+            (16, 1 << 20, 0, 16),
+            (16, 358, 4, 4),
+            (2, 358, 4, 2),
+            (16, 160, 8, 2),
+            (16, 32, 8, 1),
+            (16, 2048, 2, 8),
+        ] {
+            assert_eq!(count_for(cores, max_mib << 20, NonZeroUsize::new(cpus)), expected, "{cores} {max_mib} {cpus}");
+        }
     }
 
     #[tokio::test]

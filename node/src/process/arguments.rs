@@ -171,6 +171,10 @@ pub struct Run {
     /// max-memory; on a single core no separate threads]
     #[arg(long, value_name = "N")]
     pub threads: Option<NonZeroUsize>,
+    /// CPUs that this node was given; raises the default of --threads to this number, but at most to one per 64Mi of
+    /// max-memory
+    #[arg(long, value_name = "N", env = "MIZUYA_CPUS")]
+    pub cpus: Option<NonZeroUsize>,
     /// Log filter, such as debug or `info,mizuya=debug`
     #[arg(long, value_name = "FILTER")]
     pub log: Option<String>,

@@ -15,9 +15,10 @@ use super::{
 };
 use crate::{
     log::{self, LogFilter},
-    memory::allocator,
+    memory::{allocator, limit::MemoryLimits},
     open_files,
     security::init_secrets,
+    threads,
 };
 
 /// The exit code when the cluster has continued without this node. Whoever supervises the process has to restart it.
@@ -111,7 +112,8 @@ async fn start(mut settings: Settings, run: &Run, log_filter: Option<LogFilter>)
     // Before an address in use, a node without certificates should report that.
     load_security(&settings)?;
     let listeners = Listeners::bind(&settings).await?;
-    let threads = run.threads.map(NonZeroUsize::get);
+    let for_cpus = || threads::default_count(MemoryLimits::read(settings.max_memory).entries, run.cpus);
+    let threads = Some(run.threads.map_or_else(for_cpus, NonZeroUsize::get));
     // The flag has priority over the settings file.
     let max_memory_source = run.max_memory.map_or(MaxMemorySource::SettingsFile, |_| MaxMemorySource::Fixed);
     let server = Server::start(

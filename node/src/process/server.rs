@@ -318,7 +318,7 @@ impl Drop for Server {
 }
 
 fn start_threads(count: Option<usize>, max_bytes: u64) -> Result<Arc<Threads>, StartError> {
-    let count = count.unwrap_or_else(|| threads::default_count(max_bytes));
+    let count = count.unwrap_or_else(|| threads::default_count(max_bytes, None));
     Threads::start(count).map(Arc::new).map_err(|source| StartError::Threads { count, source })
 }
 

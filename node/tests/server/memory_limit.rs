@@ -148,3 +148,21 @@ async fn a_node_that_restarts_with_half_the_memory_loads_what_fits_and_all_prote
         assert_eq!(client.call(&args), Answer::Line(":1000"));
     }
 }
+
+#[tokio::test]
+async fn a_node_with_two_cpus_has_two_threads_and_keeps_its_limit_while_value_sizes_change() {
+    let Some(cgroup) = Cgroup::new(256) else { return };
+    let place = Place::new();
+    let process = Process::start_in_cgroup(&single(&place), &cgroup);
+    let mut clients = [connect(&place).await, connect(&place).await];
+    let has_two_cores = thread::available_parallelism().unwrap().get() >= 2;
+    assert_eq!(process.connection_threads(), if has_two_cores { 2 } else { 0 });
+    for value_bytes in [2000, 200_000, PAGE_BYTES] {
+        thread::scope(|scope| {
+            for (number, client) in clients.iter_mut().enumerate() {
+                let prefix = format!("{number}:{value_bytes}");
+                scope.spawn(move || write(client, &["SET", &prefix], 0..(100 << 20) / value_bytes, value_bytes));
+            }
+        });
+    }
+}

@@ -19,6 +19,7 @@ use tokio::time::sleep;
 use super::{LIMIT, Place, cgroup::Cgroup};
 
 const NODE: &str = env!("CARGO_BIN_EXE_mizuya-node");
+const THREADS: [&str; 2] = ["--threads", "2"];
 
 /// Names for processes, until it is lost. After that queries get no answer, as from a DNS server whose machine is down.
 pub struct NameService {
@@ -77,11 +78,16 @@ impl Process {
 
     /// Of a user group of its own, by which its packets can be told from those of others.
     pub fn start_in_group(settings: &Settings, log: Stdio, group: u32) -> Self {
-        Self::spawn(Command::new(NODE), settings, log, group)
+        let mut command = Command::new(NODE);
+        command.args(THREADS);
+        Self::spawn(command, settings, log, group)
     }
 
+    /// Starts a node as a pod with a request of 2 CPUs does.
     pub fn start_in_cgroup(settings: &Settings, cgroup: &Cgroup) -> Self {
-        Self::spawn(cgroup.command(NODE), settings, Stdio::inherit(), nix::unistd::getgid().as_raw())
+        let mut command = cgroup.command(NODE);
+        command.env("MIZUYA_CPUS", "2");
+        Self::spawn(command, settings, Stdio::inherit(), nix::unistd::getgid().as_raw())
     }
 
     /// Looks names up in files of its own instead of `/etc/hosts` and `/etc/resolv.conf`. Needs root.
@@ -89,7 +95,7 @@ impl Process {
         let script =
             "mount --bind \"$0/hosts\" /etc/hosts && mount --bind \"$0/resolv.conf\" /etc/resolv.conf && exec \"$@\"";
         let mut command = Command::new("unshare");
-        command.args(["--mount", "sh", "-c", script]).arg(names.folder.path()).arg(NODE);
+        command.args(["--mount", "sh", "-c", script]).arg(names.folder.path()).arg(NODE).args(THREADS);
         Self::spawn(command, settings, Stdio::inherit(), nix::unistd::getgid().as_raw())
     }
 
@@ -109,7 +115,6 @@ impl Process {
             ("--replica-count", settings.replica_count.to_string()),
             ("--partitions", settings.partitions.to_string()),
             ("--hot-key-mirror", format!("{}ms", settings.hot_key_mirror.as_millis())),
-            ("--threads", "2".to_owned()),
             ("--bootstrap-timeout", format!("{}ms", settings.bootstrap_timeout.as_millis())),
             ("--leave-timeout", format!("{}ms", settings.leave_timeout.as_millis())),
             ("--security-dir", settings.security.dir.clone().unwrap()),
@@ -155,6 +160,13 @@ impl Process {
             figures.split(' ').next().and_then(|text| text.parse::<u64>().ok()).unwrap_or(0)
         };
         Duration::from_nanos(threads.map(of).sum())
+    }
+
+    /// Counts the threads that serve connections.
+    pub fn connection_threads(&self) -> usize {
+        let threads = fs::read_dir(format!("/proc/{}/task", self.child.id())).unwrap().flatten();
+        let names = threads.filter_map(|thread| fs::read_to_string(thread.path().join("comm")).ok());
+        names.filter(|name| name.starts_with("connections-")).count()
     }
 
     /// Waits until it has ended by itself.

@@ -17,6 +17,11 @@ pub fn bytes(quantity: &Quantity) -> Option<u64> {
     u64::try_from(parse(&quantity.0)? / 1000).ok()
 }
 
+/// A number of CPUs, rounded up.
+pub fn whole_cpus(quantity: &Quantity) -> Option<u64> {
+    Some(u64::try_from(parse(&quantity.0)?).ok()?.div_ceil(1000))
+}
+
 fn parse(text: &str) -> Option<i128> {
     let split = text.find(|c: char| !(c.is_ascii_digit() || c == '.' || c == '-' || c == '+')).unwrap_or(text.len());
     let (number, unit) = text.split_at(split);

@@ -16,18 +16,21 @@ use mizuya_operator::{
         operator_facts::OperatorFacts,
     },
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// Set to record the newest version.
 const RECORD: &str = "RECORD_POD_TEMPLATES";
 
 fn template(sample: &Path, template_version: u32) -> Value {
-    let cluster: CacheCluster = serde_yaml_ng::from_str(&fs::read_to_string(sample).unwrap()).unwrap();
+    render(&serde_yaml_ng::from_str(&fs::read_to_string(sample).unwrap()).unwrap(), template_version)
+}
+
+fn render(cluster: &CacheCluster, template_version: u32) -> Value {
     let operator =
         OperatorFacts { node_image: "node:1".to_owned(), namespace: "mizuya-system".to_owned(), reads_nodes: true };
     let desired = DesiredState {
-        cluster: &cluster,
-        id: Identity::of(&cluster),
+        cluster,
+        id: Identity::of(cluster),
         replicas: cluster.spec.replicas,
         peers: cluster.spec.replicas.unsigned_abs(),
         image: operator.node_image.clone(),
@@ -59,5 +62,21 @@ fn no_version_of_the_pod_template_ever_changes() {
              this version was released, the change needs the next number (`NEWEST_VERSION`). Otherwise record it: run this \
              test with {RECORD}=1"
         );
+    }
+}
+
+#[test]
+fn a_node_is_told_how_many_cpus_the_user_has_given_it() {
+    for (resources, expected) in [
+        (json!({}), None),
+        (json!({ "requests": { "cpu": "500m" } }), None),
+        (json!({ "requests": { "cpu": "1500m" } }), Some("2")),
+        (json!({ "requests": { "cpu": "1" }, "limits": { "cpu": "4" } }), Some("4")),
+    ] {
+        let manifest = json!({ "metadata": { "name": "a", "namespace": "b" }, "spec": { "resources": resources } });
+        let template = render(&serde_json::from_value(manifest).unwrap(), NEWEST_VERSION);
+        let variables = template["spec"]["containers"][0]["env"].as_array().unwrap();
+        let cpus = variables.iter().find(|variable| variable["name"] == "MIZUYA_CPUS");
+        assert_eq!(cpus.and_then(|variable| variable["value"].as_str()), expected, "{resources}");
     }
 }

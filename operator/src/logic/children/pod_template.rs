@@ -21,7 +21,10 @@ use k8s_openapi::{
 use super::{DesiredState, RenderError, config_map, secrets};
 use crate::{
     crd::{CacheClusterSpec, Mode, Resources, Zones},
-    logic::names::{CONTAINER, Child, RESTARTED_AT_ANNOTATION, SETTINGS_HASH_ANNOTATION, ZONE_ANNOTATION, ZONE_LABEL},
+    logic::{
+        names::{CONTAINER, Child, RESTARTED_AT_ANNOTATION, SETTINGS_HASH_ANNOTATION, ZONE_ANNOTATION, ZONE_LABEL},
+        quantity,
+    },
 };
 
 /// A constant: if a field of the spec could change it, that would restart the pods (rule O3, grace period).
@@ -180,7 +183,17 @@ fn environment(desired: &DesiredState<'_>) -> Vec<EnvVar> {
         let value = Some(format!("{}/{ZONE_FILE}", config_map::FOLDER));
         environment.push(EnvVar { name: "MIZUYA_ZONE_FILE".to_owned(), value, value_from: None });
     }
+    // A node starts its threads once, so another number has to restart the pod.
+    if let Some(cpus) = cpus(&desired.cluster.spec).filter(|cpus| *cpus > 1) {
+        environment.push(EnvVar { name: "MIZUYA_CPUS".to_owned(), value: Some(cpus.to_string()), value_from: None });
+    }
     environment
+}
+
+/// Returns the CPU limit that the user has set, or else the request, rounded up.
+fn cpus(spec: &CacheClusterSpec) -> Option<u64> {
+    let resources = spec.resources.as_ref()?;
+    quantity::whole_cpus(resources.limits.get("cpu").or_else(|| resources.requests.get("cpu"))?)
 }
 
 fn probe(path: &str, port: i32, period: i32, failures: i32) -> Probe {
