@@ -66,7 +66,7 @@ use bytes::Bytes;
 use mizuya_store::{
     clock::{Clock, Millis},
     commands::request::Request,
-    entries::{LookupHint, Record},
+    entries::{DefragCursor, LookupHint, PageUsage, Record},
     partition::Partition,
     resp::{Reply, ReplyWriter},
     version::Version,
@@ -740,6 +740,16 @@ impl Node {
         self.shared.partitions.set_max_bytes(max_bytes);
         self.shared.executor.set_max_value(self.max_value());
         self.requests.set_reply_room(reply_room);
+    }
+
+    /// Runs one short step of defragmentation in a partition. Returns none after the partition's last entry.
+    pub fn defragment(
+        &self,
+        partition: Partition,
+        cursor: DefragCursor,
+        usage: &mut PageUsage,
+    ) -> Option<DefragCursor> {
+        self.shared.partitions.lock(partition).store.defragment(cursor, usage)
     }
 
     // ---- status

@@ -12,6 +12,7 @@ use tokio::{
 use super::{
     allocator::return_free_memory,
     client_memory::ClientMemory,
+    defrag::{Defrag, Slice},
     huge_pages::HugePages,
     limit::{CgroupLimit, MemoryLimits, process_limit, resident_anonymous},
     read_throttle::ReadThrottle,
@@ -41,6 +42,7 @@ pub(crate) struct Watch {
     max_memory: watch::Receiver<Option<u64>>,
     headroom: Headroom,
     huge_pages: HugePages,
+    defrag: Defrag,
     /// What the process held after free memory was last returned, and when that was.
     held: u64,
     returned: Millis,
@@ -72,6 +74,7 @@ impl Watch {
             max_memory,
             headroom: Headroom::new(process_limit(max_bytes), max_bytes),
             huge_pages: HugePages::default(),
+            defrag: Defrag::new(),
             held: 0,
             returned: Millis::default(),
             logs: LogLimits::default(),
@@ -98,7 +101,8 @@ impl Watch {
         let creeps = resident > self.held && self.headroom.is_near_limit(resident);
         let spares = Headroom::has_much_spare(resident, self.engine.node().bytes());
         let is_overdue = spares && now >= self.returned + RETURN_SPARE_EVERY;
-        if is_short && (grew || is_due || creeps) || is_overdue {
+        let slice = self.defrag.run_slice(self.engine.node(), &self.headroom, resident);
+        if is_short && (grew || is_due || creeps) || is_overdue || slice == Slice::PagesFreed {
             // Most free memory belongs to the threads that serve connections. A busy one returns it later.
             let _ = timeout(RETURN_TIMEOUT, self.threads.run_on_each(return_free_memory)).await;
             return_free_memory();

@@ -166,3 +166,39 @@ async fn a_node_with_two_cpus_has_two_threads_and_keeps_its_limit_while_value_si
         });
     }
 }
+
+#[tokio::test]
+async fn entries_regain_their_memory_after_value_sizes_have_changed() {
+    const LIMIT_MIB: u64 = 256;
+    let Some(cgroup) = Cgroup::new(LIMIT_MIB) else { return };
+    let place = Place::new();
+    // Protected entries between the others keep every page of their size in use, as popular entries do.
+    let rule = KeyRule { prefix: "kept:".to_owned(), evict_last: true, ..KeyRule::default() };
+    let settings =
+        Settings { maps: vec![MapSettings { rules: vec![rule], ..MapSettings::default() }], ..single(&place) };
+    let _process = Process::start_in_cgroup(&settings, &cgroup);
+    let mut client = connect(&place).await;
+    for start in (0..300_000).step_by(200) {
+        write(&mut client, &["SET", "kept:string"], start..start + 10, 200);
+        write(&mut client, &["SET", "string"], start + 10..start + 200, 200);
+    }
+    for start in (0..80_000).step_by(40) {
+        write(&mut client, &["HSET", "kept:hash", "field"], start..start + 2, 900);
+        write(&mut client, &["HSET", "hash", "field"], start + 2..start + 40, 900);
+    }
+    let mut written = 10_000;
+    write(&mut client, &["SET", "page"], 0..written, PAGE_BYTES);
+    let began = Instant::now();
+    loop {
+        let percent = memory_info(&mut client, "used_memory") * 100 / (LIMIT_MIB * MIB);
+        if percent >= 55 {
+            break;
+        }
+        assert!(began.elapsed() < TIMEOUT, "entries take {percent} % of the limit");
+        write(&mut client, &["SET", "page"], written..written + 100, PAGE_BYTES);
+        written += 100;
+        thread::sleep(Duration::from_millis(50));
+    }
+    assert_eq!(client.call(&[b"GET", b"kept:string:0"]), Answer::Value(&[b'v'; 200]));
+    assert_eq!(client.call(&[b"HGET", b"kept:hash:0", b"field"]), Answer::Value(&[b'v'; 900]));
+}

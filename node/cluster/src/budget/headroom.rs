@@ -1,8 +1,9 @@
 //! The budget of entries follows the memory of the process.
 //!
 //! An allocator can use freed memory for another size only when a whole page is free. If the sizes of values change over time,
-//! old entries keep such pages, and the process can take two or three times what is accounted. Entries can't be moved, but fewer
-//! entries keep fewer pages. So the budget is cut while the process is near its limit, and restored afterwards.
+//! old entries keep such pages, and the process can take two or three times what is accounted. Defragmentation frees
+//! those pages, but slower than clients can write. So the budget is cut while the process is near its limit, and
+//! restored afterwards.
 
 /// Percent of the limit above which the budget is cut.
 const CUT_ABOVE: u64 = 85;
@@ -56,6 +57,17 @@ impl Headroom {
     pub fn has_much_spare(resident: u64, entries: u64) -> bool {
         const OTHERS: u64 = 48 << 20;
         resident > entries / 2 * 3 + OTHERS
+    }
+
+    /// Whether the process holds enough beside its entries to look for sparse pages.
+    pub fn may_be_fragmented(resident: u64, entries: u64) -> bool {
+        const OTHERS: u64 = 24 << 20;
+        resident > entries + entries / 8 + OTHERS
+    }
+
+    /// Returns how many bytes one round of defragmentation may move. The process may grow by that much meanwhile.
+    pub fn defrag_bytes(&self, resident: u64) -> u64 {
+        (self.percent(SLOW_ABOVE).saturating_sub(resident) / 4).clamp(self.step(), self.limit / 32)
     }
 
     pub fn limit(&self) -> u64 {

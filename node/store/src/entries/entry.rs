@@ -290,13 +290,7 @@ unsafe impl Sync for EntryBox {}
 impl EntryBox {
     pub(super) fn new(hash: u64, contents: &NewEntry<'_>) -> Self {
         let header = NewHeader::new(contents);
-        let layout = header.layout();
-        // SAFETY: the size is not zero.
-        let block = unsafe { alloc(layout) };
-        if block.is_null() {
-            handle_alloc_error(layout);
-        }
-        assert_eq!(block.addr() & !ADDRESS, 0, "an address of more than 48 bits");
+        let block = allocate(header.layout());
         if header.flags() & SHARED_VALUE != 0 {
             // SAFETY: the block was made for these contents; such a header begins after the handle (4).
             unsafe {
@@ -401,10 +395,41 @@ impl EntryBox {
 
     /// Takes out a string of at least [`MIN_SHARED_VALUE`] bytes. The caller then has to [`EntryBox::replace`] the contents.
     pub(super) fn take_long_string(&mut self) -> Option<Bytes> {
+        self.long_string_mut().map(std::mem::take)
+    }
+
+    pub(super) fn long_string_mut(&mut self) -> Option<&mut Bytes> {
         matches!(self.value(), Value::Shared(_)).then(|| {
             // SAFETY: (4); the handle is as good as borrowed mutably, because `self` is.
-            std::mem::take(unsafe { &mut *handle(self.block()) })
+            unsafe { &mut *handle(self.block()) }
         })
+    }
+
+    pub(super) fn large_collection_mut(&mut self) -> Option<&mut Arc<Collection>> {
+        is_large_collection(self.first_bytes()[0]).then(|| {
+            // SAFETY: (4); the handle is as good as borrowed mutably, because `self` is.
+            unsafe { &mut *collection_handle(self.block()) }
+        })
+    }
+
+    /// Returns the address and the size of the block.
+    pub(super) fn allocation(&self) -> (usize, usize) {
+        (self.block().addr(), self.header().layout().size())
+    }
+
+    /// Moves the block to a new allocation, and returns the new address.
+    pub(super) fn reallocate(&mut self) -> usize {
+        let layout = self.header().layout();
+        let block = allocate(layout);
+        // SAFETY: both blocks have this layout (1, 3). A handle moves with its bytes, so the old block is freed without
+        // dropping the handle (4).
+        unsafe {
+            ptr::copy_nonoverlapping(self.block(), block, layout.size());
+            dealloc(self.block(), layout);
+        }
+        let tag_and_uses = self.0.addr() & !ADDRESS;
+        self.0 = block.map_addr(|address| address | tag_and_uses);
+        block.addr()
     }
 
     /// Changes the elements of a collection, and returns it for [`EntryBox::replace`].
@@ -730,6 +755,18 @@ impl NewHeader {
             ptr::write_bytes(block.add(at), 0, self.layout().size() - at);
         }
     }
+}
+
+/// Allocates a block with a layout from [`block_layout`].
+#[inline]
+fn allocate(layout: Layout) -> *mut u8 {
+    // SAFETY: the size of a block is not zero.
+    let block = unsafe { alloc(layout) };
+    if block.is_null() {
+        handle_alloc_error(layout);
+    }
+    assert_eq!(block.addr() & !ADDRESS, 0, "an address of more than 48 bits");
+    block
 }
 
 /// The handle to a shared value, in a block that has one. [`HANDLE_OFFSET`] is a multiple of its alignment.

@@ -78,6 +78,11 @@ impl<T: Tagged> HashTable<T> {
         self.buckets.get_mut(bucket).map_or(&mut [], |bucket| bucket)
     }
 
+    /// Returns a bucket's allocation, for defragmentation. The caller must keep its items and their order.
+    pub(super) fn bucket_vec_mut(&mut self, bucket: usize) -> Option<&mut Vec<T>> {
+        self.buckets.get_mut(bucket)
+    }
+
     /// The bucket for a hash.
     pub(super) fn bucket_of(&self, hash: u64) -> usize {
         let reversed = (hash << (64 - HASH_BITS)).reverse_bits() as usize;

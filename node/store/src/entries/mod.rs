@@ -16,6 +16,7 @@ mod allocation;
 mod change;
 pub mod collection;
 mod deadlines;
+mod defrag;
 mod digest;
 mod entry;
 mod eviction;
@@ -30,6 +31,7 @@ mod make_room;
 mod map_names;
 mod maps;
 pub mod miniatures;
+mod page_usage;
 mod pieces;
 mod sampler;
 mod tags;
@@ -44,6 +46,7 @@ use bytes::Bytes;
 pub(crate) use self::{change::overwritten, invalidations::invalidation};
 pub use self::{
     change::{Cause, Change, CollectionEdit, NewValue, Op, Record, StringPatch},
+    defrag::DefragCursor,
     digest::RangeDigest,
     entry::{DEADLINE_BYTES, Entry, MIN_SHARED_VALUE, SLOT_BYTES, Value},
     eviction::{Policy, Victims},
@@ -56,6 +59,7 @@ pub use self::{
         DELETED, DELETIONS, Database, FLUSHES, INVALIDATED, INVALIDATED_TAGS, INVALIDATIONS, SCRIPTS, is_invalidation,
     },
     maps::MAP_OVERHEAD,
+    page_usage::PageUsage,
     pieces::{LargeEntry, Piece},
     tags::{MAX_TAG_BYTES, MAX_TAGS, Tags},
     usage::BucketUsage,

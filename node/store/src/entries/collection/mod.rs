@@ -39,7 +39,7 @@ pub use self::{
     excerpt::Excerpt,
     view::CollectionView,
 };
-use super::HashOrder;
+use super::{HashOrder, page_usage::PageUsage};
 
 /// A collection of more bytes gets pages.
 const MAX_PACKED: usize = 2 << 10;
@@ -127,6 +127,16 @@ impl Collection {
     /// Accounted bytes.
     pub(super) fn bytes(&self) -> usize {
         FIXED_BYTES + self.by_name.pages.bytes() + self.by_rank.pages.bytes()
+    }
+
+    /// Visits the pages of both trees, numbered one after the other, from number `first` on. Returns the next number if
+    /// the step ends before the last page.
+    pub(super) fn defragment(&mut self, first: u32, usage: &mut PageUsage) -> Option<u32> {
+        let by_name = self.by_name.pages.counts().pages;
+        self.by_name
+            .pages
+            .defragment(first, usage)
+            .or_else(|| self.by_rank.pages.defragment(first.saturating_sub(by_name), usage).map(|next| by_name + next))
     }
 
     /// Makes packed changes.

@@ -8,7 +8,7 @@ use std::{ops::Range, sync::Arc};
 use bytes::Bytes;
 
 use super::elements::{Edit, Element, Elements, pack};
-use crate::entries::allocation::allocated_size;
+use crate::entries::{allocation::allocated_size, page_usage::PageUsage};
 
 /// A page with more bytes is split. Each lookup searches one, and each change copies one.
 pub(super) const MAX_PAGE: usize = 1 << 10;
@@ -107,6 +107,35 @@ impl Node {
         Self::branch(kept)
     }
 
+    /// Visits the pages from number `first` on, until the step is over. Returns the number of the next page.
+    fn defragment(&mut self, first: u32, usage: &mut PageUsage) -> u32 {
+        let pages = self.counts().pages;
+        let children = match self {
+            Self::Leaf(page) => {
+                usage.visit_bytes(&mut page.elements);
+                return pages;
+            }
+            Self::Branch { children, .. } => Arc::get_mut(children),
+        };
+        // A branch that a reply or a snapshot shares stays where it is.
+        let Some(children) = children else { return pages };
+        if first == 0 {
+            usage.visit_vec(children);
+        }
+        let mut start = 0;
+        for child in children {
+            let end = start + child.counts().pages;
+            if first < end {
+                let next = start + child.defragment(first.saturating_sub(start), usage);
+                if usage.is_step_over() {
+                    return next;
+                }
+            }
+            start = end;
+        }
+        pages
+    }
+
     /// Changes the page with this number. Returns what the parent has to do about this node.
     fn change(&mut self, mut number: u32, change: impl FnOnce(&mut Page) -> Fate) -> Fate {
         let (counts, children) = match self {
@@ -182,6 +211,12 @@ impl PageTree {
 
     pub(super) fn counts(&self) -> Counts {
         self.root.counts()
+    }
+
+    /// Visits the pages from number `first` on. Returns the next number if the step ends before the last page.
+    pub(super) fn defragment(&mut self, first: u32, usage: &mut PageUsage) -> Option<u32> {
+        let pages = self.counts().pages;
+        (first < pages).then(|| self.root.defragment(first, usage)).filter(|next| *next < pages)
     }
 
     /// The number of elements.
