@@ -197,6 +197,44 @@ fn transfer_between_accounts(connect: Connect<'_>) {
     });
 }
 
+/// Uses of scripts that were reported as failures on Redis Cluster.
+#[tokio::test]
+async fn scripts_that_fail_on_redis_cluster_give_the_replies_of_a_single_redis() {
+    let reports: [&[&str]; 6] = [
+        &["HSET", "user:1", "team", "team:7"],
+        // redis/redis#4560: a field among the keys.
+        &["EVAL", "return redis.call('HGET', KEYS[1], KEYS[2])", "2", "user:1", "team"],
+        // timebug/lua-resty-redis-ratelimit#9: numbers among the keys.
+        &[
+            "EVAL",
+            "redis.call('PSETEX', KEYS[1], KEYS[3], KEYS[2]) return redis.call('DECR', KEYS[1])",
+            "3",
+            "rate",
+            "10",
+            "60000",
+        ],
+        // jefferyjob/go-redislock#44: a key that the script derives.
+        &["EVAL", "redis.call('SET', KEYS[1], 1, 'NX') return redis.call('INCR', KEYS[1] .. ':count')", "1", "lock"],
+        // redis/redis#1122: a key that is the value of another.
+        &["EVAL", "return redis.call('SADD', redis.call('HGET', KEYS[1], 'team'), KEYS[1])", "1", "user:1"],
+        // redisson/redisson#1098: nested braces make two hash tags.
+        &[
+            "EVAL",
+            "redis.call('HINCRBY', KEYS[1], 'readers', 1) return redis.call('RPUSH', KEYS[2], 1)",
+            "2",
+            "{map}:key",
+            "signal{{map}:key}",
+        ],
+    ];
+    let redis = reference::redis();
+    let nodes = Nodes::new(3).patient().started().await;
+    for (number, words) in reports.iter().cycle().take(3 * reports.len()).enumerate() {
+        let expected = call(&mut redis.connect(), words);
+        assert!(!expected.text.starts_with('-'), "{expected:?}");
+        assert_eq!(call(&mut through(&nodes)(number / reports.len()), words).text, expected.text, "{words:?}");
+    }
+}
+
 /// The script has incremented its first key when it finds the second key's primary dead.
 #[tokio::test]
 async fn a_script_that_is_not_executed_has_written_nothing() {
