@@ -1840,6 +1840,10 @@ spec:
                 description: Image of the nodes.
                 maxLength: 1024
                 type: string
+              lastReadyCapacity:
+                description: Bytes of entries, without their copies, that the cache could hold when it was last ready. A change that leaves at least this capacity is never blocked for lack of memory.
+                format: int64
+                type: integer
               lastReadyImage:
                 description: Image with which all nodes were last ready. They return to it if `spec.image` is removed and no node runs with that image.
                 maxLength: 1024

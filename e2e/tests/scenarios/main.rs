@@ -15,6 +15,7 @@ mod pod_loss;
 mod pods;
 mod protection;
 mod quickstart;
+mod resize;
 mod roll;
 mod scale;
 mod sharing;

@@ -31,6 +31,10 @@ pub struct CacheClusterStatus {
     /// Image with which all nodes were last ready. They return to it if `spec.image` is removed and no node runs with that image.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_ready_image: Option<String>,
+    /// Bytes of entries, without their copies, that the cache could hold when it was last ready. A change that leaves
+    /// at least this capacity is never blocked for lack of memory.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_ready_capacity: Option<i64>,
     /// Address for clients inside the Kubernetes cluster, such as `quickstart.default.svc:3320`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<String>,

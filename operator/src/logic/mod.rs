@@ -15,6 +15,7 @@ pub mod install;
 pub mod kept_fields;
 pub mod leader_election;
 pub mod names;
+pub mod node_memory;
 pub mod observed;
 pub mod operator_facts;
 pub mod plan;

@@ -22,6 +22,18 @@ pub fn whole_cpus(quantity: &Quantity) -> Option<u64> {
     Some(u64::try_from(parse(&quantity.0)?).ok()?.div_ceil(1000))
 }
 
+/// Formats a size, such as `12Mi` or `1.4Gi`.
+pub fn human_readable(bytes: u64) -> String {
+    const UNITS: [(&str, u64); 4] = [("Gi", 1 << 30), ("Mi", 1 << 20), ("Ki", 1 << 10), ("", 1)];
+    let (unit, size) = UNITS.into_iter().find(|(_, size)| bytes >= *size).unwrap_or(("", 1));
+    let tenths = u128::from(bytes) * 10 / u128::from(size);
+    if tenths >= 100 || unit.is_empty() {
+        format!("{}{unit}", tenths / 10)
+    } else {
+        format!("{}.{}{unit}", tenths / 10, tenths % 10)
+    }
+}
+
 fn parse(text: &str) -> Option<i128> {
     let split = text.find(|c: char| !(c.is_ascii_digit() || c == '.' || c == '-' || c == '+')).unwrap_or(text.len());
     let (number, unit) = text.split_at(split);
@@ -77,6 +89,13 @@ mod tests {
         assert_eq!(thousandths(&json!(2)), thousandths(&json!("2")));
         assert_ne!(thousandths(&json!("1Gi")), thousandths(&json!("1G")));
         assert_eq!(thousandths(&json!("lots")), None);
+    }
+
+    #[test]
+    fn memory_is_shown_with_two_digits_at_least() {
+        for (bytes, text) in [(0, "0"), (512, "512"), (1_536, "1.5Ki"), (12 << 20, "12Mi"), (3 << 30, "3.0Gi")] {
+            assert_eq!(human_readable(bytes), text);
+        }
     }
 
     #[test]

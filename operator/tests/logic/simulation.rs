@@ -2,7 +2,7 @@
 //! crash, machines are lost, and operators die at any step. In the end every cluster must be healthy. `world` checks each step: a removed pod has no data, an evicted
 //! one has handed over its primaries, and two pods are never evicted at the same time.
 
-use crate::world::{Dice, World};
+use crate::world::{Dice, World, memory};
 
 const SEEDS: u64 = 100;
 
@@ -17,7 +17,11 @@ fn disturb(world: &mut World, dice: &mut Dice, disturbances: Disturbances) {
     match dice.roll(if disturbances == Disturbances::UsersAndCrashes { 11 } else { 8 }) {
         0 | 1 => {
             let replicas = 2 + dice.roll(4) as i32;
-            world.edit(|spec| spec.replicas = replicas);
+            let limit = ["128Mi", "256Mi", "512Mi"].get(dice.roll(6) as usize);
+            world.edit(|spec| {
+                spec.replicas = replicas;
+                spec.resources = limit.map(|limit| memory(limit)).or(spec.resources.take());
+            });
         }
         2 => world.kubernetes.restart(),
         3 => {

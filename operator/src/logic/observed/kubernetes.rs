@@ -21,7 +21,7 @@ use std::{
 use k8s_openapi::{
     api::{
         apps::v1::{StatefulSet, StatefulSetStatus},
-        core::v1::Pod,
+        core::v1::{Container, Pod},
         policy::v1::PodDisruptionBudget,
     },
     apimachinery::pkg::{
@@ -31,6 +31,7 @@ use k8s_openapi::{
     },
     jiff::Timestamp,
 };
+use mizuya_wire::settings::parse_bytes;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -38,8 +39,12 @@ use super::{credentials::Credentials, nodes::NodeReplies, pod::PodState};
 use crate::{
     crd::{CacheCluster, DEFAULT_REPLICAS, Mode, ReplicasFrom},
     logic::{
-        children::pod_template::{DATA_VOLUME, NEWEST_VERSION},
+        children::{
+            config_map,
+            pod_template::{DATA_VOLUME, NEWEST_VERSION},
+        },
         names::{CONTAINER, Child, Identity, TEMPLATE_VERSION_ANNOTATION, controller_uid},
+        node_memory, quantity,
         volumes::{self, Claim},
     },
 };
@@ -205,10 +210,28 @@ impl KubernetesState {
         self.volume_claims.iter().any(|claim| claim.name == name && claim.capacity.is_none())
     }
 
+    /// The cache node's container in the template of the `StatefulSet`.
+    pub fn current_container(&self) -> Option<&Container> {
+        let template = self.stateful_set.as_ref()?.spec.as_ref()?.template.spec.as_ref()?;
+        template.containers.iter().find(|container| container.name == CONTAINER)
+    }
+
     /// Image in the template of the `StatefulSet`.
     pub fn current_image(&self) -> Option<String> {
-        let template = self.stateful_set.as_ref()?.spec.as_ref()?.template.spec.as_ref()?;
-        template.containers.iter().find(|container| container.name == CONTAINER)?.image.clone()
+        self.current_container()?.image.clone()
+    }
+
+    /// `max_memory` in the nodes' settings file.
+    pub fn current_max_memory(&self) -> Option<u64> {
+        let file = self.children.get(&Child::Settings)?["data"][config_map::FILE].as_str()?;
+        // Every reconcile asks this, and parsing the whole file takes much longer.
+        parse_bytes(file.lines().find_map(|line| line.strip_prefix("max_memory: "))?)
+    }
+
+    /// Bytes that entries may take on a node whose pod is created now.
+    pub fn template_budget(&self) -> Option<u64> {
+        let limit = self.current_container()?.resources.as_ref()?.limits.as_ref()?.get("memory")?;
+        Some(node_memory::budget(quantity::bytes(limit)?, self.current_max_memory()))
     }
 
     /// Whether the pod reads changes from the database. None if there is none.

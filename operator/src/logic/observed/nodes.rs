@@ -125,6 +125,15 @@ impl NodeReplies {
         reply.members.iter().find(|member| member.name == name)
     }
 
+    /// Bytes that entries may take on a running node: from its own reply, or from another node's if it was not asked.
+    pub fn budget(&self, ordinal: u32) -> Option<u64> {
+        let totals = match self.get(ordinal) {
+            Some(reply) => reply.as_ref().ok()?.totals,
+            None => self.member(ordinal).filter(|member| member.reachable)?.totals,
+        };
+        totals.map(|totals| totals.max_bytes).filter(|bytes| *bytes > 0)
+    }
+
     /// None if a member is not one of this cluster's pods.
     pub fn ordinal(&self, member: &MemberSummary) -> Option<u32> {
         self.id.ordinal_of_member(&member.name)

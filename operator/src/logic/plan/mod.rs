@@ -3,6 +3,7 @@
 //! | question | module |
 //! |---|---|
 //! | Why does a scale-down wait? | [`scale_down`], and the checks in [`safety_checks`] |
+//! | Do the entries fit into fewer or smaller nodes? | [`capacity`] |
 //! | What happens to a pod that has to be restarted? | [`rolling_restart`] |
 //! | What happens when a scale-down is cancelled? | [`cancelled_operations`] |
 //! | Can `kubectl drain` evict a pod now? | [`disruption_budget`] |
@@ -14,6 +15,7 @@
 
 pub mod adoption;
 pub mod cancelled_operations;
+pub mod capacity;
 pub mod child_writes;
 pub mod disruption_budget;
 pub mod live_settings;
@@ -41,7 +43,7 @@ use newest_files::{is_settings_change, nodes_behind, refreshes};
 use operation::{DrainProgress, Operation};
 use pod_problems::pod_problem;
 use progress::Progress;
-use remaining_work::remaining_work;
+use remaining_work::{remaining_work, template_has_changed};
 use step::{KubernetesWrite, NodeCall, Step};
 use zone_annotations::zone_annotations;
 
@@ -107,10 +109,7 @@ pub fn plan(observed: &Observed) -> Plan {
     plan
 }
 
-/// At most one pod is taken away at a time. A restart that has begun is finished first, and a broken outdated pod is
-/// replaced first. Then pods are removed, so that none is restarted only to be removed, and then the others are
-/// restarted. But the last pod is restarted while there is another one that has its keys. A pod that does not run anyway
-/// is removed before all that.
+/// Chooses between a scale-down and a roll: at most one pod is taken away at a time (rule O30, order of changes).
 fn next_operation(observed: &Observed) -> Operation {
     let kubernetes = &observed.kubernetes;
     let current = kubernetes.current_replicas();
@@ -118,17 +117,32 @@ fn next_operation(observed: &Observed) -> Operation {
     if kubernetes.stateful_set.is_none() {
         return Operation::default();
     }
+    let roll = rolling_restart::next(observed);
+    // The pod that remains alone is restarted while another pod still has its keys.
     let becomes_single = current == 2 && desired == 1 && kubernetes.is_clustered();
-    let last_is_restarted = || kubernetes.outdated_pods().is_some_and(|outdated| !outdated.contains(&0));
-    if current > desired && (!becomes_single || last_is_restarted()) {
-        let last = current - 1;
-        let restarts_another = rolling_restart::current_pod(observed).is_some_and(|ordinal| ordinal != last);
-        let is_its_turn = !restarts_another && !rolling_restart::another_outdated_pod_is_unready(observed, last);
-        if is_its_turn || scale_down::last_pod_is_gone(observed) {
-            return scale_down::next(observed, desired);
-        }
+    let first_is_outdated = kubernetes.outdated_pods().is_none_or(|outdated| outdated.contains(&0));
+    if current <= desired || (becomes_single && first_is_outdated) {
+        return roll;
     }
-    rolling_restart::next(observed)
+    let last = current - 1;
+    let removal = scale_down::next(observed, desired);
+    if scale_down::last_pod_is_gone(observed) && !removal.is_idle() {
+        return removal;
+    }
+    let restarts_another = rolling_restart::current_pod(observed).is_some_and(|ordinal| ordinal != last);
+    if restarts_another || rolling_restart::another_outdated_pod_is_unready(observed, last) {
+        return roll;
+    }
+    if rolling_restart::adds_memory(observed, last) {
+        if kubernetes.outdated_pods().is_none() {
+            return Operation::waiting(template_has_changed());
+        }
+        return if roll.is_idle() && !removal.is_idle() { removal } else { roll };
+    }
+    if removal.is_idle() && roll.progress != Progress::Complete {
+        return Operation { progress: roll.progress.with("Besides", &removal.progress), ..roll };
+    }
+    removal
 }
 
 impl Plan {
@@ -197,6 +211,8 @@ impl Plan {
         }
         self.progress = match (operation.progress, pod_problem(observed)) {
             (Progress::Complete, _) => remaining_work(observed, self.replicas, template_changes),
+            // The new template may bring the memory that is missing, and GitOps tools give up at the first `Stalled`.
+            (Progress::Blocked { .. }, _) if template_changes => template_has_changed(),
             (waiting @ Progress::InProgress { .. }, Some(problem)) if !takes_a_step => {
                 problem.with("Until then", &waiting)
             }

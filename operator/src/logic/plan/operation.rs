@@ -28,6 +28,11 @@ impl Operation {
     pub(super) fn waiting(progress: Progress) -> Self {
         Self { progress, ..Self::default() }
     }
+
+    /// Whether it neither acts nor holds on to a pod, so that another operation can run instead.
+    pub(super) fn is_idle(&self) -> bool {
+        self.steps.is_empty() && self.pod.is_none() && !self.blocks_evictions && self.lower_to.is_none()
+    }
 }
 
 /// A member that is being drained.

@@ -32,13 +32,18 @@ pub fn remaining_work(observed: &Observed, replicas: u32, template_changes: bool
     }
     let outdated = kubernetes.outdated_pods();
     if template_changes || outdated.is_none() {
-        return Progress::in_progress("RollingOut", "the pod template has changed");
+        return template_has_changed();
     }
     // A removed pod on a lost machine has an old template for ever.
     if current > replicas || outdated.is_some_and(|outdated| outdated.range(..current).next().is_some()) {
         return paused::waiting();
     }
     node_health(observed, current)
+}
+
+/// The progress until Kubernetes has processed a new template.
+pub fn template_has_changed() -> Progress {
+    Progress::in_progress("RollingOut", "the pod template has changed")
 }
 
 /// `Complete` if a node reports that all nodes are active and no copy is missing. Without a cluster there is only the question whether they

@@ -21,6 +21,8 @@
 //! If the operator dies after step 5, anyone can still evict the drained pod, and the next operator raises the budget
 //! again. Meanwhile `kubectl drain` waits and retries.
 
+use std::cmp::Ordering;
+
 use mizuya_wire::{
     admin::{MemberState, MemberSummary},
     wording::counted,
@@ -30,10 +32,13 @@ use super::{
     disruption_budget,
     operation::{DrainProgress, Operation},
     progress::Progress,
-    safety_checks,
+    safety_checks::{self, WaitingFor},
     step::{KubernetesWrite, NodeCall, Step},
 };
-use crate::logic::observed::{Intent, Observed, PodState, nodes::is_leaving};
+use crate::logic::{
+    node_memory,
+    observed::{Intent, Observed, PodState, nodes::is_leaving},
+};
 
 const REASON: &str = "RollingOut";
 /// A pod that runs but has not been ready for this long is evicted although its node cannot be drained.
@@ -54,6 +59,22 @@ pub fn another_outdated_pod_is_unready(observed: &Observed, except: u32) -> bool
     outdated.any(|(ordinal, pod)| ordinal != except && !pod.ready)
 }
 
+/// Whether the roll gives a pod other than `except` more memory.
+pub fn adds_memory(observed: &Observed, except: u32) -> bool {
+    let outdated = observed.kubernetes.outdated_pods();
+    let may_be_outdated = |ordinal: &u32| outdated.as_ref().is_none_or(|outdated| outdated.contains(ordinal));
+    let others = (0..observed.kubernetes.current_replicas()).filter(|ordinal| *ordinal != except);
+    others.filter(may_be_outdated).any(|ordinal| memory_change(observed, ordinal).is_gt())
+}
+
+/// Compares the budget that the newest template gives a node with the budget that the node has.
+fn memory_change(observed: &Observed, ordinal: u32) -> Ordering {
+    match (observed.kubernetes.template_budget(), observed.nodes.budget(ordinal)) {
+        (Some(new), Some(old)) if !node_memory::is_same_budget(new, old) => new.cmp(&old),
+        _ => Ordering::Equal,
+    }
+}
+
 /// The next step towards a cluster without outdated pods.
 pub fn next(observed: &Observed) -> Operation {
     let Some(outdated) = outdated_pods(observed) else { return Operation::default() };
@@ -65,10 +86,14 @@ pub fn next(observed: &Observed) -> Operation {
         return Operation { steps: evictions, ..waiting(text) };
     }
     let current = current_pod(observed);
+    let replicas = observed.kubernetes.current_replicas();
+    // A pod whose removal is due goes last: it may be removed before its turn comes.
+    let next_to_remove = (replicas > observed.kubernetes.desired_replicas()).then(|| replicas - 1);
     let selected = outdated
         .iter()
         .find(|(ordinal, _)| Some(*ordinal) == current)
         .or_else(|| outdated.iter().find(|(_, pod)| !pod.ready))
+        .or_else(|| outdated.iter().find(|(ordinal, _)| Some(*ordinal) != next_to_remove))
         .or(outdated.first());
     let Some((ordinal, pod)) = selected else { return Operation::default() };
     Restart { observed, ordinal: *ordinal, pod, outdated: outdated.len() }.next()
@@ -123,8 +148,7 @@ impl Restart<'_> {
         if !self.observed.kubernetes.is_clustered() {
             return self.next_unclustered();
         }
-        let healthy = safety_checks::others_are_healthy(self.observed, self.ordinal);
-        if let Err(reason) = healthy.and_then(|()| safety_checks::newest_template_can_run(self.observed)) {
+        if let Err(reason) = self.is_safe() {
             let waiting = self.wait(&format!("waiting to replace {name}: {reason}"));
             if current_pod(self.observed) == Some(self.ordinal) {
                 return waiting;
@@ -147,6 +171,16 @@ impl Restart<'_> {
             Some(member) => self.drain(member),
             None => self.wait(&format!("{name} is not in the topology yet")),
         }
+    }
+
+    fn is_safe(&self) -> Result<(), WaitingFor> {
+        safety_checks::others_are_healthy(self.observed, self.ordinal)?;
+        safety_checks::newest_template_can_run(self.observed)?;
+        let has_begun = current_pod(self.observed) == Some(self.ordinal);
+        if !has_begun && memory_change(self.observed, self.ordinal).is_lt() {
+            safety_checks::no_partition_moves(self.observed)?;
+        }
+        Ok(())
     }
 
     /// Starts the drain, or evicts the pod once every other member confirms that it is drained.

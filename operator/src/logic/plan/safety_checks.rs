@@ -68,6 +68,14 @@ pub fn newest_template_can_run(observed: &Observed) -> Result<(), WaitingFor> {
     }
 }
 
+/// Fails while partitions move, for example to nodes that were just added. Until then their memory does not help.
+pub fn no_partition_moves(observed: &Observed) -> Result<(), WaitingFor> {
+    match observed.nodes.newest().map_or(0, |reply| reply.partitions_moving) {
+        0 => Ok(()),
+        _ => Err("partitions are still moving to other nodes".to_owned()),
+    }
+}
+
 fn is_serving(observed: &Observed, ordinal: u32) -> bool {
     observed.kubernetes.pods.get(&ordinal).is_some_and(PodState::is_serving)
 }

@@ -24,13 +24,14 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::jiff::Timestamp;
 use mizuya_wire::{
-    admin::{MemberState, MemberSummary, StatusReply, Totals},
+    admin::{MemberState, MemberSummary, StatusReply},
     quorum::MemberQuorum,
     settings::parse_duration,
     wording::counted,
 };
 
 use super::{
+    capacity::{self, Layout},
     disruption_budget,
     operation::{DrainProgress, Operation},
     progress::Progress,
@@ -117,8 +118,13 @@ impl Removal<'_> {
 
     /// Why the pod can be removed at once: its process does not run, and has left nothing that is needed.
     fn gone(&self) -> Option<&'static str> {
+        // The copies of a restarting node are not rebuilt elsewhere, so its removal needs memory like any other.
+        let restarts =
+            |member: &MemberSummary| member.state() == MemberState::Away || is_leaving(member, Intent::Restart);
         if self.never_joined() {
             Some("which holds no data")
+        } else if self.member().is_some_and(restarts) && self.enough_memory_is_left().is_err() {
+            None
         } else if self.has_ended() {
             Some("whose process has ended")
         } else {
@@ -254,11 +260,14 @@ impl Removal<'_> {
 
     /// Whether as many nodes are left as a key has copies.
     fn others_can_hold_all_copies(&self) -> bool {
+        self.remaining_nodes().len() as u32 >= self.copies_without_pod()
+    }
+
+    fn remaining_nodes(&self) -> Vec<u32> {
         let is_down = |ordinal: &u32| {
             self.observed.nodes.member(*ordinal).is_some_and(|member| member.state() == MemberState::Down)
         };
-        let left = (0..self.ordinal).filter(|ordinal| !is_down(ordinal)).count() as u32;
-        left >= self.copies_without_pod()
+        (0..self.ordinal).filter(|ordinal| !is_down(ordinal)).collect()
     }
 
     fn copies_without_pod(&self) -> u32 {
@@ -315,34 +324,14 @@ impl Removal<'_> {
 
     /// Whether the other nodes have enough memory for all entries (rule O6, preflight).
     fn enough_memory_is_left(&self) -> Result<(), String> {
-        if self.observed.kubernetes.cluster.spec.scale_down.allow_eviction {
-            return Ok(());
-        }
-        match self.memory_without_pod() {
-            Some((needed, available)) if needed > available => Err(format!(
-                "without {} the entries need {needed} bytes, but the remaining nodes have {available}: {} bytes are missing. Raise the memory of the nodes, raise replicas, or allow evictions with scaleDown.allowEviction",
-                self.pod,
-                needed - available
-            )),
-            _ => Ok(()),
-        }
-    }
-
-    /// Bytes that all entries will take after the removal, and bytes that the other nodes may use.
-    ///
-    /// A node holds at most one copy of a key. So if there are as many copies as nodes, one copy is dropped with the
-    /// node. Example: with 2 nodes and 2 copies, 1,440 bytes shrink to 720 on the remaining node.
-    fn memory_without_pod(&self) -> Option<(u64, u64)> {
-        let replies = self.observed.nodes.successful();
-        let totals: Vec<(u32, &Totals)> =
-            replies.filter_map(|(ordinal, reply)| Some((ordinal, reply.totals.as_ref()?))).collect();
-        let used: u64 = totals.iter().map(|(_, totals)| totals.bytes).sum();
-        let others = totals.iter().filter(|(ordinal, _)| *ordinal != self.ordinal);
-        let available: u64 = others.map(|(_, totals)| totals.max_bytes).sum();
-        let factor = self.observed.kubernetes.cluster.spec.replication.factor.max(1) as u32;
-        let copies_now = factor.min(self.ordinal + 1).max(1);
-        let needed = u128::from(used) * u128::from(self.copies_without_pod()) / u128::from(copies_now);
-        (available > 0).then_some((needed as u64, available))
+        let Some(layout) = Layout::of(self.observed, &self.remaining_nodes()) else { return Ok(()) };
+        capacity::check(self.observed, layout).map_err(|shortfall| {
+            format!(
+                "{} cannot be removed: {shortfall}. Raise the memory of the nodes, raise replicas, or allow evictions \
+                 with scaleDown.allowEviction",
+                self.pod
+            )
+        })
     }
 }
 

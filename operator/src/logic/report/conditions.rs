@@ -30,13 +30,14 @@ use mizuya_wire::{
     wording::counted,
 };
 
-use super::{Failure, FailureKind, Reconciled, statistics::human_readable, text_limits};
+use super::{Failure, FailureKind, Reconciled, text_limits};
 use crate::{
     crd::{DEFAULT_REPLICAS, Mode, ProblemStatus, ReplicasFrom, Zones},
     logic::{
         names::{Child, INVALIDATION, NO_ZONE, ZONE_LABEL},
         observed::{Observed, PodState, credentials, nodes::is_stopped},
         plan::{paused, progress::Progress, quorum_wait::quorum_wait},
+        quantity::human_readable,
         users, validation,
         volumes::{self, TooSmall},
     },

@@ -14,6 +14,7 @@ use crate::{
     logic::{
         observed::{Observed, nodes::is_stopped},
         plan::progress::Progress,
+        quantity::human_readable,
     },
 };
 
@@ -111,18 +112,6 @@ fn is_worth_writing(old: &Statistics, new: &Statistics, occasion: Occasion) -> b
             || has_changed(percent(old.hit_percent) + 1, percent(new.hit_percent) + 1))
 }
 
-/// Such as `12Mi` or `1.4Gi`.
-pub(super) fn human_readable(bytes: u64) -> String {
-    const UNITS: [(&str, u64); 4] = [("Gi", 1 << 30), ("Mi", 1 << 20), ("Ki", 1 << 10), ("", 1)];
-    let (unit, size) = UNITS.into_iter().find(|(_, size)| bytes >= *size).unwrap_or(("", 1));
-    let tenths = bytes * 10 / size;
-    if tenths >= 100 || unit.is_empty() {
-        format!("{}{unit}", tenths / 10)
-    } else {
-        format!("{}.{}{unit}", tenths / 10, tenths % 10)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use k8s_openapi::jiff::Timestamp;
@@ -158,12 +147,5 @@ mod tests {
             assert_eq!(accuracy(compared, differing).unwrap().at_least_percent, percent, "{differing} of {compared}");
         }
         assert_eq!(accuracy(0, 0), None);
-    }
-
-    #[test]
-    fn memory_is_shown_with_two_digits_at_least() {
-        for (bytes, text) in [(0, "0"), (512, "512"), (1_536, "1.5Ki"), (12 << 20, "12Mi"), (3 << 30, "3.0Gi")] {
-            assert_eq!(human_readable(bytes), text);
-        }
     }
 }

@@ -6,7 +6,11 @@ use mizuya_wire::quorum::Posture;
 use super::{Reconciled, problems, statistics, text_limits};
 use crate::{
     crd::{CacheClusterStatus, DrainStatus, FirewallPort, Ports, QuorumStatus},
-    logic::{observed::Observed, plan::progress::Progress, validation},
+    logic::{
+        observed::Observed,
+        plan::{capacity::Layout, progress::Progress},
+        validation,
+    },
 };
 
 /// Fields about the nodes keep their previous value while no node replies.
@@ -27,6 +31,7 @@ pub(super) fn status(reconciled: &Reconciled<'_>) -> CacheClusterStatus {
     };
     let is_complete = plan.progress == Progress::Complete && reconciled.outcome.failure.is_none();
     let ready_image = Some(plan.image.clone()).filter(|_| is_applied && is_complete);
+    let ready_capacity = capacity(observed, plan.replicas).filter(|_| is_complete);
     let cancelled_now = plan.cancels_removal.then_some(Time(observed.now));
     CacheClusterStatus {
         observed_generation: kubernetes.cluster.metadata.generation,
@@ -38,6 +43,7 @@ pub(super) fn status(reconciled: &Reconciled<'_>) -> CacheClusterStatus {
         updated_replicas: pods.saturating_sub(outdated) as i32,
         image: image.filter(|image| !image.is_empty()),
         last_ready_image: ready_image.or_else(|| previous.last_ready_image.clone()),
+        last_ready_capacity: ready_capacity.or(previous.last_ready_capacity),
         endpoint: Some(format!("{}.{}.svc:{}", id.name, id.namespace, ports.client)),
         ports: firewall_ports(ports),
         cluster_id: cluster_id.or_else(|| previous.cluster_id.clone()),
@@ -50,6 +56,11 @@ pub(super) fn status(reconciled: &Reconciled<'_>) -> CacheClusterStatus {
         rejected_callers: statistics::rejected_callers(observed).or(previous.rejected_callers),
         conditions: Vec::new(),
     }
+}
+
+fn capacity(observed: &Observed, replicas: u32) -> Option<i64> {
+    let ordinals: Vec<u32> = (0..replicas).collect();
+    Layout::of(observed, &ordinals)?.capacity(observed).try_into().ok()
 }
 
 fn firewall_ports(ports: Ports) -> Vec<FirewallPort> {

@@ -1,6 +1,7 @@
 //! The planner's decisions as stories: what a user does, and what the operator then does step by step.
 
 mod children;
+mod combined_changes;
 mod lost_nodes;
 mod observation;
 mod replicas;

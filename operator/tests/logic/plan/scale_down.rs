@@ -86,13 +86,13 @@ fn without_a_cancelled_removal_nothing_waits_for_stabilization() {
 #[test]
 fn a_removal_that_leaves_too_little_memory_is_blocked_with_the_missing_bytes() {
     let mut world = World::settled(3);
-    world.nodes.weight = 100; // 24 copies of 100 bytes; two nodes of 1000 may hold 2000
+    world.nodes.weight = 16 << 20; // 12 partitions of 16Mi; two nodes of 160Mi hold 160Mi twice
     world.run(2);
     world.edit(|spec| spec.replicas = 2);
     let (_, decided) = world.decide();
     assert_eq!(reason(&decided.progress), "ScaleInBlocked");
     let text = message(&decided.progress);
-    assert!(text.contains("need 2400 bytes") && text.contains("400 bytes are missing"), "{text}");
+    assert!(text.contains("take 192Mi, but 2 nodes with 2 copies of each key can hold 160Mi (32Mi missing)"), "{text}");
     assert!(matches!(decided.progress, Progress::Blocked { .. }));
     world.run(30);
     assert_eq!(world.story, ["apply Settings"]);
@@ -105,7 +105,7 @@ fn a_removal_that_leaves_too_little_memory_is_blocked_with_the_missing_bytes() {
 #[test]
 fn with_as_many_copies_as_nodes_one_copy_is_dropped_with_the_node() {
     let mut world = World::settled(2);
-    world.nodes.weight = 60; // 24 copies of 60 bytes are 1440; one node holds 720 of its 1000
+    world.nodes.weight = 10 << 20; // 24 copies of 10Mi are 240Mi; one node holds 120Mi of its 160Mi
     world.run(2);
     world.edit(|spec| spec.replicas = 1);
     world.run_until_rest(120);

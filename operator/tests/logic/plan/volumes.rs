@@ -2,15 +2,11 @@
 
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use mizuya_operator::{
-    crd::{CacheClusterSpec, Resources, Storage},
+    crd::{CacheClusterSpec, Storage},
     logic::{names::Child, volumes::Claim},
 };
 
-use super::world::World;
-
-fn memory(limit: &str) -> Resources {
-    Resources { limits: [("memory".to_owned(), Quantity(limit.to_owned()))].into(), ..Resources::default() }
-}
+use super::world::{World, memory};
 
 fn cache(memory_limit: &str, size: Option<&str>) -> World {
     let storage = Some(Storage { size: size.map(str::to_owned), ..Storage::default() });

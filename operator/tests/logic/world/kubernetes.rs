@@ -10,7 +10,8 @@ use k8s_openapi::{
     api::{apps::v1::StatefulSet, policy::v1::PodDisruptionBudget},
     jiff::Timestamp,
 };
-use mizuya_operator::logic::{names::Child, observed::PodState};
+use mizuya_operator::logic::{names::Child, node_memory, observed::PodState, quantity};
+use mizuya_wire::settings::Settings;
 use serde_json::{Value, json};
 
 use super::{NAME, START, nodes::Nodes};
@@ -33,6 +34,8 @@ pub struct Pod {
     pub uid: String,
     pub revision: String,
     pub image: String,
+    /// Of the node's container, as the kubelet enforces them.
+    pub resources: Value,
     pub phase: Phase,
     pub ticks: u32,
     pub since: i64,
@@ -50,6 +53,11 @@ impl Pod {
     pub fn version(&self) -> u64 {
         self.since as u64 * 10 + self.phase as u64 * 2 + u64::from(self.was_ready)
     }
+}
+
+/// In bytes.
+pub fn memory_limit(resources: &Value) -> u64 {
+    (quantity::thousandths(&resources["limits"]["memory"]).unwrap() / 1000) as u64
 }
 
 #[derive(Clone, Debug, Default)]
@@ -144,6 +152,15 @@ impl Kubernetes {
         let template = &self.children.get(&Child::StatefulSet)?["spec"]["template"];
         let image = template["spec"]["containers"][0]["image"].as_str().unwrap().to_owned();
         Some((mizuya_operator::logic::drift::hash(template), image))
+    }
+
+    pub fn template_resources(&self) -> &Value {
+        &self.children[&Child::StatefulSet]["spec"]["template"]["spec"]["containers"][0]["resources"]
+    }
+
+    fn max_memory(&self) -> Option<u64> {
+        let file = self.children.get(&Child::Settings)?["data"]["settings.yaml"].as_str()?;
+        Settings::load(file).unwrap().settings.max_memory
     }
 
     pub fn is_ready(&self, ordinal: u32, nodes: &Nodes) -> bool {
@@ -289,6 +306,7 @@ impl Kubernetes {
                     uid: format!("pod-{}", self.fresh()),
                     revision: revision.clone(),
                     image: image.clone(),
+                    resources: self.template_resources().clone(),
                     phase: if self.without_room.contains(&ordinal) { Phase::Pending } else { Phase::Starting },
                     ticks: 0,
                     since: now,
@@ -320,6 +338,7 @@ impl Kubernetes {
         let ordinals: Vec<u32> = self.pods.keys().copied().collect();
         for ordinal in ordinals {
             let ready = self.is_ready(ordinal, nodes);
+            let max_memory = if self.pods[&ordinal].phase == Phase::Starting { self.max_memory() } else { None };
             let Some(pod) = self.pods.get_mut(&ordinal).filter(|pod| pod.lost.is_none()) else { continue };
             pod.ticks += 1;
             pod.has_served |= ready;
@@ -338,7 +357,7 @@ impl Kubernetes {
                 Phase::Starting if pod.ticks >= 2 => {
                     pod.phase = Phase::Running;
                     pod.since = now;
-                    nodes.start(ordinal);
+                    nodes.start(ordinal, node_memory::budget(memory_limit(&pod.resources), max_memory));
                 }
                 Phase::Terminating => {
                     nodes.stop(ordinal);

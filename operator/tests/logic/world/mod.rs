@@ -10,12 +10,15 @@ pub mod nodes;
 use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::{
-    apimachinery::pkg::apis::meta::v1::{FieldsV1, ManagedFieldsEntry},
+    apimachinery::pkg::{
+        api::resource::Quantity,
+        apis::meta::v1::{FieldsV1, ManagedFieldsEntry},
+    },
     jiff::Timestamp,
 };
 use kubernetes::{Kubernetes, Phase};
 use mizuya_operator::{
-    crd::{CacheCluster, CacheClusterSpec},
+    crd::{CacheCluster, CacheClusterSpec, Resources},
     logic::{
         names::{Child, Identity},
         observed::{
@@ -40,6 +43,11 @@ use serde_json::{Value, json};
 pub const NAME: &str = "quickstart";
 pub const NAMESPACE: &str = "default";
 pub const START: i64 = 1_800_000_000;
+
+/// `spec.resources` with this memory limit.
+pub fn memory(limit: &str) -> Resources {
+    Resources { limits: [("memory".to_owned(), Quantity(limit.to_owned()))].into(), ..Resources::default() }
+}
 
 /// A small random number generator with a seed.
 #[derive(Clone, Debug)]
@@ -110,10 +118,32 @@ impl World {
 
     /// A cluster of this size that is ready and at rest.
     pub fn settled(replicas: i32) -> Self {
-        let mut world = Self::new(CacheClusterSpec { replicas, ..CacheClusterSpec::default() });
+        Self::settled_with(CacheClusterSpec { replicas, ..CacheClusterSpec::default() })
+    }
+
+    /// A cluster with this spec that is ready and at rest.
+    pub fn settled_with(spec: CacheClusterSpec) -> Self {
+        let mut world = Self::new(spec);
         world.run_until_rest(120);
         world.story.clear();
         world
+    }
+
+    /// A cluster at rest whose entries take this share of its memory.
+    pub fn filled(replicas: i32, memory_limit: &str, percent: u64) -> Self {
+        let resources = Some(memory(memory_limit));
+        let mut world = Self::settled_with(CacheClusterSpec { replicas, resources, ..CacheClusterSpec::default() });
+        world.nodes.is_kept_full = true;
+        world.run(1);
+        world.nodes.is_kept_full = false;
+        world.nodes.weight = world.nodes.weight * percent / 100;
+        world.run(1);
+        world
+    }
+
+    /// The steps in the story that begin with one of these words.
+    pub fn steps(&self, words: &[&str]) -> Vec<&str> {
+        self.story.iter().map(String::as_str).filter(|step| words.iter().any(|word| step.starts_with(word))).collect()
     }
 
     /// Server-side apply by a user who then owns these fields and no others.

@@ -44,6 +44,12 @@ pub struct Nodes {
     pub crashed: BTreeSet<u32>,
     /// Bytes of one copy of one partition.
     pub weight: u64,
+    /// Clients write so much that the entries always take all the memory there is.
+    pub is_kept_full: bool,
+    /// Entries were evicted because the nodes had too little memory.
+    pub has_evicted: bool,
+    /// What all of them report.
+    pub partitions_moving: u32,
     pub problems: Vec<mizuya_wire::admin::Problem>,
     /// What all of them report of the user's Secrets.
     pub credentials: Vec<u8>,
@@ -58,7 +64,7 @@ fn member_name(ordinal: u32) -> String {
 }
 
 impl Nodes {
-    pub fn start(&mut self, ordinal: u32) {
+    pub fn start(&mut self, ordinal: u32, budget: u64) {
         self.crashed.remove(&ordinal);
         let member = self.members.entry(ordinal).or_insert(Member {
             generation: 0,
@@ -67,8 +73,9 @@ impl Nodes {
             running: true,
             away_for: 0,
             bytes: 0,
-            max_bytes: 1000,
+            max_bytes: budget,
         });
+        member.max_bytes = budget;
         member.state = MemberState::Joining;
         member.leaving = None;
         member.running = true;
@@ -248,7 +255,19 @@ impl Nodes {
         for (partition, holders) in &mut self.copies {
             rebuild(*partition, holders, factor, &takers, &leaving, &mut moves);
         }
+        self.fit_entries(factor);
         self.weigh();
+    }
+
+    /// Partitions are spread evenly over the members that stay, so the smallest of them limits the cache.
+    fn fit_entries(&mut self, factor: usize) {
+        let stays = |member: &&Member| member.state != MemberState::Down && member.leaving != Some(Intent::Depart);
+        let budgets: Vec<u64> = self.members.values().filter(stays).map(|member| member.max_bytes).collect();
+        let Some(smallest) = budgets.iter().min() else { return };
+        let copies = u64::from(PARTITIONS) * factor.min(budgets.len()) as u64;
+        let most = smallest * budgets.len() as u64 / copies;
+        self.has_evicted |= self.weight > most;
+        self.weight = if self.is_kept_full { most } else { self.weight.min(most) };
     }
 
     fn weigh(&mut self) {
@@ -278,6 +297,7 @@ impl Nodes {
             totals: own.map(|m| Totals { bytes: m.bytes, max_bytes: m.max_bytes, ..Totals::default() }),
             partitions_short_of_copies: short,
             partitions_unavailable: self.copies.values().filter(|holders| holders.is_empty()).count() as u32,
+            partitions_moving: self.partitions_moving,
             partitions: PARTITIONS,
             generation: own.map_or(1, |m| m.generation),
             voters_reachable: self.members.values().filter(|m| m.running).count() as u32,

@@ -1,0 +1,56 @@
+//! Changes of the memory, alone and together with the number of nodes.
+
+use anyhow::{Result, ensure};
+use mizuya_e2e::load::connection::{Command, Connection};
+use mizuya_e2e::testbed::cache::{READY_LIMIT, condition, is_current};
+use mizuya_e2e::testbed::{Cache, scenario};
+use serde_json::json;
+use std::time::Duration;
+
+const LIMIT: Duration = Duration::from_mins(8);
+const VALUE_BYTES: usize = 2_000;
+
+/// Three nodes of 16Mi hold 24Mi of entries with two copies, and two nodes hold 16Mi.
+#[test]
+fn resize_adds_memory_before_it_removes_a_node_of_a_full_cache() {
+    scenario("resize-order", LIMIT, async |scenario| {
+        let cache = scenario.cache("full");
+        cache.apply(&json!({ "replicas": 3, "memory": { "maxMemory": "16Mi" } })).await?;
+        cache.wait_until_ready(READY_LIMIT).await?;
+        write(&cache, 10_000).await?;
+        cache.scale(2).await?;
+        scenario.log(stalled(&cache, "ScaleInBlocked").await?);
+        let before = count_keys(&cache).await?;
+        cache.patch(&json!({ "memory": { "maxMemory": "48Mi" } })).await?;
+        cache.wait_until_ready(LIMIT).await?;
+        cache.wait_for_pods(2, READY_LIMIT).await?;
+        let after = count_keys(&cache).await?;
+        // A node that is nearly full may evict a few entries while it still has the old budget.
+        ensure!(after * 100 >= before * 95, "{after} of {before} keys are left");
+        Ok(())
+    });
+}
+
+/// Waits until the cache is stalled for this reason, and returns the message.
+async fn stalled(cache: &Cache, reason: &str) -> Result<String> {
+    let is_stalled = |object: &_| {
+        condition(object, "Stalled")
+            .filter(|found| found.status == "True" && found.reason == reason && is_current(object))
+    };
+    Ok(cache.wait_for(reason, READY_LIMIT, is_stalled).await?.message)
+}
+
+async fn write(cache: &Cache, keys: usize) -> Result<()> {
+    let set =
+        |key: usize| -> Command { ["SET".to_owned(), format!("bulk:{key}"), format!("{key:0VALUE_BYTES$}")].to_vec() };
+    let writes: Vec<Command> = (0..keys).map(set).collect();
+    let mut connection = Connection::open(cache.service_address().await?).await?;
+    for batch in writes.chunks(100) {
+        connection.execute_all(batch).await?;
+    }
+    Ok(())
+}
+
+async fn count_keys(cache: &Cache) -> Result<u64> {
+    Ok(cache.node_statuses().await?.iter().filter_map(|status| status.totals).map(|totals| totals.keys).sum())
+}

@@ -1,0 +1,35 @@
+//! Predicts how many bytes entries may take on a node that does not run yet. Running nodes report their own budget.
+
+/// Share of the memory limit that entries may take by default, as in `node/src/memory/limit.rs`.
+const ENTRIES_PERCENT: u64 = 70;
+/// The rest is at least this much, unless that leaves entries less than a third of the limit.
+const MIN_REST: u64 = 96 << 20;
+/// A node caps `maxMemory` at this share of the limit less [`IDLE_NODE`], but not below the default.
+const MAX_ENTRIES_PERCENT: u64 = 85;
+const IDLE_NODE: u64 = 32 << 20;
+
+/// Computes the budget of a node from its container's memory limit and `memory.maxMemory`.
+pub fn budget(limit: u64, max_memory: Option<u64>) -> u64 {
+    let default = (limit / 100 * ENTRIES_PERCENT).min(limit.saturating_sub(MIN_REST)).max(limit / 3);
+    let most = (limit / 100 * MAX_ENTRIES_PERCENT).saturating_sub(IDLE_NODE).max(default);
+    max_memory.unwrap_or(default).min(most)
+}
+
+/// Compares a predicted budget with a reported one. The kernel rounds a limit to whole pages, so 1 % is tolerated.
+pub fn is_same_budget(predicted: u64, reported: u64) -> bool {
+    predicted.abs_diff(reported) <= predicted / 100
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_budget_is_max_memory_or_follows_the_limit() {
+        for (limit, max_memory, expected) in
+            [(96, None, 32), (256, None, 160), (1000, None, 700), (256, Some(16), 16), (200, Some(190), 138)]
+        {
+            assert_eq!(budget(limit << 20, max_memory.map(|size: u64| size << 20)), expected << 20, "{limit}");
+        }
+    }
+}

@@ -1,0 +1,87 @@
+//! Decides whether the entries fit into fewer or smaller nodes (rule O6, preflight).
+//!
+//! Every change that takes memory away asks [`check`]. Sizes here count each entry once, without its copies. Example: 3
+//! nodes with a budget of 160Mi each and 2 copies of each key have a capacity of 240Mi.
+
+use std::fmt;
+
+use mizuya_wire::wording::counted;
+
+use crate::logic::{observed::Observed, quantity::human_readable};
+
+/// The nodes of a cache, now or after a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Layout {
+    pub nodes: u32,
+    /// Bytes that entries may take on the smallest node. Partitions are spread evenly, so that node fills up first.
+    pub budget: u64,
+}
+
+impl Layout {
+    /// Describes these pods with the budgets that their nodes report. None if no budget is known.
+    pub fn of(observed: &Observed, ordinals: &[u32]) -> Option<Self> {
+        let budget = ordinals.iter().filter_map(|ordinal| observed.nodes.budget(*ordinal)).min()?;
+        Some(Self { nodes: ordinals.len() as u32, budget })
+    }
+
+    /// Bytes of entries that these nodes can hold.
+    pub fn capacity(self, observed: &Observed) -> u64 {
+        self.budget.saturating_mul(u64::from(self.nodes)) / u64::from(self.copies(observed))
+    }
+
+    /// A node holds at most one copy of a key.
+    fn copies(self, observed: &Observed) -> u32 {
+        (observed.kubernetes.cluster.spec.replication.factor as u32).min(self.nodes).max(1)
+    }
+}
+
+/// Why the entries do not fit. It displays as a clause for the status.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Shortfall {
+    entries: u64,
+    capacity: u64,
+    nodes: u32,
+    copies: u32,
+}
+
+impl fmt::Display for Shortfall {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "the entries take {}, but {} with {} of each key can hold {} ({} missing)",
+            human_readable(self.entries),
+            counted(self.nodes, "node"),
+            counted(self.copies, "copy"),
+            human_readable(self.capacity),
+            human_readable(self.entries - self.capacity),
+        )
+    }
+}
+
+/// Checks whether the cache may change to `layout`.
+pub fn check(observed: &Observed, layout: Layout) -> Result<(), Shortfall> {
+    let entries = entry_bytes(observed);
+    let capacity = layout.capacity(observed);
+    // A busy cache fills memory as soon as it is added. That must not block the second half of the same change.
+    let loses_no_capacity = last_ready_capacity(observed).is_some_and(|before| capacity >= before);
+    if entries <= capacity || loses_no_capacity || observed.kubernetes.cluster.spec.scale_down.allow_eviction {
+        return Ok(());
+    }
+    Err(Shortfall { entries, capacity, nodes: layout.nodes, copies: layout.copies(observed) })
+}
+
+/// The capacity when the cache last matched its spec.
+pub fn last_ready_capacity(observed: &Observed) -> Option<u64> {
+    observed.kubernetes.cluster.status.as_ref()?.last_ready_capacity?.try_into().ok()
+}
+
+/// Extrapolates from the partitions on the nodes that replied, so the result also holds while a node restarts.
+fn entry_bytes(observed: &Observed) -> u64 {
+    let nodes = &observed.nodes;
+    let bytes: u64 = nodes.successful().filter_map(|(_, reply)| reply.totals).map(|totals| totals.bytes).sum();
+    let Some(newest) = nodes.newest().filter(|_| observed.kubernetes.is_clustered()) else { return bytes };
+    let members = nodes.successful().filter_map(|(ordinal, _)| nodes.member_in(newest, ordinal));
+    let copies: u32 = members.map(|member| member.primaries + member.replicas - member.replicas_syncing).sum();
+    let extrapolated = (u128::from(bytes) * u128::from(newest.partitions)).checked_div(u128::from(copies));
+    extrapolated.map_or(bytes, |bytes| bytes as u64)
+}
