@@ -81,6 +81,7 @@ spec:
               partitions: 256
               paused: false
               placement:
+                skipNodeSizeCheck: false
                 zones: auto
               ports:
                 client: 3320
@@ -572,6 +573,7 @@ spec:
                 type: boolean
               placement:
                 default:
+                  skipNodeSizeCheck: false
                   zones: auto
                 description: Which Kubernetes nodes the pods may run on.
                 properties:
@@ -1197,6 +1199,10 @@ spec:
                     description: Priority class, as in a pod.
                     maxLength: 1024
                     type: string
+                  skipNodeSizeCheck:
+                    default: false
+                    description: 'Try `resources` that exceed every present Kubernetes node, instead of reporting `Stalled`. Set it if a node autoscaler adds larger nodes on demand. The roll then waits at its first pod until that pod runs. Default: `false`.'
+                    type: boolean
                   tolerations:
                     description: Additional tolerations, as in a pod. Pods always tolerate the taints of a lost Kubernetes node for 30 s.
                     items:
@@ -1948,6 +1954,10 @@ spec:
                 - default
                 - spec
                 - scale
+                type: string
+              restartingPod:
+                description: The pod that a roll has taken away. The roll goes on when this pod is ready again.
+                maxLength: 1024
                 type: string
               selector:
                 description: Label selector of the pods. Autoscalers read it.

@@ -90,6 +90,7 @@ spec:
               partitions: 256
               paused: false
               placement:
+                skipNodeSizeCheck: false
                 zones: auto
               ports:
                 client: 3320
@@ -581,6 +582,7 @@ spec:
                 type: boolean
               placement:
                 default:
+                  skipNodeSizeCheck: false
                   zones: auto
                 description: Which Kubernetes nodes the pods may run on.
                 properties:
@@ -1206,6 +1208,10 @@ spec:
                     description: Priority class, as in a pod.
                     maxLength: 1024
                     type: string
+                  skipNodeSizeCheck:
+                    default: false
+                    description: 'Try `resources` that exceed every present Kubernetes node, instead of reporting `Stalled`. Set it if a node autoscaler adds larger nodes on demand. The roll then waits at its first pod until that pod runs. Default: `false`.'
+                    type: boolean
                   tolerations:
                     description: Additional tolerations, as in a pod. Pods always tolerate the taints of a lost Kubernetes node for 30 s.
                     items:
@@ -1957,6 +1963,10 @@ spec:
                 - default
                 - spec
                 - scale
+                type: string
+              restartingPod:
+                description: The pod that a roll has taken away. The roll goes on when this pod is ready again.
+                maxLength: 1024
                 type: string
               selector:
                 description: Label selector of the pods. Autoscalers read it.

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use mizuya_e2e::load::connection::{Command, Connection};
 use mizuya_e2e::testbed::cache::{READY_LIMIT, condition, is_current};
 use mizuya_e2e::testbed::{Cache, scenario};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_mins(8);
@@ -29,6 +29,26 @@ fn resize_adds_memory_before_it_removes_a_node_of_a_full_cache() {
         ensure!(after * 100 >= before * 95, "{after} of {before} keys are left");
         Ok(())
     });
+}
+
+#[test]
+fn resize_beyond_every_kubernetes_node_is_stalled_and_replaces_no_pod() {
+    scenario("resize-refused", LIMIT, async |scenario| {
+        let cache = scenario.cache("typo");
+        cache.apply(&json!({ "replicas": 1 })).await?;
+        cache.wait_until_ready(READY_LIMIT).await?;
+        let pods = cache.pod_uids().await?;
+        cache.patch(&memory("256Ti")).await?;
+        scenario.log(stalled(&cache, "ResizeInfeasible").await?);
+        cache.patch(&memory("256Mi")).await?;
+        cache.wait_until_ready(READY_LIMIT).await?;
+        ensure!(cache.pod_uids().await? == pods, "the pod was replaced");
+        Ok(())
+    });
+}
+
+fn memory(limit: &str) -> Value {
+    json!({ "resources": { "limits": { "memory": limit } } })
 }
 
 /// Waits until the cache is stalled for this reason, and returns the message.

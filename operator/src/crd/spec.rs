@@ -825,6 +825,9 @@ pub struct Placement {
     /// Priority class, as in a pod.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub priority_class_name: Option<String>,
+    /// Try `resources` that exceed every present Kubernetes node, instead of reporting `Stalled`. Set it if a node
+    /// autoscaler adds larger nodes on demand. The roll then waits at its first pod until that pod runs.
+    pub skip_node_size_check: bool,
 }
 
 /// What the nodes write to their logs.

@@ -57,6 +57,9 @@ pub struct CacheClusterStatus {
     /// The node that is being drained. Absent when there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drain: Option<DrainStatus>,
+    /// The pod that a roll has taken away. The roll goes on when this pod is ready again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restarting_pod: Option<String>,
     /// When a scale-down was last cancelled. The next one starts `scaleDown.stabilization` later.
     #[serde(rename = "turnedBackAt", skip_serializing_if = "Option::is_none")]
     pub removal_cancelled_at: Option<Time>,

@@ -51,6 +51,8 @@ const STORED_MAX_AGE: Duration = Duration::from_mins(10);
 const CLAIMS_MAX_AGE: Duration = Duration::from_mins(1);
 /// A lost Kubernetes node is noticed after this time.
 const LOST_NODES_MAX_AGE: Duration = Duration::from_secs(15);
+/// A larger Kubernetes node is noticed after this time.
+const NODE_SIZES_MAX_AGE: Duration = Duration::from_mins(1);
 /// After this time a node is told again that another one has ended.
 const REPORT_MAX_AGE: Duration = Duration::from_mins(10);
 /// A cluster that can't be observed for longer says why, if somebody has to do something about it.
@@ -105,6 +107,7 @@ impl Reconciler {
                 stored: stored.clone(),
                 volume_claims: ExpiringCache::new(CLAIMS_MAX_AGE),
                 lost_nodes: ExpiringCache::new(LOST_NODES_MAX_AGE),
+                node_sizes: ExpiringCache::new(NODE_SIZES_MAX_AGE),
                 nodes: nodes.clone(),
                 written: written.clone(),
                 operator,

@@ -43,6 +43,7 @@ use crate::{
             credentials::{NamedSecret, is_secret_name},
             diagnosis::{self, Subject, Warning},
             ended_runs,
+            node_sizes::{self, Size},
             nodes::NodeReply,
         },
         operator_facts::OperatorFacts,
@@ -52,6 +53,8 @@ use crate::{
 };
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+/// Kubernetes nodes are large objects, so few are read at a time.
+const NODES_PER_PAGE: u32 = 50;
 /// Instead of a cluster's UID, for what is the same for all.
 const ANY_CLUSTER: &str = "";
 
@@ -110,6 +113,8 @@ pub struct Observer {
     pub volume_claims: ExpiringCache<(), Vec<Claim>>,
     /// Since when Kubernetes nodes are not ready, by name.
     pub lost_nodes: ExpiringCache<String, Option<Timestamp>>,
+    /// Sizes of Kubernetes nodes, by label selector.
+    pub node_sizes: ExpiringCache<String, BTreeSet<Size>>,
     /// To ask the cache nodes.
     pub nodes: Arc<NodeClient>,
     /// Shows whether the cached CacheCluster lacks the status that was written last.
@@ -134,7 +139,8 @@ impl Observer {
         let mut nodes = NodeReplies::new(kubernetes.id(), replies);
         nodes.extend(self.ask(&kubernetes, &kubernetes.more_nodes_to_ask(&nodes, &credentials)).await);
         let ended = self.ended_runs(&kubernetes, &nodes).await?;
-        let diagnosis = self.diagnosis(&kubernetes, now, source).await;
+        let node_sizes = self.node_sizes(&kubernetes).await?;
+        let diagnosis = Diagnosis { node_sizes, ..self.diagnosis(&kubernetes, now, source).await };
         let operator = self.operator.clone();
         Ok(Some(Observed { kubernetes, nodes, ended, diagnosis, credentials, operator, now, random }))
     }
@@ -181,6 +187,31 @@ impl Observer {
         }
         found.missing_database_secret = self.missing_database_secret(kubernetes).await;
         found
+    }
+
+    /// A failure ends the reconcile: going on without the sizes would apply resources that were refused before.
+    async fn node_sizes(&self, kubernetes: &KubernetesState) -> Result<BTreeSet<Size>> {
+        let mut sizes = BTreeSet::new();
+        if !self.operator.reads_nodes || !node_sizes::are_needed(kubernetes) {
+            return Ok(sizes);
+        }
+        let labels = kubernetes.cluster.spec.placement.node_selector.iter();
+        let selector = labels.map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(",");
+        if let Some(known) = self.node_sizes.get(ANY_CLUSTER, selector.clone()).await {
+            return Ok(known);
+        }
+        let nodes: Api<Node> = Api::all(self.client.clone());
+        let mut params = ListParams::default().labels(&selector).limit(NODES_PER_PAGE);
+        loop {
+            let page = nodes.list(&params).await.map_err(KubernetesError::during("read the Kubernetes nodes"))?;
+            sizes.extend(page.items.iter().filter_map(Size::of_node));
+            params.continue_token = page.metadata.continue_.filter(|token| !token.is_empty());
+            if params.continue_token.is_none() {
+                break;
+            }
+        }
+        self.node_sizes.insert(ANY_CLUSTER, selector, sizes.clone()).await;
+        Ok(sizes)
     }
 
     /// Only its metadata is read: the operator has no use for the database's password.

@@ -17,9 +17,9 @@ pub fn bytes(quantity: &Quantity) -> Option<u64> {
     u64::try_from(parse(&quantity.0)? / 1000).ok()
 }
 
-/// A number of CPUs, rounded up.
-pub fn whole_cpus(quantity: &Quantity) -> Option<u64> {
-    Some(u64::try_from(parse(&quantity.0)?).ok()?.div_ceil(1000))
+/// A number of CPUs in thousandths.
+pub fn millicores(quantity: &Quantity) -> Option<u64> {
+    u64::try_from(parse(&quantity.0)?).ok()
 }
 
 /// Formats a size, such as `12Mi` or `1.4Gi`.

@@ -34,7 +34,7 @@ const LOST_NODE_SECONDS: i64 = 30;
 /// Memory limit and request of a node if the spec has neither.
 const DEFAULT_MEMORY: &str = "256Mi";
 /// CPU request of a node if the spec has neither request nor limit.
-const DEFAULT_CPU: &str = "50m";
+pub const DEFAULT_CPU: &str = "50m";
 /// User and group that the process runs as.
 const USER: i64 = 65_532;
 /// Only that group can read the mounted files.
@@ -193,7 +193,8 @@ fn environment(desired: &DesiredState<'_>) -> Vec<EnvVar> {
 /// Returns the CPU limit that the user has set, or else the request, rounded up.
 fn cpus(spec: &CacheClusterSpec) -> Option<u64> {
     let resources = spec.resources.as_ref()?;
-    quantity::whole_cpus(resources.limits.get("cpu").or_else(|| resources.requests.get("cpu"))?)
+    let cpus = resources.limits.get("cpu").or_else(|| resources.requests.get("cpu"))?;
+    Some(quantity::millicores(cpus)?.div_ceil(1000))
 }
 
 fn probe(path: &str, port: i32, period: i32, failures: i32) -> Probe {

@@ -69,7 +69,7 @@ pub(super) fn of_operator(install: &Install) -> Vec<Value> {
     let mut rules = rules_for_clusters();
     let (kind, watched) = match &install.watch_namespace {
         None => {
-            // To read their zones (rule O13, zones). Only a ClusterRole can grant this.
+            // To read their zones and sizes (rules O13 and O31). Only a ClusterRole can grant this.
             rules.push(rule(&[""], &["nodes"], &["get", "list", "watch"]));
             ("ClusterRole", None)
         }

@@ -14,7 +14,7 @@ use k8s_openapi::{
     jiff::Timestamp,
 };
 
-use super::{kubernetes::KubernetesState, pod::PodState};
+use super::{kubernetes::KubernetesState, node_sizes::Size, pod::PodState};
 use crate::logic::names::Child;
 
 /// A container that has not been created after this time needs an explanation.
@@ -31,6 +31,9 @@ pub struct Diagnosis {
     pub warnings: BTreeMap<Subject, Warning>,
     /// Name of the Secret with the database's address, if it does not exist.
     pub missing_database_secret: Option<String>,
+    /// Sizes of the Kubernetes nodes that match `placement.nodeSelector`. Only read while the spec asks for larger
+    /// pods; empty if they are unknown.
+    pub node_sizes: BTreeSet<Size>,
 }
 
 /// An object that events are about.

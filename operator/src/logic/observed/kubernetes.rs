@@ -37,11 +37,11 @@ use serde_json::Value;
 
 use super::{credentials::Credentials, nodes::NodeReplies, pod::PodState};
 use crate::{
-    crd::{CacheCluster, DEFAULT_REPLICAS, Mode, ReplicasFrom},
+    crd::{CacheCluster, CacheClusterSpec, DEFAULT_REPLICAS, Mode, ReplicasFrom, Resources},
     logic::{
         children::{
             config_map,
-            pod_template::{DATA_VOLUME, NEWEST_VERSION},
+            pod_template::{DATA_VOLUME, DEFAULT_CPU, NEWEST_VERSION},
         },
         names::{CONTAINER, Child, Identity, TEMPLATE_VERSION_ANNOTATION, controller_uid},
         node_memory, quantity,
@@ -228,6 +228,19 @@ impl KubernetesState {
         parse_bytes(file.lines().find_map(|line| line.strip_prefix("max_memory: "))?)
     }
 
+    /// The spec with the `resources` and `memory.maxMemory` that are in effect. None without a `StatefulSet`.
+    pub fn spec_with_current_resources(&self) -> Option<CacheClusterSpec> {
+        let current = self.current_container()?.resources.clone()?;
+        let mut requests = current.requests.unwrap_or_default();
+        let limits = current.limits.unwrap_or_default();
+        // The default must not look like a request that the user wrote.
+        requests.retain(|name, amount| name != "cpu" || amount.0 != DEFAULT_CPU || limits.contains_key("cpu"));
+        let mut spec = self.cluster.spec.clone();
+        spec.resources = Some(Resources { limits, requests });
+        spec.memory.max_memory = self.current_max_memory().map(|bytes| bytes.to_string());
+        Some(spec)
+    }
+
     /// Bytes that entries may take on a node whose pod is created now.
     pub fn template_budget(&self) -> Option<u64> {
         let limit = self.current_container()?.resources.as_ref()?.limits.as_ref()?.get("memory")?;
@@ -364,7 +377,6 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::crd::CacheClusterSpec;
 
     fn cluster() -> CacheCluster {
         let mut cluster = CacheCluster::new("quickstart", CacheClusterSpec::default());

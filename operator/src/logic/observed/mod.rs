@@ -7,6 +7,7 @@ pub mod credentials;
 pub mod diagnosis;
 pub mod ended_runs;
 pub mod kubernetes;
+pub mod node_sizes;
 pub mod nodes;
 pub mod pod;
 

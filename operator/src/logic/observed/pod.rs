@@ -108,6 +108,11 @@ impl PodState {
         self.waiting.as_ref().is_some_and(|(reason, _)| reason == "Unschedulable")
     }
 
+    /// The scheduler names memory as a reason why it has found no Kubernetes node.
+    pub fn lacks_memory(&self) -> bool {
+        self.is_unschedulable() && self.waiting.as_ref().is_some_and(|(_, text)| text.contains("Insufficient memory"))
+    }
+
     /// Kubernetes can't pull its image.
     pub fn lacks_its_image(&self) -> bool {
         self.waiting.as_ref().is_some_and(|(reason, _)| IMAGE_ERRORS.contains(&reason.as_str()))

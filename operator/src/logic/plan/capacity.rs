@@ -9,6 +9,9 @@ use mizuya_wire::wording::counted;
 
 use crate::logic::{observed::Observed, quantity::human_readable};
 
+/// Nodes begin to evict before all of them are full, because partitions differ in size.
+const FULL_PERCENT: u64 = 90;
+
 /// The nodes of a cache, now or after a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Layout {
@@ -27,6 +30,11 @@ impl Layout {
     /// Bytes of entries that these nodes can hold.
     pub fn capacity(self, observed: &Observed) -> u64 {
         self.budget.saturating_mul(u64::from(self.nodes)) / u64::from(self.copies(observed))
+    }
+
+    /// Whether these nodes would have to evict.
+    pub fn is_full(self, observed: &Observed) -> bool {
+        entry_bytes(observed) >= self.capacity(observed) / 100 * FULL_PERCENT
     }
 
     /// A node holds at most one copy of a key.

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | Why does a scale-down wait? | [`scale_down`], and the checks in [`safety_checks`] |
 //! | Do the entries fit into fewer or smaller nodes? | [`capacity`] |
+//! | Why are new resources not applied? | [`refused_resources`] |
 //! | What happens to a pod that has to be restarted? | [`rolling_restart`] |
 //! | What happens when a scale-down is cancelled? | [`cancelled_operations`] |
 //! | Can `kubectl drain` evict a pod now? | [`disruption_budget`] |
@@ -27,6 +28,7 @@ pub mod pod_problems;
 pub mod progress;
 pub mod quorum_wait;
 pub mod refused_pods;
+pub mod refused_resources;
 pub mod remaining_work;
 pub mod rolling_restart;
 pub mod safety_checks;
@@ -54,6 +56,7 @@ use super::{
     queue::Outlook,
     validation,
 };
+use crate::crd::CacheCluster;
 
 /// What one reconcile does, and what it reports.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -68,6 +71,8 @@ pub struct Plan {
     pub invalid_spec: Option<String>,
     /// The drain that is running.
     pub drain: Option<DrainProgress>,
+    /// Ordinal of the pod that a roll takes or has taken away, until its replacement is ready.
+    pub restarting: Option<u32>,
     /// This plan cancels the removal of a pod. The next one waits for `scaleDown.stabilization`.
     pub cancels_removal: bool,
     /// How far the cluster is from its spec.
@@ -94,16 +99,21 @@ pub fn plan(observed: &Observed) -> Plan {
     }
     let operation = if kubernetes.cluster.spec.paused { Operation::default() } else { next_operation(observed) };
     plan.drain.clone_from(&operation.drain);
-    if let Err(error) = plan.add_steps(observed, operation) {
+    plan.restarting = operation.restarts.or_else(|| rolling_restart::awaited_pod(observed));
+    let refusal = refused_resources::refusal(observed).filter(|_| !kubernetes.cluster.spec.paused);
+    let cluster = refusal.as_ref().map_or(&kubernetes.cluster, |refusal| &refusal.cluster);
+    if let Err(error) = plan.add_steps(observed, cluster, operation) {
         plan.progress = Progress::blocked("ConfigRefused", error.to_string());
         plan.invalid_spec = Some(error.to_string());
         // The cache runs on, and its pods must stay protected.
-        let desired = plan.desired_state(observed, &Operation::default());
+        let desired = plan.desired_state(observed, cluster, &Operation::default());
         let budget =
             kubernetes.stateful_set.as_ref().map(|_| child_write(kubernetes, &desired, Child::DisruptionBudget));
         plan.steps = budget.and_then(Result::ok).flatten().map(Step::from).into_iter().collect();
         // A pod that restarts meanwhile waits for its zone.
         plan.steps.extend(zone_annotations(kubernetes));
+    } else if let Some(refusal) = refusal {
+        plan.progress = refusal.progress.with("Besides", &plan.progress);
     }
     plan.report_ended(observed);
     plan
@@ -166,12 +176,17 @@ impl Plan {
 
     /// Children come first, then what cancels a former operation, then the operation itself. If the pod template
     /// changes, the operation waits for the next reconcile: only then Kubernetes knows which pods are outdated.
-    fn add_steps(&mut self, observed: &Observed, operation: Operation) -> Result<(), RenderError> {
+    fn add_steps(
+        &mut self,
+        observed: &Observed,
+        cluster: &CacheCluster,
+        operation: Operation,
+    ) -> Result<(), RenderError> {
         if let Some(problem) = &observed.credentials.problem {
             return Err(RenderError::Settings(problem.clone()));
         }
         let kubernetes = &observed.kubernetes;
-        let desired = self.desired_state(observed, &operation);
+        let desired = self.desired_state(observed, cluster, &operation);
         let takes_a_step = !operation.steps.is_empty() || operation.lower_to.is_some();
         validation::check(&desired)?;
         let writes = child_writes(kubernetes, &desired)?;
@@ -241,12 +256,17 @@ impl Plan {
     }
 
     /// During a scale-down the `StatefulSet` keeps its current size: only [`KubernetesWrite::LowerReplicas`] lowers it.
-    fn desired_state<'a>(&self, observed: &'a Observed, operation: &Operation) -> DesiredState<'a> {
+    fn desired_state<'a>(
+        &self,
+        observed: &'a Observed,
+        cluster: &'a CacheCluster,
+        operation: &Operation,
+    ) -> DesiredState<'a> {
         let kubernetes = &observed.kubernetes;
         let replicas = kubernetes.current_replicas().max(self.replicas);
         let existing = kubernetes.pods.keys().next_back().map_or(0, |ordinal| ordinal + 1);
         DesiredState {
-            cluster: &kubernetes.cluster,
+            cluster,
             id: observed.id(),
             replicas: replicas as i32,
             peers: replicas.max(existing),

@@ -17,6 +17,8 @@ pub struct Operation {
     pub blocks_evictions: bool,
     /// The `StatefulSet` can be lowered to this number of pods.
     pub lower_to: Option<u32>,
+    /// Ordinal of a ready pod that is being replaced.
+    pub restarts: Option<u32>,
     /// The drain that is running.
     pub drain: Option<DrainProgress>,
     /// What the status reports.

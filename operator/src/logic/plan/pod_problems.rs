@@ -2,10 +2,15 @@
 
 use k8s_openapi::jiff::Timestamp;
 
-use super::{progress::Progress, refused_pods};
+use super::{
+    capacity::{self, Layout},
+    progress::Progress,
+    refused_pods,
+};
 use crate::logic::{
     children::pod_template::DATA_VOLUME,
     observed::{Observed, PodState, diagnosis::Subject, pod::SidecarState},
+    quantity::human_readable,
 };
 
 /// After this time a pod that does not run is reported as `Stalled`, before as `Reconciling`.
@@ -61,10 +66,22 @@ fn describe(observed: &Observed, problems: &[PodProblem]) -> String {
     if observed.nodes.serve_every_key() {
         let budget = observed.kubernetes.disruption_budget.as_ref().and_then(|budget| budget.status.as_ref());
         let is_blocked = budget.is_some_and(|status| status.disruptions_allowed == 0);
-        let drain = if is_blocked { ", but kubectl drain can't evict other pods of this cache" } else { "" };
-        sentences.push(format!("Meanwhile every key is served{drain}"));
+        let drain = if is_blocked { "; kubectl drain can't evict other pods of this cache" } else { "" };
+        let state = evictions(observed).unwrap_or_else(|| "every key is served".to_owned());
+        sentences.push(format!("Meanwhile {state}{drain}"));
     }
     sentences.join(". ")
+}
+
+/// Says so if the cache evicts entries because pods are missing.
+fn evictions(observed: &Observed) -> Option<String> {
+    let serving = observed.kubernetes.pods.iter().filter(|(_, pod)| pod.is_serving());
+    let layout = Layout::of(observed, &serving.map(|(ordinal, _)| *ordinal).collect::<Vec<_>>())?;
+    let now = layout.capacity(observed);
+    let before = capacity::last_ready_capacity(observed)?;
+    (now < before && layout.is_full(observed)).then(|| {
+        format!("the cache holds {} instead of {} and evicts entries", human_readable(now), human_readable(before))
+    })
 }
 
 fn problem(observed: &Observed, ordinal: u32) -> Option<PodProblem> {

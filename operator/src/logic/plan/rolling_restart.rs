@@ -5,7 +5,7 @@
 //!
 //! 1. A pod whose process does not run holds no data: it is evicted at once. So a corrected image reaches the pods that
 //!    a wrong image kept from starting.
-//! 2. All other pods must be healthy ([`safety_checks`]).
+//! 2. All other pods must be healthy ([`safety_checks`]), and the pod that was replaced before must be back.
 //! 3. The disruption budget is set to 0, so that nobody else can evict a pod.
 //! 4. The node is drained: it hands its primaries over to other nodes that have a copy.
 //! 5. The pod gets the label `cache.mizuya.dev/handed-over`, which excludes it from the budget, and is evicted.
@@ -57,6 +57,16 @@ pub fn current_pod(observed: &Observed) -> Option<u32> {
 pub fn another_outdated_pod_is_unready(observed: &Observed, except: u32) -> bool {
     let mut outdated = outdated_pods(observed).into_iter().flatten();
     outdated.any(|(ordinal, pod)| ordinal != except && !pod.ready)
+}
+
+/// The pod that the roll has taken away while it was ready, if its replacement is not ready yet.
+pub fn awaited_pod(observed: &Observed) -> Option<u32> {
+    let kubernetes = &observed.kubernetes;
+    let ordinal = observed.id().ordinal_of_pod(kubernetes.cluster.status.as_ref()?.restarting_pod.as_ref()?)?;
+    // The loss of a Kubernetes node says nothing about the template.
+    let is_settled = |pod: &PodState| pod.is_serving() || observed.is_on_lost_node(pod);
+    (ordinal < kubernetes.current_replicas() && !kubernetes.pods.get(&ordinal).is_some_and(is_settled))
+        .then_some(ordinal)
 }
 
 /// Whether the roll gives a pod other than `except` more memory.
@@ -168,7 +178,7 @@ impl Restart<'_> {
             return self.then(evict(self.pod), &format!("replacing {name}, which is not ready"));
         }
         match self.observed.nodes.member(self.ordinal) {
-            Some(member) => self.drain(member),
+            Some(member) => Operation { restarts: Some(self.ordinal), ..self.drain(member) },
             None => self.wait(&format!("{name} is not in the topology yet")),
         }
     }
@@ -176,11 +186,18 @@ impl Restart<'_> {
     fn is_safe(&self) -> Result<(), WaitingFor> {
         safety_checks::others_are_healthy(self.observed, self.ordinal)?;
         safety_checks::newest_template_can_run(self.observed)?;
-        let has_begun = current_pod(self.observed) == Some(self.ordinal);
-        if !has_begun && memory_change(self.observed, self.ordinal).is_lt() {
-            safety_checks::no_partition_moves(self.observed)?;
+        if current_pod(self.observed) == Some(self.ordinal) || !self.pod.ready {
+            return Ok(());
         }
-        Ok(())
+        if let Some(ordinal) = awaited_pod(self.observed) {
+            return Err(format!("{} has not come back from its restart", self.observed.id().pod(ordinal)));
+        }
+        match memory_change(self.observed, self.ordinal) {
+            Ordering::Less => safety_checks::no_partition_moves(self.observed)?,
+            Ordering::Greater => safety_checks::no_pod_lacks_memory(self.observed)?,
+            Ordering::Equal => {}
+        }
+        safety_checks::enough_memory_is_left(self.observed, self.ordinal)
     }
 
     /// Starts the drain, or evicts the pod once every other member confirms that it is drained.

@@ -14,6 +14,7 @@ use mizuya_wire::{
     wording::counted,
 };
 
+use super::capacity::{self, Layout};
 use crate::logic::observed::{Intent, Observed, PodState, nodes::is_leaving};
 
 /// A pod that has not been ready for this long is no longer expected back soon.
@@ -64,6 +65,30 @@ pub fn newest_template_can_run(observed: &Observed) -> Result<(), WaitingFor> {
     };
     match updated.find(has_tried) {
         Some(pod) => Err(format!("{} is not ready with the new spec, so the others keep the old one", pod.name)),
+        None => Ok(()),
+    }
+}
+
+/// While a pod is lost, the entries must fit even if `except` does not come back from its restart either.
+pub fn enough_memory_is_left(observed: &Observed, except: u32) -> Result<(), WaitingFor> {
+    let others = (0..observed.kubernetes.current_replicas()).filter(|ordinal| *ordinal != except);
+    let (lost, left): (Vec<u32>, Vec<u32>) = others.partition(|ordinal| is_lost(observed, *ordinal));
+    let Some(lost) = lost.first() else { return Ok(()) };
+    let Some(layout) = Layout::of(observed, &left) else { return Ok(()) };
+    let budget = observed.kubernetes.template_budget().map_or(layout.budget, |new| new.min(layout.budget));
+    capacity::check(observed, Layout { budget, ..layout }).map_err(|shortfall| {
+        format!(
+            "{} is not ready, and without a second pod too little memory would be left: {shortfall}; \
+             scaleDown.allowEviction accepts that",
+            observed.id().pod(*lost)
+        )
+    })
+}
+
+/// Fails while the scheduler finds no memory for a pod, because a larger replacement of another pod would find none.
+pub fn no_pod_lacks_memory(observed: &Observed) -> Result<(), WaitingFor> {
+    match observed.kubernetes.pods.values().find(|pod| pod.lacks_memory()) {
+        Some(pod) => Err(format!("no Kubernetes node has memory for {}, so the others keep their size", pod.name)),
         None => Ok(()),
     }
 }

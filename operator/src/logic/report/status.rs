@@ -51,6 +51,7 @@ pub(super) fn status(reconciled: &Reconciled<'_>) -> CacheClusterStatus {
         statistics: statistics::statistics(reconciled),
         progress: progress(reconciled),
         drain: drain(reconciled),
+        restarting_pod: plan.restarting.map(|ordinal| id.pod(ordinal)),
         removal_cancelled_at: cancelled_now.or_else(|| previous.removal_cancelled_at.clone()),
         problems: problems::problems(reconciled),
         rejected_callers: statistics::rejected_callers(observed).or(previous.rejected_callers),

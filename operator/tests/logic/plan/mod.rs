@@ -4,6 +4,7 @@ mod children;
 mod combined_changes;
 mod lost_nodes;
 mod observation;
+mod refused_resources;
 mod replicas;
 mod rolling_restart;
 mod scale_down;

@@ -71,6 +71,8 @@ pub struct Kubernetes {
     pub evicted_by_users: BTreeMap<u32, String>,
     /// Pods that no Kubernetes node has room for.
     pub without_room: BTreeSet<u32>,
+    /// Bytes of the largest pod that Kubernetes has room for. None: any.
+    pub room: Option<u64>,
     next: u64,
     /// Written by `kubectl rollout restart`.
     restarted_at: Option<String>,
@@ -156,6 +158,10 @@ impl Kubernetes {
 
     pub fn template_resources(&self) -> &Value {
         &self.children[&Child::StatefulSet]["spec"]["template"]["spec"]["containers"][0]["resources"]
+    }
+
+    fn has_room(&self, ordinal: u32, resources: &Value) -> bool {
+        !self.without_room.contains(&ordinal) && self.room.is_none_or(|room| memory_limit(resources) <= room)
     }
 
     fn max_memory(&self) -> Option<u64> {
@@ -307,7 +313,11 @@ impl Kubernetes {
                     revision: revision.clone(),
                     image: image.clone(),
                     resources: self.template_resources().clone(),
-                    phase: if self.without_room.contains(&ordinal) { Phase::Pending } else { Phase::Starting },
+                    phase: if self.has_room(ordinal, self.template_resources()) {
+                        Phase::Starting
+                    } else {
+                        Phase::Pending
+                    },
                     ticks: 0,
                     since: now,
                     was_ready: false,
@@ -338,6 +348,7 @@ impl Kubernetes {
         let ordinals: Vec<u32> = self.pods.keys().copied().collect();
         for ordinal in ordinals {
             let ready = self.is_ready(ordinal, nodes);
+            let has_room = self.has_room(ordinal, &self.pods[&ordinal].resources);
             let max_memory = if self.pods[&ordinal].phase == Phase::Starting { self.max_memory() } else { None };
             let Some(pod) = self.pods.get_mut(&ordinal).filter(|pod| pod.lost.is_none()) else { continue };
             pod.ticks += 1;
@@ -347,9 +358,7 @@ impl Kubernetes {
                 pod.since = now;
             }
             match pod.phase {
-                Phase::Pending if !self.without_room.contains(&ordinal) => {
-                    (pod.phase, pod.ticks) = (Phase::Starting, 0)
-                }
+                Phase::Pending if has_room => (pod.phase, pod.ticks) = (Phase::Starting, 0),
                 Phase::Starting if pod.ticks >= 2 && pod.image.starts_with("bad") => {
                     pod.phase = Phase::CannotStart;
                     pod.since = now;

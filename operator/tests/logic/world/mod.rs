@@ -25,6 +25,7 @@ use mizuya_operator::{
             Credentials, Diagnosis, KubernetesState, NodeReplies, Observed,
             diagnosis::{Subject, Warning},
             ended_runs,
+            node_sizes::{self, Size},
             nodes::NodeReply,
         },
         operator_facts::OperatorFacts,
@@ -81,6 +82,8 @@ pub struct World {
     pub writes: usize,
     /// Zones by Kubernetes node, as far as the operator may read them.
     pub zones: BTreeMap<String, String>,
+    /// Sizes of the Kubernetes nodes, as far as the operator may read them.
+    pub node_sizes: BTreeSet<Size>,
     /// What the user's Secrets mean.
     pub credentials: Credentials,
     pub volume_claims: Vec<Claim>,
@@ -108,6 +111,7 @@ impl World {
             silent: BTreeMap::new(),
             writes: 0,
             zones: BTreeMap::new(),
+            node_sizes: BTreeSet::new(),
             credentials: Credentials::default(),
             volume_claims: Vec::new(),
             warnings: BTreeMap::new(),
@@ -199,6 +203,7 @@ impl World {
         let diagnosis = Diagnosis {
             lost_nodes: self.kubernetes.lost_nodes(),
             warnings: self.warnings.clone(),
+            node_sizes: if node_sizes::are_needed(&kubernetes) { self.node_sizes.clone() } else { BTreeSet::new() },
             ..Diagnosis::default()
         };
         Observed {

@@ -1,0 +1,135 @@
+//! Resources that Kubernetes or the entries have no room for (rules O9 and O31).
+
+use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use mizuya_operator::{
+    crd::Resources,
+    logic::{observed::node_sizes::Size, plan::progress::Progress},
+};
+
+use super::{
+    message, reason,
+    world::{World, memory},
+};
+
+/// Four nodes of 256Mi that are two thirds full, on Kubernetes nodes of 16Gi whose size the operator can't read.
+fn on_small_machines() -> World {
+    let mut world = World::filled(4, "256Mi", 66);
+    world.kubernetes.room = Some(16 << 30);
+    world
+}
+
+fn on_known_machines() -> World {
+    let mut world = on_small_machines();
+    world.node_sizes = [Size { memory: 16 << 30, millicores: 4000 }, Size { memory: 8 << 30, millicores: 8000 }].into();
+    world
+}
+
+fn with_cpu(limit: &str, cpu: &str) -> Resources {
+    Resources { requests: [("cpu".to_owned(), Quantity(cpu.to_owned()))].into(), ..memory(limit) }
+}
+
+#[test]
+fn resources_that_exceed_every_kubernetes_node_stall_and_replace_no_pod() {
+    for wrong in [memory("256Gi"), with_cpu("256Mi", "500"), with_cpu("12Gi", "6")] {
+        let mut world = on_known_machines();
+        world.edit(|spec| spec.resources = Some(wrong));
+        world.run(400);
+        assert_eq!(world.story, ["apply Settings"]);
+        let progress = world.decide().1.progress;
+        assert!(
+            matches!(progress, Progress::Blocked { .. }) && reason(&progress) == "ResizeInfeasible",
+            "{progress:?}"
+        );
+        assert!(message(&progress).contains("the largest has 16Gi of memory and 4000m CPU"), "{progress:?}");
+        world.edit(|spec| spec.resources = Some(memory("256Mi")));
+        world.run_until_rest(30);
+        assert_eq!(world.steps(&["evict"]), [""; 0]);
+    }
+}
+
+#[test]
+fn refused_resources_hold_back_neither_an_image_nor_more_nodes_nor_a_pod_that_was_deleted() {
+    let mut world = on_known_machines();
+    world.edit(|spec| {
+        spec.resources = Some(memory("256Gi"));
+        spec.memory.max_memory = Some("200Gi".into());
+        spec.image = Some("good:2".into());
+        spec.replicas = 5;
+    });
+    world.run(200);
+    world.kubernetes.terminate(1);
+    world.run(30);
+    assert!(world.nodes.all_active(5) && world.kubernetes.pods.values().all(|pod| pod.image == "good:2"));
+    assert!(world.nodes.members.values().all(|member| member.max_bytes == 160 << 20));
+    assert_eq!(reason(&world.decide().1.progress), "ResizeInfeasible");
+}
+
+#[test]
+fn with_a_node_autoscaler_one_pod_waits_for_a_larger_kubernetes_node() {
+    let mut world = on_known_machines();
+    world.edit(|spec| {
+        spec.resources = Some(memory("32Gi"));
+        spec.placement.skip_node_size_check = true;
+    });
+    world.run(600);
+    assert_eq!(world.steps(&["evict"]), ["evict 3"]);
+    assert!(!world.nodes.has_evicted);
+    let progress = world.decide().1.progress;
+    assert!(matches!(progress, Progress::Blocked { .. }) && reason(&progress) == "Unschedulable", "{progress:?}");
+    world.kubernetes.room = None;
+    world.run_until_rest(300);
+    world.assert_healthy();
+}
+
+#[test]
+fn a_roll_stops_at_the_first_pod_that_stays_pending_whatever_has_changed() {
+    let mut world = World::settled(6);
+    world.kubernetes.without_room.extend([4, 3]);
+    world.edit(|spec| spec.image = Some("good:2".into()));
+    world.run(600);
+    assert_eq!(world.steps(&["evict"]), ["evict 5", "evict 4"]);
+    assert!(message(&world.decide().1.progress).contains("quickstart-4 has not come back from its restart"));
+    world.kubernetes.without_room.clear();
+    world.run_until_rest(300);
+    assert_eq!(world.cluster.status.unwrap().restarting_pod, None);
+}
+
+#[test]
+fn an_added_pod_that_finds_no_memory_keeps_the_others_from_being_replaced() {
+    let mut world = on_small_machines();
+    world.nodes.weight = 0;
+    world.edit(|spec| {
+        spec.replicas = 5;
+        spec.resources = Some(memory("256Gi"));
+        spec.image = Some("good:2".into());
+    });
+    world.run(600);
+    assert_eq!(world.steps(&["evict"]), [""; 0]);
+}
+
+#[test]
+fn while_a_pod_is_lost_a_roll_takes_no_pod_whose_memory_is_needed() {
+    let mut world = World::filled(4, "256Mi", 66);
+    world.kubernetes.lose_node(1, world.now, &mut world.nodes);
+    world.edit(|spec| spec.image = Some("good:2".into()));
+    world.run(200);
+    assert_eq!(world.steps(&["evict"]), [""; 0]);
+    assert!(message(&world.decide().1.progress).contains("too little memory would be left"));
+    world.edit(|spec| spec.scale_down.allow_eviction = true);
+    world.run(200);
+    assert_eq!(world.steps(&["evict"]), ["evict 3", "evict 2", "evict 0"]);
+}
+
+#[test]
+fn the_status_does_not_promise_every_key_while_a_missing_pod_causes_evictions() {
+    for (percent, expected) in
+        [(100, "the cache holds 240Mi instead of 320Mi and evicts entries"), (30, "every key is served")]
+    {
+        let mut world = World::filled(4, "256Mi", percent);
+        world.kubernetes.without_room.insert(2);
+        world.kubernetes.terminate(2);
+        world.run(100);
+        let progress = world.decide().1.progress;
+        assert!(message(&progress).contains(&format!("Meanwhile {expected}")), "{progress:?}");
+    }
+}
