@@ -1407,7 +1407,7 @@ spec:
                   rule: self.http >= 1024 && self.http <= 65535 && self.http != self.client && self.http != self.client + 2
               replicas:
                 default: 3
-                description: 'Number of nodes. When it is lowered, the data of the removed nodes moves to the others first. If it is unset, an existing cluster keeps its size. Default: `3`.'
+                description: 'Number of nodes. When it is lowered, the data of the removed nodes moves to the others first. If it is unset, an existing cluster keeps its size, and the operator writes that size here for autoscalers to read. Default: `3`.'
                 format: int32
                 type: integer
               replication:
@@ -1763,6 +1763,10 @@ spec:
                 x-kubernetes-list-map-keys:
                 - type
                 x-kubernetes-list-type: map
+              correctedReplicas:
+                description: The size that the operator wrote to `spec.replicas` because nobody had set it. Absent once somebody does.
+                format: int32
+                type: integer
               drain:
                 description: The node that is being drained. Absent when there is none.
                 properties:
@@ -2029,6 +2033,7 @@ rules:
   - cache.mizuya.dev
   resources:
   - cacheclusters/status
+  - cacheclusters/scale
   verbs:
   - patch
 - apiGroups:

@@ -39,6 +39,7 @@ rules:
   - cache.mizuya.dev
   resources:
   - cacheclusters/status
+  - cacheclusters/scale
   verbs:
   - patch
 - apiGroups:

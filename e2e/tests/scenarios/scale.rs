@@ -108,9 +108,12 @@ fn scale_by_an_autoscaler_is_followed_and_a_restored_default_is_not() {
         cache.apply_as_gitops_agent(&json!({})).await?;
         let condition = cache.wait_for_condition("ReplicasUnmanaged", "True", READY_LIMIT).await?;
         scenario.log(condition.message);
-        let default = cache.object().await?.data.pointer("/spec/replicas").cloned();
-        ensure!(default == Some(json!(3)), "the API server should restore the default, but replicas is {default:?}");
-        wait_for_size(&cache, 2).await
+        // What an autoscaler reads.
+        let scale = cache.clusters().get_scale(&cache.name).await?.spec.and_then(|spec| spec.replicas);
+        ensure!(scale == Some(2), "the cache has 2 nodes, but /scale says {scale:?}");
+        wait_for_size(&cache, 2).await?;
+        cache.scale(3).await?;
+        wait_for_size(&cache, 3).await
     });
 }
 

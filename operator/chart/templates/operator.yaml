@@ -281,6 +281,7 @@ rules:
   - cache.mizuya.dev
   resources:
   - cacheclusters/status
+  - cacheclusters/scale
   verbs:
   - patch
 - apiGroups:
@@ -429,6 +430,7 @@ rules:
   - cache.mizuya.dev
   resources:
   - cacheclusters/status
+  - cacheclusters/scale
   verbs:
   - patch
 - apiGroups:

@@ -98,7 +98,7 @@ use super::{DEFAULT_REPLICAS, field_schemas, status::CacheClusterStatus};
 #[serde(rename_all = "camelCase", default)]
 pub struct CacheClusterSpec {
     /// Number of nodes. When it is lowered, the data of the removed nodes moves to the others first. If it is unset, an
-    /// existing cluster keeps its size.
+    /// existing cluster keeps its size, and the operator writes that size here for autoscalers to read.
     pub replicas: i32,
     /// `ha`: the nodes form one cluster. `single`: a local cache of one node. `disabled`: nothing is stored, and every
     /// key is absent. Cannot be changed.

@@ -15,6 +15,9 @@ pub struct CacheClusterStatus {
     pub replicas: i32,
     /// Who set `spec.replicas`: a user in the `spec`, an autoscaler through `scale`, or nobody (`default`).
     pub replicas_from: ReplicasFrom,
+    /// The size that the operator wrote to `spec.replicas` because nobody had set it. Absent once somebody does.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub corrected_replicas: Option<i32>,
     /// Label selector of the pods. Autoscalers read it.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub selector: String,
@@ -81,7 +84,8 @@ pub struct CacheClusterStatus {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum ReplicasFrom {
-    /// Nobody: it is the schema's default. An existing cluster keeps its size.
+    /// Nobody: it is the schema's default, or the size that the operator wrote in its place. An existing cluster
+    /// keeps its size.
     #[default]
     Default,
     /// A user or a tool that owns the field.

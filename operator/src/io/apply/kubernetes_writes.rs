@@ -64,6 +64,10 @@ impl KubernetesWriter {
                 self.require_unchanged_spec(observed).await?;
                 self.apply(&id, Child::StatefulSet, manifest, Target::Existing).await
             }
+            KubernetesWrite::CorrectScale { replicas } => {
+                info!(%cluster, %namespace, replicas, "writing the true size to /scale");
+                self.correct_scale(observed, *replicas).await
+            }
             KubernetesWrite::AdoptChild { child, uid } => {
                 info!(%cluster, %namespace, object = child.describe(cluster), "taking over");
                 self.adopt(&id, *child, uid).await
@@ -133,6 +137,17 @@ impl KubernetesWriter {
             return Ok(());
         }
         Err(StepError::SpecChanged(id.name))
+    }
+
+    /// Names the resource version, so that it overwrites no value that somebody has just set. It is a merge patch,
+    /// because server-side apply on `/scale` fails with 500 if the field has no owner.
+    async fn correct_scale(&self, observed: &Observed, replicas: u32) -> Result<(), StepError> {
+        let id = observed.id();
+        let version = &observed.kubernetes.cluster.metadata.resource_version;
+        let scale = json!({ "metadata": { "resourceVersion": version }, "spec": { "replicas": replicas } });
+        let api: Api<CacheCluster> = Api::namespaced(self.client.clone(), &id.namespace);
+        let written = api.patch_scale(&id.name, &as_manager(), &Patch::Merge(scale)).await;
+        Ok(written.map(drop).map_err(KubernetesError::during(format!("write the size of {} to /scale", id.name)))?)
     }
 
     async fn adopt(&self, id: &Identity, child: Child, uid: &str) -> Result<(), StepError> {

@@ -16,7 +16,8 @@ fn rules_for_clusters() -> Vec<Value> {
     let removable = ["get", "list", "watch", "create", "patch", "delete"];
     vec![
         rule(&[GROUP], &["cacheclusters"], &["get", "list", "watch"]),
-        rule(&[GROUP], &["cacheclusters/status"], &["patch"]),
+        // Through `scale` the operator can change no other field of the spec than `replicas`.
+        rule(&[GROUP], &["cacheclusters/status", "cacheclusters/scale"], &["patch"]),
         // Needed for owner references if the admission plugin OwnerReferencesPermissionEnforcement is on.
         rule(&[GROUP], &["cacheclusters/finalizers"], &["update"]),
         rule(&["apps"], &["statefulsets"], &child),

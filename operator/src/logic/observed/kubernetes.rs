@@ -11,7 +11,7 @@
 //! The CRD gives `spec.replicas` the default 3, because autoscalers need a value. So a 3 in the spec can mean "the user
 //! wants 3" or "nobody set it". Example: a user applied `replicas: 5`, and now applies the manifest without this line,
 //! so that an autoscaler can take over. The 3 that appears is only the default, and the cluster must stay at 5. See
-//! [`KubernetesState::replicas_from`].
+//! [`KubernetesState::replicas_from`]. The operator then writes the 5 back, because autoscalers read that field.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -43,7 +43,7 @@ use crate::{
             config_map,
             pod_template::{DATA_VOLUME, DEFAULT_CPU, NEWEST_VERSION},
         },
-        names::{CONTAINER, Child, Identity, TEMPLATE_VERSION_ANNOTATION, controller_uid},
+        names::{CONTAINER, Child, Identity, MANAGER, TEMPLATE_VERSION_ANNOTATION, controller_uid},
         node_memory, quantity,
         volumes::{self, Claim},
     },
@@ -145,6 +145,9 @@ impl KubernetesState {
     ///   annotation. Who writes that owns annotations too.
     /// - After `kubectl replace` it belongs to that, and nobody can tell whether the file had it. If the number before came from
     ///   elsewhere, it most likely had not.
+    ///
+    /// A value that the operator wrote ([`Self::misreported_replicas`]) is nobody's wish either. It may have no
+    /// owner for the first reason, so the status records it.
     pub fn replicas_from(&self) -> ReplicasFrom {
         let managed_fields = || self.cluster.metadata.managed_fields.iter().flatten();
         let owns_replicas = |entry: &&ManagedFieldsEntry| {
@@ -155,6 +158,17 @@ impl KubernetesState {
         let previous = self.cluster.status.as_ref().map(|status| status.replicas_from);
         let is_default = self.cluster.spec.replicas == DEFAULT_REPLICAS;
         let owners: Vec<&ManagedFieldsEntry> = managed_fields().filter(owns_replicas).collect();
+        let is_operator = |owner: &&ManagedFieldsEntry| owner.manager.as_deref() == Some(MANAGER);
+        let corrected = self.cluster.status.as_ref().and_then(|status| status.corrected_replicas);
+        if let Some(corrected) = corrected.filter(|_| owners.is_empty()) {
+            return if corrected == self.cluster.spec.replicas { ReplicasFrom::Default } else { ReplicasFrom::Scale };
+        }
+        if !owners.is_empty() && owners.iter().all(is_operator) {
+            // A client-side apply of the value that is already there changes no owner.
+            let applied = self.last_applied_manifest().and_then(|manifest| manifest["spec"]["replicas"].as_i64());
+            let is_applied = applied == Some(self.cluster.spec.replicas.into());
+            return if is_applied { ReplicasFrom::Spec } else { ReplicasFrom::Default };
+        }
         let was_left_out = if owners.is_empty() {
             uses_server_side_apply && previous != Some(ReplicasFrom::Scale)
         } else {
@@ -174,7 +188,7 @@ impl KubernetesState {
     fn applied_without_replicas(&self, owner: &ManagedFieldsEntry) -> bool {
         let is_client_side = owner.manager.as_deref().is_some_and(|manager| CLIENT_SIDE_APPLY.contains(&manager))
             || owner.fields_v1.as_ref().is_some_and(|fields| fields.0.pointer("/f:metadata/f:annotations").is_some());
-        let applied = self.last_applied().and_then(|text| serde_json::from_str::<Value>(text).ok());
+        let applied = self.last_applied_manifest();
         is_client_side && applied.is_some_and(|manifest| manifest.pointer("/spec/replicas").is_none())
     }
 
@@ -185,6 +199,18 @@ impl KubernetesState {
 
     fn last_applied(&self) -> Option<&String> {
         self.cluster.metadata.annotations.as_ref()?.get(LAST_APPLIED)
+    }
+
+    fn last_applied_manifest(&self) -> Option<Value> {
+        serde_json::from_str(self.last_applied()?).ok()
+    }
+
+    /// The true size, if `spec.replicas` has another value that nobody set. Autoscalers would compute from that value.
+    pub fn misreported_replicas(&self) -> Option<u32> {
+        let replicas = self.desired_replicas();
+        let is_unmanaged = self.cluster.spec.mode != Mode::Single && self.replicas_from() == ReplicasFrom::Default;
+        (is_unmanaged && self.stateful_set.is_some() && self.cluster.spec.replicas != replicas as i32)
+            .then_some(replicas)
     }
 
     /// Number of pods that there should be. If nobody set `replicas`, an existing cluster keeps its size (rule O4, number of nodes).

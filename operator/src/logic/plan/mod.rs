@@ -115,6 +115,9 @@ pub fn plan(observed: &Observed) -> Plan {
     } else if let Some(refusal) = refusal {
         plan.progress = refusal.progress.with("Besides", &plan.progress);
     }
+    // Last, so that a failure holds back no other step.
+    let correction = kubernetes.misreported_replicas().map(|replicas| KubernetesWrite::CorrectScale { replicas });
+    plan.steps.extend(correction.map(Step::from));
     plan.report_ended(observed);
     plan
 }

@@ -46,6 +46,7 @@ impl Step {
                 | KubernetesWrite::AdoptChild { .. }
                 | KubernetesWrite::DeleteChild { .. }
                 | KubernetesWrite::LowerReplicas { .. }
+                | KubernetesWrite::CorrectScale { .. }
                 | KubernetesWrite::EvictPod { .. }
                 | KubernetesWrite::RemoveHandedOverLabel { .. } => true,
             },
@@ -69,6 +70,7 @@ impl Step {
                 KubernetesWrite::AdoptChild { .. } => "adopt_child",
                 KubernetesWrite::DeleteChild { .. } => "delete_child",
                 KubernetesWrite::LowerReplicas { .. } => "lower_replicas",
+                KubernetesWrite::CorrectScale { .. } => "correct_scale",
                 KubernetesWrite::EvictPod { .. } => "evict_pod",
                 KubernetesWrite::AnnotateZone { .. } => "annotate_zone",
                 KubernetesWrite::RemoveHandedOverLabel { .. } => "remove_handed_over_label",
@@ -114,6 +116,11 @@ pub enum KubernetesWrite {
         to: u32,
         /// The `StatefulSet` with the resource version that was observed.
         manifest: Value,
+    },
+    /// Set a `spec.replicas` that nobody owns to the true size, through `/scale` (rule O4, number of nodes).
+    CorrectScale {
+        /// Number of pods.
+        replicas: u32,
     },
     /// Exclude a pod from the disruption budget, then evict it. Its node must have been drained.
     EvictPod {

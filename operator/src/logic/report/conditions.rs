@@ -32,7 +32,7 @@ use mizuya_wire::{
 
 use super::{Failure, FailureKind, Reconciled, text_limits};
 use crate::{
-    crd::{DEFAULT_REPLICAS, Mode, ProblemStatus, ReplicasFrom, Zones},
+    crd::{Mode, ProblemStatus, ReplicasFrom, Zones},
     logic::{
         names::{Child, INVALIDATION, NO_ZONE, ZONE_LABEL},
         observed::{Observed, PodState, credentials, nodes::is_stopped},
@@ -347,7 +347,7 @@ fn replicas_unmanaged(reconciled: &Reconciled<'_>) -> Finding {
         ReplicasFrom::Default => {
             let replicas = reconciled.plan.replicas;
             let message = format!(
-                "spec.replicas is not set, so the cluster keeps its {}. To scale, set it with kubectl apply; kubectl scale only works for other numbers than {DEFAULT_REPLICAS}",
+                "nobody has set spec.replicas, so the cluster keeps its {}. To scale, set it or use kubectl scale",
                 counted(replicas, "node")
             );
             Finding::yes(KIND, "ReplicasNotSet", message)

@@ -5,10 +5,14 @@ use mizuya_wire::quorum::Posture;
 
 use super::{Reconciled, problems, statistics, text_limits};
 use crate::{
-    crd::{CacheClusterStatus, DrainStatus, FirewallPort, Ports, QuorumStatus},
+    crd::{CacheClusterStatus, DrainStatus, FirewallPort, Ports, QuorumStatus, ReplicasFrom},
     logic::{
         observed::Observed,
-        plan::{capacity::Layout, progress::Progress},
+        plan::{
+            capacity::Layout,
+            progress::Progress,
+            step::{KubernetesWrite, Step},
+        },
         validation,
     },
 };
@@ -37,6 +41,7 @@ pub(super) fn status(reconciled: &Reconciled<'_>) -> CacheClusterStatus {
         observed_generation: kubernetes.cluster.metadata.generation,
         replicas: pods as i32,
         replicas_from: kubernetes.replicas_from(),
+        corrected_replicas: corrected_replicas(reconciled),
         selector: id.selector(),
         ready: format!("{ready}/{}", plan.replicas),
         ready_replicas: ready as i32,
@@ -57,6 +62,15 @@ pub(super) fn status(reconciled: &Reconciled<'_>) -> CacheClusterStatus {
         rejected_callers: statistics::rejected_callers(observed).or(previous.rejected_callers),
         conditions: Vec::new(),
     }
+}
+
+fn corrected_replicas(reconciled: &Reconciled<'_>) -> Option<i32> {
+    let written = reconciled.outcome.done.iter().find_map(|step| match step {
+        Step::Kubernetes(KubernetesWrite::CorrectScale { replicas }) => Some(*replicas as i32),
+        _ => None,
+    });
+    let is_unmanaged = reconciled.observed.kubernetes.replicas_from() == ReplicasFrom::Default;
+    written.or(reconciled.previous.corrected_replicas).filter(|_| is_unmanaged)
 }
 
 fn capacity(observed: &Observed, replicas: u32) -> Option<i64> {

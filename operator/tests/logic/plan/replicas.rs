@@ -25,8 +25,82 @@ fn replicas_that_nobody_set_are_ignored() {
     let status = world.cluster.status.clone().unwrap();
     assert!(status.conditions.iter().any(|c| c.type_ == "ReplicasUnmanaged" && c.status == "True"));
     world.somebody_applies(&json!({ "f:spec": { "f:replicas": {} } }));
+    world.edit(|spec| spec.replicas = 3);
     world.run_until_rest(120);
     assert_eq!(world.kubernetes.replicas(), 3);
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Apply {
+    /// Leaves the field without an owner.
+    ServerSide,
+    /// Owns the default.
+    ClientSide,
+}
+
+fn set_last_applied(world: &mut World, spec: &serde_json::Value) {
+    let name = "kubectl.kubernetes.io/last-applied-configuration".to_owned();
+    world.cluster.metadata.annotations = Some([(name, json!({ "spec": spec }).to_string())].into());
+}
+
+fn five_nodes_whose_replicas_were_removed_from_the_file(apply: Apply) -> World {
+    let mut world = World::settled(5);
+    match apply {
+        Apply::ServerSide => world.somebody_applies(&json!({ "f:spec": { "f:partitions": {} } })),
+        Apply::ClientSide => {
+            let owner = &mut world.cluster.metadata.managed_fields.as_mut().unwrap()[0];
+            owner.manager = Some("kubectl-client-side-apply".to_owned());
+            owner.operation = Some("Update".to_owned());
+            set_last_applied(&mut world, &json!({}));
+        }
+    }
+    world.edit(|spec| spec.replicas = 3);
+    world
+}
+
+#[test]
+fn an_autoscaler_reads_the_true_size_after_replicas_were_removed_from_the_file() {
+    for (apply, paused) in [(Apply::ServerSide, false), (Apply::ServerSide, true), (Apply::ClientSide, false)] {
+        let mut world = five_nodes_whose_replicas_were_removed_from_the_file(apply);
+        world.edit(|spec| spec.paused = paused);
+        world.run_until_rest(30);
+        assert_eq!(world.cluster.spec.replicas, 5, "{apply:?}");
+        assert_eq!(world.steps(&["scale", "lower"]), ["scale to 5"]);
+        assert_eq!(world.cluster.status.unwrap().replicas_from, ReplicasFrom::Default);
+    }
+}
+
+#[test]
+fn an_autoscaler_takes_over_from_the_operator_also_with_the_default_number() {
+    for apply in [Apply::ServerSide, Apply::ClientSide] {
+        let mut world = five_nodes_whose_replicas_were_removed_from_the_file(apply);
+        world.run_until("scale to 5");
+        world.scale("autoscaler", 3);
+        world.run_until_rest(200);
+        assert_eq!(world.steps(&["scale", "lower"]), ["scale to 5", "lower to 4", "lower to 3"], "{apply:?}");
+        assert_eq!(world.cluster.status.unwrap().replicas_from, ReplicasFrom::Scale);
+    }
+}
+
+#[test]
+fn the_default_is_still_no_wish_if_the_true_size_could_not_be_written() {
+    let mut world = five_nodes_whose_replicas_were_removed_from_the_file(Apply::ServerSide);
+    for _ in 0..10 {
+        let (observed, mut decided) = world.decide();
+        assert_eq!(decided.steps.pop().unwrap().metric_label(), "correct_scale");
+        world.apply(&observed, &decided, usize::MAX);
+        world.tick();
+    }
+    assert_eq!(world.decide().1.replicas, 5);
+}
+
+#[test]
+fn a_client_side_apply_of_the_true_size_counts_although_the_operator_still_owns_it() {
+    let mut world = five_nodes_whose_replicas_were_removed_from_the_file(Apply::ClientSide);
+    world.run_until_rest(30);
+    set_last_applied(&mut world, &json!({ "replicas": 5 }));
+    world.run_until_rest(30);
+    assert_eq!(world.cluster.status.unwrap().replicas_from, ReplicasFrom::Spec);
 }
 
 /// The API server gives the default to whoever applied without the field.
@@ -67,6 +141,7 @@ fn replicas_that_a_tool_with_its_own_field_manager_left_out_are_ignored() {
     own(&mut world, "ci", &fields);
     assert_eq!(world.kubernetes.replicas(), 4);
     // `kubectl edit` doesn't change the annotation.
+    world.edit(|spec| spec.replicas = 3);
     own(&mut world, "kubectl-edit", &json!({ "f:spec": { "f:replicas": {} } }));
     assert_eq!(world.kubernetes.replicas(), 3);
 }

@@ -20,7 +20,7 @@ use kubernetes::{Kubernetes, Phase};
 use mizuya_operator::{
     crd::{CacheCluster, CacheClusterSpec, Resources},
     logic::{
-        names::{Child, Identity},
+        names::{Child, Identity, MANAGER},
         observed::{
             Credentials, Diagnosis, KubernetesState, NodeReplies, Observed,
             diagnosis::{Subject, Warning},
@@ -158,6 +158,22 @@ impl World {
             fields_v1: Some(FieldsV1(fields.clone())),
             ..ManagedFieldsEntry::default()
         }]);
+    }
+
+    /// A write through `/scale`. It takes `spec.replicas` from its owners; if there are none, it records no owner.
+    pub fn scale(&mut self, manager: &str, replicas: i32) {
+        let owners = self.cluster.metadata.managed_fields.get_or_insert_default();
+        let mut had_owner = false;
+        for fields in owners.iter_mut().filter_map(|owner| owner.fields_v1.as_mut()) {
+            had_owner |= fields.0["f:spec"].as_object_mut().unwrap().remove("f:replicas").is_some();
+        }
+        owners.extend(had_owner.then(|| ManagedFieldsEntry {
+            manager: Some(manager.into()),
+            subresource: Some("scale".into()),
+            fields_v1: Some(FieldsV1(json!({ "f:spec": { "f:replicas": {} } }))),
+            ..ManagedFieldsEntry::default()
+        }));
+        self.edit(|spec| spec.replicas = replicas);
     }
 
     /// `kubectl delete --cascade=orphan`, and a new CacheCluster of the same name.
@@ -305,6 +321,10 @@ impl World {
                 assert!(only_copies.is_empty(), "pod {to} is removed and has the only copy of {only_copies:?}");
                 self.kubernetes.apply(Child::StatefulSet, manifest).then_some(())?;
                 format!("lower to {to}")
+            }
+            KubernetesWrite::CorrectScale { replicas } => {
+                self.scale(MANAGER, *replicas as i32);
+                format!("scale to {replicas}")
             }
             KubernetesWrite::EvictPod { pod, uid, resource_version } => self.evict(pod, uid, resource_version)?,
             KubernetesWrite::RemoveHandedOverLabel { pod, .. } => format!("return {pod} to the budget"),
