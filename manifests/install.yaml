@@ -1407,7 +1407,7 @@ spec:
                   rule: self.http >= 1024 && self.http <= 65535 && self.http != self.client && self.http != self.client + 2
               replicas:
                 default: 3
-                description: 'Number of nodes. When it is lowered, the data of the removed nodes moves to the others first. If it is unset, an existing cluster keeps its size, and the operator writes that size here for autoscalers to read. Default: `3`.'
+                description: 'Number of nodes. When it is lowered, the data of the removed nodes moves to the others first. If it is unset, an existing cluster keeps its size, and the operator writes that size here for autoscalers to read. `0` stops the cache: with `storage` its keys return when it starts again, and without they are lost. Default: `3`.'
                 format: int32
                 type: integer
               replication:
@@ -1527,7 +1527,7 @@ spec:
                         type: string
                       whenScaled:
                         default: Delete
-                        description: '`Delete` or `Retain` the volumes of removed nodes. Their data has been moved to other nodes. Default: `Delete`.'
+                        description: '`Delete` or `Retain` the volumes of removed nodes. Their data has been moved to other nodes. `replicas: 0` always keeps the volumes. Default: `Delete`.'
                         enum:
                         - Delete
                         - Retain
@@ -1597,8 +1597,8 @@ spec:
             type: object
             x-kubernetes-validations:
             - fieldPath: .replicas
-              message: replicas must be at least 1; to remove the cache, delete the CacheCluster
-              rule: self.replicas >= 1
+              message: replicas must be at least 0, which stops the cache
+              rule: self.replicas >= 0
             - fieldPath: .replicas
               message: replicas must be at most 256; use several CacheClusters for more
               rule: self.replicas <= 256
@@ -1607,16 +1607,16 @@ spec:
               rule: self.partitions >= self.replicas && self.partitions <= 16384
             - fieldPath: .replicas
               message: 'mode single is one local cache: leave replicas out, or set mode to ha'
-              rule: self.mode != 'single' || self.replicas in [1, 3]
+              rule: self.mode != 'single' || self.replicas in [0, 1, 3]
             - fieldPath: .replication.writeQuorum
               message: 'replication.writeQuorum is above replicas, so no write could succeed: lower it or raise replicas'
-              rule: self.mode != 'ha' || self.replication.writeQuorum <= self.replicas
+              rule: self.mode != 'ha' || self.replicas == 0 || self.replication.writeQuorum <= self.replicas
             - fieldPath: .replication.readQuorum
               message: 'replication.readQuorum is above replicas, so no read could succeed: lower it or raise replicas'
-              rule: self.mode != 'ha' || self.replication.readQuorum <= self.replicas
+              rule: self.mode != 'ha' || self.replicas == 0 || self.replication.readQuorum <= self.replicas
             - fieldPath: .replication.memberCountQuorum
               message: 'replication.memberCountQuorum is above replicas so it could never be reached: set it to auto, or raise replicas'
-              rule: self.mode != 'ha' || type(self.replication.memberCountQuorum) != int || self.replication.memberCountQuorum <= self.replicas
+              rule: self.mode != 'ha' || self.replicas == 0 || type(self.replication.memberCountQuorum) != int || self.replication.memberCountQuorum <= self.replicas
             - fieldPath: .ports
               message: 'ports cannot be changed while the cluster runs: delete this CacheCluster and create it again, or create a second one'
               rule: self.ports.client == oldSelf.ports.client && self.ports.http == oldSelf.ports.http

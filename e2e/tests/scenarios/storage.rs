@@ -48,6 +48,25 @@ fn storage_brings_everything_back_after_all_pods_were_deleted_at_once() {
 }
 
 #[test]
+fn storage_keeps_the_keys_of_a_stopped_cache_also_if_it_starts_with_fewer_nodes() {
+    scenario("stopped", LIMIT, async |scenario| {
+        let cache = scenario.cache("night");
+        cache.apply(&json!({ "replicas": 3, "storage": {} })).await?;
+        cache.wait_until_ready(READY_LIMIT).await?;
+        write(&cache, 0..KEYS).await?;
+        delete(&cache, (0..KEYS).step_by(DELETED)).await?;
+        cache.scale(0).await?;
+        let ready = cache.wait_for_condition("Ready", "True", LIMIT).await?;
+        ensure!(ready.reason == "Stopped", "{ready:?}");
+        cache.wait_for_pods(0, READY_LIMIT).await?;
+        cache.scale(2).await?;
+        cache.wait_until_ready(LIMIT).await?;
+        cache.wait_for_pods(2, READY_LIMIT).await?;
+        check(&cache, |key| key % DELETED != 0).await
+    });
+}
+
+#[test]
 fn storage_that_is_retained_brings_nothing_back_that_was_deleted_meanwhile() {
     scenario("retained-volumes", LIMIT, async |scenario| {
         let cache = scenario.cache("retained");

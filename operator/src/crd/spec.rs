@@ -98,7 +98,8 @@ use super::{DEFAULT_REPLICAS, field_schemas, status::CacheClusterStatus};
 #[serde(rename_all = "camelCase", default)]
 pub struct CacheClusterSpec {
     /// Number of nodes. When it is lowered, the data of the removed nodes moves to the others first. If it is unset, an
-    /// existing cluster keeps its size, and the operator writes that size here for autoscalers to read.
+    /// existing cluster keeps its size, and the operator writes that size here for autoscalers to read. `0` stops the
+    /// cache: with `storage` its keys return when it starts again, and without they are lost.
     pub replicas: i32,
     /// `ha`: the nodes form one cluster. `single`: a local cache of one node. `disabled`: nothing is stored, and every
     /// key is absent. Cannot be changed.
@@ -782,7 +783,8 @@ impl From<Restore> for settings::Restore {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Retention {
-    /// `Delete` or `Retain` the volumes of removed nodes. Their data has been moved to other nodes.
+    /// `Delete` or `Retain` the volumes of removed nodes. Their data has been moved to other nodes. `replicas: 0`
+    /// always keeps the volumes.
     pub when_scaled: Keep,
     /// `Delete` or `Retain` the volumes of a deleted CacheCluster.
     pub when_deleted: Keep,

@@ -29,12 +29,7 @@ pub const RULES: &[Rule] = &[
         "self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')",
         "metadata.name becomes the name of a Service: use lower-case letters, digits and '-', begin with a letter and end with a letter or digit",
     ),
-    rule(
-        "spec",
-        ".replicas",
-        "self.replicas >= 1",
-        "replicas must be at least 1; to remove the cache, delete the CacheCluster",
-    ),
+    rule("spec", ".replicas", "self.replicas >= 0", "replicas must be at least 0, which stops the cache"),
     rule(
         "spec",
         ".replicas",
@@ -51,7 +46,7 @@ pub const RULES: &[Rule] = &[
     rule(
         "spec",
         ".replicas",
-        "self.mode != 'single' || self.replicas in [1, 3]",
+        "self.mode != 'single' || self.replicas in [0, 1, 3]",
         "mode single is one local cache: leave replicas out, or set mode to ha",
     ),
     rule(
@@ -75,13 +70,13 @@ pub const RULES: &[Rule] = &[
     rule(
         "spec",
         ".replication.writeQuorum",
-        "self.mode != 'ha' || self.replication.writeQuorum <= self.replicas",
+        "self.mode != 'ha' || self.replicas == 0 || self.replication.writeQuorum <= self.replicas",
         "replication.writeQuorum is above replicas, so no write could succeed: lower it or raise replicas",
     ),
     rule(
         "spec",
         ".replication.readQuorum",
-        "self.mode != 'ha' || self.replication.readQuorum <= self.replicas",
+        "self.mode != 'ha' || self.replicas == 0 || self.replication.readQuorum <= self.replicas",
         "replication.readQuorum is above replicas, so no read could succeed: lower it or raise replicas",
     ),
     rule(
@@ -93,7 +88,8 @@ pub const RULES: &[Rule] = &[
     rule(
         "spec",
         ".replication.memberCountQuorum",
-        "self.mode != 'ha' || type(self.replication.memberCountQuorum) != int || self.replication.memberCountQuorum <= self.replicas",
+        "self.mode != 'ha' || self.replicas == 0 || type(self.replication.memberCountQuorum) != int || \
+         self.replication.memberCountQuorum <= self.replicas",
         "replication.memberCountQuorum is above replicas so it could never be reached: set it to auto, or raise replicas",
     ),
     rule(

@@ -28,6 +28,8 @@ pub const REFRESHED_ANNOTATION: &str = "cache.mizuya.dev/refreshed";
 pub const SETTINGS_HASH_ANNOTATION: &str = "cache.mizuya.dev/settings";
 /// Annotation on the `StatefulSet`: version of its pod template (rule O27, stable templates).
 pub const TEMPLATE_VERSION_ANNOTATION: &str = "cache.mizuya.dev/template-version";
+/// Annotation of the `StatefulSet` of a stopped cache: how many pods it had (rule O32, stopping).
+pub const STOPPED_REPLICAS_ANNOTATION: &str = "cache.mizuya.dev/stopped-replicas";
 /// Name of the cache node's container, and value of `app.kubernetes.io/component`.
 pub const CONTAINER: &str = "node";
 /// The same for the pod that reads changes from a database.

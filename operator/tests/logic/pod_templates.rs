@@ -35,6 +35,7 @@ fn render(cluster: &CacheCluster, template_version: u32) -> Value {
         peers: cluster.spec.replicas.unsigned_abs(),
         image: operator.node_image.clone(),
         template_version,
+        stopped_replicas: None,
         max_unavailable: Some(1),
         volume_size: Quantity("1Gi".to_owned()),
         users: &BTreeSet::new(),

@@ -1,11 +1,8 @@
 # CacheClusters that the API server refuses. `refused` is a part of its error message. If `before` is given, the object exists
 # with that spec, and `spec` is the change that is refused.
-- name: no-replicas
-  spec: {replicas: 0}
-  refused: 'replicas must be at least 1; to remove the cache, delete the CacheCluster'
 - name: negative-replicas
   spec: {replicas: -3}
-  refused: 'replicas must be at least 1'
+  refused: 'replicas must be at least 0'
 - name: too-many-replicas
   spec: {replicas: 300, partitions: 1024}
   refused: 'replicas must be at most 256; use several CacheClusters'

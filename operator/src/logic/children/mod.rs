@@ -32,6 +32,8 @@ pub struct DesiredState<'a> {
     pub id: Identity,
     /// `spec.replicas` of the `StatefulSet`. Higher than the user asked for while a scale-down is in progress.
     pub replicas: i32,
+    /// Number of pods before the cache was stopped, until it serves again.
+    pub stopped_replicas: Option<u32>,
     /// Number of members that the settings file lists as peers. Pods that are still stopping count too.
     pub peers: u32,
     /// Image of the nodes.

@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     crd::{Keep, Storage},
-    logic::names::{Child, TEMPLATE_VERSION_ANNOTATION},
+    logic::names::{Child, STOPPED_REPLICAS_ANNOTATION, TEMPLATE_VERSION_ANNOTATION},
 };
 
 pub fn render(desired: &DesiredState<'_>) -> Result<StatefulSet, RenderError> {
@@ -34,9 +34,10 @@ pub fn render(desired: &DesiredState<'_>) -> Result<StatefulSet, RenderError> {
         pod_additions::add(&mut template, &desired.id, additions)?;
     }
     let version = (TEMPLATE_VERSION_ANNOTATION.to_owned(), desired.template_version.to_string());
+    let stopped = desired.stopped_replicas.map(|count| (STOPPED_REPLICAS_ANNOTATION.to_owned(), count.to_string()));
     Ok(StatefulSet {
         metadata: ObjectMeta {
-            annotations: Some(BTreeMap::from([version])),
+            annotations: Some(std::iter::once(version).chain(stopped).collect()),
             ..desired.id.metadata(Child::StatefulSet)
         },
         spec: Some(StatefulSetSpec {
@@ -50,7 +51,7 @@ pub fn render(desired: &DesiredState<'_>) -> Result<StatefulSet, RenderError> {
             selector: LabelSelector { match_labels: Some(desired.id.labels()), match_expressions: None },
             template,
             volume_claim_templates: storage.map(|storage| vec![claim(storage, &desired.volume_size)]),
-            persistent_volume_claim_retention_policy: storage.map(retention),
+            persistent_volume_claim_retention_policy: storage.map(|storage| retention(storage, desired.replicas)),
             ..StatefulSetSpec::default()
         }),
         status: None,
@@ -73,13 +74,14 @@ fn claim(storage: &Storage, size: &Quantity) -> PersistentVolumeClaim {
     }
 }
 
-fn retention(storage: &Storage) -> StatefulSetPersistentVolumeClaimRetentionPolicy {
+/// For Kubernetes a stop is a scale-down like any other, and would delete the volumes (rule O32, stopping).
+fn retention(storage: &Storage, replicas: i32) -> StatefulSetPersistentVolumeClaimRetentionPolicy {
     let policy = |keep: Keep| match keep {
         Keep::Delete => "Delete".to_owned(),
         Keep::Retain => "Retain".to_owned(),
     };
     StatefulSetPersistentVolumeClaimRetentionPolicy {
-        when_scaled: Some(policy(storage.retention.when_scaled)),
+        when_scaled: Some(policy(if replicas == 0 { Keep::Retain } else { storage.retention.when_scaled })),
         when_deleted: Some(policy(storage.retention.when_deleted)),
     }
 }

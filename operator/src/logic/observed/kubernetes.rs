@@ -43,7 +43,10 @@ use crate::{
             config_map,
             pod_template::{DATA_VOLUME, DEFAULT_CPU, NEWEST_VERSION},
         },
-        names::{CONTAINER, Child, Identity, MANAGER, TEMPLATE_VERSION_ANNOTATION, controller_uid},
+        names::{
+            CONTAINER, Child, Identity, MANAGER, STOPPED_REPLICAS_ANNOTATION, TEMPLATE_VERSION_ANNOTATION,
+            controller_uid,
+        },
         node_memory, quantity,
         volumes::{self, Claim},
     },
@@ -215,11 +218,18 @@ impl KubernetesState {
 
     /// Number of pods that there should be. If nobody set `replicas`, an existing cluster keeps its size (rule O4, number of nodes).
     pub fn desired_replicas(&self) -> u32 {
+        let in_spec = self.cluster.spec.replicas.max(0) as u32;
         match self.current_replicas() {
-            _ if self.cluster.spec.mode == Mode::Single => 1,
-            current @ 1.. if self.replicas_from() == ReplicasFrom::Default => current,
-            _ => self.cluster.spec.replicas.max(1) as u32,
+            _ if self.cluster.spec.mode == Mode::Single => in_spec.min(1),
+            _ if self.replicas_from() != ReplicasFrom::Default => in_spec,
+            0 => self.stopped_replicas().unwrap_or(in_spec),
+            current => current,
         }
+    }
+
+    /// Number of pods before the cache was stopped (rule O32, stopping). None once it serves again.
+    pub fn stopped_replicas(&self) -> Option<u32> {
+        self.stateful_set.as_ref()?.metadata.annotations.as_ref()?.get(STOPPED_REPLICAS_ANNOTATION)?.parse().ok()
     }
 
     /// Size of the volume claims in the `StatefulSet`. Once that exists, it never changes (rule O16, volume sizes).

@@ -54,7 +54,8 @@ pub fn child_write(
 
 /// Lowers the `StatefulSet` to `to` pods (rule O7, leader and live reads).
 pub fn lower_replicas(kubernetes: &KubernetesState, desired: &DesiredState<'_>, to: u32) -> Option<KubernetesWrite> {
-    let lowered = DesiredState { replicas: to as i32, ..desired.clone() };
+    let stopped_replicas = (to == 0).then(|| kubernetes.current_replicas());
+    let lowered = DesiredState { replicas: to as i32, stopped_replicas, ..desired.clone() };
     let manifest = lowered.render(Child::StatefulSet).ok()??;
     let live = kubernetes.children.get(&Child::StatefulSet)?;
     Some(KubernetesWrite::LowerReplicas { to, manifest: with_version_of(live, manifest) })

@@ -6,6 +6,7 @@
 //! | Do the entries fit into fewer or smaller nodes? | [`capacity`] |
 //! | Why are new resources not applied? | [`refused_resources`] |
 //! | What happens to a pod that has to be restarted? | [`rolling_restart`] |
+//! | What happens at `replicas: 0`? | [`stop`] |
 //! | What happens when a scale-down is cancelled? | [`cancelled_operations`] |
 //! | Can `kubectl drain` evict a pod now? | [`disruption_budget`] |
 //! | When do running nodes get new settings? | [`newest_files`], [`live_settings`] |
@@ -34,6 +35,7 @@ pub mod rolling_restart;
 pub mod safety_checks;
 pub mod scale_down;
 pub mod step;
+pub mod stop;
 pub mod zone_annotations;
 
 use adoption::adoption;
@@ -130,6 +132,9 @@ fn next_operation(observed: &Observed) -> Operation {
     if kubernetes.stateful_set.is_none() {
         return Operation::default();
     }
+    if let Some(operation) = stop::next(observed) {
+        return operation;
+    }
     let roll = rolling_restart::next(observed);
     // The pod that remains alone is restarted while another pod still has its keys.
     let becomes_single = current == 2 && desired == 1 && kubernetes.is_clustered();
@@ -162,6 +167,11 @@ impl Plan {
     /// Whether the cluster matches its spec, and there is nothing to do.
     pub fn is_at_rest(&self) -> bool {
         self.progress == Progress::Complete && self.steps.is_empty()
+    }
+
+    /// Whether the spec asks for no pods, and all of them have ended.
+    pub fn is_stopped(&self) -> bool {
+        self.replicas == 0 && self.progress == Progress::Complete
     }
 
     /// Decides how soon the cluster is looked at again.
@@ -215,7 +225,9 @@ impl Plan {
         }
         steps.extend(cancelled_evictions(observed, operation.pod));
         steps.extend(cancelled.into_iter().map(|drain| NodeCall::Uncordon { member: drain.member }.into()));
-        let without_pod = scale_down::members_without_pod(observed, self.replicas);
+        // The members of a stopped cache come back.
+        let members = self.replicas.max(desired.stopped_replicas.unwrap_or_default());
+        let without_pod = scale_down::members_without_pod(observed, members);
         steps.extend(without_pod.into_iter().map(|member| NodeCall::Forget { member }.into()));
         let settings = changed_settings(observed);
         steps.extend(settings.map(|settings| NodeCall::ApplySettings(settings).into()));
@@ -266,13 +278,16 @@ impl Plan {
         operation: &Operation,
     ) -> DesiredState<'a> {
         let kubernetes = &observed.kubernetes;
-        let replicas = kubernetes.current_replicas().max(self.replicas);
+        let restoring = stop::restoring_replicas(observed);
+        let replicas = kubernetes.current_replicas().max(restoring.unwrap_or(self.replicas));
+        let stopped_replicas = if replicas == 0 { kubernetes.stopped_replicas() } else { restoring };
         let existing = kubernetes.pods.keys().next_back().map_or(0, |ordinal| ordinal + 1);
         DesiredState {
             cluster,
             id: observed.id(),
             replicas: replicas as i32,
-            peers: replicas.max(existing),
+            stopped_replicas,
+            peers: replicas.max(existing).max(stopped_replicas.unwrap_or_default()),
             image: self.image.clone(),
             template_version: kubernetes.template_version(&self.image),
             max_unavailable: disruption_budget::max_unavailable(observed, operation, replicas),

@@ -28,7 +28,8 @@ pub fn remaining_work(observed: &Observed, replicas: u32, template_changes: bool
         return Progress::in_progress("WaitingForNodes", format!("{ready} of {} ready", counted(current, "node")));
     }
     if let Some(ordinal) = observed.stopping_pod() {
-        return Progress::in_progress("ScalingDown", format!("{} is stopping", observed.id().pod(ordinal)));
+        let reason = if current == 0 { "Stopping" } else { "ScalingDown" };
+        return Progress::in_progress(reason, format!("{} is stopping", observed.id().pod(ordinal)));
     }
     let outdated = kubernetes.outdated_pods();
     if template_changes || outdated.is_none() {
@@ -38,7 +39,7 @@ pub fn remaining_work(observed: &Observed, replicas: u32, template_changes: bool
     if current > replicas || outdated.is_some_and(|outdated| outdated.range(..current).next().is_some()) {
         return paused::waiting();
     }
-    node_health(observed, current)
+    if current == 0 { Progress::Complete } else { node_health(observed, current) }
 }
 
 /// The progress until Kubernetes has processed a new template.

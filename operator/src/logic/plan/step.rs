@@ -110,7 +110,8 @@ pub enum KubernetesWrite {
         /// UID that was observed.
         uid: String,
     },
-    /// Remove the pod with the highest ordinal, by lowering `spec.replicas` of the `StatefulSet` (rule O7, leader and live reads).
+    /// Remove the pod with the highest ordinal, or all pods for a stop, by lowering `spec.replicas` of the
+    /// `StatefulSet` (rule O7, leader and live reads).
     LowerReplicas {
         /// Number of pods that remain.
         to: u32,

@@ -45,6 +45,8 @@ use crate::{
 
 /// Most volume claims that a message lists.
 const MAX_CLAIMS: usize = 8;
+/// Reason of the conditions while `replicas` is 0.
+pub(super) const STOPPED: &str = "Stopped";
 /// Reason of the conditions when a step stays forbidden.
 const FORBIDDEN: &str = "Forbidden";
 /// An API server that has just started, or a quota that was just created, may forbid for this long what it then allows.
@@ -100,7 +102,7 @@ pub(super) fn conditions(reconciled: &Reconciled<'_>, problems: &[ProblemStatus]
         resilient(reconciled),
         zones_known(observed),
     ]);
-    findings.extend(credentials_in_sync(observed));
+    findings.extend(credentials_in_sync(observed).filter(|_| reconciled.plan.replicas > 0));
     findings.extend(users_known(observed));
     findings.extend(volumes_large_enough(observed));
     findings.extend(reads_changes(observed));
@@ -199,6 +201,9 @@ fn credentials_in_sync(observed: &Observed) -> Option<Finding> {
 fn available(reconciled: &Reconciled<'_>) -> Finding {
     const KIND: &str = "Available";
     let observed = reconciled.observed;
+    if reconciled.plan.replicas == 0 && observed.kubernetes.current_replicas() == 0 {
+        return Finding::no(KIND, STOPPED, stopped(observed));
+    }
     let is_serving = observed.kubernetes.pods.values().any(PodState::is_serving);
     if !observed.kubernetes.is_clustered() {
         return if is_serving {
@@ -245,6 +250,7 @@ fn ready_reconciling_stalled(reconciled: &Reconciled<'_>) -> [Finding; 3] {
             ("Stalled", FORBIDDEN, forbidden.as_str())
         }
         (Some(failure), _) => ("Reconciling", "StepFailed", failure.message.as_str()),
+        (None, Progress::Complete) if reconciled.plan.is_stopped() => ("Ready", STOPPED, stopped(reconciled.observed)),
         (None, Progress::Complete) => ("Ready", "Ready", complete.as_str()),
         (None, Progress::InProgress { reason, message }) => ("Reconciling", reason.as_str(), message.as_str()),
         (None, Progress::Blocked { reason, message }) => ("Stalled", reason.as_str(), message.as_str()),
@@ -279,6 +285,14 @@ fn stays_forbidden(reconciled: &Reconciled<'_>, failure: &Failure) -> bool {
     let since = observed.kubernetes.not_ready_since();
     let has_lasted = since.is_some_and(|since| observed.now.as_second() - since.as_second() >= FORBIDDEN_SECONDS);
     failure.kind == FailureKind::Forbidden && is_repeated && has_lasted
+}
+
+fn stopped(observed: &Observed) -> &'static str {
+    if observed.kubernetes.cluster.spec.storage.is_some() {
+        "replicas is 0. The keys are kept on the volumes, and return when replicas is raised"
+    } else {
+        "replicas is 0. The keys are gone, because the cache has no volumes (spec.storage)"
+    }
 }
 
 fn complete(observed: &Observed) -> String {
@@ -363,6 +377,9 @@ fn resilient(reconciled: &Reconciled<'_>) -> Finding {
     const KIND: &str = "Resilient";
     if !reconciled.observed.kubernetes.is_clustered() {
         return Finding::no(KIND, "SingleNode", "in this mode no other node has a copy of the keys");
+    }
+    if reconciled.plan.replicas == 0 {
+        return Finding::no(KIND, STOPPED, "replicas is 0");
     }
     let warnings = validation::warnings(&reconciled.observed.kubernetes.cluster, reconciled.plan.replicas);
     if warnings.is_empty() {

@@ -2,7 +2,7 @@
 
 use mizuya_wire::wording::counted;
 
-use super::{Reconciled, text_limits};
+use super::{Reconciled, conditions::STOPPED, text_limits};
 use crate::{
     crd::{CacheClusterStatus, ProblemStatus},
     logic::{
@@ -51,6 +51,9 @@ fn of_write(reconciled: &Reconciled<'_>, id: &Identity, write: &KubernetesWrite)
             "Created",
             format!("{} with image {}", counted(replicas, "node"), reconciled.plan.image),
         )),
+        KubernetesWrite::ApplyChild { child: Child::StatefulSet, .. } if current == 0 && replicas > 0 => {
+            Some(Event::normal("Started", "replicas was raised from 0"))
+        }
         KubernetesWrite::ApplyChild { child: Child::StatefulSet, .. } if current < replicas => {
             Some(Event::normal("ScaledUp", format!("from {current} to {}", counted(replicas, "node"))))
         }
@@ -62,7 +65,7 @@ fn of_write(reconciled: &Reconciled<'_>, id: &Identity, write: &KubernetesWrite)
         KubernetesWrite::AdoptChild { child: Child::StatefulSet, .. } => {
             Some(Event::normal("Adopted", "the nodes of a deleted CacheCluster of this name, with their keys"))
         }
-        KubernetesWrite::LowerReplicas { to, .. } => {
+        KubernetesWrite::LowerReplicas { to: to @ 1.., .. } => {
             let text = format!("{} was removed; {} left", id.pod(*to), counted(*to, "node"));
             Some(Event::normal("NodeRemoved", text))
         }
@@ -130,6 +133,10 @@ fn of_conditions(previous: &CacheClusterStatus, status: &CacheClusterStatus) -> 
         let has_turned = old.is_none_or(|old| old.status != now.status);
         let has_new_reason = old.is_some_and(|old| old.reason != now.reason);
         match (now.type_.as_str(), now.status.as_str()) {
+            ("Available", "False") if now.reason == STOPPED && (has_turned || has_new_reason) => {
+                events.push(Event::normal(STOPPED, &now.message));
+            }
+            _ if now.reason == STOPPED => {}
             ("Ready", "True") if has_turned => events.push(Event::normal("Ready", &now.message)),
             ("Stalled", "True") if has_turned || has_new_reason => {
                 events.push(Event::warning(&now.reason, &now.message));

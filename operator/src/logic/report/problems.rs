@@ -31,7 +31,7 @@ fn expired_certificate(observed: &Observed) -> Option<ProblemStatus> {
 /// some messages contain a counter, and the status must not be written for each change of it.
 fn of_nodes(reconciled: &Reconciled<'_>) -> Vec<ProblemStatus> {
     let previous = &reconciled.previous.problems;
-    if reconciled.observed.nodes.is_silent() {
+    if reconciled.observed.nodes.is_silent() && !reconciled.plan.is_stopped() {
         return previous.clone();
     }
     let mut problems: BTreeMap<(String, String), ProblemStatus> = BTreeMap::new();

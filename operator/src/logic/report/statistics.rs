@@ -32,6 +32,10 @@ enum Occasion {
 /// cluster.
 pub(super) fn statistics(reconciled: &Reconciled<'_>) -> Option<Statistics> {
     let previous = reconciled.previous.statistics.as_ref();
+    let kubernetes = &reconciled.observed.kubernetes;
+    if kubernetes.current_replicas() == 0 {
+        return previous.filter(|_| kubernetes.cluster.spec.storage.is_some()).cloned();
+    }
     let is_complete = reconciled.plan.progress == Progress::Complete;
     let totals = totals(reconciled.observed).filter(|_| previous.is_some() || is_complete);
     let Some(totals) = totals else { return previous.cloned() };

@@ -34,7 +34,7 @@ pub(super) fn status(reconciled: &Reconciled<'_>) -> CacheClusterStatus {
         previous.image.clone().or_else(|| kubernetes.current_image())
     };
     let is_complete = plan.progress == Progress::Complete && reconciled.outcome.failure.is_none();
-    let ready_image = Some(plan.image.clone()).filter(|_| is_applied && is_complete);
+    let ready_image = Some(plan.image.clone()).filter(|_| is_applied && is_complete && !plan.is_stopped());
     let ready_capacity = capacity(observed, plan.replicas).filter(|_| is_complete);
     let cancelled_now = plan.cancels_removal.then_some(Time(observed.now));
     CacheClusterStatus {

@@ -9,6 +9,7 @@ mod replicas;
 mod rolling_restart;
 mod scale_down;
 mod status;
+mod stop;
 mod volumes;
 mod zones;
 

@@ -71,6 +71,8 @@ pub struct Kubernetes {
     pub evicted_by_users: BTreeMap<u32, String>,
     /// Pods that no Kubernetes node has room for.
     pub without_room: BTreeSet<u32>,
+    /// Pods whose volume was deleted when they were removed.
+    pub deleted_volumes: BTreeSet<u32>,
     /// Bytes of the largest pod that Kubernetes has room for. None: any.
     pub room: Option<u64>,
     next: u64,
@@ -330,6 +332,10 @@ impl Kubernetes {
             }
         }
         let surplus: Vec<u32> = self.pods.keys().copied().filter(|ordinal| *ordinal >= replicas).collect();
+        let retention = &self.children[&Child::StatefulSet]["spec"]["persistentVolumeClaimRetentionPolicy"];
+        if retention["whenScaled"] == "Delete" {
+            self.deleted_volumes.extend(&surplus);
+        }
         for ordinal in surplus {
             self.terminate(ordinal);
         }

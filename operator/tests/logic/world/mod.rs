@@ -316,6 +316,10 @@ impl World {
                 self.kubernetes.children.remove(child);
                 format!("delete {child:?}")
             }
+            KubernetesWrite::LowerReplicas { to: 0, manifest } => {
+                self.kubernetes.apply(Child::StatefulSet, manifest).then_some(())?;
+                "stop".to_owned()
+            }
             KubernetesWrite::LowerReplicas { to, manifest } => {
                 let only_copies = self.nodes.only_copies_of(*to);
                 assert!(only_copies.is_empty(), "pod {to} is removed and has the only copy of {only_copies:?}");

@@ -1,0 +1,39 @@
+//! Stops a cache for `replicas: 0`, and starts it again (rule O32, stopping).
+//!
+//! A stop is no scale-down: nothing is drained. All pods end together, and each node writes a final snapshot to its
+//! volume. The keys are then spread over all of these volumes, so the cache starts with the number of pods that it had.
+//! Example for 3 → 0 → 2: three pods start, and when they serve every key, an ordinary scale-down removes the third.
+
+use mizuya_wire::wording::counted;
+
+use super::{operation::Operation, progress::Progress, rolling_restart};
+use crate::logic::observed::{Observed, PodState};
+
+/// None unless the cache stops, is stopped, or starts from its volumes.
+pub fn next(observed: &Observed) -> Option<Operation> {
+    let current = observed.kubernetes.current_replicas();
+    if observed.kubernetes.desired_replicas() == 0 {
+        let progress = Progress::in_progress("Stopping", format!("stopping {}", counted(current, "node")));
+        let stop = Operation { lower_to: Some(0), ..Operation::waiting(progress) };
+        return Some(if current > 0 { stop } else { Operation::default() });
+    }
+    let replicas = restoring_replicas(observed)?;
+    let text = format!("restoring the keys from the volumes of {}", counted(replicas, "node"));
+    // A corrected spec must reach pods that can't start.
+    Some(Operation { progress: Progress::in_progress("Starting", text), ..rolling_restart::next(observed) })
+}
+
+/// The number of pods before the stop, from the start of a cache with volumes until it serves every key.
+pub fn restoring_replicas(observed: &Observed) -> Option<u32> {
+    let kubernetes = &observed.kubernetes;
+    let replicas = kubernetes.stopped_replicas()?;
+    let serves = if kubernetes.is_clustered() {
+        observed.nodes.serve_every_key()
+    } else {
+        kubernetes.pods.values().any(PodState::is_serving)
+    };
+    // Pods from before the stop still serve for a moment.
+    let has_started =
+        serves && kubernetes.current_replicas() > 0 && kubernetes.pods.values().all(|pod| !pod.terminating);
+    (kubernetes.cluster.spec.storage.is_some() && kubernetes.desired_replicas() > 0 && !has_started).then_some(replicas)
+}
