@@ -1479,7 +1479,7 @@ spec:
                 properties:
                   allowEviction:
                     default: false
-                    description: 'Allow scale-downs that leave too little memory for all entries, so that some are evicted. Default: `false`.'
+                    description: 'Allow changes that leave too little memory for all entries, so that some are evicted: fewer nodes, less memory for each node, or a roll while a pod is lost. Default: `false`.'
                     type: boolean
                   drainTimeout:
                     description: Report a drain as stalled if it takes longer, such as `30m`. The drain continues. If it is unset, there is no limit.

@@ -18,7 +18,9 @@ fn resize_adds_memory_before_it_removes_a_node_of_a_full_cache() {
         cache.apply(&json!({ "replicas": 3, "memory": { "maxMemory": "16Mi" } })).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
         write(&cache, 10_000).await?;
-        cache.scale(2).await?;
+        cache.patch(&json!({ "memory": { "maxMemory": "8Mi" } })).await?;
+        scenario.log(stalled(&cache, "ScaleInBlocked").await?);
+        cache.patch(&json!({ "replicas": 2, "memory": { "maxMemory": "16Mi" } })).await?;
         scenario.log(stalled(&cache, "ScaleInBlocked").await?);
         let before = count_keys(&cache).await?;
         cache.patch(&json!({ "memory": { "maxMemory": "48Mi" } })).await?;

@@ -653,7 +653,8 @@ pub struct InvalidatedTable {
 pub struct ScaleDown {
     /// How long to wait after a cancelled scale-down before the next one starts, such as `5m`.
     pub stabilization: String,
-    /// Allow scale-downs that leave too little memory for all entries, so that some are evicted.
+    /// Allow changes that leave too little memory for all entries, so that some are evicted: fewer nodes, less memory
+    /// for each node, or a roll while a pod is lost.
     pub allow_eviction: bool,
     /// Report a drain as stalled if it takes longer, such as `30m`. The drain continues. If it is unset, there is no
     /// limit.

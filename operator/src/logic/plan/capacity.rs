@@ -29,18 +29,18 @@ impl Layout {
 
     /// Bytes of entries that these nodes can hold.
     pub fn capacity(self, observed: &Observed) -> u64 {
-        self.budget.saturating_mul(u64::from(self.nodes)) / u64::from(self.copies(observed))
+        self.budget.saturating_mul(u64::from(self.nodes)) / u64::from(copies(observed, self.nodes))
     }
 
     /// Whether these nodes would have to evict.
     pub fn is_full(self, observed: &Observed) -> bool {
         entry_bytes(observed) >= self.capacity(observed) / 100 * FULL_PERCENT
     }
+}
 
-    /// A node holds at most one copy of a key.
-    fn copies(self, observed: &Observed) -> u32 {
-        (observed.kubernetes.cluster.spec.replication.factor as u32).min(self.nodes).max(1)
-    }
+/// A node holds at most one copy of a key.
+fn copies(observed: &Observed, nodes: u32) -> u32 {
+    (observed.kubernetes.cluster.spec.replication.factor as u32).min(nodes).max(1)
 }
 
 /// Why the entries do not fit. It displays as a clause for the status.
@@ -75,7 +75,7 @@ pub fn check(observed: &Observed, layout: Layout) -> Result<(), Shortfall> {
     if entries <= capacity || loses_no_capacity || observed.kubernetes.cluster.spec.scale_down.allow_eviction {
         return Ok(());
     }
-    Err(Shortfall { entries, capacity, nodes: layout.nodes, copies: layout.copies(observed) })
+    Err(Shortfall { entries, capacity, nodes: layout.nodes, copies: copies(observed, layout.nodes) })
 }
 
 /// The capacity when the cache last matched its spec.
@@ -83,8 +83,21 @@ pub fn last_ready_capacity(observed: &Observed) -> Option<u64> {
     observed.kubernetes.cluster.status.as_ref()?.last_ready_capacity?.try_into().ok()
 }
 
-/// Extrapolates from the partitions on the nodes that replied, so the result also holds while a node restarts.
 fn entry_bytes(observed: &Observed) -> u64 {
+    let kubernetes = &observed.kubernetes;
+    let measured = measured_entry_bytes(observed);
+    let are_gone = kubernetes.cluster.spec.storage.is_none() && kubernetes.running_nodes().is_empty();
+    if are_gone || observed.nodes.serve_every_key() {
+        return measured;
+    }
+    // The entries are on volumes, or on nodes that don't reply.
+    let statistics = kubernetes.cluster.status.as_ref().and_then(|status| status.statistics.as_ref());
+    let nodes = kubernetes.stopped_replicas().unwrap_or_else(|| kubernetes.current_replicas());
+    measured.max(statistics.map_or(0, |last| last.bytes as u64) / u64::from(copies(observed, nodes)))
+}
+
+/// Extrapolates from the partitions on the nodes that replied, so the result also holds while a node restarts.
+fn measured_entry_bytes(observed: &Observed) -> u64 {
     let nodes = &observed.nodes;
     let bytes: u64 = nodes.successful().filter_map(|(_, reply)| reply.totals).map(|totals| totals.bytes).sum();
     let Some(newest) = nodes.newest().filter(|_| observed.kubernetes.is_clustered()) else { return bytes };

@@ -115,7 +115,12 @@ pub fn plan(observed: &Observed) -> Plan {
         // A pod that restarts meanwhile waits for its zone.
         plan.steps.extend(zone_annotations(kubernetes));
     } else if let Some(refusal) = refusal {
-        plan.progress = refusal.progress.with("Besides", &plan.progress);
+        plan.progress = match (refusal.progress, plan.progress) {
+            (waiting @ Progress::InProgress { .. }, blocked @ Progress::Blocked { .. }) => {
+                blocked.with("Besides", &waiting)
+            }
+            (refused, other) => refused.with("Besides", &other),
+        };
     }
     // Last, so that a failure holds back no other step.
     let correction = kubernetes.misreported_replicas().map(|replicas| KubernetesWrite::CorrectScale { replicas });

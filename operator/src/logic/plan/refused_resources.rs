@@ -3,10 +3,17 @@
 //! The pod template and the settings file then keep the values that they have. So a pod that is recreated for another
 //! reason still starts, and all other changes of the spec still reach the pods.
 
-use super::progress::Progress;
+use mizuya_wire::settings::parse_bytes;
+
+use super::{
+    capacity::{self, Layout},
+    progress::Progress,
+    safety_checks, stop,
+};
 use crate::{
     crd::CacheCluster,
     logic::{
+        node_memory,
         observed::{Observed, node_sizes::Size},
         quantity::human_readable,
     },
@@ -27,7 +34,7 @@ pub struct Refusal {
 /// None if the resources of the spec can be applied.
 pub fn refusal(observed: &Observed) -> Option<Refusal> {
     let kubernetes = &observed.kubernetes;
-    let progress = exceeds_every_node(observed)?;
+    let progress = exceeds_every_node(observed).or_else(|| too_little_memory(observed))?;
     let cluster = CacheCluster { spec: kubernetes.spec_with_current_resources()?, ..kubernetes.cluster.clone() };
     Some(Refusal { cluster, progress })
 }
@@ -50,4 +57,37 @@ fn exceeds_every_node(observed: &Observed) -> Option<Progress> {
         describe(largest)
     );
     Some(Progress::blocked(INFEASIBLE, message))
+}
+
+/// Decides once, before the template changes: entries that arrive later don't stop the change halfway.
+fn too_little_memory(observed: &Observed) -> Option<Progress> {
+    let kubernetes = &observed.kubernetes;
+    let spec = &kubernetes.cluster.spec;
+    let max_memory = spec.memory.max_memory.as_deref().and_then(parse_bytes);
+    let budget = node_memory::budget(Size::of_spec(spec).memory, max_memory);
+    let current_budget = kubernetes.template_budget().filter(|current| budget < *current)?;
+    let nodes = match kubernetes.desired_replicas() {
+        0 if spec.storage.is_none() => return None,
+        0 => kubernetes.stopped_replicas().unwrap_or_else(|| kubernetes.current_replicas()),
+        desired => desired,
+    };
+    if let Err(shortfall) = capacity::check(observed, Layout { nodes, budget }) {
+        let message = format!(
+            "the nodes keep their memory, because with less {shortfall}. Raise the memory, raise replicas, or allow \
+             evictions with scaleDown.allowEviction"
+        );
+        return Some(Progress::blocked("ScaleInBlocked", message));
+    }
+    // A roll waits for added nodes by itself. But in these two cases all nodes get the lower budget at once.
+    let waits = match stop::restoring_replicas(observed) {
+        Some(nodes) => capacity::check(observed, Layout { nodes, budget }).is_err(),
+        None if max_memory.is_some_and(|bytes| bytes < current_budget) && kubernetes.desired_replicas() > 0 => {
+            let nodes = kubernetes.pods.values().filter(|pod| pod.is_serving()).count() as u32;
+            capacity::check(observed, Layout { nodes, budget }).is_err()
+                || safety_checks::no_partition_moves(observed).is_err()
+        }
+        None => false,
+    };
+    waits
+        .then(|| Progress::in_progress("WaitingForNodes", "the memory is lowered when all nodes have their partitions"))
 }

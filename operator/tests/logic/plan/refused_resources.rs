@@ -2,7 +2,7 @@
 
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use mizuya_operator::{
-    crd::Resources,
+    crd::{CacheClusterSpec, Resources, Storage},
     logic::{observed::node_sizes::Size, plan::progress::Progress},
 };
 
@@ -132,4 +132,63 @@ fn the_status_does_not_promise_every_key_while_a_missing_pod_causes_evictions() 
         let progress = world.decide().1.progress;
         assert!(message(&progress).contains(&format!("Meanwhile {expected}")), "{progress:?}");
     }
+}
+
+#[test]
+fn less_memory_than_the_entries_need_is_blocked_until_evictions_are_allowed() {
+    let lower_limit = |spec: &mut CacheClusterSpec| spec.resources = Some(memory("192Mi"));
+    let lower_max_memory = |spec: &mut CacheClusterSpec| spec.memory.max_memory = Some("96Mi".into());
+    for lower in [lower_limit, lower_max_memory] {
+        let mut world = World::filled(3, "256Mi", 100);
+        world.edit(lower);
+        world.edit(|spec| spec.image = Some("good:2".into()));
+        world.run(200);
+        let progress = world.decide().1.progress;
+        assert_eq!(reason(&progress), "ScaleInBlocked");
+        assert!(message(&progress).contains("3 nodes with 2 copies of each key can hold 144Mi"), "{progress:?}");
+        assert!(!world.nodes.has_evicted && world.kubernetes.pods.values().all(|pod| pod.image == "good:2"));
+        world.edit(|spec| spec.scale_down.allow_eviction = true);
+        world.run_until_rest(300);
+        assert!(world.nodes.members.values().all(|member| member.max_bytes == 96 << 20));
+    }
+}
+
+#[test]
+fn less_memory_is_judged_by_the_final_number_of_nodes() {
+    for (replicas, expected) in [(4, "Complete"), (3, "ScaleInBlocked")] {
+        let mut world = World::filled(4, "256Mi", 55);
+        world.edit(|spec| {
+            spec.replicas = replicas;
+            spec.resources = Some(memory("192Mi"));
+        });
+        world.run(200);
+        assert_eq!(reason(&world.decide().1.progress), expected);
+        assert!(!world.nodes.has_evicted && world.kubernetes.replicas() == replicas as u32);
+    }
+}
+
+#[test]
+fn a_lower_max_memory_reaches_the_settings_file_after_the_added_nodes_serve() {
+    let mut world = World::filled(3, "256Mi", 100);
+    world.kubernetes.without_room.extend([3, 4, 5]);
+    world.edit(|spec| {
+        spec.replicas = 6;
+        spec.memory.max_memory = Some("80Mi".into());
+    });
+    world.run(100);
+    assert_eq!(world.observe().kubernetes.current_max_memory(), None);
+    world.kubernetes.without_room.clear();
+    world.run_until_rest(300);
+    assert!(!world.nodes.has_evicted && world.nodes.members.values().all(|member| member.max_bytes == 80 << 20));
+}
+
+#[test]
+fn the_entries_on_the_volumes_of_a_stopped_cache_count_too() {
+    let mut world = World::settled_with(CacheClusterSpec { storage: Some(Storage::default()), ..Default::default() });
+    world.nodes.is_kept_full = true;
+    world.run(70);
+    world.edit(|spec| spec.replicas = 0);
+    world.run_until_rest(60);
+    world.edit(|spec| spec.resources = Some(memory("128Mi")));
+    assert_eq!(reason(&world.decide().1.progress), "ScaleInBlocked");
 }
