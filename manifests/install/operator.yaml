@@ -135,6 +135,18 @@ rules:
   verbs:
   - create
 - apiGroups:
+  - apps
+  resources:
+  - controllerrevisions
+  verbs:
+  - get
+- apiGroups:
+  - ''
+  resources:
+  - pods/resize
+  verbs:
+  - patch
+- apiGroups:
   - ''
   resources:
   - persistentvolumeclaims

@@ -49,6 +49,33 @@ fn resize_beyond_every_kubernetes_node_is_stalled_and_replaces_no_pod() {
     });
 }
 
+/// A limit of 256Mi leaves 160Mi for entries, and one of 192Mi leaves 96Mi.
+#[test]
+fn resize_in_place_restarts_no_pod() {
+    scenario("resize-in-place", LIMIT, async |scenario| {
+        let cache = scenario.cache("resized");
+        cache.apply(&json!({ "replicas": 2, "resources": { "limits": { "memory": "192Mi" } } })).await?;
+        cache.wait_until_ready(READY_LIMIT).await?;
+        write(&cache, 500).await?;
+        let generations = async || -> Result<Vec<u64>> {
+            Ok(cache.node_statuses().await?.iter().map(|status| status.generation).collect())
+        };
+        let before = generations().await?;
+        for (limit, budget) in [("256Mi", 160 << 20), ("192Mi", 96 << 20)] {
+            cache.patch(&memory(limit)).await?;
+            cache.wait_until_ready(LIMIT).await?;
+            ensure!(generations().await? == before, "a node was restarted for {limit}");
+            for status in cache.node_statuses().await? {
+                let reported = status.totals.unwrap_or_default().max_bytes;
+                ensure!(reported == budget, "{} has a budget of {reported} bytes with {limit}", status.member);
+            }
+        }
+        let keys = count_keys(&cache).await?;
+        ensure!(keys == 500, "{keys} of 500 keys are left");
+        Ok(())
+    });
+}
+
 fn memory(limit: &str) -> Value {
     json!({ "resources": { "limits": { "memory": limit } } })
 }

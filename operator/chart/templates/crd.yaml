@@ -1204,7 +1204,7 @@ spec:
                     type: string
                   skipNodeSizeCheck:
                     default: false
-                    description: 'Try `resources` that exceed every present Kubernetes node, instead of reporting `Stalled`. Set it if a node autoscaler adds larger nodes on demand. The roll then waits at its first pod until that pod runs. Default: `false`.'
+                    description: 'Try `resources` that exceed every present Kubernetes node, instead of reporting `Stalled`. Set it if a node autoscaler adds larger nodes on demand. The roll then waits at its first pod until that pod runs. An operator for one namespace needs it to move a pod that has outgrown its Kubernetes node. Default: `false`.'
                     type: boolean
                   tolerations:
                     description: Additional tolerations, as in a pod. Pods always tolerate the taints of a lost Kubernetes node for 30 s.
@@ -1446,7 +1446,7 @@ spec:
                   message: replication.memberCountQuorum must be auto or a number from 1
                   rule: 'type(self.memberCountQuorum) == int ? self.memberCountQuorum >= 1 : self.memberCountQuorum == ''auto'''
               resources:
-                description: 'CPU and memory of each node. What you leave out has these defaults: a memory limit of 256Mi, a memory request that equals the limit, a CPU request of 50m, and no CPU limit.'
+                description: 'CPU and memory of each node. What you leave out has these defaults: a memory limit of 256Mi, a memory request that equals the limit, a CPU request of 50m, and no CPU limit. A change is applied without a restart where Kubernetes can resize pods in place; otherwise the nodes restart one by one.'
                 properties:
                   limits:
                     additionalProperties:

@@ -377,6 +377,18 @@ rules:
   verbs:
   - create
 - apiGroups:
+  - apps
+  resources:
+  - controllerrevisions
+  verbs:
+  - get
+- apiGroups:
+  - ''
+  resources:
+  - pods/resize
+  verbs:
+  - patch
+- apiGroups:
   - ''
   resources:
   - persistentvolumeclaims
@@ -525,6 +537,18 @@ rules:
   - pods/eviction
   verbs:
   - create
+- apiGroups:
+  - apps
+  resources:
+  - controllerrevisions
+  verbs:
+  - get
+- apiGroups:
+  - ''
+  resources:
+  - pods/resize
+  verbs:
+  - patch
 - apiGroups:
   - ''
   resources:

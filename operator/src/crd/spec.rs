@@ -162,7 +162,8 @@ pub struct CacheClusterSpec {
     /// Whether an update of the operator also updates the nodes.
     pub update: Update,
     /// CPU and memory of each node. What you leave out has these defaults: a memory limit of 256Mi, a memory request that
-    /// equals the limit, a CPU request of 50m, and no CPU limit.
+    /// equals the limit, a CPU request of 50m, and no CPU limit. A change is applied without a restart where Kubernetes
+    /// can resize pods in place; otherwise the nodes restart one by one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resources: Option<Resources>,
     /// A volume for each node, from which the cache is restored after all nodes were down. If it is unset, data is only
@@ -829,7 +830,8 @@ pub struct Placement {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub priority_class_name: Option<String>,
     /// Try `resources` that exceed every present Kubernetes node, instead of reporting `Stalled`. Set it if a node
-    /// autoscaler adds larger nodes on demand. The roll then waits at its first pod until that pod runs.
+    /// autoscaler adds larger nodes on demand. The roll then waits at its first pod until that pod runs. An
+    /// operator for one namespace needs it to move a pod that has outgrown its Kubernetes node.
     pub skip_node_size_check: bool,
 }
 

@@ -51,6 +51,8 @@ const STORED_MAX_AGE: Duration = Duration::from_mins(10);
 const CLAIMS_MAX_AGE: Duration = Duration::from_mins(1);
 /// A lost Kubernetes node is noticed after this time.
 const LOST_NODES_MAX_AGE: Duration = Duration::from_secs(15);
+/// A revision of a pod template never changes.
+const REVISION_MAX_AGE: Duration = Duration::from_mins(10);
 /// A larger Kubernetes node is noticed after this time.
 const NODE_SIZES_MAX_AGE: Duration = Duration::from_mins(1);
 /// After this time a node is told again that another one has ended.
@@ -107,6 +109,7 @@ impl Reconciler {
                 stored: stored.clone(),
                 volume_claims: ExpiringCache::new(CLAIMS_MAX_AGE),
                 lost_nodes: ExpiringCache::new(LOST_NODES_MAX_AGE),
+                revisions: ExpiringCache::new(REVISION_MAX_AGE),
                 node_sizes: ExpiringCache::new(NODE_SIZES_MAX_AGE),
                 nodes: nodes.clone(),
                 written: written.clone(),

@@ -33,6 +33,11 @@ impl KubernetesError {
         self.has_code(&[400, 422])
     }
 
+    /// The API server does not have this subresource, or the object is gone.
+    pub fn is_unsupported(&self) -> bool {
+        self.has_code(&[404, 405])
+    }
+
     /// The operator lacks a right, or a quota or policy says no: trying again does not help.
     pub fn is_forbidden(&self) -> bool {
         self.has_code(&[401, 403]) && !self.is_namespace_terminating()

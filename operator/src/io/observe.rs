@@ -12,6 +12,7 @@ use std::{
 use futures::future::join_all;
 use k8s_openapi::{
     api::{
+        apps::v1::ControllerRevision,
         core::v1::{Node, PersistentVolumeClaim, Pod, Secret},
         events::v1::Event,
     },
@@ -45,6 +46,7 @@ use crate::{
             ended_runs,
             node_sizes::{self, Size},
             nodes::NodeReply,
+            resize::Revision,
         },
         operator_facts::OperatorFacts,
         plan::adoption::IS_FOR_THIS_CLUSTER,
@@ -113,6 +115,8 @@ pub struct Observer {
     pub volume_claims: ExpiringCache<(), Vec<Claim>>,
     /// Since when Kubernetes nodes are not ready, by name.
     pub lost_nodes: ExpiringCache<String, Option<Timestamp>>,
+    /// Revisions of pod templates, by name.
+    pub revisions: ExpiringCache<String, Revision>,
     /// Sizes of Kubernetes nodes, by label selector.
     pub node_sizes: ExpiringCache<String, BTreeSet<Size>>,
     /// To ask the cache nodes.
@@ -295,6 +299,7 @@ impl Observer {
         let zone_of = |kubernetes_node: &str| self.caches.zone(kubernetes_node);
         let pods = objects.pods.iter().map(AsRef::as_ref);
         let mut state = KubernetesState::new(objects.cluster, objects.children, pods, zone_of)?;
+        state.revisions = self.revisions(&state).await?;
         state.volume_claims = self.volume_claims(&state).await?;
         for child in Child::ALL {
             if let Some(stored) = self.stored.get(&id.uid, child).await {
@@ -302,6 +307,29 @@ impl Observer {
             }
         }
         Ok(state)
+    }
+
+    /// A revision that is missing or forbidden is left out, so that its pods are replaced instead of resized.
+    async fn revisions(&self, kubernetes: &KubernetesState) -> Result<BTreeMap<String, Revision>> {
+        let id = kubernetes.id();
+        let api: Api<ControllerRevision> = Api::namespaced(self.client.clone(), &id.namespace);
+        let mut revisions = BTreeMap::new();
+        for name in kubernetes.revisions_to_read() {
+            if let Some(known) = self.revisions.get(&id.uid, name.clone()).await {
+                revisions.insert(name, known);
+                continue;
+            }
+            let found = match api.get_opt(&name).await.map_err(KubernetesError::during(format!("read revision {name}")))
+            {
+                Err(error) if error.is_forbidden() => None,
+                found => found?,
+            };
+            if let Some(revision) = found.and_then(|found| Revision::of(&found.data?.0)) {
+                self.revisions.insert(&id.uid, name.clone(), revision.clone()).await;
+                revisions.insert(name, revision);
+            }
+        }
+        Ok(revisions)
     }
 
     /// Claims are not watched, because their size hardly ever changes. A new `StatefulSet` gets the size of those that exist.

@@ -3,14 +3,14 @@
 
 use k8s_openapi::{
     api::{
-        core::v1::{ContainerStatus, Pod, PodSpec, PodStatus},
+        core::v1::{Container, ContainerStatus, Pod, PodSpec, PodStatus},
         events::v1::Event,
     },
     apimachinery::pkg::apis::meta::v1::{FieldsV1, ManagedFieldsEntry, ObjectMeta},
 };
 use serde_json::{Map, Value};
 
-use super::observed::PodState;
+use super::{names::RESIZING_ANNOTATION, observed::PodState};
 use crate::crd::{CacheCluster, GROUP};
 
 /// Who owns which fields is kept (rule O4, number of nodes), but not who owns what is in them.
@@ -33,21 +33,30 @@ fn of_owner(owner: ManagedFieldsEntry) -> ManagedFieldsEntry {
 /// Everything that [`PodState`] needs, and all annotations that the operator writes.
 pub fn of_pod(pod: Pod) -> Pod {
     let status = pod.status.unwrap_or_default();
+    let mut annotations = pod.metadata.annotations.unwrap_or_default();
+    annotations.retain(|name, _| name.starts_with(GROUP));
+    let is_resizing = annotations.contains_key(RESIZING_ANNOTATION);
+    let resources = |all: Vec<Container>| {
+        let kept = |Container { name, resources, .. }| Container { name, resources, ..Container::default() };
+        if is_resizing { all.into_iter().map(kept).collect() } else { Vec::new() }
+    };
     let container = |container: ContainerStatus| ContainerStatus {
         image: String::new(),
         image_id: String::new(),
         container_id: None,
         allocated_resources: None,
-        resources: None,
+        resources: container.resources.filter(|_| is_resizing),
         volume_mounts: None,
         ..container
     };
     let containers = |all: Vec<ContainerStatus>| all.into_iter().map(container).collect();
-    let mut annotations = pod.metadata.annotations.unwrap_or_default();
-    annotations.retain(|name, _| name.starts_with(GROUP));
     Pod {
         metadata: ObjectMeta { annotations: Some(annotations), managed_fields: None, ..pod.metadata },
-        spec: pod.spec.map(|spec| PodSpec { node_name: spec.node_name, ..PodSpec::default() }),
+        spec: pod.spec.map(|spec| PodSpec {
+            node_name: spec.node_name,
+            containers: resources(spec.containers),
+            ..PodSpec::default()
+        }),
         status: Some(PodStatus {
             container_statuses: status.container_statuses.map(containers),
             init_container_statuses: status.init_container_statuses.map(containers),

@@ -28,6 +28,10 @@ pub const REFRESHED_ANNOTATION: &str = "cache.mizuya.dev/refreshed";
 pub const SETTINGS_HASH_ANNOTATION: &str = "cache.mizuya.dev/settings";
 /// Annotation on the `StatefulSet`: version of its pod template (rule O27, stable templates).
 pub const TEMPLATE_VERSION_ANNOTATION: &str = "cache.mizuya.dev/template-version";
+/// Kubernetes sets this label on each pod of a `StatefulSet`: the revision of the template that the pod matches.
+pub const REVISION_LABEL: &str = "controller-revision-hash";
+/// Annotation of a pod that is being resized in place: `REVISION/START`, with the start in seconds since 1970.
+pub const RESIZING_ANNOTATION: &str = "cache.mizuya.dev/resizing";
 /// Annotation of the `StatefulSet` of a stopped cache: how many pods it had (rule O32, stopping).
 pub const STOPPED_REPLICAS_ANNOTATION: &str = "cache.mizuya.dev/stopped-replicas";
 /// Name of the cache node's container, and value of `app.kubernetes.io/component`.

@@ -2,7 +2,7 @@
 //! crash, machines are lost, and operators die at any step. In the end every cluster must be healthy. `world` checks each step: a removed pod has no data, an evicted
 //! one has handed over its primaries, and two pods are never evicted at the same time.
 
-use crate::world::{Dice, World, memory};
+use crate::world::{Dice, World, kubernetes::InPlace, memory};
 
 const SEEDS: u64 = 100;
 
@@ -66,6 +66,7 @@ fn disturb(world: &mut World, dice: &mut Dice, disturbances: Disturbances) {
 fn run_history(seed: u64, disturbances: Disturbances) -> World {
     let mut dice = Dice::new(seed);
     let mut world = World::settled(2 + dice.roll(3) as i32);
+    world.kubernetes.in_place = [InPlace::Refused, InPlace::Deferred, InPlace::Works][seed as usize % 3];
     let mut drained_by_user: Option<u32> = None;
     for _ in 0..dice.roll(250) + 50 {
         if dice.roll(25) == 0 {

@@ -22,8 +22,11 @@ use crate::{
     logic::{
         children::secrets,
         drift,
-        names::{Child, HANDED_OVER_LABEL, Identity, MANAGER, REFRESHED_ANNOTATION, ZONE_ANNOTATION},
-        observed::Observed,
+        names::{
+            CONTAINER, Child, HANDED_OVER_LABEL, Identity, MANAGER, REFRESHED_ANNOTATION, RESIZING_ANNOTATION,
+            REVISION_LABEL, ZONE_ANNOTATION,
+        },
+        observed::{Observed, resize::ContainerResources},
         plan::step::KubernetesWrite,
     },
 };
@@ -79,6 +82,18 @@ impl KubernetesWriter {
             KubernetesWrite::EvictPod { pod, uid, resource_version } => {
                 info!(%cluster, %namespace, pod, "evicting");
                 self.evict(namespace, pod, uid, resource_version).await
+            }
+            KubernetesWrite::ResizePod { pod, uid, resources, annotation } => {
+                info!(%cluster, %namespace, pod, "resizing in place");
+                self.resize(namespace, pod, uid, resources).await?;
+                let metadata = json!({ "uid": uid, "annotations": { RESIZING_ANNOTATION: annotation } });
+                self.patch_pod(namespace, pod, &metadata).await.map(drop)
+            }
+            KubernetesWrite::FinishResize { pod, uid, revision } => {
+                info!(%cluster, %namespace, pod, "marking the resized pod as up to date");
+                let labels = json!({ REVISION_LABEL: revision });
+                let metadata = json!({ "uid": uid, "labels": labels, "annotations": { RESIZING_ANNOTATION: null } });
+                self.patch_pod(namespace, pod, &metadata).await.map(drop)
             }
             KubernetesWrite::AnnotateZone { pod, uid, zone } => {
                 info!(%cluster, %namespace, pod, zone, "annotating the pod with its zone");
@@ -182,6 +197,28 @@ impl KubernetesWriter {
             Some(reason) => StepError::EvictionRefused { pod: pod.to_owned(), reason: reason.to_owned() },
             None => error.into(),
         })
+    }
+
+    /// Succeeds also if Kubernetes can't resize this pod: the next reconcile finds its spec unchanged and replaces it.
+    /// A quota that forbids the resize is a failure, because it would forbid the replacement too.
+    async fn resize(
+        &self,
+        namespace: &str,
+        pod: &str,
+        uid: &str,
+        resources: &ContainerResources,
+    ) -> Result<(), StepError> {
+        let containers = json!([{ "name": CONTAINER, "resources": resources }]);
+        let patch = Patch::Strategic(json!({ "metadata": { "uid": uid }, "spec": { "containers": containers } }));
+        let pods: Api<Pod> = Api::namespaced(self.client.clone(), namespace);
+        let resized = pods.patch_subresource("resize", pod, &as_manager(), &patch).await;
+        match resized.map_err(KubernetesError::during(format!("resize pod {pod}"))) {
+            Err(error) if error.is_invalid() || error.is_unsupported() => {
+                info!(%namespace, pod, %error, "the pod will be replaced instead");
+                Ok(())
+            }
+            resized => Ok(resized.map(drop)?),
+        }
     }
 
     async fn patch_pod(&self, namespace: &str, pod: &str, metadata: &Value) -> Result<Pod, StepError> {

@@ -30,6 +30,9 @@ fn rules_for_clusters() -> Vec<Value> {
         rule(&[""], &["secrets"], &["get", "create", "patch"]),
         rule(&[""], &["pods"], &["list", "watch", "patch"]),
         rule(&[""], &["pods/eviction"], &["create"]),
+        // To resize pods whose template differs only in its resources (rule O12).
+        rule(&["apps"], &["controllerrevisions"], &["get"]),
+        rule(&[""], &["pods/resize"], &["patch"]),
         rule(&[""], &["persistentvolumeclaims"], &["list"]),
         // Some events are the only place that says why a pod can't be created.
         rule(&["events.k8s.io"], &["events"], &["list", "watch", "create", "patch"]),

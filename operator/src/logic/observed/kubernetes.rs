@@ -35,7 +35,7 @@ use mizuya_wire::settings::parse_bytes;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::{credentials::Credentials, nodes::NodeReplies, pod::PodState};
+use super::{credentials::Credentials, nodes::NodeReplies, pod::PodState, resize::Revision};
 use crate::{
     crd::{CacheCluster, CacheClusterSpec, DEFAULT_REPLICAS, Mode, ReplicasFrom, Resources},
     logic::{
@@ -79,6 +79,8 @@ pub struct KubernetesState {
     pub zones: BTreeMap<String, String>,
     /// Of all pods that have or had a volume.
     pub volume_claims: Vec<Claim>,
+    /// Those of [`Self::revisions_to_read`] that could be read, by name.
+    pub revisions: BTreeMap<String, Revision>,
 }
 
 impl KubernetesState {
@@ -110,7 +112,8 @@ impl KubernetesState {
         let zones = kubernetes_nodes.filter_map(|node| Some((node.clone(), zone_of(node)?))).collect();
         let stored = BTreeMap::new();
         let volume_claims = Vec::new();
-        Ok(Self { cluster, children, stored, stateful_set, disruption_budget, pods, zones, volume_claims })
+        let revisions = BTreeMap::new();
+        Ok(Self { cluster, children, stored, stateful_set, disruption_budget, pods, zones, volume_claims, revisions })
     }
 
     /// Names of the cluster, its children and its pods.
@@ -337,9 +340,22 @@ impl KubernetesState {
     /// Ordinals of the pods that were created from an older template (rule O8, outdated pods). None until Kubernetes has processed the
     /// newest template: before that nobody can tell.
     pub fn outdated_pods(&self) -> Option<BTreeSet<u32>> {
-        let newest = self.up_to_date_status()?.update_revision.as_ref()?;
-        let outdated = self.pods.iter().filter(|(_, pod)| &pod.revision != newest);
+        let newest = self.newest_revision()?;
+        // A resize that was asked for has to be undone if the spec returns to the pod's revision.
+        let outdated = self.pods.iter().filter(|(_, pod)| &pod.revision != newest || pod.resize.is_some());
         Some(outdated.map(|(ordinal, _)| *ordinal).collect())
+    }
+
+    /// Name of the newest template's revision. None until Kubernetes has processed that template.
+    pub fn newest_revision(&self) -> Option<&String> {
+        self.up_to_date_status()?.update_revision.as_ref()
+    }
+
+    /// Names of the revisions that tell whether outdated pods can be resized in place (rule O12).
+    pub fn revisions_to_read(&self) -> BTreeSet<String> {
+        let outdated = self.outdated_pods().into_iter().flatten().filter_map(|ordinal| self.pods.get(&ordinal));
+        let of_pods = outdated.filter(|pod| pod.is_serving() && !pod.revision.is_empty()).map(|pod| &pod.revision);
+        of_pods.flat_map(|revision| [Some(revision), self.newest_revision()]).flatten().cloned().collect()
     }
 
     fn up_to_date_status(&self) -> Option<&StatefulSetStatus> {

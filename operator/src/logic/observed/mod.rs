@@ -10,6 +10,7 @@ pub mod kubernetes;
 pub mod node_sizes;
 pub mod nodes;
 pub mod pod;
+pub mod resize;
 
 use std::collections::BTreeSet;
 

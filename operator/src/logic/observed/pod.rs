@@ -6,10 +6,9 @@ use k8s_openapi::{
     jiff::Timestamp,
 };
 
-use crate::logic::names::{CONTAINER, HANDED_OVER_LABEL, REFRESHED_ANNOTATION, ZONE_ANNOTATION};
+use super::resize::Resize;
+use crate::logic::names::{CONTAINER, HANDED_OVER_LABEL, REFRESHED_ANNOTATION, REVISION_LABEL, ZONE_ANNOTATION};
 
-/// Kubernetes sets this label on each pod of a `StatefulSet`: the revision of the template that it was created from.
-const REVISION_LABEL: &str = "controller-revision-hash";
 /// Why Kubernetes can't start a container: it has no image.
 const IMAGE_ERRORS: [&str; 4] = ["ImagePullBackOff", "ErrImagePull", "InvalidImageName", "ErrImageNeverPull"];
 /// Why a container waits while Kubernetes prepares its pod.
@@ -45,8 +44,10 @@ pub struct PodState {
     pub finished: bool,
     /// It has the label that excludes it from the disruption budget (`HANDED_OVER_LABEL`).
     pub handed_over: bool,
-    /// Revision of the template that it was created from.
+    /// Revision of the template that it was created from, or resized to.
     pub revision: String,
+    /// A resize in place that is not finished.
+    pub resize: Option<Resize>,
     /// Why it does not start: reason and message, as Kubernetes reports them.
     pub waiting: Option<(String, String)>,
     /// Another container that is not ready.
@@ -89,6 +90,7 @@ impl PodState {
             finished: matches!(status.phase.as_deref(), Some("Failed" | "Succeeded")),
             handed_over: meta.labels.as_ref().is_some_and(|labels| labels.contains_key(HANDED_OVER_LABEL)),
             revision: meta.labels.as_ref().and_then(|labels| labels.get(REVISION_LABEL)).cloned().unwrap_or_default(),
+            resize: Resize::of(pod),
             waiting: if ready { None } else { waiting(&status) },
             sidecar: if ready { None } else { Sidecar::unready(&status) },
             kubernetes_node: pod.spec.as_ref().and_then(|spec| spec.node_name.clone()).filter(|name| !name.is_empty()),

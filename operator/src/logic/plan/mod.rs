@@ -6,6 +6,7 @@
 //! | Do the entries fit into fewer or smaller nodes? | [`capacity`] |
 //! | Why are new resources not applied? | [`refused_resources`] |
 //! | What happens to a pod that has to be restarted? | [`rolling_restart`] |
+//! | When does a pod get new resources without a restart? | [`in_place`] |
 //! | What happens at `replicas: 0`? | [`stop`] |
 //! | What happens when a scale-down is cancelled? | [`cancelled_operations`] |
 //! | Can `kubectl drain` evict a pod now? | [`disruption_budget`] |
@@ -20,6 +21,7 @@ pub mod cancelled_operations;
 pub mod capacity;
 pub mod child_writes;
 pub mod disruption_budget;
+pub mod in_place;
 pub mod live_settings;
 pub mod name_conflicts;
 pub mod newest_files;

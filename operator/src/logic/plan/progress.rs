@@ -1,5 +1,8 @@
 //! How far the cluster is from its spec. The conditions `Ready`, `Reconciling` and `Stalled` come from this (rule O21, conditions).
 
+/// Reason of the conditions if Kubernetes has no node for pods of the new size.
+pub const INFEASIBLE: &str = "ResizeInfeasible";
+
 /// Exactly one of the three conditions is true.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Progress {

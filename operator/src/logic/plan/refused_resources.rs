@@ -7,7 +7,7 @@ use mizuya_wire::settings::parse_bytes;
 
 use super::{
     capacity::{self, Layout},
-    progress::Progress,
+    progress::{INFEASIBLE, Progress},
     safety_checks, stop,
 };
 use crate::{
@@ -18,9 +18,6 @@ use crate::{
         quantity::human_readable,
     },
 };
-
-/// Reason of the conditions if Kubernetes has no node for pods of the new size.
-pub const INFEASIBLE: &str = "ResizeInfeasible";
 
 /// A change that is not applied.
 #[derive(Clone, Debug, PartialEq)]

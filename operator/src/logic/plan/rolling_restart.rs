@@ -11,6 +11,8 @@
 //! 5. The pod gets the label `cache.mizuya.dev/handed-over`, which excludes it from the budget, and is evicted.
 //! 6. When the new pod is ready and all copies are complete, the next one follows. After the last one the budget is 1.
 //!
+//! A pod that differs only in its resources is first tried [in place](super::in_place).
+//!
 //! # Why the label
 //!
 //! An eviction needs a budget that allows it. If the operator raised the budget to 1 for its own eviction, `kubectl
@@ -30,8 +32,9 @@ use mizuya_wire::{
 
 use super::{
     disruption_budget,
+    in_place::{self, ResizeStage},
     operation::{DrainProgress, Operation},
-    progress::Progress,
+    progress::{INFEASIBLE, Progress},
     safety_checks::{self, WaitingFor},
     step::{KubernetesWrite, NodeCall, Step},
 };
@@ -152,6 +155,9 @@ impl Restart<'_> {
         if self.pod.terminating {
             return self.wait(&format!("{name} is stopping"));
         }
+        if let Some(operation) = self.resize_in_place() {
+            return operation;
+        }
         if self.observed.kubernetes.current_replicas() == 1 {
             return self.then(evict(self.pod), &format!("replacing the only pod, {name}"));
         }
@@ -181,6 +187,35 @@ impl Restart<'_> {
             Some(member) => Operation { restarts: Some(self.ordinal), ..self.drain(member) },
             None => self.wait(&format!("{name} is not in the topology yet")),
         }
+    }
+
+    /// None if the pod has to be replaced, or has to wait for the same checks as a replacement.
+    fn resize_in_place(&self) -> Option<Operation> {
+        let observed = self.observed;
+        let name = &self.pod.name;
+        if observed.nodes.member(self.ordinal).is_some_and(|member| member.state() == MemberState::Leaving) {
+            return None;
+        }
+        let has_peers = observed.kubernetes.is_clustered() && observed.kubernetes.current_replicas() > 1;
+        let shrinks = memory_change(observed, self.ordinal).is_lt();
+        let steps = match in_place::stage(observed, self.ordinal, self.pod)? {
+            ResizeStage::Start(_) if has_peers && shrinks && self.is_safe().is_err() => return None,
+            ResizeStage::Start(write) | ResizeStage::Finish(write) => vec![write.into()],
+            ResizeStage::Wait => Vec::new(),
+            ResizeStage::Infeasible(cause) => {
+                let message = format!(
+                    "{name} can't be resized on its Kubernetes node: {cause}. Correct spec.resources, or set \
+                     placement.skipNodeSizeCheck to replace the pod if a larger node exists"
+                );
+                return Some(Operation::waiting(Progress::blocked(INFEASIBLE, message)));
+            }
+        };
+        let text = format!("{} to resize; resizing {name} in place", counted(self.outdated as u64, "pod"));
+        Some(Operation {
+            steps,
+            pod: Some(self.ordinal),
+            ..Operation::waiting(Progress::in_progress("Resizing", text))
+        })
     }
 
     fn is_safe(&self) -> Result<(), WaitingFor> {

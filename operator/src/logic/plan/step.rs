@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::logic::{
     names::Child,
-    observed::{Intent, Run},
+    observed::{Intent, Run, resize::ContainerResources},
 };
 
 /// One thing to do.
@@ -48,6 +48,8 @@ impl Step {
                 | KubernetesWrite::LowerReplicas { .. }
                 | KubernetesWrite::CorrectScale { .. }
                 | KubernetesWrite::EvictPod { .. }
+                | KubernetesWrite::ResizePod { .. }
+                | KubernetesWrite::FinishResize { .. }
                 | KubernetesWrite::RemoveHandedOverLabel { .. } => true,
             },
             // What it reports was read from the API server (rule O28, ended processes).
@@ -72,6 +74,8 @@ impl Step {
                 KubernetesWrite::LowerReplicas { .. } => "lower_replicas",
                 KubernetesWrite::CorrectScale { .. } => "correct_scale",
                 KubernetesWrite::EvictPod { .. } => "evict_pod",
+                KubernetesWrite::ResizePod { .. } => "resize_pod",
+                KubernetesWrite::FinishResize { .. } => "finish_resize",
                 KubernetesWrite::AnnotateZone { .. } => "annotate_zone",
                 KubernetesWrite::RemoveHandedOverLabel { .. } => "remove_handed_over_label",
                 KubernetesWrite::RefreshFiles { .. } => "refresh_files",
@@ -131,6 +135,25 @@ pub enum KubernetesWrite {
         uid: String,
         /// Resource version that was observed.
         resource_version: String,
+    },
+    /// Ask for new resources in place (rule O12). The attempt is recorded on the pod even if it is refused.
+    ResizePod {
+        /// Name of the pod.
+        pod: String,
+        /// UID that was observed.
+        uid: String,
+        resources: ContainerResources,
+        /// Value of the annotation that records the attempt.
+        annotation: String,
+    },
+    /// Mark a resized pod as up to date, and remove the record of the attempt.
+    FinishResize {
+        /// Name of the pod.
+        pod: String,
+        /// UID that was observed.
+        uid: String,
+        /// Name of the revision that the pod matches now.
+        revision: String,
     },
     /// Write the zone of a pod's Kubernetes node to the pod, where the cache node reads it (rule O13, zones).
     AnnotateZone {

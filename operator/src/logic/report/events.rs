@@ -69,6 +69,9 @@ fn of_write(reconciled: &Reconciled<'_>, id: &Identity, write: &KubernetesWrite)
             let text = format!("{} was removed; {} left", id.pod(*to), counted(*to, "node"));
             Some(Event::normal("NodeRemoved", text))
         }
+        KubernetesWrite::FinishResize { pod, .. } => {
+            Some(Event::normal("PodResized", format!("{pod} has the resources of the spec, without a restart")))
+        }
         KubernetesWrite::EvictPod { pod, .. } => {
             Some(Event::normal("PodRestarted", format!("{pod} restarts{}", keys_meanwhile(reconciled.observed, pod))))
         }

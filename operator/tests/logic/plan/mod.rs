@@ -2,6 +2,7 @@
 
 mod children;
 mod combined_changes;
+mod in_place;
 mod lost_nodes;
 mod observation;
 mod refused_resources;

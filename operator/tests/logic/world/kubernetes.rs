@@ -10,7 +10,15 @@ use k8s_openapi::{
     api::{apps::v1::StatefulSet, policy::v1::PodDisruptionBudget},
     jiff::Timestamp,
 };
-use mizuya_operator::logic::{names::Child, node_memory, observed::PodState, quantity};
+use mizuya_operator::logic::{
+    names::Child,
+    node_memory,
+    observed::{
+        PodState,
+        resize::{ContainerResources, Resize, Revision},
+    },
+    quantity,
+};
 use mizuya_wire::settings::Settings;
 use serde_json::{Value, json};
 
@@ -29,6 +37,19 @@ pub enum Phase {
     Terminating,
 }
 
+/// What becomes of a resize in place.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum InPlace {
+    /// By the API server.
+    #[default]
+    Refused,
+    /// By the kubelet, for ever.
+    Deferred,
+    /// The kubelet changes the limit, but the node keeps its budget.
+    IgnoredByNodes,
+    Works,
+}
+
 #[derive(Clone, Debug)]
 pub struct Pod {
     pub uid: String,
@@ -36,6 +57,10 @@ pub struct Pod {
     pub image: String,
     /// Of the node's container, as the kubelet enforces them.
     pub resources: Value,
+    /// In the pod's spec.
+    pub accepted_resources: Value,
+    /// The annotation that records a resize.
+    pub resizing: Option<String>,
     pub phase: Phase,
     pub ticks: u32,
     pub since: i64,
@@ -75,6 +100,8 @@ pub struct Kubernetes {
     pub deleted_volumes: BTreeSet<u32>,
     /// Bytes of the largest pod that Kubernetes has room for. None: any.
     pub room: Option<u64>,
+    pub in_place: InPlace,
+    pub revisions: BTreeMap<String, Revision>,
     next: u64,
     /// Written by `kubectl rollout restart`.
     restarted_at: Option<String>,
@@ -193,6 +220,7 @@ impl Kubernetes {
                 finished: false,
                 handed_over: false,
                 revision: pod.revision.clone(),
+                resize: self.resize_of(pod),
                 waiting: match pod.phase {
                     Phase::Pending => Some(("Unschedulable".to_owned(), NO_ROOM.to_owned())),
                     Phase::CannotStart => Some(("ImagePullBackOff".to_owned(), "no such image".to_owned())),
@@ -206,6 +234,62 @@ impl Kubernetes {
             (*ordinal, state)
         });
         states.collect()
+    }
+
+    fn resize_of(&self, pod: &Pod) -> Option<Resize> {
+        let (revision, started_at) = pod.resizing.as_ref()?.split_once('/')?;
+        let typed =
+            |resources: &Value| ContainerResources::of(Some(&serde_json::from_value(resources.clone()).unwrap()));
+        Some(Resize {
+            revision: revision.to_owned(),
+            started_at: started_at.parse().unwrap(),
+            accepted: typed(&pod.accepted_resources),
+            actual: typed(&pod.resources),
+            infeasible: self.is_infeasible(pod).then(|| "Node didn't have enough capacity: memory".to_owned()),
+        })
+    }
+
+    fn is_infeasible(&self, pod: &Pod) -> bool {
+        self.room.is_some_and(|room| memory_limit(&pod.accepted_resources) > room)
+    }
+
+    /// None: the pod has been replaced.
+    pub fn resize(&mut self, name: &str, uid: &str, resources: Value, annotation: &str) -> Option<String> {
+        let ordinal = Self::ordinal(name);
+        let pod = self.pods.get_mut(&ordinal).filter(|pod| pod.uid == uid)?;
+        if self.in_place != InPlace::Refused {
+            pod.accepted_resources = resources;
+        }
+        pod.resizing = Some(annotation.to_owned());
+        Some(format!("resize {ordinal}"))
+    }
+
+    /// None: the pod has been replaced.
+    pub fn finish_resize(&mut self, name: &str, uid: &str, revision: &str) -> Option<String> {
+        let ordinal = Self::ordinal(name);
+        let pod = self.pods.get_mut(&ordinal).filter(|pod| pod.uid == uid)?;
+        revision.clone_into(&mut pod.revision);
+        pod.resizing = None;
+        Some(format!("finish the resize of {ordinal}"))
+    }
+
+    fn apply_resizes(&mut self, nodes: &mut Nodes) {
+        if self.in_place == InPlace::Deferred {
+            return;
+        }
+        let is_due = |pod: &Pod| pod.resources != pod.accepted_resources && !self.is_infeasible(pod);
+        let due: Vec<u32> = self.pods.iter().filter(|(_, pod)| is_due(pod)).map(|(ordinal, _)| *ordinal).collect();
+        for ordinal in due {
+            let max_memory = self.max_memory();
+            let pod = self.pods.get_mut(&ordinal).unwrap();
+            pod.resources = pod.accepted_resources.clone();
+            let Some(member) = nodes.members.get_mut(&ordinal) else { continue };
+            let limit = memory_limit(&pod.resources);
+            assert!(member.bytes < limit, "pod {ordinal} is killed by a limit below its usage");
+            if self.in_place == InPlace::Works {
+                member.max_bytes = node_memory::budget(limit, max_memory);
+            }
+        }
     }
 
     pub fn annotate_zone(&mut self, pod: &str, zone: &str) -> String {
@@ -302,11 +386,14 @@ impl Kubernetes {
     pub fn tick(&mut self, now: i64, nodes: &mut Nodes) {
         self.stateful_set_controller(now);
         self.kubelets(now, nodes);
+        self.apply_resizes(nodes);
         self.disruption_controller(nodes);
     }
 
     fn stateful_set_controller(&mut self, now: i64) {
         let Some((revision, image)) = self.template() else { return };
+        let set = &self.children[&Child::StatefulSet];
+        self.revisions.entry(revision.clone()).or_insert_with(|| Revision::of(set).unwrap());
         let replicas = self.replicas();
         for ordinal in 0..replicas {
             if !self.pods.contains_key(&ordinal) {
@@ -315,6 +402,8 @@ impl Kubernetes {
                     revision: revision.clone(),
                     image: image.clone(),
                     resources: self.template_resources().clone(),
+                    accepted_resources: self.template_resources().clone(),
+                    resizing: None,
                     phase: if self.has_room(ordinal, self.template_resources()) {
                         Phase::Starting
                     } else {

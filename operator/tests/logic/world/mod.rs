@@ -200,7 +200,7 @@ impl World {
     pub fn observe(&self) -> Observed {
         let random = (self.now % 7) as u32;
         let id = Identity::of(&self.cluster);
-        let kubernetes = KubernetesState {
+        let mut kubernetes = KubernetesState {
             cluster: self.cluster.clone(),
             children: self.kubernetes.children.clone(),
             stored: self.kubernetes.stored.clone(),
@@ -209,7 +209,10 @@ impl World {
             pods: self.kubernetes.pod_states(&self.nodes),
             zones: self.zones.clone(),
             volume_claims: self.volume_claims.clone(),
+            revisions: self.kubernetes.revisions.clone(),
         };
+        let to_read = kubernetes.revisions_to_read();
+        kubernetes.revisions.retain(|name, _| to_read.contains(name));
         let first = self.ask(kubernetes.nodes_to_ask(random));
         let mut nodes = NodeReplies::new(Identity::of(&self.cluster), first);
         nodes.extend(self.ask(kubernetes.more_nodes_to_ask(&nodes, &self.credentials)));
@@ -331,6 +334,12 @@ impl World {
                 format!("scale to {replicas}")
             }
             KubernetesWrite::EvictPod { pod, uid, resource_version } => self.evict(pod, uid, resource_version)?,
+            KubernetesWrite::ResizePod { pod, uid, resources, annotation } => {
+                self.kubernetes.resize(pod, uid, json!(resources), annotation)?
+            }
+            KubernetesWrite::FinishResize { pod, uid, revision } => {
+                self.kubernetes.finish_resize(pod, uid, revision)?
+            }
             KubernetesWrite::RemoveHandedOverLabel { pod, .. } => format!("return {pod} to the budget"),
             KubernetesWrite::RefreshFiles { pod, value, .. } => self.kubernetes.refresh(pod, value),
             KubernetesWrite::AnnotateZone { pod, zone, .. } => self.kubernetes.annotate_zone(pod, zone),
