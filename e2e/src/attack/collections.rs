@@ -144,7 +144,20 @@ pub(super) async fn scripts(target: &Target, script: &str, keys: ScriptKeys) -> 
         ensure!(reply.starts_with('-'), "the reply is {reply:?} instead of an error");
         Ok(())
     });
-    timeout(WORK_LIMIT, try_join_all(attacks)).await.context("the scripts don't end")??;
+    // A script without keys may take 5 s of CPU time, so all of them together would take minutes.
+    let kill = async {
+        sleep(2 * HOLD).await;
+        let mut admin = RawClient::open(target.addresses[0]).await?;
+        loop {
+            admin.send(&command(&[b"SCRIPT", b"KILL"])).await?;
+            admin.read_line().await?;
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    tokio::select! {
+        ended = timeout(WORK_LIMIT, try_join_all(attacks)) => ended.context("the scripts don't end")??,
+        failed = kill => return failed,
+    };
     for (number, client) in clients.iter_mut().enumerate() {
         client.expect(&eval("return 7", number), ":7\r\n").await?;
     }

@@ -460,8 +460,8 @@ async fn handshakes(target: &Target) -> Result<()> {
 async fn one_hash_list(target: &Target) -> Result<()> {
     const WRITTEN: usize = 200_000;
     write_small(RawClient::open_many(&target.addresses, 10).await?, "{list}", WRITTEN).await?;
-    // 64 slots are one of 256 partitions.
-    let start = (u64::from(redis_keyslot(b"{list}") / 64) << 48).to_string();
+    // 64 slots are one of 256 partitions, and a cursor has the partition above 24 bits of position.
+    let start = (u64::from(redis_keyslot(b"{list}") / 64) << 24).to_string();
     let scan = ["SCAN", &start, "MATCH", "{list}:*", "COUNT", "4000"];
     let Reply::Array(page) = Connection::open(target.addresses[0]).await?.call(&scan).await? else { bail!("no page") };
     let Some(Reply::Array(found)) = page.last() else { bail!("no keys") };
