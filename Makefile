@@ -17,7 +17,7 @@ FRAMEWORKS := /usr/share/doc/php-redis=php-redis /usr/share/doc/ruby-activesuppo
 	$(foreach part,cache lock rate-limiter http-foundation,/usr/share/doc/php-symfony-$(part)=php-symfony-$(part))
 CRD := crds/cache.mizuya.dev_cacheclusters.yaml
 
-.PHONY: build demo demo-down demo-db test sim sim-porcupine sim-mutants cluster-up cluster-down kubeconfig images install generate picture release push compose update gitops clients frameworks chaos attack scale fuzz kind-check bench bench-pods fmt lint help
+.PHONY: build demo demo-down demo-db demo-autoscale test sim sim-porcupine sim-mutants cluster-up cluster-down kubeconfig images install generate picture release push compose update gitops clients frameworks chaos attack scale fuzz kind-check bench bench-pods fmt lint help
 
 help: ## List all targets.
 	@sed -nE 's/^([a-z-]+):.*## (.*)/\1\t\2/p' $(MAKEFILE_LIST) | awk -F'\t' '{ printf "%-14s %s\n", $$1, $$2 }'
@@ -94,6 +94,9 @@ update: images ## Update an earlier version and its cache to this source tree un
 demo-db: install ## Show what a cache does for a slow PostgreSQL: without one, with one, and with rules. SECONDS=n (20), CHANGES=n a second (50), STALE=time (1m), OUTAGE=n (15), ONLY=part of a name, PLOT=FILE.svg.
 	@.ci/tools initdb=postgresql >&2
 	@$(BIN)/demo-db --seconds $(or $(SECONDS),20) --changes $(or $(CHANGES),50) --serve-stale $(or $(STALE),1m) --outage $(or $(OUTAGE),15) $(if $(ONLY),--only "$(ONLY)") $(if $(PLOT),--plot "$(PLOT)")
+
+demo-autoscale: install ## Show a cache that sizes itself while its working set doubles and halves. PLOT=FILE.svg.
+	@$(BIN)/demo-autoscale $(if $(PLOT),--plot "$(PLOT)")
 
 clients: install ## Test clients of several languages: changes of their password and certificate, and the documented functions for FETCH.
 	@.ci/tools java=default-jdk-headless mvn=maven npm=npm ruby=ruby-redis

@@ -94,7 +94,11 @@ spec:
                 writeQuorum: 1
               scaleDown:
                 allowEviction: false
+                extraMisses: 25
                 stabilization: 5m
+              sizing:
+                extraMisses: 10
+                shrinkAfter: 24h
               update:
                 automatic: false
             description: 'A partitioned, replicated in-memory cache for Redis clients. `spec: {}` is valid: three nodes with two copies of each key.'
@@ -119,6 +123,21 @@ spec:
                     type: string
                 required:
                 - secretName
+                type: object
+              autoscaling:
+                description: 'Lets the cache choose its number of nodes: the size at which more memory would spare the database little. `replicas` is then ignored, unless it is `0`. Only in mode `ha`.'
+                properties:
+                  maxReplicas:
+                    description: Most nodes.
+                    format: int32
+                    type: integer
+                  minReplicas:
+                    default: 3
+                    description: 'Fewest nodes. At least `replication.factor`. Default: `3`.'
+                    format: int32
+                    type: integer
+                required:
+                - maxReplicas
                 type: object
               clientLimits:
                 default:
@@ -324,7 +343,7 @@ spec:
                             format: int32
                             type: integer
                           evictLast:
-                            description: Evicts these entries only when there are hardly any others. For what your application can't load again, such as sessions.
+                            description: Evicts these entries only when their node has no other. For what your application can't load again, such as sessions.
                             type: boolean
                           fillWindow:
                             description: Keeps old values from coming back after a deletion. With `5s`, a value that is written within 5 seconds after its key was deleted expires when those 5 seconds end, because its client may have read the database before the change.
@@ -345,7 +364,7 @@ spec:
                             type: string
                           prefix:
                             default: ''
-                            description: Beginning of the keys, such as `user:`. If it is empty, the rule is for all keys.
+                            description: Beginning of the keys, such as `user:` or `user:*`. If it is empty, the rule is for all keys.
                             maxLength: 1024
                             type: string
                           serveStale:
@@ -1465,17 +1484,23 @@ spec:
               scaleDown:
                 default:
                   allowEviction: false
+                  extraMisses: 25
                   stabilization: 5m
                 description: How nodes are removed when `replicas` is lowered.
                 properties:
                   allowEviction:
                     default: false
-                    description: 'Allow changes that leave too little memory for all entries, so that some are evicted: fewer nodes, less memory for each node, or a roll while a pod is lost. Default: `false`.'
+                    description: 'Allow changes that leave too little memory, however many misses they cause: fewer nodes, less memory for each node, or a roll while a pod is lost. Default: `false`.'
                     type: boolean
                   drainTimeout:
                     description: Report a drain as stalled if it takes longer, such as `30m`. The drain continues. If it is unset, there is no limit.
                     maxLength: 1024
                     type: string
+                  extraMisses:
+                    default: 25
+                    description: 'A full cache may lose nodes or memory if its entries with `evictLast` still fit, and misses would rise by at most this percentage, judged by the last hour. Default: `25`.'
+                    format: int32
+                    type: integer
                   stabilization:
                     default: 5m
                     description: 'How long to wait after a cancelled scale-down before the next one starts, such as `5m`. Default: `5m`.'
@@ -1486,9 +1511,36 @@ spec:
                 - fieldPath: .stabilization
                   message: scaleDown.stabilization must be a duration such as 5m, 30s or 0s
                   rule: self.stabilization.matches('^[0-9]{1,6}(ms|s|m|h)$')
+                - fieldPath: .extraMisses
+                  message: scaleDown.extraMisses must be a percentage between 0 and 1000, such as 25
+                  rule: self.extraMisses >= 0 && self.extraMisses <= 1000
                 - fieldPath: .drainTimeout
                   message: scaleDown.drainTimeout must be a duration such as 30m; leave it out for no limit
                   rule: '!has(self.drainTimeout) || self.drainTimeout.matches(''^[0-9]{1,6}(ms|s|m|h)$'')'
+              sizing:
+                default:
+                  extraMisses: 10
+                  shrinkAfter: 24h
+                description: The goal for `autoscaling`, and for the advice in `status.sizing`.
+                properties:
+                  extraMisses:
+                    default: 10
+                    description: 'Percentage by which misses may exceed those with `autoscaling.maxReplicas` nodes, or with four times the present nodes if that is less. Default: `10`.'
+                    format: int32
+                    type: integer
+                  shrinkAfter:
+                    default: 24h
+                    description: 'How long a smaller size must have sufficed before nodes are removed, such as `72h` to outlast a weekend. All other times scale with it: with `24h`, the cache grows after two windows of 5 minutes. Default: `24h`.'
+                    maxLength: 1024
+                    type: string
+                type: object
+                x-kubernetes-validations:
+                - fieldPath: .extraMisses
+                  message: sizing.extraMisses must be a percentage between 1 and 1000, such as 10
+                  rule: self.extraMisses >= 1 && self.extraMisses <= 1000
+                - fieldPath: .shrinkAfter
+                  message: sizing.shrinkAfter must be a duration in minutes or hours, such as 24h
+                  rule: self.shrinkAfter.matches('^[1-9][0-9]{0,3}(m|h)$')
               storage:
                 description: A volume for each node, from which the cache is restored after all nodes were down. If it is unset, data is only in memory. `{}` asks for volumes that are large enough for the memory limit. Cannot be added or removed later.
                 properties:
@@ -1599,15 +1651,24 @@ spec:
             - fieldPath: .replicas
               message: 'mode single is one local cache: leave replicas out, or set mode to ha'
               rule: self.mode != 'single' || self.replicas in [0, 1, 3]
+            - fieldPath: .autoscaling
+              message: 'autoscaling needs mode ha: leave it out, or use a cache with that mode'
+              rule: '!has(self.autoscaling) || self.mode == ''ha'''
+            - fieldPath: .autoscaling.minReplicas
+              message: 'autoscaling.minReplicas must be at least replication.factor and a fixed replication.memberCountQuorum: raise it'
+              rule: '!has(self.autoscaling) || self.autoscaling.minReplicas >= self.replication.factor && (type(self.replication.memberCountQuorum) != int || self.autoscaling.minReplicas >= self.replication.memberCountQuorum)'
+            - fieldPath: .autoscaling.maxReplicas
+              message: autoscaling.maxReplicas must be between minReplicas (3 by default) and 256, and at most partitions
+              rule: '!has(self.autoscaling) || self.autoscaling.maxReplicas >= self.autoscaling.minReplicas && self.autoscaling.maxReplicas <= 256 && self.autoscaling.maxReplicas <= self.partitions'
             - fieldPath: .replication.writeQuorum
               message: 'replication.writeQuorum is above replicas, so no write could succeed: lower it or raise replicas'
-              rule: self.mode != 'ha' || self.replicas == 0 || self.replication.writeQuorum <= self.replicas
+              rule: self.mode != 'ha' || self.replicas == 0 || has(self.autoscaling) || self.replication.writeQuorum <= self.replicas
             - fieldPath: .replication.readQuorum
               message: 'replication.readQuorum is above replicas, so no read could succeed: lower it or raise replicas'
-              rule: self.mode != 'ha' || self.replicas == 0 || self.replication.readQuorum <= self.replicas
+              rule: self.mode != 'ha' || self.replicas == 0 || has(self.autoscaling) || self.replication.readQuorum <= self.replicas
             - fieldPath: .replication.memberCountQuorum
               message: 'replication.memberCountQuorum is above replicas so it could never be reached: set it to auto, or raise replicas'
-              rule: self.mode != 'ha' || self.replicas == 0 || type(self.replication.memberCountQuorum) != int || self.replication.memberCountQuorum <= self.replicas
+              rule: self.mode != 'ha' || self.replicas == 0 || has(self.autoscaling) || type(self.replication.memberCountQuorum) != int || self.replication.memberCountQuorum <= self.replicas
             - fieldPath: .ports
               message: 'ports cannot be changed while the cluster runs: delete this CacheCluster and create it again, or create a second one'
               rule: self.ports.client == oldSelf.ports.client && self.ports.http == oldSelf.ports.http
@@ -1967,10 +2028,80 @@ spec:
                 description: Label selector of the pods. Autoscalers read it.
                 maxLength: 1024
                 type: string
+              sizing:
+                description: Whether the cache has the right size, and why. Absent unless the mode is `ha`.
+                properties:
+                  acceptableCapacity:
+                    description: Bytes of entries, without their copies, down to which the cache may shrink by `scaleDown.extraMisses`.
+                    format: int64
+                    type: integer
+                  at:
+                    description: When the message was written.
+                    format: date-time
+                    type: string
+                  message:
+                    default: ''
+                    description: Why, in one sentence.
+                    maxLength: 1024
+                    type: string
+                  neededReplicas:
+                    default: 0
+                    description: The number of nodes that the cache needs when it is full. It has fewer while they would stay empty.
+                    format: int32
+                    type: integer
+                  observedReplicas:
+                    default: 0
+                    description: The number of nodes for which this was decided.
+                    format: int32
+                    type: integer
+                  oversizedSince:
+                    description: Since when fewer nodes would have sufficed.
+                    format: date-time
+                    type: string
+                  reason:
+                    default: TooFewReads
+                    description: Why, in one word.
+                    enum:
+                    - TooFewReads
+                    - RightSized
+                    - WarmingUp
+                    - Uneven
+                    - TooManyMisses
+                    - MemoryFilling
+                    - AtMaximum
+                    - ShrinkPending
+                    - Oversized
+                    - Underused
+                    type: string
+                  recommendedReplicas:
+                    default: 0
+                    description: The number of nodes that `spec.autoscaling` follows. Without it, this is advice.
+                    format: int32
+                    type: integer
+                  shrunkAt:
+                    description: When the cache last lost a node. For a while after that, it takes more misses to make it grow.
+                    format: date-time
+                    type: string
+                  sufficientReplicas:
+                    description: The fewest nodes that would have sufficed during all of that time.
+                    format: int32
+                    type: integer
+                  underusedSince:
+                    description: Since when the entries would fit easily into one node less.
+                    format: date-time
+                    type: string
+                type: object
               turnedBackAt:
                 description: When a scale-down was last cancelled. The next one starts `scaleDown.stabilization` later.
                 format: date-time
                 type: string
+              unmatchedRules:
+                description: Prefixes of rules in `spec.maps` that have matched no key on any node.
+                items:
+                  maxLength: 1024
+                  type: string
+                maxItems: 32
+                type: array
               updatedReplicas:
                 default: 0
                 description: Number of pods that have the newest template.

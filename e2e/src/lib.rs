@@ -3,12 +3,13 @@
 //! - [`load`] writes and reads, and checks that a cache loses nothing;
 //! - [`testbed`] is the Kubernetes under test, with the caches and the operator on it;
 //! - [`recording`] runs a load and records what pods and nodes do meanwhile;
-//! - [`demo`], [`demo_db`], [`chaos`], [`attack`], [`fleet`] and [`bench`] are what `make demo`, `make demo-db`, `make chaos`,
-//!   `make attack`, `make scale` and `make bench` run.
+//! - [`demo`], [`demo_db`], [`autoscale`], [`chaos`], [`attack`], [`fleet`] and [`bench`] are what `make demo`,
+//!   `make demo-db`, `make demo-autoscale`, `make chaos`, `make attack`, `make scale` and `make bench` run.
 //!
 //! The cluster itself is the package `mizuya-local-kubernetes` in `e2e/kubernetes`.
 
 pub mod attack;
+pub mod autoscale;
 pub mod bench;
 pub mod chaos;
 pub mod demo;

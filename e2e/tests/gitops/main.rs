@@ -103,10 +103,23 @@ fn an_autoscaler_adds_a_node_when_all_are_full_and_removes_it_when_they_are_empt
 }
 
 async fn follow_an_autoscaler(scenario: &Scenario, cache: &Cache) -> Result<()> {
-    // The page has Flux' cache first. By default, an autoscaler waits for five minutes before it removes pods.
-    let autoscaler = blocks("gitops.md", "yaml")?.swap_remove(1);
-    let soon = "  maxReplicas: 10\n  behavior: { scaleDown: { stabilizationWindowSeconds: 15 } }\n";
-    scenario.apply(&autoscaler.replace("  maxReplicas: 10\n", soon)).await?;
+    let autoscaler = json!({
+        "apiVersion": "autoscaling/v2",
+        "kind": "HorizontalPodAutoscaler",
+        "metadata": { "name": cache.name },
+        "spec": {
+            "scaleTargetRef": { "apiVersion": "cache.mizuya.dev/v1alpha1", "kind": "CacheCluster", "name": cache.name },
+            "minReplicas": 3,
+            "maxReplicas": 10,
+            // By default it waits for five minutes before it removes pods.
+            "behavior": { "scaleDown": { "stabilizationWindowSeconds": 15 } },
+            "metrics": [{
+                "type": "Resource",
+                "resource": { "name": "memory", "target": { "type": "Utilization", "averageUtilization": 60 } },
+            }],
+        },
+    });
+    scenario.apply(&autoscaler.to_string()).await?;
 
     scenario.log("more entries than three nodes can hold");
     let address = cache.service_address().await?;

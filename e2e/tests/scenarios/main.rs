@@ -4,6 +4,7 @@
 
 mod a_cache_at_rest;
 mod access;
+mod autoscaling;
 mod clients;
 mod documents;
 mod identity;

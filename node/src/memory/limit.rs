@@ -9,13 +9,8 @@ use std::{
     path::Path,
 };
 
-/// Share of the container's limit that entries may take; the rest is for connections, buffers and the allocator.
-const ENTRIES_PERCENT: u64 = 70;
-/// That rest is at least this much, but entries get a third of the limit in any case.
-const MIN_REST: u64 = 96 << 20;
-/// A configured `max_memory` is capped at this share of the limit, less [`IDLE_NODE`]. The process can't hold more.
-const MAX_ENTRIES_PERCENT: u64 = 85;
-const IDLE_NODE: u64 = 32 << 20;
+use mizuya_wire::memory::{ENTRIES_PERCENT, entries_budget};
+
 /// Minimum that a process may take beside its entries where only their budget is known; an idle node takes 30 MiB.
 const MIN_BESIDE_ENTRIES: u64 = 128 << 20;
 /// Budget of the entries where no limit is known.
@@ -43,9 +38,7 @@ impl MemoryLimits {
             let entries = max_memory.unwrap_or(DEFAULT_BUDGET);
             return Self { entries, process: implied_limit(entries) };
         };
-        let default = (limit / 100 * ENTRIES_PERCENT).min(limit.saturating_sub(MIN_REST)).max(limit / 3);
-        let most = (limit / 100 * MAX_ENTRIES_PERCENT).saturating_sub(IDLE_NODE).max(default);
-        Self { entries: max_memory.unwrap_or(default).min(most), process: limit }
+        Self { entries: entries_budget(limit, max_memory), process: limit }
     }
 
     /// Logs a warning if the limit for entries is a guess, or lower than configured.

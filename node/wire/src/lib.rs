@@ -3,6 +3,7 @@
 
 pub mod credentials;
 pub mod invalidation;
+pub mod memory;
 pub mod permissions;
 pub mod quorum;
 pub mod settings;

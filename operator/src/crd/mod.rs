@@ -13,13 +13,14 @@ pub mod validation_rules;
 
 pub use definition::crd;
 pub use spec::{
-    Auth, CacheCluster, CacheClusterSpec, ClientLimits, Drill, Environment, Eviction, HotKeys, InvalidatedTable,
-    Invalidation, Isolation, Keep, KeyRule, LogLevel, Logging, MapRules, Memory, Mode, Origin, Placement, PodMetadata,
-    PodTemplate, Ports, PostgresInvalidation, Replication, RequestBodies, Resources, Restore, Retention, ScaleDown,
-    Storage, Tls, TlsMode, Update, Zones,
+    Auth, Autoscaling, CacheCluster, CacheClusterSpec, ClientLimits, Drill, Environment, Eviction, HotKeys,
+    InvalidatedTable, Invalidation, Isolation, Keep, KeyRule, LogLevel, Logging, MapRules, Memory, Mode, Origin,
+    Placement, PodMetadata, PodTemplate, Ports, PostgresInvalidation, Replication, RequestBodies, Resources, Restore,
+    Retention, ScaleDown, Sizing, Storage, Tls, TlsMode, Update, Zones,
 };
 pub use status::{
-    Accuracy, CacheClusterStatus, DrainStatus, FirewallPort, ProblemStatus, QuorumStatus, ReplicasFrom, Statistics,
+    Accuracy, CacheClusterStatus, DrainStatus, FirewallPort, ProblemStatus, QuorumStatus, ReplicasFrom, SizingReason,
+    SizingStatus, Statistics,
 };
 
 /// Default of `spec.replicas` (rule O4, number of nodes). Autoscalers cannot start without a value.

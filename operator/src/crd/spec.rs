@@ -101,6 +101,12 @@ pub struct CacheClusterSpec {
     /// existing cluster keeps its size, and the operator writes that size here for autoscalers to read. `0` stops the
     /// cache: with `storage` its keys return when it starts again, and without they are lost.
     pub replicas: i32,
+    /// Lets the cache choose its number of nodes: the size at which more memory would spare the database little.
+    /// `replicas` is then ignored, unless it is `0`. Only in mode `ha`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub autoscaling: Option<Autoscaling>,
+    /// The goal for `autoscaling`, and for the advice in `status.sizing`.
+    pub sizing: Sizing,
     /// `ha`: the nodes form one cluster. `single`: a local cache of one node. `disabled`: nothing is stored, and every
     /// key is absent. Cannot be changed.
     pub mode: Mode,
@@ -185,6 +191,8 @@ impl Default for CacheClusterSpec {
     fn default() -> Self {
         Self {
             replicas: DEFAULT_REPLICAS,
+            autoscaling: None,
+            sizing: Sizing::default(),
             mode: Mode::default(),
             image: None,
             image_pull_secrets: Vec::new(),
@@ -501,7 +509,7 @@ pub struct MapRules {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct KeyRule {
-    /// Beginning of the keys, such as `user:`. If it is empty, the rule is for all keys.
+    /// Beginning of the keys, such as `user:` or `user:*`. If it is empty, the rule is for all keys.
     pub prefix: String,
     /// How long an expired value may still be returned, such as `30s`. The first `GET` after the expiry finds nothing, so that its
     /// client reads the database and writes the new value. Until then, all others get the old value. Do not use it for locks,
@@ -527,7 +535,7 @@ pub struct KeyRule {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "field_schemas::duration")]
     pub max_memory: Option<String>,
-    /// Evicts these entries only when there are hardly any others. For what your application can't load again, such as sessions.
+    /// Evicts these entries only when their node has no other. For what your application can't load again, such as sessions.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub evict_last: bool,
     /// Caches only this percentage of the keys, such as 10. Reads of other keys find nothing, so clients ask the database. Raise it
@@ -648,14 +656,50 @@ pub struct InvalidatedTable {
     pub tags: Vec<String>,
 }
 
+/// The limits of the built-in autoscaler.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Autoscaling {
+    /// Fewest nodes. At least `replication.factor`.
+    #[serde(default = "default_replicas")]
+    pub min_replicas: i32,
+    /// Most nodes.
+    pub max_replicas: i32,
+}
+
+fn default_replicas() -> i32 {
+    DEFAULT_REPLICAS
+}
+
+/// Which size counts as large enough.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Sizing {
+    /// Percentage by which misses may exceed those with `autoscaling.maxReplicas` nodes, or with four times the present
+    /// nodes if that is less.
+    pub extra_misses: i32,
+    /// How long a smaller size must have sufficed before nodes are removed, such as `72h` to outlast a weekend. All
+    /// other times scale with it: with `24h`, the cache grows after two windows of 5 minutes.
+    pub shrink_after: String,
+}
+
+impl Default for Sizing {
+    fn default() -> Self {
+        Self { extra_misses: 10, shrink_after: "24h".to_owned() }
+    }
+}
+
 /// When nodes may be removed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ScaleDown {
     /// How long to wait after a cancelled scale-down before the next one starts, such as `5m`.
     pub stabilization: String,
-    /// Allow changes that leave too little memory for all entries, so that some are evicted: fewer nodes, less memory
-    /// for each node, or a roll while a pod is lost.
+    /// A full cache may lose nodes or memory if its entries with `evictLast` still fit, and misses would rise by at
+    /// most this percentage, judged by the last hour.
+    pub extra_misses: i32,
+    /// Allow changes that leave too little memory, however many misses they cause: fewer nodes, less memory for each
+    /// node, or a roll while a pod is lost.
     pub allow_eviction: bool,
     /// Report a drain as stalled if it takes longer, such as `30m`. The drain continues. If it is unset, there is no
     /// limit.
@@ -665,7 +709,7 @@ pub struct ScaleDown {
 
 impl Default for ScaleDown {
     fn default() -> Self {
-        Self { stabilization: "5m".to_owned(), allow_eviction: false, drain_timeout: None }
+        Self { stabilization: "5m".to_owned(), extra_misses: 25, allow_eviction: false, drain_timeout: None }
     }
 }
 

@@ -53,6 +53,12 @@ pub struct CacheClusterStatus {
     /// Keys, memory and hit ratio. Updated after a change of 5 %, at most once a minute.
     #[serde(rename = "figures", skip_serializing_if = "Option::is_none")]
     pub statistics: Option<Statistics>,
+    /// Whether the cache has the right size, and why. Absent unless the mode is `ha`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sizing: Option<SizingStatus>,
+    /// Prefixes of rules in `spec.maps` that have matched no key on any node.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub unmatched_rules: Vec<String>,
     /// What the operator is doing or waiting for, such as `drain of quickstart-2: 61 of 170 partitions left`. Absent
     /// when there is nothing to do.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -92,6 +98,66 @@ pub enum ReplicasFrom {
     Spec,
     /// An autoscaler or `kubectl scale`.
     Scale,
+}
+
+/// The recommended size, and all that the autoscaler remembers.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct SizingStatus {
+    /// The number of nodes that `spec.autoscaling` follows. Without it, this is advice.
+    pub recommended_replicas: i32,
+    /// Why, in one word.
+    pub reason: SizingReason,
+    /// Why, in one sentence.
+    pub message: String,
+    /// When the message was written.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub at: Option<Time>,
+    /// The number of nodes for which this was decided.
+    pub observed_replicas: i32,
+    /// The number of nodes that the cache needs when it is full. It has fewer while they would stay empty.
+    pub needed_replicas: i32,
+    /// Since when fewer nodes would have sufficed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub oversized_since: Option<Time>,
+    /// The fewest nodes that would have sufficed during all of that time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub sufficient_replicas: Option<i32>,
+    /// Since when the entries would fit easily into one node less.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub underused_since: Option<Time>,
+    /// When the cache last lost a node. For a while after that, it takes more misses to make it grow.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub shrunk_at: Option<Time>,
+    /// Bytes of entries, without their copies, down to which the cache may shrink by `scaleDown.extraMisses`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub acceptable_capacity: Option<i64>,
+}
+
+/// Why a size is recommended.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum SizingReason {
+    /// The cache is read too little to judge.
+    #[default]
+    TooFewReads,
+    /// More nodes would hardly help, and fewer would cost too many misses.
+    RightSized,
+    /// More nodes would help once the present ones are full.
+    WarmingUp,
+    /// Some nodes are full and others are not, so more nodes would not help.
+    Uneven,
+    /// More nodes would spare the database many queries.
+    TooManyMisses,
+    /// Entries with `evictLast` need more nodes, or nodes that were empty are needed again.
+    MemoryFilling,
+    /// More nodes than `maxReplicas` would help.
+    AtMaximum,
+    /// Fewer nodes would suffice, but have not for `shrinkAfter` yet.
+    ShrinkPending,
+    /// Fewer nodes have sufficed for `shrinkAfter`.
+    Oversized,
+    /// A node would stay empty.
+    Underused,
 }
 
 /// A port that firewalls must allow.

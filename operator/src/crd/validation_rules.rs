@@ -50,6 +50,38 @@ pub const RULES: &[Rule] = &[
         "mode single is one local cache: leave replicas out, or set mode to ha",
     ),
     rule(
+        "spec",
+        ".autoscaling",
+        "!has(self.autoscaling) || self.mode == 'ha'",
+        "autoscaling needs mode ha: leave it out, or use a cache with that mode",
+    ),
+    rule(
+        "spec",
+        ".autoscaling.minReplicas",
+        "!has(self.autoscaling) || self.autoscaling.minReplicas >= self.replication.factor && \
+         (type(self.replication.memberCountQuorum) != int || self.autoscaling.minReplicas >= self.replication.memberCountQuorum)",
+        "autoscaling.minReplicas must be at least replication.factor and a fixed replication.memberCountQuorum: raise it",
+    ),
+    rule(
+        "spec",
+        ".autoscaling.maxReplicas",
+        "!has(self.autoscaling) || self.autoscaling.maxReplicas >= self.autoscaling.minReplicas && \
+         self.autoscaling.maxReplicas <= 256 && self.autoscaling.maxReplicas <= self.partitions",
+        "autoscaling.maxReplicas must be between minReplicas (3 by default) and 256, and at most partitions",
+    ),
+    rule(
+        "spec.sizing",
+        ".extraMisses",
+        "self.extraMisses >= 1 && self.extraMisses <= 1000",
+        "sizing.extraMisses must be a percentage between 1 and 1000, such as 10",
+    ),
+    rule(
+        "spec.sizing",
+        ".shrinkAfter",
+        "self.shrinkAfter.matches('^[1-9][0-9]{0,3}(m|h)$')",
+        "sizing.shrinkAfter must be a duration in minutes or hours, such as 24h",
+    ),
+    rule(
         "spec.replication",
         ".factor",
         "self.factor >= 1 && self.factor <= 16",
@@ -70,13 +102,13 @@ pub const RULES: &[Rule] = &[
     rule(
         "spec",
         ".replication.writeQuorum",
-        "self.mode != 'ha' || self.replicas == 0 || self.replication.writeQuorum <= self.replicas",
+        "self.mode != 'ha' || self.replicas == 0 || has(self.autoscaling) || self.replication.writeQuorum <= self.replicas",
         "replication.writeQuorum is above replicas, so no write could succeed: lower it or raise replicas",
     ),
     rule(
         "spec",
         ".replication.readQuorum",
-        "self.mode != 'ha' || self.replicas == 0 || self.replication.readQuorum <= self.replicas",
+        "self.mode != 'ha' || self.replicas == 0 || has(self.autoscaling) || self.replication.readQuorum <= self.replicas",
         "replication.readQuorum is above replicas, so no read could succeed: lower it or raise replicas",
     ),
     rule(
@@ -88,7 +120,7 @@ pub const RULES: &[Rule] = &[
     rule(
         "spec",
         ".replication.memberCountQuorum",
-        "self.mode != 'ha' || self.replicas == 0 || type(self.replication.memberCountQuorum) != int || \
+        "self.mode != 'ha' || self.replicas == 0 || has(self.autoscaling) || type(self.replication.memberCountQuorum) != int || \
          self.replication.memberCountQuorum <= self.replicas",
         "replication.memberCountQuorum is above replicas so it could never be reached: set it to auto, or raise replicas",
     ),
@@ -164,6 +196,12 @@ pub const RULES: &[Rule] = &[
         ".stabilization",
         "self.stabilization.matches('^[0-9]{1,6}(ms|s|m|h)$')",
         "scaleDown.stabilization must be a duration such as 5m, 30s or 0s",
+    ),
+    rule(
+        "spec.scaleDown",
+        ".extraMisses",
+        "self.extraMisses >= 0 && self.extraMisses <= 1000",
+        "scaleDown.extraMisses must be a percentage between 0 and 1000, such as 25",
     ),
     rule(
         "spec.scaleDown",

@@ -136,6 +136,7 @@ impl Reconciler {
     async fn reconcile(&self, name: &ClusterName) -> Option<Findings> {
         let Some(cluster) = self.observer.caches.cluster(name) else {
             self.written.forget(name);
+            self.metrics.set_recommended_replicas(name, None);
             return None;
         };
         let started = Instant::now();
@@ -161,6 +162,8 @@ impl Reconciler {
         }
         let report = report(&observed, &plan, &outcome);
         self.status_writer.write(&observed, &report).await?;
+        let recommended = report.status.sizing.as_ref().map(|sizing| sizing.recommended_replicas);
+        self.metrics.set_recommended_replicas(&observed.id().cluster(), recommended);
         // Numbers always change. They are no reason to look again soon.
         let status = CacheClusterStatus { statistics: None, ..report.status };
         let text = serde_json::to_string(&status).unwrap_or_default();

@@ -9,9 +9,9 @@ use prometheus_client::{
     registry::Registry,
 };
 
-use crate::logic::plan::step::Step;
+use crate::logic::{names::ClusterName, plan::step::Step};
 
-/// All metrics have the prefix `mizuya_operator`.
+/// Metrics about the operator have the prefix `mizuya_operator`.
 pub struct Metrics {
     registry: Registry,
     reconciles: Family<ResultLabel, Counter>,
@@ -20,6 +20,14 @@ pub struct Metrics {
     status_writes: Counter,
     requests: Family<MethodLabel, Counter>,
     leader: Gauge,
+    recommended_replicas: Family<CacheLabels, Gauge>,
+}
+
+/// Prometheus gives the label `namespace` to the operator's own.
+#[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
+struct CacheLabels {
+    cache_namespace: String,
+    cache: String,
 }
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
@@ -45,14 +53,30 @@ impl Default for Metrics {
         let status_writes = Counter::default();
         let requests = Family::default();
         let leader = Gauge::default();
-        let mut registry = Registry::with_prefix("mizuya_operator");
+        let recommended_replicas = Family::default();
+        let mut root = Registry::with_prefix("mizuya");
+        root.register(
+            "recommended_replicas",
+            "`status.sizing.recommendedReplicas` of each cache",
+            recommended_replicas.clone(),
+        );
+        let registry = root.sub_registry_with_prefix("operator");
         registry.register("reconciles", "Reconciles by result", reconciles.clone());
         registry.register("reconcile_seconds", "Duration of a reconcile", reconcile_seconds.clone());
         registry.register("steps", "Steps that were started, by kind", steps.clone());
         registry.register("status_writes", "Writes of a CacheCluster's status", status_writes.clone());
         registry.register("requests", "Requests to the API server by method", requests.clone());
         registry.register("leader", "1 if this process is the leader", leader.clone());
-        Self { registry, reconciles, reconcile_seconds, steps, status_writes, requests, leader }
+        Self {
+            registry: root,
+            reconciles,
+            reconcile_seconds,
+            steps,
+            status_writes,
+            requests,
+            leader,
+            recommended_replicas,
+        }
     }
 }
 
@@ -65,6 +89,16 @@ impl Metrics {
     /// Counts a step, whether it succeeds or not.
     pub fn step_started(&self, step: &Step) {
         self.steps.get_or_create(&StepLabel { step: step.metric_label() }).inc();
+    }
+
+    /// None: the cache is gone, or has no recommendation.
+    pub fn set_recommended_replicas(&self, cluster: &ClusterName, replicas: Option<i32>) {
+        let labels = CacheLabels { cache_namespace: cluster.namespace.clone(), cache: cluster.name.clone() };
+        if let Some(replicas) = replicas {
+            self.recommended_replicas.get_or_create(&labels).set(replicas.into());
+        } else {
+            self.recommended_replicas.remove(&labels);
+        }
     }
 
     /// Counts a write of a CacheCluster's status.
@@ -97,7 +131,11 @@ mod tests {
     #[test]
     fn the_documentation_names_every_metric() {
         let page = include_str!("../../../docs/monitoring.md");
-        let text = Metrics::default().render().unwrap();
+        let metrics = Metrics::default();
+        metrics
+            .set_recommended_replicas(&ClusterName { namespace: "shop".to_owned(), name: "pages".to_owned() }, Some(6));
+        let text = metrics.render().unwrap();
+        assert!(text.contains(r#"mizuya_recommended_replicas{cache_namespace="shop",cache="pages"} 6"#), "{text}");
         for name in text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()) {
             assert!(page.contains(&format!("| `{name}")), "docs/monitoring.md lacks {name}");
         }

@@ -9,13 +9,13 @@
 //!
 //! [`queue`] chooses the cluster that is reconciled next, and [`kept_fields`] what is kept in memory of each watched object.
 
+pub mod autoscale;
 pub mod children;
 pub mod drift;
 pub mod install;
 pub mod kept_fields;
 pub mod leader_election;
 pub mod names;
-pub mod node_memory;
 pub mod observed;
 pub mod operator_facts;
 pub mod plan;

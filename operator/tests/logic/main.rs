@@ -2,6 +2,7 @@
 
 #![allow(missing_docs, unreachable_pub, clippy::expect_used, clippy::needless_for_each, clippy::unwrap_used)]
 
+mod autoscale;
 mod generated;
 mod plan;
 mod pod_templates;

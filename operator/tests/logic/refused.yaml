@@ -3,6 +3,24 @@
 - name: negative-replicas
   spec: {replicas: -3}
   refused: 'replicas must be at least 0'
+- name: autoscaling-of-a-single-node
+  spec: {mode: single, autoscaling: {maxReplicas: 5}}
+  refused: 'autoscaling needs mode ha'
+- name: autoscaling-below-the-factor
+  spec: {autoscaling: {minReplicas: 1, maxReplicas: 5}}
+  refused: 'autoscaling.minReplicas must be at least replication.factor'
+- name: autoscaling-with-maximum-below-minimum
+  spec: {autoscaling: {maxReplicas: 2}}
+  refused: 'autoscaling.maxReplicas must be between minReplicas'
+- name: sizing-without-extra-misses
+  spec: {sizing: {extraMisses: 0}}
+  refused: 'sizing.extraMisses must be a percentage'
+- name: sizing-in-days
+  spec: {sizing: {shrinkAfter: 3d}}
+  refused: 'sizing.shrinkAfter must be a duration in minutes or hours'
+- name: scale-down-with-negative-misses
+  spec: {scaleDown: {extraMisses: -1}}
+  refused: 'scaleDown.extraMisses must be a percentage'
 - name: too-many-replicas
   spec: {replicas: 300, partitions: 1024}
   refused: 'replicas must be at most 256; use several CacheClusters'

@@ -26,7 +26,7 @@ use mizuya_wire::{
 use super::{DesiredState, RenderError, invalidation};
 use crate::{
     crd::{self, CacheCluster, LogLevel, Mode, TlsMode},
-    logic::{drift, names::Child, users},
+    logic::{autoscale, drift, names::Child, users},
 };
 
 /// Key of the file in the `ConfigMap`.
@@ -100,6 +100,7 @@ pub fn settings(desired: &DesiredState<'_>) -> Result<Settings, RenderError> {
         },
         restore: spec.storage.as_ref().map(|storage| storage.restore.into()).unwrap_or_default(),
         isolation: spec.isolation.into(),
+        sizing_window: autoscale::window(duration("sizing.shrinkAfter", &spec.sizing.shrink_after)?),
         hot_key_mirror: match &spec.hot_keys.mirror {
             Some(mirror) => duration("hotKeys.mirror", mirror)?,
             None => Settings::default().hot_key_mirror,
@@ -257,6 +258,7 @@ pub fn restart_hash(desired: &DesiredState<'_>) -> Result<String, RenderError> {
         maps: Vec::new(),
         origins: Vec::new(),
         log: constant.log.clone(),
+        sizing_window: constant.sizing_window,
         ..current
     };
     let json =

@@ -31,7 +31,7 @@ use k8s_openapi::{
     },
     jiff::Timestamp,
 };
-use mizuya_wire::settings::parse_bytes;
+use mizuya_wire::{memory::entries_budget, settings::parse_bytes};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -47,7 +47,7 @@ use crate::{
             CONTAINER, Child, Identity, MANAGER, STOPPED_REPLICAS_ANNOTATION, TEMPLATE_VERSION_ANNOTATION,
             controller_uid,
         },
-        node_memory, quantity,
+        quantity,
         volumes::{self, Claim},
     },
 };
@@ -221,6 +221,9 @@ impl KubernetesState {
 
     /// Number of pods that there should be. If nobody set `replicas`, an existing cluster keeps its size (rule O4, number of nodes).
     pub fn desired_replicas(&self) -> u32 {
+        if let Some(replicas) = self.autoscaled_replicas() {
+            return replicas;
+        }
         let in_spec = self.cluster.spec.replicas.max(0) as u32;
         match self.current_replicas() {
             _ if self.cluster.spec.mode == Mode::Single => in_spec.min(1),
@@ -228,6 +231,17 @@ impl KubernetesState {
             0 => self.stopped_replicas().unwrap_or(in_spec),
             current => current,
         }
+    }
+
+    /// The size that `spec.autoscaling` asks for: the last recommendation, within the limits (rule Z8, who sets the
+    /// size). None without it, and while a user has stopped the cache.
+    pub fn autoscaled_replicas(&self) -> Option<u32> {
+        let is_stopped = self.cluster.spec.replicas == 0 && self.replicas_from() != ReplicasFrom::Default;
+        let limits = self.cluster.spec.autoscaling.filter(|_| !is_stopped)?;
+        let recommended =
+            self.cluster.status.as_ref().and_then(|status| Some(status.sizing.as_ref()?.recommended_replicas));
+        let replicas = recommended.unwrap_or(self.current_replicas() as i32);
+        Some(replicas.min(limits.max_replicas).max(limits.min_replicas) as u32)
     }
 
     /// Number of pods before the cache was stopped (rule O32, stopping). None once it serves again.
@@ -283,7 +297,7 @@ impl KubernetesState {
     /// Bytes that entries may take on a node whose pod is created now.
     pub fn template_budget(&self) -> Option<u64> {
         let limit = self.current_container()?.resources.as_ref()?.limits.as_ref()?.get("memory")?;
-        Some(node_memory::budget(quantity::bytes(limit)?, self.current_max_memory()))
+        Some(entries_budget(quantity::bytes(limit)?, self.current_max_memory()))
     }
 
     /// Whether the pod reads changes from the database. None if there is none.

@@ -5,9 +5,13 @@
 
 use std::fmt;
 
-use mizuya_wire::wording::counted;
+use mizuya_wire::{admin::Totals, wording::counted};
 
-use crate::logic::{observed::Observed, quantity::human_readable};
+use crate::logic::{
+    autoscale::{compare, curve::Curve},
+    observed::Observed,
+    quantity::human_readable,
+};
 
 /// Nodes begin to evict before all of them are full, because partitions differ in size.
 const FULL_PERCENT: u64 = 90;
@@ -32,6 +36,11 @@ impl Layout {
         self.budget.saturating_mul(u64::from(self.nodes)) / u64::from(copies(observed, self.nodes))
     }
 
+    /// Copies of each key on these nodes.
+    pub fn copies(self, observed: &Observed) -> u32 {
+        copies(observed, self.nodes)
+    }
+
     /// Whether these nodes would have to evict.
     pub fn is_full(self, observed: &Observed) -> bool {
         entry_bytes(observed) >= self.capacity(observed) / 100 * FULL_PERCENT
@@ -44,24 +53,27 @@ fn copies(observed: &Observed, nodes: u32) -> u32 {
 }
 
 /// Why the entries do not fit. It displays as a clause for the status.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Shortfall {
     entries: u64,
     capacity: u64,
     nodes: u32,
     copies: u32,
+    /// Why the eviction of the rest is not acceptable.
+    cost: String,
 }
 
 impl fmt::Display for Shortfall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(
             f,
-            "the entries take {}, but {} with {} of each key can hold {} ({} missing)",
+            "the entries take {}, but {} with {} of each key can hold {} ({} missing), and {}",
             human_readable(self.entries),
             counted(self.nodes, "node"),
             counted(self.copies, "copy"),
             human_readable(self.capacity),
             human_readable(self.entries - self.capacity),
+            self.cost,
         )
     }
 }
@@ -75,7 +87,40 @@ pub fn check(observed: &Observed, layout: Layout) -> Result<(), Shortfall> {
     if entries <= capacity || loses_no_capacity || observed.kubernetes.cluster.spec.scale_down.allow_eviction {
         return Ok(());
     }
-    Err(Shortfall { entries, capacity, nodes: layout.nodes, copies: copies(observed, layout.nodes) })
+    let shortfall = |cost| Shortfall { entries, capacity, nodes: layout.nodes, copies: layout.copies(observed), cost };
+    // By the size at the end of a scale-down, so that it doesn't stop halfway.
+    let nodes = layout.nodes.min(observed.kubernetes.desired_replicas()).max(1);
+    check_evictions(observed, Layout { nodes, ..layout }).map_err(shortfall)
+}
+
+/// Whether a full cache may evict what doesn't fit (rule Z7, scale-down of a full cache). The error is a clause.
+fn check_evictions(observed: &Observed, layout: Layout) -> Result<(), String> {
+    let capacity = layout.capacity(observed);
+    let protected = measured_bytes(observed, |totals| totals.protected_bytes);
+    if protected > capacity / 100 * FULL_PERCENT {
+        return Err(format!("entries with evictLast alone take {}", human_readable(protected)));
+    }
+    // The status keeps this answer, because the nodes drop their windows when the first partition moves.
+    let acceptable =
+        observed.kubernetes.cluster.status.as_ref().and_then(|status| status.sizing.as_ref()?.acceptable_capacity);
+    if acceptable.is_some_and(|acceptable| capacity >= acceptable as u64) && observed.nodes.serve_every_key() {
+        return Ok(());
+    }
+    let Some(curve) = observed.nodes.newest().and_then(|reply| Curve::of(&reply.sizing_windows)) else {
+        return Err("the cache was read too little lately to tell how many misses that would cause".to_owned());
+    };
+    let limit = observed.kubernetes.cluster.spec.scale_down.extra_misses;
+    let present = Layout::of(observed, &(0..curve.nodes()).collect::<Vec<_>>());
+    if present.is_some_and(|present| present.budget == layout.budget) && 2 * layout.nodes >= curve.nodes() {
+        return Err(format!("{}, while scaleDown.extraMisses allows {limit} % more", compare(&curve, layout.nodes)));
+    }
+    Err(match acceptable {
+        Some(bytes) => format!(
+            "only down to {} would misses rise by at most {limit} % (scaleDown.extraMisses)",
+            human_readable(bytes as u64)
+        ),
+        None => "the misses that this would cause are not known yet".to_owned(),
+    })
 }
 
 /// The capacity when the cache last matched its spec.
@@ -85,7 +130,7 @@ pub fn last_ready_capacity(observed: &Observed) -> Option<u64> {
 
 fn entry_bytes(observed: &Observed) -> u64 {
     let kubernetes = &observed.kubernetes;
-    let measured = measured_entry_bytes(observed);
+    let measured = measured_bytes(observed, |totals| totals.bytes);
     let are_gone = kubernetes.cluster.spec.storage.is_none() && kubernetes.running_nodes().is_empty();
     if are_gone || observed.nodes.serve_every_key() {
         return measured;
@@ -97,9 +142,9 @@ fn entry_bytes(observed: &Observed) -> u64 {
 }
 
 /// Extrapolates from the partitions on the nodes that replied, so the result also holds while a node restarts.
-fn measured_entry_bytes(observed: &Observed) -> u64 {
+fn measured_bytes(observed: &Observed, of_node: fn(Totals) -> u64) -> u64 {
     let nodes = &observed.nodes;
-    let bytes: u64 = nodes.successful().filter_map(|(_, reply)| reply.totals).map(|totals| totals.bytes).sum();
+    let bytes: u64 = nodes.successful().filter_map(|(_, reply)| reply.totals).map(of_node).sum();
     let Some(newest) = nodes.newest().filter(|_| observed.kubernetes.is_clustered()) else { return bytes };
     let members = nodes.successful().filter_map(|(ordinal, _)| nodes.member_in(newest, ordinal));
     let copies: u32 = members.map(|member| member.primaries + member.replicas - member.replicas_syncing).sum();

@@ -7,11 +7,10 @@
 //!
 //! If a step is refused or takes too long, [`super::rolling_restart`] replaces the pod instead.
 
+use mizuya_wire::memory::is_same_budget;
+
 use super::step::KubernetesWrite;
-use crate::logic::{
-    node_memory,
-    observed::{Observed, PodState},
-};
+use crate::logic::observed::{Observed, PodState};
 
 /// How long kubelet and node may take. A kubelet defers a resize while its Kubernetes node has no room.
 const RESIZE_LIMIT_SECONDS: i64 = 60;
@@ -36,7 +35,7 @@ pub fn stage(observed: &Observed, ordinal: u32, pod: &PodState) -> Option<Resize
     }
     let budget = kubernetes.template_budget()?;
     let totals = observed.nodes.get(ordinal).and_then(|reply| reply.as_ref().ok()?.totals);
-    let has_new_budget = totals.is_some_and(|totals| node_memory::is_same_budget(budget, totals.max_bytes));
+    let has_new_budget = totals.is_some_and(|totals| is_same_budget(budget, totals.max_bytes));
     let Some(resize) = pod.resize.as_ref().filter(|resize| &resize.revision == revision) else {
         // A node evicts only after its limit has fallen, and a limit below its usage is refused or kills it.
         if !has_new_budget && totals.is_some_and(|totals| totals.bytes > budget) {

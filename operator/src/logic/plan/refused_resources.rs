@@ -3,7 +3,7 @@
 //! The pod template and the settings file then keep the values that they have. So a pod that is recreated for another
 //! reason still starts, and all other changes of the spec still reach the pods.
 
-use mizuya_wire::settings::parse_bytes;
+use mizuya_wire::{memory::entries_budget, settings::parse_bytes};
 
 use super::{
     capacity::{self, Layout},
@@ -13,7 +13,6 @@ use super::{
 use crate::{
     crd::CacheCluster,
     logic::{
-        node_memory,
         observed::{Observed, node_sizes::Size},
         quantity::human_readable,
     },
@@ -61,7 +60,7 @@ fn too_little_memory(observed: &Observed) -> Option<Progress> {
     let kubernetes = &observed.kubernetes;
     let spec = &kubernetes.cluster.spec;
     let max_memory = spec.memory.max_memory.as_deref().and_then(parse_bytes);
-    let budget = node_memory::budget(Size::of_spec(spec).memory, max_memory);
+    let budget = entries_budget(Size::of_spec(spec).memory, max_memory);
     let current_budget = kubernetes.template_budget().filter(|current| budget < *current)?;
     let nodes = match kubernetes.desired_replicas() {
         0 if spec.storage.is_none() => return None,

@@ -25,6 +25,7 @@
 
 use std::cmp::Ordering;
 
+use mizuya_wire::memory::is_same_budget;
 use mizuya_wire::{
     admin::{MemberState, MemberSummary},
     wording::counted,
@@ -38,10 +39,7 @@ use super::{
     safety_checks::{self, WaitingFor},
     step::{KubernetesWrite, NodeCall, Step},
 };
-use crate::logic::{
-    node_memory,
-    observed::{Intent, Observed, PodState, nodes::is_leaving},
-};
+use crate::logic::observed::{Intent, Observed, PodState, nodes::is_leaving};
 
 const REASON: &str = "RollingOut";
 /// A pod that runs but has not been ready for this long is evicted although its node cannot be drained.
@@ -83,7 +81,7 @@ pub fn adds_memory(observed: &Observed, except: u32) -> bool {
 /// Compares the budget that the newest template gives a node with the budget that the node has.
 fn memory_change(observed: &Observed, ordinal: u32) -> Ordering {
     match (observed.kubernetes.template_budget(), observed.nodes.budget(ordinal)) {
-        (Some(new), Some(old)) if !node_memory::is_same_budget(new, old) => new.cmp(&old),
+        (Some(new), Some(old)) if !is_same_budget(new, old) => new.cmp(&old),
         _ => Ordering::Equal,
     }
 }

@@ -357,7 +357,16 @@ fn replicas_unmanaged(reconciled: &Reconciled<'_>) -> Finding {
     if reconciled.observed.kubernetes.cluster.spec.mode == Mode::Single {
         return Finding::no(KIND, "SingleNode", "mode single has one node");
     }
+    let is_autoscaled = reconciled.observed.kubernetes.autoscaled_replicas().is_some();
     match reconciled.observed.kubernetes.replicas_from() {
+        ReplicasFrom::Default if is_autoscaled => {
+            Finding::no(KIND, "Autoscaled", "spec.autoscaling sets the number of nodes")
+        }
+        _ if is_autoscaled => {
+            let message = "spec.autoscaling sets the number of nodes, so spec.replicas and kubectl scale have no effect: \
+                           remove replicas from your manifest, and any other autoscaler";
+            Finding::no(KIND, "ReplicasIgnored", message)
+        }
         ReplicasFrom::Default => {
             let replicas = reconciled.plan.replicas;
             let message = format!(

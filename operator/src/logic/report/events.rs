@@ -120,6 +120,12 @@ pub(super) fn of_changes(previous: &CacheClusterStatus, status: &CacheClusterSta
         let subject = if problem.subject.is_empty() { String::new() } else { format!("{}: ", problem.subject) };
         events.push(Event::warning(&problem.code, format!("{subject}{}", problem.message)));
     }
+    if let Some((old, new)) = previous.sizing.as_ref().zip(status.sizing.as_ref())
+        && new.recommended_replicas != old.recommended_replicas
+        && new.recommended_replicas != new.observed_replicas
+    {
+        events.push(Event::normal("SizeRecommended", &new.message));
+    }
     let rejected = status.rejected_callers.unwrap_or_default() - previous.rejected_callers.unwrap_or_default();
     if rejected > 0 {
         let message = "nodes refused connections to their peer port without a certificate of this cluster; status.rejectedCallers \

@@ -3,6 +3,7 @@
 mod conditions;
 pub mod events;
 mod problems;
+mod sizing;
 mod statistics;
 mod status;
 mod text_limits;

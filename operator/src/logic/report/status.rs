@@ -3,7 +3,7 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use mizuya_wire::quorum::Posture;
 
-use super::{Reconciled, problems, statistics, text_limits};
+use super::{Reconciled, problems, sizing, statistics, text_limits};
 use crate::{
     crd::{CacheClusterStatus, DrainStatus, FirewallPort, Ports, QuorumStatus, ReplicasFrom},
     logic::{
@@ -54,6 +54,8 @@ pub(super) fn status(reconciled: &Reconciled<'_>) -> CacheClusterStatus {
         cluster_id: cluster_id.or_else(|| previous.cluster_id.clone()),
         quorum: Some(quorum(observed, plan.replicas)),
         statistics: statistics::statistics(reconciled),
+        sizing: sizing::sizing(reconciled),
+        unmatched_rules: sizing::unmatched_rules(reconciled),
         progress: progress(reconciled),
         drain: drain(reconciled),
         restarting_pod: plan.restarting.map(|ordinal| id.pod(ordinal)),

@@ -1,5 +1,6 @@
 //! The planner's decisions as stories: what a user does, and what the operator then does step by step.
 
+mod autoscaling;
 mod children;
 mod combined_changes;
 mod in_place;

@@ -12,7 +12,6 @@ use k8s_openapi::{
 };
 use mizuya_operator::logic::{
     names::Child,
-    node_memory,
     observed::{
         PodState,
         resize::{ContainerResources, Resize, Revision},
@@ -287,7 +286,7 @@ impl Kubernetes {
             let limit = memory_limit(&pod.resources);
             assert!(member.bytes < limit, "pod {ordinal} is killed by a limit below its usage");
             if self.in_place == InPlace::Works {
-                member.max_bytes = node_memory::budget(limit, max_memory);
+                member.max_bytes = mizuya_wire::memory::entries_budget(limit, max_memory);
             }
         }
     }
@@ -461,7 +460,7 @@ impl Kubernetes {
                 Phase::Starting if pod.ticks >= 2 => {
                     pod.phase = Phase::Running;
                     pod.since = now;
-                    nodes.start(ordinal, node_memory::budget(memory_limit(&pod.resources), max_memory));
+                    nodes.start(ordinal, mizuya_wire::memory::entries_budget(memory_limit(&pod.resources), max_memory));
                 }
                 Phase::Terminating => {
                     nodes.stop(ordinal);

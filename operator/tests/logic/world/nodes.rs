@@ -55,6 +55,10 @@ pub struct Nodes {
     pub credentials: Vec<u8>,
     /// The settings that all of them use.
     pub settings_revision: String,
+    /// The share of reads that miss, by the number of nodes. None: nobody reads.
+    pub miss_ratio: Option<fn(u32) -> f64>,
+    /// The share of the entries that have `evictLast`.
+    pub protected_percent: u64,
     /// Zone of all members.
     pub zone: String,
 }
@@ -294,7 +298,8 @@ impl Nodes {
             epoch: if booted { self.epoch } else { 0 },
             settings: self.settings,
             members,
-            totals: own.map(|m| Totals { bytes: m.bytes, max_bytes: m.max_bytes, ..Totals::default() }),
+            totals: own.map(|member| self.totals(member)),
+            sizing_windows: self.windows(),
             partitions_short_of_copies: short,
             partitions_unavailable: self.copies.values().filter(|holders| holders.is_empty()).count() as u32,
             partitions_moving: self.partitions_moving,
@@ -307,6 +312,21 @@ impl Nodes {
             settings_revision: self.settings_revision.clone(),
             ..StatusReply::default()
         }
+    }
+
+    fn totals(&self, member: &Member) -> Totals {
+        let protected_bytes = member.bytes / 100 * self.protected_percent;
+        Totals { bytes: member.bytes, max_bytes: member.max_bytes, protected_bytes, ..Totals::default() }
+    }
+
+    /// Real nodes have none while the topology changes.
+    fn windows(&self) -> Vec<mizuya_wire::admin::SizingWindow> {
+        let is_stable = self.members.values().all(|member| member.state == MemberState::Active);
+        let window = self
+            .miss_ratio
+            .filter(|_| is_stable)
+            .map(|curve| crate::autoscale::window(self.members.len() as u32, curve));
+        window.map_or_else(Vec::new, |window| vec![window; mizuya_wire::sizing::KEPT_WINDOWS])
     }
 
     /// A member that is down has no vote.
@@ -334,7 +354,7 @@ impl Nodes {
             replicas: held - primaries,
             drained,
             epoch: self.epoch,
-            totals: Some(Totals { bytes: member.bytes, max_bytes: member.max_bytes, ..Totals::default() }),
+            totals: Some(self.totals(member)),
             zone: self.zone.clone(),
             ..MemberSummary::default()
         }

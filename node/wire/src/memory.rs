@@ -1,15 +1,15 @@
-//! Predicts how many bytes entries may take on a node that does not run yet. Running nodes report their own budget.
+//! How much of a container's memory the entries get. Nodes apply this, and the operator predicts it.
 
-/// Share of the memory limit that entries may take by default, as in `node/src/memory/limit.rs`.
-const ENTRIES_PERCENT: u64 = 70;
+/// Share of the memory limit that entries may take by default.
+pub const ENTRIES_PERCENT: u64 = 70;
 /// The rest is at least this much, unless that leaves entries less than a third of the limit.
 const MIN_REST: u64 = 96 << 20;
-/// A node caps `maxMemory` at this share of the limit less [`IDLE_NODE`], but not below the default.
+/// A configured `max_memory` is capped at this share of the limit, less [`IDLE_NODE`]. The process can't hold more.
 const MAX_ENTRIES_PERCENT: u64 = 85;
 const IDLE_NODE: u64 = 32 << 20;
 
-/// Computes the budget of a node from its container's memory limit and `memory.maxMemory`.
-pub fn budget(limit: u64, max_memory: Option<u64>) -> u64 {
+/// Returns the bytes that entries may take, from the container's limit and the setting `max_memory`.
+pub fn entries_budget(limit: u64, max_memory: Option<u64>) -> u64 {
     let default = (limit / 100 * ENTRIES_PERCENT).min(limit.saturating_sub(MIN_REST)).max(limit / 3);
     let most = (limit / 100 * MAX_ENTRIES_PERCENT).saturating_sub(IDLE_NODE).max(default);
     max_memory.unwrap_or(default).min(most)
@@ -29,7 +29,7 @@ mod tests {
         for (limit, max_memory, expected) in
             [(96, None, 32), (256, None, 160), (1000, None, 700), (256, Some(16), 16), (200, Some(190), 138)]
         {
-            assert_eq!(budget(limit << 20, max_memory.map(|size: u64| size << 20)), expected << 20, "{limit}");
+            assert_eq!(entries_budget(limit << 20, max_memory.map(|size: u64| size << 20)), expected << 20, "{limit}");
         }
     }
 }

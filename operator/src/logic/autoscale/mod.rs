@@ -1,0 +1,296 @@
+//! Recommends a number of nodes from the miss-ratio curve (rules Z3 to Z6).
+//!
+//! A cache is always full, so its memory says little. The goal is that the database gets at most `extraMisses` % more
+//! queries than it would with `maxReplicas`. [`decide`] is a pure function whose only memory is the previous result,
+//! which the operator keeps in `status.sizing`. With `spec.autoscaling` the next reconcile follows that status, so a
+//! decision is stored before it takes effect, and a new operator process decides the same.
+
+pub mod curve;
+
+use std::time::Duration;
+
+use k8s_openapi::{apimachinery::pkg::apis::meta::v1::Time, jiff::Timestamp};
+use mizuya_wire::{admin::SizingWindow, sizing::KEPT_WINDOWS, wording::counted};
+
+use self::curve::{Curve, percent};
+use crate::crd::{SizingReason, SizingStatus};
+
+/// Shares of the capacity: from here on a cache counts as full, nodes come back, and the rest has room for a node's
+/// entries.
+const FULL: f64 = 0.9;
+const FILLING: f64 = 0.8;
+const COMFORTABLE: f64 = 0.65;
+/// `shrinkAfter` in the units of the rules, which are named after their length at the default of 24 hours.
+const WINDOWS: u32 = 288;
+const HALF_HOURS: u32 = 48;
+const HOURS: u32 = 24;
+/// Windows in a row that must ask for growth.
+const GROWTH_WINDOWS: usize = 2;
+/// For an hour after a removal, growth takes this multiple of the allowed misses.
+const CAUTION: f64 = 3.0;
+
+/// The length of the nodes' windows.
+pub fn window(shrink_after: Duration) -> Duration {
+    Duration::from_millis((shrink_after / WINDOWS).as_millis() as u64).max(Duration::from_secs(1))
+}
+
+/// What the user has asked for.
+#[derive(Clone, Copy, Debug)]
+pub struct Goal {
+    pub min: u32,
+    pub max: u32,
+    /// `sizing.extraMisses` and `scaleDown.extraMisses`, in percent.
+    pub extra_misses: u32,
+    pub scale_down_misses: u32,
+    pub shrink_after: Duration,
+}
+
+/// A cache whose nodes all run. Bytes count each entry once, without its copies.
+#[derive(Clone, Debug)]
+pub struct Usage<'a> {
+    pub nodes: u32,
+    /// Bytes that each node adds.
+    pub node_capacity: u64,
+    pub bytes: u64,
+    /// Of entries with `evictLast`.
+    pub protected_bytes: u64,
+    /// Nodes whose own memory is full.
+    pub full_nodes: u32,
+    /// The oldest first.
+    pub windows: &'a [SizingWindow],
+}
+
+impl Usage<'_> {
+    fn fill(&self, bytes: u64, nodes: u32) -> f64 {
+        bytes as f64 / (self.node_capacity as f64 * f64::from(nodes)).max(1.0)
+    }
+
+    /// The fewest nodes that these bytes fill comfortably.
+    fn nodes_for(&self, bytes: u64) -> u32 {
+        (self.fill(bytes, 1) / COMFORTABLE).ceil() as u32
+    }
+}
+
+struct Verdict {
+    replicas: u32,
+    reason: SizingReason,
+    message: String,
+}
+
+/// One decision.
+struct Decider<'a> {
+    goal: Goal,
+    usage: &'a Usage<'a>,
+    /// All windows together: the last hour, or less after a change of the topology.
+    hour: Option<Curve>,
+    now: Timestamp,
+    /// The timers, which the steps update.
+    next: SizingStatus,
+}
+
+/// Decides about a cache whose size is not changing.
+pub fn decide(previous: Option<&SizingStatus>, goal: Goal, usage: &Usage<'_>, now: Timestamp) -> SizingStatus {
+    let nodes = usage.nodes as i32;
+    let mut next = previous.cloned().unwrap_or_default();
+    if next.observed_replicas != nodes {
+        next.oversized_since = None;
+        next.sufficient_replicas = None;
+        next.underused_since = None;
+        next.shrunk_at = (nodes < next.observed_replicas).then_some(Time(now));
+        // A size that somebody else has chosen says nothing about what the cache needs.
+        if next.recommended_replicas != nodes {
+            next.needed_replicas = nodes;
+        }
+        next.observed_replicas = nodes;
+    }
+    next.needed_replicas = next.needed_replicas.max(nodes);
+    let mut decider = Decider { goal, usage, hour: Curve::of(usage.windows), now, next };
+    decider.update_acceptable_capacity();
+    let verdict = decider.verdict();
+    decider.finish(verdict)
+}
+
+impl Decider<'_> {
+    fn has_passed(&self, since: &Time, parts_of_shrink_after: u32) -> bool {
+        let elapsed = Duration::try_from(self.now.duration_since(since.0)).unwrap_or_default();
+        elapsed >= self.goal.shrink_after / parts_of_shrink_after
+    }
+
+    fn verdict(&mut self) -> Verdict {
+        if let Some(verdict) = self.grow_for_misses().or_else(|| self.grow_for_memory()) {
+            self.next.oversized_since = None;
+            self.next.sufficient_replicas = None;
+            self.next.underused_since = None;
+            return verdict;
+        }
+        // Both keep their timers running.
+        let oversized = self.shrink_for_misses();
+        let underused = self.shrink_for_memory();
+        oversized.or(underused).unwrap_or_else(|| self.stay())
+    }
+
+    /// Rule Z4, growth.
+    fn grow_for_misses(&self) -> Option<Verdict> {
+        let Usage { nodes, windows, bytes, .. } = *self.usage;
+        let last = windows.last_chunk::<GROWTH_WINDOWS>().filter(|_| self.usage.fill(bytes, nodes) >= FULL)?;
+        let is_cautious = self.next.shrunk_at.as_ref().is_some_and(|at| !self.has_passed(at, HOURS));
+        let factor = if is_cautious { CAUTION } else { 1.0 };
+        let misses_too_much = |curve: Curve| {
+            let best = curve.best_size(self.goal.max);
+            curve.certain_excess(best) > factor * curve.allowance(best, self.goal.extra_misses)
+        };
+        if !last.chunks(1).all(|window| Curve::of(window).is_some_and(misses_too_much)) {
+            return None;
+        }
+        let curve = Curve::of(last)?;
+        let best = curve.best_size(self.goal.max);
+        let limit = curve.miss_ratio(best) + curve.allowance(best, self.goal.extra_misses);
+        let replicas = curve.smallest_size_within(nodes + 1, limit)?.min((3 * nodes).div_ceil(2));
+        let message = format!(
+            "{nodes} → {replicas} nodes: {} of reads miss; with {replicas} nodes {} would",
+            percent(curve.present_miss_ratio()),
+            percent(curve.miss_ratio(replicas))
+        );
+        Some(Verdict { replicas, reason: SizingReason::TooManyMisses, message })
+    }
+
+    /// Rule Z6, memory: protected entries get nodes without waiting for a miss, and empty nodes come back.
+    fn grow_for_memory(&self) -> Option<Verdict> {
+        let usage = self.usage;
+        let nodes = usage.nodes;
+        let wanted =
+            |bytes, most: u32| if usage.fill(bytes, nodes) >= FILLING { usage.nodes_for(bytes).min(most) } else { 0 };
+        let for_protected = wanted(usage.protected_bytes, self.goal.max);
+        let replicas = for_protected.max(wanted(usage.bytes, self.goal.max.min(self.next.needed_replicas as u32)));
+        let (what, bytes) = if replicas == for_protected {
+            ("entries with evictLast", usage.protected_bytes)
+        } else {
+            ("the entries", usage.bytes)
+        };
+        let message =
+            format!("{nodes} → {replicas} nodes: {what} take {} of the memory", percent(usage.fill(bytes, nodes)));
+        (replicas > nodes).then_some(Verdict { replicas, reason: SizingReason::MemoryFilling, message })
+    }
+
+    /// Rule Z5, shrinking.
+    fn shrink_for_misses(&mut self) -> Option<Verdict> {
+        let nodes = self.usage.nodes;
+        let duration =
+            self.usage.windows.iter().map(|window| Duration::from_millis(window.duration_ms)).sum::<Duration>();
+        let an_hour = self.goal.shrink_after / HOURS;
+        let hour = self.hour.clone().filter(|_| self.usage.windows.len() >= KEPT_WINDOWS || duration >= an_hour)?;
+        let best = hour.best_size(self.goal.max);
+        let limit = hour.miss_ratio(best) + hour.allowance(best, self.goal.extra_misses) / 2.0;
+        let acceptable = hour.acceptable_nodes(self.goal.scale_down_misses).ceil() as u32;
+        let fewest = self.goal.min.max(self.usage.nodes_for(self.usage.protected_bytes)).max(acceptable);
+        let sufficient = hour.smallest_size_within(fewest, limit).filter(|size| *size < nodes);
+        let next = &mut self.next;
+        next.sufficient_replicas = sufficient.map(|size| next.sufficient_replicas.unwrap_or_default().max(size as i32));
+        next.oversized_since = sufficient.map(|_| next.oversized_since.clone().unwrap_or(Time(self.now)));
+        let replicas = self.next.sufficient_replicas? as u32;
+        // An idle cache closes no windows, and keeps its entries.
+        let is_recent = Duration::from_millis(self.usage.windows.last()?.age_ms) <= an_hour.max(duration);
+        if !is_recent || !self.has_passed(self.next.oversized_since.as_ref()?, 1) {
+            return None;
+        }
+        self.next.needed_replicas = replicas as i32;
+        let message = format!("{nodes} → {replicas} nodes: {}", compare(&hour, replicas));
+        Some(Verdict { replicas, reason: SizingReason::Oversized, message })
+    }
+
+    /// Rule Z6, memory: a node that would stay empty doesn't run.
+    fn shrink_for_memory(&mut self) -> Option<Verdict> {
+        let Usage { nodes, bytes, full_nodes, .. } = *self.usage;
+        let replicas = nodes.saturating_sub(1);
+        let fill = self.usage.fill(bytes, replicas);
+        let is_underused = replicas >= self.goal.min && fill <= COMFORTABLE && full_nodes == 0;
+        let since = self.next.underused_since.take().unwrap_or(Time(self.now));
+        self.next.underused_since = is_underused.then(|| since.clone());
+        let message = format!(
+            "{nodes} → {}: the entries would take {} of their memory; the node comes back when memory fills",
+            counted(replicas, "node"),
+            percent(fill)
+        );
+        (is_underused && self.has_passed(&since, HALF_HOURS)).then_some(Verdict {
+            replicas,
+            reason: SizingReason::Underused,
+            message,
+        })
+    }
+
+    fn stay(&self) -> Verdict {
+        let Usage { nodes, bytes, full_nodes, .. } = *self.usage;
+        let verdict = |reason, message| Verdict { replicas: nodes, reason, message };
+        let Some(hour) = &self.hour else {
+            return verdict(
+                SizingReason::TooFewReads,
+                format!("too few reads to judge; keeping {}", counted(nodes, "node")),
+            );
+        };
+        if let Some((since, replicas)) = self.next.oversized_since.as_ref().zip(self.next.sufficient_replicas) {
+            let due = Timestamp::from_second(since.0.as_second() + self.goal.shrink_after.as_secs() as i64)
+                .unwrap_or(self.now);
+            let message = format!("{}; if that stays so, they suffice from {due} on", compare(hour, replicas as u32));
+            return verdict(SizingReason::ShrinkPending, message);
+        }
+        let misses = percent(hour.present_miss_ratio());
+        let fill = self.usage.fill(bytes, nodes);
+        let best = hour.best_size(u32::MAX);
+        if full_nodes > 0 && fill < FILLING {
+            let message = format!(
+                "{full_nodes} of {nodes} nodes are full and the others are not, because keys share a hash tag or are very \
+                 large. More nodes won't help; raise the memory of each"
+            );
+            verdict(SizingReason::Uneven, message)
+        } else if hour.certain_excess(best) <= hour.allowance(best, self.goal.extra_misses) {
+            let message = format!(
+                "{misses} of reads miss, and more memory would hardly help: these keys are new or have expired"
+            );
+            verdict(SizingReason::RightSized, message)
+        } else if fill < FULL {
+            verdict(
+                SizingReason::WarmingUp,
+                format!("waiting for {} to fill ({})", counted(nodes, "node"), percent(fill)),
+            )
+        } else if nodes >= self.goal.max {
+            verdict(SizingReason::AtMaximum, format!("maxReplicas is {}; {}", self.goal.max, compare(hour, best)))
+        } else {
+            verdict(SizingReason::RightSized, compare(hour, hour.best_size(self.goal.max).max(nodes + 1)))
+        }
+    }
+
+    /// Rule Z7, scale-down of a full cache. Small changes are not worth a write of the status.
+    fn update_acceptable_capacity(&mut self) {
+        let Some(hour) = &self.hour else { return };
+        let capacity = (hour.acceptable_nodes(self.goal.scale_down_misses) * self.usage.node_capacity as f64) as i64;
+        let in_nodes = |capacity: i64| (capacity as u64).div_ceil(self.usage.node_capacity.max(1));
+        let is_close =
+            |known: &i64| in_nodes(*known) == in_nodes(capacity) && known.abs_diff(capacity) <= capacity as u64 / 20;
+        self.next.acceptable_capacity = self.next.acceptable_capacity.filter(is_close).or(Some(capacity));
+    }
+
+    /// Keeps the former message, whose numbers are a little different each time, for up to an hour.
+    fn finish(mut self, verdict: Verdict) -> SizingStatus {
+        let replicas = verdict.replicas.clamp(self.goal.min, self.goal.max.max(self.goal.min)) as i32;
+        let is_recent = self.next.at.as_ref().is_some_and(|at| !self.has_passed(at, HOURS));
+        let is_same = self.next.recommended_replicas == replicas && self.next.reason == verdict.reason;
+        if !is_same || !is_recent && self.next.message != verdict.message {
+            self.next.message = verdict.message;
+            self.next.at = Some(Time(self.now));
+        }
+        self.next.recommended_replicas = replicas;
+        self.next.needed_replicas = self.next.needed_replicas.max(replicas);
+        self.next.reason = verdict.reason;
+        self.next
+    }
+}
+
+/// A clause such as `with 3 nodes 29 % of reads would miss instead of 13 %`.
+pub fn compare(curve: &Curve, nodes: u32) -> String {
+    format!(
+        "with {} {} of reads would miss instead of {}",
+        counted(nodes, "node"),
+        percent(curve.miss_ratio(nodes)),
+        percent(curve.present_miss_ratio())
+    )
+}

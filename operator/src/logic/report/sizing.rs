@@ -1,0 +1,80 @@
+//! `status.sizing` and `status.unmatchedRules`: what the nodes know about their keys, turned into advice.
+
+use mizuya_wire::{
+    admin::{MemberState, MemberSummary, StatusReply, Totals},
+    settings::{KeyRule, parse_duration},
+};
+
+use super::Reconciled;
+use crate::{
+    crd::{DEFAULT_REPLICAS, SizingStatus},
+    logic::{
+        autoscale::{self, Goal, Usage},
+        observed::Observed,
+        plan::{capacity::Layout, progress::Progress},
+    },
+};
+
+/// A node counts as full from this percentage of its budget on.
+const FULL_PERCENT: u64 = 95;
+
+/// Decides anew, unless the size is changing or a node is missing.
+pub(super) fn sizing(reconciled: &Reconciled<'_>) -> Option<SizingStatus> {
+    let Reconciled { observed, plan, previous, .. } = *reconciled;
+    let kubernetes = &observed.kubernetes;
+    let previous = previous.sizing.as_ref();
+    if kubernetes.outdated_pods().is_some_and(|outdated| !outdated.is_empty()) {
+        // After a roll the estimates for larger sizes start too low, which would speak for fewer nodes.
+        return previous.map(|old| SizingStatus { oversized_since: None, sufficient_replicas: None, ..old.clone() });
+    }
+    let is_steady = matches!(plan.progress, Progress::Complete | Progress::Blocked { .. });
+    let may_decide = kubernetes.is_clustered() && is_steady && !kubernetes.cluster.spec.paused;
+    let usage = observed.nodes.newest().filter(|_| may_decide).and_then(|reply| usage(observed, reply));
+    let decided =
+        usage.and_then(|usage| Some(autoscale::decide(previous, goal(observed, usage.nodes)?, &usage, observed.now)));
+    decided.or_else(|| previous.cloned())
+}
+
+fn goal(observed: &Observed, nodes: u32) -> Option<Goal> {
+    let spec = &observed.kubernetes.cluster.spec;
+    let advised_min = (DEFAULT_REPLICAS.max(spec.replication.factor) as u32).min(nodes);
+    Some(Goal {
+        min: spec.autoscaling.map_or(advised_min, |limits| limits.min_replicas as u32),
+        max: spec.autoscaling.map_or(4 * nodes, |limits| limits.max_replicas as u32),
+        extra_misses: spec.sizing.extra_misses as u32,
+        scale_down_misses: spec.scale_down.extra_misses as u32,
+        shrink_after: parse_duration(&spec.sizing.shrink_after)?,
+    })
+}
+
+/// None unless each pod is an active member with all its copies.
+fn usage<'a>(observed: &Observed, reply: &'a StatusReply) -> Option<Usage<'a>> {
+    let nodes = observed.kubernetes.current_replicas();
+    let totals = |member: &MemberSummary| {
+        let is_active = member.reachable && member.state() == MemberState::Active && member.replicas_syncing == 0;
+        member.totals.filter(|totals| is_active && totals.max_bytes > 0)
+    };
+    let all: Vec<Totals> = reply.members.iter().map(totals).collect::<Option<_>>()?;
+    let layout = Layout { nodes, budget: all.iter().map(|totals| totals.max_bytes).min()? };
+    let once = |bytes: fn(&Totals) -> u64| all.iter().map(bytes).sum::<u64>() / u64::from(layout.copies(observed));
+    let is_full = |totals: &&Totals| totals.bytes >= totals.max_bytes / 100 * FULL_PERCENT;
+    (all.len() == nodes as usize).then(|| Usage {
+        nodes,
+        node_capacity: layout.capacity(observed) / u64::from(nodes),
+        bytes: once(|totals| totals.bytes),
+        protected_bytes: once(|totals| totals.protected_bytes),
+        full_nodes: all.iter().filter(is_full).count() as u32,
+        windows: &reply.sizing_windows,
+    })
+}
+
+/// The rules of the spec that the nodes report as unmatched, as the user wrote them.
+pub(super) fn unmatched_rules(reconciled: &Reconciled<'_>) -> Vec<String> {
+    let Reconciled { observed, plan, previous, .. } = *reconciled;
+    let Some(reply) = observed.nodes.newest().filter(|_| plan.progress == Progress::Complete) else {
+        return previous.unmatched_rules.clone();
+    };
+    let rules = observed.kubernetes.cluster.spec.maps.iter().flat_map(|map| &map.rules);
+    let is_unmatched = |prefix: &String| reply.unmatched_prefixes.contains(&KeyRule::normalized_prefix(prefix));
+    rules.filter(|rule| rule.enabled_percent != Some(0)).map(|rule| rule.prefix.clone()).filter(is_unmatched).collect()
+}

@@ -1,0 +1,200 @@
+//! The autoscaler's decision: single cases, and simulated days of a cache that follows it.
+
+use std::time::Duration;
+
+use k8s_openapi::jiff::Timestamp;
+use mizuya_operator::{
+    crd::{SizingReason, SizingStatus},
+    logic::autoscale::{Goal, Usage, decide},
+};
+use mizuya_wire::{
+    admin::{CurvePoint, SizingWindow},
+    sizing::KEPT_WINDOWS,
+};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
+
+const GOAL: Goal =
+    Goal { min: 3, max: 12, extra_misses: 10, scale_down_misses: 25, shrink_after: Duration::from_hours(24) };
+const NODE_CAPACITY: u64 = 1000;
+const READS: u64 = 1_000_000;
+/// Windows of five minutes.
+const HOUR: i64 = 12;
+const DAY: i64 = 24 * HOUR;
+
+/// What clients do during a window. Sizes are in nodes.
+#[derive(Clone, Copy)]
+struct Workload {
+    /// The keys that are read again and again, each equally often.
+    working_set: f64,
+    /// The share of reads of keys that are never read again.
+    read_once: f64,
+    /// Memory that is taken if nothing is evicted.
+    live: f64,
+    protected: f64,
+    is_idle: bool,
+}
+
+const FULL: Workload =
+    Workload { working_set: 2.0, read_once: 0.05, live: f64::INFINITY, protected: 0.0, is_idle: false };
+
+impl Workload {
+    fn miss_ratio(self, nodes: u32) -> f64 {
+        self.read_once + (1.0 - self.read_once) * (1.0 - f64::from(nodes) / self.working_set).max(0.0)
+    }
+}
+
+/// A window as a cluster of this size reports it. `miss_ratio` gets each simulated size.
+pub fn window(nodes: u32, mut miss_ratio: impl FnMut(u32) -> f64) -> SizingWindow {
+    let step = nodes.div_ceil(8);
+    let mut sizes = vec![nodes.div_ceil(2), (nodes - step).max(1), nodes, nodes + step, 2 * nodes, 4 * nodes];
+    sizes.dedup();
+    let point = |nodes| CurvePoint { nodes, misses: (miss_ratio(nodes) * READS as f64) as u64, variance: 0 };
+    let curve = sizes.into_iter().map(point).collect();
+    SizingWindow { nodes, duration_ms: 300_000, age_ms: 0, reads: READS, sampled_reads: 10_000, curve }
+}
+
+/// A cache that follows the recommendation.
+struct Cache {
+    nodes: u32,
+    /// In nodes. It grows by a fifth of a node in each window.
+    filled: f64,
+    windows: Vec<SizingWindow>,
+    status: Option<SizingStatus>,
+    time: i64,
+    /// The size after each change.
+    changes: Vec<u32>,
+    random: StdRng,
+}
+
+impl Cache {
+    fn new(nodes: u32) -> Self {
+        let random = StdRng::seed_from_u64(7);
+        Self { nodes, filled: nodes.into(), windows: Vec::new(), status: None, time: 0, changes: Vec::new(), random }
+    }
+
+    fn run(&mut self, windows: i64, workload: Workload) -> &SizingStatus {
+        for _ in 0..windows {
+            self.time += 1;
+            self.filled = (self.filled + 0.2).min(workload.live).min(self.nodes.into());
+            self.windows.iter_mut().for_each(|window| window.age_ms += 300_000);
+            if !workload.is_idle {
+                // Each estimate errs by up to 4 %.
+                let noisy = |nodes| workload.miss_ratio(nodes) * self.random.random_range(0.96..1.04);
+                self.windows.push(window(self.nodes, noisy));
+                self.windows.drain(..self.windows.len().saturating_sub(KEPT_WINDOWS));
+            }
+            self.follow(workload);
+        }
+        self.status.as_ref().unwrap()
+    }
+
+    fn follow(&mut self, workload: Workload) {
+        let bytes = |nodes: f64| (nodes * NODE_CAPACITY as f64) as u64;
+        let usage = Usage {
+            nodes: self.nodes,
+            node_capacity: NODE_CAPACITY,
+            bytes: bytes(self.filled),
+            protected_bytes: bytes(workload.protected.min(self.filled)),
+            full_nodes: if self.filled >= self.nodes.into() { self.nodes } else { 0 },
+            windows: &self.windows,
+        };
+        let now = Timestamp::from_second(self.time * 300).unwrap();
+        let status = decide(self.status.as_ref(), GOAL, &usage, now);
+        assert_eq!(decide(Some(&status), GOAL, &usage, now), status, "a restarted operator decides otherwise");
+        let recommended = status.recommended_replicas as u32;
+        if recommended != self.nodes {
+            self.nodes = recommended;
+            self.changes.push(recommended);
+            self.windows.clear();
+        }
+        self.status = Some(status);
+    }
+}
+
+#[test]
+fn the_status_says_why_a_size_is_right_or_wrong() {
+    use SizingReason::*;
+    let large = Workload { working_set: 5.0, ..FULL };
+    for (nodes, workload, windows, reason, replicas, words) in [
+        (4, Workload { is_idle: true, ..FULL }, 3, TooFewReads, 4, "too few reads to judge; keeping 4 nodes"),
+        (3, Workload { read_once: 0.4, ..FULL }, HOUR, RightSized, 3, "more memory would hardly help"),
+        (4, large, 2, TooManyMisses, 5, "% of reads miss; with 5 nodes"),
+        (4, Workload { working_set: 40.0, ..FULL }, 2, TooManyMisses, 6, "4 → 6 nodes"),
+        (4, Workload { live: 3.0, ..large }, 2, WarmingUp, 4, "waiting for 4 nodes to fill (75 %)"),
+        (12, Workload { working_set: 24.0, ..FULL }, HOUR, AtMaximum, 12, "maxReplicas is 12; with "),
+        (6, FULL, HOUR, ShrinkPending, 6, "they suffice from 1970-01-02T01:00:00Z on"),
+        (6, Workload { live: 3.0, ..FULL }, 7, Underused, 5, "6 → 5 nodes: the entries would take 60 %"),
+        (4, Workload { protected: 3.4, ..FULL }, 1, MemoryFilling, 6, "entries with evictLast take 85 %"),
+    ] {
+        let status = Cache::new(nodes).run(windows, workload).clone();
+        assert_eq!((status.reason, status.recommended_replicas), (reason, replicas), "{}", status.message);
+        assert!(status.message.contains(words), "{}", status.message);
+    }
+}
+
+#[test]
+fn nodes_that_a_hash_tag_leaves_empty_are_neither_added_nor_removed() {
+    let windows = vec![window(5, |nodes| 1.0 / f64::from(nodes)); KEPT_WINDOWS];
+    let usage =
+        Usage { nodes: 5, node_capacity: 1000, bytes: 2000, protected_bytes: 0, full_nodes: 2, windows: &windows };
+    let first = decide(None, GOAL, &usage, Timestamp::UNIX_EPOCH);
+    let status = decide(Some(&first), GOAL, &usage, Timestamp::from_second(100_000).unwrap());
+    assert_eq!((status.reason, status.recommended_replicas), (SizingReason::Uneven, 5));
+}
+
+#[test]
+fn an_uncertain_estimate_adds_no_node() {
+    let mut window = window(4, |nodes| if nodes > 4 { 0.1 } else { 0.2 });
+    window.curve.iter_mut().for_each(|point| point.variance = (READS / 20).pow(2));
+    let windows = [window.clone(), window];
+    let usage =
+        Usage { nodes: 4, node_capacity: 1000, bytes: 4000, protected_bytes: 0, full_nodes: 4, windows: &windows };
+    assert_eq!(decide(None, GOAL, &usage, Timestamp::UNIX_EPOCH).recommended_replicas, 4);
+}
+
+#[test]
+fn a_cache_grows_with_its_working_set_within_hours_and_shrinks_a_day_after_it() {
+    let mut cache = Cache::new(3);
+    cache.run(DAY, Workload { working_set: 3.0, ..FULL });
+    assert_eq!(cache.changes, [0; 0]);
+    cache.run(2 * HOUR, Workload { working_set: 6.0, ..FULL });
+    assert_eq!(cache.changes, [5, 6]);
+    cache.run(3 * DAY, Workload { working_set: 6.0, ..FULL });
+    cache.run(DAY - HOUR, Workload { working_set: 3.0, ..FULL });
+    assert_eq!(cache.changes, [5, 6]);
+    cache.run(3 * DAY, Workload { working_set: 3.0, ..FULL });
+    assert_eq!(cache.changes, [5, 6, 3]);
+}
+
+#[test]
+fn keys_that_are_read_once_keep_a_cache_small_and_a_high_hit_ratio_does_not() {
+    let mut cache = Cache::new(3);
+    cache.run(3 * DAY, Workload { read_once: 0.4, ..FULL });
+    assert_eq!(cache.changes, [0; 0]);
+    cache.run(DAY, Workload { working_set: 3.05, read_once: 0.002, ..FULL });
+    assert_eq!(cache.changes, [4]);
+}
+
+#[test]
+fn neither_nights_nor_idle_days_shrink_a_full_cache() {
+    let mut cache = Cache::new(6);
+    for _ in 0..4 {
+        cache.run(14 * HOUR, Workload { working_set: 6.0, ..FULL });
+        cache.run(10 * HOUR, FULL);
+    }
+    cache.run(2 * DAY, Workload { is_idle: true, ..FULL });
+    assert_eq!(cache.changes, [0; 0]);
+}
+
+#[test]
+fn a_cache_of_logins_follows_the_day_and_never_evicts_one() {
+    let mut cache = Cache::new(3);
+    let mut sizes = Vec::new();
+    for time in 0..3 * DAY {
+        let logins = 3.0 - 2.0 * (time as f64 / DAY as f64 * std::f64::consts::TAU).cos();
+        cache.run(1, Workload { live: logins, protected: logins, is_idle: true, ..FULL });
+        assert!(logins < f64::from(cache.nodes), "{logins} at {time}");
+        sizes.push(cache.nodes);
+    }
+    assert_eq!([sizes[DAY as usize], sizes[3 * DAY as usize / 2]], [3, 7]);
+}

@@ -1,0 +1,59 @@
+//! The miss-ratio curve in whole reconciles: scale-downs of a full cache, and `spec.autoscaling` (rules Z7 and Z8).
+
+use mizuya_operator::crd::Autoscaling;
+
+use super::{message, reason, world::World};
+
+fn full(nodes: i32, miss_ratio: fn(u32) -> f64) -> World {
+    let mut world = World::filled(nodes, "128Mi", 100);
+    world.nodes.miss_ratio = Some(miss_ratio);
+    world.run_until_rest(30);
+    world
+}
+
+fn first_progress(world: &mut World) -> (String, String) {
+    let progress = world.reconcile(usize::MAX).progress;
+    (reason(&progress).to_owned(), message(&progress).to_owned())
+}
+
+#[test]
+fn a_full_cache_loses_nodes_if_that_costs_few_misses() {
+    let mut world = full(6, |nodes| 0.2 + 0.1 / f64::from(nodes));
+    world.edit(|spec| spec.replicas = 4);
+    world.run_until_rest(600);
+    assert_eq!(world.steps(&["lower"]), ["lower to 5", "lower to 4"]);
+}
+
+#[test]
+fn a_scale_down_that_costs_many_misses_in_the_end_does_not_begin_and_says_how_many() {
+    let mut world = full(6, |nodes| if nodes >= 5 { 0.13 } else { 0.29 });
+    world.edit(|spec| spec.replicas = 3);
+    let (reason, message) = first_progress(&mut world);
+    assert_eq!(reason, "ScaleInBlocked");
+    assert!(message.contains("with 3 nodes 29 % of reads would miss instead of 13 %"), "{message}");
+}
+
+#[test]
+fn no_curve_lets_a_scale_down_evict_protected_entries() {
+    let mut world = full(4, |_| 0.2);
+    world.nodes.protected_percent = 80;
+    world.edit(|spec| spec.replicas = 3);
+    let (reason, message) = first_progress(&mut world);
+    assert_eq!(reason, "ScaleInBlocked");
+    assert!(message.contains("entries with evictLast alone take"), "{message}");
+}
+
+#[test]
+fn advice_changes_no_size_until_autoscaling_is_set_and_then_replicas_is_ignored() {
+    let mut world = full(3, |nodes| if nodes >= 4 { 0.05 } else { 0.3 });
+    assert_eq!(world.nodes.members.len(), 3);
+    world.edit(|spec| spec.autoscaling = Some(Autoscaling { min_replicas: 3, max_replicas: 10 }));
+    world.run_until_rest(300);
+    assert_eq!(world.nodes.members.len(), 4);
+    world.edit(|spec| spec.autoscaling = Some(Autoscaling { min_replicas: 6, max_replicas: 10 }));
+    world.run_until_rest(300);
+    assert_eq!(world.nodes.members.len(), 6);
+    world.edit(|spec| spec.replicas = 0);
+    world.run_until_rest(300);
+    assert!(world.kubernetes.pods.is_empty());
+}
