@@ -47,6 +47,7 @@ impl Shared {
             differing_values,
             bytes: partitions.bytes(),
             max_bytes: partitions.max_bytes(),
+            budget_bytes: partitions.budget(),
             evictions: partitions.eviction.evictions(),
             protected_evictions: partitions.eviction.protected_evictions(),
             expirations: partitions.expirations(),

@@ -111,6 +111,8 @@ pub struct Totals {
     /// The parts of `bytes` and `evictions` that concern protected entries.
     pub protected_bytes: u64,
     pub protected_evictions: u64,
+    /// What entries may take now: `max_bytes`, or less while the process is near its memory limit.
+    pub budget_bytes: u64,
     pub matched_rules: MatchedRules,
     pub miniatures: miniatures::Counts,
 }

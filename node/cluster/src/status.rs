@@ -303,5 +303,6 @@ fn wire_totals(totals: &Totals) -> admin::Totals {
         differing_values: totals.differing_values,
         protected_bytes: totals.protected_bytes,
         protected_evictions: totals.protected_evictions,
+        budget_bytes: totals.budget_bytes,
     }
 }

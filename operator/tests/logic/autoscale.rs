@@ -187,6 +187,15 @@ fn neither_nights_nor_idle_days_shrink_a_full_cache() {
 }
 
 #[test]
+fn evidence_from_before_an_idle_weekend_neither_shrinks_a_cache_nor_allows_a_scale_down() {
+    let mut cache = Cache::new(6);
+    assert!(cache.run(2 * HOUR, FULL).acceptable_capacity.is_some());
+    assert_eq!(cache.run(2 * DAY, Workload { is_idle: true, ..FULL }).acceptable_capacity, None);
+    cache.run(8 * HOUR, FULL);
+    assert_eq!(cache.changes, [0; 0]);
+}
+
+#[test]
 fn a_cache_of_logins_follows_the_day_and_never_evicts_one() {
     let mut cache = Cache::new(3);
     let mut sizes = Vec::new();

@@ -258,6 +258,7 @@ fn totals_out(totals: &Totals) -> wire::Totals {
         stored: totals.stored,
         protected_bytes: totals.protected_bytes,
         protected_evictions: totals.protected_evictions,
+        budget_bytes: totals.budget_bytes,
         matched_rules: totals.matched_rules.to_vec(),
         miniatures: Some(wire::MiniatureCounts {
             nodes: totals.miniatures.nodes,
@@ -300,6 +301,7 @@ fn totals_in(totals: wire::Totals) -> Totals {
         stored: totals.stored,
         protected_bytes: totals.protected_bytes,
         protected_evictions: totals.protected_evictions,
+        budget_bytes: totals.budget_bytes,
         matched_rules: totals.matched_rules.try_into().unwrap_or_default(),
         miniatures: totals.miniatures.and_then(counts_in).unwrap_or_default(),
     }

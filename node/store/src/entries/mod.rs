@@ -646,6 +646,7 @@ impl Store {
                 entry.set_uses(entry.uses().with_protection(class.protection));
                 let version = entry.version();
                 let bytes = entry.bytes() as i64;
+                self.window.include(version);
                 self.account(class, version, bytes);
             }
         }

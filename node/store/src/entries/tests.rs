@@ -538,6 +538,20 @@ fn entries_that_return_outlive_those_that_do_not() {
     }
 }
 
+/// A snapshot that changed while it was read has entries beyond its last version.
+#[test]
+fn entries_that_are_newer_than_a_restarted_window_are_counted_once() {
+    let mut store = Store::new(2);
+    store.apply(&put("m", "late", "v", None), version(105));
+    store.restart_window(version(100), version(100));
+    store.apply(&put("m", "early", "v", None), version(102));
+    store.advance_window(1000, 100);
+    store.apply(&remove("m", "late"), version(106));
+    assert_eq!(store.evictable_bytes(Victims::Old), 0);
+    store.advance_window(2000, 100);
+    assert_eq!(store.evictable_bytes(Victims::Old), store.evictable_bytes(Victims::Any));
+}
+
 #[test]
 fn values_keep_no_read_buffer_alive() {
     let mut store = Store::new(2);

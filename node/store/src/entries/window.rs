@@ -86,6 +86,11 @@ impl Window {
         }
     }
 
+    /// Notes an entry that was there before the window. No generation may be closed below its version.
+    pub(super) fn include(&mut self, version: Version) {
+        self.newest = self.newest.max(version);
+    }
+
     pub(super) fn take_written(&mut self) -> u64 {
         std::mem::take(&mut self.written)
     }

@@ -104,6 +104,10 @@ pub fn decide(previous: Option<&SizingStatus>, goal: Goal, usage: &Usage<'_>, no
         next.observed_replicas = nodes;
     }
     next.needed_replicas = next.needed_replicas.max(nodes);
+    // An idle cache closes no windows, and its old ones say nothing about now.
+    let max_age = (goal.shrink_after / HOURS).max(window(goal.shrink_after) * KEPT_WINDOWS as u32);
+    let is_recent = usage.windows.last().is_some_and(|last| Duration::from_millis(last.age_ms) <= max_age);
+    let usage = &Usage { windows: if is_recent { usage.windows } else { &[] }, ..usage.clone() };
     let mut decider = Decider { goal, usage, hour: Curve::of(usage.windows), now, next };
     decider.update_acceptable_capacity();
     let verdict = decider.verdict();
@@ -172,29 +176,31 @@ impl Decider<'_> {
         (replicas > nodes).then_some(Verdict { replicas, reason: SizingReason::MemoryFilling, message })
     }
 
-    /// Rule Z5, shrinking.
-    fn shrink_for_misses(&mut self) -> Option<Verdict> {
-        let nodes = self.usage.nodes;
-        let duration =
-            self.usage.windows.iter().map(|window| Duration::from_millis(window.duration_ms)).sum::<Duration>();
-        let an_hour = self.goal.shrink_after / HOURS;
-        let hour = self.hour.clone().filter(|_| self.usage.windows.len() >= KEPT_WINDOWS || duration >= an_hour)?;
+    /// The fewest nodes that would have met the goal easily in the last hour, if those are fewer than now.
+    fn sufficient_size(&self) -> Option<u32> {
+        let windows = self.usage.windows;
+        let duration: Duration = windows.iter().map(|window| Duration::from_millis(window.duration_ms)).sum();
+        let is_complete = windows.len() >= KEPT_WINDOWS || duration >= self.goal.shrink_after / HOURS;
+        let hour = self.hour.as_ref().filter(|_| is_complete)?;
         let best = hour.best_size(self.goal.max);
         let limit = hour.miss_ratio(best) + hour.allowance(best, self.goal.extra_misses) / 2.0;
         let acceptable = hour.acceptable_nodes(self.goal.scale_down_misses).ceil() as u32;
         let fewest = self.goal.min.max(self.usage.nodes_for(self.usage.protected_bytes)).max(acceptable);
-        let sufficient = hour.smallest_size_within(fewest, limit).filter(|size| *size < nodes);
+        hour.smallest_size_within(fewest, limit).filter(|size| *size < self.usage.nodes)
+    }
+
+    /// Rule Z5, shrinking.
+    fn shrink_for_misses(&mut self) -> Option<Verdict> {
+        let sufficient = self.sufficient_size();
         let next = &mut self.next;
         next.sufficient_replicas = sufficient.map(|size| next.sufficient_replicas.unwrap_or_default().max(size as i32));
         next.oversized_since = sufficient.map(|_| next.oversized_since.clone().unwrap_or(Time(self.now)));
         let replicas = self.next.sufficient_replicas? as u32;
-        // An idle cache closes no windows, and keeps its entries.
-        let is_recent = Duration::from_millis(self.usage.windows.last()?.age_ms) <= an_hour.max(duration);
-        if !is_recent || !self.has_passed(self.next.oversized_since.as_ref()?, 1) {
+        if !self.has_passed(self.next.oversized_since.as_ref()?, 1) {
             return None;
         }
         self.next.needed_replicas = replicas as i32;
-        let message = format!("{nodes} → {replicas} nodes: {}", compare(&hour, replicas));
+        let message = format!("{} → {replicas} nodes: {}", self.usage.nodes, compare(self.hour.as_ref()?, replicas));
         Some(Verdict { replicas, reason: SizingReason::Oversized, message })
     }
 
@@ -261,7 +267,10 @@ impl Decider<'_> {
 
     /// Rule Z7, scale-down of a full cache. Small changes are not worth a write of the status.
     fn update_acceptable_capacity(&mut self) {
-        let Some(hour) = &self.hour else { return };
+        let Some(hour) = &self.hour else {
+            self.next.acceptable_capacity = None;
+            return;
+        };
         let capacity = (hour.acceptable_nodes(self.goal.scale_down_misses) * self.usage.node_capacity as f64) as i64;
         let in_nodes = |capacity: i64| (capacity as u64).div_ceil(self.usage.node_capacity.max(1));
         let is_close =

@@ -23,12 +23,12 @@ pub(super) fn sizing(reconciled: &Reconciled<'_>) -> Option<SizingStatus> {
     let Reconciled { observed, plan, previous, .. } = *reconciled;
     let kubernetes = &observed.kubernetes;
     let previous = previous.sizing.as_ref();
-    if kubernetes.outdated_pods().is_some_and(|outdated| !outdated.is_empty()) {
-        // After a roll the estimates for larger sizes start too low, which would speak for fewer nodes.
+    if kubernetes.cluster.spec.paused || kubernetes.outdated_pods().is_some_and(|outdated| !outdated.is_empty()) {
+        // Hours that nobody has judged must not count towards `shrinkAfter`.
         return previous.map(|old| SizingStatus { oversized_since: None, sufficient_replicas: None, ..old.clone() });
     }
     let is_steady = matches!(plan.progress, Progress::Complete | Progress::Blocked { .. });
-    let may_decide = kubernetes.is_clustered() && is_steady && !kubernetes.cluster.spec.paused;
+    let may_decide = kubernetes.is_clustered() && is_steady;
     let usage = observed.nodes.newest().filter(|_| may_decide).and_then(|reply| usage(observed, reply));
     let decided =
         usage.and_then(|usage| Some(autoscale::decide(previous, goal(observed, usage.nodes)?, &usage, observed.now)));
@@ -52,7 +52,7 @@ fn usage<'a>(observed: &Observed, reply: &'a StatusReply) -> Option<Usage<'a>> {
     let nodes = observed.kubernetes.current_replicas();
     let totals = |member: &MemberSummary| {
         let is_active = member.reachable && member.state() == MemberState::Active && member.replicas_syncing == 0;
-        member.totals.filter(|totals| is_active && totals.max_bytes > 0)
+        member.totals.filter(|totals| is_active && totals.max_bytes > 0).map(without_cut)
     };
     let all: Vec<Totals> = reply.members.iter().map(totals).collect::<Option<_>>()?;
     let layout = Layout { nodes, budget: all.iter().map(|totals| totals.max_bytes).min()? };
@@ -66,6 +66,13 @@ fn usage<'a>(observed: &Observed, reply: &'a StatusReply) -> Option<Usage<'a>> {
         full_nodes: all.iter().filter(is_full).count() as u32,
         windows: &reply.sizing_windows,
     })
+}
+
+/// A node whose budget was cut is full with fewer bytes. Scales them up, so that they compare with `max_bytes`.
+fn without_cut(totals: Totals) -> Totals {
+    let factor = if totals.budget_bytes == 0 { 1.0 } else { totals.max_bytes as f64 / totals.budget_bytes as f64 };
+    let scaled = |bytes: u64| (bytes as f64 * factor) as u64;
+    Totals { bytes: scaled(totals.bytes), protected_bytes: scaled(totals.protected_bytes), ..totals }
 }
 
 /// The rules of the spec that the nodes report as unmatched, as the user wrote them.

@@ -57,3 +57,12 @@ fn advice_changes_no_size_until_autoscaling_is_set_and_then_replicas_is_ignored(
     world.run_until_rest(300);
     assert!(world.kubernetes.pods.is_empty());
 }
+
+#[test]
+fn nodes_whose_budget_was_cut_are_full_with_fewer_bytes() {
+    let mut world = World::filled(3, "128Mi", 50);
+    world.nodes.budget_cut_percent = 50;
+    world.nodes.miss_ratio = Some(|nodes| if nodes >= 4 { 0.05 } else { 0.3 });
+    world.run_until_rest(30);
+    assert_eq!(world.cluster.status.unwrap().sizing.unwrap().recommended_replicas, 4);
+}

@@ -59,6 +59,8 @@ pub struct Nodes {
     pub miss_ratio: Option<fn(u32) -> f64>,
     /// The share of the entries that have `evictLast`.
     pub protected_percent: u64,
+    /// By how much they report their budgets as cut.
+    pub budget_cut_percent: u64,
     /// Zone of all members.
     pub zone: String,
 }
@@ -316,7 +318,8 @@ impl Nodes {
 
     fn totals(&self, member: &Member) -> Totals {
         let protected_bytes = member.bytes / 100 * self.protected_percent;
-        Totals { bytes: member.bytes, max_bytes: member.max_bytes, protected_bytes, ..Totals::default() }
+        let budget_bytes = member.max_bytes - member.max_bytes / 100 * self.budget_cut_percent;
+        Totals { bytes: member.bytes, max_bytes: member.max_bytes, budget_bytes, protected_bytes, ..Totals::default() }
     }
 
     /// Real nodes have none while the topology changes.
