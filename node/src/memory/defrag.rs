@@ -18,13 +18,15 @@ const MIN_WASTE: u64 = 1 << 20;
 const PAUSE_FACTOR: u32 = 50;
 const MIN_PAUSE: Duration = Duration::from_secs(1);
 
-pub(super) enum Defrag {
-    Paused { until: Instant },
-    Running(Round),
+pub(super) struct Defrag {
+    round: Option<Round>,
+    paused_until: Instant,
+    /// The waste that the last round with moves had found.
+    former_waste: u64,
 }
 
 #[derive(Default)]
-pub(super) struct Round {
+struct Round {
     usage: PageUsage,
     partition: u16,
     cursor: DefragCursor,
@@ -41,30 +43,32 @@ pub(super) enum Slice {
 
 impl Defrag {
     pub(super) fn new() -> Self {
-        Self::Paused { until: Instant::now() }
+        Self { round: None, paused_until: Instant::now(), former_waste: 0 }
     }
 
     /// Works for one time slice, if a process with `resident` bytes needs it.
     pub(super) fn run_slice(&mut self, node: &Node, headroom: &Headroom, resident: u64) -> Slice {
-        if let Self::Paused { until } = *self
-            && Headroom::may_be_fragmented(resident, node.bytes())
-            && Instant::now() >= until
-        {
-            *self = Self::Running(Round::default());
+        if Headroom::may_be_fragmented(resident, node.bytes()) && Instant::now() >= self.paused_until {
+            self.round.get_or_insert_default();
         }
-        let Self::Running(round) = self else { return Slice::NothingFreed };
+        let Some(round) = &mut self.round else { return Slice::NothingFreed };
         if !round.continue_pass(node) {
             return Slice::NothingFreed;
         }
         if round.usage.is_moving() {
             tracing::debug!(moved_kib = round.usage.moved_bytes() >> 10, worked = ?round.worked, "defragmented");
-            *self = Self::new();
+            self.round = None;
             return Slice::PagesFreed;
         }
         round.partition = 0;
         let waste = round.usage.select_sparse_pages(headroom.defrag_bytes(resident));
-        if waste < MIN_WASTE.max(node.bytes() / WASTE_SHARE) {
-            *self = Self::Paused { until: Instant::now() + MIN_PAUSE.max(round.worked * PAUSE_FACTOR) };
+        // Some pages look sparse because other data shares them. Moving their entries again and again frees nothing.
+        let is_futile = waste.abs_diff(self.former_waste) < MIN_WASTE / 4 && !headroom.is_short(resident);
+        if is_futile || waste < MIN_WASTE.max(node.bytes() / WASTE_SHARE) {
+            self.paused_until = Instant::now() + MIN_PAUSE.max(round.worked * PAUSE_FACTOR);
+            self.round = None;
+        } else {
+            self.former_waste = waste;
         }
         Slice::NothingFreed
     }
