@@ -1,8 +1,10 @@
 //! Changes of the memory, alone and together with the number of nodes.
 
 use anyhow::{Result, ensure};
+use mizuya_e2e::load::Retries;
 use mizuya_e2e::load::connection::{Command, Connection};
-use mizuya_e2e::testbed::cache::{READY_LIMIT, condition, is_current};
+use mizuya_e2e::recording::RecordedLoad;
+use mizuya_e2e::testbed::cache::{Ballast, READY_LIMIT, condition, is_current};
 use mizuya_e2e::testbed::{Cache, scenario};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -72,6 +74,31 @@ fn resize_in_place_restarts_no_pod() {
         }
         let keys = count_keys(&cache).await?;
         ensure!(keys == 500, "{keys} of 500 keys are left");
+        Ok(())
+    });
+}
+
+/// The nodes hold more than the lower limit allows, so their pods are replaced and load a part of their snapshots.
+#[test]
+fn resize_of_a_full_cache_to_half_the_memory_keeps_all_protected_keys() {
+    scenario("resize-halved", LIMIT, async |scenario| {
+        let cache = scenario.cache("halved");
+        let mut spec = Ballast::spec(json!({ "replicas": 3, "storage": {} }));
+        spec["memory"] = json!({});
+        spec["resources"] = memory("192Mi")["resources"].take();
+        cache.apply(&spec).await?;
+        cache.wait_until_ready(READY_LIMIT).await?;
+        let _ballast = Ballast::start(&cache).await?;
+        let load = RecordedLoad::start(&cache, Retries::Off).await?;
+        cache.patch(&memory("96Mi")).await?;
+        cache.wait_until_ready(LIMIT).await?;
+        let outcome = load.finish(&cache).await?;
+        scenario.log(&outcome);
+        outcome.require_no_errors()?;
+        for status in cache.node_statuses().await? {
+            let budget = status.totals.unwrap_or_default().max_bytes;
+            ensure!(budget == 32 << 20, "{} has a budget of {budget} bytes", status.member);
+        }
         Ok(())
     });
 }

@@ -77,7 +77,12 @@ async fn a_scale_down_evicts_pages_and_no_session_and_the_status_names_an_unused
     nodes.until(1, "the unused rule", |status| status.unmatched_prefixes == ["cart:"]).await;
     let leaving = nodes.place.name(3);
     let request = DrainRequest { member: leaving.clone(), intent: Intent::Depart.into() };
-    nodes.place.admin(1).await.drain(request).await.unwrap();
+    let mut admin = nodes.place.admin(1).await;
+    // On a busy machine the commit may take longer than one call waits. The operator repeats the call, too.
+    for attempt in 1.. {
+        let Err(error) = admin.drain(request.clone()).await else { break };
+        assert!(attempt < 10, "{error}");
+    }
     nodes
         .until(1, "drained", |status| status.members.iter().any(|member| member.name == leaving && member.drained))
         .await;

@@ -57,6 +57,7 @@ async fn a_script_that_reads_more_than_a_node_can_hold_gets_an_error() {
     let script =
         b"local keys = {} for i = 1, 400 do keys[i] = 'long' .. i % 20 end return #redis.call('MGET', unpack(keys))";
     assert_refused(&mut client, &[b"EVAL", script, b"0"]);
+    assert!(nodes.peak_memory() < 256 << 20, "a node took {} MiB", nodes.peak_memory() >> 20);
     nodes.whole(1, 3).await;
 }
 

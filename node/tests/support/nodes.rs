@@ -117,6 +117,11 @@ impl Nodes {
         .await;
     }
 
+    /// The most bytes that were ever resident in any of the running processes.
+    pub fn peak_memory(&self) -> u64 {
+        self.processes.iter().flatten().map(Process::peak_memory).max().unwrap_or_default()
+    }
+
     /// As on a machine that is lost.
     pub fn kill(&mut self, member: u8) {
         self.processes[usize::from(member)].take().expect("it runs").kill();

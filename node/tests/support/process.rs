@@ -162,6 +162,13 @@ impl Process {
         Duration::from_nanos(threads.map(of).sum())
     }
 
+    /// The most bytes that were ever resident.
+    pub fn peak_memory(&self) -> u64 {
+        let status = fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap();
+        let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
+        line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() << 10
+    }
+
     /// Counts the threads that serve connections.
     pub fn connection_threads(&self) -> usize {
         let threads = fs::read_dir(format!("/proc/{}/task", self.child.id())).unwrap().flatten();

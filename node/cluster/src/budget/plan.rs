@@ -114,8 +114,8 @@ pub(crate) struct EvictionState {
     pub(crate) held: Lottery,
     /// Among those of which this node is primary, for [`Plan::own`].
     pub(crate) primaries: Lottery,
-    /// Bytes that writes have had to free since the tickets were dealt.
-    freed_for_writes: AtomicU64,
+    /// Tickets are dealt again when the node has this many bytes. Evictions lower it by what they free.
+    next_deal: AtomicU64,
     evictions: AtomicU64,
     protected_evictions: AtomicU64,
     last_protected_eviction: Mutex<Option<Millis>>,
@@ -129,7 +129,7 @@ impl EvictionState {
             history: Mutex::default(),
             held: Lottery::new(config.partitions),
             primaries: Lottery::new(config.partitions),
-            freed_for_writes: AtomicU64::new(0),
+            next_deal: AtomicU64::new(0),
             evictions: AtomicU64::new(0),
             protected_evictions: AtomicU64::new(0),
             last_protected_eviction: Mutex::new(None),
@@ -156,15 +156,21 @@ impl EvictionState {
         self.held.deal(&partitions.iter().map(asked).collect::<Vec<_>>(), random);
         self.primaries.deal(&partitions.iter().map(own).collect::<Vec<_>>(), random);
         *self.plan.write() = plan;
-        self.freed_for_writes.store(0, Ordering::Relaxed);
     }
 
-    /// Counts the bytes that a write has to free. Returns their sum since the tickets were dealt.
-    pub(crate) fn count_write(&self, bytes: u64) -> u64 {
-        self.freed_for_writes.fetch_add(bytes, Ordering::Relaxed) + bytes
+    /// Makes a deal due when the node has grown to `bytes`, counting what it evicts meanwhile as growth.
+    pub(crate) fn schedule_deal(&self, bytes: u64) {
+        self.next_deal.store(bytes, Ordering::Relaxed);
     }
 
-    pub(crate) fn count(&self, entries: usize) {
+    #[inline]
+    pub(crate) fn is_deal_due(&self, bytes: u64) -> bool {
+        bytes >= self.next_deal.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn count(&self, entries: usize, bytes: u64) {
+        let lowered = |next: u64| Some(next.saturating_sub(bytes));
+        let _ = self.next_deal.fetch_update(Ordering::Relaxed, Ordering::Relaxed, lowered);
         self.evictions.fetch_add(entries as u64, Ordering::Relaxed);
     }
 

@@ -84,9 +84,10 @@ impl Partitions {
         bytes + bytes / ROUNDING + ARG_OVERHEAD * args.len() as u64 + self.max_bytes() / SPARE
     }
 
+    /// Whether a write can skip [`Partitions::evict_for_write`].
     #[inline]
-    pub(crate) fn has_room_for(&self, args: &Args<'_>) -> bool {
-        self.account.missing(self.needed(args)) == 0
+    pub(crate) fn is_ready_for(&self, args: &Args<'_>) -> bool {
+        self.account.missing(self.needed(args)) == 0 && !self.eviction.is_deal_due(self.account.bytes())
     }
 
     /// Evicts what a write needs, unless it would never fit. To be called while no partition is locked.
@@ -99,9 +100,8 @@ impl Partitions {
         let missing = self.account.missing(needed).min(needed + WRITE_FREES);
         // Unprotected entries may have been written since the last tick.
         let would_evict_protected = self.far_over_budget() && self.eviction.plan().own == Victims::Any;
-        // A small cache under heavy load turns over within a few ticks, and all of it would count as new.
-        let generation = self.account.budget() / WINDOW_SHARE / WINDOW_GENERATIONS;
-        if self.eviction.count_write(missing) > generation || would_evict_protected {
+        // Under heavy load a small cache fills or turns over between two ticks, and all of it would count as new.
+        if self.eviction.is_deal_due(self.account.bytes()) || would_evict_protected {
             self.deal_tickets(cx);
         }
         self.ask_for_room(missing, cx);
@@ -110,7 +110,8 @@ impl Partitions {
 
     /// Makes a command's changes and returns the sequence of the last one. What they add is charged only if it fits beside what
     /// other threads have charged: until then entries of this partition are evicted. Mostly it fits, because
-    /// [`Partitions::evict_for_write`] has made room. Where nothing is left to evict, the budget is passed.
+    /// [`Partitions::evict_for_write`] has made room. If the plan allows no entry of this partition to go, the budget is passed
+    /// until the next write or tick.
     pub(crate) fn apply_within_budget(&self, replica: &mut Replica, changes: Changes<'_>, random: u64) -> u64 {
         if replica.is_undoable() {
             // An eviction could not be undone. The next write makes room.
@@ -221,7 +222,7 @@ impl Partitions {
         }
         // A copy that is being built may start again, but not keep a long log.
         replica.has_log_room(self.log_limit());
-        self.eviction.count(evicted.entries);
+        self.eviction.count(evicted.entries, before - replica.store.bytes());
         evicted
     }
 
@@ -277,6 +278,8 @@ impl Partitions {
     /// Moves the window of new entries on, and makes a new plan. To be called while no partition is locked.
     fn deal_tickets(&self, cx: &RoomContext<'_>) {
         let mut history = self.eviction.history.lock();
+        let generation = self.account.budget() / WINDOW_SHARE / WINDOW_GENERATIONS;
+        self.eviction.schedule_deal(self.account.bytes() + generation);
         history.written += self.iter().map(|replica| replica.lock().store.take_written()).sum::<u64>();
         let window = mutant!("new_entries_are_evicted_like_others", self.account.budget() / WINDOW_SHARE, 0);
         let weights = self.iter().map(|replica| {
@@ -306,9 +309,10 @@ impl Partitions {
             let mut wanted = quotas.surplus(&replica.store, held);
             let random = cx.random.wrapping_add(number as u64);
             let evict = |replica: &mut Replica| replica.evict_groups(&mut wanted, &mut searched, random);
+            let before = replica.store.bytes();
             let evicted = self.accounted(&mut replica, evict);
             if evicted > 0 {
-                self.eviction.count(evicted);
+                self.eviction.count(evicted, before - replica.store.bytes());
                 cx.outboxes.schedule_replication(&replica, cx.effects);
             }
         }

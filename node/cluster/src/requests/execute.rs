@@ -193,7 +193,7 @@ impl Requests {
 
     #[inline]
     pub(super) fn make_room(words: &Args<'_>, cx: &mut CallContext<'_>) {
-        if !cx.shared.partitions.has_room_for(words) {
+        if !cx.shared.partitions.is_ready_for(words) {
             cx.shared.partitions.evict_for_write(words, &mut cx.room());
         }
     }
