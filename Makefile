@@ -17,7 +17,7 @@ FRAMEWORKS := /usr/share/doc/php-redis=php-redis /usr/share/doc/ruby-activesuppo
 	$(foreach part,cache lock rate-limiter http-foundation,/usr/share/doc/php-symfony-$(part)=php-symfony-$(part))
 CRD := crds/cache.mizuya.dev_cacheclusters.yaml
 
-.PHONY: build demo demo-down demo-db demo-autoscale test sim sim-porcupine sim-mutants cluster-up cluster-down kubeconfig images install generate picture release push compose update gitops clients frameworks chaos attack scale fuzz kind-check bench bench-pods fmt lint help
+.PHONY: build demo demo-down demo-db demo-autoscale test sim sim-porcupine sim-mutants cluster-up cluster-down kubeconfig images install generate picture release push compose update gitops keda clients frameworks chaos attack scale fuzz kind-check bench bench-pods fmt lint help
 
 help: ## List all targets.
 	@sed -nE 's/^([a-z-]+):.*## (.*)/\1\t\2/p' $(MAKEFILE_LIST) | awk -F'\t' '{ printf "%-14s %s\n", $$1, $$2 }'
@@ -86,7 +86,11 @@ compose: ## Run the container examples of standalone nodes with Docker and the i
 	@.ci/compose
 
 gitops: install ## Test caches that Flux applies, and their health as Flux and Argo CD see it. Builds Flux first.
-	@cargo test $(CI_PROFILE) --workspace --test gitops -- --test-threads=1 --nocapture
+	@cargo test $(CI_PROFILE) --workspace --test gitops -- --test-threads=1 --nocapture --skip keda
+
+keda: install ## Test that KEDA scales a cache by its recommendation, through Prometheus. Builds KEDA first.
+	@.ci/tools prometheus >&2
+	@cargo test $(CI_PROFILE) --workspace --test gitops -- --nocapture keda
 
 update: images ## Update an earlier version and its cache to this source tree under load. FROM=tag or commit (the last release).
 	@.ci/update

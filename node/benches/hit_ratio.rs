@@ -18,7 +18,7 @@ use mizuya_store::{
     clock::Millis,
     entries::{
         self, Op, Store, Victims, WINDOW_GENERATIONS, WINDOW_SHARE,
-        miniatures::{Capacity, Miniatures},
+        miniatures::{Capacity, Miniatures, Scale},
     },
     partition::Partition,
     version::Version,
@@ -152,7 +152,7 @@ impl Ours {
     fn tick(&mut self) {
         let now = Millis(self.requests / REQUESTS_PER_TICK * 20);
         let entries = self.stores.iter().map(Store::len).sum();
-        self.miniatures.prepare(Capacity { nodes: 1, factor: 1, bytes: self.limit, entries }, now);
+        self.miniatures.prepare(Capacity { scale: Scale::of(1), factor: 1, bytes: self.limit, entries }, now);
         for (number, store) in (0..).zip(&mut self.stores) {
             self.miniatures.collect(Partition(number), store);
         }

@@ -19,7 +19,7 @@ use std::{
 use clap::Parser;
 use mizuya_wire::{
     admin::{SizingWindow, StatusRequest},
-    settings::{Settings, parse_bytes},
+    settings::{Settings, Sizing, parse_bytes},
 };
 use support::{
     nodes::Nodes,
@@ -76,8 +76,8 @@ async fn main() {
 /// Returns the share of misses after the warm-up, and the curve that the nodes have estimated meanwhile.
 async fn run(arguments: &Arguments, members: u8, values: Keys, keys: &[u64]) -> (f64, SizingWindow) {
     let max_memory = Some(arguments.memory);
-    let sizing_window = Duration::from_secs(1);
-    let change = move |settings| Settings { max_memory, partitions: 256, sizing_window, ..settings };
+    let sizing = Sizing { window: Duration::from_secs(1), ..Sizing::default() };
+    let change = move |settings| Settings { max_memory, partitions: 256, sizing, ..settings };
     let nodes = Nodes::new(members).with(change).patient().started().await;
     let mut client = nodes.client(1);
     let mut admin = nodes.place.admin(1).await;

@@ -4,7 +4,7 @@ mod plot;
 pub mod readers;
 
 use crate::load::{Load, Retries};
-use crate::testbed::cache::READY_LIMIT;
+use crate::testbed::cache::{READY_LIMIT, condition};
 use crate::testbed::{Cache, Kubernetes, operator};
 use anyhow::{Context, Result, ensure};
 use plot::Sample;
@@ -39,28 +39,36 @@ struct Run {
     message: String,
 }
 
-/// Doubles the working set, halves it, and then reads each key once. Fails if the cache doesn't follow, changes its
-/// size more often than needed, fails a command or loses a checked key. Writes a chart to `plot`.
+/// Runs [`follow_working_set`] in a namespace of its own.
 pub async fn show(plot: Option<&Path>) -> Result<()> {
     let kubernetes = Kubernetes::connect().await?;
     operator::require_installed(&kubernetes).await?;
     kubernetes.remove_namespace(NAMESPACE).await?;
     kubernetes.kubectl(&["create", "namespace", NAMESPACE]).await?;
     let cache = Cache::named(&kubernetes, NAMESPACE, "pages");
-    cache.apply_as_gitops_agent(&spec()).await?;
+    follow_working_set(&cache, async || cache.apply_as_gitops_agent(&spec()).await, plot).await?;
+    kubernetes.remove_namespace(NAMESPACE).await
+}
+
+/// Doubles the working set, halves it, and then reads each key once. Fails if the cache doesn't follow, changes its
+/// size more often than needed, is not `Ready` meanwhile, fails a command or loses a checked key. `sync` applies
+/// [`spec`]. Writes a chart to `plot`.
+pub async fn follow_working_set(cache: &Cache, sync: impl AsyncFn() -> Result<()>, plot: Option<&Path>) -> Result<()> {
+    sync().await?;
     cache.wait_until_ready(READY_LIMIT).await?;
     let load = Load::start(cache.load_options(Retries::Off).await?).await?;
     let readers = Readers::start(cache.service_address().await?, KEYS);
-    let mut run = Run { cache, readers, started: Instant::now(), samples: Vec::new(), message: String::new() };
+    let mut run =
+        Run { cache: cache.clone(), readers, started: Instant::now(), samples: Vec::new(), message: String::new() };
 
     run.watch("the working set fits three nodes", Duration::from_secs(30), |nodes| nodes == 3).await?;
     run.readers.set_working_set(2 * KEYS);
     run.watch("the working set has doubled", Duration::from_secs(30), |nodes| nodes >= 5).await?;
     // Neither a sync nor a new operator process may change anything.
-    run.cache.apply_as_gitops_agent(&spec()).await?;
+    sync().await?;
     run.readers.set_working_set(KEYS);
     run.watch("the working set has halved", Duration::from_secs(30), |nodes| nodes >= 5).await?;
-    operator::kill(&kubernetes).await?;
+    operator::kill(&cache.kubernetes).await?;
     run.watch("the operator was killed", Duration::from_secs(20), |nodes| nodes == 3).await?;
     if let Some(path) = plot {
         std::fs::write(path, plot::svg(&run.samples)).with_context(|| format!("can't write {}", path.display()))?;
@@ -75,7 +83,7 @@ pub async fn show(plot: Option<&Path>) -> Result<()> {
     let report = load.finish(&run.cache.pod_addresses().await?).await?;
     println!("sizes: {sizes:?}\n{report}");
     ensure!(report.is_correct() && report.errors == 0, "the checked load has failed");
-    kubernetes.remove_namespace(NAMESPACE).await
+    Ok(())
 }
 
 impl Run {
@@ -104,6 +112,8 @@ impl Run {
     async fn sample(&mut self) -> Result<Sample> {
         let object = self.cache.object().await?;
         let status = &object.data["status"];
+        let ready = condition(&object, "Ready").context("the cache has no condition Ready")?;
+        ensure!(ready.status == "True", "the cache is not Ready: {}: {}", ready.reason, ready.message);
         let sample = Sample {
             seconds: self.started.elapsed().as_secs_f64(),
             nodes: status["replicas"].as_u64().unwrap_or_default(),

@@ -1,7 +1,7 @@
 //! Flux' kustomize-controller. Its source is a folder that is served over HTTP, as source-controller would do.
 
 use anyhow::{Context, Result};
-use mizuya_e2e::testbed::program::run_successfully;
+use mizuya_e2e::testbed::program::{go_module_folder, run_successfully};
 use mizuya_e2e::testbed::{Scenario, Wait};
 use mizuya_local_kubernetes::{hex, test_program};
 use serde_json::{Value, json};
@@ -9,7 +9,6 @@ use sha2::{Digest, Sha256};
 use std::cell::Cell;
 use std::fs;
 use std::net::TcpListener;
-use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 use tempfile::TempDir;
@@ -41,6 +40,12 @@ fn source_crd(kind: &str, plural: &str) -> Value {
     })
 }
 
+#[derive(Debug)]
+pub(crate) struct Comparisons {
+    pub(crate) unchanged: usize,
+    pub(crate) corrected: usize,
+}
+
 pub(crate) struct Flux<'a> {
     scenario: &'a Scenario,
     files: TempDir,
@@ -58,7 +63,9 @@ impl<'a> Flux<'a> {
                 .kubectl_with_input(&["apply", "-f", "-"], &source_crd(kind, plural).to_string())
                 .await?;
         }
-        let crd = module_folder().await?.join("config/crd/bases/kustomize.toolkit.fluxcd.io_kustomizations.yaml");
+        let crd = go_module_folder("flux", "github.com/fluxcd/kustomize-controller")
+            .await?
+            .join("config/crd/bases/kustomize.toolkit.fluxcd.io_kustomizations.yaml");
         let crd = crd.to_str().context("the path is not UTF-8")?;
         scenario.kubernetes.kubectl(&["apply", "--server-side", "-f", crd]).await?;
         for crd in ["gitrepositories.source.toolkit.fluxcd.io", "kustomizations.kustomize.toolkit.fluxcd.io"] {
@@ -100,6 +107,19 @@ impl<'a> Flux<'a> {
         controller.stdout(log.try_clone()?).stderr(log).kill_on_drop(true);
         let processes = [server.spawn()?, controller.spawn()?];
         Ok(Self { scenario, files, address: address.to_string(), revision: Cell::new(0), _processes: processes })
+    }
+
+    /// Lets Flux look for drift this often, such as `5s`.
+    pub(crate) async fn set_interval(&self, interval: &str) -> Result<()> {
+        let patch = json!({ "spec": { "interval": interval } }).to_string();
+        self.scenario.kubectl(&["patch", "kustomization", "caches", "--type=merge", "-p", &patch]).await.map(drop)
+    }
+
+    /// How often Flux has found an object that it did not have to write, and one that it had to.
+    pub(crate) fn comparisons(&self) -> Result<Comparisons> {
+        let log = fs::read_to_string(self.files.path().join("controller.log"))?;
+        let count = |result: &str| log.matches(&format!(":\"{result}\"")).count();
+        Ok(Comparisons { unchanged: count("unchanged"), corrected: count("configured") })
     }
 
     /// Commits these files as the new content of the repository, and waits until Flux has applied them and found them
@@ -144,12 +164,4 @@ impl<'a> Flux<'a> {
         let done = Wait::new("Flux to apply the files", LIMIT).by_polling(applied).await;
         done.with_context(|| fs::read_to_string(self.files.path().join("controller.log")).unwrap_or_default())
     }
-}
-
-/// Where Go keeps the sources of the controller.
-async fn module_folder() -> Result<std::path::PathBuf> {
-    let module = Path::new(env!("CARGO_MANIFEST_DIR")).join("kubernetes/flux");
-    let mut go = Command::new("go");
-    go.current_dir(module).args(["list", "-m", "-f", "{{.Dir}}", "github.com/fluxcd/kustomize-controller"]);
-    Ok(run_successfully(go, "").await?.trim().into())
 }

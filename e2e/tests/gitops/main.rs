@@ -1,13 +1,16 @@
-//! Caches that GitOps tools and autoscalers own: Flux' kustomize-controller applies them, a `HorizontalPodAutoscaler` scales
-//! them, and health is what kstatus and Argo CD's checks make of their status. Each program is the real one.
+//! Caches that GitOps tools and autoscalers own: Flux' kustomize-controller applies them, KEDA scales them,
+//! and health is what kstatus and Argo CD's checks make of their status. Each program is the real one.
 
 mod flux;
-mod metrics_server;
+mod keda;
 
 use anyhow::{Result, ensure};
 use flux::Flux;
+use keda::Keda;
 use kube::core::DynamicObject;
-use metrics_server::MetricsServer;
+use mizuya_e2e::autoscale::readers::Readers;
+use mizuya_e2e::autoscale::{self, KEYS};
+use mizuya_e2e::load::{Load, Retries};
 use mizuya_e2e::testbed::cache::READY_LIMIT;
 use mizuya_e2e::testbed::page::blocks;
 use mizuya_e2e::testbed::program::run_successfully;
@@ -90,55 +93,51 @@ fn flux_creates_changes_corrects_and_prunes_a_cache() {
 }
 
 #[test]
-fn an_autoscaler_adds_a_node_when_all_are_full_and_removes_it_when_they_are_empty() {
-    scenario("autoscaler", LIMIT, async |scenario| {
-        let cache = scenario.cache("sessions");
-        cache.apply(&json!({})).await?;
-        cache.wait_until_ready(READY_LIMIT).await?;
-        let metrics = MetricsServer::start(scenario).await?;
-        let scaled = follow_an_autoscaler(scenario, &cache).await;
-        metrics.stop().await?;
-        scaled
+fn a_cache_that_flux_applies_sizes_itself_without_drift() {
+    scenario("flux-autoscaling", 2 * LIMIT, async |scenario| {
+        let cache = scenario.cache("pages");
+        let manifest = cache.manifest(&autoscale::spec());
+        let flux = Flux::start(scenario).await?;
+        flux.set_interval("5s").await?;
+        autoscale::follow_working_set(&cache, async || flux.sync(&[("pages.yaml", &manifest)]).await, None).await?;
+        let comparisons = flux.comparisons()?;
+        scenario.log(format!("{comparisons:?}"));
+        ensure!(comparisons.corrected == 0 && comparisons.unchanged > 20, "{comparisons:?}");
+        Ok(())
     });
 }
 
-async fn follow_an_autoscaler(scenario: &Scenario, cache: &Cache) -> Result<()> {
-    let autoscaler = json!({
-        "apiVersion": "autoscaling/v2",
-        "kind": "HorizontalPodAutoscaler",
-        "metadata": { "name": cache.name },
-        "spec": {
-            "scaleTargetRef": { "apiVersion": "cache.mizuya.dev/v1alpha1", "kind": "CacheCluster", "name": cache.name },
-            "minReplicas": 3,
-            "maxReplicas": 10,
-            // By default it waits for five minutes before it removes pods.
-            "behavior": { "scaleDown": { "stabilizationWindowSeconds": 15 } },
-            "metrics": [{
-                "type": "Resource",
-                "resource": { "name": "memory", "target": { "type": "Utilization", "averageUtilization": 60 } },
-            }],
-        },
+#[test]
+fn keda_follows_the_recommendation_through_prometheus() {
+    scenario("keda", 2 * LIMIT, async |scenario| {
+        let cache = scenario.cache("sessions");
+        let mut spec = autoscale::spec();
+        spec["autoscaling"].take();
+        cache.apply(&spec).await?;
+        cache.wait_until_ready(READY_LIMIT).await?;
+        let keda = Keda::start(scenario).await?;
+        let followed = follow_keda(scenario, &cache, &keda).await;
+        keda.stop(followed).await
     });
-    scenario.apply(&autoscaler.to_string()).await?;
+}
 
-    scenario.log("more entries than three nodes can hold");
-    let address = cache.service_address().await?;
-    let client = |program: &str| {
-        let mut client = Command::new(program);
-        client.args(["-h", &address.ip().to_string(), "-p", &address.port().to_string()]).kill_on_drop(true);
-        client
-    };
-    let mut fill = client("redis-benchmark");
-    fill.args(["-t", "set", "-n", "400000", "-r", "1000000000", "-d", "1000", "-P", "16", "-q"]);
-    run_successfully(fill, "").await?;
-    let grows = |object: &DynamicObject| (object.data.pointer("/status/readyReplicas")?.as_u64()? > 3).then_some(());
-    cache.wait_for("more than 3 nodes", LIMIT, grows).await?;
-
-    scenario.log("no entries");
-    let mut flush = client("redis-cli");
-    flush.arg("flushall");
-    run_successfully(flush, "").await?;
-    cache.wait_for("3 nodes", LIMIT, |object| size(object, "3/3")).await
+async fn follow_keda(scenario: &Scenario, cache: &Cache, keda: &Keda<'_>) -> Result<()> {
+    let scaled_object = blocks("gitops.md", "yaml")?.swap_remove(1);
+    let scaled_object = scaled_object.replace("prometheus.monitoring.svc:9090", &keda.prometheus.to_string());
+    scenario.apply(&scaled_object.replace("shop", &scenario.namespace)).await?;
+    let load = Load::start(cache.load_options(Retries::Off).await?).await?;
+    let mut readers = Readers::start(cache.service_address().await?, 2 * KEYS);
+    let ready = |object: &DynamicObject| object.data.pointer("/status/readyReplicas")?.as_u64();
+    cache.wait_for("5 nodes", LIMIT, |object| ready(object).filter(|nodes| *nodes >= 5)).await?;
+    scenario.log("the cache has grown");
+    readers.set_working_set(KEYS);
+    cache.wait_for("3 nodes", LIMIT, |object| size(object, "3/3")).await?;
+    cache.wait_until_ready(READY_LIMIT).await?;
+    readers.take_hit_ratio().await?;
+    let report = load.finish(&cache.pod_addresses().await?).await?;
+    scenario.log(&report);
+    ensure!(report.is_correct() && report.errors == 0, "the checked load has failed");
+    Ok(())
 }
 
 fn size(object: &DynamicObject, ready: &str) -> Option<()> {

@@ -59,14 +59,11 @@ fn resize_in_place_restarts_no_pod() {
         cache.apply(&json!({ "replicas": 2, "resources": { "limits": { "memory": "192Mi" } } })).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
         write(&cache, 500).await?;
-        let generations = async || -> Result<Vec<u64>> {
-            Ok(cache.node_statuses().await?.iter().map(|status| status.generation).collect())
-        };
-        let before = generations().await?;
+        let before = cache.incarnations().await?;
         for (limit, budget) in [("256Mi", 160 << 20), ("192Mi", 96 << 20)] {
             cache.patch(&memory(limit)).await?;
             cache.wait_until_ready(LIMIT).await?;
-            ensure!(generations().await? == before, "a node was restarted for {limit}");
+            ensure!(cache.incarnations().await? == before, "a node was restarted for {limit}");
             for status in cache.node_statuses().await? {
                 let reported = status.totals.unwrap_or_default().max_bytes;
                 ensure!(reported == budget, "{} has a budget of {reported} bytes with {limit}", status.member);
@@ -78,7 +75,7 @@ fn resize_in_place_restarts_no_pod() {
     });
 }
 
-/// The nodes hold more than the lower limit allows, so their pods are replaced and load a part of their snapshots.
+/// The nodes hold more than the lower limit allows, so they have to evict before their pods get it.
 #[test]
 fn resize_of_a_full_cache_to_half_the_memory_keeps_all_protected_keys() {
     scenario("resize-halved", LIMIT, async |scenario| {
@@ -90,8 +87,10 @@ fn resize_of_a_full_cache_to_half_the_memory_keeps_all_protected_keys() {
         cache.wait_until_ready(READY_LIMIT).await?;
         let _ballast = Ballast::start(&cache).await?;
         let load = RecordedLoad::start(&cache, Retries::Off).await?;
+        let before = cache.incarnations().await?;
         cache.patch(&memory("96Mi")).await?;
         cache.wait_until_ready(LIMIT).await?;
+        ensure!(cache.incarnations().await? == before, "a node was restarted");
         let outcome = load.finish(&cache).await?;
         scenario.log(&outcome);
         outcome.require_no_errors()?;

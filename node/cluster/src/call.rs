@@ -57,6 +57,7 @@ impl Shared {
             lost_partitions: load(&counters.lost_partitions),
             diverged_copies: load(&counters.diverged_copies),
             rejected_callers: load(&counters.rejected_callers),
+            cpu_ms: load(&counters.cpu_ms),
             stored: counters.snapshot_stored.load(Ordering::Relaxed),
             hits: load(&counters.mirror_hits),
             ..Totals::default()
@@ -76,11 +77,12 @@ impl Shared {
     }
 }
 
-/// Since the start of the process, but for the first two, which the server sets.
+/// Since the start of the process. The server sets the first three.
 #[derive(Default)]
 pub(crate) struct Counters {
     pub(crate) connections: AtomicU64,
     pub(crate) rejected_callers: AtomicU64,
+    pub(crate) cpu_ms: AtomicU64,
     pub(crate) lost_partitions: AtomicU64,
     pub(crate) diverged_copies: AtomicU64,
     pub(crate) restored_partitions: AtomicU64,

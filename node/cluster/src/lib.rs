@@ -71,7 +71,7 @@ use mizuya_store::{
     resp::{Reply, ReplyWriter},
     version::Version,
 };
-use mizuya_wire::admin;
+use mizuya_wire::{admin, settings::Sizing};
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 
@@ -83,7 +83,7 @@ pub use crate::{
     peers::pacing::POLL_INTERVAL,
     replica::PartitionSnapshot,
     requests::{BatchContext, ListPart, MIN_PREFETCH_BATCH, RoutedCommand},
-    status::ClientConnections,
+    status::{ClientConnections, ProcessUsage},
 };
 use crate::{
     call::{CallContext, Counters, Shared},
@@ -216,7 +216,8 @@ impl Node {
         }
         partitions.set_log_bytes(log_bytes);
         if let Some(topology) = &self.shared.view.routing().topology {
-            partitions.run_miniatures(topology, primaries, clock.now);
+            let max_nodes = self.sizing.lock().max_nodes();
+            partitions.run_miniatures(topology, primaries, max_nodes, clock.now);
         }
         partitions.remove_expired(clock, outboxes, effects);
         let mut room = RoomContext { clock, random, outboxes, effects };
@@ -234,9 +235,9 @@ impl Node {
         }
     }
 
-    /// Sets the shortest duration of a window of the miss-ratio curve (rule Z2, windows).
-    pub fn set_sizing_window(&self, length: Duration) {
-        self.sizing.lock().set_length(length);
+    /// Configures the miss-ratio curve (rule Z2, windows).
+    pub fn set_sizing(&self, settings: Sizing) {
+        self.sizing.lock().configure(settings);
     }
 
     // ---- clients
@@ -754,10 +755,12 @@ impl Node {
 
     // ---- status
 
-    /// Numbers that only the server knows.
-    pub fn set_usage(&self, connections: u64, rejected_callers: u64) {
-        self.shared.counters.connections.store(connections, Ordering::Relaxed);
-        self.shared.counters.rejected_callers.store(rejected_callers, Ordering::Relaxed);
+    /// Records the counters of the process, which heartbeats then carry.
+    pub fn set_usage(&self, usage: ProcessUsage) {
+        let counters = &self.shared.counters;
+        counters.connections.store(usage.connections, Ordering::Relaxed);
+        counters.rejected_callers.store(usage.rejected_callers, Ordering::Relaxed);
+        counters.cpu_ms.store(usage.cpu_time.as_millis() as u64, Ordering::Relaxed);
     }
 
     /// Whether clients should be sent here, or why not (rule O10, readiness).
@@ -780,7 +783,12 @@ impl Node {
     /// The admin service's status.
     pub fn status(&self, clock: Clock) -> admin::StatusReply {
         let sizing_windows = self.sizing.lock().closed(clock.now);
-        admin::StatusReply { sizing_windows, ..status::status(&self.shared, &self.control.lock(), clock) }
+        let cpu_millicores = self.sizing.lock().cpu_millicores();
+        admin::StatusReply {
+            sizing_windows,
+            cpu_millicores,
+            ..status::status(&self.shared, &self.control.lock(), clock)
+        }
     }
 
     /// The admin service's topology: who owns which partition.

@@ -113,6 +113,8 @@ pub struct Totals {
     pub protected_evictions: u64,
     /// What entries may take now: `max_bytes`, or less while the process is near its memory limit.
     pub budget_bytes: u64,
+    /// CPU time of the process.
+    pub cpu_ms: u64,
     pub matched_rules: MatchedRules,
     pub miniatures: miniatures::Counts,
 }

@@ -17,7 +17,7 @@ use mizuya_store::{
     commands::{Args, Database, command_table::Command, max_value_bytes},
     entries::{
         Cause, Change, Discarded, HashOrder, LookupHint, Op,
-        miniatures::{Capacity, Counts, Miniatures},
+        miniatures::{Capacity, Counts, Miniatures, Scale},
     },
     partition::Partition,
 };
@@ -319,7 +319,7 @@ impl Partitions {
     // ---- the miss-ratio curve
 
     /// Replays the sampled accesses of the last tick (rule Z1, miniatures), and adopts the policy that misses less.
-    pub(crate) fn run_miniatures(&self, topology: &Topology, primaries: PrimaryLoad, now: Millis) {
+    pub(crate) fn run_miniatures(&self, topology: &Topology, primaries: PrimaryLoad, max_nodes: u32, now: Millis) {
         let nodes = topology.members.len() as u32;
         let factor = topology.live.factor;
         let share = match self.bytes() {
@@ -328,7 +328,8 @@ impl Partitions {
         };
         let bytes = (self.budget() as f64 * share) as u64;
         let mut miniatures = self.miniatures.lock();
-        miniatures.prepare(Capacity { nodes, factor, bytes, entries: primaries.entries }, now);
+        miniatures
+            .prepare(Capacity { scale: Scale { nodes, max_nodes }, factor, bytes, entries: primaries.entries }, now);
         for replica in &self.replicas {
             let mut replica = replica.lock();
             if replica.is_primary() {

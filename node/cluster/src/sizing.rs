@@ -7,11 +7,12 @@ use std::{collections::VecDeque, time::Duration};
 
 use mizuya_store::{
     clock::Millis,
-    entries::miniatures::{Counts, PRESENT, SIZES, sizes},
+    entries::miniatures::{Counts, PRESENT, SIZES},
 };
 use mizuya_wire::{
     admin::{CurvePoint, SizingWindow},
-    sizing::{DEFAULT_WINDOW, KEPT_WINDOWS},
+    settings::Sizing,
+    sizing::KEPT_WINDOWS,
 };
 
 use crate::message::Totals;
@@ -20,9 +21,12 @@ use crate::message::Totals;
 const MIN_SAMPLED_READS: u64 = 1000;
 /// Counters that don't suffice yet are looked at again after this time.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// CPU usage is the mean over this many windows.
+const CPU_WINDOWS: usize = 2;
 
+#[derive(Default)]
 pub(crate) struct Windows {
-    length: Duration,
+    settings: Sizing,
     /// Counter of the topology that the windows belong to.
     epoch: u64,
     /// The start of the open window.
@@ -30,6 +34,8 @@ pub(crate) struct Windows {
     next_try: Millis,
     /// The oldest first, each with its end.
     closed: VecDeque<(SizingWindow, Millis)>,
+    /// At least a window's length apart, the oldest first. CPU usage counts also if nobody reads.
+    cpu_readings: VecDeque<Reading>,
 }
 
 /// The sums of all members' counters at one moment. They wrap around.
@@ -38,20 +44,23 @@ struct Reading {
     at: Millis,
     hits: u64,
     misses: u64,
+    cpu_ms: u64,
     miniatures: Counts,
 }
 
 impl Reading {
-    /// None until all members simulate the sizes for this many members.
+    /// None until all members simulate the same sizes, for this many members.
     fn of(members: &[Totals], at: Millis) -> Option<Self> {
-        let nodes = members.len() as u32;
+        let scale = members.first()?.miniatures.scale;
+        let agree = scale.nodes as usize == members.len() && members.iter().all(|it| it.miniatures.scale == scale);
         let sum = |counter: &dyn Fn(&Totals) -> u64| members.iter().map(counter).fold(0, u64::wrapping_add);
-        members.iter().all(|totals| totals.miniatures.nodes == nodes).then(|| Self {
+        agree.then(|| Self {
             at,
             hits: sum(&|totals| totals.hits),
             misses: sum(&|totals| totals.misses),
+            cpu_ms: sum(&|totals| totals.cpu_ms),
             miniatures: Counts {
-                nodes,
+                scale,
                 sampled_reads: sum(&|totals| totals.miniatures.sampled_reads),
                 misses: std::array::from_fn(|size| sum(&|totals| totals.miniatures.misses[size])),
                 variances: std::array::from_fn(|size| sum(&|totals| totals.miniatures.variances[size])),
@@ -64,7 +73,7 @@ impl Reading {
         let misses = self.misses.wrapping_sub(start.misses);
         let reads = self.hits.wrapping_sub(start.hits).wrapping_add(misses);
         let simulated = |size: usize| self.miniatures.misses[size].wrapping_sub(start.miniatures.misses[size]);
-        let nodes = sizes(self.miniatures.nodes);
+        let nodes = self.miniatures.scale.sizes();
         let point = |size: usize| CurvePoint {
             nodes: nodes[size],
             misses: misses.saturating_add(simulated(size)).saturating_sub(simulated(PRESENT)).min(reads),
@@ -75,7 +84,7 @@ impl Reading {
         let mut curve: Vec<CurvePoint> = (0..SIZES).filter(is_new).map(point).collect();
         curve.dedup_by_key(|point| point.nodes);
         SizingWindow {
-            nodes: self.miniatures.nodes,
+            nodes: self.miniatures.scale.nodes,
             duration_ms: self.at.since(start.at),
             age_ms: 0,
             reads,
@@ -85,31 +94,35 @@ impl Reading {
     }
 }
 
-impl Default for Windows {
-    fn default() -> Self {
-        Self { length: DEFAULT_WINDOW, epoch: 0, open: None, next_try: Millis(0), closed: VecDeque::new() }
-    }
-}
-
 impl Windows {
-    pub(crate) fn set_length(&mut self, length: Duration) {
-        self.length = length;
+    pub(crate) fn configure(&mut self, settings: Sizing) {
+        self.settings = settings;
+    }
+
+    pub(crate) fn max_nodes(&self) -> u32 {
+        self.settings.max_nodes
     }
 
     /// Whether [`Windows::observe`] should be called. A new topology drops all windows: partitions may have moved, and
     /// a member's counters may have restarted.
     pub(crate) fn is_due(&mut self, epoch: u64, now: Millis) -> bool {
         if epoch != self.epoch {
-            *self = Self { length: self.length, epoch, next_try: now + RETRY_INTERVAL, ..Self::default() };
+            *self = Self { settings: self.settings, epoch, next_try: now + RETRY_INTERVAL, ..Self::default() };
         }
-        now >= self.next_try && self.open.is_none_or(|start| now >= start.at + self.length)
+        now >= self.next_try && self.open.is_none_or(|start| now >= start.at + self.settings.window)
     }
 
     /// `members`: the totals of all members, if they are known.
     pub(crate) fn observe(&mut self, members: Option<&[Totals]>, now: Millis) {
         self.next_try = now + RETRY_INTERVAL;
         let Some(reading) = members.and_then(|members| Reading::of(members, now)) else { return };
-        if let Some(start) = &self.open {
+        if self.cpu_readings.back().is_none_or(|last| now >= last.at + self.settings.window) {
+            self.cpu_readings.drain(..self.cpu_readings.len().saturating_sub(CPU_WINDOWS));
+            self.cpu_readings.push_back(reading);
+        }
+        if self.open.is_some_and(|start| start.miniatures.scale != reading.miniatures.scale) {
+            self.closed.clear();
+        } else if let Some(start) = &self.open {
             let window = reading.since(start);
             if window.sampled_reads < MIN_SAMPLED_READS {
                 return;
@@ -122,6 +135,13 @@ impl Windows {
         self.open = Some(reading);
     }
 
+    /// The mean CPU usage of all members together. None until enough time has passed with this topology.
+    pub(crate) fn cpu_millicores(&self) -> Option<u64> {
+        let first = self.cpu_readings.front()?;
+        let last = self.cpu_readings.get(CPU_WINDOWS)?;
+        (last.cpu_ms.saturating_sub(first.cpu_ms) * 1000).checked_div(last.at.since(first.at))
+    }
+
     /// The closed windows, the oldest first.
     pub(crate) fn closed(&self, now: Millis) -> Vec<SizingWindow> {
         self.closed.iter().map(|(window, end)| SizingWindow { age_ms: now.since(*end), ..window.clone() }).collect()
@@ -130,12 +150,14 @@ impl Windows {
 
 #[cfg(test)]
 mod tests {
+    use mizuya_store::entries::miniatures::Scale;
+
     use super::*;
 
     /// Four members that have each had this many reads, of which a fifth missed.
     fn members(reads: u64) -> [Totals; 4] {
         let misses = [50, 35, 30, 26, 20, 5].map(|percent| reads * percent / 100);
-        let miniatures = Counts { nodes: 4, sampled_reads: reads / 10, misses, variances: [0; SIZES] };
+        let miniatures = Counts { scale: Scale::of(4), sampled_reads: reads / 10, misses, variances: [0; SIZES] };
         [Totals { hits: reads * 4 / 5, misses: reads / 5, miniatures, ..Totals::default() }; 4]
     }
 
@@ -160,5 +182,16 @@ mod tests {
         let kept = (1..20).map(|round| tick(windows, 1, 600 + 5 * round, 20_000 * round).len()).max();
         assert_eq!(kept, Some(KEPT_WINDOWS));
         assert_eq!(tick(windows, 2, 1000, 1_000_000), []);
+    }
+
+    #[test]
+    fn cpu_usage_is_the_mean_of_two_windows_also_without_reads() {
+        let mut windows = Windows::default();
+        let usage = [(0, 0), (5, 1), (9, 2), (10, 3), (15, 6)].map(|(minute, cpu_minutes)| {
+            let members = members(0).map(|totals| Totals { cpu_ms: cpu_minutes * 60_000, ..totals });
+            windows.observe(Some(&members), Millis(minute * 60_000));
+            windows.cpu_millicores()
+        });
+        assert_eq!(usage, [None, None, None, Some(1200), Some(2000)]);
     }
 }

@@ -30,6 +30,17 @@ pub struct Backlog {
     pub changes: usize,
 }
 
+/// Counters of the process that runs a member.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ProcessUsage {
+    /// Open connections of clients.
+    pub connections: u64,
+    /// Calls to the peer port without a certificate of this cluster.
+    pub rejected_callers: u64,
+    /// Of all threads, in user and kernel mode.
+    pub cpu_time: Duration,
+}
+
 /// Whether clients should be sent here, or why not (rule O10, readiness).
 pub(crate) fn ready(shared: &Shared, control: &Control, clock: Clock) -> Result<(), String> {
     if control.departure.has_begun() {

@@ -87,7 +87,7 @@ impl Engine {
     pub fn new(settings: Settings, config: Config, volume: Option<VolumeQueue>, now: Clock) -> Self {
         let node = Node::new(config, now);
         node.protection().set_rules(Rules::new(&settings.maps, &settings.dmap_name));
-        node.set_sizing_window(settings.sizing_window);
+        node.set_sizing(settings.sizing);
         Self {
             max_bytes: watch::Sender::new(node.max_bytes()),
             node,

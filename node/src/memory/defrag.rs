@@ -62,9 +62,8 @@ impl Defrag {
         }
         round.partition = 0;
         let waste = round.usage.select_sparse_pages(headroom.defrag_bytes(resident));
-        // Some pages look sparse because other data shares them. Moving their entries again and again frees nothing.
-        let is_futile = waste.abs_diff(self.former_waste) < MIN_WASTE / 4 && !headroom.is_short(resident);
-        if is_futile || waste < MIN_WASTE.max(node.bytes() / WASTE_SHARE) {
+        let former_waste = Some(self.former_waste).filter(|_| !headroom.is_short(resident));
+        if !is_worth_moving(waste, former_waste, node.bytes()) {
             self.paused_until = Instant::now() + MIN_PAUSE.max(round.worked * PAUSE_FACTOR);
             self.round = None;
         } else {
@@ -72,6 +71,13 @@ impl Defrag {
         }
         Slice::NothingFreed
     }
+}
+
+/// `former_waste`: what the last round with moves had found; none while any freed byte counts.
+fn is_worth_moving(waste: u64, former_waste: Option<u64>, entry_bytes: u64) -> bool {
+    // Some pages look sparse because other data shares them. Moving their entries again and again frees nothing.
+    let is_futile = former_waste.is_some_and(|former| waste.abs_diff(former) < MIN_WASTE / 4);
+    !is_futile && waste >= MIN_WASTE.max(entry_bytes / WASTE_SHARE)
 }
 
 impl Round {
@@ -87,5 +93,20 @@ impl Round {
         // The rest of a longer slice was spent waiting for a core or a lock.
         self.worked += began.elapsed().min(2 * TIME_SLICE);
         self.partition == partitions
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn waste_that_the_last_moves_did_not_reduce_is_left_unless_memory_is_short() {
+        for (waste, former_waste, expected) in
+            [(8, Some(12), true), (8, Some(8), false), (8, None, true), (2, None, false)]
+        {
+            let moves = is_worth_moving(waste << 20, former_waste.map(|waste: u64| waste << 20), 100 << 20);
+            assert_eq!(moves, expected, "{waste} after {former_waste:?}");
+        }
     }
 }

@@ -125,7 +125,7 @@ pub(crate) fn resident() -> u64 {
 }
 
 /// Bytes that only the process itself can return: no program, no files. Takes about 5 µs.
-pub(super) fn resident_anonymous() -> u64 {
+pub(crate) fn resident_anonymous() -> u64 {
     status_line("RssAnon:")
 }
 

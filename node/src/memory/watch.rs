@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use mizuya_cluster::Headroom;
 use mizuya_store::clock::Millis;
+use mizuya_wire::settings::Settings;
 use tokio::{
     sync::watch,
     time::{sleep, timeout},
@@ -31,6 +32,19 @@ const RETURN_TIMEOUT: Duration = Duration::from_millis(5);
 /// Between two lines of one kind in the log.
 const LOG_EVERY: Duration = Duration::from_mins(10);
 
+/// The settings `max_memory` and `memory_limit`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct MemorySettings {
+    pub(crate) max_memory: Option<u64>,
+    pub(crate) limit: Option<u64>,
+}
+
+impl MemorySettings {
+    pub(crate) fn of(settings: &Settings) -> Self {
+        Self { max_memory: settings.max_memory, limit: settings.memory_limit }
+    }
+}
+
 /// Watches the memory of a process that has no other purpose than the node.
 pub(crate) struct Watch {
     engine: Arc<Engine>,
@@ -38,8 +52,7 @@ pub(crate) struct Watch {
     throttle: Arc<ReadThrottle>,
     clients: Arc<ClientMemory>,
     cgroup: CgroupLimit,
-    /// The setting `max_memory`.
-    max_memory: watch::Receiver<Option<u64>>,
+    settings: watch::Receiver<MemorySettings>,
     headroom: Headroom,
     huge_pages: HugePages,
     defrag: Defrag,
@@ -62,7 +75,7 @@ impl Watch {
         threads: Arc<Threads>,
         throttle: Arc<ReadThrottle>,
         clients: Arc<ClientMemory>,
-        max_memory: watch::Receiver<Option<u64>>,
+        settings: watch::Receiver<MemorySettings>,
     ) -> Self {
         let max_bytes = engine.node().max_bytes();
         Self {
@@ -71,7 +84,7 @@ impl Watch {
             throttle,
             clients,
             cgroup: CgroupLimit::open(),
-            max_memory,
+            settings,
             headroom: Headroom::new(process_limit(max_bytes), max_bytes),
             huge_pages: HugePages::default(),
             defrag: Defrag::new(),
@@ -120,12 +133,12 @@ impl Watch {
         if is_short { CHECK_EVERY_WHEN_SHORT } else { CHECK_EVERY }
     }
 
-    /// Resizes the node if the cgroup's limit or the setting `max_memory` has changed.
+    /// Resizes the node if the cgroup's limit or the settings have changed.
     fn follow_limits(&mut self, resident: u64) {
         // A failed read must not be taken for a removed limit.
         let Ok(container) = self.cgroup.read() else { return };
-        let max_memory = *self.max_memory.borrow();
-        let limits = MemoryLimits::new(max_memory, container);
+        let MemorySettings { max_memory, limit } = *self.settings.borrow();
+        let limits = MemoryLimits::new(max_memory, container.into_iter().chain(limit).min());
         let node = self.engine.node();
         if limits == (MemoryLimits { entries: node.max_bytes(), process: self.headroom.limit() }) {
             return;

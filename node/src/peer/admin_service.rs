@@ -32,6 +32,7 @@ use super::{PeerPort, caller::check_caller};
 use crate::{
     client::access::Access,
     engine::{Engine, local_client::LocalClient},
+    memory::limit::resident_anonymous,
     security::refusals::Refusals,
 };
 
@@ -127,6 +128,7 @@ impl Admin for AdminService {
     async fn status(&self, request: Request<StatusRequest>) -> Result<Response<StatusReply>, Status> {
         self.check_caller(&request)?;
         let mut status = self.access.complete(self.engine.status());
+        status.resident_bytes = resident_anonymous();
         if let Some((at, problems)) = &*self.reported.lock()
             && at.elapsed() < REPORTED_FOR
         {

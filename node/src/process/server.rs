@@ -2,8 +2,9 @@
 
 use std::{fmt::Display, io, path::PathBuf, sync::Arc, time::Duration};
 
-use mizuya_cluster::membership::member::MemberName;
+use mizuya_cluster::{ProcessUsage, membership::member::MemberName};
 use mizuya_wire::settings::{Mode, Settings};
+use nix::time::ClockId;
 use parking_lot::Mutex;
 use tokio::{
     runtime::Handle,
@@ -28,7 +29,7 @@ use crate::{
     http::{self, HttpPort},
     http_cache::{self, Origins},
     log::LogFilter,
-    memory::{self, read_throttle::ReadThrottle},
+    memory::{self, read_throttle::ReadThrottle, watch::MemorySettings},
     peer::{self, PeerPort},
     security::{SecurityError, refusals::Refusals},
     threads::{self, Threads},
@@ -79,7 +80,8 @@ struct Followers {
     origins: Arc<Origins>,
     access: Arc<Access>,
     log_filter: Option<LogFilter>,
-    max_memory: Option<watch::Sender<Option<u64>>>,
+    memory: watch::Sender<MemorySettings>,
+    max_memory_source: MaxMemorySource,
 }
 
 /// Why a node cannot start.
@@ -158,19 +160,25 @@ impl Server {
         };
         server.spawn(tick(engine.clone(), threads.clone(), refusals.clone(), owns_process));
         let origins = Arc::<Origins>::default();
-        let (max_memory_sender, max_memory) = watch::channel(engine.settings().max_memory);
+        let (memory_sender, memory_settings) = watch::channel(MemorySettings::of(engine.settings()));
         let followers = Followers {
             threads: threads.clone(),
             origins: origins.clone(),
             access: access.clone(),
             log_filter,
-            max_memory: (max_memory_source == MaxMemorySource::SettingsFile).then_some(max_memory_sender),
+            memory: memory_sender,
+            max_memory_source,
         };
         server.follow_settings(settings_file, followers);
         if owns_process {
             let port = server.client_port.clone();
-            let watch =
-                memory::watch::Watch::new(engine.clone(), threads.clone(), throttle.clone(), port.memory(), max_memory);
+            let watch = memory::watch::Watch::new(
+                engine.clone(),
+                threads.clone(),
+                throttle.clone(),
+                port.memory(),
+                memory_settings,
+            );
             server.spawn(watch.run(move || port.drop_unread_replies()));
         }
         let peer_port = PeerPort {
@@ -202,7 +210,7 @@ impl Server {
 
     /// Rules, users, certificates, HTTP services and `max_memory` may change while the node runs.
     fn follow_settings(&mut self, file: Option<PathBuf>, followers: Followers) {
-        let Followers { threads, origins, access, log_filter, max_memory } = followers;
+        let Followers { threads, origins, access, log_filter, memory, max_memory_source } = followers;
         let engine = self.engine.clone();
         let settings = self.engine.settings().clone();
         let wanted = watch::Sender::new(settings.origins.clone());
@@ -213,13 +221,16 @@ impl Server {
         let listed_peers = Mutex::new(None);
         let on_load = move |settings: &Settings| {
             engine.set_maps(&settings.maps);
-            engine.node().set_sizing_window(settings.sizing_window);
+            engine.node().set_sizing(settings.sizing);
             if let Some(log_filter) = &log_filter {
                 log_filter.set(&settings.log);
             }
-            if let Some(max_memory) = &max_memory {
-                max_memory.send_replace(settings.max_memory);
-            }
+            memory.send_modify(|memory| {
+                memory.limit = settings.memory_limit;
+                if max_memory_source == MaxMemorySource::SettingsFile {
+                    memory.max_memory = settings.max_memory;
+                }
+            });
             // The first file that is read here may list others than the command line did.
             let before: Option<Vec<String>> = listed_peers.lock().replace(settings.peers.clone());
             let removed = before.into_iter().flatten().filter(|peer| !settings.peers.contains(peer));
@@ -344,7 +355,11 @@ async fn tick(engine: Arc<Engine>, threads: Arc<Threads>, refusals: Arc<Refusals
             continue;
         }
         if count % TICKS_PER_USAGE_UPDATE == 0 {
-            engine.node().set_usage(engine.replies().connection_count(), refusals.callers());
+            engine.node().set_usage(ProcessUsage {
+                connections: engine.replies().connection_count(),
+                rejected_callers: refusals.callers(),
+                cpu_time: ClockId::CLOCK_PROCESS_CPUTIME_ID.now().map(Duration::from).unwrap_or_default(),
+            });
         }
         engine.tick();
     }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use mizuya_wire::{
     admin::{DrainRequest, Intent, StatusReply, StatusRequest},
-    settings::{Eviction, Settings},
+    settings::{Eviction, Settings, Sizing},
 };
 
 use crate::support::{
@@ -24,7 +24,7 @@ async fn start(members: u8, mebibytes: u64, eviction: Eviction, maps: &'static s
         partitions: 256,
         eviction,
         maps: serde_json::from_str(maps).unwrap(),
-        sizing_window: Duration::from_secs(1),
+        sizing: Sizing { window: Duration::from_secs(1), ..Sizing::default() },
         ..settings
     };
     Nodes::new(members).with(change).patient().started().await

@@ -115,6 +115,8 @@ async fn a_running_node_follows_max_memory_in_its_settings_file() {
     settings_file(&settings(8 * MIB));
     until_memory_info(&mut client, "used_memory", |bytes| bytes <= 8 * MIB);
     assert_eq!(memory_info(&mut client, "maxmemory"), 8 * MIB);
+    settings_file(&Settings { max_memory: None, memory_limit: Some(192 * MIB), ..single(&place) });
+    until_memory_info(&mut client, "maxmemory", |bytes| bytes == 96 * MIB);
 }
 
 #[tokio::test]

@@ -57,9 +57,10 @@ pub fn settings_file(settings: &Settings) -> PathBuf {
     let max_memory = settings.max_memory.map(|bytes| format!("max_memory: {bytes}\n")).unwrap_or_default();
     let interval = settings.snapshot_interval.as_millis();
     let eviction = serde_json::json!(settings.eviction);
-    let window = settings.sizing_window.as_millis();
+    let sizing = serde_json::json!(settings.sizing);
+    let limit = settings.memory_limit.map(|bytes| format!("memory_limit: {bytes}\n")).unwrap_or_default();
     let text = format!(
-        "snapshot_interval: {interval}ms\nsizing_window: {window}ms\neviction: {eviction}\nisolation: {isolation}\nmaps: {maps}\n{key}{max_memory}"
+        "snapshot_interval: {interval}ms\nsizing: {sizing}\neviction: {eviction}\nisolation: {isolation}\nmaps: {maps}\n{key}{max_memory}{limit}"
     );
     let file = PathBuf::from(settings.security.dir.as_deref().unwrap()).join(format!("{name}.yaml"));
     fs::write(&file, text).unwrap();

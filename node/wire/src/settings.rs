@@ -205,6 +205,10 @@ pub struct Settings {
     /// or the limit less 96 MiB if that is lower. A running node follows changes of this setting and of the limit.
     #[serde(skip_serializing_if = "Option::is_none", with = "opt_bytes")]
     pub max_memory: Option<u64>,
+    /// Memory for the whole process, if that is less than the container's limit. Set it before you lower that limit in
+    /// place, so that the node has freed the memory by then. A change takes effect without a restart.
+    #[serde(skip_serializing_if = "Option::is_none", with = "opt_bytes")]
+    pub memory_limit: Option<u64>,
     /// Which entries are evicted when `max_memory` is reached.
     pub eviction: Eviction,
     /// Folder for topologies and snapshots, on a volume that outlives the process (rule S2, writes to the volume).
@@ -224,10 +228,8 @@ pub struct Settings {
     /// Replies to `GET` may be that old. 0 turns it off (rule C4, mirrors).
     #[serde(with = "duration")]
     pub hot_key_mirror: Duration,
-    /// The shortest span of time over which the miss-ratio curve is estimated; at least a second. It can change while
-    /// the node runs.
-    #[serde(with = "duration")]
-    pub sizing_window: Duration,
+    /// The miss-ratio curve. A change takes effect without a restart.
+    pub sizing: Sizing,
     /// Which commands with keys in several partitions take effect at one moment.
     pub isolation: Isolation,
     /// Certificates and keys for the connections between members.
@@ -252,6 +254,23 @@ pub struct Settings {
     /// Which messages are logged: a `tracing` filter such as `info` or `info,mizuya=debug`. A change takes effect without a
     /// restart.
     pub log: String,
+}
+
+/// Settings of the miss-ratio curve.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Sizing {
+    /// The shortest span of time over which the curve is estimated; at least a second.
+    #[serde(with = "duration")]
+    pub window: Duration,
+    /// The most nodes that an autoscaler may choose. This size is simulated instead of interpolated. 0: no limit.
+    pub max_nodes: u32,
+}
+
+impl Default for Sizing {
+    fn default() -> Self {
+        Self { window: sizing::DEFAULT_WINDOW, max_nodes: 0 }
+    }
 }
 
 /// Where certificates and keys are.
@@ -381,13 +400,14 @@ impl Default for Settings {
             rejoin_timeout: Duration::from_mins(2),
             partitions: 256,
             max_memory: None,
+            memory_limit: None,
             eviction: Eviction::Auto,
             data_dir: None,
             data_key: None,
             snapshot_interval: Duration::from_mins(5),
             restore: Restore::Strict,
             hot_key_mirror: Duration::ZERO,
-            sizing_window: sizing::DEFAULT_WINDOW,
+            sizing: Sizing::default(),
             isolation: Isolation::Auto,
             security: Security::default(),
             auth: Auth::default(),
@@ -500,8 +520,8 @@ impl Settings {
                 ));
             }
         }
-        if self.sizing_window < Duration::from_secs(1) {
-            return invalid(format!("sizing_window: {} ms must be at least 1s", self.sizing_window.as_millis()));
+        if self.sizing.window < Duration::from_secs(1) {
+            return invalid(format!("sizing.window: {} ms must be at least 1s", self.sizing.window.as_millis()));
         }
         if self.hot_key_mirror > LONGEST_MIRROR {
             return invalid(format!(
@@ -582,6 +602,7 @@ fn known_settings() -> Result<Vec<String>, SettingsError> {
         revision: "1".to_owned(),
         name: Some(String::new()),
         max_memory: Some(0),
+        memory_limit: Some(0),
         data_dir: Some(String::new()),
         data_key: Some(String::new()),
         addresses: vec![String::new()],

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::admin::{CurvePoint, SizingWindow};
 
-/// Default of [`Settings::sizing_window`](crate::settings::Settings::sizing_window).
+/// Default of [`Sizing::window`](crate::settings::Sizing::window).
 pub const DEFAULT_WINDOW: Duration = Duration::from_mins(5);
 /// Closed windows that a node keeps: an hour by default.
 pub const KEPT_WINDOWS: usize = 12;

@@ -128,7 +128,7 @@ spec:
                 - secretName
                 type: object
               autoscaling:
-                description: 'Lets the cache choose its number of nodes: the size at which more memory would spare the database little. `replicas` is then ignored, unless it is `0`. Only in mode `ha`.'
+                description: 'Lets the cache choose its number of nodes: the size at which more memory would spare the database little. If `resources` has a CPU request or limit, it also keeps the mean usage below 70 % of that. `replicas` is then ignored, unless it is `0`. Only in mode `ha`.'
                 properties:
                   maxReplicas:
                     description: Most nodes.
@@ -2038,6 +2038,10 @@ spec:
                     description: Bytes of entries, without their copies, down to which the cache may shrink by `scaleDown.extraMisses`.
                     format: int64
                     type: integer
+                  advice:
+                    description: Which size would give 80 % hits, and from which size on more nodes would not help.
+                    maxLength: 1024
+                    type: string
                   at:
                     description: When the message was written.
                     format: date-time
@@ -2071,6 +2075,7 @@ spec:
                     - Uneven
                     - TooManyMisses
                     - MemoryFilling
+                    - CpuBusy
                     - AtMaximum
                     - ShrinkPending
                     - Oversized

@@ -102,7 +102,8 @@ pub struct CacheClusterSpec {
     /// cache: with `storage` its keys return when it starts again, and without they are lost.
     pub replicas: i32,
     /// Lets the cache choose its number of nodes: the size at which more memory would spare the database little.
-    /// `replicas` is then ignored, unless it is `0`. Only in mode `ha`.
+    /// If `resources` has a CPU request or limit, it also keeps the mean usage below 70 % of that. `replicas` is then
+    /// ignored, unless it is `0`. Only in mode `ha`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub autoscaling: Option<Autoscaling>,
     /// The goal for `autoscaling`, and for the advice in `status.sizing`.

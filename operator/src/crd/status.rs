@@ -110,6 +110,9 @@ pub struct SizingStatus {
     pub reason: SizingReason,
     /// Why, in one sentence.
     pub message: String,
+    /// Which size would give 80 % hits, and from which size on more nodes would not help.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub advice: String,
     /// When the message was written.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub at: Option<Time>,
@@ -150,6 +153,8 @@ pub enum SizingReason {
     TooManyMisses,
     /// Entries with `evictLast` need more nodes, or nodes that were empty are needed again.
     MemoryFilling,
+    /// The nodes use more than 70 % of the CPU in `resources`.
+    CpuBusy,
     /// More nodes than `maxReplicas` would help.
     AtMaximum,
     /// Fewer nodes would suffice, but have not for `shrinkAfter` yet.

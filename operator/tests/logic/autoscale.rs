@@ -5,7 +5,7 @@ use std::time::Duration;
 use k8s_openapi::jiff::Timestamp;
 use mizuya_operator::{
     crd::{SizingReason, SizingStatus},
-    logic::autoscale::{Goal, Usage, decide},
+    logic::autoscale::{CpuUsage, Goal, Usage, decide},
 };
 use mizuya_wire::{
     admin::{CurvePoint, SizingWindow},
@@ -32,10 +32,12 @@ struct Workload {
     live: f64,
     protected: f64,
     is_idle: bool,
+    /// Millicores of all nodes together. Each may use 1,000.
+    cpu: u64,
 }
 
 const FULL: Workload =
-    Workload { working_set: 2.0, read_once: 0.05, live: f64::INFINITY, protected: 0.0, is_idle: false };
+    Workload { working_set: 2.0, read_once: 0.05, live: f64::INFINITY, protected: 0.0, is_idle: false, cpu: 0 };
 
 impl Workload {
     fn miss_ratio(self, nodes: u32) -> f64 {
@@ -97,6 +99,7 @@ impl Cache {
             protected_bytes: bytes(workload.protected.min(self.filled)),
             full_nodes: if self.filled >= self.nodes.into() { self.nodes } else { 0 },
             windows: &self.windows,
+            cpu: Some(CpuUsage { per_node: 1000, used: Some(workload.cpu) }),
         };
         let now = Timestamp::from_second(self.time * 300).unwrap();
         let status = decide(self.status.as_ref(), GOAL, &usage, now);
@@ -125,6 +128,7 @@ fn the_status_says_why_a_size_is_right_or_wrong() {
         (6, FULL, HOUR, ShrinkPending, 6, "they suffice from 1970-01-02T01:00:00Z on"),
         (6, Workload { live: 3.0, ..FULL }, 7, Underused, 5, "6 → 5 nodes: the entries would take 60 %"),
         (4, Workload { protected: 3.4, ..FULL }, 1, MemoryFilling, 6, "entries with evictLast take 85 %"),
+        (4, Workload { cpu: 3600, ..FULL }, 1, CpuBusy, 6, "4 → 6 nodes: they use 90 % of their CPU"),
     ] {
         let status = Cache::new(nodes).run(windows, workload).clone();
         assert_eq!((status.reason, status.recommended_replicas), (reason, replicas), "{}", status.message);
@@ -135,8 +139,15 @@ fn the_status_says_why_a_size_is_right_or_wrong() {
 #[test]
 fn nodes_that_a_hash_tag_leaves_empty_are_neither_added_nor_removed() {
     let windows = vec![window(5, |nodes| 1.0 / f64::from(nodes)); KEPT_WINDOWS];
-    let usage =
-        Usage { nodes: 5, node_capacity: 1000, bytes: 2000, protected_bytes: 0, full_nodes: 2, windows: &windows };
+    let usage = Usage {
+        nodes: 5,
+        node_capacity: 1000,
+        bytes: 2000,
+        protected_bytes: 0,
+        full_nodes: 2,
+        windows: &windows,
+        cpu: None,
+    };
     let first = decide(None, GOAL, &usage, Timestamp::UNIX_EPOCH);
     let status = decide(Some(&first), GOAL, &usage, Timestamp::from_second(100_000).unwrap());
     assert_eq!((status.reason, status.recommended_replicas), (SizingReason::Uneven, 5));
@@ -147,8 +158,15 @@ fn an_uncertain_estimate_adds_no_node() {
     let mut window = window(4, |nodes| if nodes > 4 { 0.1 } else { 0.2 });
     window.curve.iter_mut().for_each(|point| point.variance = (READS / 20).pow(2));
     let windows = [window.clone(), window];
-    let usage =
-        Usage { nodes: 4, node_capacity: 1000, bytes: 4000, protected_bytes: 0, full_nodes: 4, windows: &windows };
+    let usage = Usage {
+        nodes: 4,
+        node_capacity: 1000,
+        bytes: 4000,
+        protected_bytes: 0,
+        full_nodes: 4,
+        windows: &windows,
+        cpu: None,
+    };
     assert_eq!(decide(None, GOAL, &usage, Timestamp::UNIX_EPOCH).recommended_replicas, 4);
 }
 
@@ -206,4 +224,41 @@ fn a_cache_of_logins_follows_the_day_and_never_evicts_one() {
         sizes.push(cache.nodes);
     }
     assert_eq!([sizes[DAY as usize], sizes[3 * DAY as usize / 2]], [3, 7]);
+}
+
+#[test]
+fn an_empty_cache_follows_its_cpu_usage_without_flapping() {
+    let mut cache = Cache::new(3);
+    let nearly_empty = Workload { live: 0.1, is_idle: true, ..FULL };
+    for (cpu, nodes) in [(2000, 3), (4000, 6), (2600, 6), (1900, 4), (2700, 4), (0, 3)] {
+        cache.run(DAY, Workload { cpu, ..nearly_empty });
+        assert_eq!(cache.nodes, nodes, "{cpu}m");
+    }
+    assert_eq!(cache.changes, [6, 5, 4, 3]);
+}
+
+#[test]
+fn the_advice_names_the_sizes_for_80_percent_hits_and_for_the_most() {
+    let advice = |miss_ratio: fn(u32) -> f64| {
+        let windows = [window(4, miss_ratio)];
+        let usage = Usage {
+            nodes: 4,
+            node_capacity: 1,
+            bytes: 4,
+            protected_bytes: 0,
+            full_nodes: 4,
+            windows: &windows,
+            cpu: None,
+        };
+        decide(None, GOAL, &usage, Timestamp::UNIX_EPOCH).advice
+    };
+    assert_eq!(advice(|nodes| if nodes < 5 { 0.1 } else { 0.05 }), "more than 5 nodes would not help");
+    assert_eq!(
+        advice(|nodes| if nodes < 8 { 0.4 } else { 0.05 }),
+        "80 % hits need 7 nodes; more than 8 nodes would not help"
+    );
+    assert_eq!(
+        advice(|nodes| 0.5 - f64::from(nodes) / 64.0),
+        "no size up to 16 nodes gives 80 % hits; with 16 nodes 25 % of reads would miss instead of 44 %"
+    );
 }

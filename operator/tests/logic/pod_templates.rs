@@ -37,6 +37,7 @@ fn render(cluster: &CacheCluster, template_version: u32) -> Value {
         template_version,
         stopped_replicas: None,
         max_unavailable: Some(1),
+        memory_limit: None,
         volume_size: Quantity("1Gi".to_owned()),
         users: &BTreeSet::new(),
         operator: &operator,

@@ -64,11 +64,17 @@ pub(crate) const KIND: Module = Module {
 const FOR_TESTS: [Module; 4] = [
     Module { prebuilt: &["kubernetes-helm=3.19.0"], ..Module::plain("helm", &[("helm", "helm.sh/helm/v3/cmd/helm")]) },
     Module::plain("flux", &[("kustomize-controller", "github.com/fluxcd/kustomize-controller")]),
-    Module::plain("metrics", &[("metrics-server", "sigs.k8s.io/metrics-server/cmd/metrics-server")]),
+    Module::plain(
+        "keda",
+        &[
+            ("keda-operator", "github.com/kedacore/keda/v2/cmd/operator"),
+            ("keda-adapter", "github.com/kedacore/keda/v2/cmd/adapter"),
+        ],
+    ),
     Module::plain("health", &[("health", ".")]),
 ];
 
-/// The path of a program for tests: `helm`, `kustomize-controller`, `metrics-server` or `health`. The first call downloads or builds it.
+/// The path of a program for tests, such as `helm`. The first call downloads or builds it.
 pub fn test_program(name: &str) -> Result<PathBuf> {
     // Of two tests that build the same module at once, the second would find its folder taken.
     static BUILDING: Mutex<()> = Mutex::new(());

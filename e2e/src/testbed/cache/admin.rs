@@ -67,6 +67,11 @@ impl Cache {
         Ok(statuses)
     }
 
+    /// Identifies the process in each pod: a restart changes its entry.
+    pub async fn incarnations(&self) -> Result<Vec<u64>> {
+        Ok(self.node_statuses().await?.iter().map(|status| status.generation).collect())
+    }
+
     /// The topology that one node uses: which members own which partitions.
     pub async fn topology(&self, pod: &str) -> Result<TopologyReply> {
         let mut node = self.admin_client(pod, Credentials::Operator).await?;

@@ -15,7 +15,7 @@ use mizuya_cluster::{
     topology::Epoch,
     topology::saved_state::SavedState,
 };
-use mizuya_store::entries::miniatures::Counts;
+use mizuya_store::entries::miniatures::{Counts, Scale};
 use mizuya_store::{
     clock::Millis,
     partition::Partition,
@@ -259,9 +259,11 @@ fn totals_out(totals: &Totals) -> wire::Totals {
         protected_bytes: totals.protected_bytes,
         protected_evictions: totals.protected_evictions,
         budget_bytes: totals.budget_bytes,
+        cpu_ms: totals.cpu_ms,
         matched_rules: totals.matched_rules.to_vec(),
         miniatures: Some(wire::MiniatureCounts {
-            nodes: totals.miniatures.nodes,
+            nodes: totals.miniatures.scale.nodes,
+            max_nodes: totals.miniatures.scale.max_nodes,
             sampled_reads: totals.miniatures.sampled_reads,
             misses: totals.miniatures.misses.to_vec(),
             variances: totals.miniatures.variances.to_vec(),
@@ -272,7 +274,7 @@ fn totals_out(totals: &Totals) -> wire::Totals {
 /// None if the sender simulates another number of sizes.
 fn counts_in(counts: wire::MiniatureCounts) -> Option<Counts> {
     Some(Counts {
-        nodes: counts.nodes,
+        scale: Scale { nodes: counts.nodes, max_nodes: counts.max_nodes },
         sampled_reads: counts.sampled_reads,
         misses: counts.misses.try_into().ok()?,
         variances: counts.variances.try_into().ok()?,
@@ -302,6 +304,7 @@ fn totals_in(totals: wire::Totals) -> Totals {
         protected_bytes: totals.protected_bytes,
         protected_evictions: totals.protected_evictions,
         budget_bytes: totals.budget_bytes,
+        cpu_ms: totals.cpu_ms,
         matched_rules: totals.matched_rules.try_into().unwrap_or_default(),
         miniatures: totals.miniatures.and_then(counts_in).unwrap_or_default(),
     }

@@ -45,6 +45,7 @@ pub(super) struct Contents {
 pub(super) struct CoarseTime(u32);
 
 impl CoarseTime {
+    pub(super) const NEVER: Self = Self(u32::MAX);
     const STEP: u64 = 32;
 
     pub(super) fn of(time: Millis) -> Self {

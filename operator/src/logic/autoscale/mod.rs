@@ -28,6 +28,11 @@ const HOURS: u32 = 24;
 const GROWTH_WINDOWS: usize = 2;
 /// For an hour after a removal, growth takes this multiple of the allowed misses.
 const CAUTION: f64 = 3.0;
+/// Shares of the CPU that the user has given each node: more than this adds nodes, and a removal may lead to this.
+const BUSY: f64 = 0.7;
+const RELAXED: f64 = 0.5;
+/// The share of misses from which on the advice names a size with fewer: 80 % hits.
+const POOR_MISS_RATIO: f64 = 0.2;
 
 /// The length of the nodes' windows.
 pub fn window(shrink_after: Duration) -> Duration {
@@ -58,6 +63,24 @@ pub struct Usage<'a> {
     pub full_nodes: u32,
     /// The oldest first.
     pub windows: &'a [SizingWindow],
+    /// None unless the user has set a CPU request or limit.
+    pub cpu: Option<CpuUsage>,
+}
+
+/// In millicores.
+#[derive(Clone, Copy, Debug)]
+pub struct CpuUsage {
+    /// The request of each node, or else its limit.
+    pub per_node: u64,
+    /// The mean of all nodes together. None shortly after a change of the topology.
+    pub used: Option<u64>,
+}
+
+impl CpuUsage {
+    /// The fewest nodes that would use at most this share of their CPU.
+    fn nodes_for(self, share: f64) -> Option<u32> {
+        Some((self.used? as f64 / (self.per_node as f64 * share)).ceil() as u32)
+    }
 }
 
 impl Usage<'_> {
@@ -68,6 +91,11 @@ impl Usage<'_> {
     /// The fewest nodes that these bytes fill comfortably.
     fn nodes_for(&self, bytes: u64) -> u32 {
         (self.fill(bytes, 1) / COMFORTABLE).ceil() as u32
+    }
+
+    /// The fewest nodes that CPU usage allows a removal to leave.
+    fn fewest_for_cpu(&self) -> u32 {
+        self.cpu.map_or(0, |cpu| cpu.nodes_for(RELAXED).unwrap_or(self.nodes))
     }
 }
 
@@ -121,7 +149,9 @@ impl Decider<'_> {
     }
 
     fn verdict(&mut self) -> Verdict {
-        if let Some(verdict) = self.grow_for_misses().or_else(|| self.grow_for_memory()) {
+        // Of equal sizes the last one counts. Memory asks for every size that another reason has asked for before.
+        let growth = [self.grow_for_memory(), self.grow_for_cpu(), self.grow_for_misses()];
+        if let Some(verdict) = growth.into_iter().flatten().max_by_key(|verdict| verdict.replicas) {
             self.next.oversized_since = None;
             self.next.sufficient_replicas = None;
             self.next.underused_since = None;
@@ -176,6 +206,16 @@ impl Decider<'_> {
         (replicas > nodes).then_some(Verdict { replicas, reason: SizingReason::MemoryFilling, message })
     }
 
+    /// Rule Z9, CPU. The mean decides, because more nodes don't help a hot key.
+    fn grow_for_cpu(&self) -> Option<Verdict> {
+        let nodes = self.usage.nodes;
+        let cpu = self.usage.cpu?;
+        let replicas = cpu.nodes_for(BUSY)?.min(self.goal.max).min(2 * nodes);
+        let share = cpu.used? as f64 / (cpu.per_node * u64::from(nodes)) as f64;
+        let message = format!("{nodes} → {replicas} nodes: they use {} of their CPU", percent(share));
+        (replicas > nodes).then_some(Verdict { replicas, reason: SizingReason::CpuBusy, message })
+    }
+
     /// The fewest nodes that would have met the goal easily in the last hour, if those are fewer than now.
     fn sufficient_size(&self) -> Option<u32> {
         let windows = self.usage.windows;
@@ -186,7 +226,8 @@ impl Decider<'_> {
         let limit = hour.miss_ratio(best) + hour.allowance(best, self.goal.extra_misses) / 2.0;
         let acceptable = hour.acceptable_nodes(self.goal.scale_down_misses).ceil() as u32;
         let fewest = self.goal.min.max(self.usage.nodes_for(self.usage.protected_bytes)).max(acceptable);
-        hour.smallest_size_within(fewest, limit).filter(|size| *size < self.usage.nodes)
+        hour.smallest_size_within(fewest.max(self.usage.fewest_for_cpu()), limit)
+            .filter(|size| *size < self.usage.nodes)
     }
 
     /// Rule Z5, shrinking.
@@ -209,7 +250,8 @@ impl Decider<'_> {
         let Usage { nodes, bytes, full_nodes, .. } = *self.usage;
         let replicas = nodes.saturating_sub(1);
         let fill = self.usage.fill(bytes, replicas);
-        let is_underused = replicas >= self.goal.min && fill <= COMFORTABLE && full_nodes == 0;
+        let fewest = self.goal.min.max(self.usage.fewest_for_cpu());
+        let is_underused = replicas >= fewest && fill <= COMFORTABLE && full_nodes == 0;
         let since = self.next.underused_since.take().unwrap_or(Time(self.now));
         self.next.underused_since = is_underused.then(|| since.clone());
         let message = format!(
@@ -283,14 +325,33 @@ impl Decider<'_> {
         let replicas = verdict.replicas.clamp(self.goal.min, self.goal.max.max(self.goal.min)) as i32;
         let is_recent = self.next.at.as_ref().is_some_and(|at| !self.has_passed(at, HOURS));
         let is_same = self.next.recommended_replicas == replicas && self.next.reason == verdict.reason;
-        if !is_same || !is_recent && self.next.message != verdict.message {
+        let advice = self.hour.as_ref().map(advice).unwrap_or_default();
+        if !is_same || !is_recent && (self.next.message != verdict.message || self.next.advice != advice) {
             self.next.message = verdict.message;
+            self.next.advice = advice;
             self.next.at = Some(Time(self.now));
         }
         self.next.recommended_replicas = replicas;
         self.next.needed_replicas = self.next.needed_replicas.max(replicas);
         self.next.reason = verdict.reason;
         self.next
+    }
+}
+
+/// Says which size gives 80 % hits if the present one does not, and from which size on more memory is of no use.
+fn advice(curve: &Curve) -> String {
+    let largest = curve.largest_size();
+    let best = curve.best_size(largest);
+    let enough = curve.smallest_size_within(1, curve.miss_ratio(best) + curve.allowance(best, 0)).unwrap_or(best);
+    let most = if enough < largest {
+        format!("more than {} would not help", counted(enough, "node"))
+    } else {
+        compare(curve, largest)
+    };
+    match curve.smallest_size_within(curve.nodes(), POOR_MISS_RATIO) {
+        Some(nodes) if nodes == curve.nodes() => most,
+        Some(nodes) => format!("80 % hits need {nodes} nodes; {most}"),
+        None => format!("no size up to {largest} nodes gives 80 % hits; {most}"),
     }
 }
 

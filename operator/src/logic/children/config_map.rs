@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `replica_count`, `read_quorum`, `write_quorum`, `member_count_quorum` | the operator sends it over the admin service (rule O1, live settings) |
 //! | `peers` | not at all: members find each other by gossip, and the file is only read when a node starts |
-//! | `clients`, `maps`, `origins`, `log`; `auth` and `tls`, except their folders | nodes read the mounted file again (rule O25, secrets of users) |
+//! | `clients`, `maps`, `origins`, `log`, `sizing`, `memory_limit`; `auth` and `tls`, except their folders | nodes read the mounted file again (rule O25, secrets of users) |
 //! | `settings_generation`, `revision`, `generated_by` | not at all |
 //! | everything else | by a rolling restart: a hash of these settings is an annotation of the pod template |
 
@@ -18,8 +18,8 @@ use mizuya_wire::{
     permissions,
     quorum::MemberQuorum,
     settings::{
-        Auth, ClientLimits, Drill, KeyRule, MapSettings, Origin, RequestBodies, Security, Settings, Tls, parse_bytes,
-        parse_duration,
+        Auth, ClientLimits, Drill, KeyRule, MapSettings, Origin, RequestBodies, Security, Settings, Sizing, Tls,
+        parse_bytes, parse_duration,
     },
 };
 
@@ -87,6 +87,7 @@ pub fn settings(desired: &DesiredState<'_>) -> Result<Settings, RenderError> {
             RenderError::Settings(format!("partitions: {} must be between 1 and 16384", spec.partitions))
         })?,
         max_memory: max_memory(desired.cluster)?,
+        memory_limit: desired.memory_limit,
         eviction: spec.memory.eviction.into(),
         data_dir: spec.storage.as_ref().map(|_| DATA_FOLDER.to_owned()),
         data_key: spec
@@ -100,7 +101,10 @@ pub fn settings(desired: &DesiredState<'_>) -> Result<Settings, RenderError> {
         },
         restore: spec.storage.as_ref().map(|storage| storage.restore.into()).unwrap_or_default(),
         isolation: spec.isolation.into(),
-        sizing_window: autoscale::window(duration("sizing.shrinkAfter", &spec.sizing.shrink_after)?),
+        sizing: Sizing {
+            window: autoscale::window(duration("sizing.shrinkAfter", &spec.sizing.shrink_after)?),
+            max_nodes: spec.autoscaling.map_or(0, |limits| number(limits.max_replicas)),
+        },
         hot_key_mirror: match &spec.hot_keys.mirror {
             Some(mirror) => duration("hotKeys.mirror", mirror)?,
             None => Settings::default().hot_key_mirror,
@@ -121,13 +125,8 @@ pub fn settings(desired: &DesiredState<'_>) -> Result<Settings, RenderError> {
 
 /// Hash of the settings that nodes read again while they run. They report it when they use them.
 fn revision(settings: &Settings) -> Result<String, RenderError> {
-    let Settings { auth, tls, clients, maps, origins, log, .. } = settings;
-    let json = if *log == Settings::default().log {
-        // As releases without the setting computed it: an update of the operator then changes nothing.
-        serde_json::to_value((auth, tls, clients, maps, origins))
-    } else {
-        serde_json::to_value((auth, tls, clients, maps, origins, log))
-    };
+    let Settings { auth, tls, clients, maps, origins, log, sizing, memory_limit, .. } = settings;
+    let json = serde_json::to_value((auth, tls, clients, maps, origins, log, sizing, memory_limit));
     json.map(|json| drift::hash(&json)).map_err(|e| RenderError::Json("settings", e.to_string()))
 }
 
@@ -258,7 +257,8 @@ pub fn restart_hash(desired: &DesiredState<'_>) -> Result<String, RenderError> {
         maps: Vec::new(),
         origins: Vec::new(),
         log: constant.log.clone(),
-        sizing_window: constant.sizing_window,
+        sizing: constant.sizing,
+        memory_limit: None,
         ..current
     };
     let json =

@@ -42,6 +42,8 @@ pub struct DesiredState<'a> {
     pub template_version: u32,
     /// `maxUnavailable` of the disruption budget; none: there is no budget.
     pub max_unavailable: Option<i32>,
+    /// The lower memory limit that running nodes must reach before their pods get it (rule O12).
+    pub memory_limit: Option<u64>,
     /// Size of each volume, if the spec asks for volumes.
     pub volume_size: Quantity,
     /// Names of everybody who can be a client.

@@ -37,7 +37,7 @@ use serde_json::Value;
 
 use super::{credentials::Credentials, nodes::NodeReplies, pod::PodState, resize::Revision};
 use crate::{
-    crd::{CacheCluster, CacheClusterSpec, DEFAULT_REPLICAS, Mode, ReplicasFrom, Resources},
+    crd::{CacheCluster, CacheClusterSpec, DEFAULT_REPLICAS, Mode, ReplicasFrom, Resources, SizingStatus},
     logic::{
         children::{
             config_map,
@@ -276,9 +276,18 @@ impl KubernetesState {
 
     /// `max_memory` in the nodes' settings file.
     pub fn current_max_memory(&self) -> Option<u64> {
+        parse_bytes(self.current_setting("max_memory")?)
+    }
+
+    /// `memory_limit` in the nodes' settings file.
+    pub fn announced_memory_limit(&self) -> Option<u64> {
+        parse_bytes(self.current_setting("memory_limit")?)
+    }
+
+    /// A top-level scalar of the settings file. Every reconcile asks, and parsing the whole file takes much longer.
+    fn current_setting(&self, name: &str) -> Option<&str> {
         let file = self.children.get(&Child::Settings)?["data"][config_map::FILE].as_str()?;
-        // Every reconcile asks this, and parsing the whole file takes much longer.
-        parse_bytes(file.lines().find_map(|line| line.strip_prefix("max_memory: "))?)
+        file.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
     }
 
     /// The spec with the `resources` and `memory.maxMemory` that are in effect. None without a `StatefulSet`.
@@ -382,11 +391,18 @@ impl KubernetesState {
         self.pods.range(self.current_replicas()..).map(|(ordinal, pod)| (*ordinal, pod))
     }
 
-    /// Since when the condition `Ready` is False. None if it is not.
+    /// Since when the cluster differs from its spec, or from the size that the autoscaler has chosen.
     pub fn not_ready_since(&self) -> Option<Timestamp> {
         let mut conditions = self.cluster.status.as_ref()?.conditions.iter();
-        let ready = conditions.find(|condition| condition.type_ == "Ready" && condition.status == "False")?;
-        Some(ready.last_transition_time.0)
+        let ready = conditions.find(|condition| condition.type_ == "Ready" && condition.status == "False");
+        ready.map(|ready| ready.last_transition_time.0).or_else(|| Some(self.autoscaling_decision()?.at.as_ref()?.0))
+    }
+
+    /// The decision of `spec.autoscaling` that is being carried out.
+    pub fn autoscaling_decision(&self) -> Option<&SizingStatus> {
+        let sizing = self.cluster.status.as_ref()?.sizing.as_ref()?;
+        (self.autoscaled_replicas().is_some() && sizing.recommended_replicas != sizing.observed_replicas)
+            .then_some(sizing)
     }
 
     /// Whether the cluster was healthy at the last reconcile, and nothing in Kubernetes has changed since.
@@ -403,6 +419,7 @@ impl KubernetesState {
         let Some(status) = &self.cluster.status else { return false };
         status.observed_generation == self.cluster.metadata.generation
             && status.conditions.iter().any(|c| c.type_ == "Ready" && c.status == "True")
+            && status.progress.is_none()
             && status.problems.is_empty()
     }
 

@@ -34,6 +34,11 @@ impl ContainerResources {
         Self { limits, requests }
     }
 
+    /// In bytes.
+    pub fn memory_limit(&self) -> Option<u64> {
+        quantity::bytes(&Quantity(self.limits.get("memory")?.clone()))
+    }
+
     /// Whether these include every amount of `wanted`. A `LimitRange` may have added more to a pod.
     pub fn include(&self, wanted: &Self) -> bool {
         let value = |amount: &String| quantity::thousandths(&json!(amount));

@@ -1,9 +1,11 @@
 //! Gives a running pod new resources without a restart, where Kubernetes can (rule O12, resizing in place).
 //!
 //! 1. The pod's revision differs from the newest one only in the amounts of `resources`.
-//! 2. The operator writes them to the pod's `resize` subresource, and records the attempt in an annotation.
-//! 3. The kubelet changes the container's cgroup, and the node derives its budget from the new limit.
-//! 4. When both report that, the pod gets the label of the newest revision, so it is no longer outdated.
+//! 2. A lower memory limit goes into the settings file first, and the node evicts until it fits. A limit below the
+//!    usage would be refused, or kill the process.
+//! 3. The operator writes the amounts to the pod's `resize` subresource, and records the attempt in an annotation.
+//! 4. The kubelet changes the container's cgroup, and the node derives its budget from the new limit.
+//! 5. When both report that, the pod gets the label of the newest revision, so it is no longer outdated.
 //!
 //! If a step is refused or takes too long, [`super::rolling_restart`] replaces the pod instead.
 
@@ -14,10 +16,16 @@ use crate::logic::observed::{Observed, PodState};
 
 /// How long kubelet and node may take. A kubelet defers a resize while its Kubernetes node has no room.
 const RESIZE_LIMIT_SECONDS: i64 = 60;
+/// How long the nodes may take to free their memory, from the start of the change on.
+const SHRINK_LIMIT_SECONDS: i64 = 300;
+/// A process gets a lower limit once it holds at most this percentage of it.
+const SHRUNK_PERCENT: u64 = 90;
 
 /// How far the resize of one pod is.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ResizeStage {
+    /// The node has to get by with this memory limit first.
+    Shrink(u64),
     Start(KubernetesWrite),
     Wait,
     Finish(KubernetesWrite),
@@ -30,16 +38,21 @@ pub fn stage(observed: &Observed, ordinal: u32, pod: &PodState) -> Option<Resize
     let kubernetes = &observed.kubernetes;
     let revision = kubernetes.newest_revision()?;
     let newest = kubernetes.revisions.get(revision)?;
-    if !pod.is_serving() || !kubernetes.revisions.get(&pod.revision)?.can_be_resized_to(newest) {
+    let present = kubernetes.revisions.get(&pod.revision)?;
+    if !pod.is_serving() || !present.can_be_resized_to(newest) {
         return None;
     }
     let budget = kubernetes.template_budget()?;
-    let totals = observed.nodes.get(ordinal).and_then(|reply| reply.as_ref().ok()?.totals);
+    let reply = observed.nodes.get(ordinal).and_then(|reply| reply.as_ref().ok());
+    let totals = reply.and_then(|reply| reply.totals);
     let has_new_budget = totals.is_some_and(|totals| is_same_budget(budget, totals.max_bytes));
     let Some(resize) = pod.resize.as_ref().filter(|resize| &resize.revision == revision) else {
-        // A node evicts only after its limit has fallen, and a limit below its usage is refused or kills it.
-        if !has_new_budget && totals.is_some_and(|totals| totals.bytes > budget) {
-            return None;
+        let limit = newest.resources.memory_limit()?;
+        let enforced = pod.resize.as_ref().map_or(&present.resources, |earlier| &earlier.actual);
+        let has_shrunk = has_new_budget && reply.is_some_and(|it| it.resident_bytes <= limit / 100 * SHRUNK_PERCENT);
+        if enforced.memory_limit().is_some_and(|enforced| limit < enforced) && !has_shrunk {
+            let waited = kubernetes.not_ready_since().map_or(0, |since| observed.now.as_second() - since.as_second());
+            return (waited < SHRINK_LIMIT_SECONDS).then_some(ResizeStage::Shrink(limit));
         }
         return Some(ResizeStage::Start(KubernetesWrite::ResizePod {
             pod: pod.name.clone(),

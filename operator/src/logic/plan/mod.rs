@@ -56,7 +56,7 @@ use zone_annotations::zone_annotations;
 use super::{
     children::{DesiredState, RenderError, config_map},
     names::Child,
-    observed::{Observed, Run},
+    observed::{Observed, Run, node_sizes::Size},
     queue::Outlook,
     validation,
 };
@@ -289,6 +289,10 @@ impl Plan {
         let replicas = kubernetes.current_replicas().max(restoring.unwrap_or(self.replicas));
         let stopped_replicas = if replicas == 0 { kubernetes.stopped_replicas() } else { restoring };
         let existing = kubernetes.pods.keys().next_back().map_or(0, |ordinal| ordinal + 1);
+        // Once all pods have the limit, others may change it again, such as the Vertical Pod Autoscaler.
+        let is_rolling = kubernetes.outdated_pods().is_none_or(|outdated| !outdated.is_empty());
+        let memory_limit =
+            operation.memory_limit.or_else(|| kubernetes.announced_memory_limit().filter(|_| is_rolling));
         DesiredState {
             cluster,
             id: observed.id(),
@@ -298,6 +302,7 @@ impl Plan {
             image: self.image.clone(),
             template_version: kubernetes.template_version(&self.image),
             max_unavailable: disruption_budget::max_unavailable(observed, operation, replicas),
+            memory_limit: memory_limit.filter(|limit| *limit == Size::of_spec(&cluster.spec).memory),
             volume_size: kubernetes.volume_size(),
             users: &observed.credentials.users,
             operator: &observed.operator,

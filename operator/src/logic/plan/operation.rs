@@ -19,6 +19,8 @@ pub struct Operation {
     pub lower_to: Option<u32>,
     /// Ordinal of a ready pod that is being replaced.
     pub restarts: Option<u32>,
+    /// The lower memory limit that all nodes must reach before their pods are resized.
+    pub memory_limit: Option<u64>,
     /// The drain that is running.
     pub drain: Option<DrainProgress>,
     /// What the status reports.

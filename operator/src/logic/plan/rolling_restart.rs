@@ -196,10 +196,14 @@ impl Restart<'_> {
         }
         let has_peers = observed.kubernetes.is_clustered() && observed.kubernetes.current_replicas() > 1;
         let shrinks = memory_change(observed, self.ordinal).is_lt();
-        let steps = match in_place::stage(observed, self.ordinal, self.pod)? {
-            ResizeStage::Start(_) if has_peers && shrinks && self.is_safe().is_err() => return None,
+        let stage = in_place::stage(observed, self.ordinal, self.pod)?;
+        let memory_limit = if let ResizeStage::Shrink(limit) = stage { Some(limit) } else { None };
+        let steps = match stage {
+            ResizeStage::Shrink(_) | ResizeStage::Start(_) if has_peers && shrinks && self.is_safe().is_err() => {
+                return None;
+            }
             ResizeStage::Start(write) | ResizeStage::Finish(write) => vec![write.into()],
-            ResizeStage::Wait => Vec::new(),
+            ResizeStage::Shrink(_) | ResizeStage::Wait => Vec::new(),
             ResizeStage::Infeasible(cause) => {
                 let message = format!(
                     "{name} can't be resized on its Kubernetes node: {cause}. Correct spec.resources, or set \
@@ -212,6 +216,7 @@ impl Restart<'_> {
         Some(Operation {
             steps,
             pod: Some(self.ordinal),
+            memory_limit,
             ..Operation::waiting(Progress::in_progress("Resizing", text))
         })
     }

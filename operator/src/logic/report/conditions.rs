@@ -36,7 +36,7 @@ use crate::{
     logic::{
         names::{Child, INVALIDATION, NO_ZONE, ZONE_LABEL},
         observed::{Observed, PodState, credentials, nodes::is_stopped},
-        plan::{paused, progress::Progress, quorum_wait::quorum_wait},
+        plan::{paused, pod_problems::pod_problem, progress::Progress, quorum_wait::quorum_wait},
         quantity::human_readable,
         users, validation,
         volumes::{self, TooSmall},
@@ -51,6 +51,8 @@ pub(super) const STOPPED: &str = "Stopped";
 const FORBIDDEN: &str = "Forbidden";
 /// An API server that has just started, or a quota that was just created, may forbid for this long what it then allows.
 const FORBIDDEN_SECONDS: i64 = 10;
+/// Nodes that the autoscaler adds must have joined after this time, or the cache is no longer `Ready`.
+const GROWTH_SECONDS: i64 = 600;
 
 /// A condition without its times.
 struct Finding {
@@ -252,6 +254,9 @@ fn ready_reconciling_stalled(reconciled: &Reconciled<'_>) -> [Finding; 3] {
         (Some(failure), _) => ("Reconciling", "StepFailed", failure.message.as_str()),
         (None, Progress::Complete) if reconciled.plan.is_stopped() => ("Ready", STOPPED, stopped(reconciled.observed)),
         (None, Progress::Complete) => ("Ready", "Ready", complete.as_str()),
+        (None, Progress::InProgress { message, .. }) if is_autoscaling(reconciled) => {
+            ("Ready", "Autoscaling", message.as_str())
+        }
         (None, Progress::InProgress { reason, message }) => ("Reconciling", reason.as_str(), message.as_str()),
         (None, Progress::Blocked { reason, message }) => ("Stalled", reason.as_str(), message.as_str()),
     };
@@ -275,6 +280,26 @@ fn ready_reconciling_stalled(reconciled: &Reconciled<'_>) -> [Finding; 3] {
         unless_true("Reconciling", "NothingToDo", idle),
         unless_true("Stalled", "NotStalled", not_stalled),
     ]
+}
+
+/// Whether only a decision of the autoscaler is left to carry out. The cache stays `Ready` then, or every sync of a
+/// GitOps tool would wait for it (rule Z8, who sets the size).
+fn is_autoscaling(reconciled: &Reconciled<'_>) -> bool {
+    let observed = reconciled.observed;
+    let kubernetes = &observed.kubernetes;
+    let Some(decision) = kubernetes.autoscaling_decision() else { return false };
+    let was_ready = reconciled.previous.conditions.iter().any(|old| {
+        old.type_ == "Ready"
+            && old.status == "True"
+            && old.observed_generation == kubernetes.cluster.metadata.generation
+    });
+    let staying = decision.observed_replicas.min(decision.recommended_replicas) as u32;
+    let age = decision.at.as_ref().map_or(0, |at| observed.now.as_second() - at.0.as_second());
+    was_ready
+        && (0..staying).all(|ordinal| kubernetes.pods.get(&ordinal).is_some_and(PodState::is_serving))
+        && (decision.recommended_replicas < decision.observed_replicas || age < GROWTH_SECONDS)
+        && kubernetes.outdated_pods().is_none_or(|outdated| outdated.is_empty())
+        && pod_problem(observed).is_none()
 }
 
 /// Whether the round before was refused too, and the cluster has not been ready for a while.

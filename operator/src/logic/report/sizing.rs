@@ -9,8 +9,8 @@ use super::Reconciled;
 use crate::{
     crd::{DEFAULT_REPLICAS, SizingStatus},
     logic::{
-        autoscale::{self, Goal, Usage},
-        observed::Observed,
+        autoscale::{self, CpuUsage, Goal, Usage},
+        observed::{Observed, node_sizes::Size},
         plan::{capacity::Layout, progress::Progress},
     },
 };
@@ -58,6 +58,7 @@ fn usage<'a>(observed: &Observed, reply: &'a StatusReply) -> Option<Usage<'a>> {
     let layout = Layout { nodes, budget: all.iter().map(|totals| totals.max_bytes).min()? };
     let once = |bytes: fn(&Totals) -> u64| all.iter().map(bytes).sum::<u64>() / u64::from(layout.copies(observed));
     let is_full = |totals: &&Totals| totals.bytes >= totals.max_bytes / 100 * FULL_PERCENT;
+    let per_node = Size::of_spec(&observed.kubernetes.cluster.spec).millicores;
     (all.len() == nodes as usize).then(|| Usage {
         nodes,
         node_capacity: layout.capacity(observed) / u64::from(nodes),
@@ -65,6 +66,7 @@ fn usage<'a>(observed: &Observed, reply: &'a StatusReply) -> Option<Usage<'a>> {
         protected_bytes: once(|totals| totals.protected_bytes),
         full_nodes: all.iter().filter(is_full).count() as u32,
         windows: &reply.sizing_windows,
+        cpu: (per_node > 0).then_some(CpuUsage { per_node, used: reply.cpu_millicores }),
     })
 }
 

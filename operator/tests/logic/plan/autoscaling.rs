@@ -2,7 +2,7 @@
 
 use mizuya_operator::crd::Autoscaling;
 
-use super::{message, reason, world::World};
+use super::{condition, message, reason, world::World};
 
 fn full(nodes: i32, miss_ratio: fn(u32) -> f64) -> World {
     let mut world = World::filled(nodes, "128Mi", 100);
@@ -65,4 +65,29 @@ fn nodes_whose_budget_was_cut_are_full_with_fewer_bytes() {
     world.nodes.miss_ratio = Some(|nodes| if nodes >= 4 { 0.05 } else { 0.3 });
     world.run_until_rest(30);
     assert_eq!(world.cluster.status.unwrap().sizing.unwrap().recommended_replicas, 4);
+}
+
+/// Runs an autoscaled cache whose reads begin to need four nodes. Returns each distinct reason of `Ready=False`.
+fn unready_reasons_while_growing(world: &mut World) -> Vec<String> {
+    world.edit(|spec| spec.autoscaling = Some(Autoscaling { min_replicas: 3, max_replicas: 10 }));
+    world.run_until_rest(30);
+    let mut reasons = Vec::new();
+    world.nodes.miss_ratio = Some(|nodes| if nodes >= 4 { 0.05 } else { 0.3 });
+    for _ in 0..60 {
+        world.run(1);
+        let ready = condition(world.cluster.status.as_ref().unwrap(), "Ready");
+        reasons.extend((ready.status == "False").then_some(ready.reason));
+    }
+    reasons.dedup();
+    reasons
+}
+
+#[test]
+fn a_cache_stays_ready_while_the_autoscaler_changes_it_unless_a_pod_cannot_run() {
+    let mut world = full(3, |_| 0.3);
+    assert_eq!(unready_reasons_while_growing(&mut world), [""; 0]);
+    assert_eq!(world.nodes.members.len(), 4);
+    let mut world = full(3, |_| 0.3);
+    world.kubernetes.without_room.insert(3);
+    assert_eq!(unready_reasons_while_growing(&mut world), ["Unschedulable"]);
 }

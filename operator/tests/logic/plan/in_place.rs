@@ -77,15 +77,19 @@ fn any_other_change_of_the_template_replaces_the_pods_also_in_the_middle_of_a_re
 }
 
 #[test]
-fn a_node_that_holds_more_than_its_new_budget_is_replaced_instead() {
-    let mut world = resizable(2, "1Gi", 100);
-    world.edit(|spec| {
-        spec.resources = Some(memory("256Mi"));
-        spec.scale_down.allow_eviction = true;
-    });
-    world.run_until_rest(200);
-    assert_budgets(&world, 160);
-    assert_eq!(world.steps(&["resize", "evict"])[0], "evict 1");
+fn a_full_node_evicts_before_its_limit_falls_and_is_replaced_if_it_does_not() {
+    for (in_place, expected) in [(InPlace::Works, "resize 1"), (InPlace::IgnoredByNodes, "evict 1")] {
+        let mut world = World::filled(2, "1Gi", 100);
+        world.kubernetes.in_place = in_place;
+        world.edit(|spec| {
+            spec.resources = Some(memory("256Mi"));
+            spec.scale_down.allow_eviction = true;
+        });
+        world.run_until_rest(500);
+        assert_budgets(&world, 160);
+        assert_eq!(world.steps(&["resize", "evict"])[0], expected);
+        assert_eq!(world.observe().kubernetes.announced_memory_limit(), None);
+    }
 }
 
 #[test]

@@ -18,7 +18,6 @@ use mizuya_operator::logic::{
     },
     quantity,
 };
-use mizuya_wire::settings::Settings;
 use serde_json::{Value, json};
 
 use super::{NAME, START, nodes::Nodes};
@@ -58,6 +57,8 @@ pub struct Pod {
     pub resources: Value,
     /// In the pod's spec.
     pub accepted_resources: Value,
+    /// The setting with which its node started.
+    pub max_memory: Option<u64>,
     /// The annotation that records a resize.
     pub resizing: Option<String>,
     pub phase: Phase,
@@ -192,9 +193,10 @@ impl Kubernetes {
         !self.without_room.contains(&ordinal) && self.room.is_none_or(|room| memory_limit(resources) <= room)
     }
 
-    fn max_memory(&self) -> Option<u64> {
+    /// A number in the nodes' settings file.
+    fn setting(&self, name: &str) -> Option<u64> {
         let file = self.children.get(&Child::Settings)?["data"]["settings.yaml"].as_str()?;
-        Settings::load(file).unwrap().settings.max_memory
+        file.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": ")?.parse().ok())
     }
 
     pub fn is_ready(&self, ordinal: u32, nodes: &Nodes) -> bool {
@@ -279,14 +281,22 @@ impl Kubernetes {
         let is_due = |pod: &Pod| pod.resources != pod.accepted_resources && !self.is_infeasible(pod);
         let due: Vec<u32> = self.pods.iter().filter(|(_, pod)| is_due(pod)).map(|(ordinal, _)| *ordinal).collect();
         for ordinal in due {
-            let max_memory = self.max_memory();
             let pod = self.pods.get_mut(&ordinal).unwrap();
             pod.resources = pod.accepted_resources.clone();
-            let Some(member) = nodes.members.get_mut(&ordinal) else { continue };
-            let limit = memory_limit(&pod.resources);
-            assert!(member.bytes < limit, "pod {ordinal} is killed by a limit below its usage");
-            if self.in_place == InPlace::Works {
-                member.max_bytes = mizuya_wire::memory::entries_budget(limit, max_memory);
+            let bytes = nodes.members.get(&ordinal).map_or(0, |member| member.bytes);
+            assert!(bytes < memory_limit(&pod.resources), "pod {ordinal} is killed by a limit below its usage");
+        }
+    }
+
+    /// Running nodes follow the lower of their cgroup's limit and the one in the settings file.
+    fn follow_limits(&self, nodes: &mut Nodes) {
+        if self.in_place == InPlace::IgnoredByNodes {
+            return;
+        }
+        for (ordinal, pod) in self.pods.iter().filter(|(_, pod)| pod.phase == Phase::Running) {
+            let limit = memory_limit(&pod.resources).min(self.setting("memory_limit").unwrap_or(u64::MAX));
+            if let Some(member) = nodes.members.get_mut(ordinal) {
+                member.max_bytes = mizuya_wire::memory::entries_budget(limit, pod.max_memory);
             }
         }
     }
@@ -386,6 +396,7 @@ impl Kubernetes {
         self.stateful_set_controller(now);
         self.kubelets(now, nodes);
         self.apply_resizes(nodes);
+        self.follow_limits(nodes);
         self.disruption_controller(nodes);
     }
 
@@ -402,6 +413,7 @@ impl Kubernetes {
                     image: image.clone(),
                     resources: self.template_resources().clone(),
                     accepted_resources: self.template_resources().clone(),
+                    max_memory: None,
                     resizing: None,
                     phase: if self.has_room(ordinal, self.template_resources()) {
                         Phase::Starting
@@ -443,7 +455,7 @@ impl Kubernetes {
         for ordinal in ordinals {
             let ready = self.is_ready(ordinal, nodes);
             let has_room = self.has_room(ordinal, &self.pods[&ordinal].resources);
-            let max_memory = if self.pods[&ordinal].phase == Phase::Starting { self.max_memory() } else { None };
+            let max_memory = self.setting("max_memory");
             let Some(pod) = self.pods.get_mut(&ordinal).filter(|pod| pod.lost.is_none()) else { continue };
             pod.ticks += 1;
             pod.has_served |= ready;
@@ -460,6 +472,7 @@ impl Kubernetes {
                 Phase::Starting if pod.ticks >= 2 => {
                     pod.phase = Phase::Running;
                     pod.since = now;
+                    pod.max_memory = max_memory;
                     nodes.start(ordinal, mizuya_wire::memory::entries_budget(memory_limit(&pod.resources), max_memory));
                 }
                 Phase::Terminating => {

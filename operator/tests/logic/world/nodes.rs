@@ -301,6 +301,7 @@ impl Nodes {
             settings: self.settings,
             members,
             totals: own.map(|member| self.totals(member)),
+            resident_bytes: own.map_or(0, |member| member.bytes),
             sizing_windows: self.windows(),
             partitions_short_of_copies: short,
             partitions_unavailable: self.copies.values().filter(|holders| holders.is_empty()).count() as u32,

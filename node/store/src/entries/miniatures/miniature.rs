@@ -26,6 +26,8 @@ pub(super) struct Miniature {
     protected_bytes: u64,
     /// All writes so far, in [`WRITTEN_UNIT`]s. It wraps around.
     written: u32,
+    /// No entry expires before this.
+    next_deadline: CoarseTime,
     random: u64,
 }
 
@@ -41,6 +43,12 @@ struct Item {
     uses: Uses,
     /// The last read missed in the store but hit here, so the next write is a refill that this cache would not get.
     skips_write: bool,
+}
+
+impl Item {
+    fn has_size_and_tier_of(&self, contents: Contents) -> bool {
+        self.bytes == contents.bytes && self.uses.protection() == contents.protection
+    }
 }
 
 impl Tagged for Item {
@@ -74,6 +82,7 @@ impl Miniature {
             bytes: 0,
             protected_bytes: 0,
             written: 0,
+            next_deadline: CoarseTime::NEVER,
             random: 0,
         }
     }
@@ -100,6 +109,13 @@ impl Miniature {
                 return false;
             }
             (Access::Write(_), Some(item)) if item.skips_write => item.skips_write = false,
+            (Access::Write(contents), Some(item)) if item.has_size_and_tier_of(contents) => {
+                // Most writes replace a value by one of the same size, which evicts nothing.
+                self.written = self.written.wrapping_add(contents.bytes.div_ceil(WRITTEN_UNIT as u32));
+                self.next_deadline = self.next_deadline.min(contents.expires);
+                *item =
+                    Item { expires: contents.expires, written: self.written, uses: item.uses.incremented(), ..*item };
+            }
             (Access::Write(contents) | Access::Read(Some(contents)), _) => self.put(partition, hash, contents),
             (Access::Read(None), None) => {}
             (Access::Delete, _) => {
@@ -133,6 +149,7 @@ impl Miniature {
 
     fn insert(&mut self, item: Item) {
         self.account(&item, 1);
+        self.next_deadline = self.next_deadline.min(item.expires);
         self.table.insert(position(item.hash), item, |item| position(item.hash));
     }
 
@@ -180,12 +197,22 @@ impl Miniature {
         }
     }
 
+    /// Drops the entries that have expired.
+    pub(super) fn expire(&mut self, now: CoarseTime) {
+        if self.next_deadline < now {
+            self.retain(|_, _, expires| expires >= now);
+        }
+    }
+
     /// Drops the entries that `keep` rejects by their partition, hash and deadline.
     pub(super) fn retain(&mut self, keep: impl Fn(Partition, u64, CoarseTime) -> bool) {
-        let Self { table, bytes, protected_bytes, .. } = self;
+        let Self { table, bytes, protected_bytes, next_deadline, .. } = self;
+        *next_deadline = CoarseTime::NEVER;
         table.retain(|item| {
             let stays = keep(item.partition, item.hash, item.expires);
-            if !stays {
+            if stays {
+                *next_deadline = item.expires.min(*next_deadline);
+            } else {
                 *bytes -= u64::from(item.bytes);
                 *protected_bytes -= if item.uses.is_protected() { u64::from(item.bytes) } else { 0 };
             }

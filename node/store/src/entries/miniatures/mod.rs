@@ -47,11 +47,34 @@ const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
 /// `auto` switches when the other policy has had this many misses fewer. The lead of the present one is capped here, too.
 const SWITCH_LEAD: i32 = 128;
 
-/// The cluster sizes that are simulated for `nodes`, in rising order. Small clusters have some of them twice.
-pub fn sizes(nodes: u32) -> [u32; SIZES] {
-    let nodes = nodes.max(1);
-    let step = nodes.div_ceil(8);
-    [nodes.div_ceil(2), (nodes - step).max(1), nodes, nodes + step, 2 * nodes, 4 * nodes]
+/// Decides which cluster sizes are simulated.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Scale {
+    /// Nodes of the cluster.
+    pub nodes: u32,
+    /// The most nodes that an autoscaler may choose; 0 without a limit.
+    pub max_nodes: u32,
+}
+
+impl Scale {
+    /// A cluster without a limit.
+    pub fn of(nodes: u32) -> Self {
+        Self { nodes, max_nodes: 0 }
+    }
+
+    /// The simulated sizes, in rising order. Small clusters have some of them twice. The autoscaler compares with
+    /// `max_nodes`, so that size replaces the next larger one instead of being interpolated.
+    pub fn sizes(self) -> [u32; SIZES] {
+        let nodes = self.nodes.max(1);
+        let step = nodes.div_ceil(8);
+        let mut sizes = [nodes.div_ceil(2), (nodes - step).max(1), nodes, nodes + step, 2 * nodes, 4 * nodes];
+        if self.max_nodes > nodes + step
+            && let Some(size) = sizes.iter_mut().find(|size| **size >= self.max_nodes)
+        {
+            *size = self.max_nodes;
+        }
+        sizes
+    }
 }
 
 /// The part of `amount` that belongs to the keys below a threshold.
@@ -62,8 +85,8 @@ fn sampled(amount: u64, threshold: u64) -> u64 {
 /// Counters since the node's start. They wrap around.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Counts {
-    /// The cluster size whose [`sizes`] are simulated now.
-    pub nodes: u32,
+    /// The sizes that are simulated now.
+    pub scale: Scale,
     /// Reads that were replayed.
     pub sampled_reads: u64,
     /// The misses of each miniature, scaled up to all keys.
@@ -75,8 +98,7 @@ pub struct Counts {
 /// What decides the miniatures' budgets.
 #[derive(Clone, Copy, Debug)]
 pub struct Capacity {
-    /// Nodes of the cluster.
-    pub nodes: u32,
+    pub scale: Scale,
     /// The configured number of copies of each key.
     pub factor: u32,
     /// Bytes that this node's primaries may take.
@@ -155,11 +177,11 @@ impl Miniatures {
 
     /// Adapts the sample and the budgets to the node.
     pub fn prepare(&mut self, capacity: Capacity, now: Millis) {
-        if capacity.nodes != self.counts.nodes {
-            let former = sizes(self.counts.nodes);
+        if capacity.scale != self.counts.scale {
+            let former = self.counts.scale.sizes();
             let next_larger = |size| former.iter().position(|former| *former >= size).unwrap_or(SIZES - 1);
-            self.by_size = sizes(capacity.nodes).map(|size| self.by_size[next_larger(size)].clone());
-            self.counts.nodes = capacity.nodes;
+            self.by_size = capacity.scale.sizes().map(|size| self.by_size[next_larger(size)].clone());
+            self.counts.scale = capacity.scale;
         }
         if self.rate.second != now.0 / 1000 {
             self.rate = Rate { second: now.0 / 1000, present: 0, previous: self.rate.present };
@@ -179,8 +201,8 @@ impl Miniatures {
         // With fewer nodes than copies, a further node takes a further copy.
         let memory = |nodes: u32| f64::from(nodes) / f64::from(capacity.factor.clamp(1, nodes));
         let present = sampled(capacity.bytes, self.threshold) as f64;
-        for (miniature, size) in self.by_size.iter_mut().zip(sizes(capacity.nodes)) {
-            miniature.budget = (present * memory(size) / memory(capacity.nodes.max(1))) as u64;
+        for (miniature, size) in self.by_size.iter_mut().zip(capacity.scale.sizes()) {
+            miniature.budget = (present * memory(size) / memory(capacity.scale.nodes.max(1))) as u64;
         }
         self.challenger.iter_mut().for_each(|challenger| challenger.budget = present as u64);
     }
@@ -229,10 +251,12 @@ impl Miniatures {
     pub fn replay(&mut self, now: Millis) {
         let time = CoarseTime::of(now);
         let outdated = std::mem::take(&mut self.outdated);
-        if now >= self.next_expiry || !outdated.is_empty() {
+        if !outdated.is_empty() {
+            self.all().for_each(|miniature| miniature.retain(|partition, _, _| !outdated.contains(&partition)));
+        }
+        if now >= self.next_expiry {
             self.next_expiry = now + EXPIRY_INTERVAL;
-            let keep = |partition, _, expires| expires >= time && !outdated.contains(&partition);
-            self.all().for_each(|miniature| miniature.retain(keep));
+            self.all().for_each(|miniature| miniature.expire(time));
         }
         for Seed { partition, hash, contents, uses } in std::mem::take(&mut self.seeds) {
             self.all().for_each(|miniature| miniature.seed(partition, hash, contents, uses));

@@ -83,7 +83,7 @@ impl Cache {
         }
         self.written += self.store.take_written();
         self.store.advance_window(self.written, self.budget / WINDOW_SHARE);
-        let capacity = Capacity { nodes: NODES, factor: 1, bytes: self.budget, entries: self.store.len() };
+        let capacity = Capacity { scale: Scale::of(NODES), factor: 1, bytes: self.budget, entries: self.store.len() };
         self.miniatures.prepare(capacity, now);
         self.miniatures.collect(Partition(0), &mut self.store);
         self.miniatures.replay(now);
@@ -123,7 +123,7 @@ fn the_estimates_are_within_two_points_of_real_stores_and_take_less_than_a_mebib
         let mut cache = Cache::new(NODES, Eviction::Auto);
         let estimates = cache.measure(workload);
         for size in [0, PRESENT - 1, PRESENT + 1, SIZES - 2] {
-            let nodes = sizes(NODES)[size];
+            let nodes = Scale::of(NODES).sizes()[size];
             let real = Cache::new(nodes, Eviction::Auto).measure(workload)[PRESENT];
             println!("{name}, {nodes} nodes: {:.1} % estimated, {real:.1} % real", estimates[size]);
             assert!((estimates[size] - real).abs() < 2.0, "{name}, {nodes} nodes: {estimates:?}, {real} real");
@@ -173,4 +173,11 @@ fn a_flush_and_a_lost_role_reach_the_miniatures() {
     cache.store.clear_all();
     cache.tick(Millis(0));
     assert_eq!(entries(&mut cache), Some(0));
+}
+
+#[test]
+fn the_autoscalers_limit_is_one_of_the_simulated_sizes() {
+    for (max_nodes, larger) in [(0, [8, 16]), (5, [8, 16]), (6, [6, 16]), (8, [8, 16]), (10, [8, 10]), (20, [8, 16])] {
+        assert_eq!(Scale { nodes: 4, max_nodes }.sizes()[SIZES - 2..], larger, "{max_nodes}");
+    }
 }
