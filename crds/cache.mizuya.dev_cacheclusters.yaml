@@ -22,15 +22,15 @@ spec:
       name: Nodes
       type: string
     - description: Number of keys; copies do not count
-      jsonPath: .status.figures.keys
+      jsonPath: .status.statistics.keys
       name: Keys
       type: integer
     - description: Memory that entries and their copies use, and may use
-      jsonPath: .status.figures.memory
+      jsonPath: .status.statistics.memory
       name: Memory
       type: string
-    - description: Percentage of reads that found their key
-      jsonPath: .status.figures.hitPercent
+    - description: Percentage of reads that hit in the last five minutes
+      jsonPath: .status.statistics.hitPercent
       name: Hit%
       type: integer
     - description: Whether every key is served
@@ -50,7 +50,7 @@ spec:
       priority: 1
       type: string
     - description: What reads and writes guarantee together
-      jsonPath: .status.quorum.posture
+      jsonPath: .status.quorum.consistency
       name: Consistency
       priority: 1
       type: string
@@ -77,10 +77,13 @@ spec:
               memory:
                 eviction: auto
               mode: ha
-              network: {}
+              network:
+                policy: true
+                sameNamespace: true
               partitions: 256
               paused: false
               placement:
+                perNode: false
                 skipNodeSizeCheck: false
                 zones: auto
               ports:
@@ -96,6 +99,9 @@ spec:
                 allowEviction: false
                 extraMisses: 25
                 stabilization: 5m
+              service:
+                ipFamilyPolicy: SingleStack
+                type: ClusterIP
               sizing:
                 extraMisses: 10
                 shrinkAfter: 24h
@@ -170,12 +176,16 @@ spec:
                   message: clientLimits.idleTimeout must be a duration such as 10m; leave it out to keep idle connections
                   rule: '!has(self.idleTimeout) || self.idleTimeout.matches(''^[0-9]{1,6}(ms|s|m|h)$'')'
               defaultMap:
-                description: Name of the map that Redis commands read and write. Only Olric commands need it. The default is `cc-relay`. Cannot be changed.
+                description: Name of the map that Redis commands read and write. Only Olric commands need it. The default is `cc-relay`. Can only change while the cache is stopped and has no volumes.
                 maxLength: 1024
+                type: string
+              defaultTtl:
+                description: TTL of keys that Redis clients write without one, such as `1h`. If it is unset, they stay until they are evicted.
+                maxLength: 16
                 type: string
               environment:
                 default: lan
-                description: 'How far apart the nodes are: `local` on one host, `lan` in one data center, `wan` in several. It sets the timeouts of the failure detector. Cannot be changed. Default: `lan`.'
+                description: 'How far apart the nodes are: `local` on one host, `lan` in one data center, `wan` in several. It sets the timeouts of the failure detector. A change replaces each pod twice, one by one. Default: `lan`.'
                 enum:
                 - local
                 - lan
@@ -185,15 +195,15 @@ spec:
                 default: {}
                 description: Optimization for keys that are read much more often than others.
                 properties:
-                  mirror:
+                  nearCacheTtl:
                     description: How long a node may cache the value of a hot key that another node owns, at most `100ms`. A `GET` can then return a value that is this old, but never one older than what the client wrote or read through the same node. It has no effect if `readQuorum` is above 1. If it is unset, nodes do not cache such values.
                     maxLength: 1024
                     type: string
                 type: object
                 x-kubernetes-validations:
-                - fieldPath: .mirror
-                  message: hotKeys.mirror must be a duration from 1ms to 100ms; leave it out to turn it off
-                  rule: '!has(self.mirror) || self.mirror.matches(''^([1-9][0-9]?|100)ms$'')'
+                - fieldPath: .nearCacheTtl
+                  message: hotKeys.nearCacheTtl must be a duration from 1ms to 100ms; leave it out to turn it off
+                  rule: '!has(self.nearCacheTtl) || self.nearCacheTtl.matches(''^([1-9][0-9]?|100)ms$'')'
               image:
                 description: Image of the nodes. If it is unset, a new cluster gets the operator's default image, and an existing one keeps its image; see `update`.
                 maxLength: 1024
@@ -290,29 +300,29 @@ spec:
                     type: string
                 type: object
               maps:
-                description: 'What the cache does with keys beyond what commands say: times to live, and protection of the database behind it. A change takes effect within seconds, without a restart.'
+                description: Policies for the named maps of Olric clients. A change takes effect within seconds, without a restart.
                 items:
-                  description: What the cache does with the keys of one map.
+                  description: Policies for one map of Olric clients.
                   properties:
                     defaultTtl:
-                      description: Time to live of keys that are written without one, such as `1h`. If it is unset, they stay until they are evicted.
+                      description: TTL of keys that are written without one, such as `1h`. If it is unset, they stay until they are evicted.
                       maxLength: 16
                       type: string
-                    maxConcurrentFills:
-                      description: 'How many clients may renew values at once, such as 20: set it to what your database can answer. Above that, `GET` returns old values as long as `serveStale` allows, and `FETCH` makes clients wait. It does not slow clients that find nothing with `GET`.'
-                      format: int32
-                      type: integer
                     name:
-                      description: Name of a map that Olric clients use. Leave it out for the keys of Redis clients, in all databases. `db1` to `db15` give one of those databases settings of its own.
-                      maxLength: 1024
+                      description: Name of the map.
+                      maxLength: 256
                       type: string
                     rules:
-                      description: Rules for keys by their prefix. If several match a key, only the one with the longest prefix applies.
+                      description: As `spec.rules`, without `database`, `serveStale`, `fillWindow` and `drill.delay`.
                       items:
-                        description: What the cache does with keys that begin with a prefix.
+                        description: The policy for keys that begin with a prefix.
                         properties:
                           compareOneIn:
-                            description: Measures how accurate the cache is. With 1000, one in 1,000 clients that `FETCH` a value also reads the database. `status.figures.accuracy` counts the values that differ.
+                            description: Measures how accurate the cache is. With 1000, one in 1,000 clients that `FETCH` a value also reads the database. `status.statistics.accuracy` counts the values that differ.
+                            format: int32
+                            type: integer
+                          database:
+                            description: Restricts the rule to one Redis database, from 0 to 15. It wins over a rule with the same prefix for all databases.
                             format: int32
                             type: integer
                           drill:
@@ -350,7 +360,6 @@ spec:
                             maxLength: 16
                             type: string
                           jitterPercent:
-                            default: 0
                             description: Makes times to live shorter by a random part of up to this many percent, so that keys that were written together do not end together.
                             format: int32
                             type: integer
@@ -363,7 +372,6 @@ spec:
                             maxLength: 16
                             type: string
                           prefix:
-                            default: ''
                             description: Beginning of the keys, such as `user:` or `user:*`. If it is empty, the rule is for all keys.
                             maxLength: 1024
                             type: string
@@ -375,11 +383,41 @@ spec:
                             description: Stores values, but `GET`, `MGET` and `FETCH` find nothing. The metrics show how many reads would have been hits.
                             type: boolean
                         type: object
+                        x-kubernetes-validations:
+                        - fieldPath: .database
+                          message: database must be between 0 and 15; leave it out for all databases
+                          rule: '!has(self.database) || self.database >= 0 && self.database <= 15'
+                        - message: serveStale, negativeTtl and fillWindow must be durations such as 30s
+                          rule: (!has(self.serveStale) || self.serveStale.matches('^[0-9]{1,6}(ms|s|m|h)$')) && (!has(self.negativeTtl) || self.negativeTtl.matches('^[0-9]{1,6}(ms|s|m|h)$')) && (!has(self.fillWindow) || self.fillWindow.matches('^[0-9]{1,6}(ms|s|m|h)$'))
+                        - fieldPath: .maxMemory
+                          message: maxMemory must be a whole size with its unit, such as 64Mi
+                          rule: '!has(self.maxMemory) || self.maxMemory.matches(''^[1-9]([0-9]{0,9}(k|M|G|Ki|Mi|Gi)|[0-9]{6,9})$'')'
+                        - fieldPath: .jitterPercent
+                          message: jitterPercent must be between 0 and 90
+                          rule: '!has(self.jitterPercent) || self.jitterPercent >= 0 && self.jitterPercent <= 90'
+                        - message: enabledPercent must be between 0 and 100, and compareOneIn at least 1
+                          rule: (!has(self.enabledPercent) || self.enabledPercent >= 0 && self.enabledPercent <= 100) && (!has(self.compareOneIn) || self.compareOneIn >= 1)
+                        - fieldPath: .drill
+                          message: 'drill: percent must be between 1 and 100, and maxReadsPerSecond at least 1'
+                          rule: '!has(self.drill) || self.drill.percent >= 1 && self.drill.percent <= 100 && (!has(self.drill.maxReadsPerSecond) || self.drill.maxReadsPerSecond >= 1)'
+                        - fieldPath: .drill
+                          message: 'drill: delay must be between 1ms and 10s, in whole numbers; leave out maxReadsPerSecond, which counts misses'
+                          rule: '!has(self.drill) || !has(self.drill.delay) || !has(self.drill.maxReadsPerSecond) && self.drill.delay.matches(''^([1-9][0-9]{0,3}ms|[1-9]s|10s)$'')'
                       maxItems: 32
                       type: array
+                  required:
+                  - name
                   type: object
+                  x-kubernetes-validations:
+                  - fieldPath: .rules
+                    message: 'maps: database, serveStale, fillWindow and drill.delay work for Redis clients only: leave them out, or use spec.rules'
+                    rule: '!has(self.rules) || self.rules.all(rule, !has(rule.database) && !has(rule.serveStale) && !has(rule.fillWindow) && (!has(rule.drill) || !has(rule.drill.delay)))'
                 maxItems: 32
                 type: array
+              maxConcurrentFills:
+                description: 'How many clients may refill values at once, such as 20: set it to what your database can answer. Above that, `GET` returns stale values as long as `serveStale` allows, and `FETCH` makes clients wait. A miss of `GET` is never delayed.'
+                format: int32
+                type: integer
               memory:
                 default:
                   eviction: auto
@@ -405,18 +443,20 @@ spec:
                   rule: '!has(self.maxMemory) || self.maxMemory.matches(''^[1-9]([0-9]{0,14}(k|M|G|Ki|Mi|Gi)|[0-9]{6,14})$'')'
               mode:
                 default: ha
-                description: '`ha`: the nodes form one cluster. `single`: a local cache of one node. `disabled`: nothing is stored, and every key is absent. Cannot be changed. Default: `ha`.'
+                description: '`ha`: the nodes form one cluster. `single`: a local cache of one node. `disabled`: nothing is stored, and every key is absent. A change between `single` and `ha` keeps the keys; to `single` it is a scale-down. Default: `ha`.'
                 enum:
                 - single
                 - ha
                 - disabled
                 type: string
               network:
-                default: {}
-                description: Who can connect.
+                default:
+                  policy: true
+                  sameNamespace: true
+                description: The NetworkPolicy of the cache. A change takes effect without a restart.
                 properties:
                   clients:
-                    description: Pods, namespaces or addresses that can connect to the client port, as `from` in a NetworkPolicy. If it is empty, everybody can.
+                    description: Further pods, namespaces or addresses that can connect, as `from` in a NetworkPolicy.
                     items:
                       description: NetworkPolicyPeer describes a peer to allow traffic to/from. Only certain combinations of fields are allowed
                       properties:
@@ -520,7 +560,18 @@ spec:
                       type: object
                     maxItems: 32
                     type: array
+                  policy:
+                    default: true
+                    description: 'Whether the operator writes NetworkPolicies. They allow all that the cache needs, also in a namespace that denies everything by default, and forbid other connections of its pods. Default: `true`.'
+                    type: boolean
+                  sameNamespace:
+                    default: true
+                    description: 'Whether all pods in the cache''s namespace can connect to the client port and the ports of `origins`. Default: `true`.'
+                    type: boolean
                 type: object
+                x-kubernetes-validations:
+                - message: 'network: clients and sameNamespace have no effect without the policy: leave them out, or set policy to true'
+                  rule: self.policy || self.sameNamespace && !has(self.clients)
               origins:
                 description: HTTP services whose responses are cached. Clients reach each of them through a port of the cache's Service. A change takes effect within seconds, without a restart.
                 items:
@@ -531,7 +582,7 @@ spec:
                       maxLength: 65536
                       type: string
                     compareOneIn:
-                      description: Measures how accurate the cache is. With 1000, one in 1,000 responses that the cache has is also requested from the service. `status.figures.accuracy` counts those that differ.
+                      description: Measures how accurate the cache is. With 1000, one in 1,000 responses that the cache has is also requested from the service. `status.statistics.accuracy` counts those that differ.
                       format: int32
                       type: integer
                     maxConcurrentRequests:
@@ -583,15 +634,16 @@ spec:
                 type: array
               partitions:
                 default: 256
-                description: 'Number of partitions that the keys are distributed over. Cannot be changed. Default: `256`.'
+                description: 'Number of partitions that the keys are distributed over. Can only change while the cache is stopped and has no volumes. Default: `256`.'
                 format: int32
                 type: integer
               paused:
                 default: false
-                description: 'While true, the operator changes nothing except the disruption budget. Default: `false`.'
+                description: 'While true, the operator changes nothing except the disruption budget and expiring certificates. `status.plan` says what the changes that wait will do. Default: `false`.'
                 type: boolean
               placement:
                 default:
+                  perNode: false
                   skipNodeSizeCheck: false
                   zones: auto
                 description: Which Kubernetes nodes the pods may run on.
@@ -1214,6 +1266,10 @@ spec:
                     description: Labels that a Kubernetes node must have, as in a pod.
                     maxProperties: 64
                     type: object
+                  perNode:
+                    default: false
+                    description: 'Runs an independent cache on each Kubernetes node, as a DaemonSet. The Service leads each client to the cache on its own Kubernetes node. Only in mode `single` and without `storage`. Can only change while the cache is stopped. Default: `false`.'
+                    type: boolean
                   priorityClassName:
                     description: Priority class, as in a pod.
                     maxLength: 1024
@@ -1388,7 +1444,7 @@ spec:
                 default:
                   client: 3320
                   http: 8080
-                description: Ports of the nodes. Cannot be changed.
+                description: 'Ports of the nodes. To give clients another port, use `service.port`: these can only change while the cache is stopped and has no volumes.'
                 properties:
                   client:
                     default: 3320
@@ -1481,6 +1537,99 @@ spec:
                     maxProperties: 16
                     type: object
                 type: object
+              rules:
+                description: 'Policies for the keys of Redis clients, by prefix: eviction, TTLs and stampede protection. If several rules match a key, only the one with the longest prefix applies. A change takes effect within seconds, without a restart.'
+                items:
+                  description: The policy for keys that begin with a prefix.
+                  properties:
+                    compareOneIn:
+                      description: Measures how accurate the cache is. With 1000, one in 1,000 clients that `FETCH` a value also reads the database. `status.statistics.accuracy` counts the values that differ.
+                      format: int32
+                      type: integer
+                    database:
+                      description: Restricts the rule to one Redis database, from 0 to 15. It wins over a rule with the same prefix for all databases.
+                      format: int32
+                      type: integer
+                    drill:
+                      description: 'Rehearses a failure: for a while, reads of a part of the keys find nothing or are slow, so that you see what your database and applications do.'
+                      properties:
+                        delay:
+                          description: Instead of hiding the keys, delays replies by up to this time, such as `200ms`. At most `10s`.
+                          maxLength: 16
+                          type: string
+                        maxReadsPerSecond:
+                          description: Ends it early if it makes more reads a second find nothing. This is for all nodes together, and each allows its share.
+                          format: int32
+                          type: integer
+                        percent:
+                          description: Percentage of the keys, from 1 to 100.
+                          format: int32
+                          type: integer
+                        until:
+                          description: When it ends, such as `2027-01-31T15:30:00Z`.
+                          format: date-time
+                          type: string
+                      required:
+                      - percent
+                      - until
+                      type: object
+                    enabledPercent:
+                      description: Caches only this percentage of the keys, such as 10. Reads of other keys find nothing, so clients ask the database. Raise it step by step to introduce a cache.
+                      format: int32
+                      type: integer
+                    evictLast:
+                      description: Evicts these entries only when their node has no other. For what your application can't load again, such as sessions.
+                      type: boolean
+                    fillWindow:
+                      description: Keeps old values from coming back after a deletion. With `5s`, a value that is written within 5 seconds after its key was deleted expires when those 5 seconds end, because its client may have read the database before the change.
+                      maxLength: 16
+                      type: string
+                    jitterPercent:
+                      description: Makes times to live shorter by a random part of up to this many percent, so that keys that were written together do not end together.
+                      format: int32
+                      type: integer
+                    maxMemory:
+                      description: Memory that entries with this prefix may take on each node, such as `64Mi`. Above it, some of them are evicted, so that they can't push out other entries.
+                      maxLength: 16
+                      type: string
+                    negativeTtl:
+                      description: Longest time to live of an empty value or `null`, by which applications remember that the database has no such row. Such as `5s`.
+                      maxLength: 16
+                      type: string
+                    prefix:
+                      description: Beginning of the keys, such as `user:` or `user:*`. If it is empty, the rule is for all keys.
+                      maxLength: 1024
+                      type: string
+                    serveStale:
+                      description: How long an expired value may still be returned, such as `30s`. The first `GET` after the expiry finds nothing, so that its client reads the database and writes the new value. Until then, all others get the old value. Do not use it for locks, counters and sessions.
+                      maxLength: 16
+                      type: string
+                    shadow:
+                      description: Stores values, but `GET`, `MGET` and `FETCH` find nothing. The metrics show how many reads would have been hits.
+                      type: boolean
+                  type: object
+                  x-kubernetes-validations:
+                  - fieldPath: .database
+                    message: database must be between 0 and 15; leave it out for all databases
+                    rule: '!has(self.database) || self.database >= 0 && self.database <= 15'
+                  - message: serveStale, negativeTtl and fillWindow must be durations such as 30s
+                    rule: (!has(self.serveStale) || self.serveStale.matches('^[0-9]{1,6}(ms|s|m|h)$')) && (!has(self.negativeTtl) || self.negativeTtl.matches('^[0-9]{1,6}(ms|s|m|h)$')) && (!has(self.fillWindow) || self.fillWindow.matches('^[0-9]{1,6}(ms|s|m|h)$'))
+                  - fieldPath: .maxMemory
+                    message: maxMemory must be a whole size with its unit, such as 64Mi
+                    rule: '!has(self.maxMemory) || self.maxMemory.matches(''^[1-9]([0-9]{0,9}(k|M|G|Ki|Mi|Gi)|[0-9]{6,9})$'')'
+                  - fieldPath: .jitterPercent
+                    message: jitterPercent must be between 0 and 90
+                    rule: '!has(self.jitterPercent) || self.jitterPercent >= 0 && self.jitterPercent <= 90'
+                  - message: enabledPercent must be between 0 and 100, and compareOneIn at least 1
+                    rule: (!has(self.enabledPercent) || self.enabledPercent >= 0 && self.enabledPercent <= 100) && (!has(self.compareOneIn) || self.compareOneIn >= 1)
+                  - fieldPath: .drill
+                    message: 'drill: percent must be between 1 and 100, and maxReadsPerSecond at least 1'
+                    rule: '!has(self.drill) || self.drill.percent >= 1 && self.drill.percent <= 100 && (!has(self.drill.maxReadsPerSecond) || self.drill.maxReadsPerSecond >= 1)'
+                  - fieldPath: .drill
+                    message: 'drill: delay must be between 1ms and 10s, in whole numbers; leave out maxReadsPerSecond, which counts misses'
+                    rule: '!has(self.drill) || !has(self.drill.delay) || !has(self.drill.maxReadsPerSecond) && self.drill.delay.matches(''^([1-9][0-9]{0,3}ms|[1-9]s|10s)$'')'
+                maxItems: 128
+                type: array
               scaleDown:
                 default:
                   allowEviction: false
@@ -1517,6 +1666,63 @@ spec:
                 - fieldPath: .drainTimeout
                   message: scaleDown.drainTimeout must be a duration such as 30m; leave it out for no limit
                   rule: '!has(self.drainTimeout) || self.drainTimeout.matches(''^[0-9]{1,6}(ms|s|m|h)$'')'
+              service:
+                default:
+                  ipFamilyPolicy: SingleStack
+                  type: ClusterIP
+                description: The Service that clients connect to. A change takes effect without a restart.
+                properties:
+                  annotations:
+                    additionalProperties:
+                      maxLength: 1024
+                      type: string
+                    description: Annotations of the Service, such as those that configure a cloud's load balancer.
+                    maxProperties: 64
+                    type: object
+                  externalTrafficPolicy:
+                    description: Which pods get the connections that arrive at a Kubernetes node from outside.
+                    enum:
+                    - Local
+                    - Cluster
+                    type: string
+                  ipFamilyPolicy:
+                    default: SingleStack
+                    description: '`PreferDualStack` or `RequireDualStack` give the Service an IPv4 and an IPv6 address. Default: `SingleStack`.'
+                    enum:
+                    - SingleStack
+                    - PreferDualStack
+                    - RequireDualStack
+                    type: string
+                  loadBalancerClass:
+                    description: As in a Service. Only for `LoadBalancer`. Kubernetes changes it only together with the type.
+                    maxLength: 1024
+                    type: string
+                  port:
+                    description: Port for Redis clients, such as 6379. The default is `ports.client`.
+                    format: int32
+                    type: integer
+                  sourceRanges:
+                    description: Addresses outside of the Kubernetes cluster that may connect, such as `203.0.113.0/24`. Only for `NodePort` and `LoadBalancer`, which accept all addresses if it is empty.
+                    items:
+                      maxLength: 1024
+                      type: string
+                    maxItems: 32
+                    type: array
+                  type:
+                    default: ClusterIP
+                    description: '`ClusterIP` for clients in this Kubernetes cluster; `NodePort` or `LoadBalancer` for others too, which needs `auth`, client certificates or `sourceRanges`. Default: `ClusterIP`.'
+                    enum:
+                    - ClusterIP
+                    - NodePort
+                    - LoadBalancer
+                    type: string
+                type: object
+                x-kubernetes-validations:
+                - message: 'service: sourceRanges, externalTrafficPolicy and loadBalancerClass have no effect with this type: leave them out, or set type to LoadBalancer'
+                  rule: (self.type != 'ClusterIP' || !has(self.sourceRanges) && !has(self.externalTrafficPolicy)) && (self.type == 'LoadBalancer' || !has(self.loadBalancerClass))
+                - fieldPath: .sourceRanges
+                  message: service.sourceRanges must be networks such as 203.0.113.0/24
+                  rule: '!has(self.sourceRanges) || self.sourceRanges.all(range, range.matches(''^[0-9a-fA-F.:]+/[0-9]{1,3}$''))'
               sizing:
                 default:
                   extraMisses: 10
@@ -1542,7 +1748,7 @@ spec:
                   message: sizing.shrinkAfter must be a duration in minutes or hours, such as 24h
                   rule: self.shrinkAfter.matches('^[1-9][0-9]{0,3}(m|h)$')
               storage:
-                description: A volume for each node, from which the cache is restored after all nodes were down. If it is unset, data is only in memory. `{}` asks for volumes that are large enough for the memory limit. Cannot be added or removed later.
+                description: A volume for each node, from which the cache is restored after all nodes were down. If it is unset, data is only in memory. `{}` asks for volumes that are large enough for the memory limit. Adding or removing it replaces the pods one by one, and keeps the keys.
                 properties:
                   encryptionSecretName:
                     description: 'Secret whose key `key` encrypts the snapshots: a random text of at least 16 characters. To change it, write the new text above the old one. If it is unset, they are not encrypted. It can be added, but not changed or removed.'
@@ -1577,7 +1783,7 @@ spec:
                         type: string
                     type: object
                   size:
-                    description: 'Size of each volume, such as `12Gi`. If it is unset, a new cache gets three times the memory limit of a node, and at least `1Gi`: two snapshots must fit. The volumes keep their size when you change the memory. If they are too small then, the condition `VolumesLargeEnough` says how to enlarge them. Cannot be changed.'
+                    description: 'Size of each volume, such as `12Gi`. If it is unset, a new cache gets three times the memory limit of a node, and at least `1Gi`: two snapshots must fit. A larger value enlarges the volumes without a restart, if their storage class allows it. They keep their size when you change the memory; the condition `VolumesLargeEnough` says if that is too small.'
                     maxLength: 1024
                     type: string
                   snapshotInterval:
@@ -1586,16 +1792,16 @@ spec:
                     maxLength: 1024
                     type: string
                   storageClassName:
-                    description: Storage class of the volumes. The default is that of the Kubernetes cluster. Cannot be changed.
+                    description: Storage class of the volumes. The default is that of the Kubernetes cluster. To change it, remove `storage` and add it again.
                     maxLength: 1024
                     type: string
                 type: object
                 x-kubernetes-validations:
                 - fieldPath: .size
-                  message: 'storage.size cannot be changed here: leave it out to keep the volumes as they are, and enlarge the PersistentVolumeClaims themselves if their class allows it; or delete this CacheCluster and create it again'
-                  rule: '!has(self.size) || !has(oldSelf.size) || self.size == oldSelf.size'
+                  message: 'storage.size cannot be lowered, because Kubernetes shrinks no volume: remove storage, wait until the cache is Ready, delete any retained claims, and set storage again. The keys stay in memory meanwhile'
+                  rule: '!has(self.size) || !has(oldSelf.size) || !isQuantity(self.size) || !quantity(self.size).isLessThan(quantity(oldSelf.size))'
                 - fieldPath: .storageClassName
-                  message: 'storage.storageClassName cannot be changed: create a second CacheCluster and move the clients there, or delete this one and create it again'
+                  message: 'storage.storageClassName cannot be changed: remove storage, wait until the cache is Ready, delete any retained claims, and set storage again. The keys stay in memory meanwhile'
                   rule: has(self.storageClassName) == has(oldSelf.storageClassName) && (!has(self.storageClassName) || self.storageClassName == oldSelf.storageClassName)
                 - fieldPath: .encryptionSecretName
                   message: 'storage.encryptionSecretName cannot be changed or removed, because the last snapshots need it: use another key in the same Secret'
@@ -1649,8 +1855,11 @@ spec:
               message: partitions must be between replicas and 16384; leave it out for 256
               rule: self.partitions >= self.replicas && self.partitions <= 16384
             - fieldPath: .replicas
-              message: 'mode single is one local cache: leave replicas out, or set mode to ha'
+              message: 'mode single is one local cache: leave replicas out or set it to 1, or set mode to ha'
               rule: self.mode != 'single' || self.replicas in [0, 1, 3]
+            - fieldPath: .replication
+              message: 'mode single has no quorums: leave them out, or set mode to ha'
+              rule: self.mode != 'single' || self.replication.readQuorum == 1 && self.replication.writeQuorum == 1 && type(self.replication.memberCountQuorum) != int
             - fieldPath: .autoscaling
               message: 'autoscaling needs mode ha: leave it out, or use a cache with that mode'
               rule: '!has(self.autoscaling) || self.mode == ''ha'''
@@ -1670,20 +1879,32 @@ spec:
               message: 'replication.memberCountQuorum is above replicas so it could never be reached: set it to auto, or raise replicas'
               rule: self.mode != 'ha' || self.replicas == 0 || has(self.autoscaling) || type(self.replication.memberCountQuorum) != int || self.replication.memberCountQuorum <= self.replicas
             - fieldPath: .ports
-              message: 'ports cannot be changed while the cluster runs: delete this CacheCluster and create it again, or create a second one'
-              rule: self.ports.client == oldSelf.ports.client && self.ports.http == oldSelf.ports.http
-            - fieldPath: .environment
-              message: 'environment cannot be changed while the cluster runs, because nodes of different environments do not join each other: delete this CacheCluster and create it again, or create a second one'
-              rule: self.environment == oldSelf.environment
+              message: ports cannot be changed while the cache runs, but service.port gives clients another port. To keep the keys, create a second CacheCluster and fill it with kubectl mizuya warm --from. To drop them, set replicas to 0 and remove storage first
+              rule: (self.ports.client == oldSelf.ports.client && self.ports.http == oldSelf.ports.http) || self.replicas == 0 && oldSelf.replicas == 0 && !has(oldSelf.storage)
             - fieldPath: .mode
-              message: 'mode cannot be changed: delete this CacheCluster and create it again, or create a second one'
-              rule: self.mode == oldSelf.mode
+              message: 'mode cannot be changed to or from disabled while the cache runs, but a rule with enabledPercent: 0 turns caching off. To keep the keys, create a second CacheCluster and fill it with kubectl mizuya warm --from. To drop them, set replicas to 0 and remove storage first'
+              rule: ((self.mode == 'disabled') == (oldSelf.mode == 'disabled')) || self.replicas == 0 && oldSelf.replicas == 0 && !has(oldSelf.storage)
             - fieldPath: .partitions
-              message: 'partitions cannot be changed, because they determine where each key is stored: delete this CacheCluster and create it again'
-              rule: self.partitions == oldSelf.partitions
+              message: partitions cannot be changed, because they determine where each key is stored. To keep the keys, create a second CacheCluster and fill it with kubectl mizuya warm --from. To drop them, set replicas to 0 and remove storage first
+              rule: (self.partitions == oldSelf.partitions) || self.replicas == 0 && oldSelf.replicas == 0 && !has(oldSelf.storage)
             - fieldPath: .defaultMap
-              message: 'defaultMap cannot be changed while the cluster runs: delete this CacheCluster and create it again, or create a second one'
-              rule: 'has(self.defaultMap) && has(oldSelf.defaultMap) ? self.defaultMap == oldSelf.defaultMap : (!has(self.defaultMap) || self.defaultMap == ''cc-relay'') && (!has(oldSelf.defaultMap) || oldSelf.defaultMap == ''cc-relay'')'
+              message: defaultMap cannot be changed while the cache runs. To keep the keys, create a second CacheCluster and fill it with kubectl mizuya warm --from. To drop them, set replicas to 0 and remove storage first
+              rule: '((has(self.defaultMap) ? self.defaultMap : ''cc-relay'') == (has(oldSelf.defaultMap) ? oldSelf.defaultMap : ''cc-relay'')) || self.replicas == 0 && oldSelf.replicas == 0 && !has(oldSelf.storage)'
+            - fieldPath: .placement.perNode
+              message: placement.perNode cannot be changed while the cache runs. To keep the keys, create a second CacheCluster and fill it with kubectl mizuya warm --from. To drop them, set replicas to 0 and remove storage first
+              rule: (self.placement.perNode == oldSelf.placement.perNode) || self.replicas == 0 && oldSelf.replicas == 0 && !has(oldSelf.storage)
+            - fieldPath: .placement.perNode
+              message: 'placement.perNode runs independent caches without volumes: set mode to single, and leave storage out'
+              rule: '!self.placement.perNode || self.mode == ''single'' && !has(self.storage)'
+            - fieldPath: .service.port
+              message: service.port must be between 1 and 65535, and differ from the ports of origins
+              rule: '!has(self.service.port) || self.service.port >= 1 && self.service.port <= 65535 && (!has(self.origins) || self.origins.all(origin, origin.port != self.service.port))'
+            - fieldPath: .service.type
+              message: 'service.type would open the cache to everybody: set auth or service.sourceRanges. Origins have no passwords, so they need sourceRanges'
+              rule: self.service.type == 'ClusterIP' || has(self.service.sourceRanges) && self.service.sourceRanges.size() > 0 || !has(self.origins) && (has(self.auth) && !self.auth.allowAnonymous || has(self.tls) && self.tls.requireClientCertificate && self.tls.mode == 'required')
+            - fieldPath: .service.sourceRanges
+              message: 'only the NetworkPolicy enforces service.sourceRanges of a NodePort: set network.policy to true'
+              rule: self.network.policy || self.service.type != 'NodePort' || !has(self.service.sourceRanges)
             - fieldPath: .defaultMap
               message: defaultMap must be 1 to 64 letters, digits, '.', '_', ':' or '-'
               rule: '!has(self.defaultMap) || self.defaultMap.matches(''^[A-Za-z0-9._:-]{1,64}$'')'
@@ -1693,36 +1914,15 @@ spec:
             - fieldPath: .leaveTimeout
               message: leaveTimeout must be a duration such as 5s or 500ms, and at most 4m, because a pod has 5 minutes to stop
               rule: self.leaveTimeout.matches('^[0-9]{1,6}(ms|s|m)$') && duration(self.leaveTimeout) <= duration('4m')
-            - fieldPath: .storage
-              message: 'storage cannot be added or removed, because volumes are part of the pods'' identity: create a second CacheCluster and move the clients there, or delete this one and create it again'
-              rule: has(self.storage) == has(oldSelf.storage)
+            - fieldPath: .defaultTtl
+              message: defaultTtl must be a duration such as 1h
+              rule: (!has(self.defaultTtl) || self.defaultTtl.matches('^[0-9]{1,6}(ms|s|m|h)$')) && (!has(self.maps) || self.maps.all(map, !has(map.defaultTtl) || map.defaultTtl.matches('^[0-9]{1,6}(ms|s|m|h)$')))
+            - fieldPath: .maxConcurrentFills
+              message: maxConcurrentFills must be between 1 and 10000; leave it out for no limit
+              rule: '!has(self.maxConcurrentFills) || self.maxConcurrentFills >= 1 && self.maxConcurrentFills <= 10000'
             - fieldPath: .maps
-              message: 'maps: defaultTtl must be a duration such as 1h'
-              rule: '!has(self.maps) || self.maps.all(map, !has(map.defaultTtl) || map.defaultTtl.matches(''^[0-9]{1,6}(ms|s|m|h)$''))'
-            - fieldPath: .maps
-              message: 'maps: serveStale, negativeTtl and fillWindow must be durations such as 30s'
-              rule: '!has(self.maps) || self.maps.all(map, !has(map.rules) || map.rules.all(rule, (!has(rule.serveStale) || rule.serveStale.matches(''^[0-9]{1,6}(ms|s|m|h)$'')) && (!has(rule.negativeTtl) || rule.negativeTtl.matches(''^[0-9]{1,6}(ms|s|m|h)$'')) && (!has(rule.fillWindow) || rule.fillWindow.matches(''^[0-9]{1,6}(ms|s|m|h)$''))))'
-            - fieldPath: .maps
-              message: 'maps: maxMemory must be a whole size with its unit, such as 64Mi'
-              rule: '!has(self.maps) || self.maps.all(map, !has(map.rules) || map.rules.all(rule, !has(rule.maxMemory) || rule.maxMemory.matches(''^[1-9]([0-9]{0,9}(k|M|G|Ki|Mi|Gi)|[0-9]{6,9})$'')))'
-            - fieldPath: .maps
-              message: 'maps: jitterPercent must be between 0 and 90'
-              rule: '!has(self.maps) || self.maps.all(map, !has(map.rules) || map.rules.all(rule, rule.jitterPercent >= 0 && rule.jitterPercent <= 90))'
-            - fieldPath: .maps
-              message: 'maps: enabledPercent must be between 0 and 100, and compareOneIn at least 1'
-              rule: '!has(self.maps) || self.maps.all(map, !has(map.rules) || map.rules.all(rule, (!has(rule.enabledPercent) || (rule.enabledPercent >= 0 && rule.enabledPercent <= 100)) && (!has(rule.compareOneIn) || rule.compareOneIn >= 1)))'
-            - fieldPath: .maps
-              message: 'maps: drill: percent must be between 1 and 100, and maxReadsPerSecond at least 1'
-              rule: '!has(self.maps) || self.maps.all(map, !has(map.rules) || map.rules.all(rule, !has(rule.drill) || (rule.drill.percent >= 1 && rule.drill.percent <= 100 && (!has(rule.drill.maxReadsPerSecond) || rule.drill.maxReadsPerSecond >= 1))))'
-            - fieldPath: .maps
-              message: 'maps: drill: delay must be between 1ms and 10s, in whole numbers; leave out name, and maxReadsPerSecond, which counts reads that find nothing'
-              rule: '!has(self.maps) || self.maps.all(map, !has(map.rules) || map.rules.all(rule, !has(rule.drill) || !has(rule.drill.delay) || (!has(map.name) && !has(rule.drill.maxReadsPerSecond) && rule.drill.delay.matches(''^([1-9][0-9]{0,3}ms|[1-9]s|10s)$''))))'
-            - fieldPath: .maps
-              message: 'maps: serveStale and fillWindow work for Redis clients only: leave them out, or leave out name'
-              rule: '!has(self.maps) || self.maps.all(map, !has(map.name) || !has(map.rules) || map.rules.all(rule, !has(rule.serveStale) && !has(rule.fillWindow)))'
-            - fieldPath: .maps
-              message: 'maps: maxConcurrentFills must be between 1 and 10000; leave it out for no limit, and for maps with a name'
-              rule: '!has(self.maps) || self.maps.all(map, !has(map.maxConcurrentFills) || (!has(map.name) && map.maxConcurrentFills >= 1 && map.maxConcurrentFills <= 10000))'
+              message: 'maps: this name belongs to the keys of Redis clients: use spec.rules and spec.defaultTtl for those'
+              rule: '!has(self.maps) || self.maps.all(map, !map.name.matches(''^(db([1-9]|1[0-5]))?$'') && map.name != (has(self.defaultMap) ? self.defaultMap : ''cc-relay''))'
             - fieldPath: .origins
               message: 'origins: each must have a name of its own and a port from 1024 on; use none that another origin, ports.client, its gossip port (client + 2) or ports.http has'
               rule: '!has(self.origins) || self.origins.all(origin, origin.port >= 1024 && origin.port <= 65535 && !(origin.port in [self.ports.client, self.ports.client + 2, self.ports.http]) && self.origins.exists_one(other, other.port == origin.port || other.name == origin.name))'
@@ -1770,6 +1970,25 @@ spec:
               observedGeneration: -1
             description: State of the cluster when the operator last looked.
             properties:
+              certificates:
+                description: The certificates by which nodes and operator recognize each other.
+                properties:
+                  caExpiresAt:
+                    description: When the CA expires. It is rotated a year before.
+                    format: date-time
+                    type: string
+                  expiresAt:
+                    description: When the nodes' certificate expires.
+                    format: date-time
+                    type: string
+                  rotatedAt:
+                    description: The value of the annotation `cache.mizuya.dev/rotatedAt` for which the last rotation was completed.
+                    maxLength: 1024
+                    type: string
+                required:
+                - caExpiresAt
+                - expiresAt
+                type: object
               clusterId:
                 description: ID of the running cache. A new ID means that the cache started again without its data.
                 maxLength: 1024
@@ -1848,65 +2067,6 @@ spec:
                 description: Address for clients inside the Kubernetes cluster, such as `quickstart.default.svc:3320`.
                 maxLength: 1024
                 type: string
-              figures:
-                description: Keys, memory and hit ratio. Updated after a change of 5 %, at most once a minute.
-                properties:
-                  accuracy:
-                    description: How many cached values match the database or HTTP service. Absent without `compareOneIn`.
-                    properties:
-                      atLeastPercent:
-                        description: At least this percentage of the values that clients read match, with a confidence of 95 %. Such as `99.998`.
-                        maxLength: 1024
-                        type: string
-                      compared:
-                        description: Cached values that were compared.
-                        format: int64
-                        type: integer
-                      differing:
-                        description: Those of them that differed.
-                        format: int64
-                        type: integer
-                    required:
-                    - atLeastPercent
-                    - compared
-                    - differing
-                    type: object
-                  at:
-                    description: Time of these statistics.
-                    format: date-time
-                    type: string
-                  bytes:
-                    description: Memory of all entries and their copies, in bytes.
-                    format: int64
-                    type: integer
-                  evictions:
-                    description: Entries that were evicted since the nodes started.
-                    format: int64
-                    type: integer
-                  hitPercent:
-                    description: Percentage of reads that found their key since the nodes started. Absent before the first read.
-                    format: int32
-                    type: integer
-                  keys:
-                    description: Number of keys. Copies do not count.
-                    format: int64
-                    type: integer
-                  maxBytes:
-                    description: Memory that entries and copies may use, in bytes.
-                    format: int64
-                    type: integer
-                  memory:
-                    description: Both in readable units, such as `12Mi of 480Mi`.
-                    maxLength: 1024
-                    type: string
-                required:
-                - at
-                - bytes
-                - evictions
-                - keys
-                - maxBytes
-                - memory
-                type: object
               image:
                 description: Image of the nodes.
                 maxLength: 1024
@@ -1923,6 +2083,52 @@ spec:
                 description: '`metadata.generation` that this status describes.'
                 format: int64
                 type: integer
+              operator:
+                description: The operator that manages this cache.
+                properties:
+                  namespace:
+                    description: The namespace of its pod.
+                    maxLength: 1024
+                    type: string
+                  nodeImage:
+                    description: Its default image for nodes.
+                    maxLength: 1024
+                    type: string
+                  readsNodes:
+                    description: Whether it may read Kubernetes nodes, for their zones and sizes.
+                    type: boolean
+                required:
+                - namespace
+                - nodeImage
+                - readsNodes
+                type: object
+              plan:
+                description: 'While `spec.paused` is set: what will happen when it is removed. Absent if nothing will.'
+                items:
+                  description: One effect of a change of the spec.
+                  properties:
+                    kind:
+                      description: The kind of effect.
+                      enum:
+                      - Blocked
+                      - Start
+                      - Stop
+                      - Live
+                      - Resize
+                      - Roll
+                      - Move
+                      - Misses
+                      type: string
+                    message:
+                      description: The effect in one sentence.
+                      maxLength: 1024
+                      type: string
+                  required:
+                  - kind
+                  - message
+                  type: object
+                maxItems: 32
+                type: array
               ports:
                 description: Ports that firewalls must allow.
                 items:
@@ -1953,7 +2159,7 @@ spec:
                   description: A problem that a node reports.
                   properties:
                     code:
-                      description: Stable identifier, such as `EnvironmentMismatch`.
+                      description: One of the reasons in the reference, such as `EnvironmentMismatch`.
                       maxLength: 1024
                       type: string
                     message:
@@ -1977,6 +2183,10 @@ spec:
               quorum:
                 description: Effective quorums.
                 properties:
+                  consistency:
+                    description: 'What reads return. `linearizable`: every command takes effect at one moment. `read-after-write`: a read sees every acknowledged write. `bounded-staleness`: except that hot keys may be `hotKeys.nearCacheTtl` old. `best-effort`: except that both sides of a network split go on.'
+                    maxLength: 1024
+                    type: string
                   copies:
                     description: 'Copies of each key: `replication.factor`, or the number of nodes if that is lower.'
                     format: int32
@@ -1985,14 +2195,10 @@ spec:
                     description: Nodes that must reach each other for reads and writes.
                     format: int32
                     type: integer
-                  posture:
-                    description: 'What reads and writes guarantee: `eventual`, `majority` or `strong`.'
-                    maxLength: 1024
-                    type: string
                 required:
+                - consistency
                 - copies
                 - members
-                - posture
                 type: object
               ready:
                 description: Ready nodes and desired nodes, such as `3/3`.
@@ -2023,6 +2229,10 @@ spec:
               restartingPod:
                 description: The pod that a roll has taken away. The roll goes on when this pod is ready again.
                 maxLength: 1024
+                type: string
+              scaleDownCancelledAt:
+                description: When a scale-down was last cancelled. The next one starts `scaleDown.stabilization` later.
+                format: date-time
                 type: string
               selector:
                 description: Label selector of the pods. Autoscalers read it.
@@ -2096,12 +2306,67 @@ spec:
                     format: date-time
                     type: string
                 type: object
-              turnedBackAt:
-                description: When a scale-down was last cancelled. The next one starts `scaleDown.stabilization` later.
-                format: date-time
-                type: string
+              statistics:
+                description: Keys, memory and hit ratio. Updated after a change of 5 %, at most once a minute.
+                properties:
+                  accuracy:
+                    description: How many cached values match the database or HTTP service. Absent without `compareOneIn`.
+                    properties:
+                      atLeastPercent:
+                        description: At least this percentage of the values that clients read match, with a confidence of 95 %. Such as `99.998`.
+                        maxLength: 1024
+                        type: string
+                      compared:
+                        description: Cached values that were compared.
+                        format: int64
+                        type: integer
+                      differing:
+                        description: Those of them that differed.
+                        format: int64
+                        type: integer
+                    required:
+                    - atLeastPercent
+                    - compared
+                    - differing
+                    type: object
+                  at:
+                    description: Time of these statistics.
+                    format: date-time
+                    type: string
+                  bytes:
+                    description: Memory of all entries and their copies, in bytes.
+                    format: int64
+                    type: integer
+                  evictions:
+                    description: Entries that were evicted since the nodes started.
+                    format: int64
+                    type: integer
+                  hitPercent:
+                    description: Percentage of reads that hit in the last five minutes. Absent if there were none.
+                    format: int32
+                    type: integer
+                  keys:
+                    description: Number of keys. Copies do not count.
+                    format: int64
+                    type: integer
+                  maxBytes:
+                    description: Memory that entries and copies may use, in bytes.
+                    format: int64
+                    type: integer
+                  memory:
+                    description: Both in readable units, such as `12Mi of 480Mi`.
+                    maxLength: 1024
+                    type: string
+                required:
+                - at
+                - bytes
+                - evictions
+                - keys
+                - maxBytes
+                - memory
+                type: object
               unmatchedRules:
-                description: Prefixes of rules in `spec.maps` that have matched no key on any node.
+                description: Prefixes of rules in `spec.rules` and `spec.maps` that have matched no key on any node.
                 items:
                   maxLength: 1024
                   type: string

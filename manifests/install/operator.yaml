@@ -52,15 +52,7 @@ rules:
   - apps
   resources:
   - statefulsets
-  verbs:
-  - get
-  - list
-  - watch
-  - create
-  - patch
-- apiGroups:
-  - apps
-  resources:
+  - daemonsets
   - deployments
   verbs:
   - get
@@ -101,6 +93,7 @@ rules:
   - watch
   - create
   - patch
+  - delete
 - apiGroups:
   - policy
   resources:
@@ -152,6 +145,9 @@ rules:
   - persistentvolumeclaims
   verbs:
   - list
+  - watch
+  - patch
+  - delete
 - apiGroups:
   - events.k8s.io
   resources:
@@ -284,6 +280,29 @@ rules:
   - update
   - patch
 ---
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata:
+  labels:
+    app.kubernetes.io/name: mizuya-operator
+    app.kubernetes.io/part-of: mizuya
+  name: mizuya-operator
+  namespace: mizuya-system
+spec:
+  egress:
+  - {}
+  ingress:
+  - ports:
+    - port: 8080
+      protocol: TCP
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/name: mizuya-operator
+      app.kubernetes.io/part-of: mizuya
+  policyTypes:
+  - Ingress
+  - Egress
+---
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -366,7 +385,7 @@ spec:
   failurePolicy: Fail
   matchConditions:
   - expression: 'has(request.subResource) && request.subResource == ''scale'' ? oldObject.?status.?selector.orValue('''').contains(''app.kubernetes.io/managed-by=mizuya-operator'') : oldObject.metadata.?labels[?''app.kubernetes.io/managed-by''].orValue('''') == ''mizuya-operator'''
-    name: managed
+    name: applies
   matchConstraints:
     resourceRules:
     - apiGroups:
@@ -405,7 +424,7 @@ spec:
   failurePolicy: Fail
   matchConditions:
   - expression: object.metadata.?labels[?'cache.mizuya.dev/handed-over'].hasValue() && !oldObject.metadata.?labels[?'cache.mizuya.dev/handed-over'].hasValue()
-    name: adds-the-label
+    name: applies
   matchConstraints:
     resourceRules:
     - apiGroups:
@@ -429,5 +448,62 @@ metadata:
   name: mizuya-only-the-operator-hands-over
 spec:
   policyName: mizuya-only-the-operator-hands-over
+  validationActions:
+  - Deny
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  labels:
+    app.kubernetes.io/name: mizuya-operator
+    app.kubernetes.io/part-of: mizuya
+  name: mizuya-the-operator-changes-only-caches
+spec:
+  failurePolicy: Fail
+  matchConditions:
+  - expression: request.userInfo.username == 'system:serviceaccount:mizuya-system:mizuya-operator'
+    name: applies
+  matchConstraints:
+    resourceRules:
+    - apiGroups:
+      - ''
+      apiVersions:
+      - v1
+      operations:
+      - UPDATE
+      - DELETE
+      resources:
+      - secrets
+      - persistentvolumeclaims
+    - apiGroups:
+      - apps
+      apiVersions:
+      - v1
+      operations:
+      - DELETE
+      resources:
+      - statefulsets
+      - daemonsets
+    - apiGroups:
+      - networking.k8s.io
+      apiVersions:
+      - v1
+      operations:
+      - DELETE
+      resources:
+      - networkpolicies
+  validations:
+  - expression: oldObject.metadata.?labels[?'app.kubernetes.io/managed-by'].orValue('') == 'mizuya-operator'
+    message: the operator may only change objects with the label app.kubernetes.io/managed-by=mizuya-operator
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  labels:
+    app.kubernetes.io/name: mizuya-operator
+    app.kubernetes.io/part-of: mizuya
+  name: mizuya-the-operator-changes-only-caches
+spec:
+  policyName: mizuya-the-operator-changes-only-caches
   validationActions:
   - Deny

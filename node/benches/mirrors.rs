@@ -20,7 +20,7 @@ use clap::Parser;
 use mizuya_store::{entries::mix, partition::partition_of};
 use mizuya_wire::{
     admin::{MemberState, TopologyRequest},
-    settings::{Environment, LONGEST_MIRROR, Settings},
+    settings::{Environment, MAX_NEAR_CACHE_TTL, Settings},
 };
 use support::{
     Place,
@@ -74,7 +74,7 @@ impl Cluster {
             environment: Environment::Lan,
             partitions: PARTITIONS,
             max_memory: Some(1 << 30),
-            hot_key_mirror: mirror,
+            near_cache_ttl: mirror,
             ..place.settings(member, MEMBERS)
         };
         let members = (1..=MEMBERS).map(|member| Process::start(&settings(member))).collect();
@@ -220,7 +220,7 @@ async fn main() {
     let arguments = Arguments::parse();
     let zipf = Arc::new(Zipf::new(arguments.keys, arguments.exponent));
     let mut clusters = Vec::new();
-    for (what, mirror) in [("without mirrors", Duration::ZERO), ("with mirrors", LONGEST_MIRROR)] {
+    for (what, mirror) in [("without mirrors", Duration::ZERO), ("with mirrors", MAX_NEAR_CACHE_TTL)] {
         let cluster = Cluster::start(mirror, &arguments).await;
         print!("{what:16}");
         cluster.print_shares(&zipf).await;

@@ -5,6 +5,7 @@
 //! - [`logic`]: all decisions, without IO. [`logic::plan`] explains why a scale-down waits, or how a pod is restarted.
 //! - [`io`]: watches, API calls and calls to the cache nodes. [`io::controller`] shows one reconcile from start to end.
 
-pub mod crd;
 pub mod io;
 pub mod logic;
+
+pub use mizuya_api as crd;

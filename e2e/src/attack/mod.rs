@@ -111,7 +111,7 @@ async fn start_attacked(cache: &Cache, memory: &str) -> Result<TlsConnector> {
     cache
         .apply(&json!({
             "resources": { "limits": { "memory": memory } },
-            "maps": [{ "rules": [{ "prefix": "load:", "evictLast": true }] }],
+            "rules": [{ "prefix": "load:", "evictLast": true }],
             "auth": { "secretName": "users", "allowAnonymous": true },
             "tls": { "secretName": "certificate", "mode": "optional" },
         }))

@@ -63,13 +63,13 @@ pub async fn show(options: &Options) -> Result<()> {
     let rule = |prefix| json!({ "prefix": prefix, "serveStale": options.serve_stale, "jitterPercent": 10, "fillWindow": "1s" });
     let tables = json!([{ "name": "products", "keys": ["changes:{id}"] }]);
     let spec = json!({
-        "maps": [{ "rules": [rule("rules:"), rule("changes:"), rule("fetch:")] }],
+        "rules": [rule("rules:"), rule("changes:"), rule("fetch:")],
         "invalidation": { "postgres": { "secretName": NAME, "tables": tables } },
     });
     cache.apply(&spec).await?;
     let measured = async {
         cache.wait_until_ready(READY_LIMIT).await?;
-        cache.wait_for_condition("ReadsChanges", "True", READY_LIMIT).await?;
+        cache.wait_for_condition("InvalidationReady", "True", READY_LIMIT).await?;
         let service = cache.service_address().await?;
         let mut all = Vec::new();
         for strategy in Strategy::ALL.into_iter().filter(|strategy| strategy.to_string().contains(&options.only)) {

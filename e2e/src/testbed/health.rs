@@ -1,6 +1,6 @@
 //! What every scenario ends with: its caches have no problem, all conditions are normal, and no alert of docs/monitoring.md would fire.
 
-use super::cache::{is_current, resource};
+use super::cache::{Cache, is_current, resource};
 use super::kubernetes::Kubernetes;
 use super::pods::is_up;
 use super::port_forward::Target;
@@ -38,7 +38,7 @@ const NORMAL: [(&str, &str); 11] = [
     ("CredentialsInSync", "True"),
     ("UsersKnown", "True"),
     ("VolumesLargeEnough", "True"),
-    ("ReadsChanges", "True"),
+    ("InvalidationReady", "True"),
 ];
 
 /// Something that isn't as it should be.
@@ -147,7 +147,13 @@ fn signs_in_status(cache: &DynamicObject) -> Vec<Sign> {
     signs
 }
 
-/// What Prometheus would get from the pod.
+impl Cache {
+    /// Scrapes a pod, as Prometheus does.
+    pub async fn metrics(&self, pod: &str) -> Result<String> {
+        metrics(&self.kubernetes, &self.namespace, &self.api::<Pod>().get(pod).await?).await
+    }
+}
+
 async fn metrics(kubernetes: &Kubernetes, namespace: &str, pod: &Pod) -> Result<String> {
     let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
     let mut ports = containers.flat_map(|container| container.ports.iter().flatten());

@@ -8,6 +8,7 @@
 //! - [`health`] is what each scenario ends with: nothing is wrong, and no alert would fire;
 //! - [`wait`] waits for objects, with a time limit;
 //! - [`page`] runs the commands of a documentation page;
+//! - [`examples`] finds the `CacheCluster`s in the samples and the documentation;
 //! - [`port_forward`] connects to pods that this machine has no route to;
 //! - [`authority`] signs certificates for the clients' port;
 //! - [`postgres`] is a database on this machine;
@@ -18,6 +19,7 @@
 pub mod audit_log;
 pub mod authority;
 pub mod cache;
+pub mod examples;
 mod health;
 pub mod kubernetes;
 pub mod operator;

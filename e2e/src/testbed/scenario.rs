@@ -4,7 +4,7 @@ use super::cache::Cache;
 use super::health::require_health;
 use super::kubernetes::Kubernetes;
 use super::operator;
-use super::program::run;
+use super::program::{built_programs, run};
 use super::wait::Wait;
 use crate::source_tree;
 use anyhow::{Context, Result, anyhow};
@@ -18,6 +18,7 @@ use std::collections::BTreeSet;
 use std::fmt::Write;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
+use tokio::process::Command;
 
 /// Label of all namespaces that tests create. It finds those that a killed run has left.
 const LABEL: &str = "e2e.mizuya.dev/scenario";
@@ -47,7 +48,8 @@ pub fn scenario(name: &str, limit: Duration, body: impl AsyncFnOnce(&Scenario) -
     }
 }
 
-async fn run_scenario(name: &str, limit: Duration, body: impl AsyncFnOnce(&Scenario) -> Result<()>) -> Result<()> {
+/// Runs the body of a [`scenario`]. A test that needs a second namespace calls this inside its own.
+pub async fn run_scenario(name: &str, limit: Duration, body: impl AsyncFnOnce(&Scenario) -> Result<()>) -> Result<()> {
     let kubernetes = Kubernetes::connect().await?;
     operator::require_installed(&kubernetes).await?;
     let namespace = create_namespace(&kubernetes, name).await?;
@@ -125,6 +127,15 @@ impl Scenario {
     pub async fn kubectl(&self, arguments: &[&str]) -> Result<String> {
         let namespaced: Vec<&str> = [&["--namespace", self.namespace.as_str()], arguments].concat();
         self.kubernetes.kubectl(&namespaced).await
+    }
+
+    /// Returns `kubectl mizuya VERB` of this source tree for the test's namespace.
+    pub fn plugin(&self, verb: &str) -> Result<Command> {
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        let path = std::env::join_paths([built_programs()?].into_iter().chain(std::env::split_paths(&path)))?;
+        let mut kubectl = self.kubernetes.kubectl_command(&["mizuya", verb, "--namespace", &self.namespace]);
+        kubectl.env("PATH", path);
+        Ok(kubectl)
     }
 
     /// Prints a line with the test's namespace and the time since its start.

@@ -2,6 +2,7 @@
 //! parallel.
 
 mod drain;
+mod installs;
 mod machines;
 mod network;
 mod operator;

@@ -6,8 +6,11 @@ use kube::Api;
 use kube::core::DynamicObject;
 use mizuya_e2e::load::Retries;
 use mizuya_e2e::recording::RecordedLoad;
-use mizuya_e2e::testbed::cache::{READY_LIMIT, condition};
+use mizuya_e2e::testbed::cache::secrets::{certificate_in, files_of};
+use mizuya_e2e::testbed::cache::{Ballast, Eviction, READY_LIMIT, condition};
+use mizuya_e2e::testbed::program::run_successfully;
 use mizuya_e2e::testbed::{Cache, Scenario, Wait, operator, scenario};
+use mizuya_pki::{CA_CERTIFICATE, CERTIFICATE, Certificate, Files, GOSSIP_KEY, NODE_FILES, fingerprint, gossip};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -32,6 +35,81 @@ fn operator_killed_in_a_scale_down_is_replaced_by_one_that_finishes_it() {
         outcome.require_no_errors()?;
         outcome.require_empty(&[cache.pod(3), cache.pod(2)])
     });
+}
+
+#[test]
+fn operator_killed_at_each_step_rotates_everything_twice_while_a_pod_is_down() {
+    scenario("rotation", LIMIT, async |scenario| {
+        let cache = scenario.cache("rotated");
+        cache.apply(&Ballast::small_spec(json!({ "replicas": 3 }))).await?;
+        cache.wait_until_ready(READY_LIMIT).await?;
+        let _ballast = Ballast::start(&cache).await?;
+        let load = RecordedLoad::start(&cache, Retries::Off).await?;
+        scenario.kubectl(&["create", "quota", "two-pods", "--hard=pods=2"]).await?;
+        scenario.kubectl(&["wait", "quota/two-pods", "--for=jsonpath={.status.used.pods}=3"]).await?;
+        scenario.kubectl(&["delete", "pod", &cache.pod(2)]).await?;
+        let running = cache.pod_uids().await?;
+        ensure!(running.len() == 2, "the quota has not kept the pod down");
+        for request in ["first", "second"] {
+            rotate_with_crashes(scenario, &cache, request).await?;
+        }
+        ensure!(cache.pod_uids().await? == running, "a pod was replaced");
+        scenario.kubectl(&["delete", "quota", "two-pods"]).await?;
+        // A change ends the backoff of the StatefulSet's controller.
+        scenario.kubectl(&["annotate", "statefulset", &cache.name, "e2e.mizuya.dev/quota=deleted"]).await?;
+        cache.wait_for_pods(3, READY_LIMIT).await?;
+        cache.wait_until_ready(READY_LIMIT).await?;
+        for pod in cache.pod_names().await? {
+            ensure!(cache.restart_count(&pod).await? == 0, "{pod} was restarted");
+        }
+        let outcome = load.finish(&cache).await?;
+        scenario.log(&outcome);
+        outcome.require_service_addresses(2)?;
+        outcome.require_no_errors()
+    });
+}
+
+async fn rotate_with_crashes(scenario: &Scenario, cache: &Cache, request: &str) -> Result<()> {
+    let old = cache.secret_files(&cache.nodes_secret()).await?;
+    let old_authority = certificate_in(&old, CA_CERTIFICATE)?;
+    let annotation = format!("cache.mizuya.dev/rotatedAt={request}");
+    scenario.kubectl(&["annotate", "--overwrite", "cachecluster", &cache.name, &annotation]).await?;
+    for step in 1..=3 {
+        Wait::new(&format!("step {step} of the rotation"), READY_LIMIT)
+            .for_object(cache.api(), &cache.operator_secret(), |secret| {
+                let files = files_of(secret.context("the operator's Secret is gone")?);
+                Ok((steps_taken(&files, &old_authority)? >= step).then_some(()))
+            })
+            .await?;
+        operator::kill(&scenario.kubernetes).await?;
+        scenario.log(format!("the operator was killed after step {step}"));
+    }
+    let is_done =
+        |object: &DynamicObject| (object.data["status"]["certificates"]["rotatedAt"] == request).then_some(());
+    cache.wait_for("the end of the rotation", READY_LIMIT, is_done).await?;
+
+    let new = cache.secret_files(&cache.nodes_secret()).await?;
+    ensure!(steps_taken(&new, &old_authority)? == 3, "the nodes still trust the old CA");
+    let keys = gossip::parse(&new[GOSSIP_KEY])?;
+    ensure!(keys.len() == 1 && new[GOSSIP_KEY] != old[GOSSIP_KEY], "the nodes still accept the old gossip key");
+    for pod in cache.pod_names().await? {
+        ensure!(cache.node_status(&pod).await?.secrets == fingerprint(&new, &NODE_FILES), "{pod} uses older files");
+        for (label, file) in [("ca", CA_CERTIFICATE), ("peer", CERTIFICATE)] {
+            let metric = cache.expiry_metric(&pod, label).await?;
+            ensure!(metric == certificate_in(&new, file)?.expires_at, "{pod} says that {file} expires at {metric}");
+        }
+    }
+    Ok(())
+}
+
+/// The new CA is first appended, then moved to the front, and at last left alone.
+fn steps_taken(files: &Files, old: &Certificate) -> Result<u32> {
+    Ok(match &Certificate::all(&files[CA_CERTIFICATE], CA_CERTIFICATE)?[..] {
+        [only] if only == old => 0,
+        [first, _] if first == old => 1,
+        [_, _] => 2,
+        _ => 3,
+    })
 }
 
 #[test]
@@ -75,6 +153,33 @@ fn operator_without_its_secret_still_scales_and_rolls() {
         scenario.kubectl(&["rollout", "restart", "statefulset/scaled"]).await?;
         cache.wait_for_replacement(&last, &before, LIMIT).await?;
         cache.wait_until_ready(READY_LIMIT).await
+    });
+}
+
+#[test]
+fn operator_that_is_down_leaves_a_command_on_the_budget_that_unblocks_a_drain() {
+    scenario("budget-help", LIMIT, async |scenario| {
+        let kubernetes = &scenario.kubernetes;
+        let cache = scenario.cache("blocked");
+        cache.apply(&json!({ "replicas": 2 })).await?;
+        cache.wait_until_ready(READY_LIMIT).await?;
+        operator::scale(kubernetes, 0).await?;
+        let unblocked = async {
+            // As the operator leaves it in the middle of a roll.
+            scenario.kubectl(&["patch", "pdb", &cache.name, "-p", r#"{"spec":{"maxUnavailable":0}}"#]).await?;
+            cache.wait_for_eviction(&cache.pod(0), Eviction::Refused, READY_LIMIT).await?;
+            let annotation = r"-o=jsonpath={.metadata.annotations.cache\.mizuya\.dev/if-the-operator-is-down}";
+            let help = scenario.kubectl(&["get", "pdb", &cache.name, annotation]).await?;
+            let (_, arguments) = help.split_once("kubectl ").with_context(|| format!("no command in '{help}'"))?;
+            let mut shell = tokio::process::Command::new("sh");
+            shell.arg("-c").arg(format!("\"$0\" {arguments}")).arg(kubernetes.kubectl_path());
+            shell.env("KUBECONFIG", kubernetes.kubeconfig());
+            run_successfully(shell, "").await?;
+            cache.wait_for_eviction(&cache.pod(0), Eviction::Allowed, READY_LIMIT).await
+        };
+        let unblocked = unblocked.await;
+        operator::scale(kubernetes, 1).await?;
+        unblocked
     });
 }
 

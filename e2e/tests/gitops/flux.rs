@@ -60,7 +60,7 @@ impl<'a> Flux<'a> {
         for (kind, plural) in SOURCES {
             scenario
                 .kubernetes
-                .kubectl_with_input(&["apply", "-f", "-"], &source_crd(kind, plural).to_string())
+                .kubectl_with_input(&["apply", "--server-side", "-f", "-"], &source_crd(kind, plural).to_string())
                 .await?;
         }
         let crd = go_module_folder("flux", "github.com/fluxcd/kustomize-controller")
@@ -109,9 +109,9 @@ impl<'a> Flux<'a> {
         Ok(Self { scenario, files, address: address.to_string(), revision: Cell::new(0), _processes: processes })
     }
 
-    /// Lets Flux look for drift this often, such as `5s`.
-    pub(crate) async fn set_interval(&self, interval: &str) -> Result<()> {
-        let patch = json!({ "spec": { "interval": interval } }).to_string();
+    /// Changes fields of the Kustomization's spec, such as the `interval` at which Flux looks for drift.
+    pub(crate) async fn configure(&self, spec: &Value) -> Result<()> {
+        let patch = json!({ "spec": spec }).to_string();
         self.scenario.kubectl(&["patch", "kustomization", "caches", "--type=merge", "-p", &patch]).await.map(drop)
     }
 

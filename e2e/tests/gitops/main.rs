@@ -12,9 +12,10 @@ use mizuya_e2e::autoscale::readers::Readers;
 use mizuya_e2e::autoscale::{self, KEYS};
 use mizuya_e2e::load::{Load, Retries};
 use mizuya_e2e::testbed::cache::READY_LIMIT;
+use mizuya_e2e::testbed::examples::paused_examples;
 use mizuya_e2e::testbed::page::blocks;
 use mizuya_e2e::testbed::program::run_successfully;
-use mizuya_e2e::testbed::{Cache, Scenario, scenario};
+use mizuya_e2e::testbed::{Cache, Scenario, Wait, scenario};
 use mizuya_local_kubernetes::test_program;
 use serde_json::json;
 use std::time::Duration;
@@ -93,12 +94,31 @@ fn flux_creates_changes_corrects_and_prunes_a_cache() {
 }
 
 #[test]
+fn flux_finds_no_drift_in_any_example() {
+    scenario("flux-examples", LIMIT, async |scenario| {
+        scenario.ends_with_a_broken_cache();
+        let examples = paused_examples()?;
+        let documents = examples.iter().map(serde_yaml_ng::to_string).collect::<Result<Vec<_>, _>>()?;
+        let flux = Flux::start(scenario).await?;
+        // Paused caches never become healthy.
+        flux.configure(&json!({ "interval": "5s", "wait": false })).await?;
+        flux.sync(&[("examples.yaml", &documents.join("---\n"))]).await?;
+        let twice = async || {
+            let comparisons = flux.comparisons()?;
+            ensure!(comparisons.corrected == 0, "{comparisons:?}");
+            Ok((comparisons.unchanged >= 2 * examples.len()).then_some(()))
+        };
+        Wait::new("Flux to compare each example twice", READY_LIMIT).by_polling(twice).await
+    });
+}
+
+#[test]
 fn a_cache_that_flux_applies_sizes_itself_without_drift() {
     scenario("flux-autoscaling", 2 * LIMIT, async |scenario| {
         let cache = scenario.cache("pages");
         let manifest = cache.manifest(&autoscale::spec());
         let flux = Flux::start(scenario).await?;
-        flux.set_interval("5s").await?;
+        flux.configure(&json!({ "interval": "5s" })).await?;
         autoscale::follow_working_set(&cache, async || flux.sync(&[("pages.yaml", &manifest)]).await, None).await?;
         let comparisons = flux.comparisons()?;
         scenario.log(format!("{comparisons:?}"));

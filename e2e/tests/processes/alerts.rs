@@ -9,7 +9,7 @@ use std::process::Command;
 
 const CACHE: &str = r#"namespace="shop",app_kubernetes_io_instance="sessions""#;
 /// One value a minute, for three hours. The last hour is what the alerts look at.
-const WELL: [(&str, &str); 14] = [
+const WELL: [(&str, &str); 15] = [
     // A node that has just started hears nobody.
     (r#"mizuya_partitions_unavailable{pod="0",CACHE}"#, "0x180"),
     (r#"mizuya_partitions_unavailable{pod="1",CACHE}"#, "0x148 256x32"),
@@ -25,9 +25,11 @@ const WELL: [(&str, &str); 14] = [
     ("mizuya_differing_values_total{CACHE}", "0x180"),
     ("mizuya_compared_values_total{CACHE}", "0+100x180"),
     ("mizuya_build{CACHE}", "1x180"),
+    // The clock of these tests starts at 0, so this is in 30 days.
+    ("mizuya_certificate_expiry_timestamp_seconds{CACHE}", "2592000x180"),
 ];
 /// For each alert, by a part of its text, what differs when it should fire.
-const ILL: [(&str, &str, &str); 10] = [
+const ILL: [(&str, &str, &str); 11] = [
     ("can't be served", r#"mizuya_partitions_unavailable{pod="0",CACHE}"#, "0x120 64x60"),
     ("copies are missing", "mizuya_partitions_short_of_copies{CACHE}", "0x120 9x60"),
     ("data was lost", "mizuya_lost_partitions_total{CACHE}", "2x120 3x60"),
@@ -38,6 +40,7 @@ const ILL: [(&str, &str, &str); 10] = [
     ("HTTP service", r#"mizuya_http_origin_requests_total{origin="catalog",CACHE}"#, "0+60x120 7200+180x60"),
     ("invalidate their keys late", "mizuya_invalidation_delay_seconds{CACHE}", "1x120 9x60"),
     ("read old values", "mizuya_differing_values_total{CACHE}", "0x120 0+1x60"),
+    ("certificate expires", "mizuya_certificate_expiry_timestamp_seconds{CACHE}", "864000x180"),
 ];
 /// In the last hour of the series.
 const LOOK_AT: &str = "2h30m";

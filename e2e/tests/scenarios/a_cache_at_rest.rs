@@ -108,7 +108,7 @@ async fn settled(scenario: &Scenario) -> Result<Cache> {
     let cache = scenario.cache("resting");
     cache.apply(&json!({})).await?;
     cache.wait_until_ready(READY_LIMIT).await?;
-    let statistics = |object: &DynamicObject| object.data.pointer("/status/figures").map(drop);
+    let statistics = |object: &DynamicObject| object.data.pointer("/status/statistics").map(drop);
     cache.wait_for("statistics in its status", Duration::from_secs(90), statistics).await?;
     // The operator writes this event after the status.
     scenario.wait_for_event(READY_LIMIT, |event| event.starts_with("Ready: ")).await?;

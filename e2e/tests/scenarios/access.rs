@@ -2,6 +2,7 @@
 
 use anyhow::{Result, ensure};
 use mizuya_e2e::testbed::cache::READY_LIMIT;
+use mizuya_e2e::testbed::cache::secrets::certificate_in;
 use mizuya_e2e::testbed::program::run;
 use mizuya_e2e::testbed::{Authority, Cache, Scenario, Wait, scenario};
 use mizuya_wire::admin::MemberState;
@@ -39,6 +40,8 @@ fn access_needs_tls_and_a_password_and_both_change_without_a_restart() {
         certificate["ca.crt"] = json!(issuer.pem());
         scenario.apply_secret("certificate", certificate).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
+        let expires_at = certificate_in(&cache.secret_files("certificate").await?, "tls.crt")?.expires_at;
+        ensure!(cache.expiry_metric(&cache.pod(0), "client").await? == expires_at, "the metric has another expiry");
         let differ = cache.wait_for_condition("UsersKnown", "False", READY_LIMIT).await?;
         for text in ["has no rules for them: shop.", "auth.permissions names shopp"] {
             ensure!(differ.message.contains(text), "{}", differ.message);

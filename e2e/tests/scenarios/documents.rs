@@ -1,10 +1,11 @@
-//! The commands of the documentation work as they are written.
+//! The commands and examples of the documentation work as they are written.
 
-use anyhow::Result;
+use anyhow::{Context, Result, ensure};
 use mizuya_e2e::testbed::cache::READY_LIMIT;
+use mizuya_e2e::testbed::examples::paused_examples;
 use mizuya_e2e::testbed::page::run_page;
 use mizuya_e2e::testbed::scenario;
-use serde_json::json;
+use serde_json::{Value, json};
 use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_mins(10);
@@ -38,4 +39,33 @@ fn documents_operations_work_as_written() {
         cache.wait_until_ready(READY_LIMIT).await?;
         run_page(&scenario.kubernetes, &scenario.namespace, "operations.md", &[], &[]).await
     });
+}
+
+#[test]
+fn documents_examples_are_accepted_and_leave_no_difference_for_gitops_tools() {
+    scenario("documents-examples", LIMIT, async |scenario| {
+        scenario.ends_with_a_broken_cache();
+        let examples = paused_examples()?;
+        let list = json!({ "apiVersion": "v1", "kind": "List", "items": examples }).to_string();
+        let server_side = |verb| [verb, "--server-side", "--namespace", &scenario.namespace, "-f", "-"];
+        scenario.kubernetes.kubectl_with_input(&server_side("apply"), &list).await?;
+        for example in &examples {
+            let cache = scenario.cache(example["metadata"]["name"].as_str().context("a name")?);
+            cache.wait_for_condition("Paused", "True", READY_LIMIT).await?;
+            let stored = &cache.object().await?.data["spec"];
+            ensure!(includes(stored, &example["spec"]), "{example} is stored as {stored}");
+        }
+        let diff = scenario.kubernetes.try_kubectl(&server_side("diff"), &list).await?;
+        ensure!(diff.success && diff.stdout.is_empty(), "{}{}", diff.stdout, diff.stderr);
+        scenario.log(format!("{} examples", examples.len()));
+        Ok(())
+    });
+}
+
+/// Compares as tools without a dry run do: an object may have further fields, but a list must be equal as a whole.
+fn includes(stored: &Value, applied: &Value) -> bool {
+    match applied.as_object() {
+        Some(fields) => fields.iter().all(|(name, field)| includes(&stored[name], field)),
+        None => stored == applied,
+    }
 }

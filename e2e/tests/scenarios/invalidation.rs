@@ -23,7 +23,7 @@ fn invalidation_ends_keys_when_their_rows_change() {
         let cache = scenario.cache("shop");
         cache
             .apply(&json!({
-                "maps": [{ "rules": [{ "prefix": "popular:", "serveStale": "1m" }] }],
+                "rules": [{ "prefix": "popular:", "serveStale": "1m" }],
                 "invalidation": { "postgres": {
                     "secretName": "mistyped",
                     "tables": [
@@ -34,7 +34,7 @@ fn invalidation_ends_keys_when_their_rows_change() {
             }))
             .await?;
         cache.wait_until_ready(READY_LIMIT).await?;
-        let missing = cache.wait_for_condition("ReadsChanges", "False", STEP_LIMIT).await?;
+        let missing = cache.wait_for_condition("InvalidationReady", "False", STEP_LIMIT).await?;
         ensure!(missing.message.contains("the Secret mistyped does not exist"), "{}", missing.message);
         cache.patch(&json!({ "invalidation": { "postgres": { "secretName": "database" } } })).await?;
 
@@ -42,7 +42,7 @@ fn invalidation_ends_keys_when_their_rows_change() {
         wait_for_problem(&cache, "max_slot_wal_keep_size").await?;
         client.batch_execute("ALTER SYSTEM SET max_slot_wal_keep_size = '1GB'").await?;
         client.batch_execute("SELECT pg_reload_conf()").await?;
-        cache.wait_for_condition("ReadsChanges", "True", STEP_LIMIT).await?;
+        cache.wait_for_condition("InvalidationReady", "True", STEP_LIMIT).await?;
         let mut connection = Connection::open(cache.service_address().await?).await?;
         ends_the_keys_of_a_changed_row(&mut connection, &client).await?;
         log_delays(scenario, &mut connection, &client).await?;

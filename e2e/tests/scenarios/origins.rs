@@ -199,7 +199,7 @@ fn origins_warm_other_caches_and_are_compared_with_what_is_cached() {
             ensure!(get(nodes[0], path, &[]).await?.status.contains("hit"));
         }
         let accuracy = |object: &DynamicObject| {
-            let accuracy = object.data["status"]["figures"]["accuracy"].clone();
+            let accuracy = object.data["status"]["statistics"]["accuracy"].clone();
             (accuracy["compared"] == 2).then_some(accuracy)
         };
         let accuracy = near.wait_for("both comparisons in the status", CHANGE_LIMIT, accuracy).await?;

@@ -6,7 +6,7 @@ use kube::Api;
 use kube::api::ListParams;
 use mizuya_e2e::load::connection::Connection;
 use mizuya_e2e::testbed::cache::admin::Credentials;
-use mizuya_e2e::testbed::cache::{READY_LIMIT, condition};
+use mizuya_e2e::testbed::cache::{Eviction, READY_LIMIT, condition};
 use mizuya_e2e::testbed::{Cache, scenario};
 use mizuya_wire::admin::StatusRequest;
 use serde_json::{Value, json};
@@ -81,6 +81,23 @@ fn pods_with_an_init_container_that_fails_say_so_and_start_without_it() {
         scenario.log(cache.wait_for("the init container in the status", READY_LIMIT, names_it).await?.message);
         cache.patch(&json!({ "podTemplate": null })).await?;
         cache.wait_until_ready(READY_LIMIT).await
+    });
+}
+
+#[test]
+fn pods_that_crash_in_a_new_cache_do_not_block_a_drain() {
+    scenario("crashing", LIMIT, async |scenario| {
+        scenario.ends_with_a_broken_cache();
+        let cache = scenario.cache("crashing");
+        // This program ends at once, because it doesn't know the node's arguments.
+        cache.apply(&json!({ "replicas": 2, "image": "localhost/mizuya/operator:dev" })).await?;
+        let crashes = |object: &_| condition(object, "Ready").filter(|ready| ready.reason == "CrashLoopBackOff");
+        cache.wait_for("a crash in the status", READY_LIMIT, crashes).await?;
+        // Kubernetes ignores budgets for pods that are still pending.
+        let pod = cache.pod(0);
+        scenario.kubectl(&["wait", "pod", &pod, "--for=jsonpath={.status.phase}=Running"]).await?;
+        scenario.kubectl(&["get", "poddisruptionbudget", &cache.name]).await?;
+        cache.wait_for_eviction(&pod, Eviction::Allowed, READY_LIMIT).await
     });
 }
 

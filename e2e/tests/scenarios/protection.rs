@@ -1,4 +1,4 @@
-//! `spec.maps`: what protects the database behind a cache, without a change of its clients.
+//! `spec.rules`: what protects the database behind a cache, without a change of its clients.
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use mizuya_e2e::load::connection::{Connection, Reply};
@@ -43,7 +43,7 @@ fn protection_lets_one_client_at_a_time_ask_the_database_also_during_a_restart()
         scenario.log(format!("without rules: {queries} queries, up to {at_once} at once for one page"));
         ensure!(at_once > 5, "this load would not notice a stampede");
 
-        cache.patch(&json!({ "maps": [{ "rules": [{ "prefix": "page:", "serveStale": "1m" }] }] })).await?;
+        cache.patch(&json!({ "rules": [{ "prefix": "page:", "serveStale": "1m" }] })).await?;
         wait_for_rules(&cache).await?;
         ensure!(cache.pod_uids().await? == pods, "a pod was replaced");
         // Values that nobody ever read are not protected.
@@ -64,7 +64,7 @@ fn protection_can_be_rehearsed_by_a_drill_that_stops_at_its_limit() {
     scenario("drill", LIMIT, async |scenario| {
         let cache = scenario.cache("pages");
         let drill = json!({ "percent": 100, "until": "2099-01-01T00:00:00Z", "maxReadsPerSecond": 50 });
-        cache.apply(&json!({ "replicas": 1, "maps": [{ "rules": [{ "prefix": "page:", "drill": drill }] }] })).await?;
+        cache.apply(&json!({ "replicas": 1, "rules": [{ "prefix": "page:", "drill": drill }] })).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
         let mut connection = Connection::open(cache.service_address().await?).await?;
         connection.call(&["SET", "page:1", "value"]).await?;
@@ -88,7 +88,7 @@ fn protection_can_be_rehearsed_by_a_drill_that_stops_at_its_limit() {
 
         let delay = Duration::from_millis(300);
         let drill = json!({ "percent": 100, "until": "2099-01-01T00:00:00Z", "delay": "300ms" });
-        cache.patch(&json!({ "maps": [{ "rules": [{ "prefix": "page:", "drill": drill }] }] })).await?;
+        cache.patch(&json!({ "rules": [{ "prefix": "page:", "drill": drill }] })).await?;
         let slow = async || {
             for _ in 0..10 {
                 let begin = Instant::now();
@@ -110,9 +110,7 @@ fn protection_makes_a_cold_start_cost_one_query_for_each_key_and_few_at_once() {
         scenario.ends_with(&["mizuya_delayed_fills_total", "mizuya_lost_partitions_total"]);
         let cache = scenario.cache("cold");
         let rules = json!([{ "prefix": "compared:", "compareOneIn": 3 }]);
-        cache
-            .apply(&json!({ "replicas": 3, "maps": [{ "maxConcurrentFills": QUERIES_AT_ONCE, "rules": rules }] }))
-            .await?;
+        cache.apply(&json!({ "replicas": 3, "maxConcurrentFills": QUERIES_AT_ONCE, "rules": rules })).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
         let service = cache.service_address().await?;
         let (queries, at_once) = start_cold(service).await?;
@@ -154,9 +152,7 @@ fn protection_can_be_introduced_step_by_step() {
             { "prefix": "deleted:", "fillWindow": "10s" },
         ]);
         let memory = json!({ "maxMemory": "16Mi" });
-        cache
-            .apply(&json!({ "replicas": 3, "memory": memory, "maps": [{ "defaultTtl": "1h", "rules": rules }] }))
-            .await?;
+        cache.apply(&json!({ "replicas": 3, "memory": memory, "defaultTtl": "1h", "rules": rules })).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
         let mut connection = Connection::open(cache.service_address().await?).await?;
         rules_change_times_to_live(&mut connection).await?;
@@ -258,10 +254,7 @@ async fn start_cold(service: SocketAddr) -> Result<(u64, u32)> {
 async fn metric(cache: &Cache, name: &str) -> Result<usize> {
     let mut sum = 0;
     for pod in cache.pod_names().await? {
-        let address = cache.reachable_address(&pod, 8080).await?;
-        let mut curl = Command::new("curl");
-        curl.args(["--silent", "--fail", &format!("http://{address}/metrics")]);
-        let text = run_successfully(curl, "").await?;
+        let text = cache.metrics(&pod).await?;
         let count = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
         sum += count.with_context(|| format!("{name} is missing"))?.parse::<usize>()?;
     }

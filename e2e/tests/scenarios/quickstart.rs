@@ -68,14 +68,14 @@ async fn hits_are_those_of_all_pods(cache: &Cache) -> Result<()> {
     }
     // A change of less than 5 % is not written.
     let shows_them = |object: &kube::core::DynamicObject| {
-        object.data.pointer("/status/figures/hitPercent")?.as_i64().filter(|percent| (70..=80).contains(percent))
+        object.data.pointer("/status/statistics/hitPercent")?.as_i64().filter(|percent| (70..=80).contains(percent))
     };
     cache.wait_for("the share of hits in its status", LIMIT, shows_them).await.map(drop)
 }
 
 async fn kubectl_shows_the_state(scenario: &Scenario) -> Result<()> {
     let cache = scenario.cache("quickstart");
-    let statistics = |object: &kube::core::DynamicObject| object.data.pointer("/status/figures/keys").map(drop);
+    let statistics = |object: &kube::core::DynamicObject| object.data.pointer("/status/statistics/keys").map(drop);
     cache.wait_for("statistics in its status", Duration::from_secs(90), statistics).await?;
     let table = scenario.kubectl(&["get", "cc"]).await?;
     println!("{table}");

@@ -7,7 +7,7 @@ use kube::core::DynamicObject;
 use mizuya_e2e::load::Retries;
 use mizuya_e2e::recording::RecordedLoad;
 use mizuya_e2e::testbed::audit_log::AuditLog;
-use mizuya_e2e::testbed::cache::{Ballast, READY_LIMIT, condition};
+use mizuya_e2e::testbed::cache::{Ballast, Eviction, READY_LIMIT, condition};
 use mizuya_e2e::testbed::{Cache, Scenario, scenario};
 use serde_json::json;
 use std::time::Duration;
@@ -60,7 +60,7 @@ fn roll_to_a_wrong_image_is_undone_by_removing_it_from_the_spec() {
 }
 
 #[test]
-fn roll_that_a_budget_of_the_user_stops_says_so_and_goes_on_without_it() {
+fn roll_that_a_budget_of_the_user_stops_says_so_and_blocks_no_drain_while_paused() {
     scenario("roll-budget", LIMIT, async |scenario| {
         let cache = scenario.cache("guarded");
         cache.apply(&json!({ "replicas": 2 })).await?;
@@ -70,13 +70,19 @@ fn roll_that_a_budget_of_the_user_stops_says_so_and_goes_on_without_it() {
         let last = cache.pod(1);
         let before = cache.pod_uid(&last).await?;
         scenario.kubectl(&["rollout", "restart", &format!("statefulset/{}", cache.name)]).await?;
-        let explains = |object: &DynamicObject| {
-            let progress = object.data.pointer("/status/progress")?.as_str()?;
-            (progress.contains("PodDisruptionBudget of yours") && progress.contains("mine")).then_some(())
-        };
-        cache.wait_for("a report about the budget", LIMIT, explains).await?;
+        let stalled = cache.wait_for_condition("Stalled", "True", READY_LIMIT).await?;
+        ensure!(stalled.reason == "EvictionRefused" && stalled.message.contains("mine"), "{stalled:?}");
         ensure!(cache.pod_uid(&last).await? == before, "the budget was ignored");
+
+        // The roll keeps the operator's own budget at 0, which would block drains for as long as a pause lasts.
+        let own_budget = ["get", "poddisruptionbudget", &cache.name, "-o=jsonpath={.spec.maxUnavailable}"];
+        ensure!(scenario.kubectl(&own_budget).await? == "0", "the roll allows other evictions");
+        cache.patch(&json!({ "paused": true })).await?;
+        cache.wait_for_condition("Paused", "True", READY_LIMIT).await?;
         scenario.kubectl(&["delete", "poddisruptionbudget", "mine"]).await?;
+        cache.wait_for_eviction(&last, Eviction::Allowed, READY_LIMIT).await?;
+        ensure!(scenario.kubectl(&own_budget).await? == "1", "the pause keeps the budget at 0");
+        cache.patch(&json!({ "paused": false })).await?;
         cache.wait_for_replacement(&last, &before, LIMIT).await?;
         cache.wait_until_ready(READY_LIMIT).await
     });

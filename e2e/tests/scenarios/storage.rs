@@ -7,11 +7,11 @@ use kube::api::ListParams;
 use mizuya_e2e::load::connection::{Command, Connection, Reply};
 use mizuya_e2e::testbed::cache::READY_LIMIT;
 use mizuya_e2e::testbed::{Cache, Scenario, scenario};
-use serde_json::{Value, json};
+use serde_json::json;
 use std::time::{Duration, Instant};
 
 const LIMIT: Duration = Duration::from_mins(10);
-const KEYS: usize = 5_000;
+pub(crate) const KEYS: usize = 5_000;
 /// Every fifth key is deleted.
 const DELETED: usize = 5;
 
@@ -108,55 +108,8 @@ fn storage_without_a_size_follows_the_memory_of_a_new_cache() {
     });
 }
 
-/// `storage: {}` used to mean 1Gi, which the API server wrote into the spec.
-#[test]
-fn storage_of_an_older_cache_stays_and_can_be_enlarged_as_its_condition_says() {
-    scenario("small-volume", LIMIT, async |scenario| {
-        let class = format!("enlargeable-{}", scenario.namespace);
-        let result = enlarge(scenario, &class).await;
-        scenario.kubernetes.kubectl(&["delete", "storageclass", &class, "--ignore-not-found"]).await?;
-        result
-    });
-}
-
-async fn enlarge(scenario: &Scenario, class: &str) -> Result<()> {
-    let object = json!({
-        "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": { "name": class }, "provisioner": "kubernetes.io/host-path",
-        "volumeBindingMode": "WaitForFirstConsumer", "allowVolumeExpansion": true,
-    });
-    scenario.apply(&object.to_string()).await?;
-    let cache = scenario.cache("small");
-    let spec =
-        |storage: Value| json!({ "replicas": 1, "storage": storage, "resources": { "limits": { "memory": "1Gi" } } });
-    cache.apply(&spec(json!({ "size": "1Gi", "storageClassName": class }))).await?;
-    cache.wait_until_ready(READY_LIMIT).await?;
-    let before = cache.pod_uids().await?;
-    let manifest = cache.manifest(&spec(json!({ "storageClassName": class })));
-    let replace = ["replace", "--namespace", &scenario.namespace, "-f", "-"];
-    scenario.kubernetes.kubectl_with_input(&replace, &manifest).await?;
-    cache.wait_until_ready(READY_LIMIT).await?;
-    let small = cache.wait_for_condition("VolumesLargeEnough", "False", READY_LIMIT).await?;
-    scenario.log(&small.message);
-    let commands: Vec<&str> = small.message.split("kubectl ").skip(1).collect();
-    ensure!(commands.len() == 2, "{}", small.message);
-    let claim = format!("data-{}", cache.pod(0));
-    let request = r#"{"spec":{"resources":{"requests":{"storage":"3Gi"}}}}"#;
-    ensure!(commands[0].starts_with(&format!("patch pvc {claim} --patch '{request}'")), "{}", commands[0]);
-    scenario.kubectl(&["patch", "pvc", &claim, "--patch", request]).await?;
-    // The local cluster has nobody who enlarges volumes.
-    let enlarged = r#"{"status":{"capacity":{"storage":"3Gi"}}}"#;
-    scenario.kubectl(&["patch", "pvc", &claim, "--subresource=status", "--type=merge", "--patch", enlarged]).await?;
-    ensure!(commands[1].starts_with("delete statefulset small --cascade=orphan"), "{}", commands[1]);
-    scenario.kubectl(&["delete", "statefulset", "small", "--cascade=orphan"]).await?;
-    cache.wait_for_condition("VolumesLargeEnough", "True", READY_LIMIT).await?;
-    cache.wait_until_ready(READY_LIMIT).await?;
-    ensure!(claimed(&cache).await? == "3Gi", "a new pod would get {}", claimed(&cache).await?);
-    ensure!(cache.pod_uids().await? == before, "the pod was replaced");
-    Ok(())
-}
-
 /// What the StatefulSet asks for.
-async fn claimed(cache: &Cache) -> Result<String> {
+pub(crate) async fn claimed(cache: &Cache) -> Result<String> {
     let set = cache.api::<StatefulSet>().get(&cache.name).await?;
     let claims = set.spec.and_then(|spec| spec.volume_claim_templates).unwrap_or_default();
     let requests = claims.into_iter().next().and_then(|claim| claim.spec?.resources?.requests).unwrap_or_default();
@@ -181,7 +134,7 @@ fn value(key: usize) -> String {
     format!("{key:0500}")
 }
 
-async fn write(cache: &Cache, keys: std::ops::Range<usize>) -> Result<()> {
+pub(crate) async fn write(cache: &Cache, keys: std::ops::Range<usize>) -> Result<()> {
     let set = |key: usize| -> Command { ["SET".to_owned(), format!("kept:{key}"), value(key)].to_vec() };
     acknowledged(cache, keys.map(set).collect()).await
 }
@@ -196,7 +149,7 @@ async fn acknowledged(cache: &Cache, commands: Vec<Command>) -> Result<()> {
 }
 
 /// Checks that exactly those keys exist for which `exists` returns true.
-async fn check(cache: &Cache, exists: impl Fn(usize) -> bool) -> Result<()> {
+pub(crate) async fn check(cache: &Cache, exists: impl Fn(usize) -> bool) -> Result<()> {
     let reads: Vec<Command> = (0..KEYS).map(|key| ["GET".to_owned(), format!("kept:{key}")].to_vec()).collect();
     let mut missing = 0;
     let mut back = 0;

@@ -77,25 +77,32 @@ fn invalid() -> Vec<(&'static str, Value, &'static [&'static str])> {
     ]
 }
 
-/// As [`invalid`], for `spec.maps`.
-fn invalid_maps() -> Vec<(&'static str, Value, &'static [&'static str])> {
+/// As [`invalid`], for rules about keys.
+fn invalid_rules() -> Vec<(&'static str, Value, &'static [&'static str])> {
     vec![
-        ("a time to live in words", json!({ "maps": [{ "defaultTtl": "soon" }] }), &["defaultTtl", "1h"]),
+        ("a TTL in words", json!({ "defaultTtl": "soon" }), &["defaultTtl", "1h"]),
+        ("a database that doesn't exist", json!({ "rules": [{ "database": 16 }] }), &["between 0 and 15"]),
         (
-            "old values for Olric clients",
+            "stale values for Olric clients",
             json!({ "maps": [{ "name": "olric", "rules": [{ "serveStale": "1m" }] }] }),
-            &["serveStale", "leave out name"],
+            &["serveStale", "use spec.rules"],
         ),
+        ("a Redis database as a named map", json!({ "maps": [{ "name": "db1" }] }), &["use spec.rules"]),
     ]
 }
 
-/// Changes that a running cache can't make, and words of the message.
+/// Changes that a running cache can't make, and words of the message that name the way there.
 fn immutable() -> Vec<(&'static str, Value, &'static [&'static str])> {
     vec![
-        ("another environment", json!({ "environment": "wan" }), &["environment cannot be changed", "create it again"]),
-        ("another mode", json!({ "mode": "disabled" }), &["mode cannot be changed", "create it again"]),
-        ("other partitions", json!({ "partitions": 512 }), &["partitions cannot be changed", "create it again"]),
-        ("another port", json!({ "ports": { "client": 4000 } }), &["ports cannot be changed", "create it again"]),
+        ("mode disabled", json!({ "mode": "disabled" }), &["mode cannot be changed", "enabledPercent: 0"]),
+        ("other partitions", json!({ "partitions": 512 }), &["partitions cannot be changed", "warm --from"]),
+        ("another port", json!({ "ports": { "client": 4000 } }), &["ports cannot be changed", "service.port"]),
+        ("another default map", json!({ "defaultMap": "other" }), &["defaultMap cannot be changed", "replicas to 0"]),
+        (
+            "a cache on each Kubernetes node",
+            json!({ "mode": "single", "placement": { "perNode": true } }),
+            &["perNode cannot be changed", "replicas to 0"],
+        ),
     ]
 }
 
@@ -106,7 +113,7 @@ fn validation_refuses_invalid_specs_and_says_how_to_fix_them() {
         let mut wrong = Vec::new();
         let invalid = invalid();
         assert!(invalid.len() >= 15);
-        for (what, spec, words) in invalid.into_iter().chain(invalid_maps()) {
+        for (what, spec, words) in invalid.into_iter().chain(invalid_rules()) {
             wrong.extend(check(what, words, &apply(scenario, "broken", spec).await?));
         }
         for name in ["a-name-that-is-much-longer-than-forty-characters", "7-starts-with-a-digit", "has.dots"] {
@@ -119,6 +126,14 @@ fn validation_refuses_invalid_specs_and_says_how_to_fix_them() {
             wrong.extend(check(what, words, &apply(scenario, "valid", spec).await?));
         }
         ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
+        // The way that the messages name: a stopped cache takes each of these changes.
+        let stopped = scenario.cache("valid");
+        stopped.scale(0).await?;
+        for (_, mut spec, _) in immutable() {
+            spec["paused"] = true.into();
+            spec["replicas"] = 0.into();
+            stopped.apply(&spec).await?;
+        }
         Ok(())
     });
 }

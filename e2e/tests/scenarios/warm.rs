@@ -3,7 +3,7 @@
 use anyhow::{Context, Result, bail, ensure};
 use mizuya_e2e::load::connection::{Connection, Reply};
 use mizuya_e2e::testbed::cache::READY_LIMIT;
-use mizuya_e2e::testbed::program::{built_programs, run_successfully};
+use mizuya_e2e::testbed::program::run_successfully;
 use mizuya_e2e::testbed::{Authority, Scenario, Wait, scenario};
 use serde_json::json;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
@@ -58,12 +58,9 @@ fn warm_copies_the_entries_of_a_redis_server_and_of_another_cache() {
 
 /// Runs the plugin as users do, and returns what it prints.
 pub(crate) async fn warm(scenario: &Scenario, arguments: &[&str]) -> Result<String> {
-    let path = std::env::join_paths(
-        [built_programs()?].into_iter().chain(std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default())),
-    )?;
-    let mut kubectl = scenario.kubernetes.kubectl_command(&["mizuya", "warm", "--namespace", &scenario.namespace]);
+    let mut kubectl = scenario.plugin("warm")?;
     kubectl.args(["--from-namespace", &scenario.namespace]).args(arguments);
-    kubectl.env("PATH", path).env("REDISCLI_AUTH", PASSWORD);
+    kubectl.env("REDISCLI_AUTH", PASSWORD);
     run_successfully(kubectl, "").await
 }
 

@@ -6,7 +6,7 @@ use kube::api::ListParams;
 use kube::{Api, ResourceExt};
 use mizuya_e2e::testbed::cache::READY_LIMIT;
 use mizuya_e2e::testbed::{Cache, scenario};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -17,16 +17,13 @@ const LABEL: &str = "topology.kubernetes.io/zone";
 fn zones_keep_the_copies_of_each_key_apart() {
     scenario("zones", LIMIT, async |scenario| {
         let cache = scenario.cache("zoned");
-        let spread = json!([{
-            "maxSkew": 1,
-            "topologyKey": LABEL,
-            "whenUnsatisfiable": "DoNotSchedule",
-            "labelSelector": { "matchLabels": { "app.kubernetes.io/instance": cache.name } },
-        }]);
+        let spread = even_spread(&cache);
         // One zone gets two pods. If placement ignored zones, a sixth of the partitions would have both copies there.
         cache.apply(&json!({ "replicas": 4, "placement": { "topologySpreadConstraints": spread } })).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
-        cache.wait_for_condition("ZonesKnown", "True", READY_LIMIT).await?;
+        // That zone has half of the voters, which the condition names only if every partition is spread.
+        let known = cache.wait_for_condition("ZonesKnown", "False", READY_LIMIT).await?;
+        ensure!(known.reason == "QuorumInOneZone", "{known:?}");
         let zones = zones_of_pods(&cache).await?;
         scenario.log(format!("pods by zone: {zones:?}"));
         let distinct: BTreeSet<&String> = zones.values().collect();
@@ -49,6 +46,47 @@ fn zones_keep_the_copies_of_each_key_apart() {
         }
         Ok(())
     });
+}
+
+/// Each zone is one Kubernetes node, so the same partitions depend on a zone and on a machine.
+#[test]
+fn zones_that_are_too_few_are_reported_with_the_partitions_that_depend_on_one() {
+    scenario("two-zones", LIMIT, async |scenario| {
+        let cache = scenario.cache("uneven");
+        let two_zones = json!({ "matchExpressions": [{ "key": LABEL, "operator": "In", "values": ["a", "b"] }] });
+        let required =
+            json!({ "requiredDuringSchedulingIgnoredDuringExecution": { "nodeSelectorTerms": [two_zones] } });
+        let placement =
+            json!({ "affinity": { "nodeAffinity": required }, "topologySpreadConstraints": even_spread(&cache) });
+        cache.apply(&json!({ "replicas": 3, "placement": placement })).await?;
+        cache.wait_until_ready(READY_LIMIT).await?;
+        let by_zone = cache.wait_for_condition("ZonesKnown", "False", READY_LIMIT).await?;
+        scenario.log(&by_zone.message);
+        let by_machine = cache.wait_for_condition("Resilient", "False", READY_LIMIT).await?;
+        scenario.log(&by_machine.message);
+
+        let zones = zones_of_pods(&cache).await?;
+        let topology = cache.topology(&cache.pod(0)).await?;
+        let zone = |member: &u32| zones.get(first_label(topology.members.get(*member as usize)?));
+        let used =
+            topology.partitions.iter().map(|owners| owners.in_sync.iter().filter_map(zone).collect::<BTreeSet<_>>());
+        let at_risk: Vec<&String> = used.filter(|used| used.len() == 1).flatten().collect();
+        let crowded = at_risk.first().context("every partition has copies in both zones")?;
+        let count =
+            format!("{} of {} partitions would not survive the loss of ", at_risk.len(), topology.partitions.len());
+        ensure!(by_zone.message.starts_with(&format!("{count}{crowded}:")), "expected '{count}{crowded}': {by_zone:?}");
+        ensure!(by_machine.message.starts_with(&format!("{count}node-")), "expected '{count}': {by_machine:?}");
+        Ok(())
+    });
+}
+
+fn even_spread(cache: &Cache) -> Value {
+    json!([{
+        "maxSkew": 1,
+        "topologyKey": LABEL,
+        "whenUnsatisfiable": "DoNotSchedule",
+        "labelSelector": { "matchLabels": { "app.kubernetes.io/instance": cache.name } },
+    }])
 }
 
 /// The zone of the Kubernetes node of each pod.

@@ -6,16 +6,18 @@ use super::tree::Source;
 /// are listed need not.
 const ALLOWED: &[(&str, &[&str])] = &[
     ("node/wire/Cargo.toml", &[]),
+    ("node/pki/Cargo.toml", &[]),
     ("node/store/Cargo.toml", &["mizuya-wire"]),
     ("node/script/Cargo.toml", &["mizuya-store"]),
     ("node/cluster/Cargo.toml", &["mizuya-wire", "mizuya-store", "mizuya-script"]),
     ("node/http-port/Cargo.toml", &[]),
-    ("node/invalidation/Cargo.toml", &["mizuya-wire", "mizuya-http-port"]),
-    ("node/http-cache/Cargo.toml", &["mizuya-wire"]),
+    ("node/invalidation/Cargo.toml", &["mizuya-wire", "mizuya-pki", "mizuya-http-port"]),
+    ("node/http-cache/Cargo.toml", &["mizuya-wire", "mizuya-pki"]),
     (
         "node/Cargo.toml",
         &[
             "mizuya-wire",
+            "mizuya-pki",
             "mizuya-store",
             "mizuya-script",
             "mizuya-cluster",
@@ -25,11 +27,12 @@ const ALLOWED: &[(&str, &[&str])] = &[
         ],
     ),
     ("node/fuzz/Cargo.toml", &["mizuya-wire", "mizuya-store", "mizuya-script", "mizuya-cluster", "mizuya-node"]),
-    ("operator/Cargo.toml", &["mizuya-wire", "mizuya-http-port"]),
-    ("operator/kubectl/Cargo.toml", &["mizuya-wire", "mizuya-operator"]),
+    ("operator/api/Cargo.toml", &["mizuya-wire"]),
+    ("operator/Cargo.toml", &["mizuya-wire", "mizuya-pki", "mizuya-api", "mizuya-http-port"]),
+    ("operator/kubectl/Cargo.toml", &["mizuya-wire", "mizuya-pki", "mizuya-api", "mizuya-operator"]),
     ("e2e/kubernetes/Cargo.toml", &[]),
     // End-to-end tests use the node and the operator only from outside, as users do.
-    ("e2e/Cargo.toml", &["mizuya-wire", "mizuya-local-kubernetes"]),
+    ("e2e/Cargo.toml", &["mizuya-wire", "mizuya-pki", "mizuya-local-kubernetes"]),
 ];
 
 /// The dependencies that are not allowed.

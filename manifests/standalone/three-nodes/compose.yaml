@@ -11,7 +11,7 @@ x-node: &node
   mem_limit: 256m
 
 services:
-  secrets: # creates the certificates and the gossip key, then stops
+  secrets: # creates the certificates, the gossip key and the hash seed, then stops
     image: ${MIZUYA_IMAGE:-localhost/mizuya/node:dev}
     command: ["init-secrets", "/secrets", "--name", "cc-relay-1", "--name", "cc-relay-2", "--name", "cc-relay-3"]
     volumes: ["secrets:/secrets"]

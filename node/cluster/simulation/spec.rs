@@ -2,7 +2,10 @@
 //! cluster promises depends on both.
 
 use mizuya_cluster::topology::electorate::MaxVoters;
-use mizuya_wire::quorum::MemberQuorum;
+use mizuya_wire::{
+    quorum::MemberQuorum,
+    settings::{Environment, Environments},
+};
 use rand::{RngExt, rngs::StdRng};
 
 use crate::world::PARTITIONS;
@@ -53,6 +56,8 @@ pub(crate) enum Variation {
     LargeValues,
     /// Three of at least four members vote for all.
     FewVoters,
+    /// The first member has the first presets, and all others have the second.
+    Environments(Environments, Environments),
 }
 
 impl ClusterSpec {
@@ -140,6 +145,14 @@ impl ClusterSpec {
     /// Whether clients use hashes, scripts and transactions.
     pub(crate) fn has_hashes(&self) -> bool {
         self.members.is_multiple_of(2)
+    }
+
+    pub(crate) fn environments(&self, host: usize) -> Environments {
+        match self.variation {
+            Variation::Environments(first, _) if host == 0 => first,
+            Variation::Environments(_, others) => others,
+            _ => Environments::new(Environment::Local, None),
+        }
     }
 
     pub(crate) fn hash_seed(&self) -> u64 {

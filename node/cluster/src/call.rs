@@ -10,6 +10,7 @@ use mizuya_store::{
     partition::Partition,
     resp::Reply,
 };
+use parking_lot::Mutex;
 
 use crate::{
     config::Config,
@@ -20,6 +21,7 @@ use crate::{
     origin::Origin,
     partitions::{Partitions, room::RoomContext},
     peers::Outboxes,
+    recent_reads::{Reads, RecentReads},
     replica::ReadyReply,
     topology::view::View,
 };
@@ -73,7 +75,15 @@ impl Shared {
             totals.moved_keys += replica.moved.0;
             totals.moved_bytes += replica.moved.1;
         }
-        totals
+        let recent = counters.recent_reads.lock().of(Reads { hits: totals.hits, misses: totals.misses });
+        Totals { recent_hits: recent.hits, recent_misses: recent.misses, ..totals }
+    }
+
+    pub(crate) fn record_recent_reads(&self, now: Millis) {
+        if self.counters.recent_reads.lock().is_due(now) {
+            let Totals { hits, misses, .. } = self.totals();
+            self.counters.recent_reads.lock().record(Reads { hits, misses }, now);
+        }
     }
 }
 
@@ -89,6 +99,7 @@ pub(crate) struct Counters {
     pub(crate) restored_lossy: AtomicU64,
     /// Reads that a mirror answered.
     pub(crate) mirror_hits: AtomicU64,
+    recent_reads: Mutex<RecentReads>,
     /// A snapshot is on the volume now.
     pub(crate) snapshot_stored: AtomicBool,
 }

@@ -44,6 +44,7 @@ mod partitions;
 pub mod peers;
 mod problems;
 pub mod protection;
+mod recent_reads;
 pub mod replica;
 pub mod requests;
 mod sending;
@@ -54,12 +55,9 @@ pub mod status;
 mod tests;
 pub mod topology;
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{self, AtomicU64, Ordering},
-    },
-    time::Duration,
+use std::sync::{
+    Arc,
+    atomic::{self, AtomicU64, Ordering},
 };
 
 use bytes::Bytes;
@@ -167,6 +165,7 @@ impl Node {
         self.control.lock().tick(&mut self.call(clock, random, effects));
         self.tick_partitions(clock, random, effects);
         self.tick_sizing(clock.now);
+        self.shared.record_recent_reads(clock.now);
         self.protection().tick(self.members(), clock, effects);
         self.shared.outboxes.tick(self.shared.config.move_rate, clock, effects);
         self.requests.tick(&mut self.call(clock, random, effects));

@@ -88,6 +88,9 @@ pub struct Totals {
     pub max_bytes: u64,
     pub hits: u64,
     pub misses: u64,
+    /// The parts of `hits` and `misses` that are from the last five minutes.
+    pub recent_hits: u64,
+    pub recent_misses: u64,
     pub evictions: u64,
     pub expirations: u64,
     /// Executed on partitions.

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 
 use mizuya_store::clock::{Clock, Millis};
-use mizuya_wire::admin::Problem;
+use mizuya_wire::{Reason, admin::Problem};
 
 use crate::{
     call::Shared,
@@ -18,10 +18,6 @@ const STALLED_AFTER: Duration = Duration::from_secs(10);
 const LOST_AFTER: Duration = Duration::from_mins(10);
 /// How long the eviction of a protected entry is reported.
 const EVICTION_REPORTED_FOR: Duration = Duration::from_mins(10);
-
-fn problem(code: &str, subject: impl Into<String>, message: String) -> Problem {
-    Problem { code: code.to_owned(), subject: subject.into(), message }
-}
 
 /// Who must reach each other.
 pub(crate) fn needed(topology: &Topology) -> String {
@@ -47,16 +43,19 @@ fn too_few_members(control: &Control, now: Millis) -> String {
 /// What this member knows without asking anybody.
 pub(crate) fn of_this_member(shared: &Shared, control: &Control, now: Millis) -> Vec<Problem> {
     let name = shared.config.identity.name.as_str();
-    let refused = |(subject, refusal): (&MemberName, &crate::message::Refusal)| {
-        problem(&refusal.code, subject.as_str(), refusal.message.clone())
+    let refused = |(subject, refusal): (&MemberName, &crate::message::Refusal)| Problem {
+        // A newer member may refuse with a code that this build doesn't know.
+        code: refusal.code.clone(),
+        subject: subject.to_string(),
+        message: refusal.message.clone(),
     };
     let mut problems: Vec<Problem> = control.introductions.refusals().map(refused).collect();
     if control.reachability.without_lease.is_some() {
-        problems.push(problem("TooFewMembers", name, too_few_members(control, now)));
+        problems.push(Problem::new(Reason::TooFewMembers, name, too_few_members(control, now)));
     }
     if let Some((other, _)) = &control.rivalry.gave_way {
-        problems.push(problem(
-            "ClustersMerged",
+        problems.push(Problem::new(
+            Reason::ClustersMerged,
             other.as_str(),
             format!("{other} could not reach {name} and had started another cluster; what was written there is lost"),
         ));
@@ -64,8 +63,8 @@ pub(crate) fn of_this_member(shared: &Shared, control: &Control, now: Millis) ->
     problems.extend(of_the_volume(name, &control.volume));
     problems.extend(shared.executor.report.problems(name, now));
     for (prefix, drill) in shared.partitions.protection.stopped_drills() {
-        problems.push(problem(
-            "DrillStopped",
+        problems.push(Problem::new(
+            Reason::DrillStopped,
             name,
             format!(
                 "the drill for keys with the prefix '{prefix}' was stopped on this node: it may hide values from at most {} reads a \
@@ -78,12 +77,12 @@ pub(crate) fn of_this_member(shared: &Shared, control: &Control, now: Millis) ->
     if last_eviction.is_some_and(|at| now < at + EVICTION_REPORTED_FOR) {
         let message = "a node has no unprotected entries left, so entries with evictLast (under volatile-lru: without a \
                        TTL) are evicted; raise the memory limit or add nodes";
-        problems.push(problem("ProtectedEntriesEvicted", name, message.to_owned()));
+        problems.push(Problem::new(Reason::ProtectedEntriesEvicted, name, message.to_owned()));
     }
     let lost = shared.counters.lost_partitions.load(Ordering::Relaxed);
     if lost > 0 && shared.config.live.factor == 1 {
-        problems.push(problem(
-            "SingleCopyLost",
+        problems.push(Problem::new(
+            Reason::SingleCopyLost,
             name,
             format!("{lost} partitions were lost with their only copy; set replica_count to 2 or more"),
         ));
@@ -100,14 +99,14 @@ fn of_the_volume(name: &str, volume: &Volume) -> Vec<Problem> {
     };
     if let Some(what) = unwritten {
         let fix = "free space on it, or make it writable; the node tries again by itself";
-        problems.push(problem("VolumeFailed", name, format!("{what}; {fix}")));
+        problems.push(Problem::new(Reason::VolumeFailed, name, format!("{what}; {fix}")));
     }
     if let Some(what) = &volume.unreadable {
         let message = format!(
             "{what}; this node started without it, and got its keys from other nodes, if they had them. Nothing has to be done: \
              the next snapshot replaces it"
         );
-        problems.push(problem("VolumeUnreadable", name, message));
+        problems.push(Problem::new(Reason::VolumeUnreadable, name, message));
     }
     problems
 }
@@ -128,7 +127,7 @@ pub(crate) fn lost_members(
              `mizuya-node forget {name}` on another node. In Kubernetes there is nothing to do: it is a member again when its \
              pod is back"
         );
-        problem("MemberLost", name.as_str(), message)
+        Problem::new(Reason::MemberLost, name.as_str(), message)
     };
     topology.members.iter().filter(is_lost).map(report).collect()
 }
@@ -147,13 +146,13 @@ pub(crate) fn misdirected_peers(shared: &Shared, control: &Control) -> Vec<Probl
         let (client, peer) = *known.get(&MemberName::from(host.as_str()))?;
         let (code, what) = match *port {
             port if port == peer => return None,
-            port if port == client => ("PeerPortIsClientPort", format!("the client port {port}")),
-            port => ("PeerPortDiffers", format!("port {port}")),
+            port if port == client => (Reason::PeerPortIsClientPort, format!("the client port {port}")),
+            port => (Reason::PeerPortDiffers, format!("port {port}")),
         };
         let message = format!(
             "peers: '{host}:{port}' names {what}; peers are reached on {peer} (client port + 2), write '{host}:{peer}'"
         );
-        Some(problem(code, format!("{host}:{port}"), message))
+        Some(Problem::new(code, format!("{host}:{port}"), message))
     };
     shared.config.peers.iter().filter_map(judge).collect()
 }
@@ -184,7 +183,7 @@ pub(crate) fn stalled_copies(shared: &Shared, clock: Clock) -> Vec<Problem> {
         };
         let seconds = STALLED_AFTER.as_secs();
         let message = format!("the copies of {count} partitions on {name} have not answered for {seconds} s: {why}");
-        problem("CopiesStalled", name.as_str(), message)
+        Problem::new(Reason::CopiesStalled, name.as_str(), message)
     };
     stalled.into_iter().map(report).collect()
 }

@@ -1,6 +1,6 @@
 //! What a node reports about itself and its cluster: readiness, and the admin service's status and topology.
 
-use std::{sync::atomic::Ordering, time::Duration};
+use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 
 use mizuya_store::clock::{Clock, Millis};
 use mizuya_wire::admin;
@@ -193,6 +193,7 @@ impl ClusterView<'_> {
         reply.member_quorum = topology.quorum;
         reply.settings = Some(live_settings(&topology.live));
         reply.members = topology.members.iter().map(|member| self.summary(member)).collect();
+        reply.copy_sets = copy_sets(topology);
         reply.voters_reachable = self.topology.voters().filter(|voter| self.is_reachable(voter)).count() as u32;
         reply.partitions_short_of_copies = count(&|each| topology.is_short(each));
         reply.partitions_unavailable = count(&|each| !self.is_served(each));
@@ -272,6 +273,15 @@ pub(crate) fn owners(topology: &Topology) -> admin::TopologyReply {
     }
 }
 
+fn copy_sets(topology: &Topology) -> Vec<admin::CopySet> {
+    let mut sets: BTreeMap<Vec<u32>, u32> = BTreeMap::new();
+    for mut partition in owners(topology).partitions {
+        partition.in_sync.sort_unstable();
+        *sets.entry(partition.in_sync).or_default() += 1;
+    }
+    sets.into_iter().map(|(members, partitions)| admin::CopySet { members, partitions }).collect()
+}
+
 fn wire_state(state: State) -> admin::MemberState {
     match state {
         State::Joining => admin::MemberState::Joining,
@@ -301,6 +311,8 @@ fn wire_totals(totals: &Totals) -> admin::Totals {
         max_bytes: totals.max_bytes,
         hits: totals.hits,
         misses: totals.misses,
+        recent_hits: totals.recent_hits,
+        recent_misses: totals.recent_misses,
         evictions: totals.evictions,
         expirations: totals.expirations,
         commands: totals.commands,

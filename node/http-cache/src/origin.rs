@@ -1,6 +1,6 @@
 //! Asks the service behind the cache.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -16,11 +16,7 @@ use hyper_util::{
     client::legacy::{Client, connect::HttpConnector},
     rt::TokioExecutor,
 };
-use rustls::{
-    ClientConfig, RootCertStore,
-    crypto::ring,
-    pki_types::{CertificateDer, pem::PemObject},
-};
+use mizuya_pki::tls;
 use tokio::time::timeout;
 
 pub(crate) type Error = Box<dyn std::error::Error + Send + Sync>;
@@ -62,8 +58,8 @@ impl Origin {
         connector.set_recv_buffer_size(Some(SOCKET_BUFFER));
         let builder = HttpsConnectorBuilder::new();
         let builder = match authorities {
-            Some(authorities) => builder.with_tls_config(trusting(authorities)?),
-            None => builder.with_provider_and_webpki_roots(ring::default_provider())?,
+            Some(authorities) => builder.with_tls_config(tls::client(authorities.as_bytes())?),
+            None => builder.with_provider_and_webpki_roots(tls::provider())?,
         };
         let connector = builder.https_or_http().enable_http1().wrap_connector(connector);
         Ok(Self {
@@ -100,18 +96,6 @@ impl Origin {
         parts.path_and_query = Some(format!("{}{path}", self.address.path().trim_end_matches('/')).parse()?);
         Ok(Uri::from_parts(parts)?)
     }
-}
-
-fn trusting(authorities: &str) -> Result<ClientConfig, Error> {
-    let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(authorities.as_bytes()) {
-        roots.add(certificate?)?;
-    }
-    if roots.is_empty() {
-        return Err("ca_certificate has no certificate in PEM format".into());
-    }
-    let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()));
-    Ok(config.with_safe_default_protocol_versions()?.with_root_certificates(roots).with_no_client_auth())
 }
 
 /// A copy of a request with these headers only. It keeps nothing of the buffer that the request was read into.

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, fs, io, path::Path, str::FromStr, sync::Arc, ti
 use anyhow::{Context, Result, anyhow, bail};
 use axum::http::Uri;
 use crc::{CRC_32_ISO_HDLC, Crc};
+use mizuya_pki::tls;
 use mizuya_wire::invalidation::{Settings, Table};
 use percent_encoding::percent_decode_str;
 use pgwire_replication::{PgWireError, ReplicationClient, ReplicationConfig, TlsConfig};
@@ -18,10 +19,7 @@ use tokio::{
 use tokio_rustls::TlsConnector;
 use tokio_util::either::Either;
 
-use super::{
-    row_changes::{Column, check},
-    tls::client_config,
-};
+use super::row_changes::{Column, check};
 
 /// What a client sends first if it wants TLS.
 const TLS_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
@@ -87,7 +85,12 @@ impl Database {
             user: decoded(user),
             password: decoded(password),
             name: if name.is_empty() { decoded(user) } else { name },
-            tls: if mode == "disable" { None } else { Some(Arc::new(client_config(authority.as_deref())?)) },
+            tls: match &authority {
+                _ if mode == "disable" => None,
+                Some(authority) => Some(Arc::new(tls::client(authority)?)),
+                // Encrypted, but the server is not verified, as with other clients of PostgreSQL.
+                None => Some(Arc::new(tls::unverified_client()?)),
+            },
             needs_tls: !matches!(mode, "disable" | "allow" | "prefer"),
             files: (text.to_owned(), authority),
         })

@@ -11,7 +11,6 @@ mod nodes;
 mod reader;
 mod row_changes;
 mod service_account;
-mod tls;
 mod transactions;
 mod visibility;
 
@@ -25,6 +24,7 @@ use std::{
 
 use anyhow::{Context, Result, bail};
 use mizuya_wire::{
+    Reason,
     admin::Problem,
     invalidation::{FORMAT_VERSION, Settings},
 };
@@ -100,6 +100,16 @@ fn read(file: &Path) -> Result<Settings> {
     if settings.version > FORMAT_VERSION {
         bail!("format version {} needs a newer program; this one reads up to {FORMAT_VERSION}", settings.version);
     }
+    // A restored copy of this pod would read the original's changes, and drop its slot.
+    if let Some(namespace) = service_account::namespace()
+        && let [.., theirs, "svc"] = settings.nodes.split('.').collect::<Vec<_>>()[..]
+        && theirs != namespace
+    {
+        bail!(
+            "they are for {}, and this pod is in the namespace {namespace}; the operator replaces them",
+            settings.nodes
+        );
+    }
     Ok(settings)
 }
 
@@ -109,7 +119,7 @@ async fn until_change(file: &Path, progress: &Arc<Progress>) -> anyhow::Error {
         let read = || -> Result<_> {
             let settings = read(file)?;
             let database = Database::read(Path::new(&settings.database_dir))?;
-            Ok((Nodes::new(&settings)?, database, settings))
+            Ok((Nodes::new(&settings), database, settings))
         };
         let (nodes, database, settings) = match read() {
             Ok(read) => read,
@@ -158,15 +168,11 @@ async fn keep_reading(settings: &Settings, database: &Database, nodes: &Nodes, p
         tracing::warn!("changes are not read, trying again: {text}");
         if history.failing_since.get_or_insert_with(Instant::now).elapsed() > REPORT_AFTER {
             let message = format!("{text}. Until then the cache may have old values");
-            nodes.report(problem(settings, "InvalidationStopped", &message)).await;
+            nodes.report(Problem::new(Reason::InvalidationStopped, &settings.slot, message)).await;
         }
         progress.set_problem(Some(text));
         sleep(PAUSE).await;
     }
-}
-
-fn problem(settings: &Settings, code: &str, message: &str) -> Problem {
-    Problem { code: code.to_owned(), subject: settings.slot.clone(), message: message.to_owned() }
 }
 
 /// Reads the change stream until it breaks.
@@ -197,7 +203,7 @@ async fn read_changes(
                            the tables were invalidated, and nothing else has to be done";
         tracing::warn!("{GAP}");
         progress.gaps.inc();
-        nodes.report(problem(settings, "InvalidationGap", GAP)).await;
+        nodes.report(Problem::new(Reason::InvalidationGap, &settings.slot, GAP)).await;
     }
     client.start().await.map_err(|error| explained(&error))?;
     client.wait_started().await.map_err(|error| explained(&error))?;

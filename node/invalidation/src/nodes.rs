@@ -1,9 +1,10 @@
 //! Tells the cache nodes which keys have changed, over their admin service.
 
-use std::{collections::BTreeSet, fs, path::Path, time::Duration};
+use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use bytes::Bytes;
+use mizuya_pki::{CA_CERTIFICATE, CERTIFICATE, KEY, tls};
 use mizuya_wire::{
     admin::{InvalidateRequest, Problem, admin_client::AdminClient},
     invalidation::{EVERY_TAG, Settings},
@@ -13,7 +14,7 @@ use tokio::{
     sync::Mutex,
     time::{Instant, sleep},
 };
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
+use tonic::transport::{Channel, Endpoint};
 
 use super::row_changes::Ended;
 
@@ -30,22 +31,16 @@ const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(200);
 pub(crate) struct Nodes {
     name: String,
     port: u16,
-    tls: ClientTlsConfig,
+    /// Read for each connection, because certificates are renewed.
+    security_dir: PathBuf,
     /// To one of them, until it fails.
     connection: Mutex<Option<AdminClient<Channel>>>,
 }
 
 impl Nodes {
-    pub(crate) fn new(settings: &Settings) -> Result<Self> {
-        let file = |name: &str| {
-            let path = Path::new(&settings.security_dir).join(name);
-            fs::read(&path).with_context(|| format!("cannot read {}", path.display()))
-        };
-        let tls = ClientTlsConfig::new()
-            .domain_name(&settings.nodes)
-            .ca_certificate(Certificate::from_pem(file("ca.crt")?))
-            .identity(Identity::from_pem(file("tls.crt")?, file("tls.key")?));
-        Ok(Self { name: settings.nodes.clone(), port: settings.peer_port, tls, connection: Mutex::default() })
+    pub(crate) fn new(settings: &Settings) -> Self {
+        let security_dir = PathBuf::from(&settings.security_dir);
+        Self { name: settings.nodes.clone(), port: settings.peer_port, security_dir, connection: Mutex::default() }
     }
 
     /// Returns when the copies of these keys know that they have ended.
@@ -109,8 +104,9 @@ impl Nodes {
     }
 
     async fn connect(&self, address: std::net::SocketAddr) -> Result<AdminClient<Channel>> {
+        let files = mizuya_pki::read(&self.security_dir, &[CA_CERTIFICATE, CERTIFICATE, KEY])?;
         let endpoint = Endpoint::from_shared(format!("https://{address}"))?
-            .tls_config(self.tls.clone())?
+            .tls_config(tls::admin_client(&files, &self.name)?)?
             .connect_timeout(CONNECT_TIMEOUT)
             .timeout(CALL_TIMEOUT);
         Ok(AdminClient::new(endpoint.connect().await.with_context(|| format!("cannot connect to {address}"))?))

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use futures::FutureExt;
-use mizuya_wire::{admin::Problem, invalidation::Settings};
+use mizuya_wire::{Reason, admin::Problem, invalidation::Settings};
 use pgwire_replication::{Lsn, ReplicationClient, client::ReplicationEvent};
 use tokio::{
     task::yield_now,
@@ -159,5 +159,5 @@ fn is_due(last: Option<Instant>) -> bool {
 fn commits_wait(settings: &Settings) -> Problem {
     const MESSAGE: &str = "PostgreSQL takes this cache for a synchronous standby, so each commit waits for it, up to a second; name the \
                            standbys: ALTER SYSTEM SET synchronous_standby_names = 'FIRST 1 (NAME)'; SELECT pg_reload_conf()";
-    Problem { code: "CommitsWaitForCache".to_owned(), subject: settings.slot.clone(), message: MESSAGE.to_owned() }
+    Problem::new(Reason::CommitsWaitForCache, &settings.slot, MESSAGE)
 }

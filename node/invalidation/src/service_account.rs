@@ -6,6 +6,7 @@
 use std::{env, fs, sync::Arc, time::Duration};
 
 use anyhow::{Context, Result};
+use mizuya_pki::tls;
 use rustls::pki_types::ServerName;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
@@ -13,8 +14,6 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 use tokio_rustls::TlsConnector;
-
-use super::tls::client_config;
 
 const FOLDER: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 /// Kubernetes deletes the account and this pod in any order, and the API server accepts a known token for ten seconds more.
@@ -25,6 +24,11 @@ const UNAUTHORIZED: &[u8] = b"HTTP/1.1 401";
 
 /// The token is also refused if only this pod was deleted by force. Then another one has taken over the slot by now.
 const TAKEOVER: Duration = Duration::from_secs(15);
+
+/// The namespace of this pod. None outside of Kubernetes.
+pub(crate) fn namespace() -> Option<String> {
+    fs::read_to_string(format!("{FOLDER}/namespace")).ok().map(|text| text.trim().to_owned())
+}
 
 /// Waits a while for the account to be deleted.
 pub(crate) async fn is_deleted() -> bool {
@@ -48,7 +52,7 @@ async fn is_refused() -> Result<bool> {
     let host = env::var("KUBERNETES_SERVICE_HOST").context("this process does not run in Kubernetes")?;
     let port: u16 = env::var("KUBERNETES_SERVICE_PORT")?.parse()?;
     let file = |name: &str| fs::read(format!("{FOLDER}/{name}")).with_context(|| format!("{FOLDER}/{name}"));
-    let config = client_config(Some(&file("ca.crt")?))?;
+    let config = tls::client(&file("ca.crt")?)?;
     let stream = TcpStream::connect((host.trim_matches(['[', ']']), port)).await?;
     let name = ServerName::try_from("kubernetes.default.svc")?;
     let mut stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await?;

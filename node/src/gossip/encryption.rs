@@ -7,8 +7,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 use chacha20poly1305::{AeadInOut, ChaCha20Poly1305, KeyInit, Nonce};
-
-use crate::security::GOSSIP_KEY_BYTES;
+use mizuya_pki::gossip::Key;
 
 const PLAIN: u8 = 0;
 const ENCRYPTED: u8 = 1;
@@ -29,21 +28,22 @@ pub(super) enum Rejected {
     Damaged,
 }
 
-/// Without a key, datagrams are not encrypted.
-pub(super) struct Cipher(Option<(ChaCha20Poly1305, [u8; KEY_ID])>);
+/// The first key encrypts, and all of them decrypt. Without a key, datagrams are not encrypted.
+pub(super) struct Cipher(Vec<(ChaCha20Poly1305, [u8; KEY_ID])>);
 
 impl Cipher {
-    pub(super) fn new(key: Option<&[u8; GOSSIP_KEY_BYTES]>) -> Self {
-        Self(key.map(|key| {
+    pub(super) fn new(keys: &[Key]) -> Self {
+        let with_id = |key: &Key| {
             let cipher = ChaCha20Poly1305::new(key.into());
             let id = key_id(&cipher);
             (cipher, id)
-        }))
+        };
+        Self(keys.iter().map(with_id).collect())
     }
 
     /// Returns the datagram to send. The nonce must be random.
     pub(super) fn encrypt(&self, text: &[u8], nonce: [u8; NONCE]) -> Option<Bytes> {
-        let Some((cipher, id)) = &self.0 else {
+        let Some((cipher, id)) = self.0.first() else {
             let mut datagram = BytesMut::with_capacity(1 + text.len());
             datagram.put_u8(PLAIN);
             datagram.put_slice(text);
@@ -62,14 +62,12 @@ impl Cipher {
     /// Returns the text of a received datagram.
     pub(super) fn decrypt(&self, datagram: &[u8]) -> Result<Vec<u8>, Rejected> {
         let (format, rest) = datagram.split_first().ok_or(Rejected::Foreign)?;
-        match (&self.0, *format) {
-            (None, PLAIN) => Ok(rest.to_vec()),
-            (Some((cipher, own)), ENCRYPTED) => {
+        match (self.0.is_empty(), *format) {
+            (true, PLAIN) => Ok(rest.to_vec()),
+            (false, ENCRYPTED) => {
                 let (id, rest) = rest.split_at_checked(KEY_ID).ok_or(Rejected::Foreign)?;
                 let (nonce, ciphertext) = rest.split_first_chunk::<NONCE>().ok_or(Rejected::Foreign)?;
-                if id != own {
-                    return Err(Rejected::OtherKey);
-                }
+                let (cipher, _) = self.0.iter().find(|(_, own)| own == id).ok_or(Rejected::OtherKey)?;
                 let mut text = ciphertext.to_vec();
                 cipher
                     .decrypt_in_place(&Nonce::from(*nonce), &[ENCRYPTED], &mut text)
@@ -97,11 +95,12 @@ mod tests {
 
     #[test]
     fn only_a_member_with_the_key_reads_a_datagram_and_no_bit_of_it_can_be_changed() {
-        let cipher = Cipher::new(Some(&[7; 32]));
+        let cipher = Cipher::new(&[[7; 32]]);
         let datagram = cipher.encrypt(b"hello", [1; 12]).unwrap();
         assert_eq!(cipher.decrypt(&datagram), Ok(b"hello".to_vec()));
         assert!(!datagram.windows(5).any(|part| part == b"hello"));
-        assert_eq!(Cipher::new(Some(&[8; 32])).decrypt(&datagram), Err(Rejected::OtherKey));
+        assert_eq!(Cipher::new(&[[8; 32]]).decrypt(&datagram), Err(Rejected::OtherKey));
+        assert!(Cipher::new(&[[8; 32], [7; 32]]).decrypt(&datagram).is_ok(), "during a rotation");
         for bit in 0..datagram.len() * 8 {
             let mut changed = datagram.to_vec();
             changed[bit / 8] ^= 1 << (bit % 8);
@@ -114,8 +113,8 @@ mod tests {
 
     #[test]
     fn members_with_and_without_a_key_drop_each_others_datagrams() {
-        let plain = Cipher::new(None);
-        let encrypted = Cipher::new(Some(&[7; 32]));
+        let plain = Cipher::new(&[]);
+        let encrypted = Cipher::new(&[[7; 32]]);
         let datagram = plain.encrypt(b"hello", [0; 12]).unwrap();
         assert_eq!(plain.decrypt(&datagram), Ok(b"hello".to_vec()));
         assert_eq!(encrypted.decrypt(&datagram), Err(Rejected::Foreign));

@@ -27,7 +27,7 @@ use self::{
 use crate::{
     engine::Engine,
     peer::StreamEvent,
-    security::{Security, refusals::Refusals},
+    security::{Secrets, Security, refusals::Refusals},
 };
 
 /// Events from streams that may wait; more are dropped, as datagrams may be.
@@ -77,8 +77,9 @@ pub(crate) async fn run(
 ) {
     let clock = engine.clock();
     let setup = engine.node().config().detector(clock.wall, rand::random());
+    let mut secrets = security.secrets();
     let mut gossip = Gossip {
-        cipher: Cipher::new(security.gossip_key()),
+        cipher: cipher(secrets.as_deref()),
         detector: FailureDetector::new(setup, clock.now),
         addresses: Addresses::default(),
         heard_over_stream: BTreeMap::new(),
@@ -89,6 +90,11 @@ pub(crate) async fn run(
     };
     let mut buffer = vec![0; MAX_DATAGRAM];
     loop {
+        let newest = security.secrets();
+        if newest.as_ref().map(Arc::as_ptr) != secrets.as_ref().map(Arc::as_ptr) {
+            secrets = newest;
+            gossip.cipher = cipher(secrets.as_deref());
+        }
         let now = gossip.engine.clock().now;
         let wait = Duration::from_millis(gossip.detector.next_deadline().since(now));
         let mut output = Output::default();
@@ -113,6 +119,10 @@ pub(crate) async fn run(
         gossip.detector.tick(now, &mut output);
         gossip.apply(output, now).await;
     }
+}
+
+fn cipher(secrets: Option<&Secrets>) -> Cipher {
+    Cipher::new(secrets.map_or(&[], |secrets| &secrets.gossip_keys))
 }
 
 impl Gossip {

@@ -28,6 +28,8 @@ pub(super) struct Values {
     pub(super) cross_slot: CrossSlot,
     /// By service: requests, and those that were sent on to it.
     pub(super) http: Vec<(String, u64, u64)>,
+    /// When each certificate expires, in seconds since 1970.
+    pub(super) certificates: BTreeMap<String, u64>,
 }
 
 /// What came from callers who may not send it.
@@ -83,7 +85,14 @@ impl CrossSlot {
 }
 
 impl Values {
-    pub(super) fn read(HttpPort { engine, refusals, throttle, access, origins }: &HttpPort) -> Self {
+    pub(super) fn read(HttpPort { engine, refusals, throttle, access, origins, security }: &HttpPort) -> Self {
+        let secrets = security.secrets();
+        let expiries = [
+            ("ca", secrets.as_ref().map(|secrets| secrets.authority_expires_at)),
+            ("peer", secrets.map(|secrets| secrets.expires_at)),
+            ("client", access.certificate_expiry()),
+        ];
+        let known = |(name, expiry): (&str, Option<i64>)| Some((name.to_owned(), expiry?.try_into().ok()?));
         Self {
             status: access.complete(engine.status()),
             connections: engine.replies().connection_count(),
@@ -97,6 +106,7 @@ impl Values {
             volume: Volume::read(engine),
             cross_slot: CrossSlot::read(&engine.node().executor().report),
             http: origins.requests(),
+            certificates: expiries.into_iter().filter_map(known).collect(),
         }
     }
 }
@@ -110,6 +120,8 @@ pub(super) fn text(values: &Values) -> String {
     volume(&mut registry, &values.volume);
     cross_slot(&mut registry, &values.cross_slot);
     http(&mut registry, &values.http);
+    let help = "When a `certificate` expires: `ca`, `peer` or `client`";
+    by_label(&mut registry, "certificate_expiry_timestamp_seconds", help, "certificate", values.certificates.clone());
     let mut text = String::new();
     // Writing to a string does not fail.
     let _ = encode(&mut text, &registry);
@@ -185,7 +197,12 @@ fn node(registry: &mut Registry, values: &Values) {
     let limited = "Reads from clients that were delayed because their user had sent more commands than its limit";
     counter(registry, "limited_reads", limited, values.limited_reads);
     counter(registry, "hits", "Reads that found a value", totals.hits);
-    counter(registry, "mirror_hits", "Hits that a mirror of another node's hot key answered", values.mirror_hits);
+    counter(
+        registry,
+        "near_cache_hits",
+        "Hits on hot keys that the near cache answered for another node",
+        values.mirror_hits,
+    );
     counter(registry, "misses", "Reads that found no value", totals.misses);
     counter(registry, "evictions", "Entries removed to free memory", totals.evictions);
     let protected = "Bytes of entries with `evictLast`, or without a TTL under `volatile-lru`, replicas included";
@@ -331,6 +348,7 @@ mod tests {
             slowed_reads: 2,
             limited_reads: 5,
             budget: 3,
+            certificates: BTreeMap::from([("peer".to_owned(), 7)]),
             http: vec![("shop".to_owned(), 2, 1)],
             volume: Volume { snapshots: 6, ..Volume::default() },
         })
@@ -342,7 +360,7 @@ mod tests {
         for line in [
             "mizuya_keys 5",
             "mizuya_hits_total 9",
-            "mizuya_mirror_hits_total 3",
+            "mizuya_near_cache_hits_total 3",
             "mizuya_rule_bytes{prefix=\"user:\"} 9",
             "mizuya_stale_hits_total 2",
             "mizuya_delayed_fills_total 3",

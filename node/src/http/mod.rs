@@ -17,8 +17,11 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    client::access::Access, engine::Engine, http_cache::Origins, memory::read_throttle::ReadThrottle,
-    security::refusals::Refusals,
+    client::access::Access,
+    engine::Engine,
+    http_cache::Origins,
+    memory::read_throttle::ReadThrottle,
+    security::{Security, refusals::Refusals},
 };
 
 /// What the pages are made of.
@@ -29,6 +32,7 @@ pub(crate) struct HttpPort {
     pub(crate) throttle: Arc<ReadThrottle>,
     pub(crate) access: Arc<Access>,
     pub(crate) origins: Arc<Origins>,
+    pub(crate) security: Arc<Security>,
 }
 
 /// Serves until `stop`.

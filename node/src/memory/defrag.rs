@@ -63,11 +63,11 @@ impl Defrag {
         round.partition = 0;
         let waste = round.usage.select_sparse_pages(headroom.defrag_bytes(resident));
         let former_waste = Some(self.former_waste).filter(|_| !headroom.is_short(resident));
-        if !is_worth_moving(waste, former_waste, node.bytes()) {
+        if is_worth_moving(waste, former_waste, node.bytes()) {
+            self.former_waste = waste;
+        } else {
             self.paused_until = Instant::now() + MIN_PAUSE.max(round.worked * PAUSE_FACTOR);
             self.round = None;
-        } else {
-            self.former_waste = waste;
         }
         Slice::NothingFreed
     }

@@ -33,7 +33,7 @@ use crate::{
     client::access::Access,
     engine::{Engine, local_client::LocalClient},
     memory::limit::resident_anonymous,
-    security::refusals::Refusals,
+    security::{Security, refusals::Refusals},
 };
 
 /// How long a change may take until the committed topology shows it.
@@ -57,11 +57,19 @@ pub(super) struct AdminService {
     reported: Mutex<Option<(Instant, Vec<Problem>)>>,
     refusals: Arc<Refusals>,
     access: Arc<Access>,
+    security: Arc<Security>,
 }
 
 impl AdminService {
-    pub(super) fn new(PeerPort { engine, refusals, access, .. }: PeerPort) -> Self {
-        Self { client: LocalClient::new(engine.clone()), reported: Mutex::default(), engine, refusals, access }
+    pub(super) fn new(PeerPort { engine, refusals, access, security, .. }: PeerPort) -> Self {
+        Self {
+            client: LocalClient::new(engine.clone()),
+            reported: Mutex::default(),
+            engine,
+            refusals,
+            access,
+            security,
+        }
     }
 
     fn check_caller<T>(&self, request: &Request<T>) -> Result<(), Status> {
@@ -129,6 +137,8 @@ impl Admin for AdminService {
         self.check_caller(&request)?;
         let mut status = self.access.complete(self.engine.status());
         status.resident_bytes = resident_anonymous();
+        status.hash_seed = self.engine.node().config().hash_seed;
+        status.secrets = self.security.secrets().map(|secrets| secrets.fingerprint.clone().into()).unwrap_or_default();
         if let Some((at, problems)) = &*self.reported.lock()
             && at.elapsed() < REPORTED_FOR
         {

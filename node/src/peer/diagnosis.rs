@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc, time::Duration}
 use futures::{StreamExt, stream};
 use mizuya_cluster::membership::member::{MemberName, State};
 use mizuya_store::clock::Millis;
-use mizuya_wire::admin::Problem;
+use mizuya_wire::{Reason, admin::Problem};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpStream, lookup_host},
@@ -32,10 +32,6 @@ const UDP_SILENCE: u32 = 10;
 /// How long a listener may take to answer `PING`.
 const PING_TIMEOUT: Duration = Duration::from_millis(500);
 const MAX_CONCURRENT_CHECKS: usize = 16;
-
-fn problem(code: &str, subject: impl Into<String>, message: String) -> Problem {
-    Problem { code: code.to_owned(), subject: subject.into(), message }
-}
 
 /// Result of the last check of a peer's client port.
 #[derive(Clone)]
@@ -133,7 +129,7 @@ impl PeerCheck<'_> {
         let message = format!(
             "the name '{name}' does not resolve ({error}); correct it in peers, or in DNS (getent hosts {name})"
         );
-        problem("PeerUnresolved", format!("{name}:{port}"), message)
+        Problem::new(Reason::PeerUnresolved, format!("{name}:{port}"), message)
     }
 
     fn other_name(&self, state: &LinkState) -> Option<Problem> {
@@ -143,7 +139,7 @@ impl PeerCheck<'_> {
             "peers has '{name}:{port}', but the member there is named '{other}'; write '{other}:{port}' in peers, or start \
              it with --name {name}"
         );
-        Some(problem("PeerNameDiffers", format!("{name}:{port}"), message))
+        Some(Problem::new(Reason::PeerNameDiffers, format!("{name}:{port}"), message))
     }
 
     fn silent_over_udp(&self) -> Option<Problem> {
@@ -156,7 +152,7 @@ impl PeerCheck<'_> {
                  uses the TCP stream, where there is one)",
                 now.since(last) / 1000
             );
-            problem("GossipUnreachable", format!("{name}:{port}/udp"), message)
+            Problem::new(Reason::GossipUnreachable, format!("{name}:{port}/udp"), message)
         })
     }
 
@@ -165,36 +161,36 @@ impl PeerCheck<'_> {
         let Self { name, port, .. } = self;
         let stream = match connect(addresses, connect_timeout(&self.engine.timing())).await {
             Ok(stream) => stream,
-            Err(error) => return unreachable_port("PeerPortUnreachable", name, *port, &error),
+            Err(error) => return unreachable_port(Reason::PeerPortUnreachable, name, *port, &error),
         };
         if speaks_resp(stream).await {
             let message = format!(
                 "peers: '{name}:{port}' names the client port {port}; peers are reached on {} (client port + 2)",
                 self.engine.identity().peer_port
             );
-            return problem("PeerPortIsClientPort", format!("{name}:{port}"), message);
+            return Problem::new(Reason::PeerPortIsClientPort, format!("{name}:{port}"), message);
         }
         let error = state.error.as_deref().unwrap_or("it has not answered yet");
         let message = format!(
             "{name}:{port} accepts connections, but not as a member of this cluster ({error}); all members need a \
              certificate that the same ca.crt signed and that has their name, or all need security.insecure"
         );
-        problem("PeerHandshakeFailed", format!("{name}:{port}/tcp"), message)
+        Problem::new(Reason::PeerHandshakeFailed, format!("{name}:{port}/tcp"), message)
     }
 
     async fn check_client_port(&self, addresses: &[SocketAddr]) -> Option<Problem> {
         let port = self.engine.identity().client_port;
         let addresses: Vec<SocketAddr> = addresses.iter().map(|address| SocketAddr::new(address.ip(), port)).collect();
         let error = connect(&addresses, connect_timeout(&self.engine.timing())).await.err()?;
-        Some(unreachable_port("ClientPortUnreachable", &self.name, port, &error))
+        Some(unreachable_port(Reason::ClientPortUnreachable, &self.name, port, &error))
     }
 }
 
-fn unreachable_port(code: &str, name: &MemberName, port: u16, error: &io::Error) -> Problem {
+fn unreachable_port(code: Reason, name: &MemberName, port: u16, error: &io::Error) -> Problem {
     let message = format!(
         "cannot connect to {name}:{port}/tcp ({error}); is the node running there, and does a firewall allow {port}/tcp?"
     );
-    problem(code, format!("{name}:{port}/tcp"), message)
+    Problem::new(code, format!("{name}:{port}/tcp"), message)
 }
 
 async fn resolve(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {

@@ -34,6 +34,7 @@ use super::{
     frames::{OPENING_TIMEOUT, PREFACE, Socket, frames, prepare},
     incoming::IncomingStreams,
 };
+use crate::security::Security;
 
 /// Connections whose purpose is not known yet. Beyond that, new ones are closed at once.
 const MAX_UNIDENTIFIED: usize = 1024;
@@ -69,7 +70,7 @@ pub(crate) async fn serve(
             stop.clone().cancelled_owned(),
         );
     let acceptor = Arc::new(Acceptor {
-        tls: port.security.server().map(|tls| TlsAcceptor::from(tls.clone())),
+        security: port.security.clone(),
         unidentified: Arc::new(Semaphore::new(MAX_UNIDENTIFIED)),
         streams: IncomingStreams::new(port.clone()),
         admin,
@@ -109,7 +110,7 @@ async fn accept(listener: TcpListener, port: &PeerPort, acceptor: Arc<Acceptor>,
 }
 
 struct Acceptor {
-    tls: Option<TlsAcceptor>,
+    security: Arc<Security>,
     unidentified: Arc<Semaphore>,
     streams: IncomingStreams,
     admin: mpsc::Sender<AdminSocket>,
@@ -146,9 +147,9 @@ impl Acceptor {
 
     async fn read_preface(&self, socket: TcpStream, address: SocketAddr) -> io::Result<(Socket, Caller, [u8; 8])> {
         prepare(&socket, SILENCE)?;
-        let (mut socket, is_member) = match &self.tls {
-            Some(tls) => {
-                let socket = tls.accept(socket).await?;
+        let (mut socket, is_member) = match self.security.secrets() {
+            Some(secrets) => {
+                let socket = TlsAcceptor::from(secrets.server.clone()).accept(socket).await?;
                 let is_member = socket.get_ref().1.peer_certificates().is_some();
                 (Either::Left(TlsStream::from(socket)), is_member)
             }

@@ -223,10 +223,10 @@ impl PeerStreams {
 
     /// Sends this member's name and generation, and receives the peer's.
     async fn introduce(&self, socket: TcpStream, lane: Lane) -> io::Result<(Frames, Opening)> {
-        let socket = match self.port.security.client() {
-            Some(tls) => {
+        let socket = match self.port.security.secrets() {
+            Some(secrets) => {
                 let host = ServerName::try_from(self.name.to_string()).map_err(io::Error::other)?;
-                Either::Left(TlsStream::from(TlsConnector::from(tls.clone()).connect(host, socket).await?))
+                Either::Left(TlsStream::from(TlsConnector::from(secrets.client.clone()).connect(host, socket).await?))
             }
             None => Either::Right(socket),
         };

@@ -40,7 +40,7 @@ pub struct Arguments {
 pub enum Command {
     /// Create the certificates and the gossip key of a cluster; give every member the same folder
     InitSecrets {
-        /// Folder for ca.crt, ca.key, tls.crt, tls.key and gossip.key; an existing authority is kept
+        /// Folder for ca.crt, ca.key, tls.crt, tls.key, gossip.key and hash.seed; an existing CA is kept
         dir: PathBuf,
         /// Name or address of a member for the certificate, as in `name` and `peers`; can be repeated
         #[arg(long = "name", value_name = "NAME")]
@@ -142,7 +142,7 @@ pub struct Run {
     pub bootstrap_timeout: Option<Duration>,
     /// How long this member may answer reads of other members' hot keys from a copy, up to 100ms; values may be that old
     #[arg(long, value_name = "TIME", value_parser = duration)]
-    pub hot_key_mirror: Option<Duration>,
+    pub near_cache_ttl: Option<Duration>,
     /// Partitions of a new cluster
     #[arg(long, value_name = "N")]
     pub partitions: Option<u16>,
@@ -236,7 +236,7 @@ impl Run {
         set(&mut settings.member_count_quorum, self.member_count_quorum.as_ref());
         set(&mut settings.leave_timeout, self.leave_timeout.as_ref());
         set(&mut settings.bootstrap_timeout, self.bootstrap_timeout.as_ref());
-        set(&mut settings.hot_key_mirror, self.hot_key_mirror.as_ref());
+        set(&mut settings.near_cache_ttl, self.near_cache_ttl.as_ref());
         set(&mut settings.partitions, self.partitions.as_ref());
         set(&mut settings.eviction, self.eviction.as_ref());
         set(&mut settings.log, self.log.as_ref());

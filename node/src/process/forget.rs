@@ -2,12 +2,12 @@
 
 use std::{
     fmt::Write,
-    fs,
     path::Path,
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Result, anyhow, bail};
+use mizuya_pki::{NODE_FILES, tls};
 use mizuya_wire::{
     admin::{ForgetRequest, MemberState, MemberSummary, StatusReply, StatusRequest, admin_client::AdminClient},
     settings::Settings,
@@ -15,7 +15,7 @@ use mizuya_wire::{
 use tokio::time::sleep;
 use tonic::{
     Code,
-    transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity},
+    transport::{Channel, Endpoint},
 };
 
 use super::listeners::load_security;
@@ -134,21 +134,12 @@ async fn connect(settings: &Settings, address: &Address) -> Result<(AdminClient<
         .connect_timeout(CONNECT_TIMEOUT)
         .timeout(CALL_TIMEOUT);
     if let Some(dir) = &settings.security.dir {
-        endpoint = endpoint.tls_config(tls(Path::new(dir))?.domain_name(&address.name))?;
+        let files = mizuya_pki::read(Path::new(dir), &NODE_FILES)?;
+        endpoint = endpoint.tls_config(tls::admin_client(&files, &address.name)?)?;
     }
     let mut client = AdminClient::new(endpoint.connect().await?);
     let status = status(&mut client).await?;
     Ok((client, status))
-}
-
-fn tls(dir: &Path) -> Result<ClientTlsConfig> {
-    let file = |name: &str| {
-        let path = dir.join(name);
-        fs::read(&path).with_context(|| format!("cannot read {}", path.display()))
-    };
-    Ok(ClientTlsConfig::new()
-        .ca_certificate(Certificate::from_pem(file("ca.crt")?))
-        .identity(Identity::from_pem(file("tls.crt")?, file("tls.key")?)))
 }
 
 #[cfg(test)]

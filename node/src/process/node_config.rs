@@ -20,7 +20,7 @@ const MOVE_RATE_PER_CORE: u64 = 1 << 20;
 
 /// `hash_seed` is that of a cluster, `zone` is empty when unknown. Logs a warning when the memory budget is a guess.
 pub(super) fn node_config(settings: &Settings, hash_seed: u64, zone: String) -> Config {
-    let is_alone = settings.mode != Mode::Ha;
+    let is_alone = !settings.is_clustered();
     let name = settings.name.clone().unwrap_or_else(host_name);
     let limits = MemoryLimits::read(settings.max_memory);
     limits.warn_if_unexpected(settings.max_memory);
@@ -33,7 +33,7 @@ pub(super) fn node_config(settings: &Settings, hash_seed: u64, zone: String) -> 
             generation: Generation(rand::random()),
             client_port: settings.bind_addr.port(),
             peer_port: settings.gossip_port(),
-            environment: format!("{:?}", settings.environment).to_lowercase(),
+            environment: settings.environments().to_string(),
             default_map: settings.dmap_name.clone(),
             zone,
             protocols: ProtocolRange::SUPPORTED,
@@ -48,7 +48,7 @@ pub(super) fn node_config(settings: &Settings, hash_seed: u64, zone: String) -> 
             member_quorum: if is_alone { MemberQuorum::Fixed(1) } else { settings.member_count_quorum },
         },
         max_voters: MaxVoters::default(),
-        timing: settings.environment.timing(),
+        timing: settings.environments().timing(),
         peers: if is_alone { Vec::new() } else { peers },
         max_bytes,
         eviction: settings.eviction,
@@ -57,7 +57,7 @@ pub(super) fn node_config(settings: &Settings, hash_seed: u64, zone: String) -> 
         restore: settings.data_dir.is_some().then_some(settings.restore),
         isolation: settings.isolation,
         keeps_nothing: settings.mode == Mode::Disabled,
-        mirroring: Mirroring { lasts: settings.hot_key_mirror, hot_reads: Mirroring::HOT_READS },
+        mirroring: Mirroring { lasts: settings.near_cache_ttl, hot_reads: Mirroring::HOT_READS },
         reply_room: reply_room(max_bytes),
         move_rate: thread::available_parallelism().map_or(1, |cores| cores.get() as u64) * MOVE_RATE_PER_CORE,
     }

@@ -102,6 +102,7 @@ fn run_node(run: &Run) -> anyhow::Result<ExitCode> {
 }
 
 async fn start(mut settings: Settings, run: &Run, log_filter: Option<LogFilter>) -> anyhow::Result<Server> {
+    settings.check_namespace()?;
     for peer in own_address::remove_from_peers(&mut settings).await {
         tracing::info!(peer, "ignoring a peer that is this member itself");
     }

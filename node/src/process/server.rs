@@ -134,7 +134,7 @@ impl Server {
         let security = Arc::new(load_security(&settings)?);
         let access = Arc::new(Access::load(&settings)?);
         let clock = read_clock().map_err(StartError::Clock)?;
-        let config = node_config(&settings, security.hash_seed(&settings.cluster_name), zone);
+        let config = node_config(&settings, security.hash_seed(&settings)?, zone);
         let threads = start_threads(threads, config.max_bytes)?;
         let (queue, inbox) = settings.data_dir.is_some().then(VolumeQueue::new).unzip();
         let engine = Arc::new(Engine::new(settings, config, queue, clock));
@@ -159,6 +159,7 @@ impl Server {
             _watchdog: watchdog,
         };
         server.spawn(tick(engine.clone(), threads.clone(), refusals.clone(), owns_process));
+        server.spawn(security.clone().follow_files());
         let origins = Arc::<Origins>::default();
         let (memory_sender, memory_settings) = watch::channel(MemorySettings::of(engine.settings()));
         let followers = Followers {
@@ -185,7 +186,7 @@ impl Server {
             engine: engine.clone(),
             threads,
             control_thread: Handle::current(),
-            security,
+            security: security.clone(),
             refusals: refusals.clone(),
             access: access.clone(),
             events,
@@ -196,7 +197,7 @@ impl Server {
             server.spawn(volume::request_snapshots(engine.clone(), interval));
         }
         if let Some(listener) = listeners.http {
-            let port = HttpPort { engine, refusals, throttle, access, origins };
+            let port = HttpPort { engine, refusals, throttle, access, origins, security };
             server.tasks.spawn(http::serve(listener, port, server.stop.clone()));
         }
         if let Some(listener) = listeners.client {
@@ -251,7 +252,7 @@ impl Server {
         port: &PeerPort,
         inbox: gossip::Inbox,
     ) {
-        let is_clustered = self.engine.settings().mode == Mode::Ha;
+        let is_clustered = self.engine.settings().is_clustered();
         if let Some((streams, datagrams)) = sockets {
             self.spawn_server("peer port", peer::listener::serve(streams, port.clone(), self.stop.clone()));
             if is_clustered {

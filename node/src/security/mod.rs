@@ -1,30 +1,33 @@
 //! How members recognize each other (rule O20, certificates): certificates of the cluster's own authority, and a shared
 //! key for gossip.
 //!
-//! Both are files in one folder, `security.dir`. [`init_secrets`] creates them, for people who run the program without the
-//! operator. [`refusals`] counts those who tried without.
+//! Both are files in one folder, `security.dir`, which is read again every second. Open connections stay as they are.
+//! [`init_secrets`] creates the files, for people who run the program without the operator. [`refusals`] counts those
+//! who tried without.
 
 pub mod init_secrets;
 pub mod refusals;
 
 use std::{
-    fs, io,
+    io,
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
-use base64::{Engine, engine::general_purpose::STANDARD as BASE64};
+use arc_swap::ArcSwap;
+use mizuya_pki::{
+    CA_CERTIFICATE, CERTIFICATE, Certificate, Files, GOSSIP_KEY, NODE_FILES, file, gossip,
+    tls::{self, ClientCertificates},
+};
 use mizuya_wire::settings::Settings;
-use rustls::{
-    ClientConfig, RootCertStore, ServerConfig,
-    crypto::ring,
-    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
-    server::WebPkiClientVerifier,
-};
+use rustls::{ClientConfig, ServerConfig};
 use sha2::{Digest, Sha256};
+use tokio::time::sleep;
 
-/// The gossip key is for ChaCha20-Poly1305.
-pub(crate) const GOSSIP_KEY_BYTES: usize = 32;
+/// The file with the seed of the hash order, unless the settings have one.
+const HASH_SEED: &str = "hash.seed";
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why certificates and keys cannot be used or created.
 #[derive(Debug, thiserror::Error)]
@@ -36,153 +39,146 @@ pub enum SecurityError {
          reaches the peer port"
     )]
     NotConfigured,
-    /// A file is missing, or cannot be read or written.
-    #[error("security.dir: {path}: {source}; `mizuya-node init-secrets DIR` creates the files")]
-    File {
-        /// In the folder `security.dir`.
+    /// A file is missing or invalid.
+    #[error("security.dir: {dir}: {source}; `mizuya-node init-secrets DIR --name NAME` creates the files")]
+    Files {
+        /// As in the settings.
+        dir: PathBuf,
+        /// Names the file.
+        source: mizuya_pki::Error,
+    },
+    /// `init-secrets` can't write a file.
+    #[error("cannot write {path}: {source}")]
+    Write {
+        /// The file or its folder.
         path: PathBuf,
         /// From the file system.
         source: io::Error,
     },
-    /// The gossip key is not 32 bytes in base64.
-    #[error("security.dir: {0}: must be {GOSSIP_KEY_BYTES} bytes in base64")]
-    GossipKey(PathBuf),
-    /// `init-secrets` was given a name that no certificate can have.
-    #[error("cannot create a certificate: {0}")]
-    Certificate(#[from] rcgen::Error),
-    /// `ca.crt`, `tls.crt` or `tls.key` is not a certificate or key, or the key belongs to another certificate.
-    #[error(
-        "security.dir: {dir}: ca.crt, tls.crt and tls.key: {source}; `mizuya-node init-secrets DIR --name NAME` creates \
-         them"
-    )]
-    Tls {
-        /// As in the settings.
-        dir: PathBuf,
-        /// From the TLS library.
-        source: Box<dyn std::error::Error + Send + Sync>,
-    },
+}
+
+impl SecurityError {
+    fn in_folder(dir: &Path) -> impl Fn(mizuya_pki::Error) -> Self {
+        move |source| Self::Files { dir: dir.to_owned(), source }
+    }
 }
 
 /// How members recognize each other.
 pub enum Security {
     /// Mutual TLS between members, and encrypted gossip.
-    Mutual(Box<Secrets>),
+    Mutual { dir: PathBuf, secrets: ArcSwap<Secrets> },
     /// Everyone who reaches the peer port is accepted.
     Insecure,
 }
 
 /// The content of `security.dir`, ready for use.
 pub struct Secrets {
-    server: Arc<ServerConfig>,
-    client: Arc<ClientConfig>,
-    gossip: [u8; GOSSIP_KEY_BYTES],
+    /// A caller without a certificate completes the handshake, so that the port can say why it refuses it.
+    pub server: Arc<ServerConfig>,
+    pub client: Arc<ClientConfig>,
+    /// The first key encrypts.
+    pub gossip_keys: Vec<gossip::Key>,
+    /// By this the operator knows that a step of a rotation has reached the node.
+    pub fingerprint: Vec<u8>,
+    /// When the node's certificate and the first CA expire, in seconds since 1970.
+    pub expires_at: i64,
+    pub authority_expires_at: i64,
 }
 
 impl Security {
     /// Reads the folder that the settings name.
     pub fn load(settings: &Settings) -> Result<Self, SecurityError> {
         match &settings.security.dir {
-            Some(dir) => Ok(Self::Mutual(Box::new(Secrets::read(Path::new(dir))?))),
+            Some(dir) => {
+                let dir = PathBuf::from(dir);
+                let secrets = mizuya_pki::read(&dir, &NODE_FILES).and_then(|files| Secrets::new(&files));
+                let secrets = ArcSwap::from_pointee(secrets.map_err(SecurityError::in_folder(&dir))?);
+                Ok(Self::Mutual { dir, secrets })
+            }
             None if settings.security.insecure => Ok(Self::Insecure),
             None => Err(SecurityError::NotConfigured),
         }
     }
 
-    /// TLS of the peer port; none: plain TCP. A caller without a certificate completes the handshake, so that the port can
-    /// say why it refuses it.
-    pub fn server(&self) -> Option<&Arc<ServerConfig>> {
-        let Self::Mutual(secrets) = self else { return None };
-        Some(&secrets.server)
+    /// The newest valid secrets. None: plain TCP and UDP.
+    pub fn secrets(&self) -> Option<Arc<Secrets>> {
+        let Self::Mutual { secrets, .. } = self else { return None };
+        Some(secrets.load_full())
     }
 
-    /// TLS for connections to another member; none: plain TCP.
-    pub fn client(&self) -> Option<&Arc<ClientConfig>> {
-        let Self::Mutual(secrets) = self else { return None };
-        Some(&secrets.client)
+    /// The members' common seed for the order of entries (rule T8, fixed settings). Everybody can compute that of an
+    /// insecure cluster.
+    pub(crate) fn hash_seed(&self, settings: &Settings) -> Result<u64, SecurityError> {
+        let secret = match (self, settings.hash_seed) {
+            (_, Some(seed)) => return Ok(seed),
+            (Self::Mutual { dir, .. }, None) => {
+                mizuya_pki::read(dir, &[HASH_SEED]).map_err(SecurityError::in_folder(dir))?
+            }
+            (Self::Insecure, None) => Files::new(),
+        };
+        let digest = Sha256::new().chain_update(mizuya_pki::fingerprint(&secret, &[HASH_SEED]));
+        let digest = digest.chain_update(&settings.cluster_name).finalize();
+        Ok(digest.iter().take(8).fold(0, |seed, byte| seed << 8 | u64::from(*byte)))
     }
 
-    /// None: datagrams are not encrypted.
-    pub fn gossip_key(&self) -> Option<&[u8; GOSSIP_KEY_BYTES]> {
-        match self {
-            Self::Mutual(secrets) => Some(&secrets.gossip),
-            Self::Insecure => None,
+    /// Follows changes of the files. While they can't be used, the former secrets stay.
+    pub(crate) async fn follow_files(self: Arc<Self>) {
+        let Self::Mutual { dir, secrets } = &*self else { return };
+        let mut reported = String::new();
+        loop {
+            sleep(RELOAD_INTERVAL).await;
+            let reloaded = mizuya_pki::read(dir, &NODE_FILES).and_then(|files| {
+                if mizuya_pki::fingerprint(&files, &NODE_FILES) != secrets.load().fingerprint {
+                    secrets.store(Arc::new(Secrets::new(&files)?));
+                    tracing::info!("the peer port uses new certificates or keys");
+                }
+                Ok(())
+            });
+            let error = reloaded.err().map(|error| error.to_string()).unwrap_or_default();
+            if error != reported && !error.is_empty() {
+                tracing::warn!(error, "the new files in security.dir cannot be used; the former ones stay");
+            }
+            reported = error;
         }
-    }
-
-    /// The members' common seed for the order of entries (rule T8, fixed settings). Without a gossip key, everybody can
-    /// compute it.
-    pub(crate) fn hash_seed(&self, cluster_name: &str) -> u64 {
-        let key = self.gossip_key().map_or(&[][..], |key| key);
-        let digest =
-            Sha256::new().chain_update("mizuya hash seed").chain_update(key).chain_update(cluster_name).finalize();
-        digest.iter().take(8).fold(0, |seed, byte| seed << 8 | u64::from(*byte))
     }
 }
 
 impl Secrets {
-    fn read(dir: &Path) -> Result<Self, SecurityError> {
-        let key_path = dir.join("gossip.key");
-        let text = read(&key_path)?;
-        let gossip = BASE64
-            .decode(text.trim_ascii())
-            .ok()
-            .and_then(|key| key.try_into().ok())
-            .ok_or(SecurityError::GossipKey(key_path))?;
-        let authority = read(&dir.join("ca.crt"))?;
-        let certificate = read(&dir.join("tls.crt"))?;
-        let key = read(&dir.join("tls.key"))?;
-        let (server, client) =
-            tls(&authority, &certificate, &key).map_err(|source| SecurityError::Tls { dir: dir.to_owned(), source })?;
-        Ok(Self { server: Arc::new(server), client: Arc::new(client), gossip })
+    fn new(files: &Files) -> Result<Self, mizuya_pki::Error> {
+        let expiry = |name| Ok::<_, mizuya_pki::Error>(Certificate::first(file(files, name)?, name)?.expires_at);
+        let mut server = tls::server(files, ClientCertificates::Optional)?;
+        server.alpn_protocols.push(b"h2".to_vec());
+        Ok(Self {
+            server: Arc::new(server),
+            client: Arc::new(tls::mutual_client(files)?),
+            gossip_keys: gossip::parse(file(files, GOSSIP_KEY)?)?,
+            fingerprint: mizuya_pki::fingerprint(files, &NODE_FILES),
+            expires_at: expiry(CERTIFICATE)?,
+            authority_expires_at: expiry(CA_CERTIFICATE)?,
+        })
     }
-}
-
-/// TLS as server and as client, from the content of the files.
-fn tls(
-    authority: &[u8],
-    certificate: &[u8],
-    key: &[u8],
-) -> Result<(ServerConfig, ClientConfig), Box<dyn std::error::Error + Send + Sync>> {
-    let provider = Arc::new(ring::default_provider());
-    let mut roots = RootCertStore::empty();
-    for root in CertificateDer::pem_slice_iter(authority) {
-        roots.add(root?)?;
-    }
-    let chain = CertificateDer::pem_slice_iter(certificate).collect::<Result<Vec<_>, _>>()?;
-    let key = PrivateKeyDer::from_pem_slice(key)?;
-    let callers = WebPkiClientVerifier::builder_with_provider(Arc::new(roots.clone()), provider.clone())
-        .allow_unauthenticated()
-        .build()?;
-    let mut server = ServerConfig::builder_with_provider(provider.clone())
-        .with_safe_default_protocol_versions()?
-        .with_client_cert_verifier(callers)
-        .with_single_cert(chain.clone(), key.clone_key())?;
-    server.alpn_protocols.push(b"h2".to_vec());
-    let client = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_client_auth_cert(chain, key)?;
-    Ok((server, client))
-}
-
-fn read(path: &Path) -> Result<Vec<u8>, SecurityError> {
-    fs::read(path).map_err(|source| SecurityError::File { path: path.to_owned(), source })
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::{init_secrets::init, *};
 
     #[test]
     fn only_members_of_a_cluster_know_its_hash_seed() {
-        let seed_of = |dir: &Path| Security::load(&settings(Some(dir), false)).unwrap().hash_seed("sessions");
+        let seed_of = |dir: &Path| {
+            let settings = settings(Some(dir), false);
+            Security::load(&settings).unwrap().hash_seed(&settings).unwrap()
+        };
         let dir = tempfile::tempdir().unwrap();
         let other = tempfile::tempdir().unwrap();
         init(dir.path(), &[]).unwrap();
         init(other.path(), &[]).unwrap();
         let seed = seed_of(dir.path());
         assert_ne!(seed, seed_of(other.path()), "another cluster of the same name");
-        // A further member has another certificate.
+        // A further member has another certificate, and the gossip key can be rotated.
+        fs::remove_file(dir.path().join(GOSSIP_KEY)).unwrap();
         init(dir.path(), &["b".to_owned()]).unwrap();
         assert_eq!(seed, seed_of(dir.path()));
     }
@@ -198,17 +194,17 @@ mod tests {
     fn without_secrets_a_node_refuses_to_start_and_says_how_to_create_them() {
         let error = Security::load(&settings(None, false)).err().unwrap().to_string();
         assert!(error.contains("mizuya-node init-secrets DIR"), "{error}");
-        assert!(Security::load(&settings(None, true)).unwrap().server().is_none());
+        assert!(Security::load(&settings(None, true)).unwrap().secrets().is_none());
         let dir = tempfile::tempdir().unwrap();
         let error = Security::load(&settings(Some(dir.path()), false)).err().unwrap().to_string();
-        assert!(error.contains("gossip.key") && error.contains("init-secrets"), "{error}");
+        assert!(error.contains("ca.crt") && error.contains("init-secrets"), "{error}");
     }
 
     #[test]
     fn a_second_run_keeps_the_authority_and_the_gossip_key() {
         let dir = tempfile::tempdir().unwrap();
         let first = init(dir.path(), &["a".to_owned()]).unwrap();
-        assert_eq!(first.len(), 5);
+        assert_eq!(first.len(), 6);
         let read = |name: &str| fs::read(dir.path().join(name)).unwrap();
         let before = (read("ca.crt"), read("gossip.key"), read("tls.crt"));
         assert_eq!(init(dir.path(), &["b".to_owned()]).unwrap().len(), 2);
@@ -216,7 +212,7 @@ mod tests {
         assert_ne!(before.2, read("tls.crt"));
         let mode = std::os::unix::fs::MetadataExt::mode(&fs::metadata(dir.path().join("tls.key")).unwrap());
         assert_eq!(mode & 0o777, 0o600);
-        assert!(Security::load(&settings(Some(dir.path()), false)).unwrap().gossip_key().is_some());
+        assert!(Security::load(&settings(Some(dir.path()), false)).unwrap().secrets().is_some());
     }
 
     #[test]

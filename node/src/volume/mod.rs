@@ -28,7 +28,7 @@ use std::{
 
 use mizuya_cluster::{Node, PartitionSnapshot, Persist, effects::Effects, snapshot::Section, topology::Topology};
 use mizuya_store::{clock::Clock, partition::Partition};
-use mizuya_wire::settings::Restore;
+use mizuya_wire::settings::{Restore, domain_of};
 use sha2::{Digest, Sha256};
 
 use self::{
@@ -108,8 +108,13 @@ fn recover(folder: &Path, keys: &Keys, engine: &Engine) -> Result<(), StartError
         unreadable.push(reason);
         None
     });
+    let is_copy = topology.as_ref().is_some_and(|topology| is_of_another_cache(topology, engine));
+    if is_copy {
+        tracing::warn!("the volume is a copy from another cache, so this node starts empty");
+        unreadable.clear();
+    }
     let mut effects = Effects::default();
-    recovery.finish(topology, &mut effects);
+    recovery.finish(topology.filter(|_| !is_copy), &mut effects);
     engine.apply(effects);
     if !unreadable.is_empty() {
         let what = unreadable.join("; ");
@@ -117,6 +122,13 @@ fn recover(folder: &Path, keys: &Keys, engine: &Engine) -> Result<(), StartError
         node.report_unreadable(what);
     }
     Ok(())
+}
+
+/// Whether a backup was restored into another namespace. The node would call the original's members, and wait for them.
+fn is_of_another_cache(topology: &Topology, engine: &Engine) -> bool {
+    let own = domain_of(engine.identity().name.as_str());
+    engine.settings().generated_by.is_some()
+        && topology.members.iter().all(|member| domain_of(member.name.as_str()) != own)
 }
 
 /// Requests a snapshot at every `interval`. Never returns.

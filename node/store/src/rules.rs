@@ -1,6 +1,6 @@
 //! What maps do with their keys beyond what commands say: times to live, and values that are served after they have expired.
 //!
-//! Users write these rules in `spec.maps`. `commands/refill.rs` applies most of them, such as `serve_stale`.
+//! Users write these rules in `spec.rules`. `commands/refill.rs` applies most of them, such as `serve_stale`.
 //! The cluster keeps them in its module `protection`, and gives them to each command.
 
 use std::{collections::BTreeMap, time::Duration};
@@ -73,6 +73,18 @@ struct Map {
     rules: Vec<KeyRule>,
 }
 
+impl Map {
+    /// The names of the maps in which a rule holds.
+    fn names_of(&self, rule: &KeyRule) -> Vec<Bytes> {
+        self.names.iter().filter(|name| self.holds_in(rule, name)).cloned().collect()
+    }
+
+    /// A rule with a database is one of the default map, whose name comes first.
+    fn holds_in(&self, rule: &KeyRule, name: &[u8]) -> bool {
+        rule.database.and_then(Database::new).is_none_or(|database| database.map(&self.names[0]) == name)
+    }
+}
+
 impl Rules {
     /// `default_map`: the one that settings without a name are for.
     pub fn new(settings: &[MapSettings], default_map: &str) -> Self {
@@ -80,7 +92,7 @@ impl Rules {
             |name: &[u8]| settings.iter().any(|map| map.name.as_ref().is_some_and(|own| own.as_bytes() == name));
         let map = |settings: &MapSettings| {
             let mut rules = settings.rules.clone();
-            rules.sort_by_key(|rule| std::cmp::Reverse(rule.prefix.len()));
+            rules.sort_by_key(|rule| std::cmp::Reverse((rule.prefix.len(), rule.database)));
             let name = settings.name.as_deref().unwrap_or(default_map);
             let mut names = vec![Bytes::copy_from_slice(name.as_bytes())];
             if name == default_map {
@@ -121,9 +133,9 @@ impl Rules {
 
     /// What they say about eviction.
     pub fn eviction_rules(&self, eviction: Eviction) -> EvictionRules {
-        let all = || self.maps.iter().flat_map(|map| map.rules.iter().map(|rule| (&map.names, rule)));
-        let groups = all().map(|(maps, rule)| GroupRule {
-            maps: maps.clone(),
+        let all = || self.maps.iter().flat_map(|map| map.rules.iter().map(move |rule| (map, rule)));
+        let groups = all().map(|(map, rule)| GroupRule {
+            maps: map.names_of(rule),
             prefix: Bytes::from(rule.prefix.clone()),
             is_limited: rule.max_memory > 0,
             evict_last: rule.evict_last,
@@ -240,9 +252,10 @@ impl Rules {
         expires.into_iter().chain(latest).min()
     }
 
-    fn find(&self, map: &[u8], key: &[u8]) -> (Option<&Map>, Option<&KeyRule>) {
-        let map = self.maps.iter().find(|candidate| candidate.names.iter().any(|name| name == map));
-        (map, map.and_then(|map| map.rules.iter().find(|rule| key.starts_with(rule.prefix.as_bytes()))))
+    fn find(&self, name: &[u8], key: &[u8]) -> (Option<&Map>, Option<&KeyRule>) {
+        let map = self.maps.iter().find(|candidate| candidate.names.iter().any(|known| known == name));
+        let holds = |map: &Map, rule: &KeyRule| key.starts_with(rule.prefix.as_bytes()) && map.holds_in(rule, name);
+        (map, map.and_then(|map| map.rules.iter().find(|rule| holds(map, rule))))
     }
 }
 
@@ -346,5 +359,19 @@ mod tests {
         assert_eq!([deadline(b"", None), deadline(b"null", Some(Millis(9000)))], [Some(Millis(2000)); 2]);
         assert_eq!(deadline(b"", Some(Millis(1500))), Some(Millis(1500)));
         assert_eq!(NONE.deadline(b"m", b"a", b"", None, NOW, 7), None);
+    }
+
+    #[test]
+    fn a_rule_for_one_database_wins_there_and_holds_nowhere_else() {
+        let rule = |prefix: &str, database, seconds| KeyRule {
+            prefix: prefix.to_owned(),
+            database,
+            fill_window: Duration::from_secs(seconds),
+            ..KeyRule::default()
+        };
+        let rules = vec![rule("a", None, 1), rule("a", Some(3), 2), rule("b", Some(0), 3)];
+        let rules = Rules::new(&[MapSettings { rules, ..MapSettings::default() }], "main");
+        let windows = |map: &[u8]| [b"a", b"b"].map(|key| rules.fill_window(map, key).as_secs());
+        assert_eq!([windows(b"main"), windows(b"db3"), windows(b"db4")], [[1, 3], [2, 0], [1, 0]]);
     }
 }

@@ -150,7 +150,7 @@ async fn the_last_reply_and_the_end_of_a_tls_connection_arrive_together() {
     init_secrets::init(dir.path(), &["127.0.0.1".to_owned()]).unwrap();
     let tls = Tls { dir: Some(dir.path().to_string_lossy().into_owned()), ..Tls::default() };
     let settings = Settings { mode: Mode::Single, max_memory: Some(64 << 20), tls, ..Settings::default() };
-    let config = Arc::new(mizuya_wire::tls::unverified().unwrap());
+    let config = Arc::new(mizuya_pki::tls::unverified_client().unwrap());
     let mut lost = 0;
     for _ in 0..ROUNDS {
         let port = Port::with(settings.clone()).await;

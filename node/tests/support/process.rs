@@ -115,7 +115,7 @@ impl Process {
             ("--environment", environment.to_owned()),
             ("--replica-count", settings.replica_count.to_string()),
             ("--partitions", settings.partitions.to_string()),
-            ("--hot-key-mirror", format!("{}ms", settings.hot_key_mirror.as_millis())),
+            ("--near-cache-ttl", format!("{}ms", settings.near_cache_ttl.as_millis())),
             ("--bootstrap-timeout", format!("{}ms", settings.bootstrap_timeout.as_millis())),
             ("--leave-timeout", format!("{}ms", settings.leave_timeout.as_millis())),
             ("--security-dir", settings.security.dir.clone().unwrap()),

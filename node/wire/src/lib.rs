@@ -6,10 +6,12 @@ pub mod invalidation;
 pub mod memory;
 pub mod permissions;
 pub mod quorum;
+mod reason;
 pub mod settings;
 pub mod sizing;
-pub mod tls;
 pub mod wording;
+
+pub use reason::Reason;
 
 /// The admin service that every node offers to the operator: status, topology, cordon, drain and live settings.
 #[allow(missing_docs, clippy::pedantic)]

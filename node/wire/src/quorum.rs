@@ -5,7 +5,12 @@
 //! (rules Q1 to Q3, reads and quorums; rule W2, acknowledged writes). For example, 3 copies with R = W = 2 overlap in
 //! at least one copy, so a read sees every acknowledged write.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
+
+/// In a larger cluster, this many members vote for all.
+pub const MAX_VOTERS: u32 = 5;
 
 /// How many voters must reach each other for any of them to serve reads and writes (`member_count_quorum`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -73,35 +78,35 @@ impl<'de> Deserialize<'de> for MemberQuorum {
     }
 }
 
-/// The consistency that a read and a write quorum give together.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Posture {
-    /// R + W ≤ copies: after a failure, a read may miss the newest write.
-    Eventual,
-    /// R + W > copies, and both are below it: every read sees the newest acknowledged write, and one copy may fail.
-    Majority,
-    /// R or W equals the number of copies: as `Majority`, but reads or writes stop while a copy is missing.
-    Strong,
+/// What reads are guaranteed to return; `docs/guarantees.md` has the details.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, strum::Display)]
+#[strum(serialize_all = "kebab-case")]
+pub enum Consistency {
+    /// Every command takes effect at one moment between its start and its reply.
+    Linearizable,
+    /// A read sees every acknowledged write. It may also see a write that is then lost with its node.
+    ReadAfterWrite,
+    /// As `ReadAfterWrite`, but a hot key may be as old as the near cache's TTL.
+    BoundedStaleness,
+    /// As `ReadAfterWrite` until the network splits: then both sides go on, and the writes of one are discarded.
+    BestEffort,
 }
 
-impl Posture {
-    /// The posture of `factor` copies with `read` and `write` quorum.
-    pub fn of(factor: u32, read: u32, write: u32) -> Self {
-        if read + write <= factor {
-            Self::Eventual
-        } else if factor > 1 && (read == factor || write == factor) {
-            Self::Strong
+impl Consistency {
+    pub fn of(quorums: Quorums, near_cache_ttl: Duration) -> Self {
+        let Quorums { members, read, write, .. } = quorums;
+        let copies = quorums.factor.min(members);
+        let voters = members.min(MAX_VOTERS);
+        if members <= 1 {
+            Self::Linearizable
+        } else if 2 * quorums.member_count.resolve(voters) <= voters {
+            Self::BestEffort
+        } else if read == 1 && !near_cache_ttl.is_zero() {
+            Self::BoundedStaleness
+        } else if read + write > copies && (read > 1 || copies == 1) {
+            Self::Linearizable
         } else {
-            Self::Majority
-        }
-    }
-
-    /// The name in status and logs.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Eventual => "eventual",
-            Self::Majority => "majority",
-            Self::Strong => "strong",
+            Self::ReadAfterWrite
         }
     }
 }
@@ -169,11 +174,18 @@ mod tests {
     }
 
     #[test]
-    fn the_seeds_three_layouts_have_the_postures_they_claim() {
-        assert_eq!(Posture::of(2, 1, 1), Posture::Eventual);
-        assert_eq!(Posture::of(3, 2, 2), Posture::Majority);
-        assert_eq!(Posture::of(3, 1, 3), Posture::Strong);
-        assert_eq!(Posture::of(1, 1, 1), Posture::Majority);
+    fn the_consistency_follows_from_quorums_and_the_near_cache() {
+        for (members, factor, read, write, near_cache_ms, expected) in [
+            (1, 2, 1, 1, 0, "linearizable"),
+            (2, 2, 1, 1, 0, "best-effort"),
+            (3, 2, 1, 1, 0, "read-after-write"),
+            (9, 3, 1, 3, 0, "read-after-write"),
+            (3, 2, 1, 1, 100, "bounded-staleness"),
+            (3, 3, 2, 2, 100, "linearizable"),
+        ] {
+            let quorums = Quorums { members, factor, read, write, member_count: MemberQuorum::Auto };
+            assert_eq!(Consistency::of(quorums, Duration::from_millis(near_cache_ms)).to_string(), expected);
+        }
     }
 
     #[test]

@@ -4,8 +4,10 @@
 //! unknown setting is an error, because it is probably a typo. A file from the operator has `generated_by`; there an
 //! unknown setting only causes a warning, so that an older node starts under a newer operator (rule O2, images).
 
+mod environment;
 mod map_settings;
 mod origin;
+mod unknown;
 
 use std::{
     collections::BTreeMap,
@@ -15,7 +17,9 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
+use self::unknown::ParseError;
 pub use self::{
+    environment::{Environment, Environments, Timing},
     map_settings::{Drill, KeyRule, MapSettings},
     origin::{Origin, RequestBodies, TAG_PREFIX},
 };
@@ -33,10 +37,12 @@ pub const GOSSIP_PORT_OFFSET: u16 = 2;
 pub const DEFAULT_CLIENT_PORT: u16 = 3320;
 /// Default port for health, metrics and statistics.
 pub const DEFAULT_HTTP_PORT: u16 = 8080;
-/// Highest value of [`Settings::hot_key_mirror`] (rule C4, mirrors).
-pub const LONGEST_MIRROR: Duration = Duration::from_millis(100);
+/// Highest value of [`Settings::near_cache_ttl`] (rule C4, mirrors).
+pub const MAX_NEAR_CACHE_TTL: Duration = Duration::from_millis(100);
 /// Most entries of [`Settings::peers`].
 pub const MAX_PEERS: usize = 1024;
+/// Most unknown settings that are ignored in a file of the operator. The file is parsed again for each.
+const MAX_UNKNOWN: usize = 1024;
 
 /// How a node runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -90,62 +96,9 @@ pub enum Eviction {
     VolatileLru,
 }
 
-/// A preset of the failure detector's times, by the distance between members. [`Environment::timing`] has the numbers.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Environment {
-    /// All on one host.
-    Local,
-    /// In one data centre.
-    #[default]
-    Lan,
-    /// In several data centres.
-    Wan,
-}
-
-/// Times of the failure detector, and others that must fit them.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Timing {
-    /// Time between two rounds of gossip.
-    pub gossip_interval: Duration,
-    /// Time between two probes of other members.
-    pub probe_interval: Duration,
-    /// How long a member may take to answer a probe; at most the interval.
-    pub probe_timeout: Duration,
-    /// How long a silent member is suspected before it counts as down (rule T10, failure detection).
-    pub suspicion: Duration,
-    /// How long a primary may serve after a quorum last confirmed its topology; shorter than `suspicion` (rule W7,
-    /// leases).
-    pub lease: Duration,
-    /// Time between two heartbeats on the peer streams.
-    pub heartbeat: Duration,
-    /// How long a replica may be silent before writes no longer wait for it (rule W2, acknowledged writes).
-    pub replica_timeout: Duration,
-}
-
-impl Environment {
-    pub fn timing(self) -> Timing {
-        let ms = Duration::from_millis;
-        let (gossip, interval, timeout, suspicion, lease) = match self {
-            Self::Local => (100, 100, 100, 400, 300),
-            Self::Lan => (200, 1000, 500, 1000, 800),
-            Self::Wan => (500, 3000, 2000, 5000, 4000),
-        };
-        Timing {
-            gossip_interval: ms(gossip),
-            probe_interval: ms(interval),
-            probe_timeout: ms(timeout),
-            suspicion: ms(suspicion),
-            lease: ms(lease),
-            heartbeat: ms(lease / 5),
-            replica_timeout: ms(suspicion * 2),
-        }
-    }
-}
-
 /// The contents of the file. Every setting has a default.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, deny_unknown_fields)]
 pub struct Settings {
     /// Version of the file's format, at most [`FORMAT_VERSION`].
     pub version: u32,
@@ -174,6 +127,14 @@ pub struct Settings {
     pub dmap_name: String,
     /// The preset of the failure detector's times.
     pub environment: Environment,
+    /// A second preset whose members may be in the cluster. To change `environment`, first restart the members one by
+    /// one with the new value here, and then once more with the new `environment` alone.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub compatible_environment: Option<Environment>,
+    /// Decides the order of entries. All members need the same, and clients must not know it. Default: derived from
+    /// `hash.seed` in `security.dir`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub hash_seed: Option<u64>,
     /// Copies of each key, the primary's included.
     pub replica_count: u32,
     /// Copies that confirm a read.
@@ -224,10 +185,10 @@ pub struct Settings {
     pub snapshot_interval: Duration,
     /// Which snapshots are loaded after all members were down at once.
     pub restore: Restore,
-    /// How long a node may reuse the value of a hot key whose primary is on another node; at most [`LONGEST_MIRROR`].
+    /// How long a node may reuse the value of a hot key whose primary is on another node; at most [`MAX_NEAR_CACHE_TTL`].
     /// Replies to `GET` may be that old. 0 turns it off (rule C4, mirrors).
     #[serde(with = "duration")]
-    pub hot_key_mirror: Duration,
+    pub near_cache_ttl: Duration,
     /// The miss-ratio curve. A change takes effect without a restart.
     pub sizing: Sizing,
     /// Which commands with keys in several partitions take effect at one moment.
@@ -258,7 +219,7 @@ pub struct Settings {
 
 /// Settings of the miss-ratio curve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, deny_unknown_fields)]
 pub struct Sizing {
     /// The shortest span of time over which the curve is estimated; at least a second.
     #[serde(with = "duration")]
@@ -275,9 +236,10 @@ impl Default for Sizing {
 
 /// Where certificates and keys are.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, deny_unknown_fields)]
 pub struct Security {
-    /// Folder with `ca.crt`, `tls.crt`, `tls.key` and `gossip.key` (32 bytes in base64).
+    /// Folder with `ca.crt`, `tls.crt`, `tls.key` and `gossip.key` (32 bytes in base64) and `hash.seed`.
+    /// A running node follows changes of the first four.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dir: Option<String>,
     /// Run without certificates and keys. Anyone who can connect to the peer port can then join the cluster.
@@ -286,7 +248,7 @@ pub struct Security {
 
 /// Who may use the client port. A change of these settings, or of the files, takes effect without a restart.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, deny_unknown_fields)]
 pub struct Auth {
     /// Folder with one file for each user: its name is the user's name, and each of its lines a valid password. A folder with the
     /// files `username` and `password` has one user. Default: clients need no password.
@@ -301,7 +263,7 @@ pub struct Auth {
 
 /// TLS of the client port. A change of these settings, or of the files, takes effect without a restart.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, deny_unknown_fields)]
 pub struct Tls {
     /// Folder with the certificate `tls.crt` and its key `tls.key`. Default: no TLS.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -314,7 +276,7 @@ pub struct Tls {
 
 /// What clients may use of each node. A change takes effect without a restart.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, deny_unknown_fields)]
 pub struct ClientLimits {
     /// Most connections at a time.
     pub max_connections: u32,
@@ -358,7 +320,7 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 
 /// Settings of mode `single`, named as in Ristretto.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, deny_unknown_fields)]
 pub struct Single {
     /// Number of access counters: about 10 for each expected entry.
     pub num_counters: u64,
@@ -389,6 +351,8 @@ impl Default for Settings {
             addresses: Vec::new(),
             dmap_name: "cc-relay".to_owned(),
             environment: Environment::Lan,
+            compatible_environment: None,
+            hash_seed: None,
             replica_count: 1,
             read_quorum: 1,
             write_quorum: 1,
@@ -406,7 +370,7 @@ impl Default for Settings {
             data_key: None,
             snapshot_interval: Duration::from_mins(5),
             restore: Restore::Strict,
-            hot_key_mirror: Duration::ZERO,
+            near_cache_ttl: Duration::ZERO,
             sizing: Sizing::default(),
             isolation: Isolation::Auto,
             security: Security::default(),
@@ -427,8 +391,8 @@ pub enum SettingsError {
     /// Not YAML, or a value of the wrong type.
     #[error("the settings are not valid YAML of this format: {0}")]
     Yaml(String),
-    /// A setting that doesn't exist, and those that do.
-    #[error("unknown setting '{0}'; remove it or correct its name (known: {1})")]
+    /// The path of a setting that doesn't exist, and what may be meant.
+    #[error("unknown setting '{0}'; {1}")]
     Unknown(String, String),
     /// A newer format than this program reads.
     #[error("settings of format version {0} need a newer node; this one reads up to {FORMAT_VERSION}")]
@@ -452,7 +416,7 @@ impl Settings {
     pub fn load(text: &str) -> Result<Loaded, SettingsError> {
         let yaml: serde_yaml_ng::Value =
             serde_yaml_ng::from_str(text).map_err(|e| SettingsError::Yaml(e.to_string()))?;
-        let yaml = if yaml.is_null() { serde_yaml_ng::Value::Mapping(serde_yaml_ng::Mapping::new()) } else { yaml };
+        let mut yaml = if yaml.is_null() { serde_yaml_ng::Value::Mapping(serde_yaml_ng::Mapping::new()) } else { yaml };
         if let Some(version) = yaml.get("version").and_then(serde_yaml_ng::Value::as_u64)
             && version > u64::from(FORMAT_VERSION)
         {
@@ -460,17 +424,16 @@ impl Settings {
         }
         let mut warnings = Vec::new();
         let generated = yaml.get("generated_by").is_some();
-        let known = known_settings()?;
-        for name in yaml.as_mapping().into_iter().flat_map(|m| m.keys()).filter_map(|k| k.as_str()) {
-            if known.iter().any(|k| k == name) {
-                continue;
+        let settings: Self = loop {
+            match unknown::parse(&mut yaml) {
+                Ok(settings) => break settings,
+                Err(ParseError::Unknown { path, .. }) if generated && warnings.len() < MAX_UNKNOWN => {
+                    warnings.push(format!("unknown setting '{path}' from a newer operator is ignored"));
+                }
+                Err(ParseError::Unknown { path, hint }) => return Err(SettingsError::Unknown(path, hint)),
+                Err(ParseError::Invalid(error)) => return Err(SettingsError::Yaml(error)),
             }
-            if !generated {
-                return Err(SettingsError::Unknown(name.to_owned(), known.join(", ")));
-            }
-            warnings.push(format!("unknown setting '{name}' from a newer operator is ignored"));
-        }
-        let settings: Self = serde_yaml_ng::from_value(yaml).map_err(|e| SettingsError::Yaml(e.to_string()))?;
+        };
         warnings.extend(settings.check()?);
         Ok(Loaded { settings, warnings })
     }
@@ -523,11 +486,11 @@ impl Settings {
         if self.sizing.window < Duration::from_secs(1) {
             return invalid(format!("sizing.window: {} ms must be at least 1s", self.sizing.window.as_millis()));
         }
-        if self.hot_key_mirror > LONGEST_MIRROR {
+        if self.near_cache_ttl > MAX_NEAR_CACHE_TTL {
             return invalid(format!(
-                "hot_key_mirror: {} ms must be at most {} ms; 0 for none",
-                self.hot_key_mirror.as_millis(),
-                LONGEST_MIRROR.as_millis()
+                "near_cache_ttl: {} ms must be at most {} ms; 0 for none",
+                self.near_cache_ttl.as_millis(),
+                MAX_NEAR_CACHE_TTL.as_millis()
             ));
         }
         for (user, rules) in &self.auth.permissions {
@@ -570,6 +533,29 @@ impl Settings {
         Ok(warnings)
     }
 
+    /// Whether other members can join. The operator lists a `single` node as its own peer, so that the node can hand
+    /// over its keys when the cache changes to `ha` or its pod is replaced.
+    pub fn is_clustered(&self) -> bool {
+        self.mode == Mode::Ha || (self.mode == Mode::Single && self.generated_by.is_some() && !self.peers.is_empty())
+    }
+
+    pub fn environments(&self) -> Environments {
+        Environments::new(self.environment, self.compatible_environment)
+    }
+
+    /// Fails in a pod that was restored into another namespace with the original's settings and certificates: it would
+    /// join the original.
+    pub fn check_namespace(&self) -> Result<(), SettingsError> {
+        let peer = self.peers.first().and_then(|peer| peer.rsplit_once(':')).filter(|_| self.generated_by.is_some());
+        match peer.zip(self.name.as_deref()) {
+            Some(((peer, _), name)) if domain_of(peer) != domain_of(name) => Err(SettingsError::Invalid(format!(
+                "these settings belong to the cache {}, and this node is {name}; the operator replaces them",
+                self.cluster_name
+            ))),
+            _ => Ok(()),
+        }
+    }
+
     /// Where to listen for an address of these settings, in the order in which to try it.
     pub fn listen_at(&self, address: SocketAddr) -> Vec<SocketAddr> {
         // In a file that somebody wrote by hand, `0.0.0.0` may be meant to exclude IPv6.
@@ -595,27 +581,9 @@ impl Settings {
     }
 }
 
-/// The names of all settings.
-fn known_settings() -> Result<Vec<String>, SettingsError> {
-    let all = Settings {
-        generated_by: Some(String::new()),
-        revision: "1".to_owned(),
-        name: Some(String::new()),
-        max_memory: Some(0),
-        memory_limit: Some(0),
-        data_dir: Some(String::new()),
-        data_key: Some(String::new()),
-        addresses: vec![String::new()],
-        auth: Auth { anonymous: true, ..Auth::default() },
-        tls: Tls { optional: true, ..Tls::default() },
-        clients: ClientLimits { max_connections: 1, ..ClientLimits::default() },
-        maps: vec![MapSettings::default()],
-        origins: vec![Origin::default()],
-        ..Settings::default()
-    };
-    let yaml = serde_yaml_ng::to_value(all).map_err(|e| SettingsError::Yaml(e.to_string()))?;
-    let names = yaml.as_mapping().into_iter().flat_map(|m| m.keys()).filter_map(|k| k.as_str());
-    Ok(names.map(str::to_owned).collect())
+/// The part of a host's name after its first label. All members of a CacheCluster have the same.
+pub fn domain_of(host: &str) -> Option<&str> {
+    host.split_once('.').map(|(_, domain)| domain)
 }
 
 /// Parses a number of bytes: `1000`, `64Ki`, `256Mi`, `2Gi`, `1k`, `1M`, `1G` (as Kubernetes quantities).
@@ -736,6 +704,9 @@ mod tests {
         let cases = [
             ("mode: [", "not valid YAML"),
             ("mood: ha", "unknown setting 'mood'"),
+            ("auth: {permisions: {}}", "unknown setting 'auth.permisions'; did you mean 'permissions'?"),
+            ("maps: [{rules: [{evictLast: true}]}]", "'maps[0].rules[0].evictLast'; did you mean 'evict_last'?"),
+            ("maps: [{rules: [{drill: {xyz: 1}}]}]", "(known: percent, until,"),
             ("mode: cluster", "unknown variant"),
             ("version: 99", "need a newer node"),
             ("bind_addr: 0.0.0.0:65535", "no room for the gossip port"),
@@ -757,8 +728,19 @@ mod tests {
 
     #[test]
     fn a_generated_file_with_an_unknown_setting_loads_with_a_warning() {
-        let loaded = Settings::load("generated_by: operator/9\nhologram: true\n").unwrap();
-        assert!(loaded.warnings.iter().any(|w| w.contains("hologram")));
+        let loaded =
+            Settings::load("generated_by: operator/9\nhologram: true\ntls: {color: red, optional: true}").unwrap();
+        assert!(["'hologram'", "'tls.color'"].iter().all(|name| loaded.warnings.iter().any(|w| w.contains(name))));
+        assert!(loaded.settings.tls.optional);
+    }
+
+    #[test]
+    fn a_copy_of_the_settings_in_another_namespace_is_refused() {
+        let check = |name: &str| {
+            let text = format!("generated_by: operator\npeers: ['a-0.a-peers.shop.svc:3322']\nname: {name}");
+            Settings::load(&text).unwrap().settings.check_namespace()
+        };
+        assert!(check("a-1.a-peers.shop.svc").is_ok() && check("a-1.a-peers.copy.svc").is_err());
     }
 
     #[test]

@@ -58,132 +58,28 @@ subjects:
   name: mizuya-operator
   namespace: '{{ .Release.Namespace }}'
 ---
-apiVersion: rbac.authorization.k8s.io/v1
-kind: ClusterRole
+apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
 metadata:
   labels:
     app.kubernetes.io/name: mizuya-operator
     app.kubernetes.io/part-of: mizuya
-    rbac.authorization.k8s.io/aggregate-to-admin: 'true'
-    rbac.authorization.k8s.io/aggregate-to-edit: 'true'
-    rbac.authorization.k8s.io/aggregate-to-view: 'true'
-  name: mizuya-view
-rules:
-- apiGroups:
-  - cache.mizuya.dev
-  resources:
-  - cacheclusters
-  - cacheclusters/status
-  - cacheclusters/scale
-  verbs:
-  - get
-  - list
-  - watch
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: ClusterRole
-metadata:
-  labels:
-    app.kubernetes.io/name: mizuya-operator
-    app.kubernetes.io/part-of: mizuya
-    rbac.authorization.k8s.io/aggregate-to-admin: 'true'
-    rbac.authorization.k8s.io/aggregate-to-edit: 'true'
-  name: mizuya-edit
-rules:
-- apiGroups:
-  - cache.mizuya.dev
-  resources:
-  - cacheclusters
-  verbs:
-  - create
-  - update
-  - patch
-  - delete
-  - deletecollection
-- apiGroups:
-  - cache.mizuya.dev
-  resources:
-  - cacheclusters/scale
-  verbs:
-  - update
-  - patch
----
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicy
-metadata:
-  labels:
-    app.kubernetes.io/name: mizuya-operator
-    app.kubernetes.io/part-of: mizuya
-  name: mizuya-only-the-operator-lowers-replicas
+  name: mizuya-operator
+  namespace: '{{ .Release.Namespace }}'
 spec:
-  failurePolicy: Fail
-  matchConditions:
-  - expression: 'has(request.subResource) && request.subResource == ''scale'' ? oldObject.?status.?selector.orValue('''').contains(''app.kubernetes.io/managed-by=mizuya-operator'') : oldObject.metadata.?labels[?''app.kubernetes.io/managed-by''].orValue('''') == ''mizuya-operator'''
-    name: managed
-  matchConstraints:
-    resourceRules:
-    - apiGroups:
-      - apps
-      apiVersions:
-      - v1
-      operations:
-      - UPDATE
-      resources:
-      - statefulsets
-      - statefulsets/scale
-  validations:
-  - expression: object.spec.?replicas.orValue(0) >= oldObject.spec.?replicas.orValue(0) || request.userInfo.username == 'system:serviceaccount:{{ .Release.Namespace }}:mizuya-operator'
-    message: 'the nodes hold data, which only the operator can move away before it removes them: lower spec.replicas of the CacheCluster instead'
----
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicyBinding
-metadata:
-  labels:
-    app.kubernetes.io/name: mizuya-operator
-    app.kubernetes.io/part-of: mizuya
-  name: mizuya-only-the-operator-lowers-replicas
-spec:
-  policyName: mizuya-only-the-operator-lowers-replicas
-  validationActions:
-  - Deny
----
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicy
-metadata:
-  labels:
-    app.kubernetes.io/name: mizuya-operator
-    app.kubernetes.io/part-of: mizuya
-  name: mizuya-only-the-operator-hands-over
-spec:
-  failurePolicy: Fail
-  matchConditions:
-  - expression: object.metadata.?labels[?'cache.mizuya.dev/handed-over'].hasValue() && !oldObject.metadata.?labels[?'cache.mizuya.dev/handed-over'].hasValue()
-    name: adds-the-label
-  matchConstraints:
-    resourceRules:
-    - apiGroups:
-      - ''
-      apiVersions:
-      - v1
-      operations:
-      - UPDATE
-      resources:
-      - pods
-  validations:
-  - expression: request.userInfo.username == 'system:serviceaccount:{{ .Release.Namespace }}:mizuya-operator'
-    message: the label cache.mizuya.dev/handed-over excludes a pod from the disruption budget; only the operator may set it, after it has drained the node
----
-apiVersion: admissionregistration.k8s.io/v1
-kind: ValidatingAdmissionPolicyBinding
-metadata:
-  labels:
-    app.kubernetes.io/name: mizuya-operator
-    app.kubernetes.io/part-of: mizuya
-  name: mizuya-only-the-operator-hands-over
-spec:
-  policyName: mizuya-only-the-operator-hands-over
-  validationActions:
-  - Deny
+  egress:
+  - {}
+  ingress:
+  - ports:
+    - port: 8080
+      protocol: TCP
+  podSelector:
+    matchLabels:
+      app.kubernetes.io/name: mizuya-operator
+      app.kubernetes.io/part-of: mizuya
+  policyTypes:
+  - Ingress
+  - Egress
 ---
 apiVersion: apps/v1
 kind: Deployment
@@ -294,15 +190,7 @@ rules:
   - apps
   resources:
   - statefulsets
-  verbs:
-  - get
-  - list
-  - watch
-  - create
-  - patch
-- apiGroups:
-  - apps
-  resources:
+  - daemonsets
   - deployments
   verbs:
   - get
@@ -343,6 +231,7 @@ rules:
   - watch
   - create
   - patch
+  - delete
 - apiGroups:
   - policy
   resources:
@@ -394,6 +283,9 @@ rules:
   - persistentvolumeclaims
   verbs:
   - list
+  - watch
+  - patch
+  - delete
 - apiGroups:
   - events.k8s.io
   resources:
@@ -420,6 +312,199 @@ subjects:
 - kind: ServiceAccount
   name: mizuya-operator
   namespace: '{{ .Release.Namespace }}'
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  labels:
+    app.kubernetes.io/name: mizuya-operator
+    app.kubernetes.io/part-of: mizuya
+    rbac.authorization.k8s.io/aggregate-to-admin: 'true'
+    rbac.authorization.k8s.io/aggregate-to-edit: 'true'
+    rbac.authorization.k8s.io/aggregate-to-view: 'true'
+  name: mizuya-view-{{ .Values.watchNamespace }}
+rules:
+- apiGroups:
+  - cache.mizuya.dev
+  resources:
+  - cacheclusters
+  - cacheclusters/status
+  - cacheclusters/scale
+  verbs:
+  - get
+  - list
+  - watch
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  labels:
+    app.kubernetes.io/name: mizuya-operator
+    app.kubernetes.io/part-of: mizuya
+    rbac.authorization.k8s.io/aggregate-to-admin: 'true'
+    rbac.authorization.k8s.io/aggregate-to-edit: 'true'
+  name: mizuya-edit-{{ .Values.watchNamespace }}
+rules:
+- apiGroups:
+  - cache.mizuya.dev
+  resources:
+  - cacheclusters
+  verbs:
+  - create
+  - update
+  - patch
+  - delete
+  - deletecollection
+- apiGroups:
+  - cache.mizuya.dev
+  resources:
+  - cacheclusters/scale
+  verbs:
+  - update
+  - patch
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  labels:
+    app.kubernetes.io/name: mizuya-operator
+    app.kubernetes.io/part-of: mizuya
+  name: mizuya-only-the-operator-lowers-replicas-{{ .Values.watchNamespace }}
+spec:
+  failurePolicy: Fail
+  matchConditions:
+  - expression: 'has(request.subResource) && request.subResource == ''scale'' ? oldObject.?status.?selector.orValue('''').contains(''app.kubernetes.io/managed-by=mizuya-operator'') : oldObject.metadata.?labels[?''app.kubernetes.io/managed-by''].orValue('''') == ''mizuya-operator'''
+    name: applies
+  matchConstraints:
+    namespaceSelector:
+      matchLabels:
+        kubernetes.io/metadata.name: '{{ .Values.watchNamespace }}'
+    resourceRules:
+    - apiGroups:
+      - apps
+      apiVersions:
+      - v1
+      operations:
+      - UPDATE
+      resources:
+      - statefulsets
+      - statefulsets/scale
+  validations:
+  - expression: object.spec.?replicas.orValue(0) >= oldObject.spec.?replicas.orValue(0) || request.userInfo.username == 'system:serviceaccount:{{ .Release.Namespace }}:mizuya-operator'
+    message: 'the nodes hold data, which only the operator can move away before it removes them: lower spec.replicas of the CacheCluster instead'
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  labels:
+    app.kubernetes.io/name: mizuya-operator
+    app.kubernetes.io/part-of: mizuya
+  name: mizuya-only-the-operator-lowers-replicas-{{ .Values.watchNamespace }}
+spec:
+  policyName: mizuya-only-the-operator-lowers-replicas-{{ .Values.watchNamespace }}
+  validationActions:
+  - Deny
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  labels:
+    app.kubernetes.io/name: mizuya-operator
+    app.kubernetes.io/part-of: mizuya
+  name: mizuya-only-the-operator-hands-over-{{ .Values.watchNamespace }}
+spec:
+  failurePolicy: Fail
+  matchConditions:
+  - expression: object.metadata.?labels[?'cache.mizuya.dev/handed-over'].hasValue() && !oldObject.metadata.?labels[?'cache.mizuya.dev/handed-over'].hasValue()
+    name: applies
+  matchConstraints:
+    namespaceSelector:
+      matchLabels:
+        kubernetes.io/metadata.name: '{{ .Values.watchNamespace }}'
+    resourceRules:
+    - apiGroups:
+      - ''
+      apiVersions:
+      - v1
+      operations:
+      - UPDATE
+      resources:
+      - pods
+  validations:
+  - expression: request.userInfo.username == 'system:serviceaccount:{{ .Release.Namespace }}:mizuya-operator'
+    message: the label cache.mizuya.dev/handed-over excludes a pod from the disruption budget; only the operator may set it, after it has drained the node
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  labels:
+    app.kubernetes.io/name: mizuya-operator
+    app.kubernetes.io/part-of: mizuya
+  name: mizuya-only-the-operator-hands-over-{{ .Values.watchNamespace }}
+spec:
+  policyName: mizuya-only-the-operator-hands-over-{{ .Values.watchNamespace }}
+  validationActions:
+  - Deny
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  labels:
+    app.kubernetes.io/name: mizuya-operator
+    app.kubernetes.io/part-of: mizuya
+  name: mizuya-the-operator-changes-only-caches-{{ .Values.watchNamespace }}
+spec:
+  failurePolicy: Fail
+  matchConditions:
+  - expression: request.userInfo.username == 'system:serviceaccount:{{ .Release.Namespace }}:mizuya-operator'
+    name: applies
+  matchConstraints:
+    namespaceSelector:
+      matchLabels:
+        kubernetes.io/metadata.name: '{{ .Values.watchNamespace }}'
+    resourceRules:
+    - apiGroups:
+      - ''
+      apiVersions:
+      - v1
+      operations:
+      - UPDATE
+      - DELETE
+      resources:
+      - secrets
+      - persistentvolumeclaims
+    - apiGroups:
+      - apps
+      apiVersions:
+      - v1
+      operations:
+      - DELETE
+      resources:
+      - statefulsets
+      - daemonsets
+    - apiGroups:
+      - networking.k8s.io
+      apiVersions:
+      - v1
+      operations:
+      - DELETE
+      resources:
+      - networkpolicies
+  validations:
+  - expression: oldObject.metadata.?labels[?'app.kubernetes.io/managed-by'].orValue('') == 'mizuya-operator'
+    message: the operator may only change objects with the label app.kubernetes.io/managed-by=mizuya-operator
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  labels:
+    app.kubernetes.io/name: mizuya-operator
+    app.kubernetes.io/part-of: mizuya
+  name: mizuya-the-operator-changes-only-caches-{{ .Values.watchNamespace }}
+spec:
+  policyName: mizuya-the-operator-changes-only-caches-{{ .Values.watchNamespace }}
+  validationActions:
+  - Deny
 {{- else }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -455,15 +540,7 @@ rules:
   - apps
   resources:
   - statefulsets
-  verbs:
-  - get
-  - list
-  - watch
-  - create
-  - patch
-- apiGroups:
-  - apps
-  resources:
+  - daemonsets
   - deployments
   verbs:
   - get
@@ -504,6 +581,7 @@ rules:
   - watch
   - create
   - patch
+  - delete
 - apiGroups:
   - policy
   resources:
@@ -555,6 +633,9 @@ rules:
   - persistentvolumeclaims
   verbs:
   - list
+  - watch
+  - patch
+  - delete
 - apiGroups:
   - events.k8s.io
   resources:
@@ -588,4 +669,188 @@ subjects:
 - kind: ServiceAccount
   name: mizuya-operator
   namespace: '{{ .Release.Namespace }}'
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  labels:
+    app.kubernetes.io/name: mizuya-operator
+    app.kubernetes.io/part-of: mizuya
+    rbac.authorization.k8s.io/aggregate-to-admin: 'true'
+    rbac.authorization.k8s.io/aggregate-to-edit: 'true'
+    rbac.authorization.k8s.io/aggregate-to-view: 'true'
+  name: mizuya-view
+rules:
+- apiGroups:
+  - cache.mizuya.dev
+  resources:
+  - cacheclusters
+  - cacheclusters/status
+  - cacheclusters/scale
+  verbs:
+  - get
+  - list
+  - watch
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  labels:
+    app.kubernetes.io/name: mizuya-operator
+    app.kubernetes.io/part-of: mizuya
+    rbac.authorization.k8s.io/aggregate-to-admin: 'true'
+    rbac.authorization.k8s.io/aggregate-to-edit: 'true'
+  name: mizuya-edit
+rules:
+- apiGroups:
+  - cache.mizuya.dev
+  resources:
+  - cacheclusters
+  verbs:
+  - create
+  - update
+  - patch
+  - delete
+  - deletecollection
+- apiGroups:
+  - cache.mizuya.dev
+  resources:
+  - cacheclusters/scale
+  verbs:
+  - update
+  - patch
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  labels:
+    app.kubernetes.io/name: mizuya-operator
+    app.kubernetes.io/part-of: mizuya
+  name: mizuya-only-the-operator-lowers-replicas
+spec:
+  failurePolicy: Fail
+  matchConditions:
+  - expression: 'has(request.subResource) && request.subResource == ''scale'' ? oldObject.?status.?selector.orValue('''').contains(''app.kubernetes.io/managed-by=mizuya-operator'') : oldObject.metadata.?labels[?''app.kubernetes.io/managed-by''].orValue('''') == ''mizuya-operator'''
+    name: applies
+  matchConstraints:
+    resourceRules:
+    - apiGroups:
+      - apps
+      apiVersions:
+      - v1
+      operations:
+      - UPDATE
+      resources:
+      - statefulsets
+      - statefulsets/scale
+  validations:
+  - expression: object.spec.?replicas.orValue(0) >= oldObject.spec.?replicas.orValue(0) || request.userInfo.username == 'system:serviceaccount:{{ .Release.Namespace }}:mizuya-operator'
+    message: 'the nodes hold data, which only the operator can move away before it removes them: lower spec.replicas of the CacheCluster instead'
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  labels:
+    app.kubernetes.io/name: mizuya-operator
+    app.kubernetes.io/part-of: mizuya
+  name: mizuya-only-the-operator-lowers-replicas
+spec:
+  policyName: mizuya-only-the-operator-lowers-replicas
+  validationActions:
+  - Deny
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  labels:
+    app.kubernetes.io/name: mizuya-operator
+    app.kubernetes.io/part-of: mizuya
+  name: mizuya-only-the-operator-hands-over
+spec:
+  failurePolicy: Fail
+  matchConditions:
+  - expression: object.metadata.?labels[?'cache.mizuya.dev/handed-over'].hasValue() && !oldObject.metadata.?labels[?'cache.mizuya.dev/handed-over'].hasValue()
+    name: applies
+  matchConstraints:
+    resourceRules:
+    - apiGroups:
+      - ''
+      apiVersions:
+      - v1
+      operations:
+      - UPDATE
+      resources:
+      - pods
+  validations:
+  - expression: request.userInfo.username == 'system:serviceaccount:{{ .Release.Namespace }}:mizuya-operator'
+    message: the label cache.mizuya.dev/handed-over excludes a pod from the disruption budget; only the operator may set it, after it has drained the node
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  labels:
+    app.kubernetes.io/name: mizuya-operator
+    app.kubernetes.io/part-of: mizuya
+  name: mizuya-only-the-operator-hands-over
+spec:
+  policyName: mizuya-only-the-operator-hands-over
+  validationActions:
+  - Deny
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  labels:
+    app.kubernetes.io/name: mizuya-operator
+    app.kubernetes.io/part-of: mizuya
+  name: mizuya-the-operator-changes-only-caches
+spec:
+  failurePolicy: Fail
+  matchConditions:
+  - expression: request.userInfo.username == 'system:serviceaccount:{{ .Release.Namespace }}:mizuya-operator'
+    name: applies
+  matchConstraints:
+    resourceRules:
+    - apiGroups:
+      - ''
+      apiVersions:
+      - v1
+      operations:
+      - UPDATE
+      - DELETE
+      resources:
+      - secrets
+      - persistentvolumeclaims
+    - apiGroups:
+      - apps
+      apiVersions:
+      - v1
+      operations:
+      - DELETE
+      resources:
+      - statefulsets
+      - daemonsets
+    - apiGroups:
+      - networking.k8s.io
+      apiVersions:
+      - v1
+      operations:
+      - DELETE
+      resources:
+      - networkpolicies
+  validations:
+  - expression: oldObject.metadata.?labels[?'app.kubernetes.io/managed-by'].orValue('') == 'mizuya-operator'
+    message: the operator may only change objects with the label app.kubernetes.io/managed-by=mizuya-operator
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  labels:
+    app.kubernetes.io/name: mizuya-operator
+    app.kubernetes.io/part-of: mizuya
+  name: mizuya-the-operator-changes-only-caches
+spec:
+  policyName: mizuya-the-operator-changes-only-caches
+  validationActions:
+  - Deny
 {{- end }}

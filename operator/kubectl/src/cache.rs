@@ -9,11 +9,9 @@ use kube::{
     api::ListParams,
     config::{KubeConfigOptions, Kubeconfig},
 };
-use mizuya_operator::{
-    crd::{Auth, CacheCluster, CacheClusterSpec, TlsMode},
-    logic::{names::Identity, observed::pod::PodState},
-};
-use mizuya_wire::tls::unverified;
+use mizuya_api::{Auth, CacheCluster, CacheClusterSpec, TlsMode};
+use mizuya_operator::logic::{names::Identity, observed::pod::PodState};
+use mizuya_pki::tls::unverified_client;
 use rand::seq::IndexedRandom;
 use redis::{AsyncConnectionConfig, RedisConnectionInfo, aio::MultiplexedConnection};
 use rustls::pki_types::ServerName;
@@ -42,17 +40,22 @@ pub(crate) struct Cache {
     user: String,
 }
 
+/// Connects to the Kubernetes cluster of a context in the kubeconfig, or of the current one.
+pub(crate) async fn connect(context: Option<&str>) -> Result<Client> {
+    let config = match context {
+        None => Config::infer().await.context("cannot read the kubeconfig")?,
+        Some(context) => {
+            let options = KubeConfigOptions { context: Some(context.to_owned()), ..KubeConfigOptions::default() };
+            Config::from_custom_kubeconfig(Kubeconfig::read()?, &options).await?
+        }
+    };
+    Ok(Client::try_from(config)?)
+}
+
 impl Cache {
     pub(crate) async fn find(place: Place<'_>) -> Result<Self> {
-        let config = match place.context {
-            None => Config::infer().await.context("cannot read the kubeconfig")?,
-            Some(context) => {
-                let options = KubeConfigOptions { context: Some(context.to_owned()), ..KubeConfigOptions::default() };
-                Config::from_custom_kubeconfig(Kubeconfig::read()?, &options).await?
-            }
-        };
-        let namespace = place.namespace.unwrap_or(&config.default_namespace).to_owned();
-        let client = Client::try_from(config)?;
+        let client = connect(place.context).await?;
+        let namespace = place.namespace.unwrap_or(client.default_namespace()).to_owned();
         let caches: Api<CacheCluster> = Api::namespaced(client.clone(), &namespace);
         let missing = || format!("cannot read CacheCluster {} in the namespace {namespace}", place.name);
         let object = caches.get(place.name).await.with_context(missing)?;
@@ -93,7 +96,7 @@ impl Cache {
         );
         let name = ServerName::try_from(format!("{}.{}.svc", self.id.name, self.id.namespace))?;
         // The API server has been verified, and it leads to no other pod. The certificate's authority may be known to pods only.
-        let stream = TlsConnector::from(Arc::new(unverified()?)).connect(name, stream).await?;
+        let stream = TlsConnector::from(Arc::new(unverified_client()?)).connect(name, stream).await?;
         open(&login, stream).await
     }
 

@@ -37,30 +37,18 @@ use crate::{
         operator_facts::OperatorFacts,
         plan::{Plan, plan, step::Step},
         queue::{Cause, Findings, Outlook, Queue},
-        report::report,
+        report::{Failure, FailureKind, Outcome, report},
     },
 };
 
-/// Our own Secrets never change.
-const SECRET_MAX_AGE: Duration = Duration::from_mins(10);
-/// A change of a user's Secret is noticed after this time.
-const NAMED_SECRET_MAX_AGE: Duration = Duration::from_secs(30);
-/// After this time an object that a webhook changed is applied again, because the webhook may be gone.
-const STORED_MAX_AGE: Duration = Duration::from_mins(10);
-/// An enlarged volume is noticed after this time.
-const CLAIMS_MAX_AGE: Duration = Duration::from_mins(1);
-/// A lost Kubernetes node is noticed after this time.
-const LOST_NODES_MAX_AGE: Duration = Duration::from_secs(15);
-/// A revision of a pod template never changes.
-const REVISION_MAX_AGE: Duration = Duration::from_mins(10);
-/// A larger Kubernetes node is noticed after this time.
-const NODE_SIZES_MAX_AGE: Duration = Duration::from_mins(1);
 /// After this time a node is told again that another one has ended.
 const REPORT_MAX_AGE: Duration = Duration::from_mins(10);
 /// A cluster that can't be observed for longer says why, if somebody has to do something about it.
 const TOLERATED_REFUSAL: Duration = Duration::from_secs(10);
 /// The same for errors that usually end by themselves.
 const TOLERATED_FAILURE: Duration = Duration::from_mins(1);
+/// A write that gets the same 404, 409 or 429 for this long stalls the cluster.
+const TOLERATED_CONFLICT: Duration = Duration::from_secs(30);
 const FAILURE_MAX_AGE: Duration = Duration::from_hours(1);
 
 /// Why a reconcile ended early.
@@ -85,6 +73,8 @@ pub struct Reconciler {
     written: Arc<WrittenVersions>,
     /// Clusters that can't be observed.
     failing_since: ExpiringCache<(), Instant>,
+    /// The conflict with which the last reconcile of a cluster has ended, and since when it does.
+    conflicts: ExpiringCache<(), (String, Instant)>,
     metrics: Arc<Metrics>,
 }
 
@@ -96,30 +86,18 @@ impl Reconciler {
         metrics: Arc<Metrics>,
         events: Recorder,
     ) -> Self {
-        let secrets = Arc::new(ExpiringCache::new(SECRET_MAX_AGE));
-        let stored = Arc::new(ExpiringCache::new(STORED_MAX_AGE));
-        let written = Arc::<WrittenVersions>::default();
-        let nodes = Arc::new(NodeClient::new(secrets.clone()));
+        let observer = Observer::new(client.clone(), caches, NodeClient::Direct, operator);
+        let written = observer.written.clone();
+        let kubernetes = KubernetesWriter {
+            client: client.clone(),
+            stored: observer.stored.clone(),
+            secrets: observer.secrets.clone(),
+        };
+        let nodes = NodeCaller { client: NodeClient::Direct, told: ExpiringCache::new(REPORT_MAX_AGE) };
         Self {
-            observer: Observer {
-                client: client.clone(),
-                caches,
-                secrets,
-                named_secrets: ExpiringCache::new(NAMED_SECRET_MAX_AGE),
-                stored: stored.clone(),
-                volume_claims: ExpiringCache::new(CLAIMS_MAX_AGE),
-                lost_nodes: ExpiringCache::new(LOST_NODES_MAX_AGE),
-                revisions: ExpiringCache::new(REVISION_MAX_AGE),
-                node_sizes: ExpiringCache::new(NODE_SIZES_MAX_AGE),
-                nodes: nodes.clone(),
-                written: written.clone(),
-                operator,
-            },
-            applier: Applier {
-                kubernetes: KubernetesWriter { client: client.clone(), stored },
-                nodes: NodeCaller { client: nodes, told: ExpiringCache::new(REPORT_MAX_AGE) },
-                metrics: metrics.clone(),
-            },
+            observer,
+            applier: Applier { kubernetes, nodes, metrics: metrics.clone() },
+            conflicts: ExpiringCache::new(FAILURE_MAX_AGE),
             status_writer: StatusWriter {
                 client: client.clone(),
                 events,
@@ -152,9 +130,17 @@ impl Reconciler {
 
     async fn reconcile_steps(&self, cluster: &CacheCluster) -> Result<Findings, ReconcileError> {
         let Some((observed, plan)) = self.decide(cluster).await? else { return Ok(unfinished(&"deleted")) };
+        let uid = observed.id().uid;
         let outcome = match self.applier.apply(&observed, &plan).await {
-            Ok(outcome) => outcome,
-            Err(error) if error.is_conflict() || error.is_namespace_terminating() => return Ok(unfinished(&error)),
+            Ok(outcome) => {
+                self.conflicts.remove(&uid, ()).await;
+                outcome
+            }
+            Err(error) if error.is_namespace_terminating() => return Ok(unfinished(&error)),
+            Err(error) if error.is_conflict() => match self.lasting_conflict(&uid, error.to_string()).await {
+                Some(failure) => Outcome { done: Vec::new(), failure: Some(failure) },
+                None => return Ok(unfinished(&error)),
+            },
             Err(error) => return Err(error.into()),
         };
         if observed.kubernetes.is_being_deleted() {
@@ -168,6 +154,14 @@ impl Reconciler {
         let status = CacheClusterStatus { statistics: None, ..report.status };
         let text = serde_json::to_string(&status).unwrap_or_default();
         Ok(Findings { outlook: plan.outlook(&observed), ..unfinished(&text) })
+    }
+
+    /// A conflict usually ends with the next observation. One that stays, as a webhook can cause it, is a failure.
+    async fn lasting_conflict(&self, uid: &str, message: String) -> Option<Failure> {
+        let known = self.conflicts.get(uid, ()).await.filter(|(known, _)| *known == message);
+        let since = known.map_or_else(Instant::now, |(_, since)| since);
+        self.conflicts.insert(uid, (), (message.clone(), since)).await;
+        (since.elapsed() >= TOLERATED_CONFLICT).then_some(Failure { message, kind: FailureKind::Lasting })
     }
 
     /// The stores of the watches are enough to decide that there is nothing to do. None if the cluster no longer exists.

@@ -1,19 +1,23 @@
 //! Connections to the admin service of the cache nodes: mutual TLS to the address of the pod, under the member's own
 //! name. Each call has its own connection, so that the operator holds none at rest (rule O23, polls at rest).
 
-use std::{sync::Arc, time::Duration};
+use std::{io, time::Duration};
 
+use hyper_util::rt::TokioIo;
+use k8s_openapi::api::core::v1::Pod;
+use kube::{Api, Client};
+use mizuya_pki::tls;
 use mizuya_wire::admin::admin_client::AdminClient;
-use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity as TlsIdentity};
+use tokio::io::DuplexStream;
+use tonic::transport::{Channel, Endpoint};
 
-use super::{certificates::Files, expiring_cache::ExpiringCache};
 use crate::logic::{
-    children::secrets::{CA_CERTIFICATE, CERTIFICATE, KEY},
     names::Child,
-    observed::KubernetesState,
+    observed::{KubernetesState, secrets::ClientFiles},
 };
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+const PORT_FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why a call failed.
 #[derive(Debug, thiserror::Error)]
@@ -35,19 +39,33 @@ pub enum NodeError {
 /// Where a cache node listens.
 #[derive(Clone, Debug)]
 pub struct NodeAddress {
-    cluster_uid: String,
     uri: String,
     member: String,
+    namespace: String,
+    pod: String,
+    port: u16,
+    /// Of the operator's Secret. Empty if that is missing.
+    files: ClientFiles,
 }
 
 impl NodeAddress {
     /// None if the pod has no IP address yet.
     pub fn of(kubernetes: &KubernetesState, ordinal: u32) -> Option<Self> {
         let id = kubernetes.id();
-        let ip = kubernetes.pods.get(&ordinal)?.address.as_ref()?;
+        let pod = kubernetes.pods.get(&ordinal)?;
+        let ip = pod.address.as_ref()?;
         let host = if ip.contains(':') { format!("[{ip}]") } else { ip.clone() };
-        let port = kubernetes.cluster.spec.ports.gossip_port();
-        Some(Self { uri: format!("https://{host}:{port}"), member: id.member(ordinal), cluster_uid: id.uid })
+        let port = kubernetes.cluster.spec.ports.gossip_port() as u16;
+        let files =
+            kubernetes.secrets.get(&Child::OperatorSecret).map(|it| it.client_files.clone()).unwrap_or_default();
+        Some(Self {
+            uri: format!("https://{host}:{port}"),
+            member: id.member(ordinal),
+            namespace: id.namespace,
+            pod: pod.name.clone(),
+            port,
+            files,
+        })
     }
 
     /// The error for a status that this node replied.
@@ -56,44 +74,44 @@ impl NodeAddress {
     }
 }
 
-/// Connects with the client certificate of each cluster.
-pub struct NodeClient {
-    secrets: Arc<ExpiringCache<Child, Files>>,
+/// How nodes are reached.
+#[derive(Clone)]
+pub enum NodeClient {
+    /// At the address of their pod.
+    Direct,
+    /// Through the API server, for a program outside of the Kubernetes cluster.
+    PortForward(Client),
 }
 
 impl NodeClient {
-    /// `secrets` must have the operator's Secret of a cluster before its nodes are called.
-    pub fn new(secrets: Arc<ExpiringCache<Child, Files>>) -> Self {
-        Self { secrets }
-    }
-
     /// `timeout` is for one call.
     pub async fn connect(&self, node: &NodeAddress, timeout: Duration) -> Result<AdminClient<Channel>, NodeError> {
         let failed = |error: &dyn std::error::Error| NodeError::Connect(node.uri.clone(), with_causes(error));
-        let tls = self.tls(&node.cluster_uid).await?;
-        let endpoint = Endpoint::from_shared(node.uri.clone())
-            .and_then(|endpoint| endpoint.tls_config(tls.domain_name(node.member.clone())))
-            .map_err(|e| failed(&e))?
-            .connect_timeout(CONNECT_TIMEOUT)
-            .timeout(timeout);
-        // The endpoint's own timeout does not cover the TLS handshake.
-        let connecting = tokio::time::timeout(CONNECT_TIMEOUT * 2, endpoint.connect()).await;
-        let channel = connecting
-            .map_err(|_| NodeError::Connect(node.uri.clone(), "timed out".to_owned()))?
-            .map_err(|e| failed(&e))?;
-        Ok(AdminClient::new(channel))
-    }
-
-    async fn tls(&self, cluster_uid: &str) -> Result<ClientTlsConfig, NodeError> {
-        let files = self.secrets.get(cluster_uid, Child::OperatorSecret).await;
-        let files = files.ok_or_else(|| NodeError::Certificate("the Secret was not read yet".to_owned()))?;
-        let file = |name: &str| {
-            files.get(name).cloned().ok_or_else(|| NodeError::Certificate(format!("the Secret has no '{name}'")))
+        let tls = tls::admin_client(&node.files.0, &node.member)
+            .map_err(|error| NodeError::Certificate(error.to_string()))?;
+        let endpoint = Endpoint::from_shared(node.uri.clone()).and_then(|endpoint| endpoint.tls_config(tls));
+        let endpoint = endpoint.map_err(|e| failed(&e))?.timeout(timeout);
+        let connecting = match self {
+            // The endpoint's own timeout does not cover the TLS handshake.
+            Self::Direct => {
+                tokio::time::timeout(CONNECT_TIMEOUT * 2, endpoint.connect_timeout(CONNECT_TIMEOUT).connect()).await
+            }
+            Self::PortForward(client) => {
+                let pods = Api::namespaced(client.clone(), &node.namespace);
+                let node = node.clone();
+                let connector =
+                    tower::service_fn(move |_| Box::pin(forward(pods.clone(), node.pod.clone(), node.port)));
+                tokio::time::timeout(PORT_FORWARD_TIMEOUT, endpoint.connect_with_connector(connector)).await
+            }
         };
-        Ok(ClientTlsConfig::new()
-            .ca_certificate(Certificate::from_pem(file(CA_CERTIFICATE)?))
-            .identity(TlsIdentity::from_pem(file(CERTIFICATE)?, file(KEY)?)))
+        let channel = connecting.map_err(|_| NodeError::Connect(node.uri.clone(), "timed out".to_owned()))?;
+        Ok(AdminClient::new(channel.map_err(|e| failed(&e))?))
     }
+}
+
+async fn forward(pods: Api<Pod>, pod: String, port: u16) -> io::Result<TokioIo<DuplexStream>> {
+    let mut forwarder = pods.portforward(&pod, &[port]).await.map_err(io::Error::other)?;
+    forwarder.take_stream(port).map(TokioIo::new).ok_or_else(|| io::Error::other("the port was not forwarded"))
 }
 
 /// An error with its causes: the outermost message of a transport error is only "transport error".

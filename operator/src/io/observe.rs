@@ -26,7 +26,6 @@ use serde_json::{Value, json};
 use tracing::debug;
 
 use super::{
-    certificates::{self, Files},
     child_api::child_api,
     expiring_cache::ExpiringCache,
     kubernetes_error::KubernetesError,
@@ -37,8 +36,7 @@ use super::{
 use crate::{
     crd::CacheCluster,
     logic::{
-        children::secrets::CERTIFICATE,
-        names::{Child, Identity},
+        names::{Child, Identity, ROTATED_AT_ANNOTATION},
         observed::{
             Credentials, Diagnosis, KubernetesState, NodeReplies, Observed, PodState, Run,
             credentials::{NamedSecret, is_secret_name},
@@ -47,13 +45,25 @@ use crate::{
             node_sizes::{self, Size},
             nodes::NodeReply,
             resize::Revision,
+            secrets::OwnSecret,
         },
         operator_facts::OperatorFacts,
-        plan::adoption::IS_FOR_THIS_CLUSTER,
         volumes::Claim,
     },
 };
 
+/// Every look at a cluster at rest reads its own Secrets again, so that it notices their deletion.
+const SECRET_MAX_AGE: Duration = Duration::from_secs(10);
+/// A change of a user's Secret is noticed after this time.
+const NAMED_SECRET_MAX_AGE: Duration = Duration::from_secs(30);
+/// After this time an object that a webhook changed is applied again, because the webhook may be gone.
+const STORED_MAX_AGE: Duration = Duration::from_mins(10);
+/// A lost Kubernetes node is noticed after this time.
+const LOST_NODES_MAX_AGE: Duration = Duration::from_secs(15);
+/// A revision of a pod template never changes.
+const REVISION_MAX_AGE: Duration = Duration::from_mins(10);
+/// A larger Kubernetes node is noticed after this time.
+const NODE_SIZES_MAX_AGE: Duration = Duration::from_mins(1);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 /// Kubernetes nodes are large objects, so few are read at a time.
 const NODES_PER_PAGE: u32 = 50;
@@ -91,6 +101,8 @@ pub enum Source<'a> {
     /// The API server, as far as safety depends on them: the CacheCluster, the `StatefulSet`, the disruption budget and the pods, and
     /// these children.
     ApiServer(&'a BTreeSet<Child>),
+    /// The API server for everything but the CacheCluster, which is a proposal. For programs that watch nothing.
+    Proposal,
 }
 
 /// The objects of one CacheCluster as they were read.
@@ -98,6 +110,8 @@ struct Objects {
     cluster: CacheCluster,
     children: BTreeMap<Child, Value>,
     pods: Vec<Arc<Pod>>,
+    claims: Vec<Claim>,
+    secrets: BTreeMap<Child, OwnSecret>,
 }
 
 pub struct Observer {
@@ -105,14 +119,12 @@ pub struct Observer {
     pub client: Client,
     /// Kept up to date by the watches.
     pub caches: WatchCaches,
-    /// The operator's certificates are in here after the first observation of a cluster.
-    pub secrets: Arc<ExpiringCache<Child, Files>>,
+    /// Each cluster's own two. Writes remove them from here.
+    pub secrets: Arc<ExpiringCache<Child, OwnSecret>>,
     /// Those that users name, by name.
     pub named_secrets: ExpiringCache<String, NamedSecret>,
     /// Children that webhooks changed as they were applied, as JSON text.
     pub stored: Arc<ExpiringCache<Child, Arc<str>>>,
-    /// Of each cluster with volumes.
-    pub volume_claims: ExpiringCache<(), Vec<Claim>>,
     /// Since when Kubernetes nodes are not ready, by name.
     pub lost_nodes: ExpiringCache<String, Option<Timestamp>>,
     /// Revisions of pod templates, by name.
@@ -120,7 +132,7 @@ pub struct Observer {
     /// Sizes of Kubernetes nodes, by label selector.
     pub node_sizes: ExpiringCache<String, BTreeSet<Size>>,
     /// To ask the cache nodes.
-    pub nodes: Arc<NodeClient>,
+    pub nodes: NodeClient,
     /// Shows whether the cached CacheCluster lacks the status that was written last.
     pub written: Arc<WrittenVersions>,
     /// Becomes a part of [`Observed`].
@@ -128,6 +140,22 @@ pub struct Observer {
 }
 
 impl Observer {
+    pub fn new(client: Client, caches: WatchCaches, nodes: NodeClient, operator: OperatorFacts) -> Self {
+        Self {
+            client,
+            caches,
+            secrets: Arc::new(ExpiringCache::new(SECRET_MAX_AGE)),
+            named_secrets: ExpiringCache::new(NAMED_SECRET_MAX_AGE),
+            stored: Arc::new(ExpiringCache::new(STORED_MAX_AGE)),
+            lost_nodes: ExpiringCache::new(LOST_NODES_MAX_AGE),
+            revisions: ExpiringCache::new(REVISION_MAX_AGE),
+            node_sizes: ExpiringCache::new(NODE_SIZES_MAX_AGE),
+            nodes,
+            written: Arc::default(),
+            operator,
+        }
+    }
+
     /// None if the CacheCluster no longer exists.
     pub async fn observe(&self, cluster: &CacheCluster, source: Source<'_>) -> Result<Option<Observed>> {
         let now = Timestamp::now();
@@ -278,6 +306,14 @@ impl Observer {
             }
             Source::Stores => true,
             Source::ApiServer(changing) => self.read_again(&id, changing, &mut objects).await?,
+            Source::Proposal => {
+                for child in Child::ALL.into_iter().filter(|child| !child.is_secret()) {
+                    let found = self.read_uncached(&id, child).await?;
+                    objects.children.extend(found.filter(|it| is_relevant(cluster, child, it)).map(|it| (child, it)));
+                }
+                self.read_pods_and_claims(&id, &mut objects).await?;
+                true
+            }
         };
         Ok(is_complete.then_some(objects))
     }
@@ -286,10 +322,16 @@ impl Observer {
         let id = Identity::of(&objects.cluster);
         let is_missing =
             |child: &Child| child.is_part_of(&objects.cluster.spec) && !objects.children.contains_key(child);
-        let missing = Child::ALL.into_iter().filter(is_missing);
+        let missing = Child::ALL.into_iter().filter(|child| !child.is_secret()).filter(is_missing);
         let read = join_all(missing.map(async |child| (child, self.read_uncached(&id, child).await))).await;
         for (child, found) in read {
             objects.children.extend(found?.map(|found| (child, found)));
+        }
+        for child in Child::ALL.into_iter().filter(|child| child.is_secret()) {
+            if let Some((metadata, secret)) = self.read_secret(&id, child).await? {
+                objects.children.insert(child, json!({ "metadata": metadata }));
+                objects.secrets.insert(child, secret);
+            }
         }
         Ok(())
     }
@@ -300,7 +342,8 @@ impl Observer {
         let pods = objects.pods.iter().map(AsRef::as_ref);
         let mut state = KubernetesState::new(objects.cluster, objects.children, pods, zone_of)?;
         state.revisions = self.revisions(&state).await?;
-        state.volume_claims = self.volume_claims(&state).await?;
+        state.volume_claims = objects.claims;
+        state.secrets = objects.secrets;
         for child in Child::ALL {
             if let Some(stored) = self.stored.get(&id.uid, child).await {
                 state.stored.insert(child, Arc::new(serde_json::from_str(&stored)?));
@@ -332,45 +375,14 @@ impl Observer {
         Ok(revisions)
     }
 
-    /// Claims are not watched, because their size hardly ever changes. A new `StatefulSet` gets the size of those that exist.
-    async fn volume_claims(&self, kubernetes: &KubernetesState) -> Result<Vec<Claim>> {
-        let id = kubernetes.id();
-        let is_new = kubernetes.stateful_set.is_none();
-        if kubernetes.cluster.spec.storage.is_none() {
-            return Ok(Vec::new());
-        }
-        if let Some(known) = self.volume_claims.get(&id.uid, ()).await.filter(|_| !is_new) {
-            return Ok(known);
-        }
-        let claims: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), &id.namespace);
-        let found = match claims.list(&ListParams::default().labels(&id.selector())).await {
-            Ok(found) => found.iter().map(Claim::of).collect::<Vec<_>>(),
-            Err(error) if is_new => return Err(KubernetesError::during("read the volume claims")(error).into()),
-            Err(error) => {
-                debug!(%error, "cannot read the volume claims");
-                Vec::new()
-            }
-        };
-        if !found.is_empty() {
-            self.volume_claims.insert(&id.uid, (), found.clone()).await;
-        }
-        Ok(found)
-    }
-
     fn cached(&self, cluster: &CacheCluster, id: &Identity) -> Result<Objects> {
         let mut children = BTreeMap::new();
         for child in Child::ALL {
-            let found = self.caches.child(child, id)?;
-            // What this spec doesn't need may have the name of another cache's object.
-            let is_ours = |found: &Value| {
-                child.is_part_of(&cluster.spec)
-                    || ObjectMeta::deserialize(&found["metadata"]).is_ok_and(|metadata| id.controls(&metadata))
-            };
-            if let Some(found) = found.filter(is_ours) {
-                children.insert(child, found);
-            }
+            let found = self.caches.child(child, id)?.filter(|found| is_relevant(cluster, child, found));
+            children.extend(found.map(|found| (child, found)));
         }
-        Ok(Objects { cluster: cluster.clone(), children, pods: self.caches.pods(id) })
+        let claims = self.caches.claims(id).iter().map(|claim| Claim::of(claim)).collect();
+        Ok(Objects { cluster: cluster.clone(), children, pods: self.caches.pods(id), claims, secrets: BTreeMap::new() })
     }
 
     /// Replaces the objects that safety depends on, and those that are about to be changed, by their newest version. False if the
@@ -379,13 +391,10 @@ impl Observer {
         let name = &id.name;
         let namespace = &id.namespace;
         let clusters: Api<CacheCluster> = Api::namespaced(self.client.clone(), namespace);
-        let pods: Api<Pod> = Api::namespaced(self.client.clone(), namespace);
         let stateful_sets = child_api(&self.client, Child::StatefulSet, namespace);
         let budgets = child_api(&self.client, Child::DisruptionBudget, namespace);
         let (cluster, stateful_set, budget) =
             tokio::join!(clusters.get_opt(name), stateful_sets.get_opt(name), budgets.get_opt(name));
-        // The pods are read after the budget: so a pod that was evicted under an earlier budget is seen to stop.
-        let pods = pods.list(&ListParams::default().labels(&id.selector())).await;
         let reading = |what: &str| KubernetesError::during(format!("read {what} of {namespace}/{name}"));
         match cluster.map_err(reading("the CacheCluster"))? {
             Some(cluster) if cluster.metadata.uid.as_deref() == Some(&id.uid) => objects.cluster = cluster,
@@ -404,39 +413,47 @@ impl Observer {
             // If it is missing, it is read with all others that are.
             objects.children.remove(child);
         }
-        objects.pods = pods.map_err(reading("the pods"))?.items.into_iter().map(Arc::new).collect();
+        // The pods are read after the budget: so a pod that was evicted under an earlier budget is seen to stop.
+        self.read_pods_and_claims(id, objects).await?;
         Ok(true)
     }
 
-    /// Reads a child that the watch caches do not have: a Secret, or an object of another owner, which lacks our
-    /// labels.
-    async fn read_uncached(&self, id: &Identity, child: Child) -> Result<Option<Value>> {
-        if child.is_secret() {
-            return self.read_secret(id, child).await;
+    async fn read_pods_and_claims(&self, id: &Identity, objects: &mut Objects) -> Result<()> {
+        let ours = ListParams::default().labels(&id.selector());
+        let reading = |what: &str| KubernetesError::during(format!("read {what} of {}", id.cluster_name()));
+        let pods: Api<Pod> = Api::namespaced(self.client.clone(), &id.namespace);
+        objects.pods = pods.list(&ours).await.map_err(reading("the pods"))?.items.into_iter().map(Arc::new).collect();
+        if objects.cluster.spec.storage.is_some() || !objects.claims.is_empty() {
+            let claims: Api<PersistentVolumeClaim> = Api::namespaced(self.client.clone(), &id.namespace);
+            objects.claims =
+                claims.list(&ours).await.map_err(reading("the volume claims"))?.iter().map(Claim::of).collect();
         }
+        Ok(())
+    }
+
+    /// Reads a child that the watch caches do not have, such as an object of another owner, which lacks our labels.
+    async fn read_uncached(&self, id: &Identity, child: Child) -> Result<Option<Value>> {
         let reading = KubernetesError::during(format!("read {}", child.describe(&id.name)));
         let found = child_api(&self.client, child, &id.namespace).get_opt(&child.name(&id.name)).await;
         Ok(found.map_err(reading)?.map(serde_json::to_value).transpose()?)
     }
 
-    /// Only the metadata is returned. The files go to the cache, and only the operator's: nobody needs the others.
-    async fn read_secret(&self, id: &Identity, child: Child) -> Result<Option<Value>> {
-        if self.secrets.get(&id.uid, child).await.is_some() {
-            return Ok(Some(json!({ "metadata": id.metadata(child) })));
+    /// Secrets are not watched, because the operator would then see those of everybody else.
+    async fn read_secret(&self, id: &Identity, child: Child) -> Result<Option<(ObjectMeta, OwnSecret)>> {
+        if let Some(known) = self.secrets.get(&id.uid, child).await {
+            return Ok(Some((id.metadata(child), known)));
         }
         let reading = KubernetesError::during(format!("read {}", child.describe(&id.name)));
         let secrets: Api<Secret> = Api::namespaced(self.client.clone(), &id.namespace);
-        let Some(secret) = secrets.get_opt(&child.name(&id.name)).await.map_err(reading)? else { return Ok(None) };
-        let certificate = secret.data.as_ref().and_then(|files| files.get(CERTIFICATE)).map(|file| file.0.as_slice());
-        let is_for_this_cluster = child != Child::SecuritySecret
-            || certificate.is_some_and(|certificate| certificates::names(certificate, &id.peers_domain()));
-        let metadata = json!({ "metadata": secret.metadata, IS_FOR_THIS_CLUSTER: is_for_this_cluster });
-        if id.controls(&secret.metadata) {
-            let files = secret.data.filter(|_| child == Child::OperatorSecret).unwrap_or_default();
-            let files = files.into_iter().map(|(name, bytes)| (name, bytes.0)).collect();
-            self.secrets.insert(&id.uid, child, files).await;
+        let found = secrets.get_opt(&child.name(&id.name)).await.map_err(reading)?;
+        let Some(Secret { metadata, data, .. }) = found else { return Ok(None) };
+        let files = data.into_iter().flatten().map(|(name, bytes)| (name, bytes.0)).collect();
+        let rotated_at = metadata.annotations.as_ref().and_then(|all| all.get(ROTATED_AT_ANNOTATION)).cloned();
+        let secret = OwnSecret::new(id, &files, metadata.resource_version.clone().unwrap_or_default(), rotated_at);
+        if id.controls(&metadata) {
+            self.secrets.insert(&id.uid, child, secret.clone()).await;
         }
-        Ok(Some(metadata))
+        Ok(Some((metadata, secret)))
     }
 
     /// Asks these nodes at the same time.
@@ -454,4 +471,10 @@ impl Observer {
         let reply = client.status(StatusRequest {}).await.map_err(|status| node.refused(&status))?;
         Ok(reply.into_inner())
     }
+}
+
+/// What this spec doesn't need may have the name of another cache's object.
+fn is_relevant(cluster: &CacheCluster, child: Child, found: &Value) -> bool {
+    let is_ours = |metadata| Identity::of(cluster).controls(&metadata);
+    child.is_part_of(&cluster.spec) || ObjectMeta::deserialize(&found["metadata"]).is_ok_and(is_ours)
 }

@@ -3,7 +3,7 @@
 use std::{borrow::Cow, sync::Arc};
 
 use k8s_openapi::api::{
-    core::v1::{Node, Pod},
+    core::v1::{Node, PersistentVolumeClaim, Pod},
     events::v1::Event,
 };
 use kube::{
@@ -17,7 +17,7 @@ use serde_json::Value;
 
 use crate::{
     crd::{CacheCluster, KIND},
-    logic::{kept_fields, names::ClusterName, queue::Cause},
+    logic::{kept_fields, names::ClusterName, queue::Cause, volumes::Claim},
 };
 
 /// What a change of an object starts.
@@ -139,6 +139,18 @@ impl Watched for Pod {
 
     fn differs_from(&self, before: &Self) -> bool {
         kept_fields::pod_has_changed(before, self)
+    }
+}
+
+impl Watched for PersistentVolumeClaim {
+    const IS_INDEXED: bool = true;
+
+    fn cluster(&self) -> Option<ClusterName> {
+        ClusterName::new(self.metadata.namespace.as_deref(), self.labels().get("app.kubernetes.io/instance")?)
+    }
+
+    fn differs_from(&self, before: &Self) -> bool {
+        Claim::of(self) != Claim::of(before)
     }
 }
 

@@ -15,7 +15,10 @@ use futures::{
 };
 use k8s_openapi::{
     NamespaceResourceScope,
-    api::{core::v1::Pod, events::v1::Event as KubernetesEvent},
+    api::{
+        core::v1::{PersistentVolumeClaim, Pod},
+        events::v1::Event as KubernetesEvent,
+    },
 };
 use kube::{
     Api, Client, Resource, ResourceExt,
@@ -53,7 +56,8 @@ const PAGE: u32 = 100;
 /// How long the first round waits for objects that only explain something. An older role may not allow to watch them.
 const EXPLANATIONS_LIMIT: Duration = Duration::from_secs(10);
 /// A kind of child is watched once. These children have all kinds but Secrets: the operator would see those of everybody else.
-const KINDS: [Child; 7] = [
+const KINDS: [Child; 8] = [
+    Child::DaemonSet,
     Child::StatefulSet,
     Child::Invalidation,
     Child::ClientService,
@@ -69,6 +73,7 @@ pub struct WatchCaches {
     /// By the plural name of their kind.
     children: BTreeMap<&'static str, Store<StoredChild>>,
     pods: WatchStore<Pod>,
+    claims: WatchStore<PersistentVolumeClaim>,
     /// Warnings about `StatefulSet`s. Only they say why a pod can't be created.
     warnings: WatchStore<KubernetesEvent>,
     /// None if the operator has no right to read Kubernetes nodes.
@@ -88,7 +93,11 @@ impl WatchCaches {
     /// Waits until the stores have every object.
     pub async fn wait_until_complete(&self) {
         let children = self.children.values().map(|store| store.wait_until_ready().boxed());
-        let needed = [self.clusters.wait_until_ready().boxed(), self.pods.objects.wait_until_ready().boxed()];
+        let needed = [
+            self.clusters.wait_until_ready().boxed(),
+            self.pods.objects.wait_until_ready().boxed(),
+            self.claims.objects.wait_until_ready().boxed(),
+        ];
         join_all(children.chain(needed)).await;
         let nodes = self.kubernetes_nodes.iter().map(|store| store.wait_until_ready().boxed());
         let explanations = join_all(nodes.chain([self.warnings.objects.wait_until_ready().boxed()]));
@@ -113,6 +122,11 @@ impl WatchCaches {
     /// Pods that have the name of a cluster in their labels.
     pub fn pods(&self, id: &Identity) -> Vec<Arc<Pod>> {
         self.pods.of_cluster(&id.cluster())
+    }
+
+    /// The volume claims of a cluster's pods.
+    pub fn claims(&self, id: &Identity) -> Vec<Arc<PersistentVolumeClaim>> {
+        self.claims.of_cluster(&id.cluster())
     }
 
     /// The last warning about the `StatefulSet` of a cluster.
@@ -157,6 +171,9 @@ pub fn watch(
     });
     let pods = reported_to(health, "pods", watcher(scoped::<Pod>(client, namespace), ours()));
     let pods = follow(pods.map(|event| convert(event, kept_fields::of_pod)), &mut changes);
+    let claims = watcher(scoped::<PersistentVolumeClaim>(client, namespace), ours());
+    let claims = reported_to(health, "persistentvolumeclaims", claims);
+    let claims = follow(claims.map(|event| convert(event, kept_fields::of_claim)), &mut changes);
     let about_stateful_sets = pages().fields("type=Warning,regarding.kind=StatefulSet");
     let warnings = working(watcher(scoped::<KubernetesEvent>(client, namespace), about_stateful_sets));
     let warnings = follow(warnings.map(|event| convert(event, kept_fields::of_event)), &mut changes);
@@ -164,7 +181,7 @@ pub fn watch(
         let nodes = reported_to(health, "nodes", watcher(Api::<NodeMetadata>::all(client.clone()), pages()));
         follow(nodes.map(|event| convert(event, only_labels)), &mut changes).objects
     });
-    (WatchCaches { clusters, children: children.into(), pods, warnings, kubernetes_nodes }, changes)
+    (WatchCaches { clusters, children: children.into(), pods, claims, warnings, kubernetes_nodes }, changes)
 }
 
 /// All namespaces, or only one.

@@ -3,14 +3,17 @@
 
 use k8s_openapi::{
     api::{
-        core::v1::{Container, ContainerStatus, Pod, PodSpec, PodStatus},
+        core::v1::{Container, ContainerStatus, PersistentVolumeClaim, Pod, PodSpec, PodStatus},
         events::v1::Event,
     },
     apimachinery::pkg::apis::meta::v1::{FieldsV1, ManagedFieldsEntry, ObjectMeta},
 };
 use serde_json::{Map, Value};
 
-use super::{names::RESIZING_ANNOTATION, observed::PodState};
+use super::{
+    names::RESIZING_ANNOTATION,
+    observed::{PodState, pod::data_volume},
+};
 use crate::crd::{CacheCluster, GROUP};
 
 /// Who owns which fields is kept (rule O4, number of nodes), but not who owns what is in them.
@@ -32,6 +35,7 @@ fn of_owner(owner: ManagedFieldsEntry) -> ManagedFieldsEntry {
 
 /// Everything that [`PodState`] needs, and all annotations that the operator writes.
 pub fn of_pod(pod: Pod) -> Pod {
+    let volumes = data_volume(&pod).map(|volume| vec![volume.clone()]);
     let status = pod.status.unwrap_or_default();
     let mut annotations = pod.metadata.annotations.unwrap_or_default();
     annotations.retain(|name, _| name.starts_with(GROUP));
@@ -55,6 +59,7 @@ pub fn of_pod(pod: Pod) -> Pod {
         spec: pod.spec.map(|spec| PodSpec {
             node_name: spec.node_name,
             containers: resources(spec.containers),
+            volumes,
             ..PodSpec::default()
         }),
         status: Some(PodStatus {
@@ -72,6 +77,13 @@ pub fn pod_has_changed(before: &Pod, now: &Pod) -> bool {
     let old = &before.metadata;
     let new = &now.metadata;
     old.labels != new.labels || old.owner_references != new.owner_references || state(before) != state(now)
+}
+
+/// Only the bulk of its metadata is dropped.
+pub fn of_claim(mut claim: PersistentVolumeClaim) -> PersistentVolumeClaim {
+    claim.metadata.managed_fields = None;
+    claim.metadata.annotations = None;
+    claim
 }
 
 /// What it is about, its text, and when it was last repeated.

@@ -7,6 +7,8 @@
 //! [`children`] renders the Kubernetes objects of a cluster, with one file for each kind. [`drift`] compares them with
 //! the live ones. [`install`] renders the objects of the operator's own installation.
 //!
+//! [`preview`] says what the plan for another spec would do.
+//!
 //! [`queue`] chooses the cluster that is reconciled next, and [`kept_fields`] what is kept in memory of each watched object.
 
 pub mod autoscale;
@@ -19,6 +21,7 @@ pub mod names;
 pub mod observed;
 pub mod operator_facts;
 pub mod plan;
+pub mod preview;
 pub mod program_pod;
 pub mod quantity;
 pub mod queue;

@@ -16,6 +16,13 @@ pub const MANAGER: &str = "mizuya-operator";
 pub const HANDED_OVER_LABEL: &str = "cache.mizuya.dev/handed-over";
 /// Annotation on a CacheCluster: a new value restarts the nodes.
 pub const RESTARTED_AT_ANNOTATION: &str = "cache.mizuya.dev/restartedAt";
+/// Annotation on a CacheCluster: a new value replaces the nodes' CA, certificates and gossip key. The operator's Secret
+/// has the value for which it did that last.
+pub const ROTATED_AT_ANNOTATION: &str = "cache.mizuya.dev/rotatedAt";
+/// Annotation on the `StatefulSet`: `spec.mode` when it was last written.
+pub const MODE_ANNOTATION: &str = "cache.mizuya.dev/mode";
+/// Annotation on the `StatefulSet` or `DaemonSet`: hash of the pod template without the amounts of its resources.
+pub const TEMPLATE_ANNOTATION: &str = "cache.mizuya.dev/template";
 /// Label of a Kubernetes node that names its zone (rule O13, zones).
 pub const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 /// Annotation on a pod: the zone of its Kubernetes node, or [`NO_ZONE`] (rule O13, zones).
@@ -54,12 +61,16 @@ pub enum Child {
     PeersService,
     /// Service that clients connect to.
     ClientService,
-    /// Limits who can reach the port for peers and gossip.
+    /// Limits who can reach the nodes, and allows all that they need.
     NetworkPolicy,
     /// Limits how many pods `kubectl drain` and others may evict.
     DisruptionBudget,
     /// Runs the pods.
     StatefulSet,
+    /// Runs the pods instead, with `placement.perNode`.
+    DaemonSet,
+    /// `NetworkPolicy` of the pod that reads changes from a database.
+    InvalidationPolicy,
     /// Identity of the pod that reads changes from a database, without any rights.
     InvalidationAccount,
     /// `Deployment` that runs this pod.
@@ -81,7 +92,7 @@ pub struct ApiKind {
 
 impl Child {
     /// In the order in which they are created: what pods need comes before the pods.
-    pub const ALL: [Self; 11] = [
+    pub const ALL: [Self; 13] = [
         Self::ServiceAccount,
         Self::OperatorSecret,
         Self::SecuritySecret,
@@ -91,6 +102,8 @@ impl Child {
         Self::NetworkPolicy,
         Self::DisruptionBudget,
         Self::StatefulSet,
+        Self::DaemonSet,
+        Self::InvalidationPolicy,
         Self::InvalidationAccount,
         Self::Invalidation,
     ];
@@ -102,7 +115,9 @@ impl Child {
             Self::SecuritySecret => format!("{cluster}-security"),
             Self::Settings => format!("{cluster}-settings"),
             Self::PeersService => format!("{cluster}-peers"),
-            Self::InvalidationAccount | Self::Invalidation => format!("{cluster}-invalidation"),
+            Self::InvalidationPolicy | Self::InvalidationAccount | Self::Invalidation => {
+                format!("{cluster}-invalidation")
+            }
             _ => cluster.to_owned(),
         }
     }
@@ -114,9 +129,12 @@ impl Child {
             Self::OperatorSecret | Self::SecuritySecret => ("", "v1", "Secret", "secrets"),
             Self::Settings => ("", "v1", "ConfigMap", "configmaps"),
             Self::PeersService | Self::ClientService => ("", "v1", "Service", "services"),
-            Self::NetworkPolicy => ("networking.k8s.io", "v1", "NetworkPolicy", "networkpolicies"),
+            Self::NetworkPolicy | Self::InvalidationPolicy => {
+                ("networking.k8s.io", "v1", "NetworkPolicy", "networkpolicies")
+            }
             Self::DisruptionBudget => ("policy", "v1", "PodDisruptionBudget", "poddisruptionbudgets"),
             Self::StatefulSet => ("apps", "v1", "StatefulSet", "statefulsets"),
+            Self::DaemonSet => ("apps", "v1", "DaemonSet", "daemonsets"),
             Self::Invalidation => ("apps", "v1", "Deployment", "deployments"),
         };
         ApiKind { group, version, kind, plural }
@@ -129,10 +147,22 @@ impl Child {
 
     /// Whether a CacheCluster with this spec has it. The disruption budget counts as one that it always has.
     pub fn is_part_of(self, spec: &CacheClusterSpec) -> bool {
-        spec.invalidation.is_some() || !matches!(self, Self::InvalidationAccount | Self::Invalidation)
+        match self {
+            Self::InvalidationAccount | Self::Invalidation => spec.invalidation.is_some(),
+            Self::InvalidationPolicy => spec.invalidation.is_some() && spec.network.policy,
+            Self::NetworkPolicy => spec.network.policy,
+            Self::StatefulSet => !spec.placement.per_node,
+            Self::DaemonSet => spec.placement.per_node,
+            _ => true,
+        }
     }
 
-    /// Secrets are created once and never rendered again (rule O20, certificates).
+    /// Whether it runs the nodes' pods.
+    pub fn is_workload(self) -> bool {
+        matches!(self, Self::StatefulSet | Self::DaemonSet)
+    }
+
+    /// Secrets are not rendered from the spec: see [`super::plan::rotation`].
     pub fn is_secret(self) -> bool {
         matches!(self, Self::OperatorSecret | Self::SecuritySecret)
     }
@@ -189,6 +219,11 @@ impl Identity {
     /// DNS domain of the members.
     pub fn peers_domain(&self) -> String {
         format!("{}.{}.svc", Child::PeersService.name(&self.name), self.namespace)
+    }
+
+    /// As the nodes' setting `cluster_name`.
+    pub fn cluster_name(&self) -> String {
+        format!("{}/{}", self.namespace, self.name)
     }
 
     /// None if the pod belongs to something else.

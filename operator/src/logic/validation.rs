@@ -25,7 +25,7 @@ pub fn check(desired: &DesiredState<'_>) -> Result<(), RenderError> {
 
 /// The quorum settings of a cluster with `replicas` nodes.
 pub fn quorums(cluster: &CacheCluster, replicas: u32) -> Quorums {
-    let replication = &cluster.spec.replication;
+    let replication = cluster.spec.effective_replication();
     Quorums {
         members: replicas,
         factor: replication.factor as u32,

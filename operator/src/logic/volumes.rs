@@ -1,13 +1,17 @@
 //! How large the nodes' volumes are, and how large they have to be (rule O16, volume sizes).
 //!
 //! A node writes each snapshot beside the one before, so two of them must fit. A snapshot has at most the entries that fit into the
-//! node's memory. So the volumes of a new cache follow from its memory limit. From then on their size is fixed: Kubernetes changes no
-//! volume claims in an existing `StatefulSet`, and a change of the memory should not ask for new volumes by itself.
+//! node's memory. So the volumes of a new cache follow from its memory limit. From then on only `storage.size` enlarges
+//! them: a change of the memory should not ask for new volumes by itself.
 
 use k8s_openapi::{api::core::v1::PersistentVolumeClaim, apimachinery::pkg::api::resource::Quantity};
 use mizuya_wire::settings::parse_bytes;
 
-use super::{children::pod_template::memory_limit, quantity};
+use super::{
+    children::pod_template::{DATA_VOLUME, memory_limit},
+    names::Identity,
+    quantity,
+};
 use crate::crd::CacheClusterSpec;
 
 /// Volumes of a new cache have so many times the memory limit of a node. That is enough for two snapshots, and for a damaged one that
@@ -21,9 +25,14 @@ const ENTRIES_PERCENT: u64 = 70;
 const RESERVE: u64 = 64 << 20;
 
 /// The volume claim of one pod.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub struct Claim {
     pub name: String,
+    pub uid: String,
+    /// UIDs of its owners.
+    pub owners: Vec<String>,
+    /// It was deleted, and goes when no pod uses it.
+    pub terminating: bool,
     /// What was asked for.
     pub requested: Option<Quantity>,
     /// What it has. Less than requested while it is being enlarged.
@@ -33,8 +42,6 @@ pub struct Claim {
 /// Volumes that are smaller than `storage.size`, or that two snapshots of a full node do not fit into.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TooSmall {
-    /// Names of the claims.
-    pub claims: Vec<String>,
     /// Bytes that the smallest one has.
     pub has: u64,
     /// Bytes that each needs.
@@ -50,9 +57,17 @@ impl Claim {
         let capacity = claim.status.as_ref().and_then(|status| status.capacity.as_ref());
         Self {
             name: claim.metadata.name.clone().unwrap_or_default(),
+            uid: claim.metadata.uid.clone().unwrap_or_default(),
+            owners: claim.metadata.owner_references.iter().flatten().map(|owner| owner.uid.clone()).collect(),
+            terminating: claim.metadata.deletion_timestamp.is_some(),
             requested: requests.and_then(|requests| requests.get("storage")).cloned(),
             capacity: capacity.and_then(|capacity| capacity.get("storage")).cloned(),
         }
+    }
+
+    /// The ordinal of the pod that it is for.
+    pub fn ordinal(&self, id: &Identity) -> Option<u32> {
+        id.ordinal_of_pod(self.name.strip_prefix(DATA_VOLUME)?.strip_prefix('-')?)
     }
 
     fn bytes(&self) -> Option<u64> {
@@ -84,9 +99,8 @@ pub fn too_small(spec: &CacheClusterSpec, claims: &[Claim]) -> Option<TooSmall> 
     let needs = entries.saturating_mul(2).saturating_add(RESERVE).max(given_bytes);
     let is_small = |claim: &&Claim| claim.bytes().is_some_and(|bytes| bytes < needs);
     let has = claims.iter().filter(is_small).filter_map(Claim::bytes).min()?;
-    let claims = claims.iter().filter(is_small).map(|claim| claim.name.clone()).collect();
     let enough = given.into_iter().chain([size_for_memory(spec)]).max_by_key(quantity::bytes)?;
-    Some(TooSmall { claims, has, needs, enough })
+    Some(TooSmall { has, needs, enough })
 }
 
 #[cfg(test)]
@@ -105,7 +119,7 @@ mod tests {
 
     fn claim(requested: &str, capacity: Option<&str>) -> Claim {
         let quantity = |text: &str| Quantity(text.to_owned());
-        Claim { name: "data-a-0".into(), requested: Some(quantity(requested)), capacity: capacity.map(quantity) }
+        Claim { requested: Some(quantity(requested)), capacity: capacity.map(quantity), ..Claim::default() }
     }
 
     #[test]

@@ -16,6 +16,7 @@ use mizuya_operator::{
         operator_facts::OperatorFacts,
     },
 };
+use mizuya_wire::settings::Environments;
 use serde_json::{Value, json};
 
 /// Set to record the newest version.
@@ -36,13 +37,16 @@ fn render(cluster: &CacheCluster, template_version: u32) -> Value {
         image: operator.node_image.clone(),
         template_version,
         stopped_replicas: None,
-        max_unavailable: Some(1),
+        budget: None,
+        environments: Environments::new(cluster.spec.environment.into(), None),
+        hash_seed: 1,
         memory_limit: None,
         volume_size: Quantity("1Gi".to_owned()),
         users: &BTreeSet::new(),
         operator: &operator,
     };
-    desired.render(Child::StatefulSet).unwrap().unwrap()["spec"]["template"].take()
+    let workload = if cluster.spec.placement.per_node { Child::DaemonSet } else { Child::StatefulSet };
+    desired.render(workload).unwrap().unwrap()["spec"]["template"].take()
 }
 
 #[test]

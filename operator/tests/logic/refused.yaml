@@ -86,7 +86,7 @@
   refused: 'supported values: "single", "ha", "disabled"'
 - name: two-times-single
   spec: {mode: single, replicas: 2}
-  refused: 'mode single is one local cache: leave replicas out, or set mode to ha'
+  refused: 'mode single is one local cache: leave replicas out or set it to 1'
 - name: no-partitions
   spec: {partitions: 0}
   refused: 'partitions must be between replicas and 16384; leave it out for 256'
@@ -144,11 +144,7 @@
 - name: ports-changed
   before: {}
   spec: {ports: {client: 4000}}
-  refused: 'ports cannot be changed while the cluster runs'
-- name: environment-changed
-  before: {}
-  spec: {environment: wan}
-  refused: 'nodes of different environments do not join each other'
+  refused: 'ports cannot be changed while the cache runs'
 - name: mode-changed
   before: {}
   spec: {mode: disabled}
@@ -160,7 +156,7 @@
 - name: map-changed
   before: {}
   spec: {defaultMap: other}
-  refused: 'defaultMap cannot be changed while the cluster runs'
+  refused: 'defaultMap cannot be changed while the cache runs'
 - name: lowered-below-quorum
   before: {replicas: 3, replication: {memberCountQuorum: 3}}
   spec: {replicas: 2, replication: {memberCountQuorum: 3}}
@@ -168,18 +164,10 @@
 - name: zone-label-that-is-none
   spec: {placement: {zoneLabel: "it's no label"}}
   refused: 'placement.zoneLabel must be the name of a label such as topology.kubernetes.io/zone'
-- name: storage-added
-  before: {}
-  spec: {storage: {}}
-  refused: 'storage cannot be added or removed'
-- name: storage-removed
-  before: {storage: {}}
-  spec: {}
-  refused: 'storage cannot be added or removed'
-- name: storage-resized
-  before: {storage: {size: 1Gi}}
-  spec: {storage: {size: 2Gi}}
-  refused: 'storage.size cannot be changed here'
+- name: storage-shrunk
+  before: {storage: {size: 2Gi}}
+  spec: {storage: {size: 1Gi}}
+  refused: 'storage.size cannot be lowered'
 - name: storage-of-another-class
   before: {storage: {}}
   spec: {storage: {storageClassName: fast}}
@@ -195,41 +183,41 @@
   spec: {clientLimits: {idleTimeout: a while}}
   refused: 'clientLimits.idleTimeout must be a duration'
 - name: default-ttl
-  spec: {maps: [{defaultTtl: a while}]}
-  refused: 'maps: defaultTtl must be a duration'
+  spec: {defaultTtl: a while}
+  refused: 'defaultTtl must be a duration'
 - name: serve-stale
-  spec: {maps: [{rules: [{serveStale: 1 minute}]}]}
-  refused: 'maps: serveStale, negativeTtl and fillWindow must be durations'
+  spec: {rules: [{serveStale: 1 minute}]}
+  refused: 'serveStale, negativeTtl and fillWindow must be durations'
 - name: memory-of-some-keys
-  spec: {maps: [{rules: [{maxMemory: 10 %}]}]}
-  refused: 'maps: maxMemory must be a whole size'
+  spec: {rules: [{maxMemory: 10 %}]}
+  refused: 'maxMemory must be a whole size'
 - name: memory-of-some-keys-without-unit
-  spec: {maps: [{rules: [{maxMemory: '64'}]}]}
-  refused: 'maps: maxMemory must be a whole size with its unit'
+  spec: {rules: [{maxMemory: '64'}]}
+  refused: 'maxMemory must be a whole size with its unit'
 - name: jitter
-  spec: {maps: [{rules: [{jitterPercent: 100}]}]}
-  refused: 'maps: jitterPercent must be between 0 and 90'
+  spec: {rules: [{jitterPercent: 100}]}
+  refused: 'jitterPercent must be between 0 and 90'
 - name: more-than-all
-  spec: {maps: [{rules: [{enabledPercent: 101}]}]}
-  refused: 'maps: enabledPercent must be between 0 and 100'
+  spec: {rules: [{enabledPercent: 101}]}
+  refused: 'enabledPercent must be between 0 and 100'
 - name: compare-none
-  spec: {maps: [{rules: [{compareOneIn: 0}]}]}
-  refused: 'maps: enabledPercent must be between 0 and 100, and compareOneIn at least 1'
+  spec: {rules: [{compareOneIn: 0}]}
+  refused: 'enabledPercent must be between 0 and 100, and compareOneIn at least 1'
 - name: drill-without-keys
-  spec: {maps: [{rules: [{drill: {percent: 0, until: '2027-01-31T15:30:00Z'}}]}]}
-  refused: 'maps: drill: percent must be between 1 and 100'
+  spec: {rules: [{drill: {percent: 0, until: '2027-01-31T15:30:00Z'}}]}
+  refused: 'drill: percent must be between 1 and 100'
 - name: drill-slower-than-clients-wait
-  spec: {maps: [{rules: [{drill: {percent: 1, until: '2027-01-31T15:30:00Z', delay: 11s}}]}]}
-  refused: 'maps: drill: delay must be between 1ms and 10s'
+  spec: {rules: [{drill: {percent: 1, until: '2027-01-31T15:30:00Z', delay: 11s}}]}
+  refused: 'drill: delay must be between 1ms and 10s'
 - name: drill-without-a-delay
-  spec: {maps: [{rules: [{drill: {percent: 1, until: '2027-01-31T15:30:00Z', delay: 0s}}]}]}
-  refused: 'maps: drill: delay must be between 1ms and 10s'
+  spec: {rules: [{drill: {percent: 1, until: '2027-01-31T15:30:00Z', delay: 0s}}]}
+  refused: 'drill: delay must be between 1ms and 10s'
 - name: stale-for-olric
   spec: {maps: [{name: olric, rules: [{fillWindow: 5s}]}]}
-  refused: 'maps: serveStale and fillWindow work for Redis clients only'
+  refused: 'maps: database, serveStale, fillWindow and drill.delay work for Redis clients only'
 - name: no-fills
-  spec: {maps: [{maxConcurrentFills: 0}]}
-  refused: 'maps: maxConcurrentFills must be between 1 and 10000'
+  spec: {maxConcurrentFills: 0}
+  refused: 'maxConcurrentFills must be between 1 and 10000'
 - name: no-requests
   spec: {origins: [{name: shop, port: 8090, url: 'http://shop', maxConcurrentRequests: 0}]}
   refused: 'origins: maxConcurrentRequests and compareOneIn must be at least 1'
@@ -254,9 +242,9 @@
 - name: disabled-with-storage
   spec: {mode: disabled, replicas: 1, storage: {}}
   refused: 'mode disabled stores nothing: leave storage out'
-- name: mirrors-for-too-long
-  spec: {hotKeys: {mirror: 101ms}}
-  refused: 'hotKeys.mirror must be a duration from 1ms to 100ms'
+- name: near-cache-for-too-long
+  spec: {hotKeys: {nearCacheTtl: 101ms}}
+  refused: 'hotKeys.nearCacheTtl must be a duration from 1ms to 100ms'
 - name: invalidation-of-a-single-cache
   spec: {mode: single, invalidation: {postgres: {secretName: db, tables: []}}}
   refused: 'invalidation works in mode ha only'
@@ -275,3 +263,44 @@
 - name: origin-without-a-scheme
   spec: {origins: [{name: a, port: 8090, url: a.example}]}
   refused: 'and url an address such as http://catalog'
+- name: single-with-a-quorum
+  spec: {mode: single, replication: {writeQuorum: 2}}
+  refused: 'mode single has no quorums'
+- name: partitions-changed-with-volumes
+  before: {replicas: 0, storage: {}}
+  spec: {replicas: 0, storage: {}, partitions: 512}
+  refused: 'partitions cannot be changed'
+- name: per-node-changed
+  before: {mode: single}
+  spec: {mode: single, placement: {perNode: true}}
+  refused: 'placement.perNode cannot be changed'
+- name: per-node-cluster
+  spec: {placement: {perNode: true}}
+  refused: 'placement.perNode runs independent caches'
+- name: service-port-of-an-origin
+  spec: {service: {port: 8090}, origins: [{name: a, port: 8090, url: 'http://a'}]}
+  refused: 'service.port must be between 1 and 65535'
+- name: source-ranges-of-a-cluster-ip
+  spec: {service: {sourceRanges: [10.0.0.0/8]}}
+  refused: 'have no effect with this type'
+- name: source-range-without-a-length
+  spec: {service: {type: LoadBalancer, sourceRanges: [10.0.0.1]}}
+  refused: 'service.sourceRanges must be networks'
+- name: open-to-everybody
+  spec: {service: {type: LoadBalancer}}
+  refused: 'service.type would open the cache to everybody'
+- name: node-port-without-a-policy
+  spec: {service: {type: NodePort, sourceRanges: [10.0.0.0/8]}, network: {policy: false}}
+  refused: 'only the NetworkPolicy enforces'
+- name: clients-without-a-policy
+  spec: {network: {policy: false, clients: [{podSelector: {}}]}}
+  refused: 'have no effect without the policy'
+- name: database-16
+  spec: {rules: [{database: 16}]}
+  refused: 'database must be between 0 and 15'
+- name: map-of-redis-clients
+  spec: {maps: [{name: db1}]}
+  refused: 'this name belongs to the keys of Redis clients'
+- name: rule-of-a-map
+  spec: {maps: [{name: olric, rules: [{jitterPercent: 100}]}]}
+  refused: 'jitterPercent must be between 0 and 90'

@@ -1,6 +1,9 @@
-//! Random histories from many seeds: users scale, restart, change images and drain, Kubernetes has no room for pods, nodes
+//! Random histories from many seeds: users scale, restart, change images, volumes and environments, rotate
+//! certificates and drain, Kubernetes has no room for pods, nodes
 //! crash, machines are lost, and operators die at any step. In the end every cluster must be healthy. `world` checks each step: a removed pod has no data, an evicted
 //! one has handed over its primaries, and two pods are never evicted at the same time.
+
+use mizuya_operator::crd::{Environment, Storage};
 
 use crate::world::{Dice, World, kubernetes::InPlace, memory};
 
@@ -14,7 +17,7 @@ enum Disturbances {
 
 /// One random action of a user, or a crash.
 fn disturb(world: &mut World, dice: &mut Dice, disturbances: Disturbances) {
-    match dice.roll(if disturbances == Disturbances::UsersAndCrashes { 11 } else { 8 }) {
+    match dice.roll(if disturbances == Disturbances::UsersAndCrashes { 14 } else { 11 }) {
         0 | 1 => {
             let replicas = 2 + dice.roll(4) as i32;
             let limit = ["128Mi", "256Mi", "512Mi"].get(dice.roll(6) as usize);
@@ -46,7 +49,13 @@ fn disturb(world: &mut World, dice: &mut Dice, disturbances: Disturbances) {
                 world.kubernetes.without_room.insert(pod);
             }
         }
-        8 => {
+        8 => world.ask_for_rotation(),
+        9 => world.edit(|spec| spec.storage = spec.storage.is_none().then(Storage::default)),
+        10 => {
+            let environment = [Environment::Local, Environment::Lan, Environment::Wan][dice.roll(3) as usize];
+            world.edit(|spec| spec.environment = environment);
+        }
+        11 => {
             let lost: Vec<u32> = world.kubernetes.lost_pods();
             if lost.is_empty() {
                 world.kubernetes.lose_node(dice.roll(5) as u32, world.now, &mut world.nodes);
@@ -87,6 +96,7 @@ fn run_history(seed: u64, disturbances: Disturbances) -> World {
         }
         let at_most = if dice.roll(8) == 0 { dice.roll(3) as usize } else { usize::MAX };
         world.apply(&observed, &decided, at_most);
+        assert!(world.nodes_accept_each_other(), "{}", world.story.join("\n"));
         world.tick();
     }
     world.silent.clear();

@@ -61,7 +61,7 @@ pub(crate) const KIND: Module = Module {
 };
 
 /// Programs that only some tests need. Each test builds those that it uses.
-const FOR_TESTS: [Module; 4] = [
+const FOR_TESTS: [Module; 5] = [
     Module { prebuilt: &["kubernetes-helm=3.19.0"], ..Module::plain("helm", &[("helm", "helm.sh/helm/v3/cmd/helm")]) },
     Module::plain("flux", &[("kustomize-controller", "github.com/fluxcd/kustomize-controller")]),
     Module::plain(
@@ -72,6 +72,7 @@ const FOR_TESTS: [Module; 4] = [
         ],
     ),
     Module::plain("health", &[("health", ".")]),
+    Module::plain("network-policies", &[("network-policies", ".")]),
 ];
 
 /// The path of a program for tests, such as `helm`. The first call downloads or builds it.

@@ -2,8 +2,6 @@
 
 use super::Cache;
 use anyhow::{Context, Result};
-use k8s_openapi::api::core::v1::Secret;
-use kube::Api;
 use mizuya_wire::admin::admin_client::AdminClient;
 use mizuya_wire::admin::{StatusReply, StatusRequest, TopologyReply, TopologyRequest};
 use redis_protocol::redis_keyslot;
@@ -31,13 +29,8 @@ pub enum Credentials {
 impl Cache {
     /// A client of a pod's admin service. It connects when it is first used.
     pub async fn admin_client(&self, pod: &str, credentials: Credentials) -> Result<Node> {
-        let secrets: Api<Secret> = self.api();
-        let name = format!("{}-operator", self.name);
-        let secret = secrets.get(&name).await.with_context(|| format!("can't read Secret {name}"))?;
-        let part = |key: &str| -> Result<Vec<u8>> {
-            let data = secret.data.as_ref().and_then(|data| data.get(key));
-            Ok(data.with_context(|| format!("Secret {name} has no {key}"))?.0.clone())
-        };
+        let files = self.secret_files(&self.operator_secret()).await?;
+        let part = |name| mizuya_pki::file(&files, name);
         let server = format!("{pod}.{}-peers.{}.svc", self.name, self.namespace);
         let mut tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(part("ca.crt")?)).domain_name(server);
         if credentials == Credentials::Operator {

@@ -27,17 +27,27 @@ impl Ballast {
     /// permission to scale down.
     pub fn spec(mut spec: Value) -> Value {
         spec["memory"] = json!({ "maxMemory": "48Mi" });
-        spec["maps"] = json!([{ "rules": [{ "prefix": "", "evictLast": true }, { "prefix": PREFIX }] }]);
+        spec["rules"] = json!([{ "prefix": "", "evictLast": true }, { "prefix": PREFIX }]);
         spec["scaleDown"] = json!({ "allowEviction": true });
+        spec
+    }
+
+    /// As [`Self::spec`], for tests that wait for copies several times: a busy machine builds them at 1 MB a second.
+    pub fn small_spec(spec: Value) -> Value {
+        let mut spec = Self::spec(spec);
+        spec["memory"]["maxMemory"] = "20Mi".into();
+        spec["scaleDown"]["stabilization"] = "0s".into();
         spec
     }
 
     /// Returns when the cache evicts.
     pub async fn start(cache: &Cache) -> Result<Self> {
         let address = cache.service_address().await?;
-        let totals = cache.node_statuses().await?.into_iter().filter_map(|status| status.totals);
-        // With two copies, this is a fifth more than fits.
-        let values = totals.map(|totals| totals.max_bytes as usize).sum::<usize>() * 6 / 10 / VALUE_BYTES;
+        let statuses = cache.node_statuses().await?;
+        let copies = statuses.len().min(2);
+        let memory: u64 = statuses.iter().map(|status| status.totals.unwrap_or_default().max_bytes).sum();
+        // A fifth more than fits.
+        let values = memory as usize / copies * 12 / 10 / VALUE_BYTES;
         let mut connection = Connection::open(address).await?;
         for first in (0..values).step_by(10 * BATCH) {
             connection.execute_all(&writes(first..first + 10 * BATCH)).await.context("can't fill the cache")?;

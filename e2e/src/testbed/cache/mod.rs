@@ -4,6 +4,7 @@ pub mod admin;
 mod ballast;
 mod crash;
 mod memory;
+pub mod secrets;
 
 pub use ballast::Ballast;
 
@@ -13,7 +14,7 @@ use super::port_forward::Target;
 use super::wait::Wait;
 use crate::load::connection::{Connection, args};
 use crate::load::{Options, Retries, ledger};
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::core::v1::{Pod, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::api::{ListParams, Patch, PatchParams};
@@ -29,6 +30,15 @@ pub const CLIENT_PORT: u16 = 3320;
 const SERVICE_LIMIT: Duration = Duration::from_secs(15);
 /// How long three nodes may take to become ready on a busy machine.
 pub const READY_LIMIT: Duration = Duration::from_mins(3);
+
+/// What the API server answers to an eviction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Eviction {
+    /// No disruption budget objects.
+    Allowed,
+    /// `kubectl drain` would wait.
+    Refused,
+}
 
 /// A CacheCluster, which may not exist yet.
 #[derive(Clone)]
@@ -66,9 +76,12 @@ impl Cache {
         self.clusters().get(&self.name).await.with_context(|| format!("can't read CacheCluster {}", self.name))
     }
 
-    /// The label selector of its pods.
+    /// The label selector of its nodes' pods, without the pod of `invalidation`.
     pub fn selector(&self) -> String {
-        format!("app.kubernetes.io/instance={},app.kubernetes.io/name=mizuya", self.name)
+        format!(
+            "app.kubernetes.io/instance={},app.kubernetes.io/name=mizuya,app.kubernetes.io/component=node",
+            self.name
+        )
     }
 
     /// Selects its pods in a watch.
@@ -245,6 +258,21 @@ impl Cache {
             uids.push(self.pod_uid(&pod).await?);
         }
         Ok(uids)
+    }
+
+    /// Waits until the disruption budgets allow `kubectl drain` to evict a pod, or refuse it. The pod is not evicted.
+    pub async fn wait_for_eviction(&self, pod: &str, expected: Eviction, limit: Duration) -> Result<()> {
+        let path = format!("/api/v1/namespaces/{}/pods/{pod}/eviction?dryRun=All", self.namespace);
+        let eviction = json!({ "apiVersion": "policy/v1", "kind": "Eviction", "metadata": { "name": pod } });
+        let is_as_expected = async || {
+            // Through kubectl, because the client retries a refusal for minutes.
+            let create = ["create", "--raw", &path, "-f", "-"];
+            let output = self.kubernetes.try_kubectl(&create, &eviction.to_string()).await?;
+            ensure!(output.success || output.stderr.contains("disruption budget"), "{}", output.stderr);
+            let found = if output.success { Eviction::Allowed } else { Eviction::Refused };
+            Ok((found == expected).then_some(()))
+        };
+        Wait::new(&format!("the eviction of {pod} to be {expected:?}"), limit).by_polling(is_as_expected).await
     }
 
     /// Waits until exactly `count` pods exist and all of them are up.

@@ -10,7 +10,7 @@ use mizuya_cluster::{
     topology::LiveSettings,
 };
 use mizuya_store::clock::Clock;
-use mizuya_wire::settings::{Environment, Eviction};
+use mizuya_wire::settings::Eviction;
 use rand::RngExt;
 
 use super::Cluster;
@@ -78,7 +78,7 @@ impl Cluster {
                 generation,
                 client_port: 3320,
                 peer_port: PEER_PORT,
-                environment: "local".to_owned(),
+                environment: spec.environments(host).to_string(),
                 default_map: MAPS[0].to_owned(),
                 zone: String::new(),
                 protocols: ProtocolRange { oldest: 1, newest: self.newest_protocol },
@@ -93,7 +93,7 @@ impl Cluster {
                 member_quorum: spec.member_quorum,
             },
             max_voters: spec.max_voters(),
-            timing: Environment::Local.timing(),
+            timing: spec.environments(host).timing(),
             peers: self.faults.peers_of(host).map(|peer| (name_of(peer).to_string(), PEER_PORT)).collect(),
             max_bytes: spec.max_bytes,
             eviction: Eviction::Auto,

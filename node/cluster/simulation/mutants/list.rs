@@ -209,6 +209,10 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     mutant("fast_path_ignores_the_read_quorum", monotonic_reads::NAME),
     mutant("lease_is_ignored", no_stale_read::NAME),
     mutant("new_primary_does_not_wait_for_the_old_lease", former_primary_is_silent::NAME),
+    mutant(
+        "environments_are_mixed",
+        "scenarios::failures::a_member_that_is_cut_off_while_the_environment_changes_answers_no_stale_read",
+    ),
     mutant("former_primary_goes_on", former_primary_is_silent::NAME),
     mutant("removed_member_still_answers", former_primary_is_silent::NAME),
     mutant(

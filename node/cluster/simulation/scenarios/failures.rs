@@ -3,11 +3,12 @@
 use bytes::Bytes;
 use mizuya_cluster::{message::Change, topology::LiveSettings};
 use mizuya_store::{partition::partition_of, resp::Reply};
+use mizuya_wire::settings::{Environment, Environments};
 
 use crate::{
     cluster::Cluster,
     nodes::host_of,
-    spec::ClusterSpec,
+    spec::{ClusterSpec, Variation},
     world::{Arrival, Cut, Event, PARTITIONS},
 };
 
@@ -43,6 +44,36 @@ fn a_member_that_answers_only_datagrams_is_replaced() {
         cluster.run_for(6000);
         let others: usize = (0..3).filter(|host| *host != victim).map(|host| cluster.nodes.primaries(host)).sum();
         assert_eq!(others, usize::from(PARTITIONS), "{}", cluster.trace());
+        for (from, to) in links {
+            cluster.unblock(from, to, Cut::Everything);
+        }
+        cluster.wait_until_healthy();
+        cluster.check();
+    }
+}
+
+/// Every pair of presets that two rolls from `local` to `wan` mix, and the pair that a single roll would mix.
+#[test]
+fn a_member_that_is_cut_off_while_the_environment_changes_answers_no_stale_read() {
+    let local = Environments::new(Environment::Local, None);
+    let both = Environments::new(Environment::Local, Some(Environment::Wan));
+    let wan = Environments::new(Environment::Wan, None);
+    for (seed, (first, others)) in (80..).zip([(local, both), (both, local), (both, wan), (wan, both), (wan, local)]) {
+        let spec = ClusterSpec { variation: Variation::Environments(first, others), ..ClusterSpec::THREE_NODES };
+        let mut cluster = Cluster::seeded(spec, seed);
+        let has_formed = cluster.run_until(30_000, Cluster::is_healthy);
+        assert_eq!(has_formed, (first, others) != (wan, local), "{first} and {others}");
+        if !has_formed {
+            continue;
+        }
+        cluster.start_clients();
+        cluster.run_for(1000);
+        let links = [(0, 1), (0, 2), (1, 0), (2, 0)];
+        for (from, to) in links {
+            cluster.world.network.block(from, to, Cut::Everything);
+        }
+        cluster.run_for(30_000);
+        assert_eq!(cluster.nodes.primaries(1) + cluster.nodes.primaries(2), usize::from(PARTITIONS));
         for (from, to) in links {
             cluster.unblock(from, to, Cut::Everything);
         }

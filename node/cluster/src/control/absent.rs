@@ -91,7 +91,7 @@ impl Control {
 
     /// Members that don't run: they have ended for certain, or were waited for long enough.
     pub(super) fn ended(&self, topology: &Topology, cx: &CallContext<'_>) -> BTreeSet<MemberId> {
-        let lease = cx.shared.config.timing.lease;
+        let lease = cx.shared.config.timing.longest_lease;
         let now = cx.now();
         let waited = self.absences.waiting_since.is_some_and(|since| since + SILENCE_LIMIT <= now);
         let is_given_up = |member: &Member| {
@@ -130,7 +130,7 @@ impl Control {
     /// vote; rule W7, leases): a new generation of the name said hello, or the operator says that nobody will come
     /// back. Or they had ended already when their late hello let them in. Or they are among [`Control::ended`].
     pub(super) fn replaced(&self, topology: &Topology, cx: &CallContext<'_>) -> Replaced {
-        let lease = cx.shared.config.timing.lease;
+        let lease = cx.shared.config.timing.longest_lease;
         let now = cx.now();
         // A restarted node whose volume has a higher topology doesn't count yet: that topology must be learned first.
         let knows_more = |received: &ReceivedHello| {

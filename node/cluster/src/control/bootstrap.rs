@@ -4,6 +4,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use mizuya_store::clock::Millis;
+use mizuya_wire::{Reason, settings::Environments};
 
 use crate::{
     membership::member::{Generation, Member, MemberId, MemberName, State},
@@ -49,9 +50,9 @@ pub(crate) fn joiner(hello: &Hello) -> Joiner {
 
 /// Why the sender of `other` can't be in one cluster with this node, whose own hello is `own`.
 pub(crate) fn mismatch(own: &Hello, other: &Hello) -> Option<Refusal> {
-    let differs = |code: &str, what: &str, theirs: &str, ours: &str| {
+    let differs = |code: Reason, what: &str, theirs: &str, ours: &str| {
         Some(Refusal {
-            code: code.to_owned(),
+            code: code.to_string(),
             message: format!(
                 "{} has {what} {theirs}, {} has {ours}: all members need the same; correct it on one of them and restart it",
                 other.name, own.name
@@ -65,26 +66,31 @@ pub(crate) fn mismatch(own: &Hello, other: &Hello) -> Option<Refusal> {
             "{} speaks the peer protocols {}, {} speaks {}: update to the releases between them one after the other",
             other.name, other.protocols, own.name, own.protocols
         );
-        return Some(Refusal { code: "ProtocolMismatch".to_owned(), message });
+        return Some(Refusal { code: Reason::ProtocolMismatch.to_string(), message });
     }
     if own.cluster_name != other.cluster_name {
-        return differs("ClusterNameMismatch", "cluster_name", &other.cluster_name, &own.cluster_name);
+        return differs(Reason::ClusterNameMismatch, "cluster_name", &other.cluster_name, &own.cluster_name);
     }
-    if own.environment != other.environment {
-        return differs("EnvironmentMismatch", "environment", &other.environment, &own.environment);
+    if !Environments::can_mix(&own.environment, &other.environment) && !mutant!("environments_are_mixed") {
+        return differs(Reason::EnvironmentMismatch, "environment", &other.environment, &own.environment);
     }
     if own.default_map != other.default_map {
-        return differs("DefaultMapMismatch", "dmap_name", &other.default_map, &own.default_map);
+        return differs(Reason::DefaultMapMismatch, "dmap_name", &other.default_map, &own.default_map);
     }
     if own.peer_port != other.peer_port || own.client_port != other.client_port {
         let ports = |hello: &Hello| format!("{} and {}", hello.client_port, hello.peer_port);
-        return differs("PortMismatch", "client and gossip port", &ports(other), &ports(own));
+        return differs(Reason::PortMismatch, "client and gossip port", &ports(other), &ports(own));
     }
     if own.partitions != other.partitions {
-        return differs("PartitionsMismatch", "partitions", &other.partitions.to_string(), &own.partitions.to_string());
+        return differs(
+            Reason::PartitionsMismatch,
+            "partitions",
+            &other.partitions.to_string(),
+            &own.partitions.to_string(),
+        );
     }
     if own.topology.is_none() && other.topology.is_none() && own.factor != other.factor {
-        return differs("FactorMismatch", "replica_count", &other.factor.to_string(), &own.factor.to_string());
+        return differs(Reason::FactorMismatch, "replica_count", &other.factor.to_string(), &own.factor.to_string());
     }
     None
 }

@@ -129,9 +129,9 @@ impl Control {
             in_sync: requests.in_sync.keys().copied().collect(),
             lost: requests.lost.iter().map(|(claim, (lost, _))| (*claim, *lost)).collect(),
             restoring: self.restoring(topology, config),
-            recently_started: self.introductions.recently_started(topology, config.timing.lease, now),
+            recently_started: self.introductions.recently_started(topology, config.timing.longest_lease, now),
             max_voters: config.max_voters,
-            votes_may_move: now >= self.reachability.voters_since + config.timing.lease
+            votes_may_move: now >= self.reachability.voters_since + config.timing.longest_lease
                 || mutant!("votes_move_at_once"),
         }
     }
@@ -158,7 +158,7 @@ impl Control {
     /// Proposes what is due, sends again, and gives up what takes too long.
     pub(super) fn drive_proposal(&mut self, cx: &mut CallContext<'_>) {
         let Some(since) = self.coordinator.proposer.since() else { return self.consider_proposal(cx) };
-        let late = cx.now() > since + PROPOSAL_TIMEOUT + cx.shared.config.timing.lease;
+        let late = cx.now() > since + PROPOSAL_TIMEOUT + cx.shared.config.timing.longest_lease;
         if late || self.is_overtaken(cx) {
             self.coordinator.proposer = Proposer::Idle;
         } else if cx.now().since(self.coordinator.sent) > RESEND_EVERY {

@@ -8,6 +8,7 @@ use std::{
 };
 
 use mizuya_store::clock::Millis;
+use mizuya_wire::settings::Environments;
 
 use super::{
     bootstrap::{ReceivedHello, joiner},
@@ -201,9 +202,14 @@ impl Introductions {
     }
 
     /// Running members that started less than a lease ago: their former generation may have confirmed one (rule W7,
-    /// leases).
+    /// leases). A member with two presets waits for the longer lease, which may exceed this member's (rule T14,
+    /// changing the environment).
     pub(super) fn recently_started(&self, topology: &Topology, lease: Duration, now: Millis) -> BTreeSet<MemberId> {
-        let has_just_started = |member: &&Member| self.of(member).is_some_and(|received| now < received.since + lease);
+        let waits_until = |received: &ReceivedHello| {
+            let slower = Environments::farthest_of_two(&received.hello.environment);
+            received.since + slower.map_or(lease, |preset| lease.max(preset.timing().lease))
+        };
+        let has_just_started = |member: &&Member| self.of(member).is_some_and(|received| now < waits_until(received));
         topology.live().filter(has_just_started).map(|member| member.id).collect()
     }
 

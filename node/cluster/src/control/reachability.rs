@@ -223,7 +223,7 @@ impl Reachability {
             let hello = introductions.of(member).map(|received| received.at);
             let last_heard = heartbeat.map(|contact| contact.heard).max(hello);
             let lease_lost = self.lease_lost.get(&(member.name.clone(), member.generation));
-            let lease_ended = last_heard.unwrap_or_default() + self.timing.lease;
+            let lease_ended = last_heard.unwrap_or_default() + self.timing.longest_lease;
             if lease_lost.is_some_and(|since| now >= lease_ended.max(*since) + suspicion)
                 && !mutant!("member_without_a_lease_is_kept_while_it_answers_datagrams")
             {

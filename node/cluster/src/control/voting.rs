@@ -38,7 +38,7 @@ impl Control {
 
     pub(super) fn accept(&mut self, from: &MemberName, topology: &Arc<Topology>, cx: &mut CallContext<'_>) {
         let identity = &cx.shared.config.identity;
-        let proposal_timeout = PROPOSAL_TIMEOUT + cx.shared.config.timing.lease + Duration::from_secs(1);
+        let proposal_timeout = PROPOSAL_TIMEOUT + cx.shared.config.timing.longest_lease + Duration::from_secs(1);
         if identity.in_topology(topology).is_none() {
             return;
         }
@@ -94,7 +94,7 @@ impl Control {
     /// When every lease is over that this member, or its former generation, may have confirmed to a member that the topology
     /// leaves out.
     fn leases_until(&self, topology: &Topology, cx: &CallContext<'_>) -> Millis {
-        let lease = cx.shared.config.timing.lease;
+        let lease = cx.shared.config.timing.longest_lease;
         let before = self.voter.committed();
         let granted = self.reachability.heartbeats.granted_until(topology, before.map(AsRef::as_ref), lease);
         let first_of_cluster = topology.partitions.iter().all(|each| each.epoch.0 == topology.epoch.counter);

@@ -7,7 +7,7 @@ use std::{
 };
 
 use mizuya_store::{clock::Millis, partition::Partition};
-use mizuya_wire::admin::Problem;
+use mizuya_wire::{Reason, admin::Problem};
 use parking_lot::Mutex;
 
 /// A problem is reported for this long after its last occurrence.
@@ -57,7 +57,7 @@ pub struct Report {
 }
 
 /// By code and command: the message, and until when it is shown.
-type RecentProblems = BTreeMap<(&'static str, String), (String, Millis)>;
+type RecentProblems = BTreeMap<(Reason, String), (String, Millis)>;
 
 impl Report {
     /// The labels `kind` and `result`, with the number of such commands.
@@ -105,7 +105,7 @@ impl Report {
             "{command} ran without isolation, because it {limit}: other clients may have seen a part of its writes; split it, or \
              set isolation to strict to refuse such commands"
         );
-        self.add_problem("NotIsolated", command, message, now);
+        self.add_problem(Reason::NotIsolated, command, message, now);
     }
 
     pub(crate) fn lock_contention(&self, command: &str, partition: Partition, now: Millis) {
@@ -114,10 +114,10 @@ impl Report {
              {{hash tag}}, so that it needs no locks",
             partition.0
         );
-        self.add_problem("LockContention", command, message, now);
+        self.add_problem(Reason::LockContention, command, message, now);
     }
 
-    fn add_problem(&self, code: &'static str, command: &str, message: String, now: Millis) {
+    fn add_problem(&self, code: Reason, command: &str, message: String, now: Millis) {
         let mut problems = self.problems.lock();
         problems.retain(|_, (_, until)| now < *until);
         let name = (code, command.to_owned());
@@ -129,11 +129,6 @@ impl Report {
     pub(crate) fn problems(&self, node: &str, now: Millis) -> Vec<Problem> {
         let problems = self.problems.lock();
         let recent = problems.iter().filter(|(_, (_, until))| now < *until);
-        let problem = |((code, _), (message, _)): (&(&str, _), &(String, _))| Problem {
-            code: (*code).to_owned(),
-            subject: node.to_owned(),
-            message: message.clone(),
-        };
-        recent.map(problem).collect()
+        recent.map(|((code, _), (message, _))| Problem::new(*code, node, message)).collect()
     }
 }

@@ -155,6 +155,11 @@ impl Access {
         status
     }
 
+    /// When the certificate of the client port expires, in seconds since 1970. None without TLS.
+    pub(crate) fn certificate_expiry(&self) -> Option<i64> {
+        self.tls.load().as_ref().as_ref().map(|tls| tls.expires_at)
+    }
+
     /// How many logins and commands were refused.
     pub(crate) fn denials(&self) -> u64 {
         self.denials.count()

@@ -61,12 +61,12 @@ pub enum AccessError {
     #[error("auth.permissions: {0}")]
     Permissions(String),
     /// The certificate or its key can't be used.
-    #[error("tls.dir: {dir}: tls.crt, tls.key and ca.crt: {source}")]
+    #[error("tls.dir: {dir}: {source}")]
     Tls {
         /// As in the settings.
         dir: PathBuf,
-        /// From the TLS library.
-        source: Box<dyn std::error::Error + Send + Sync>,
+        /// Names the file.
+        source: mizuya_pki::Error,
     },
 }
 

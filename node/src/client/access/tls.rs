@@ -4,13 +4,12 @@
 use std::{io, sync::Arc, task::Poll, time::Duration};
 
 use futures::poll;
-use mizuya_wire::{credentials::Files, settings};
-use rustls::{
-    RootCertStore, ServerConfig,
-    crypto::ring,
-    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
-    server::{Acceptor, WebPkiClientVerifier},
+use mizuya_pki::{
+    CERTIFICATE, Certificate, Files, file,
+    tls::{self, ClientCertificates},
 };
+use mizuya_wire::settings;
+use rustls::{ServerConfig, server::Acceptor};
 use tokio::{io::AsyncWriteExt, net::TcpStream, sync::Semaphore, task::yield_now, time::timeout};
 use tokio_rustls::{LazyConfigAcceptor, server::TlsStream};
 
@@ -31,30 +30,18 @@ thread_local! {
 pub(in crate::client) struct Tls {
     config: Arc<ServerConfig>,
     is_optional: bool,
+    /// Of the certificate, in seconds since 1970.
+    pub(super) expires_at: i64,
 }
 
 impl Tls {
     /// The error names the file that is missing or wrong.
-    pub(super) fn load(
-        files: &Files,
-        settings: &settings::Tls,
-    ) -> Result<Self, Box<dyn std::error::Error + Send + Sync>> {
-        let file = |name: &str| files.get(name).ok_or_else(|| format!("{name} is missing"));
-        let provider = Arc::new(ring::default_provider());
-        let builder = ServerConfig::builder_with_provider(provider.clone()).with_safe_default_protocol_versions()?;
-        let builder = if settings.client_certificates {
-            let mut roots = RootCertStore::empty();
-            for root in CertificateDer::pem_slice_iter(file("ca.crt")?) {
-                roots.add(root?)?;
-            }
-            let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider).build()?;
-            builder.with_client_cert_verifier(verifier)
-        } else {
-            builder.with_no_client_auth()
-        };
-        let chain = CertificateDer::pem_slice_iter(file("tls.crt")?).collect::<Result<Vec<_>, _>>()?;
-        let config = builder.with_single_cert(chain, PrivateKeyDer::from_pem_slice(file("tls.key")?)?)?;
-        Ok(Self { config: Arc::new(config), is_optional: settings.optional })
+    pub(super) fn load(files: &Files, settings: &settings::Tls) -> Result<Self, mizuya_pki::Error> {
+        let clients =
+            if settings.client_certificates { ClientCertificates::Required } else { ClientCertificates::Ignored };
+        let config = tls::server(files, clients)?;
+        let expires_at = Certificate::first(file(files, CERTIFICATE)?, CERTIFICATE)?.expires_at;
+        Ok(Self { config: Arc::new(config), is_optional: settings.optional, expires_at })
     }
 
     /// Waits for the client's first byte, and begins TLS if it wants that.

@@ -46,7 +46,7 @@ impl Caller {
     /// With the certificate of a member.
     async fn member(place: &Place) -> Self {
         let security = Security::load(&place.settings(1, 1)).unwrap();
-        let mut caller = Self::new(place, security.client().unwrap().clone()).await;
+        let mut caller = Self::new(place, security.secrets().unwrap().client.clone()).await;
         caller.0.write_all(PREFACE).await.unwrap();
         caller
     }

@@ -147,7 +147,7 @@ async fn a_member_is_reached_after_a_former_process_of_its_name_has_ended() {
     fill(&members[0]).await;
     let secrets = Security::load(&place.settings(2, 2)).unwrap();
     let socket = TcpStream::connect(place.address(1, 3322)).await.unwrap();
-    let tls = TlsConnector::from(secrets.client().unwrap().clone());
+    let tls = TlsConnector::from(secrets.secrets().unwrap().client.clone());
     let mut former = tls.connect("localhost".try_into().unwrap(), socket).await.unwrap();
     let opening = Opening { member: place.name(2), generation: 7, ..Opening::default() };
     let frame = Frame { opening: Some(opening), ..Frame::default() }.encode_to_vec();

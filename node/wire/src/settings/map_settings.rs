@@ -17,7 +17,7 @@ const LONGEST_DELAY: Duration = Duration::from_secs(10);
 
 /// What holds for the keys of one map.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, deny_unknown_fields)]
 pub struct MapSettings {
     /// None: the map of Redis commands.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -35,11 +35,15 @@ pub struct MapSettings {
 
 /// What holds for keys that begin with a prefix.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, deny_unknown_fields)]
 pub struct KeyRule {
     /// Empty: all keys. A trailing `*` in the file is dropped.
     #[serde(deserialize_with = "deserialize_prefix")]
     pub prefix: String,
+    /// Restricts a rule of the default map to one Redis database, from 0 to 15. It wins over a rule with the same
+    /// prefix for all databases.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub database: Option<u8>,
     /// How long after its end a value is served to everybody but the one client that renews it (rule R1, refills).
     #[serde(with = "duration", skip_serializing_if = "is_default")]
     pub serve_stale: Duration,
@@ -85,7 +89,7 @@ fn deserialize_prefix<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Stri
 
 /// Shows what the database and its applications do when the cache lacks a part of its keys, or is slow.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, deny_unknown_fields)]
 pub struct Drill {
     /// Of the keys.
     pub percent: u32,
@@ -120,8 +124,13 @@ pub(super) fn check(maps: &[MapSettings], default_map: &str) -> Result<(), Setti
         }
         for (number, rule) in map.rules.iter().enumerate() {
             let prefix = &rule.prefix;
-            if map.rules[..number].iter().any(|other| other.prefix == *prefix) {
+            if map.rules[..number].iter().any(|other| other.prefix == *prefix && other.database == rule.database) {
                 return invalid(format!("maps: {name}: the prefix '{prefix}' has two rules; make them one"));
+            }
+            if rule.database.is_some_and(|database| database > 15 || name != default_map) {
+                return invalid(format!(
+                    "maps: {name}: '{prefix}': database must be 0 to 15, and only in {default_map}"
+                ));
             }
             if let Some((start, _)) = prefix.split_once('*') {
                 return invalid(format!(

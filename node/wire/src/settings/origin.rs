@@ -13,7 +13,7 @@ const MAX_ORIGINS: usize = 32;
 
 /// A service, and the port at which the nodes answer in its place.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, deny_unknown_fields)]
 pub struct Origin {
     /// Keys of its answers begin with `http:` and this.
     pub name: String,
@@ -39,7 +39,7 @@ pub struct Origin {
 
 /// Which `POST` requests with JSON have the same answer.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, deny_unknown_fields)]
 pub struct RequestBodies {
     /// How long their answers are kept.
     #[serde(with = "duration")]

@@ -2,11 +2,16 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Pod, Secret};
+use k8s_openapi::{
+    ByteString,
+    api::core::v1::{PersistentVolumeClaim, Pod, Secret},
+    apimachinery::pkg::apis::meta::v1::ObjectMeta,
+};
 use kube::{
     Api, Client,
     api::{DeleteParams, EvictParams, Patch, PatchParams, PostParams, Preconditions},
 };
+use mizuya_pki::{CA_KEY, Files};
 use serde_json::{Value, json};
 use tracing::info;
 
@@ -14,20 +19,23 @@ use super::StepError;
 use crate::{
     crd::CacheCluster,
     io::{
-        certificates::{self, Files},
+        certificates::{self, Contents},
         child_api::child_api,
         expiring_cache::ExpiringCache,
         kubernetes_error::KubernetesError,
     },
     logic::{
-        children::secrets,
+        children::secrets::NEXT_CA_KEY,
         drift,
         names::{
             CONTAINER, Child, HANDED_OVER_LABEL, Identity, MANAGER, REFRESHED_ANNOTATION, RESIZING_ANNOTATION,
-            REVISION_LABEL, ZONE_ANNOTATION,
+            REVISION_LABEL, ROTATED_AT_ANNOTATION, ZONE_ANNOTATION,
         },
-        observed::{Observed, resize::ContainerResources},
-        plan::step::KubernetesWrite,
+        observed::{Observed, resize::ContainerResources, secrets::OwnSecret},
+        plan::{
+            rotation,
+            step::{KubernetesWrite, SecretChange},
+        },
     },
 };
 
@@ -44,6 +52,8 @@ pub struct KubernetesWriter {
     pub client: Client,
     /// Children that webhooks changed as they were applied, as JSON text.
     pub stored: Arc<ExpiringCache<Child, Arc<str>>>,
+    /// Shared with the observer.
+    pub secrets: Arc<ExpiringCache<Child, OwnSecret>>,
 }
 
 impl KubernetesWriter {
@@ -53,9 +63,19 @@ impl KubernetesWriter {
         let cluster = &id.name;
         let namespace = &id.namespace;
         match write {
-            KubernetesWrite::CreateSecrets { missing } => {
-                info!(%cluster, %namespace, ?missing, "creating Secrets");
-                self.create_secrets(&id, missing).await
+            KubernetesWrite::WriteSecret { change, resource_version } => {
+                info!(%cluster, %namespace, object = change.target().describe(cluster), ?change, "writing");
+                self.write_secret(observed, *change, resource_version.as_deref()).await
+            }
+            KubernetesWrite::PatchClaim { claim, patch } => {
+                info!(%cluster, %namespace, claim, "changing the volume claim");
+                let patched = self.claims(namespace).patch(claim, &as_manager(), &Patch::Strategic(patch)).await;
+                Ok(patched.map(drop).map_err(KubernetesError::during(format!("change the volume claim {claim}")))?)
+            }
+            KubernetesWrite::DeleteClaim { claim, uid } => {
+                info!(%cluster, %namespace, claim, "deleting the volume claim");
+                let deleted = self.claims(namespace).delete(claim, &only(uid, DeleteParams::default())).await;
+                Ok(deleted.map(drop).map_err(KubernetesError::during(format!("delete the volume claim {claim}")))?)
             }
             KubernetesWrite::ApplyChild { child, manifest, changed_field } => {
                 info!(%cluster, %namespace, object = child.describe(cluster), changed_field, "applying");
@@ -175,8 +195,8 @@ impl KubernetesWriter {
     }
 
     async fn delete(&self, id: &Identity, child: Child, uid: &str) -> Result<(), StepError> {
-        let observed = Preconditions { uid: Some(uid.to_owned()), resource_version: None };
-        let params = DeleteParams::default().preconditions(observed);
+        let params =
+            only(uid, if child == Child::StatefulSet { DeleteParams::orphan() } else { DeleteParams::default() });
         let deleted = child_api(&self.client, child, &id.namespace).delete(&child.name(&id.name), &params).await;
         let deleting = KubernetesError::during(format!("delete {}", child.describe(&id.name)));
         Ok(deleted.map(drop).map_err(deleting)?)
@@ -227,41 +247,61 @@ impl KubernetesWriter {
         Ok(patched.map_err(KubernetesError::during(format!("patch pod {pod}")))?)
     }
 
-    /// The nodes' certificates are issued by the CA in the operator's Secret, so that one is created or read first. If only
-    /// that one was deleted, a new CA would be a stranger to the nodes: the operator then shares their certificate.
-    async fn create_secrets(&self, id: &Identity, missing: &[Child]) -> Result<(), StepError> {
-        let operator = match missing {
-            [Child::OperatorSecret] => {
-                let files = self.read_secret(id, Child::SecuritySecret).await?;
-                return self.create_secret(id, Child::OperatorSecret, files).await;
-            }
-            _ if missing.contains(&Child::OperatorSecret) => {
-                let files = certificates::operator_files(&secrets::operator_subject())?;
-                self.create_secret(id, Child::OperatorSecret, files.clone()).await?;
-                files
-            }
-            _ => self.read_secret(id, Child::OperatorSecret).await?,
-        };
-        if missing.contains(&Child::SecuritySecret) {
-            let files = certificates::node_files(&operator, &secrets::node_subject(id))?;
-            self.create_secret(id, Child::SecuritySecret, files).await?;
-        }
-        Ok(())
+    fn claims(&self, namespace: &str) -> Api<PersistentVolumeClaim> {
+        Api::namespaced(self.client.clone(), namespace)
     }
 
+    /// Fails with a conflict if the Secret is not in the version that was observed.
+    async fn write_secret(
+        &self,
+        observed: &Observed,
+        change: SecretChange,
+        version: Option<&str>,
+    ) -> Result<(), StepError> {
+        let id = observed.id();
+        let child = change.target();
+        let present = Contents {
+            operator: self.read_secret(&id, Child::OperatorSecret).await?,
+            nodes: self.read_secret(&id, Child::SecuritySecret).await?,
+        };
+        let files = certificates::changed(change, &present, &id, observed.now.as_second())?;
+        let request = rotation::request(observed).filter(|_| change.answers_a_request());
+        let secret = Secret {
+            metadata: ObjectMeta {
+                resource_version: version.map(str::to_owned),
+                annotations: request.map(|request| [(ROTATED_AT_ANNOTATION.to_owned(), request.clone())].into()),
+                ..id.metadata(child)
+            },
+            data: Some(files.into_iter().map(|(name, bytes)| (name, ByteString(bytes))).collect()),
+            ..Secret::default()
+        };
+        let api: Api<Secret> = Api::namespaced(self.client.clone(), &id.namespace);
+        let written = if version.is_some() {
+            let mut patch = json!(secret);
+            for name in [CA_KEY, NEXT_CA_KEY] {
+                // Indexing adds a null, which removes the key from the Secret.
+                let _ = &mut patch["data"][name];
+            }
+            api.patch(&child.name(&id.name), &as_manager(), &Patch::Merge(patch)).await
+        } else {
+            api.create(&PostParams { field_manager: Some(MANAGER.to_owned()), ..PostParams::default() }, &secret).await
+        };
+        Ok(written.map(drop).map_err(KubernetesError::during(format!("write {}", child.describe(&id.name))))?)
+    }
+
+    /// Empty if it does not exist. The next observation reads it again, because it is about to change.
     async fn read_secret(&self, id: &Identity, child: Child) -> Result<Files, StepError> {
+        self.secrets.remove(&id.uid, child).await;
         let api: Api<Secret> = Api::namespaced(self.client.clone(), &id.namespace);
         let reading = KubernetesError::during(format!("read {}", child.describe(&id.name)));
-        let secret = api.get(&child.name(&id.name)).await.map_err(reading)?;
-        Ok(secret.data.unwrap_or_default().into_iter().map(|(name, bytes)| (name, bytes.0)).collect())
+        let secret = api.get_opt(&child.name(&id.name)).await.map_err(reading)?;
+        Ok(secret.and_then(|secret| secret.data).into_iter().flatten().map(|(name, bytes)| (name, bytes.0)).collect())
     }
+}
 
-    async fn create_secret(&self, id: &Identity, child: Child, files: Files) -> Result<(), StepError> {
-        let api: Api<Secret> = Api::namespaced(self.client.clone(), &id.namespace);
-        let params = PostParams { field_manager: Some(MANAGER.to_owned()), ..PostParams::default() };
-        let created = api.create(&params, &secrets::render(id, child, files)).await;
-        Ok(created.map(drop).map_err(KubernetesError::during(format!("create {}", child.describe(&id.name))))?)
-    }
+/// Deletes no other object of the same name than the one with this UID.
+fn only(uid: &str, params: DeleteParams) -> DeleteParams {
+    params.preconditions(Preconditions { uid: Some(uid.to_owned()), resource_version: None })
 }
 
 /// For patches other than server-side apply.

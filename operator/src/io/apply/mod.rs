@@ -9,9 +9,7 @@ use kubernetes_writes::KubernetesWriter;
 use node_calls::NodeCaller;
 use tracing::{info, warn};
 
-use super::{
-    certificates::CertificateError, kubernetes_error::KubernetesError, metrics::Metrics, node_client::NodeError,
-};
+use super::{kubernetes_error::KubernetesError, metrics::Metrics, node_client::NodeError};
 use crate::logic::{
     observed::Observed,
     plan::{
@@ -43,9 +41,9 @@ pub enum StepError {
     /// A user changed the spec after it was observed, perhaps to cancel this step.
     #[error("the spec of {0} has changed since it was observed")]
     SpecChanged(String),
-    /// The certificates for a new cluster could not be generated.
-    #[error(transparent)]
-    Certificate(#[from] CertificateError),
+    /// The content of a Secret could not be computed.
+    #[error("cannot write the cache's own Secrets: {0}")]
+    Certificate(#[from] mizuya_pki::Error),
 }
 
 impl StepError {
@@ -61,6 +59,7 @@ impl StepError {
 
     fn kind(&self) -> FailureKind {
         match self.kubernetes() {
+            None if matches!(self, Self::EvictionRefused { .. }) => FailureKind::EvictionRefused,
             Some(error) if error.is_invalid() => FailureKind::Invalid,
             Some(error) if error.is_forbidden() => FailureKind::Forbidden,
             _ => FailureKind::Other,

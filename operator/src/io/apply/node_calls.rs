@@ -1,6 +1,6 @@
 //! Carries out the steps that call cache nodes.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, time::Duration};
 
 use futures::future::join_all;
 use mizuya_wire::admin::{
@@ -28,7 +28,7 @@ const MAX_TRIES: usize = 3;
 /// Calls the admin service.
 pub struct NodeCaller {
     /// Opens the connections.
-    pub client: Arc<NodeClient>,
+    pub client: NodeClient,
     /// Which run of a node was told lately that another run has ended. A node that restarts has forgotten it, and is another run.
     pub told: ExpiringCache<Told, ()>,
 }

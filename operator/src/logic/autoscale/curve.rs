@@ -27,6 +27,12 @@ impl Curve {
         self.0.miss_ratio(nodes).unwrap_or(1.0)
     }
 
+    /// As [`Self::miss_ratio`], for the memory of a fraction of nodes. None outside of the simulated sizes.
+    pub fn miss_ratio_at(&self, nodes: f64) -> Option<f64> {
+        let below = self.0.miss_ratio(nodes.floor() as u32)?;
+        Some(below + (self.0.miss_ratio(nodes.ceil() as u32)? - below) * nodes.fract())
+    }
+
     pub fn present_miss_ratio(&self) -> f64 {
         self.miss_ratio(self.nodes())
     }

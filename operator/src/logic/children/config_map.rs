@@ -18,14 +18,14 @@ use mizuya_wire::{
     permissions,
     quorum::MemberQuorum,
     settings::{
-        Auth, ClientLimits, Drill, KeyRule, MapSettings, Origin, RequestBodies, Security, Settings, Sizing, Tls,
-        parse_bytes, parse_duration,
+        Auth, ClientLimits, Drill, Environments, KeyRule, MapSettings, Origin, RequestBodies, Security, Settings,
+        Sizing, Tls, parse_bytes, parse_duration,
     },
 };
 
 use super::{DesiredState, RenderError, invalidation};
 use crate::{
-    crd::{self, CacheCluster, LogLevel, Mode, TlsMode},
+    crd::{self, CacheCluster, CacheClusterSpec, LogLevel, TlsMode},
     logic::{autoscale, drift, names::Child, users},
 };
 
@@ -61,7 +61,9 @@ pub fn settings(desired: &DesiredState<'_>) -> Result<Settings, RenderError> {
     let gossip = spec.ports.gossip_port();
     let peers = (0..desired.peers).map(|ordinal| format!("{}:{gossip}", id.member(ordinal)));
     let default_map = spec.default_map.clone().unwrap_or_else(|| Settings::default().dmap_name);
-    let mut maps = spec.maps.iter().map(map_settings).collect::<Result<Vec<_>, _>>()?;
+    let mut maps = maps(spec)?;
+    let replication = spec.effective_replication();
+    let Environments { nearest, farthest } = desired.environments;
     if !spec.origins.is_empty() {
         invalidation::add_tag_rule(&mut maps, &default_map);
     }
@@ -70,17 +72,19 @@ pub fn settings(desired: &DesiredState<'_>) -> Result<Settings, RenderError> {
     }
     let mut settings = Settings {
         generated_by: Some("mizuya-operator".to_owned()),
-        cluster_name: format!("{}/{}", id.namespace, id.name),
+        cluster_name: id.cluster_name(),
         mode: spec.mode.into(),
         bind_addr: address(spec.ports.client)?,
         http_addr: address(spec.ports.http)?,
-        peers: if spec.mode == Mode::Ha { peers.collect() } else { Vec::new() },
+        peers: if spec.is_clustered() { peers.collect() } else { Vec::new() },
         dmap_name: default_map,
-        environment: spec.environment.into(),
-        replica_count: spec.replication.factor as u32,
-        read_quorum: spec.replication.read_quorum as u32,
-        write_quorum: spec.replication.write_quorum as u32,
-        member_count_quorum: spec.replication.member_count_quorum,
+        environment: nearest,
+        compatible_environment: (farthest != nearest).then_some(farthest),
+        hash_seed: Some(desired.hash_seed),
+        replica_count: replication.factor as u32,
+        read_quorum: replication.read_quorum as u32,
+        write_quorum: replication.write_quorum as u32,
+        member_count_quorum: replication.member_count_quorum,
         settings_generation: desired.cluster.metadata.generation.unwrap_or_default() as u64,
         leave_timeout: duration("leaveTimeout", &spec.leave_timeout)?,
         partitions: u16::try_from(spec.partitions).map_err(|_| {
@@ -105,9 +109,9 @@ pub fn settings(desired: &DesiredState<'_>) -> Result<Settings, RenderError> {
             window: autoscale::window(duration("sizing.shrinkAfter", &spec.sizing.shrink_after)?),
             max_nodes: spec.autoscaling.map_or(0, |limits| number(limits.max_replicas)),
         },
-        hot_key_mirror: match &spec.hot_keys.mirror {
-            Some(mirror) => duration("hotKeys.mirror", mirror)?,
-            None => Settings::default().hot_key_mirror,
+        near_cache_ttl: match &spec.hot_keys.near_cache_ttl {
+            Some(ttl) => duration("hotKeys.nearCacheTtl", ttl)?,
+            None => Settings::default().near_cache_ttl,
         },
         security: Security { dir: Some(SECURITY_FOLDER.to_owned()), insecure: false },
         auth: auth(spec.auth.as_ref(), desired.users)?,
@@ -201,9 +205,23 @@ fn origin(spec: &crd::Origin) -> Result<Origin, RenderError> {
     })
 }
 
-fn map_settings(spec: &crd::MapRules) -> Result<MapSettings, RenderError> {
+/// The first entry is for the keys of Redis clients, if the spec says anything about them.
+fn maps(spec: &CacheClusterSpec) -> Result<Vec<MapSettings>, RenderError> {
+    let redis = MapSettings {
+        max_concurrent_fills: spec.max_concurrent_fills.map_or(0, number),
+        ..map_settings(None, spec.default_ttl.as_deref(), &spec.rules)?
+    };
+    let named = spec.maps.iter().map(|map| map_settings(Some(&map.name), map.default_ttl.as_deref(), &map.rules));
+    (redis != MapSettings::default()).then_some(Ok(redis)).into_iter().chain(named).collect()
+}
+
+fn map_settings(
+    name: Option<&str>,
+    default_ttl: Option<&str>,
+    rules: &[crd::KeyRule],
+) -> Result<MapSettings, RenderError> {
     let time = |field: &str, text: &Option<String>| match text {
-        Some(text) => duration(&format!("maps: {field}"), text),
+        Some(text) => duration(&format!("rules: {field}"), text),
         None => Ok(Duration::ZERO),
     };
     let drill = |drill: &crd::Drill| {
@@ -217,6 +235,7 @@ fn map_settings(spec: &crd::MapRules) -> Result<MapSettings, RenderError> {
     let rule = |rule: &crd::KeyRule| {
         Ok(KeyRule {
             prefix: KeyRule::normalized_prefix(&rule.prefix),
+            database: rule.database.map(|database| u8::try_from(database).unwrap_or(u8::MAX)),
             serve_stale: time("serveStale", &rule.serve_stale)?,
             jitter: number(rule.jitter_percent),
             negative_ttl: time("negativeTtl", &rule.negative_ttl)?,
@@ -230,10 +249,10 @@ fn map_settings(spec: &crd::MapRules) -> Result<MapSettings, RenderError> {
         })
     };
     Ok(MapSettings {
-        name: spec.name.clone(),
-        default_ttl: time("defaultTtl", &spec.default_ttl)?,
-        max_concurrent_fills: spec.max_concurrent_fills.map_or(0, number),
-        rules: spec.rules.iter().map(rule).collect::<Result<_, _>>()?,
+        name: name.map(str::to_owned),
+        default_ttl: default_ttl.map_or(Ok(Duration::ZERO), |ttl| duration("defaultTtl", ttl))?,
+        max_concurrent_fills: 0,
+        rules: rules.iter().map(rule).collect::<Result<_, _>>()?,
     })
 }
 
@@ -259,6 +278,7 @@ pub fn restart_hash(desired: &DesiredState<'_>) -> Result<String, RenderError> {
         log: constant.log.clone(),
         sizing: constant.sizing,
         memory_limit: None,
+        hash_seed: None,
         ..current
     };
     let json =

@@ -5,20 +5,39 @@
 use k8s_openapi::{
     api::policy::v1::{PodDisruptionBudget, PodDisruptionBudgetSpec},
     apimachinery::pkg::{
-        apis::meta::v1::{LabelSelector, LabelSelectorRequirement},
+        apis::meta::v1::{LabelSelector, LabelSelectorRequirement, ObjectMeta},
         util::intstr::IntOrString,
     },
 };
 
 use super::DesiredState;
-use crate::logic::names::{Child, HANDED_OVER_LABEL};
+use crate::logic::names::{Child, HANDED_OVER_LABEL, Identity};
+
+/// Tells whoever finds a drain blocked how to go on.
+const HELP_ANNOTATION: &str = "cache.mizuya.dev/if-the-operator-is-down";
+
+/// How many pods others may evict.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Budget {
+    pub max_unavailable: i32,
+    /// Pods that are not ready count too. Otherwise they can always be evicted.
+    pub protects_unready_pods: bool,
+}
 
 /// The selector leaves out pods whose node was drained: the operator can evict them while all others are protected.
-pub fn render(desired: &DesiredState<'_>, max_unavailable: i32) -> PodDisruptionBudget {
+pub fn render(desired: &DesiredState<'_>, budget: Budget) -> PodDisruptionBudget {
+    let Identity { name, namespace, .. } = &desired.id;
+    let help = format!(
+        "allow one pod at a time with: kubectl patch pdb {name} -n {namespace} -p '{{\"spec\":{{\"maxUnavailable\":1}}}}'"
+    );
+    let unready_pods = if budget.protects_unready_pods { "IfHealthyBudget" } else { "AlwaysAllow" };
     PodDisruptionBudget {
-        metadata: desired.id.metadata(Child::DisruptionBudget),
+        metadata: ObjectMeta {
+            annotations: Some([(HELP_ANNOTATION.to_owned(), help)].into()),
+            ..desired.id.metadata(Child::DisruptionBudget)
+        },
         spec: Some(PodDisruptionBudgetSpec {
-            max_unavailable: Some(IntOrString::Int(max_unavailable)),
+            max_unavailable: Some(IntOrString::Int(budget.max_unavailable)),
             selector: Some(LabelSelector {
                 match_labels: Some(desired.id.labels()),
                 match_expressions: Some(vec![LabelSelectorRequirement {
@@ -27,7 +46,7 @@ pub fn render(desired: &DesiredState<'_>, max_unavailable: i32) -> PodDisruption
                     values: None,
                 }]),
             }),
-            unhealthy_pod_eviction_policy: Some("IfHealthyBudget".to_owned()),
+            unhealthy_pod_eviction_policy: Some(unready_pods.to_owned()),
             ..PodDisruptionBudgetSpec::default()
         }),
         ..PodDisruptionBudget::default()

@@ -12,7 +12,7 @@ use mizuya_wire::{
 };
 use serde_json::{Value, json};
 
-use super::{DesiredState, RenderError, secrets};
+use super::{DesiredState, RenderError};
 use crate::{
     crd::{Invalidation, PostgresInvalidation},
     logic::{
@@ -110,9 +110,9 @@ pub fn add_fill_windows(
     for key in invalidation.postgres.tables.iter().flat_map(|table| &table.keys) {
         let key = template(key)?;
         let prefix = key.prefix();
-        if !rules.iter().any(|rule| rule.prefix == prefix) {
+        if !rules.iter().any(|rule| rule.prefix == prefix && rule.database.is_none()) {
             // What held for these keys until now still does.
-            let shorter = rules.iter().filter(|rule| prefix.starts_with(&rule.prefix));
+            let shorter = rules.iter().filter(|rule| prefix.starts_with(&rule.prefix) && rule.database.is_none());
             let present = shorter.max_by_key(|rule| rule.prefix.len()).cloned().unwrap_or_default();
             rules.push(KeyRule { prefix: prefix.to_owned(), ..present });
         }
@@ -134,7 +134,7 @@ pub fn deployment(desired: &DesiredState<'_>, invalidation: &Invalidation) -> Va
         metadata["annotations"] = json!(additions.metadata.annotations);
     }
     let file = |name: &str| json!({ "key": name, "path": format!("security/{name}") });
-    let files = [secrets::CA_CERTIFICATE, secrets::CERTIFICATE, secrets::KEY].map(file);
+    let files = [mizuya_pki::CA_CERTIFICATE, mizuya_pki::CERTIFICATE, mizuya_pki::KEY].map(file);
     // By its token the pod learns that the account is gone.
     let account = Child::InvalidationAccount.name(&id.name);
     let mut pod = program_pod::spec(INVALIDATION, &desired.image, &account, spec.ports.http);

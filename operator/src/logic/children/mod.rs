@@ -1,6 +1,7 @@
 //! The Kubernetes objects that a CacheCluster owns, as they should be: one file for each kind.
 
 pub mod config_map;
+pub mod daemon_set;
 pub mod disruption_budget;
 pub mod invalidation;
 pub mod network_policy;
@@ -14,11 +15,13 @@ pub mod stateful_set;
 use std::collections::BTreeSet;
 
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
+use mizuya_wire::settings::Environments;
 use serde_json::Value;
 
+use self::disruption_budget::Budget;
 use super::{
     drift,
-    names::{Child, Identity},
+    names::{Child, Identity, TEMPLATE_ANNOTATION},
     operator_facts::OperatorFacts,
 };
 use crate::crd::CacheCluster;
@@ -40,8 +43,12 @@ pub struct DesiredState<'a> {
     pub image: String,
     /// At most [`pod_template::NEWEST_VERSION`].
     pub template_version: u32,
-    /// `maxUnavailable` of the disruption budget; none: there is no budget.
-    pub max_unavailable: Option<i32>,
+    /// None: there is no disruption budget.
+    pub budget: Option<Budget>,
+    /// `spec.environment`, and the former one while the nodes change over.
+    pub environments: Environments,
+    /// See the setting of this name.
+    pub hash_seed: u64,
     /// The lower memory limit that running nodes must reach before their pods get it (rule O12).
     pub memory_limit: Option<u64>,
     /// Size of each volume, if the spec asks for volumes.
@@ -67,24 +74,41 @@ impl DesiredState<'_> {
     /// The child's manifest, with a hash of its rendered fields. None for Secrets, and for a child that must not exist.
     pub fn render(&self, child: Child) -> Result<Option<Value>, RenderError> {
         let json = match child {
+            _ if !child.is_part_of(&self.cluster.spec) => return Ok(None),
             Child::OperatorSecret | Child::SecuritySecret => return Ok(None),
             Child::ServiceAccount => serde_json::to_value(service_account::render(self)),
             Child::Settings => serde_json::to_value(config_map::render(self)?),
             Child::PeersService => serde_json::to_value(services::peers(self)),
             Child::ClientService => serde_json::to_value(services::client(self)),
             Child::NetworkPolicy => serde_json::to_value(network_policy::render(self)),
+            Child::InvalidationPolicy => serde_json::to_value(network_policy::of_invalidation(self)),
+            Child::DaemonSet if self.replicas == 0 => return Ok(None),
+            Child::DaemonSet => serde_json::to_value(daemon_set::render(self)?),
             Child::StatefulSet => serde_json::to_value(stateful_set::render(self)?),
             Child::InvalidationAccount | Child::Invalidation => match &self.cluster.spec.invalidation {
                 None => return Ok(None),
                 Some(_) if child == Child::InvalidationAccount => serde_json::to_value(invalidation::account(self)),
                 Some(spec) => Ok(invalidation::deployment(self, spec)),
             },
-            Child::DisruptionBudget => match self.max_unavailable {
-                Some(max_unavailable) => serde_json::to_value(disruption_budget::render(self, max_unavailable)),
+            Child::DisruptionBudget => match self.budget {
+                Some(budget) => serde_json::to_value(disruption_budget::render(self, budget)),
                 None => return Ok(None),
             },
         };
-        let json = json.map_err(|e| RenderError::Json(child.api_kind().kind, e.to_string()))?;
+        let mut json = json.map_err(|e| RenderError::Json(child.api_kind().kind, e.to_string()))?;
+        if child.is_workload() {
+            json["metadata"]["annotations"][TEMPLATE_ANNOTATION] =
+                template_hash(json["spec"]["template"].clone()).into();
+        }
         Ok(Some(drift::with_rendered_hash(json)))
     }
+}
+
+/// Changes with everything but the amounts of the node's resources, which pods can get in place.
+fn template_hash(mut template: Value) -> String {
+    let resources = template["spec"]["containers"][0]["resources"].as_object_mut().into_iter().flatten();
+    for (_, amount) in resources.filter_map(|(_, amounts)| amounts.as_object_mut()).flatten() {
+        amount.take();
+    }
+    drift::hash(&template)
 }

@@ -1,68 +1,116 @@
-//! The `NetworkPolicy`. Monitoring can connect from anywhere, and so can clients unless
-//! `network.clients` names them. The port for peers, gossip and admin calls is
-//! open only to the cluster's own pods and to the operator's namespace.
+//! The `NetworkPolicy` of the nodes, and that of the pod that reads changes from a database (rule O33, network
+//! policies). Together they allow everything that a cache needs in a namespace that denies all by default.
 
-use std::collections::BTreeMap;
-
-use k8s_openapi::{
-    api::networking::v1::{
-        NetworkPolicy, NetworkPolicyIngressRule, NetworkPolicyPeer, NetworkPolicyPort, NetworkPolicySpec,
-    },
-    apimachinery::pkg::{apis::meta::v1::LabelSelector, util::intstr::IntOrString},
-};
+use serde_json::{Value, json};
 
 use super::DesiredState;
-use crate::logic::names::{Child, INVALIDATION};
+use crate::{
+    crd::{CacheClusterSpec, ServiceType},
+    logic::names::{Child, INVALIDATION, MANAGER},
+};
 
-fn port(number: i32, protocol: &str) -> NetworkPolicyPort {
-    NetworkPolicyPort { port: Some(IntOrString::Int(number)), protocol: Some(protocol.to_owned()), end_port: None }
-}
+const DNS_PORT: i32 = 53;
+const NAMESPACE_LABEL: &str = "kubernetes.io/metadata.name";
 
-fn labels(pairs: BTreeMap<String, String>) -> LabelSelector {
-    LabelSelector { match_labels: Some(pairs), match_expressions: None }
-}
-
-pub fn render(desired: &DesiredState<'_>) -> NetworkPolicy {
-    let ports = desired.cluster.spec.ports;
-    let own_pods =
-        NetworkPolicyPeer { pod_selector: Some(labels(desired.id.labels())), ..NetworkPolicyPeer::default() };
-    let operator = NetworkPolicyPeer {
-        namespace_selector: Some(labels(BTreeMap::from([(
-            "kubernetes.io/metadata.name".to_owned(),
-            desired.operator.namespace.clone(),
-        )]))),
-        ..NetworkPolicyPeer::default()
-    };
-    let clients = &desired.cluster.spec.network.clients;
-    let client_ports: Vec<i32> =
-        std::iter::once(ports.client).chain(desired.cluster.spec.origins.iter().map(|origin| origin.port)).collect();
-    let ingress = |from: &[NetworkPolicyPeer], ports: &[i32]| NetworkPolicyIngressRule {
-        from: (!from.is_empty()).then(|| from.to_vec()),
-        ports: Some(ports.iter().map(|number| port(*number, "TCP")).collect()),
-    };
-    let mut rules = if clients.is_empty() {
-        vec![ingress(&[], &[&client_ports[..], &[ports.http]].concat())]
-    } else {
-        // Nodes check each other's client port.
-        let clients = [&clients[..], std::slice::from_ref(&own_pods)].concat();
-        vec![ingress(&clients, &client_ports), ingress(&[], &[ports.http])]
-    };
-    let invalidation = desired.cluster.spec.invalidation.as_ref().map(|_| NetworkPolicyPeer {
-        pod_selector: Some(labels(desired.id.labels_of(INVALIDATION))),
-        ..NetworkPolicyPeer::default()
+pub fn render(desired: &DesiredState<'_>) -> Value {
+    let spec = &desired.cluster.spec;
+    let ports = spec.ports;
+    let nodes = json!({ "podSelector": { "matchLabels": desired.id.labels() } });
+    let operator = json!({
+        "namespaceSelector": { "matchLabels": { NAMESPACE_LABEL: desired.operator.namespace } },
+        "podSelector": { "matchLabels": { "app.kubernetes.io/name": MANAGER } },
     });
-    let peers = NetworkPolicyIngressRule {
-        from: Some([own_pods, operator].into_iter().chain(invalidation).collect()),
-        ports: Some(vec![port(ports.gossip_port(), "TCP"), port(ports.gossip_port(), "UDP")]),
+    let invalidation = json!({ "podSelector": { "matchLabels": desired.id.labels_of(INVALIDATION) } });
+    // Nodes check each other's client port.
+    let clients: Vec<Value> = clients(spec).chain([nodes.clone()]).collect();
+    let client_ports = std::iter::once(ports.client).chain(spec.origins.iter().map(|origin| origin.port));
+    let ingress = json!([
+        { "from": clients, "ports": client_ports.map(tcp).collect::<Vec<_>>() },
+        { "from": [nodes, operator, invalidation], "ports": tcp_and_udp(ports.gossip_port()) },
+        { "ports": [tcp(ports.http)] },
+    ]);
+    let mut egress = vec![json!({ "to": [nodes] }), json!({ "ports": tcp_and_udp(DNS_PORT) })];
+    for url in spec.origins.iter().flat_map(|origin| std::iter::once(&origin.url).chain(&origin.warm_caches)) {
+        egress.extend(to_url(url, &desired.id.namespace));
+    }
+    policy(desired, Child::NetworkPolicy, &nodes, &ingress, &egress.into())
+}
+
+/// The operator knows neither the database's address nor that of the API server, so this pod may connect anywhere.
+pub fn of_invalidation(desired: &DesiredState<'_>) -> Value {
+    let pod = json!({ "podSelector": { "matchLabels": desired.id.labels_of(INVALIDATION) } });
+    let ingress = json!([{ "ports": [tcp(desired.cluster.spec.ports.http)] }]);
+    policy(desired, Child::InvalidationPolicy, &pod, &ingress, &json!([{}]))
+}
+
+fn policy(desired: &DesiredState<'_>, child: Child, pods: &Value, ingress: &Value, egress: &Value) -> Value {
+    json!({
+        "apiVersion": "networking.k8s.io/v1",
+        "kind": "NetworkPolicy",
+        "metadata": desired.id.metadata(child),
+        "spec": {
+            "podSelector": pods["podSelector"],
+            "policyTypes": ["Ingress", "Egress"],
+            "ingress": ingress,
+            "egress": egress,
+        },
+    })
+}
+
+fn clients(spec: &CacheClusterSpec) -> impl Iterator<Item = Value> {
+    let same_namespace = spec.network.same_namespace.then(|| json!({ "podSelector": {} }));
+    let service = &spec.service;
+    let everybody = ["0.0.0.0/0", "::/0"].into_iter().filter(|_| service.source_ranges.is_empty());
+    let ranges = service.source_ranges.iter().map(String::as_str).chain(everybody);
+    let external = ranges.filter(|_| service.r#type != ServiceType::ClusterIP);
+    let named = spec.network.clients.iter().map(|client| json!(client));
+    same_namespace.into_iter().chain(named).chain(external.map(|range| json!({ "ipBlock": { "cidr": range } })))
+}
+
+/// A policy knows no host names, so the URL's port is open everywhere. It also sees a connection to a Service with the
+/// pod's port, which may be another one. So if the host can be a Service, its namespace is open.
+fn to_url(url: &str, own_namespace: &str) -> Vec<Value> {
+    let (scheme, rest) = url.split_once("://").unwrap_or_default();
+    let authority = rest.split(['/', '?']).next().unwrap_or_default();
+    let with_port = authority.rsplit_once(':').and_then(|(host, port)| Some((host, port.parse().ok()?)));
+    let (host, port) = with_port.unwrap_or((authority, if scheme == "https" { 443 } else { 80 }));
+    let namespace = match host.split('.').collect::<Vec<_>>()[..] {
+        [_] if !host.starts_with('[') => Some(own_namespace),
+        [_, namespace] | [_, namespace, "svc", ..] => Some(namespace),
+        _ => None,
     };
-    rules.push(peers);
-    NetworkPolicy {
-        metadata: desired.id.metadata(Child::NetworkPolicy),
-        spec: Some(NetworkPolicySpec {
-            pod_selector: Some(labels(desired.id.labels())),
-            policy_types: Some(vec!["Ingress".to_owned()]),
-            ingress: Some(rules),
-            egress: None,
-        }),
+    let to_namespace = |name| json!({ "to": [{ "namespaceSelector": { "matchLabels": { NAMESPACE_LABEL: name } } }] });
+    std::iter::once(json!({ "ports": [tcp(port)] })).chain(namespace.map(to_namespace)).collect()
+}
+
+fn tcp(port: i32) -> Value {
+    json!({ "port": port, "protocol": "TCP" })
+}
+
+fn tcp_and_udp(port: i32) -> Value {
+    json!([tcp(port), { "port": port, "protocol": "UDP" }])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_origin_opens_its_port_and_the_namespace_of_its_service() {
+        for (url, port, namespace) in [
+            ("https://api.example.com/v1?at=1:2", 443, None),
+            ("http://catalog", 80, Some("own")),
+            ("http://catalog.shop:8080/", 8080, Some("shop")),
+            ("http://catalog.shop.svc.cluster.local", 80, Some("shop")),
+            ("http://[2001:db8::1]", 80, None),
+        ] {
+            let rules = Value::from(to_url(url, "own"));
+            assert_eq!(rules[0]["ports"][0]["port"], port, "{url}");
+            assert_eq!(
+                rules[1]["to"][0]["namespaceSelector"]["matchLabels"][NAMESPACE_LABEL].as_str(),
+                namespace,
+                "{url}"
+            );
+        }
     }
 }

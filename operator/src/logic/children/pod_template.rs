@@ -18,7 +18,7 @@ use k8s_openapi::{
     },
 };
 
-use super::{DesiredState, RenderError, config_map, secrets};
+use super::{DesiredState, RenderError, config_map};
 use crate::{
     crd::{CacheClusterSpec, Mode, Resources, Zones},
     logic::{
@@ -164,20 +164,17 @@ fn mounts(desired: &DesiredState<'_>) -> Vec<VolumeMount> {
 }
 
 fn environment(desired: &DesiredState<'_>) -> Vec<EnvVar> {
-    let pod_name = EnvVarSource {
-        field_ref: Some(ObjectFieldSelector {
-            api_version: Some("v1".to_owned()),
-            field_path: "metadata.name".to_owned(),
-        }),
-        ..EnvVarSource::default()
+    let from_pod = |name: &str, path: &str| {
+        let field = ObjectFieldSelector { api_version: Some("v1".to_owned()), field_path: path.to_owned() };
+        let source = EnvVarSource { field_ref: Some(field), ..EnvVarSource::default() };
+        EnvVar { name: name.to_owned(), value: None, value_from: Some(source) }
     };
+    // With its real namespace, a restored copy of the pod can't pass for the original (rule O34, restores).
+    let name = format!("$(POD_NAME).{}.$(POD_NAMESPACE).svc", Child::PeersService.name(&desired.id.name));
     let mut environment = vec![
-        EnvVar { name: "POD_NAME".to_owned(), value: None, value_from: Some(pod_name) },
-        EnvVar {
-            name: "MIZUYA_NAME".to_owned(),
-            value: Some(format!("$(POD_NAME).{}", desired.id.peers_domain())),
-            value_from: None,
-        },
+        from_pod("POD_NAME", "metadata.name"),
+        from_pod("POD_NAMESPACE", "metadata.namespace"),
+        EnvVar { name: "MIZUYA_NAME".to_owned(), value: Some(name), value_from: None },
     ];
     if zone_field(desired).is_some() {
         let value = Some(format!("{}/{ZONE_FILE}", config_map::FOLDER));
@@ -233,7 +230,6 @@ fn resources(desired: &DesiredState<'_>) -> ResourceRequirements {
 /// One projected volume with the settings file, the certificates in a folder below it, and the zone.
 fn volume(desired: &DesiredState<'_>) -> Volume {
     let file = |key: &str, path: String| KeyToPath { key: key.to_owned(), path, mode: None };
-    let certificates = [secrets::CA_CERTIFICATE, secrets::CERTIFICATE, secrets::KEY, secrets::GOSSIP_KEY];
     let settings = ConfigMapProjection {
         name: Child::Settings.name(&desired.id.name),
         items: Some(vec![file(config_map::FILE, config_map::FILE.to_owned())]),
@@ -241,7 +237,7 @@ fn volume(desired: &DesiredState<'_>) -> Volume {
     };
     let security = SecretProjection {
         name: Child::SecuritySecret.name(&desired.id.name),
-        items: Some(certificates.iter().map(|name| file(name, format!("security/{name}"))).collect()),
+        items: Some(mizuya_pki::NODE_FILES.iter().map(|name| file(name, format!("security/{name}"))).collect()),
         optional: None,
     };
     let zone = zone_field(desired).map(|field_path| DownwardAPIProjection {

@@ -2,11 +2,11 @@
 
 use k8s_openapi::{
     api::core::v1::{Service, ServicePort, ServiceSpec},
-    apimachinery::pkg::util::intstr::IntOrString,
+    apimachinery::pkg::{apis::meta::v1::ObjectMeta, util::intstr::IntOrString},
 };
 
 use super::DesiredState;
-use crate::logic::names::Child;
+use crate::{crd::ServiceType, logic::names::Child};
 
 fn port(name: &str, number: i32, protocol: &str) -> ServicePort {
     ServicePort {
@@ -42,14 +42,25 @@ pub fn peers(desired: &DesiredState<'_>) -> Service {
 /// The Service that clients connect to.
 pub fn client(desired: &DesiredState<'_>) -> Service {
     let spec = &desired.cluster.spec;
-    let mut ports = vec![port("redis", spec.ports.client, "TCP")];
-    ports.extend(spec.origins.iter().map(|origin| port(&format!("http-{}", origin.port), origin.port, "TCP")));
+    let service = &spec.service;
+    let redis =
+        ServicePort { port: service.port.unwrap_or(spec.ports.client), ..port("redis", spec.ports.client, "TCP") };
+    let origins = spec.origins.iter().map(|origin| port(&format!("http-{}", origin.port), origin.port, "TCP"));
+    let is_external = service.r#type != ServiceType::ClusterIP;
+    let has_ranges = service.r#type == ServiceType::LoadBalancer && !service.source_ranges.is_empty();
+    let annotations = (!service.annotations.is_empty()).then(|| service.annotations.clone());
     Service {
-        metadata: desired.id.metadata(Child::ClientService),
+        metadata: ObjectMeta { annotations, ..desired.id.metadata(Child::ClientService) },
         spec: Some(ServiceSpec {
-            type_: Some("ClusterIP".to_owned()),
+            type_: Some(format!("{:?}", service.r#type)),
             selector: Some(desired.id.labels()),
-            ports: Some(ports),
+            ports: Some(std::iter::once(redis).chain(origins).collect()),
+            ip_family_policy: Some(format!("{:?}", service.ip_family_policy)),
+            internal_traffic_policy: Some(if spec.placement.per_node { "Local" } else { "Cluster" }.to_owned()),
+            external_traffic_policy: is_external
+                .then(|| format!("{:?}", service.external_traffic_policy.unwrap_or_default())),
+            load_balancer_source_ranges: has_ranges.then(|| service.source_ranges.clone()),
+            load_balancer_class: service.load_balancer_class.clone(),
             ..ServiceSpec::default()
         }),
         ..Service::default()

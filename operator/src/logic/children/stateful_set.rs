@@ -7,9 +7,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::{
     api::{
-        apps::v1::{
-            StatefulSet, StatefulSetPersistentVolumeClaimRetentionPolicy, StatefulSetSpec, StatefulSetUpdateStrategy,
-        },
+        apps::v1::{StatefulSet, StatefulSetSpec, StatefulSetUpdateStrategy},
         core::v1::{PersistentVolumeClaim, PersistentVolumeClaimSpec, VolumeResourceRequirements},
     },
     apimachinery::pkg::{
@@ -23,8 +21,8 @@ use super::{
     pod_template::{self, DATA_VOLUME},
 };
 use crate::{
-    crd::{Keep, Storage},
-    logic::names::{Child, STOPPED_REPLICAS_ANNOTATION, TEMPLATE_VERSION_ANNOTATION},
+    crd::Storage,
+    logic::names::{Child, MODE_ANNOTATION, STOPPED_REPLICAS_ANNOTATION, TEMPLATE_VERSION_ANNOTATION},
 };
 
 pub fn render(desired: &DesiredState<'_>) -> Result<StatefulSet, RenderError> {
@@ -34,10 +32,11 @@ pub fn render(desired: &DesiredState<'_>) -> Result<StatefulSet, RenderError> {
         pod_additions::add(&mut template, &desired.id, additions)?;
     }
     let version = (TEMPLATE_VERSION_ANNOTATION.to_owned(), desired.template_version.to_string());
+    let mode = (MODE_ANNOTATION.to_owned(), format!("{:?}", desired.cluster.spec.mode));
     let stopped = desired.stopped_replicas.map(|count| (STOPPED_REPLICAS_ANNOTATION.to_owned(), count.to_string()));
     Ok(StatefulSet {
         metadata: ObjectMeta {
-            annotations: Some(std::iter::once(version).chain(stopped).collect()),
+            annotations: Some([version, mode].into_iter().chain(stopped).collect()),
             ..desired.id.metadata(Child::StatefulSet)
         },
         spec: Some(StatefulSetSpec {
@@ -51,15 +50,14 @@ pub fn render(desired: &DesiredState<'_>) -> Result<StatefulSet, RenderError> {
             selector: LabelSelector { match_labels: Some(desired.id.labels()), match_expressions: None },
             template,
             volume_claim_templates: storage.map(|storage| vec![claim(storage, &desired.volume_size)]),
-            persistent_volume_claim_retention_policy: storage.map(|storage| retention(storage, desired.replicas)),
             ..StatefulSetSpec::default()
         }),
         status: None,
     })
 }
 
-/// Kubernetes does not allow changes of volume claims in an existing `StatefulSet`. So the CRD's validation rules refuse another class,
-/// and the size stays as it is.
+/// The `StatefulSet` has no retention policy, so that its deletion takes no volume with it. Nor does this template name
+/// an owner, which would not exist after a restore. See [`crate::logic::plan::volume_changes`].
 fn claim(storage: &Storage, size: &Quantity) -> PersistentVolumeClaim {
     let size = BTreeMap::from([("storage".to_owned(), size.clone())]);
     PersistentVolumeClaim {
@@ -71,17 +69,5 @@ fn claim(storage: &Storage, size: &Quantity) -> PersistentVolumeClaim {
             ..PersistentVolumeClaimSpec::default()
         }),
         status: None,
-    }
-}
-
-/// For Kubernetes a stop is a scale-down like any other, and would delete the volumes (rule O32, stopping).
-fn retention(storage: &Storage, replicas: i32) -> StatefulSetPersistentVolumeClaimRetentionPolicy {
-    let policy = |keep: Keep| match keep {
-        Keep::Delete => "Delete".to_owned(),
-        Keep::Retain => "Retain".to_owned(),
-    };
-    StatefulSetPersistentVolumeClaimRetentionPolicy {
-        when_scaled: Some(policy(if replicas == 0 { Keep::Retain } else { storage.retention.when_scaled })),
-        when_deleted: Some(policy(storage.retention.when_deleted)),
     }
 }

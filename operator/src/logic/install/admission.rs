@@ -1,73 +1,93 @@
-//! Admission policies that protect data from well-meant commands such as `kubectl scale statefulset`.
+//! Admission policies that protect data from well-meant commands such as `kubectl scale statefulset`, and from the
+//! operator itself.
 //!
 //! - Only the operator may lower the replicas of a cache's `StatefulSet` (rule O7, leader and live reads).
 //! - Only the operator may set the label that excludes a pod from the disruption budget.
+//! - The operator may change or delete only those Secrets, volume claims and workloads that have its label.
 
 use serde_json::{Value, json};
 
 use super::{Install, labels};
 use crate::logic::names::{HANDED_OVER_LABEL, MANAGER};
 
-/// Two policies with their bindings.
-pub(super) fn policies(install: &Install) -> Vec<Value> {
-    let operator = format!("request.userInfo.username == 'system:serviceaccount:{}:{MANAGER}'", install.namespace);
-    let managed = format!("app.kubernetes.io/managed-by={MANAGER}");
-    let lowering = "mizuya-only-the-operator-lowers-replicas";
-    let policy = json!({
-        "apiVersion": "admissionregistration.k8s.io/v1",
-        "kind": "ValidatingAdmissionPolicy",
-        "metadata": { "name": lowering, "labels": labels() },
-        "spec": {
-            "failurePolicy": "Fail",
-            "matchConstraints": { "resourceRules": [{
-                "apiGroups": ["apps"],
-                "apiVersions": ["v1"],
-                "operations": ["UPDATE"],
-                "resources": ["statefulsets", "statefulsets/scale"],
-            }] },
-            // An object of the subresource `scale` has no labels, but a selector.
-            "matchConditions": [{
-                "name": "managed",
-                "expression": format!(
-                    "has(request.subResource) && request.subResource == 'scale' ? oldObject.?status.?selector.orValue('').contains('{managed}') : \
-                     oldObject.metadata.?labels[?'app.kubernetes.io/managed-by'].orValue('') == '{MANAGER}'"
-                ),
-            }],
-            "validations": [{
-                "expression": format!("object.spec.?replicas.orValue(0) >= oldObject.spec.?replicas.orValue(0) || {operator}"),
-                "message": "the nodes hold data, which only the operator can move away before it removes them: lower spec.replicas of the CacheCluster instead",
-            }],
-        },
-    });
-    let labelling = "mizuya-only-the-operator-hands-over";
-    let has = |object: &str| format!("{object}.metadata.?labels[?'{HANDED_OVER_LABEL}'].hasValue()");
-    let label_policy = json!({
-        "apiVersion": "admissionregistration.k8s.io/v1",
-        "kind": "ValidatingAdmissionPolicy",
-        "metadata": { "name": labelling, "labels": labels() },
-        "spec": {
-            "failurePolicy": "Fail",
-            "matchConstraints": { "resourceRules": [{
-                "apiGroups": [""],
-                "apiVersions": ["v1"],
-                "operations": ["UPDATE"],
-                "resources": ["pods"],
-            }] },
-            "matchConditions": [{ "name": "adds-the-label", "expression": format!("{} && !{}", has("object"), has("oldObject")) }],
-            "validations": [{
-                "expression": operator,
-                "message": format!("the label {HANDED_OVER_LABEL} excludes a pod from the disruption budget; only the operator may set it, after it has drained the node"),
-            }],
-        },
-    });
-    vec![policy, binding(lowering), label_policy, binding(labelling)]
+/// A request that matches `resources` and `condition` is denied unless `validation` holds.
+struct Policy {
+    name: &'static str,
+    resources: Value,
+    condition: String,
+    validation: String,
+    message: String,
 }
 
-fn binding(policy: &str) -> Value {
-    json!({
-        "apiVersion": "admissionregistration.k8s.io/v1",
-        "kind": "ValidatingAdmissionPolicyBinding",
-        "metadata": { "name": policy, "labels": labels() },
-        "spec": { "policyName": policy, "validationActions": ["Deny"] },
-    })
+/// The policies with their bindings.
+pub(super) fn policies(install: &Install) -> Vec<Value> {
+    let is_operator = format!("request.userInfo.username == 'system:serviceaccount:{}:{MANAGER}'", install.namespace);
+    let is_managed = format!("oldObject.metadata.?labels[?'app.kubernetes.io/managed-by'].orValue('') == '{MANAGER}'");
+    let is_handed_over = |object: &str| format!("{object}.metadata.?labels[?'{HANDED_OVER_LABEL}'].hasValue()");
+    let rule = |group: &str, operations: &[&str], resources: &[&str]| json!({ "apiGroups": [group], "apiVersions": ["v1"], "operations": operations, "resources": resources });
+    let policies = [
+        Policy {
+            name: "mizuya-only-the-operator-lowers-replicas",
+            resources: json!([rule("apps", &["UPDATE"], &["statefulsets", "statefulsets/scale"])]),
+            // An object of the subresource `scale` has no labels, but a selector.
+            condition: format!(
+                "has(request.subResource) && request.subResource == 'scale' ? \
+                 oldObject.?status.?selector.orValue('').contains('app.kubernetes.io/managed-by={MANAGER}') : {is_managed}"
+            ),
+            validation: format!(
+                "object.spec.?replicas.orValue(0) >= oldObject.spec.?replicas.orValue(0) || {is_operator}"
+            ),
+            message: "the nodes hold data, which only the operator can move away before it removes them: lower \
+                      spec.replicas of the CacheCluster instead"
+                .to_owned(),
+        },
+        Policy {
+            name: "mizuya-only-the-operator-hands-over",
+            resources: json!([rule("", &["UPDATE"], &["pods"])]),
+            condition: format!("{} && !{}", is_handed_over("object"), is_handed_over("oldObject")),
+            validation: is_operator.clone(),
+            message: format!(
+                "the label {HANDED_OVER_LABEL} excludes a pod from the disruption budget; only the operator may set it, \
+                 after it has drained the node"
+            ),
+        },
+        Policy {
+            name: "mizuya-the-operator-changes-only-caches",
+            resources: json!([
+                rule("", &["UPDATE", "DELETE"], &["secrets", "persistentvolumeclaims"]),
+                rule("apps", &["DELETE"], &["statefulsets", "daemonsets"]),
+                rule("networking.k8s.io", &["DELETE"], &["networkpolicies"]),
+            ]),
+            condition: is_operator,
+            validation: is_managed,
+            message: format!(
+                "the operator may only change objects with the label app.kubernetes.io/managed-by={MANAGER}"
+            ),
+        },
+    ];
+    policies.into_iter().flat_map(|policy| objects(install, &policy)).collect()
+}
+
+fn objects(install: &Install, policy: &Policy) -> [Value; 2] {
+    let name = install.cluster_scoped_name(policy.name);
+    let mut constraints = json!({ "resourceRules": policy.resources });
+    if let Some(namespace) = &install.watch_namespace {
+        constraints["namespaceSelector"] = json!({ "matchLabels": { "kubernetes.io/metadata.name": namespace } });
+    }
+    let object = |kind: &str, spec: Value| {
+        json!({
+            "apiVersion": "admissionregistration.k8s.io/v1",
+            "kind": kind,
+            "metadata": { "name": name, "labels": labels() },
+            "spec": spec,
+        })
+    };
+    let spec = json!({
+        "failurePolicy": "Fail",
+        "matchConstraints": constraints,
+        "matchConditions": [{ "name": "applies", "expression": policy.condition }],
+        "validations": [{ "expression": policy.validation, "message": policy.message }],
+    });
+    let binding = json!({ "policyName": name, "validationActions": ["Deny"] });
+    [object("ValidatingAdmissionPolicy", spec), object("ValidatingAdmissionPolicyBinding", binding)]
 }

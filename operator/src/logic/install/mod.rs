@@ -32,6 +32,13 @@ impl Default for Install {
     }
 }
 
+impl Install {
+    /// Operators for different namespaces must not share an object that has no namespace.
+    fn cluster_scoped_name(&self, name: &str) -> String {
+        self.watch_namespace.as_ref().map_or_else(|| name.to_owned(), |namespace| format!("{name}-{namespace}"))
+    }
+}
+
 /// Name of the container in the operator's pod.
 pub const CONTAINER: &str = "operator";
 
@@ -39,7 +46,8 @@ pub const CONTAINER: &str = "operator";
 pub fn objects(install: &Install) -> Vec<Value> {
     let mut objects = vec![namespace(install), service_account(install)];
     objects.extend(rights::of_operator(install));
-    objects.extend(rights::of_users());
+    objects.extend(rights::of_users(install));
+    objects.push(network_policy(install));
     objects.push(deployment(install));
     objects.extend(admission::policies(install));
     objects
@@ -71,6 +79,21 @@ fn service_account(install: &Install) -> Value {
         "kind": "ServiceAccount",
         "metadata": { "name": MANAGER, "namespace": install.namespace, "labels": labels() },
         "automountServiceAccountToken": false,
+    })
+}
+
+/// Lets the operator work in a namespace that denies all by default. The API server's address is not known here.
+fn network_policy(install: &Install) -> Value {
+    json!({
+        "apiVersion": "networking.k8s.io/v1",
+        "kind": "NetworkPolicy",
+        "metadata": { "name": MANAGER, "namespace": install.namespace, "labels": labels() },
+        "spec": {
+            "podSelector": { "matchLabels": labels() },
+            "policyTypes": ["Ingress", "Egress"],
+            "ingress": [{ "ports": [{ "port": 8080, "protocol": "TCP" }] }],
+            "egress": [{}],
+        },
     })
 }
 

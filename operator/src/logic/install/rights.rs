@@ -20,20 +20,20 @@ fn rules_for_clusters() -> Vec<Value> {
         rule(&[GROUP], &["cacheclusters/status", "cacheclusters/scale"], &["patch"]),
         // Needed for owner references if the admission plugin OwnerReferencesPermissionEnforcement is on.
         rule(&[GROUP], &["cacheclusters/finalizers"], &["update"]),
-        rule(&["apps"], &["statefulsets"], &child),
-        rule(&["apps"], &["deployments"], &removable),
+        // A `StatefulSet` is replaced when its volume claims change (rule O16).
+        rule(&["apps"], &["statefulsets", "daemonsets", "deployments"], &removable),
         rule(&[""], &["services", "configmaps"], &child),
         rule(&[""], &["serviceaccounts"], &removable),
-        rule(&["networking.k8s.io"], &["networkpolicies"], &child),
+        rule(&["networking.k8s.io"], &["networkpolicies"], &removable),
         rule(&["policy"], &["poddisruptionbudgets"], &removable),
-        // Patched only to take over what a deleted CacheCluster left.
+        // An admission policy limits changes of Secrets and claims to those of caches.
         rule(&[""], &["secrets"], &["get", "create", "patch"]),
         rule(&[""], &["pods"], &["list", "watch", "patch"]),
         rule(&[""], &["pods/eviction"], &["create"]),
         // To resize pods whose template differs only in its resources (rule O12).
         rule(&["apps"], &["controllerrevisions"], &["get"]),
         rule(&[""], &["pods/resize"], &["patch"]),
-        rule(&[""], &["persistentvolumeclaims"], &["list"]),
+        rule(&[""], &["persistentvolumeclaims"], &["list", "watch", "patch", "delete"]),
         // Some events are the only place that says why a pod can't be created.
         rule(&["events.k8s.io"], &["events"], &["list", "watch", "create", "patch"]),
     ]
@@ -88,9 +88,9 @@ pub(super) fn of_operator(install: &Install) -> Vec<Value> {
 }
 
 /// Roles for users. Kubernetes adds these rights to its own roles `view`, `edit` and `admin`.
-pub(super) fn of_users() -> Vec<Value> {
+pub(super) fn of_users(install: &Install) -> Vec<Value> {
     let user = |name: &str, into: &[&str], rules: &[Value]| {
-        let mut role = role("ClusterRole", name, None, rules);
+        let mut role = role("ClusterRole", &install.cluster_scoped_name(name), None, rules);
         for aggregate in into {
             role["metadata"]["labels"][format!("rbac.authorization.k8s.io/aggregate-to-{aggregate}")] = json!("true");
         }

@@ -3,9 +3,12 @@
 use std::collections::BTreeSet;
 
 use k8s_openapi::jiff::Timestamp;
+use mizuya_pki::{
+    CERTIFICATE, Certificate, file,
+    tls::{self, ClientCertificates},
+};
 use mizuya_wire::credentials::{DEFAULT_USER, Files, SHORTEST_KEY, fingerprint, logins, snapshot_keys};
 
-use super::certificate;
 use crate::{
     crd::{CacheCluster, CacheClusterSpec},
     logic::children::config_map::DATA_KEY,
@@ -61,7 +64,7 @@ impl Credentials {
         let names = users.and_then(|secret| logins(&secret.files).ok()).into_iter().flatten().map(|(name, _)| name);
         let has_anonymous = spec.auth.as_ref().is_none_or(|auth| auth.allow_anonymous);
         let users = names.chain(has_anonymous.then_some(DEFAULT_USER)).map(str::to_owned).collect();
-        let certificate_expiry = tls.and_then(|secret| certificate::expiry(&secret.files));
+        let certificate_expiry = tls.and_then(|secret| expiry(&secret.files));
         Self { problem, fingerprint: fingerprint(files), versions: versions.join(", "), users, certificate_expiry }
     }
 
@@ -109,24 +112,23 @@ fn auth_problem(spec: &CacheClusterSpec, secret: Option<&NamedSecret>) -> Option
 
 fn tls_problem(spec: &CacheClusterSpec, secret: Option<&NamedSecret>) -> Option<String> {
     const FIELD: &str = "tls.secretName";
-    let tls = spec.tls.as_ref()?;
-    let name = &tls.secret_name;
+    let spec = spec.tls.as_ref()?;
+    let name = &spec.secret_name;
     let Some(secret) = secret else {
         return Some(missing(FIELD, name, "tls.crt and tls.key, for example by cert-manager"));
     };
-    let files = ["tls.crt", "tls.key", "ca.crt"];
-    let needed = if tls.require_client_certificate { &files[..] } else { &files[..2] };
-    if let Some(absent) = needed.iter().find(|file| secret.files.get(**file).is_none_or(Vec::is_empty)) {
-        return Some(format!("{FIELD}: the Secret {name} has no {absent}: add it"));
-    }
-    let authorities = secret.files.get("ca.crt").filter(|_| tls.require_client_certificate);
-    if let Some(problem) = authorities.and_then(|text| certificate::authority_problem(text)) {
-        return Some(format!("{FIELD}: in the Secret {name}, {problem}: write the authority of your clients into it"));
-    }
-    let problem = certificate::problem(&secret.files)?;
+    let clients =
+        if spec.require_client_certificate { ClientCertificates::Required } else { ClientCertificates::Ignored };
+    let problem = tls::server(&secret.files, clients).err()?;
+    let authority = if spec.require_client_certificate { ", and the CA of your clients" } else { "" };
     Some(format!(
-        "{FIELD}: in the Secret {name}, {problem}: write a certificate and its key into it. Until then nodes that run keep the former ones"
+        "{FIELD}: in the Secret {name}, {problem}: write a certificate and its key into it{authority}. Until then nodes that \
+         run keep the former ones"
     ))
+}
+
+fn expiry(files: &Files) -> Option<Timestamp> {
+    Timestamp::from_second(Certificate::first(file(files, CERTIFICATE).ok()?, CERTIFICATE).ok()?.expires_at).ok()
 }
 
 fn storage_problem(spec: &CacheClusterSpec, secret: Option<&NamedSecret>) -> Option<String> {
@@ -183,7 +185,7 @@ mod tests {
         assert!(problem_of_key(Some(&empty)).unwrap().contains("has no usable key"));
         assert!(problem_of_key(Some(&secret(&[("key", "short")]))).is_some());
         let no_authority = secret(&[("tls.crt", "c"), ("tls.key", "k")]);
-        assert!(problem(Some(&good.0), Some(&no_authority)).contains("has no ca.crt"));
+        assert!(problem(Some(&good.0), Some(&no_authority)).contains("ca.crt is missing"));
         assert!(problem(Some(&good.0), Some(&wrong_authority)).contains("ca.crt has no certificate"));
     }
 

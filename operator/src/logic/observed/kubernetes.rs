@@ -20,7 +20,7 @@ use std::{
 
 use k8s_openapi::{
     api::{
-        apps::v1::{StatefulSet, StatefulSetStatus},
+        apps::v1::{DaemonSet, StatefulSet, StatefulSetStatus},
         core::v1::{Container, Pod},
         policy::v1::PodDisruptionBudget,
     },
@@ -31,21 +31,24 @@ use k8s_openapi::{
     },
     jiff::Timestamp,
 };
-use mizuya_wire::{memory::entries_budget, settings::parse_bytes};
+use mizuya_wire::{
+    memory::entries_budget,
+    settings::{Environments, parse_bytes},
+};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::{credentials::Credentials, nodes::NodeReplies, pod::PodState, resize::Revision};
+use super::{credentials::Credentials, nodes::NodeReplies, pod::PodState, resize::Revision, secrets::OwnSecret};
 use crate::{
-    crd::{CacheCluster, CacheClusterSpec, DEFAULT_REPLICAS, Mode, ReplicasFrom, Resources, SizingStatus},
+    crd::{CacheCluster, CacheClusterSpec, DEFAULT_REPLICAS, Keep, Mode, ReplicasFrom, Resources, SizingStatus},
     logic::{
         children::{
             config_map,
             pod_template::{DATA_VOLUME, DEFAULT_CPU, NEWEST_VERSION},
         },
         names::{
-            CONTAINER, Child, Identity, MANAGER, STOPPED_REPLICAS_ANNOTATION, TEMPLATE_VERSION_ANNOTATION,
-            controller_uid,
+            CONTAINER, Child, Identity, MANAGER, MODE_ANNOTATION, STOPPED_REPLICAS_ANNOTATION,
+            TEMPLATE_VERSION_ANNOTATION, controller_uid,
         },
         quantity,
         volumes::{self, Claim},
@@ -71,6 +74,10 @@ pub struct KubernetesState {
     pub stateful_set: Option<StatefulSet>,
     /// None if it does not exist or another owner controls it.
     pub disruption_budget: Option<PodDisruptionBudget>,
+    /// With `placement.perNode`, instead of the `StatefulSet`. Its pods get ordinals in the order of their names.
+    pub daemon_set: Option<DaemonSet>,
+    /// Those of the two Secrets that exist.
+    pub secrets: BTreeMap<Child, OwnSecret>,
     /// The pods of that `StatefulSet`, by ordinal. Without one, the pods that a new one will adopt: somebody deleted the old
     /// one with `--cascade=orphan`.
     pub pods: BTreeMap<u32, PodState>,
@@ -97,23 +104,53 @@ impl KubernetesState {
             typed::<StatefulSet>(&children, Child::StatefulSet)?.filter(|set| id.controls(&set.metadata));
         let disruption_budget = typed::<PodDisruptionBudget>(&children, Child::DisruptionBudget)?
             .filter(|budget| id.controls(&budget.metadata));
-        let owner = stateful_set.as_ref().and_then(|set| set.metadata.uid.as_deref());
+        let daemon_set = typed::<DaemonSet>(&children, Child::DaemonSet)?.filter(|set| id.controls(&set.metadata));
+        let workload = stateful_set.as_ref().map(|set| &set.metadata).or(daemon_set.as_ref().map(|set| &set.metadata));
+        let owner = workload.and_then(|metadata| metadata.uid.as_deref());
         let has_our_labels = |meta: &ObjectMeta| {
             let labels = meta.labels.iter().flatten().collect::<BTreeSet<_>>();
             id.labels().iter().all(|label| labels.contains(&label))
         };
         let is_ours = |meta: &ObjectMeta| controller_uid(meta) == owner && (owner.is_some() || has_our_labels(meta));
-        let pods: BTreeMap<u32, PodState> = pods
-            .into_iter()
-            .filter(|pod| is_ours(&pod.metadata))
-            .filter_map(|pod| Some((id.ordinal_of_pod(pod.metadata.name.as_ref()?)?, PodState::of(pod))))
-            .collect();
+        let mut pods: Vec<PodState> = pods.into_iter().filter(|pod| is_ours(&pod.metadata)).map(PodState::of).collect();
+        pods.sort_by(|a, b| a.name.cmp(&b.name));
+        let pods: BTreeMap<u32, PodState> = if daemon_set.is_some() {
+            (0..).zip(pods).collect()
+        } else {
+            pods.into_iter().filter_map(|pod| Some((id.ordinal_of_pod(&pod.name)?, pod))).collect()
+        };
         let kubernetes_nodes = pods.values().filter_map(|pod| pod.kubernetes_node.as_ref());
         let zones = kubernetes_nodes.filter_map(|node| Some((node.clone(), zone_of(node)?))).collect();
-        let stored = BTreeMap::new();
-        let volume_claims = Vec::new();
-        let revisions = BTreeMap::new();
-        Ok(Self { cluster, children, stored, stateful_set, disruption_budget, pods, zones, volume_claims, revisions })
+        Ok(Self {
+            cluster,
+            children,
+            stored: BTreeMap::new(),
+            stateful_set,
+            disruption_budget,
+            daemon_set,
+            secrets: BTreeMap::new(),
+            pods,
+            zones,
+            volume_claims: Vec::new(),
+            revisions: BTreeMap::new(),
+        })
+    }
+
+    /// Whether the `StatefulSet` or `DaemonSet` exists.
+    pub fn has_workload(&self) -> bool {
+        self.stateful_set.is_some() || self.daemon_set.is_some()
+    }
+
+    /// An annotation of the `StatefulSet` or `DaemonSet`.
+    pub fn workload_annotation(&self, name: &str) -> Option<&str> {
+        let of_daemon_set = || self.daemon_set.as_ref().map(|set| &set.metadata);
+        let metadata = self.stateful_set.as_ref().map(|set| &set.metadata).or_else(of_daemon_set)?;
+        metadata.annotations.as_ref()?.get(name).map(String::as_str)
+    }
+
+    /// Name of the pod with this ordinal.
+    pub fn pod_name(&self, ordinal: u32) -> String {
+        self.pods.get(&ordinal).map_or_else(|| self.id().pod(ordinal), |pod| pod.name.clone())
     }
 
     /// Names of the cluster, its children and its pods.
@@ -128,11 +165,14 @@ impl KubernetesState {
 
     /// Whether the nodes form a cluster. Otherwise they know nothing of each other, and hold nothing that could be moved.
     pub fn is_clustered(&self) -> bool {
-        self.cluster.spec.mode == Mode::Ha
+        self.cluster.spec.is_clustered()
     }
 
     /// `spec.replicas` of the `StatefulSet`. If it does not exist, the number that keeps all pods which do.
     pub fn current_replicas(&self) -> u32 {
+        if let Some(set) = &self.daemon_set {
+            return set.status.as_ref().map_or(0, |status| status.desired_number_scheduled.max(0) as u32);
+        }
         match self.stateful_set.as_ref().and_then(|set| set.spec.as_ref()) {
             Some(spec) => spec.replicas.unwrap_or(1).max(0) as u32,
             None => self.pods.keys().next_back().map_or(0, |ordinal| ordinal + 1),
@@ -225,9 +265,13 @@ impl KubernetesState {
             return replicas;
         }
         let in_spec = self.cluster.spec.replicas.max(0) as u32;
+        let was_single = self.workload_annotation(MODE_ANNOTATION) == Some("Single");
         match self.current_replicas() {
+            current if self.cluster.spec.placement.per_node && in_spec > 0 => current.max(1),
             _ if self.cluster.spec.mode == Mode::Single => in_spec.min(1),
-            _ if self.replicas_from() != ReplicasFrom::Default => in_spec,
+            _ if self.replicas_from() != ReplicasFrom::Default || was_single => in_spec,
+            // The operator has written this 1, and the second pod is only there while the first is replaced.
+            2 if in_spec == 1 => 1,
             0 => self.stopped_replicas().unwrap_or(in_spec),
             current => current,
         }
@@ -244,17 +288,29 @@ impl KubernetesState {
         Some(replicas.min(limits.max_replicas).max(limits.min_replicas) as u32)
     }
 
-    /// Number of pods before the cache was stopped (rule O32, stopping). None once it serves again.
+    /// Number of pods before the cache was stopped (rule O32, stopping). None once it serves again. If only volumes are
+    /// left, as after a restore or the deletion of the `StatefulSet`, the keys are spread over all of them.
     pub fn stopped_replicas(&self) -> Option<u32> {
-        self.stateful_set.as_ref()?.metadata.annotations.as_ref()?.get(STOPPED_REPLICAS_ANNOTATION)?.parse().ok()
+        if self.has_workload() || !self.pods.is_empty() {
+            return self.workload_annotation(STOPPED_REPLICAS_ANNOTATION)?.parse().ok();
+        }
+        // Retained volumes may be those of nodes that were removed long ago.
+        self.cluster.spec.storage.as_ref().filter(|storage| storage.retention.when_scaled == Keep::Delete)?;
+        let id = self.id();
+        let claims = self.volume_claims.iter().filter(|claim| !claim.terminating);
+        claims.filter_map(|claim| claim.ordinal(&id)).max().map(|last| last + 1)
     }
 
-    /// Size of the volume claims in the `StatefulSet`. Once that exists, it never changes (rule O16, volume sizes).
+    /// Size of the volume claims in the `StatefulSet`. None if it has none.
+    pub fn current_volume_size(&self) -> Option<&Quantity> {
+        let claims = self.stateful_set.as_ref()?.spec.as_ref()?.volume_claim_templates.as_ref()?;
+        claims.first()?.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?.get("storage")
+    }
+
+    /// The size to render. Kubernetes allows no change of it in an existing `StatefulSet` (rule O16, volumes).
     pub fn volume_size(&self) -> Quantity {
-        let claims = || self.stateful_set.as_ref()?.spec.as_ref()?.volume_claim_templates.as_ref();
-        let requests = claims().and_then(|claims| claims.first()?.spec.as_ref()?.resources.as_ref()?.requests.as_ref());
-        let current = requests.and_then(|requests| requests.get("storage")).cloned();
-        current.unwrap_or_else(|| volumes::size_of_new_claims(&self.cluster.spec, &self.volume_claims))
+        let new = || volumes::size_of_new_claims(&self.cluster.spec, &self.volume_claims);
+        self.current_volume_size().cloned().unwrap_or_else(new)
     }
 
     /// Whether the claim of a pod has never got a volume, so that there is nothing on it.
@@ -265,8 +321,11 @@ impl KubernetesState {
 
     /// The cache node's container in the template of the `StatefulSet`.
     pub fn current_container(&self) -> Option<&Container> {
-        let template = self.stateful_set.as_ref()?.spec.as_ref()?.template.spec.as_ref()?;
-        template.containers.iter().find(|container| container.name == CONTAINER)
+        let template = match &self.daemon_set {
+            Some(set) => &set.spec.as_ref()?.template,
+            None => &self.stateful_set.as_ref()?.spec.as_ref()?.template,
+        };
+        template.spec.as_ref()?.containers.iter().find(|container| container.name == CONTAINER)
     }
 
     /// Image in the template of the `StatefulSet`.
@@ -282,6 +341,23 @@ impl KubernetesState {
     /// `memory_limit` in the nodes' settings file.
     pub fn announced_memory_limit(&self) -> Option<u64> {
         parse_bytes(self.current_setting("memory_limit")?)
+    }
+
+    /// `hash_seed` in the nodes' settings file, unless that was copied from another cache.
+    pub fn current_hash_seed(&self) -> Option<u64> {
+        self.current_setting("cluster_name").filter(|name| *name == self.id().cluster_name())?;
+        self.current_setting("hash_seed")?.parse().ok()
+    }
+
+    /// `environment` and `compatible_environment` in the nodes' settings file.
+    pub fn current_environments(&self) -> Option<Environments> {
+        let preset = |name| self.current_setting(name)?.parse().ok();
+        Some(Environments::new(preset("environment")?, preset("compatible_environment")))
+    }
+
+    /// The generation of the spec from which the nodes' settings file was rendered.
+    pub fn settings_generation(&self) -> Option<i64> {
+        self.current_setting("settings_generation")?.parse().ok()
     }
 
     /// A top-level scalar of the settings file. Every reconcile asks, and parsing the whole file takes much longer.
@@ -345,8 +421,7 @@ impl KubernetesState {
     /// (rule O27, stable templates). An older operator renders the newest that it knows. A webhook may have changed the image in the template, so
     /// the one that was asked for last counts too.
     pub fn template_version(&self, image: &str) -> u32 {
-        let annotations = self.stateful_set.as_ref().and_then(|set| set.metadata.annotations.as_ref());
-        let current = annotations.and_then(|all| all.get(TEMPLATE_VERSION_ANNOTATION)?.parse().ok());
+        let current = self.workload_annotation(TEMPLATE_VERSION_ANNOTATION).and_then(|version| version.parse().ok());
         let asked_for = self.cluster.status.as_ref().and_then(|status| status.image.as_deref());
         let is_running = self.current_image().as_deref() == Some(image) || asked_for == Some(image);
         current.filter(|_| is_running).unwrap_or(NEWEST_VERSION).min(NEWEST_VERSION)
@@ -363,6 +438,10 @@ impl KubernetesState {
     /// Ordinals of the pods that were created from an older template (rule O8, outdated pods). None until Kubernetes has processed the
     /// newest template: before that nobody can tell.
     pub fn outdated_pods(&self) -> Option<BTreeSet<u32>> {
+        if self.daemon_set.is_some() {
+            // Kubernetes replaces them.
+            return Some(BTreeSet::new());
+        }
         let newest = self.newest_revision()?;
         // A resize that was asked for has to be undone if the spec returns to the pod's revision.
         let outdated = self.pods.iter().filter(|(_, pod)| &pod.revision != newest || pod.resize.is_some());

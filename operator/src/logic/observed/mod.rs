@@ -2,7 +2,6 @@
 //!
 //! The operator keeps no state between reconciles: a new operator process continues from what it observes here.
 
-pub mod certificate;
 pub mod credentials;
 pub mod diagnosis;
 pub mod ended_runs;
@@ -11,6 +10,7 @@ pub mod node_sizes;
 pub mod nodes;
 pub mod pod;
 pub mod resize;
+pub mod secrets;
 
 use std::collections::BTreeSet;
 
@@ -22,7 +22,9 @@ pub use kubernetes::KubernetesState;
 pub use nodes::{Intent, NodeReplies};
 pub use pod::PodState;
 
-use super::{names::Identity, operator_facts::OperatorFacts};
+use serde_json::json;
+
+use super::{drift, names::Identity, operator_facts::OperatorFacts};
 
 /// A CacheCluster with all that plans and reports depend on.
 #[derive(Clone, Debug)]
@@ -72,6 +74,13 @@ impl Observed {
     pub fn is_left_behind(&self, ordinal: u32, pod: &PodState) -> bool {
         let is_member = self.nodes.all_members().any(|member| self.nodes.ordinal(member) == Some(ordinal));
         self.is_on_lost_node(pod) && !is_member && !self.nodes.is_silent()
+    }
+
+    /// The seed of the hash order: the one that the nodes have, or a new one that no client can know (rule T8).
+    pub fn hash_seed(&self) -> u64 {
+        let of_nodes = || self.nodes.successful().map(|(_, reply)| reply.hash_seed).find(|seed| *seed != 0);
+        let new = || u64::from_str_radix(&drift::hash(&json!(["hash seed", self.id().uid])), 16).unwrap_or_default();
+        self.kubernetes.current_hash_seed().or_else(of_nodes).unwrap_or_else(new)
     }
 
     /// Image that the nodes should run (rule O2, images).

@@ -1,12 +1,13 @@
 //! What matters about a pod: does its process run, is it ready, is it stopping, and what keeps it from starting.
 
 use k8s_openapi::{
-    api::core::v1::{ContainerState, ContainerStatus, Pod, PodStatus},
+    api::core::v1::{ContainerState, ContainerStatus, Pod, PodStatus, Volume},
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
     jiff::Timestamp,
 };
 
 use super::resize::Resize;
+use crate::logic::children::pod_template::DATA_VOLUME;
 use crate::logic::names::{CONTAINER, HANDED_OVER_LABEL, REFRESHED_ANNOTATION, REVISION_LABEL, ZONE_ANNOTATION};
 
 /// Why Kubernetes can't start a container: it has no image.
@@ -54,6 +55,8 @@ pub struct PodState {
     pub sidecar: Option<Sidecar>,
     /// Kubernetes node that it was scheduled to.
     pub kubernetes_node: Option<String>,
+    /// Name of its volume claim. None if it has no volume for snapshots.
+    pub claim: Option<String>,
     /// Zone that the operator wrote to its annotation.
     pub zone: Option<String>,
     /// For which settings and Secrets the operator last made the kubelet update its files.
@@ -94,6 +97,8 @@ impl PodState {
             waiting: if ready { None } else { waiting(&status) },
             sidecar: if ready { None } else { Sidecar::unready(&status) },
             kubernetes_node: pod.spec.as_ref().and_then(|spec| spec.node_name.clone()).filter(|name| !name.is_empty()),
+            claim: data_volume(pod)
+                .and_then(|volume| Some(volume.persistent_volume_claim.as_ref()?.claim_name.clone())),
             zone: annotation(ZONE_ANNOTATION),
             refreshed: annotation(REFRESHED_ANNOTATION),
         }
@@ -108,6 +113,13 @@ impl PodState {
     /// The scheduler has found no Kubernetes node for it.
     pub fn is_unschedulable(&self) -> bool {
         self.waiting.as_ref().is_some_and(|(reason, _)| reason == "Unschedulable")
+    }
+
+    /// The scheduler names the place of its volume as a reason why it has found no Kubernetes node.
+    pub fn is_held_by_its_volume(&self) -> bool {
+        let names_it =
+            |text: &str| text.contains("volume node affinity") || text.contains("PersistentVolume's node affinity");
+        self.is_unschedulable() && self.waiting.as_ref().is_some_and(|(_, text)| names_it(text))
     }
 
     /// The scheduler names memory as a reason why it has found no Kubernetes node.
@@ -174,6 +186,11 @@ fn sidecar_state(container: &ContainerStatus) -> Option<SidecarState> {
             Some(SidecarState::Waits { reason, message })
         }
     }
+}
+
+/// The volume for snapshots.
+pub fn data_volume(pod: &Pod) -> Option<&Volume> {
+    pod.spec.as_ref()?.volumes.as_ref()?.iter().find(|volume| volume.name == DATA_VOLUME)
 }
 
 /// The deletion timestamp is when the grace period ends, not when it began.

@@ -1,10 +1,14 @@
-//! Takes over what a deleted CacheCluster of the same name left behind (rule O15, other owners).
+//! Takes over what a deleted CacheCluster of the same name left behind, or what a backup has restored (rule O15,
+//! other owners; rule O34, restores).
 //!
 //! `kubectl delete cc NAME --cascade=orphan` keeps the nodes with all keys, and the next CacheCluster of that name continues with them.
 //! Only their owner is written at first. After that they are like all other children.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
-use mizuya_wire::settings::{self, Settings};
+use mizuya_wire::{
+    Reason,
+    settings::{self, Settings},
+};
 use serde_json::{Value, json};
 
 use super::{
@@ -19,9 +23,6 @@ use crate::{
         observed::KubernetesState,
     },
 };
-
-/// Field of a Secret as the operator reads it: false if its certificate is for a cache of another name or namespace, as after a copy.
-pub const IS_FOR_THIS_CLUSTER: &str = "isForThisCluster";
 
 /// What is taken over, or why it can't be.
 #[derive(Clone, Debug, PartialEq)]
@@ -41,13 +42,13 @@ pub fn adoption(kubernetes: &KubernetesState) -> Option<Adoption> {
         .collect();
     let stateful_set = orphans.iter().find(|(child, _)| *child == Child::StatefulSet);
     let spec = &kubernetes.cluster.spec;
-    if let Some(difference) = stateful_set.and_then(|(_, live)| difference(kubernetes, live, spec)) {
+    if let Some(difference) = stateful_set.and_then(|_| difference(kubernetes, spec)) {
         let set = Child::StatefulSet.describe(&id.name);
         let message = format!(
             "a deleted CacheCluster of this name left its nodes behind, and they have {difference}, which can't be changed. To keep them \
              and their keys, write that into the spec of a new CacheCluster. Otherwise delete {set}"
         );
-        return Some(Adoption { steps: Vec::new(), progress: Progress::blocked("NameTaken", message) });
+        return Some(Adoption { steps: Vec::new(), progress: Progress::blocked(Reason::NameTaken, message) });
     }
     let step = |(child, live): (Child, &Value)| {
         let uid = live.pointer("/metadata/uid").and_then(Value::as_str).unwrap_or_default().to_owned();
@@ -59,8 +60,10 @@ pub fn adoption(kubernetes: &KubernetesState) -> Option<Adoption> {
         Step::from(write)
     };
     let steps: Vec<Step> = orphans.into_iter().map(step).collect();
-    let progress =
-        Progress::in_progress("Adopting", "taking over the nodes that a deleted CacheCluster of this name left behind");
+    let progress = Progress::in_progress(
+        Reason::Adopting,
+        "taking over the nodes that a deleted CacheCluster of this name left behind",
+    );
     (!steps.is_empty()).then_some(Adoption { steps, progress })
 }
 
@@ -72,22 +75,17 @@ pub fn is_orphan(id: &Identity, live: &Value) -> bool {
     metadata.owner_references.unwrap_or_default().is_empty()
         && metadata.deletion_timestamp.is_none()
         && id.labels().iter().all(|(name, value)| labels.get(name) == Some(value))
-        && live.get(IS_FOR_THIS_CLUSTER) != Some(&json!(false))
 }
 
 /// A setting that can't be changed and that the nodes have in another way, such as `partitions: 512`. Two `CacheCluster`s can differ in it,
 /// although the API server refuses to change it in one.
-fn difference(kubernetes: &KubernetesState, stateful_set: &Value, spec: &CacheClusterSpec) -> Option<String> {
-    let has_volumes = stateful_set.pointer("/spec/volumeClaimTemplates").is_some_and(|claims| claims != &json!([]));
-    if has_volumes != spec.storage.is_some() {
-        return Some(if has_volumes { "volumes (spec.storage)" } else { "no volumes (spec.storage)" }.to_owned());
-    }
+fn difference(kubernetes: &KubernetesState, spec: &CacheClusterSpec) -> Option<String> {
     let files = kubernetes.children.get(&Child::Settings)?.get("data")?;
     let theirs = Settings::load(files.get(config_map::FILE)?.as_str()?).ok()?.settings;
     let default_map = spec.default_map.clone().unwrap_or_else(|| Settings::default().dmap_name);
+    let mode = if spec.is_clustered() && theirs.is_clustered() { theirs.mode } else { settings::Mode::from(spec.mode) };
     let fields = [
-        ("mode", json!(theirs.mode), json!(settings::Mode::from(spec.mode))),
-        ("environment", json!(theirs.environment), json!(settings::Environment::from(spec.environment))),
+        ("mode", json!(theirs.mode), json!(mode)),
         ("partitions", json!(theirs.partitions), json!(spec.partitions)),
         ("ports.client", json!(theirs.bind_addr.port()), json!(spec.ports.client)),
         ("ports.http", json!(theirs.http_addr.port()), json!(spec.ports.http)),

@@ -49,7 +49,7 @@ impl Layout {
 
 /// A node holds at most one copy of a key.
 fn copies(observed: &Observed, nodes: u32) -> u32 {
-    (observed.kubernetes.cluster.spec.replication.factor as u32).min(nodes).max(1)
+    (observed.kubernetes.cluster.spec.effective_replication().factor as u32).min(nodes).max(1)
 }
 
 /// Why the entries do not fit. It displays as a clause for the status.

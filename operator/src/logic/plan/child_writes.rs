@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::step::KubernetesWrite;
+use super::{step::KubernetesWrite, volume_changes::has_other_claims};
 use crate::logic::{
     children::{DesiredState, RenderError},
     drift,
@@ -17,11 +17,6 @@ pub fn child_writes(
     desired: &DesiredState<'_>,
 ) -> Result<Vec<KubernetesWrite>, RenderError> {
     let mut writes = Vec::new();
-    let secrets = Child::ALL.into_iter().filter(|child| child.is_secret());
-    let missing: Vec<Child> = secrets.filter(|child| !kubernetes.children.contains_key(child)).collect();
-    if !missing.is_empty() {
-        writes.push(KubernetesWrite::CreateSecrets { missing });
-    }
     let is_paused = kubernetes.cluster.spec.paused;
     let rendered = Child::ALL.into_iter().filter(|child| !child.is_secret());
     for child in rendered.filter(|child| !is_paused || *child == Child::DisruptionBudget) {
@@ -39,6 +34,9 @@ pub fn child_write(
     let live = kubernetes.children.get(&child);
     Ok(match (desired.render(child)?, live) {
         (Some(manifest), None) => Some(KubernetesWrite::ApplyChild { child, manifest, changed_field: None }),
+        (Some(_), Some(live)) if child == Child::StatefulSet && has_other_claims(kubernetes, &desired.cluster.spec) => {
+            Some(KubernetesWrite::DeleteChild { child, uid: text(live, "/metadata/uid") })
+        }
         (Some(manifest), Some(live)) => {
             let stored = kubernetes.stored.get(&child);
             let is_as_stored = || stored.is_some_and(|stored| drift::is_as_stored(&manifest, stored, live));

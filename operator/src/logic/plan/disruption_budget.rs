@@ -5,27 +5,41 @@
 
 use std::collections::BTreeMap;
 
-use mizuya_wire::admin::{Intent as WireIntent, MemberState};
+use mizuya_wire::admin::{Intent as WireIntent, MemberState, StatusReply};
 
 use super::operation::Operation;
-use crate::logic::observed::Observed;
+use crate::logic::{children::disruption_budget::Budget, observed::Observed};
 
-/// `maxUnavailable` for a cluster of `replicas` pods. None for a single pod: a budget could only block node upgrades.
-pub fn max_unavailable(observed: &Observed, operation: &Operation, replicas: u32) -> Option<i32> {
-    if replicas <= 1 {
-        return None;
+/// The budget for a cluster of `replicas` pods. None for a single pod or one on each machine: a budget could only block
+/// node upgrades.
+pub fn budget(observed: &Observed, operation: &Operation, replicas: u32) -> Option<Budget> {
+    // Such a node serves nothing now, but may have the last copy of a key.
+    let waits_with_keys = |reply: &StatusReply| {
+        let has_keys = reply.totals.is_some_and(|totals| totals.keys + totals.replica_keys > 0);
+        has_keys && !reply.ready && reply.voters_reachable < reply.member_quorum
+    };
+    (replicas > 1 && !observed.kubernetes.cluster.spec.placement.per_node).then(|| Budget {
+        max_unavailable: max_unavailable(observed, operation),
+        protects_unready_pods: observed.nodes.successful().any(|(_, reply)| waits_with_keys(reply)),
+    })
+}
+
+fn max_unavailable(observed: &Observed, operation: &Operation) -> i32 {
+    // Nothing ends a drain meanwhile, so a budget of 0 would stay.
+    if observed.kubernetes.cluster.spec.paused {
+        return 1;
     }
     let mut members = observed.nodes.all_members();
     let is_someone_leaving =
         members.any(|member| member.state() == MemberState::Leaving && member.leaving() != WireIntent::Unspecified);
     if operation.blocks_evictions || observed.nodes.copies_are_missing() || is_someone_leaving {
-        return Some(0);
+        return 0;
     }
     // If no node replies, nobody knows whether copies are missing. The budget stays as it is.
     let is_unknown = observed.kubernetes.is_clustered() && observed.nodes.is_silent();
     match observed.kubernetes.current_max_unavailable() {
-        Some(current) if is_unknown => Some(current),
-        _ => Some(1),
+        Some(current) if is_unknown => current,
+        _ => 1,
     }
 }
 

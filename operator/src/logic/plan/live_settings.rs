@@ -8,7 +8,7 @@ use crate::logic::observed::Observed;
 pub fn changed_settings(observed: &Observed) -> Option<LiveSettings> {
     let current = observed.nodes.newest()?.settings.as_ref()?;
     let cluster = &observed.kubernetes.cluster;
-    let replication = &cluster.spec.replication;
+    let replication = cluster.spec.effective_replication();
     let desired = LiveSettings {
         generation: current.generation,
         factor: replication.factor as u32,

@@ -6,6 +6,10 @@
 //! | Do the entries fit into fewer or smaller nodes? | [`capacity`] |
 //! | Why are new resources not applied? | [`refused_resources`] |
 //! | What happens to a pod that has to be restarted? | [`rolling_restart`] |
+//! | Why has a cache of one node two pods? | [`surge`] |
+//! | When are certificates and keys replaced? | [`rotation`] |
+//! | How are volumes added, enlarged and deleted? | [`volume_changes`] |
+//! | How does `environment` change? | [`environment`] |
 //! | When does a pod get new resources without a restart? | [`in_place`] |
 //! | What happens at `replicas: 0`? | [`stop`] |
 //! | What happens when a scale-down is cancelled? | [`cancelled_operations`] |
@@ -21,6 +25,7 @@ pub mod cancelled_operations;
 pub mod capacity;
 pub mod child_writes;
 pub mod disruption_budget;
+pub mod environment;
 pub mod in_place;
 pub mod live_settings;
 pub mod name_conflicts;
@@ -34,16 +39,20 @@ pub mod refused_pods;
 pub mod refused_resources;
 pub mod remaining_work;
 pub mod rolling_restart;
+pub mod rotation;
 pub mod safety_checks;
 pub mod scale_down;
 pub mod step;
 pub mod stop;
+pub mod surge;
+pub mod volume_changes;
 pub mod zone_annotations;
 
 use adoption::adoption;
 use cancelled_operations::{cancelled_drains, cancelled_evictions, self_drain};
 use child_writes::{child_write, child_writes, lower_replicas};
 use live_settings::changed_settings;
+use mizuya_wire::Reason;
 use name_conflicts::name_conflict;
 use newest_files::{is_settings_change, nodes_behind, refreshes};
 use operation::{DrainProgress, Operation};
@@ -89,7 +98,7 @@ pub fn plan(observed: &Observed) -> Plan {
     let mut plan = Plan { replicas: kubernetes.desired_replicas(), image: observed.desired_image(), ..Plan::default() };
     if kubernetes.is_being_deleted() {
         // Kubernetes deletes the children by their owner references (rule O19, deletion). Nothing is recreated meanwhile.
-        plan.progress = Progress::in_progress("Deleting", "Kubernetes is deleting the objects of the cluster");
+        plan.progress = Progress::in_progress(Reason::Deleting, "Kubernetes is deleting the objects of the cluster");
         return plan;
     }
     if let Some(conflict) = name_conflict(kubernetes) {
@@ -105,9 +114,16 @@ pub fn plan(observed: &Observed) -> Plan {
     plan.drain.clone_from(&operation.drain);
     plan.restarting = operation.restarts.or_else(|| rolling_restart::awaited_pod(observed));
     let refusal = refused_resources::refusal(observed).filter(|_| !kubernetes.cluster.spec.paused);
-    let cluster = refusal.as_ref().map_or(&kubernetes.cluster, |refusal| &refusal.cluster);
+    let mut cluster = refusal.as_ref().map_or(&kubernetes.cluster, |refusal| &refusal.cluster).clone();
+    if volume_changes::waits_for_pods(
+        kubernetes,
+        surge::with_surge(observed, plan.replicas).max(kubernetes.current_replicas()),
+    ) {
+        cluster.spec.storage = None;
+    }
+    let cluster = &cluster;
     if let Err(error) = plan.add_steps(observed, cluster, operation) {
-        plan.progress = Progress::blocked("ConfigRefused", error.to_string());
+        plan.progress = Progress::blocked(Reason::ConfigRefused, error.to_string());
         plan.invalid_spec = Some(error.to_string());
         // The cache runs on, and its pods must stay protected.
         let desired = plan.desired_state(observed, cluster, &Operation::default());
@@ -124,9 +140,20 @@ pub fn plan(observed: &Observed) -> Plan {
             (refused, other) => refused.with("Besides", &other),
         };
     }
+    // Certificates expire also while the spec is invalid.
+    if plan.invalid_spec.is_none() || kubernetes.has_workload() {
+        plan.steps.splice(0..0, rotation::steps(observed));
+    }
+    if let Some(rotating) = rotation::progress(observed) {
+        plan.progress =
+            if plan.progress == Progress::Complete { rotating } else { plan.progress.with("Besides", &rotating) };
+    }
     // Last, so that a failure holds back no other step.
     let correction = kubernetes.misreported_replicas().map(|replicas| KubernetesWrite::CorrectScale { replicas });
     plan.steps.extend(correction.map(Step::from));
+    if !kubernetes.cluster.spec.paused {
+        plan.steps.extend(volume_changes::steps(observed, &plan.progress));
+    }
     plan.report_ended(observed);
     plan
 }
@@ -146,7 +173,13 @@ fn next_operation(observed: &Observed) -> Operation {
     // The pod that remains alone is restarted while another pod still has its keys.
     let becomes_single = current == 2 && desired == 1 && kubernetes.is_clustered();
     let first_is_outdated = kubernetes.outdated_pods().is_none_or(|outdated| outdated.contains(&0));
-    if current <= desired || (becomes_single && first_is_outdated) {
+    if volume_changes::adds_volumes(kubernetes) && becomes_single {
+        return Operation::waiting(Progress::in_progress(
+            Reason::ChangingVolumes,
+            "volumes are added when all pods are ready",
+        ));
+    }
+    if current <= desired || (becomes_single && first_is_outdated) || volume_changes::pods_lack_volumes(kubernetes) {
         return roll;
     }
     let last = current - 1;
@@ -210,9 +243,7 @@ impl Plan {
         let takes_a_step = !operation.steps.is_empty() || operation.lower_to.is_some();
         validation::check(&desired)?;
         let writes = child_writes(kubernetes, &desired)?;
-        let is_template =
-            |write: &KubernetesWrite| matches!(write, KubernetesWrite::ApplyChild { child: Child::StatefulSet, .. });
-        let template_changes = writes.iter().any(is_template);
+        let template_changes = writes.iter().any(KubernetesWrite::changes_workload);
         let revision = config_map::settings(&desired)?.revision;
         // The kubelet has to see the new file first, so that pods are only changed in the next reconcile.
         let has_newest_file = !writes.iter().any(is_settings_change);
@@ -257,13 +288,13 @@ impl Plan {
             (progress, _) => progress,
         };
         if self.progress == Progress::Complete && settings.is_some() {
-            self.progress = Progress::in_progress("ApplyingSettings", "sending the new settings to the nodes");
+            self.progress = Progress::in_progress(Reason::ApplyingSettings, "sending the new settings to the nodes");
         }
         let behind = nodes_behind(observed, &revision);
         if self.progress == Progress::Complete && !behind.is_empty() {
-            let pods: Vec<String> = behind.into_iter().map(|ordinal| observed.id().pod(ordinal)).collect();
+            let pods: Vec<String> = behind.into_iter().map(|ordinal| kubernetes.pod_name(ordinal)).collect();
             let text = format!("not every node uses the newest settings yet; missing: {}", pods.join(", "));
-            self.progress = Progress::in_progress("ApplyingSettings", text);
+            self.progress = Progress::in_progress(Reason::ApplyingSettings, text);
         }
         self.steps = steps;
         Ok(())
@@ -286,7 +317,10 @@ impl Plan {
     ) -> DesiredState<'a> {
         let kubernetes = &observed.kubernetes;
         let restoring = stop::restoring_replicas(observed);
-        let replicas = kubernetes.current_replicas().max(restoring.unwrap_or(self.replicas));
+        let replicas =
+            kubernetes.current_replicas().max(restoring.unwrap_or_else(|| surge::with_surge(observed, self.replicas)));
+        // Kubernetes decides on the number of pods in a `DaemonSet`.
+        let replicas = if cluster.spec.placement.per_node { self.replicas } else { replicas };
         let stopped_replicas = if replicas == 0 { kubernetes.stopped_replicas() } else { restoring };
         let existing = kubernetes.pods.keys().next_back().map_or(0, |ordinal| ordinal + 1);
         // Once all pods have the limit, others may change it again, such as the Vertical Pod Autoscaler.
@@ -301,7 +335,9 @@ impl Plan {
             peers: replicas.max(existing).max(stopped_replicas.unwrap_or_default()),
             image: self.image.clone(),
             template_version: kubernetes.template_version(&self.image),
-            max_unavailable: disruption_budget::max_unavailable(observed, operation, replicas),
+            budget: disruption_budget::budget(observed, operation, replicas),
+            environments: environment::environments(observed),
+            hash_seed: observed.hash_seed(),
             memory_limit: memory_limit.filter(|limit| *limit == Size::of_spec(&cluster.spec).memory),
             volume_size: kubernetes.volume_size(),
             users: &observed.credentials.users,

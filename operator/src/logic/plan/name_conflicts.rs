@@ -1,6 +1,7 @@
 //! An object that has the name of one of our children but belongs to another owner is never changed (rule O15, other owners).
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
+use mizuya_wire::Reason;
 
 use super::{adoption::is_orphan, progress::Progress};
 use crate::{crd::KIND, logic::observed::KubernetesState};
@@ -21,7 +22,7 @@ pub fn name_conflict(kubernetes: &KubernetesState) -> Option<Progress> {
         let is_of_predecessor = owners.any(|owner| owner.kind == KIND && owner.name == id.name);
         if !is_ours && !is_of_predecessor {
             return Some(Progress::blocked(
-                "NameTaken",
+                Reason::NameTaken,
                 format!(
                     "{object} already exists and does not belong to this CacheCluster. It was not changed: delete or rename it, or use another name for the CacheCluster"
                 ),
@@ -29,7 +30,7 @@ pub fn name_conflict(kubernetes: &KubernetesState) -> Option<Progress> {
         }
         if !is_ours || metadata.deletion_timestamp.is_some() {
             let text = format!("{object} is being deleted and will be recreated");
-            waiting = Some(Progress::in_progress("WaitingForDeletion", text));
+            waiting = Some(Progress::in_progress(Reason::WaitingForDeletion, text));
         }
     }
     waiting

@@ -9,7 +9,10 @@ use std::collections::BTreeSet;
 use mizuya_wire::admin::StatusReply;
 use serde_json::json;
 
-use super::step::{KubernetesWrite, Step};
+use super::{
+    rotation,
+    step::{KubernetesWrite, Step},
+};
 use crate::logic::{drift, names::Child, observed::Observed};
 
 /// A node that is still behind after this time needs the second change.
@@ -28,7 +31,9 @@ pub fn refreshes(observed: &Observed, revision: &str) -> Vec<Step> {
         |reply: &StatusReply| !credentials.fingerprint.is_empty() && reply.credentials != credentials.fingerprint;
     let mut behind = nodes_behind(observed, revision);
     behind.extend(observed.nodes.successful().filter(|(_, reply)| has_old_secret(reply)).map(|(ordinal, _)| ordinal));
-    let newest = drift::hash(&json!([revision, credentials.versions]));
+    behind.extend(rotation::nodes_with_old_files(observed));
+    let secret = observed.kubernetes.secrets.get(&Child::SecuritySecret).map(|secret| &secret.resource_version);
+    let newest = drift::hash(&json!([revision, credentials.versions, secret]));
     let refresh = |ordinal: u32| {
         let pod = observed.kubernetes.pods.get(&ordinal).filter(|pod| !pod.terminating)?;
         let value = next_value(pod.refreshed.as_deref().unwrap_or_default(), &newest, observed.now.as_second())?;

@@ -1,19 +1,18 @@
 //! What waits while `spec.paused` is set.
 
-use mizuya_wire::settings::Settings;
-use serde_json::Value;
+use mizuya_wire::Reason;
 
 use super::{
     child_writes::child_write, live_settings::changed_settings, pod_problems::pod_problem, progress::Progress,
 };
 use crate::logic::{
-    children::{DesiredState, RenderError, config_map},
+    children::{DesiredState, RenderError},
     names::Child,
     observed::Observed,
 };
 
 /// Reason of the conditions while a change waits.
-pub const REASON: &str = "Paused";
+pub const REASON: Reason = Reason::Paused;
 
 /// The progress of a cluster that differs from its spec, and stays so.
 pub fn waiting() -> Progress {
@@ -25,16 +24,11 @@ pub fn held_back(observed: &Observed, desired: &DesiredState<'_>) -> Result<Opti
     let kubernetes = &observed.kubernetes;
     // The settings file has the generation of the spec, which the pause itself has raised.
     let mut cluster = kubernetes.cluster.clone();
-    cluster.metadata.generation = kubernetes.children.get(&Child::Settings).and_then(generation);
+    cluster.metadata.generation = kubernetes.settings_generation();
     let desired = DesiredState { cluster: &cluster, ..desired.clone() };
     let mut differs = changed_settings(observed).is_some();
     for child in Child::ALL.into_iter().filter(|child| !child.is_secret() && *child != Child::DisruptionBudget) {
         differs |= child_write(kubernetes, &desired, child)?.is_some();
     }
     Ok(differs.then(|| pod_problem(observed).map_or_else(waiting, |problem| problem.with("Besides", &waiting()))))
-}
-
-fn generation(config_map: &Value) -> Option<i64> {
-    let file = Settings::load(config_map["data"][config_map::FILE].as_str()?).ok()?;
-    file.settings.settings_generation.try_into().ok()
 }

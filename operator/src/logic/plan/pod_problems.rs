@@ -1,11 +1,12 @@
 //! Pods that Kubernetes can't create, start or stop: the cause, and the way out.
 
 use k8s_openapi::jiff::Timestamp;
+use mizuya_wire::Reason;
 
 use super::{
     capacity::{self, Layout},
     progress::Progress,
-    refused_pods,
+    refused_pods, surge,
 };
 use crate::logic::{
     children::pod_template::DATA_VOLUME,
@@ -29,8 +30,7 @@ const MAX_CAUSE: usize = 400;
 /// Why one pod does not run.
 struct PodProblem {
     pod: String,
-    /// Reason of the condition.
-    reason: String,
+    reason: Reason,
     cause: String,
     way_out: String,
     since: Option<Timestamp>,
@@ -46,7 +46,7 @@ pub fn pod_problem(observed: &Observed) -> Option<Progress> {
         problem.since.is_some_and(|since| observed.now.as_second() - since.as_second() > START_LIMIT_SECONDS)
     };
     let overdue = problems.iter().find(is_overdue);
-    let reason = &overdue.or(problems.first())?.reason;
+    let reason = overdue.or(problems.first())?.reason;
     let text = describe(observed, &problems);
     Some(if overdue.is_some() { Progress::blocked(reason, text) } else { Progress::in_progress(reason, text) })
 }
@@ -102,7 +102,7 @@ fn does_not_exist(observed: &Observed, ordinal: u32) -> Option<PodProblem> {
         || observed.now.as_second() - since.as_second() > MISSING_SECONDS;
     is_current.then(|| PodProblem {
         pod: id.pod(ordinal),
-        reason: "PodNotCreated".to_owned(),
+        reason: Reason::PodNotCreated,
         cause: format!("Kubernetes does not create it: {}", warning.message),
         way_out: format!("{}{}", refused_pods::way_out(&warning.message), or_remove(observed, ordinal)),
         since: Some(since),
@@ -116,7 +116,7 @@ fn on_lost_node(observed: &Observed, pod: &PodState) -> Option<PodProblem> {
     let ordinal = observed.id().ordinal_of_pod(&pod.name)?;
     Some(PodProblem {
         pod: pod.name.clone(),
-        reason: "KubernetesNodeLost".to_owned(),
+        reason: Reason::KubernetesNodeLost,
         cause: format!("its Kubernetes node {node} has not been ready since {since}"),
         way_out: format!(
             "if {node} is lost for good, switch it off and let the pod start elsewhere: kubectl taint node {node} \
@@ -140,8 +140,8 @@ fn does_not_start(observed: &Observed, ordinal: u32, pod: &PodState) -> Option<P
         "Unschedulable" if message.to_lowercase().contains("volume") => {
             let claim = format!("{DATA_VOLUME}-{name}");
             let way_out = format!(
-                "kubectl describe pvc {claim} says what is wrong with its volume; if that is on a machine that is lost for good, \
-                 kubectl delete pvc {claim} gives the pod a new one{}",
+                "kubectl describe pvc {claim} says what is wrong with its volume; if that is bound to a lost machine, the pod \
+                 gets a new one as soon as all keys have copies elsewhere, or after kubectl delete pvc {claim}{}",
                 or_remove(observed, ordinal)
             );
             (message.clone(), way_out)
@@ -157,11 +157,16 @@ fn does_not_start(observed: &Observed, ordinal: u32, pod: &PodState) -> Option<P
     };
     Some(PodProblem {
         pod: name.clone(),
-        reason: reason.clone(),
+        reason: waiting_reason(reason),
         cause: format!("{reason}: {cause}"),
         way_out,
         since: pod.ready_changed_at,
     })
+}
+
+/// Kubernetes has many more reasons why a container waits. The message names those.
+fn waiting_reason(of_kubernetes: &str) -> Reason {
+    of_kubernetes.parse().unwrap_or(Reason::PodNotStarting)
 }
 
 fn sidecar_is_not_ready(observed: &Observed, pod: &PodState) -> Option<PodProblem> {
@@ -169,16 +174,20 @@ fn sidecar_is_not_ready(observed: &Observed, pod: &PodState) -> Option<PodProble
     let container = &sidecar.name;
     let log = format!("kubectl logs {} -c {container}", pod.name);
     let (reason, cause, command) = match &sidecar.state {
-        SidecarState::Waits { reason, message } => {
-            (reason.as_str(), format!("can't start: {reason}: {message}"), format!("kubectl describe pod {}", pod.name))
+        SidecarState::Waits { reason, message } => (
+            waiting_reason(reason),
+            format!("can't start: {reason}: {message}"),
+            format!("kubectl describe pod {}", pod.name),
+        ),
+        SidecarState::Ended { exit_code } => {
+            (Reason::CrashLoopBackOff, format!("has ended with exit code {exit_code}"), log)
         }
-        SidecarState::Ended { exit_code } => ("CrashLoopBackOff", format!("has ended with exit code {exit_code}"), log),
         SidecarState::Runs if pod.seconds_since_ready_changed(observed.now) < SIDECAR_START_SECONDS => return None,
-        SidecarState::Runs => ("ContainerNotReady", "runs, but is not ready or has not finished".to_owned(), log),
+        SidecarState::Runs => (Reason::ContainerNotReady, "runs, but is not ready or has not finished".to_owned(), log),
     };
     Some(PodProblem {
         pod: pod.name.clone(),
-        reason: reason.to_owned(),
+        reason,
         cause: format!("its container {container} {cause}"),
         way_out: format!("see {command}, and correct spec.podTemplate or whatever adds this container"),
         since: pod.ready_changed_at,
@@ -187,8 +196,11 @@ fn sidecar_is_not_ready(observed: &Observed, pod: &PodState) -> Option<PodProble
 
 /// Only the pod with the highest ordinal can be removed, and only if the others don't need it (rule O5, scale-down).
 fn or_remove(observed: &Observed, ordinal: u32) -> String {
+    if surge::is_surge_pod(observed, ordinal) {
+        return format!("; or give up the keys that it was to take over: kubectl delete pod {}", observed.id().pod(0));
+    }
     let is_last = ordinal > 0 && ordinal + 1 == observed.kubernetes.current_replicas();
-    if is_last && observed.nodes.serve_every_key() {
+    if is_last && observed.kubernetes.is_clustered() && observed.nodes.serve_every_key() {
         format!("; or lower replicas to {ordinal} to go on without this pod")
     } else {
         String::new()
@@ -202,7 +214,7 @@ fn does_not_stop(observed: &Observed, pod: &PodState) -> Option<PodProblem> {
     let node = pod.kubernetes_node.as_deref().unwrap_or("NODE");
     is_stuck.then(|| PodProblem {
         pod: pod.name.clone(),
-        reason: "PodStuckTerminating".to_owned(),
+        reason: Reason::PodStuckTerminating,
         cause: "it does not stop".to_owned(),
         way_out: format!(
             "if its Kubernetes node is lost for good, switch it off and let the pod start elsewhere: kubectl taint node {node} \

@@ -1,7 +1,6 @@
 //! How far the cluster is from its spec. The conditions `Ready`, `Reconciling` and `Stalled` come from this (rule O21, conditions).
 
-/// Reason of the conditions if Kubernetes has no node for pods of the new size.
-pub const INFEASIBLE: &str = "ResizeInfeasible";
+use mizuya_wire::Reason;
 
 /// Exactly one of the three conditions is true.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -11,27 +10,25 @@ pub enum Progress {
     Complete,
     /// The operator or Kubernetes is still working on it (`Reconciling`).
     InProgress {
-        /// Reason of the condition: one word in `CamelCase`.
-        reason: String,
+        reason: Reason,
         /// What happens now, or what it waits for.
         message: String,
     },
     /// It will not continue until somebody fixes the problem (`Stalled`).
     Blocked {
-        /// Reason of the condition: one word in `CamelCase`.
-        reason: String,
+        reason: Reason,
         /// The problem and how to fix it.
         message: String,
     },
 }
 
 impl Progress {
-    pub(super) fn in_progress(reason: &str, message: impl Into<String>) -> Self {
-        Self::InProgress { reason: reason.to_owned(), message: message.into() }
+    pub(super) fn in_progress(reason: Reason, message: impl Into<String>) -> Self {
+        Self::InProgress { reason, message: message.into() }
     }
 
-    pub(super) fn blocked(reason: &str, message: impl Into<String>) -> Self {
-        Self::Blocked { reason: reason.to_owned(), message: message.into() }
+    pub(super) fn blocked(reason: Reason, message: impl Into<String>) -> Self {
+        Self::Blocked { reason, message: message.into() }
     }
 
     /// Adds the message of another one, after a word that says how they belong together.

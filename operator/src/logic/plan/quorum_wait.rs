@@ -20,10 +20,17 @@ pub fn quorum_wait(observed: &Observed, since: Timestamp) -> Option<String> {
     let known = nodes.all_members().filter_map(|member| nodes.ordinal(member));
     let all: BTreeSet<u32> = known.chain(0..observed.kubernetes.current_replicas()).collect();
     let silent: Vec<String> = all.difference(&running).map(|ordinal| observed.id().pod(*ordinal)).collect();
-    if running.is_empty() || silent.is_empty() || !nodes.successful().all(|(_, reply)| lacks_quorum(reply)) {
+    // A ready pod has a quorum, although the operator may not reach it.
+    let has_quorum_elsewhere =
+        observed.kubernetes.pods.iter().any(|(ordinal, pod)| pod.is_serving() && !running.contains(ordinal));
+    if running.is_empty()
+        || silent.is_empty()
+        || has_quorum_elsewhere
+        || !nodes.successful().all(|(_, reply)| lacks_quorum(reply))
+    {
         return None;
     }
-    let needed = match observed.kubernetes.cluster.spec.replication.member_count_quorum {
+    let needed = match observed.kubernetes.cluster.spec.effective_replication().member_count_quorum {
         MemberQuorum::Auto => all.len() / 2 + 1,
         MemberQuorum::Fixed(members) => members as usize,
     };

@@ -3,15 +3,15 @@
 //! The pod template and the settings file then keep the values that they have. So a pod that is recreated for another
 //! reason still starts, and all other changes of the spec still reach the pods.
 
-use mizuya_wire::{memory::entries_budget, settings::parse_bytes};
+use mizuya_wire::{Reason, memory::entries_budget, settings::parse_bytes};
 
 use super::{
     capacity::{self, Layout},
-    progress::{INFEASIBLE, Progress},
+    progress::Progress,
     safety_checks, stop,
 };
 use crate::{
-    crd::CacheCluster,
+    crd::{CacheCluster, CacheClusterSpec},
     logic::{
         observed::{Observed, node_sizes::Size},
         quantity::human_readable,
@@ -35,6 +35,11 @@ pub fn refusal(observed: &Observed) -> Option<Refusal> {
     Some(Refusal { cluster, progress })
 }
 
+/// Bytes that entries may take on each node with this spec.
+pub fn budget_of(spec: &CacheClusterSpec) -> u64 {
+    entries_budget(Size::of_spec(spec).memory, spec.memory.max_memory.as_deref().and_then(parse_bytes))
+}
+
 fn exceeds_every_node(observed: &Observed) -> Option<Progress> {
     let sizes = &observed.diagnosis.node_sizes;
     let largest = sizes.last()?;
@@ -52,7 +57,7 @@ fn exceeds_every_node(observed: &Observed) -> Option<Progress> {
         describe(&wanted),
         describe(largest)
     );
-    Some(Progress::blocked(INFEASIBLE, message))
+    Some(Progress::blocked(Reason::ResizeInfeasible, message))
 }
 
 /// Decides once, before the template changes: entries that arrive later don't stop the change halfway.
@@ -60,7 +65,7 @@ fn too_little_memory(observed: &Observed) -> Option<Progress> {
     let kubernetes = &observed.kubernetes;
     let spec = &kubernetes.cluster.spec;
     let max_memory = spec.memory.max_memory.as_deref().and_then(parse_bytes);
-    let budget = entries_budget(Size::of_spec(spec).memory, max_memory);
+    let budget = budget_of(spec);
     let current_budget = kubernetes.template_budget().filter(|current| budget < *current)?;
     let nodes = match kubernetes.desired_replicas() {
         0 if spec.storage.is_none() => return None,
@@ -72,7 +77,7 @@ fn too_little_memory(observed: &Observed) -> Option<Progress> {
             "the nodes keep their memory, because with less {shortfall}. Raise the memory, raise replicas, or allow \
              evictions with scaleDown.allowEviction"
         );
-        return Some(Progress::blocked("ScaleInBlocked", message));
+        return Some(Progress::blocked(Reason::ScaleInBlocked, message));
     }
     // A roll waits for added nodes by itself. But in these two cases all nodes get the lower budget at once.
     let waits = match stop::restoring_replicas(observed) {
@@ -84,6 +89,7 @@ fn too_little_memory(observed: &Observed) -> Option<Progress> {
         }
         None => false,
     };
-    waits
-        .then(|| Progress::in_progress("WaitingForNodes", "the memory is lowered when all nodes have their partitions"))
+    waits.then(|| {
+        Progress::in_progress(Reason::WaitingForNodes, "the memory is lowered when all nodes have their partitions")
+    })
 }

@@ -2,6 +2,7 @@
 //! that start, copies that are being built.
 
 use mizuya_wire::{
+    Reason,
     admin::{MemberState, MemberSummary},
     wording::counted,
 };
@@ -13,11 +14,27 @@ use crate::logic::observed::Observed;
 pub fn remaining_work(observed: &Observed, replicas: u32, template_changes: bool) -> Progress {
     let kubernetes = &observed.kubernetes;
     let current = kubernetes.current_replicas();
-    if kubernetes.stateful_set.is_none() {
-        return Progress::in_progress("Creating", "creating the Kubernetes objects of the cluster");
+    if !kubernetes.has_workload() && (replicas > 0 || !kubernetes.cluster.spec.placement.per_node) {
+        return Progress::in_progress(Reason::Creating, "creating the Kubernetes objects of the cluster");
+    }
+    if let Some(set) = &kubernetes.daemon_set {
+        let status = set.status.as_ref().filter(|status| status.observed_generation == set.metadata.generation);
+        let Some(status) = status.filter(|_| !template_changes) else { return template_has_changed() };
+        if current == 0 {
+            return Progress::blocked(Reason::Unschedulable, "no Kubernetes node matches spec.placement: correct it");
+        }
+        let outdated = current.saturating_sub(status.updated_number_scheduled.unwrap_or_default() as u32);
+        if outdated > 0 && pod_problem(observed).is_none() {
+            return Progress::in_progress(
+                Reason::RollingOut,
+                format!("{} to start or replace", counted(outdated, "pod")),
+            );
+        }
+    } else if !kubernetes.has_workload() {
+        return Progress::Complete;
     }
     if current < replicas {
-        return Progress::in_progress("ScalingUp", format!("from {current} to {}", counted(replicas, "node")));
+        return Progress::in_progress(Reason::ScalingUp, format!("from {current} to {}", counted(replicas, "node")));
     }
     if let Some(problem) = pod_problem(observed) {
         return problem;
@@ -25,10 +42,13 @@ pub fn remaining_work(observed: &Observed, replicas: u32, template_changes: bool
     let pods = kubernetes.pods.iter().filter(|(ordinal, _)| **ordinal < current);
     let ready = pods.filter(|(_, pod)| pod.is_serving()).count() as u32;
     if ready < current {
-        return Progress::in_progress("WaitingForNodes", format!("{ready} of {} ready", counted(current, "node")));
+        return Progress::in_progress(
+            Reason::WaitingForNodes,
+            format!("{ready} of {} ready", counted(current, "node")),
+        );
     }
     if let Some(ordinal) = observed.stopping_pod() {
-        let reason = if current == 0 { "Stopping" } else { "ScalingDown" };
+        let reason = if current == 0 { Reason::Stopping } else { Reason::ScalingDown };
         return Progress::in_progress(reason, format!("{} is stopping", observed.id().pod(ordinal)));
     }
     let outdated = kubernetes.outdated_pods();
@@ -44,7 +64,7 @@ pub fn remaining_work(observed: &Observed, replicas: u32, template_changes: bool
 
 /// The progress until Kubernetes has processed a new template.
 pub fn template_has_changed() -> Progress {
-    Progress::in_progress("RollingOut", "the pod template has changed")
+    Progress::in_progress(Reason::RollingOut, "the pod template has changed")
 }
 
 /// `Complete` if a node reports that all nodes are active and no copy is missing. Without a cluster there is only the question whether they
@@ -52,18 +72,18 @@ pub fn template_has_changed() -> Progress {
 fn node_health(observed: &Observed, replicas: u32) -> Progress {
     let Some((replying, reply)) = observed.nodes.best_informed().or_else(|| observed.nodes.successful().next()) else {
         let error = observed.nodes.first_error().unwrap_or_default();
-        return Progress::in_progress("NodesUnreachable", format!("no node replies to the operator: {error}"));
+        return Progress::in_progress(Reason::NodesUnreachable, format!("no node replies to the operator: {error}"));
     };
     if !observed.kubernetes.is_clustered() {
         return Progress::Complete;
     }
     if reply.partitions_unavailable > 0 {
         let text = format!("{} unavailable", counted(reply.partitions_unavailable, "partition"));
-        return Progress::in_progress("PartitionsUnavailable", text);
+        return Progress::in_progress(Reason::PartitionsUnavailable, text);
     }
     if reply.partitions_short_of_copies > 0 {
         let text = format!("{} with too few copies", counted(reply.partitions_short_of_copies, "partition"));
-        return Progress::in_progress("CopiesMissing", text);
+        return Progress::in_progress(Reason::CopiesMissing, text);
     }
     for ordinal in 0..replicas {
         let known = observed.nodes.member_in(reply, ordinal).map(MemberSummary::state);
@@ -74,7 +94,7 @@ fn node_health(observed: &Observed, replicas: u32) -> Progress {
             Some(MemberState::Down) => "does not answer the other nodes",
             _ => "is not active in the cluster yet",
         };
-        return Progress::in_progress("WaitingForNodes", format!("{} {text}", observed.id().pod(ordinal)));
+        return Progress::in_progress(Reason::WaitingForNodes, format!("{} {text}", observed.id().pod(ordinal)));
     }
     Progress::Complete
 }

@@ -25,7 +25,7 @@
 
 use std::cmp::Ordering;
 
-use mizuya_wire::memory::is_same_budget;
+use mizuya_wire::{Reason, memory::is_same_budget};
 use mizuya_wire::{
     admin::{MemberState, MemberSummary},
     wording::counted,
@@ -35,13 +35,14 @@ use super::{
     disruption_budget,
     in_place::{self, ResizeStage},
     operation::{DrainProgress, Operation},
-    progress::{INFEASIBLE, Progress},
+    progress::Progress,
     safety_checks::{self, WaitingFor},
     step::{KubernetesWrite, NodeCall, Step},
+    surge, volume_changes,
 };
 use crate::logic::observed::{Intent, Observed, PodState, nodes::is_leaving};
 
-const REASON: &str = "RollingOut";
+const REASON: Reason = Reason::RollingOut;
 /// A pod that runs but has not been ready for this long is evicted although its node cannot be drained.
 const UNREADY_LIMIT_SECONDS: i64 = 60;
 
@@ -110,13 +111,16 @@ pub fn next(observed: &Observed) -> Operation {
     Restart { observed, ordinal: *ordinal, pod, outdated: outdated.len() }.next()
 }
 
-/// Highest ordinal first. Pods that a scale-down has removed are left out: they are not replaced. So are those on lost Kubernetes nodes,
+/// Highest ordinal first, unless Kubernetes would not recreate that pod. Pods that a scale-down has removed are left out: they are not replaced. So are those on lost Kubernetes nodes,
 /// which come up new anyway. None until Kubernetes has processed the newest template.
 fn outdated_pods(observed: &Observed) -> Option<Vec<(u32, &PodState)>> {
     let replicas = observed.kubernetes.current_replicas();
     let outdated = observed.kubernetes.outdated_pods()?;
-    let remaining = outdated.into_iter().rev().filter(|ordinal| *ordinal < replicas);
-    let pods = remaining.filter_map(|ordinal| Some((ordinal, observed.kubernetes.pods.get(&ordinal)?)));
+    let mut remaining: Vec<u32> = outdated.into_iter().filter(|ordinal| *ordinal < replicas).collect();
+    if !volume_changes::pods_lack_volumes(&observed.kubernetes) {
+        remaining.reverse();
+    }
+    let pods = remaining.into_iter().filter_map(|ordinal| Some((ordinal, observed.kubernetes.pods.get(&ordinal)?)));
     Some(pods.filter(|(_, pod)| !pod.terminating || !observed.is_on_lost_node(pod)).collect())
 }
 
@@ -157,6 +161,9 @@ impl Restart<'_> {
             return operation;
         }
         if self.observed.kubernetes.current_replicas() == 1 {
+            if surge::is_needed(self.observed) {
+                return waiting(format!("adding a pod that holds the keys while {name} is replaced"));
+            }
             return self.then(evict(self.pod), &format!("replacing the only pod, {name}"));
         }
         if !self.observed.kubernetes.is_clustered() {
@@ -209,7 +216,7 @@ impl Restart<'_> {
                     "{name} can't be resized on its Kubernetes node: {cause}. Correct spec.resources, or set \
                      placement.skipNodeSizeCheck to replace the pod if a larger node exists"
                 );
-                return Some(Operation::waiting(Progress::blocked(INFEASIBLE, message)));
+                return Some(Operation::waiting(Progress::blocked(Reason::ResizeInfeasible, message)));
             }
         };
         let text = format!("{} to resize; resizing {name} in place", counted(self.outdated as u64, "pod"));
@@ -217,7 +224,7 @@ impl Restart<'_> {
             steps,
             pod: Some(self.ordinal),
             memory_limit,
-            ..Operation::waiting(Progress::in_progress("Resizing", text))
+            ..Operation::waiting(Progress::in_progress(Reason::Resizing, text))
         })
     }
 

@@ -24,6 +24,7 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::jiff::Timestamp;
 use mizuya_wire::{
+    Reason,
     admin::{MemberState, MemberSummary, StatusReply},
     quorum::MemberQuorum,
     settings::parse_duration,
@@ -46,7 +47,7 @@ use crate::{
     },
 };
 
-const REASON: &str = "ScalingDown";
+const REASON: Reason = Reason::ScalingDown;
 
 /// The next step towards `replicas` pods, which are fewer than there are now.
 pub fn next(observed: &Observed, replicas: u32) -> Operation {
@@ -100,7 +101,7 @@ impl Removal<'_> {
             return self.continue_drain();
         }
         if let Err(problem) = self.enough_quorum_is_left().and_then(|()| self.enough_memory_is_left()) {
-            return Operation::waiting(Progress::blocked("ScaleInBlocked", problem));
+            return Operation::waiting(Progress::blocked(Reason::ScaleInBlocked, problem));
         }
         if let Some(until) = self.stabilizes_until() {
             return waiting(format!(
@@ -242,7 +243,7 @@ impl Removal<'_> {
         let text = drain.describe(observed, &waiting_for);
         let progress = match self.exceeded_timeout() {
             Some(limit) => Progress::blocked(
-                "DrainTimeout",
+                Reason::DrainTimeout,
                 format!(
                     "{text}. It takes longer than scaleDown.drainTimeout ({limit}) and continues; to cancel it, raise replicas"
                 ),
@@ -304,7 +305,7 @@ impl Removal<'_> {
     /// After a cancelled removal: when the next one may start.
     fn stabilizes_until(&self) -> Option<Timestamp> {
         let cluster = &self.observed.kubernetes.cluster;
-        let cancelled_at = cluster.status.as_ref()?.removal_cancelled_at.as_ref()?;
+        let cancelled_at = cluster.status.as_ref()?.scale_down_cancelled_at.as_ref()?;
         let wait = parse_duration(&cluster.spec.scale_down.stabilization)?;
         let until = Timestamp::from_second(cancelled_at.0.as_second() + wait.as_secs() as i64).ok()?;
         (until > self.observed.now).then_some(until)
@@ -313,7 +314,7 @@ impl Removal<'_> {
     fn enough_quorum_is_left(&self) -> Result<(), String> {
         let pod = &self.pod;
         let left = self.ordinal;
-        match self.observed.kubernetes.cluster.spec.replication.member_count_quorum {
+        match self.observed.kubernetes.cluster.spec.effective_replication().member_count_quorum {
             MemberQuorum::Fixed(quorum) if left < quorum => Err(format!(
                 "without {pod} only {} would be left, but replication.memberCountQuorum is {quorum}: set it to auto, lower it, or raise replicas",
                 counted(left, "node")

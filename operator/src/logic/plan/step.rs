@@ -38,13 +38,15 @@ impl Step {
     pub fn needs_newest_objects(&self) -> bool {
         match self {
             Self::Kubernetes(write) => match write {
-                KubernetesWrite::CreateSecrets { .. }
+                KubernetesWrite::WriteSecret { .. }
+                | KubernetesWrite::PatchClaim { .. }
                 | KubernetesWrite::ApplyChild { changed_field: None, .. }
                 | KubernetesWrite::AnnotateZone { .. }
                 | KubernetesWrite::RefreshFiles { .. } => false,
                 KubernetesWrite::ApplyChild { .. }
                 | KubernetesWrite::AdoptChild { .. }
                 | KubernetesWrite::DeleteChild { .. }
+                | KubernetesWrite::DeleteClaim { .. }
                 | KubernetesWrite::LowerReplicas { .. }
                 | KubernetesWrite::CorrectScale { .. }
                 | KubernetesWrite::EvictPod { .. }
@@ -67,7 +69,9 @@ impl Step {
     pub fn metric_label(&self) -> &'static str {
         match self {
             Self::Kubernetes(write) => match write {
-                KubernetesWrite::CreateSecrets { .. } => "create_secrets",
+                KubernetesWrite::WriteSecret { .. } => "write_secret",
+                KubernetesWrite::PatchClaim { .. } => "patch_claim",
+                KubernetesWrite::DeleteClaim { .. } => "delete_claim",
                 KubernetesWrite::ApplyChild { .. } => "apply_child",
                 KubernetesWrite::AdoptChild { .. } => "adopt_child",
                 KubernetesWrite::DeleteChild { .. } => "delete_child",
@@ -89,10 +93,24 @@ impl Step {
 /// fails if the object has changed.
 #[derive(Clone, Debug, PartialEq)]
 pub enum KubernetesWrite {
-    /// Generate keys and certificates, and create the Secrets that are missing.
-    CreateSecrets {
-        /// One or both of the two Secrets.
-        missing: Vec<Child>,
+    /// Create or change one of the two Secrets.
+    WriteSecret {
+        change: SecretChange,
+        /// Resource version that was observed. None if the Secret does not exist.
+        resource_version: Option<String>,
+    },
+    /// Change a volume claim by a strategic merge patch.
+    PatchClaim {
+        /// Name of the claim.
+        claim: String,
+        patch: Value,
+    },
+    /// Delete a volume claim, and with it the volume.
+    DeleteClaim {
+        /// Name of the claim.
+        claim: String,
+        /// UID that was observed.
+        uid: String,
     },
     /// Create or correct a child by server-side apply.
     ApplyChild {
@@ -108,7 +126,7 @@ pub enum KubernetesWrite {
         /// UID that was observed.
         uid: String,
     },
-    /// Delete a child that must no longer exist.
+    /// Delete a child that must no longer exist. The pods of a `StatefulSet` stay, for its successor.
     DeleteChild {
         child: Child,
         /// UID that was observed.
@@ -180,6 +198,44 @@ pub enum KubernetesWrite {
         /// UID that was observed.
         uid: String,
     },
+}
+
+impl KubernetesWrite {
+    /// Whether it writes or deletes the `StatefulSet` or `DaemonSet` to follow the spec.
+    pub fn changes_workload(&self) -> bool {
+        matches!(self, Self::ApplyChild { child, .. } | Self::DeleteChild { child, .. } if child.is_workload())
+    }
+}
+
+/// How a Secret changes. All but `Derive` are about the operator's Secret. See [`super::rotation`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SecretChange {
+    /// Start anew, with one CA and one gossip key.
+    Generate,
+    /// Take the files of the nodes' Secret, which has no CA key.
+    Recover,
+    /// Issue a new certificate for the operator.
+    Renew,
+    /// Add a new CA and gossip key, which are only trusted.
+    Trust,
+    /// Use the new ones.
+    Switch,
+    /// Drop the old ones.
+    Retire,
+    /// Give the nodes' Secret the operator's CAs and gossip keys, and a new certificate.
+    Derive,
+}
+
+impl SecretChange {
+    /// The Secret that is written.
+    pub fn target(self) -> Child {
+        if self == Self::Derive { Child::SecuritySecret } else { Child::OperatorSecret }
+    }
+
+    /// Whether it makes a new CA, so that the Secret records the annotation that asks for a rotation.
+    pub fn answers_a_request(self) -> bool {
+        matches!(self, Self::Generate | Self::Trust)
+    }
 }
 
 /// A call to the admin service. Members are named by the ordinal of their pod.

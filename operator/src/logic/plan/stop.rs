@@ -4,7 +4,7 @@
 //! volume. The keys are then spread over all of these volumes, so the cache starts with the number of pods that it had.
 //! Example for 3 → 0 → 2: three pods start, and when they serve every key, an ordinary scale-down removes the third.
 
-use mizuya_wire::wording::counted;
+use mizuya_wire::{Reason, wording::counted};
 
 use super::{operation::Operation, progress::Progress, rolling_restart};
 use crate::logic::observed::{Observed, PodState};
@@ -13,14 +13,14 @@ use crate::logic::observed::{Observed, PodState};
 pub fn next(observed: &Observed) -> Option<Operation> {
     let current = observed.kubernetes.current_replicas();
     if observed.kubernetes.desired_replicas() == 0 {
-        let progress = Progress::in_progress("Stopping", format!("stopping {}", counted(current, "node")));
+        let progress = Progress::in_progress(Reason::Stopping, format!("stopping {}", counted(current, "node")));
         let stop = Operation { lower_to: Some(0), ..Operation::waiting(progress) };
         return Some(if current > 0 { stop } else { Operation::default() });
     }
     let replicas = restoring_replicas(observed)?;
     let text = format!("restoring the keys from the volumes of {}", counted(replicas, "node"));
     // A corrected spec must reach pods that can't start.
-    Some(Operation { progress: Progress::in_progress("Starting", text), ..rolling_restart::next(observed) })
+    Some(Operation { progress: Progress::in_progress(Reason::Starting, text), ..rolling_restart::next(observed) })
 }
 
 /// The number of pods before the stop, from the start of a cache with volumes until it serves every key.

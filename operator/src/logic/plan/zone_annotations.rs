@@ -5,7 +5,7 @@
 
 use super::step::{KubernetesWrite, Step};
 use crate::{
-    crd::Zones,
+    crd::{Mode, Zones},
     logic::observed::{KubernetesState, PodState},
 };
 
@@ -13,7 +13,8 @@ use crate::{
 /// cache node would not read it.
 pub fn zone_annotations(kubernetes: &KubernetesState) -> impl Iterator<Item = Step> {
     let placement = &kubernetes.cluster.spec.placement;
-    let is_needed = kubernetes.is_clustered() && placement.zones == Zones::Auto && placement.zone_label.is_none();
+    let is_needed =
+        kubernetes.cluster.spec.mode == Mode::Ha && placement.zones == Zones::Auto && placement.zone_label.is_none();
     let needs_zone = move |pod: &&PodState| is_needed && pod.zone.is_none() && !pod.terminating;
     kubernetes.pods.values().filter(needs_zone).filter_map(|pod| {
         let zone = kubernetes.zones.get(pod.kubernetes_node.as_ref()?)?.clone();

@@ -15,7 +15,7 @@
 //! | `CredentialsInSync` | every node uses the newest passwords and certificates for clients; only with `auth` or `tls` |
 //! | `UsersKnown` | each user has permissions, and each name in the spec is a user; only with permissions or limits of users |
 //! | `VolumesLargeEnough` | two snapshots of a full node fit; only with `storage` |
-//! | `ReadsChanges` | changes in the database are read and invalidate keys; only with `invalidation` |
+//! | `InvalidationReady` | changes in the database are read and invalidate keys; only with `invalidation` |
 //! | `ZonesKnown` | copies of a key are kept in different zones |
 //!
 //! Exactly one of `Ready`, `Reconciling` and `Stalled` is true. Tools such as Argo CD and Flux read them by the kstatus
@@ -26,11 +26,12 @@ use std::collections::BTreeSet;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 
 use mizuya_wire::{
+    Reason,
     admin::{MemberSummary, StatusReply},
     wording::counted,
 };
 
-use super::{Failure, FailureKind, Reconciled, text_limits};
+use super::{Failure, FailureKind, Reconciled, failure_domains, text_limits};
 use crate::{
     crd::{Mode, ProblemStatus, ReplicasFrom, Zones},
     logic::{
@@ -43,12 +44,6 @@ use crate::{
     },
 };
 
-/// Most volume claims that a message lists.
-const MAX_CLAIMS: usize = 8;
-/// Reason of the conditions while `replicas` is 0.
-pub(super) const STOPPED: &str = "Stopped";
-/// Reason of the conditions when a step stays forbidden.
-const FORBIDDEN: &str = "Forbidden";
 /// An API server that has just started, or a quota that was just created, may forbid for this long what it then allows.
 const FORBIDDEN_SECONDS: i64 = 10;
 /// Nodes that the autoscaler adds must have joined after this time, or the cache is no longer `Ready`.
@@ -58,18 +53,18 @@ const GROWTH_SECONDS: i64 = 600;
 struct Finding {
     kind: &'static str,
     holds: bool,
-    reason: String,
+    reason: Reason,
     message: String,
 }
 
 impl Finding {
     /// With the status `True`.
-    fn yes(kind: &'static str, reason: &str, message: impl Into<String>) -> Self {
-        Self { kind, holds: true, reason: reason.to_owned(), message: message.into() }
+    fn yes(kind: &'static str, reason: Reason, message: impl Into<String>) -> Self {
+        Self { kind, holds: true, reason, message: message.into() }
     }
 
     /// With the status `False`.
-    fn no(kind: &'static str, reason: &str, message: impl Into<String>) -> Self {
+    fn no(kind: &'static str, reason: Reason, message: impl Into<String>) -> Self {
         Self { holds: false, ..Self::yes(kind, reason, message) }
     }
 
@@ -81,7 +76,7 @@ impl Finding {
         Condition {
             type_: self.kind.to_owned(),
             status: status.to_owned(),
-            reason: self.reason,
+            reason: self.reason.to_string(),
             message: text_limits::message(&self.message),
             observed_generation: reconciled.observed.kubernetes.cluster.metadata.generation,
             last_transition_time: unchanged
@@ -102,7 +97,7 @@ pub(super) fn conditions(reconciled: &Reconciled<'_>, problems: &[ProblemStatus]
         update_available(reconciled),
         replicas_unmanaged(reconciled),
         resilient(reconciled),
-        zones_known(observed),
+        zones_known(reconciled),
     ]);
     findings.extend(credentials_in_sync(observed).filter(|_| reconciled.plan.replicas > 0));
     findings.extend(users_known(observed));
@@ -117,59 +112,53 @@ fn users_known(observed: &Observed) -> Option<Finding> {
     let credentials = Some(&observed.credentials).filter(|credentials| credentials.problem.is_none())?;
     let differences = users::differences(&observed.kubernetes.cluster.spec, &credentials.users)?;
     Some(if differences.is_empty() {
-        Finding::yes(KIND, "AllKnown", "the spec names only users that exist, and forgets none")
+        Finding::yes(KIND, Reason::AllKnown, "the spec names only users that exist, and forgets none")
     } else {
-        Finding::no(KIND, "UsersDiffer", differences.join("; "))
+        Finding::no(KIND, Reason::UsersDiffer, differences.join("; "))
     })
 }
 
 fn reads_changes(observed: &Observed) -> Option<Finding> {
-    const KIND: &str = "ReadsChanges";
+    const KIND: &str = "InvalidationReady";
     if observed.kubernetes.reads_changes()? {
-        return Some(Finding::yes(KIND, "Reading", "changes in the database invalidate their keys"));
+        return Some(Finding::yes(KIND, Reason::Reading, "changes in the database invalidate their keys"));
     }
     if let Some(name) = &observed.diagnosis.missing_database_secret {
         let message = credentials::missing("invalidation.postgres.secretName", name, "the database's address in uri");
-        return Some(Finding::no(KIND, "SecretMissing", message));
+        return Some(Finding::no(KIND, Reason::SecretMissing, message));
     }
     let cluster = observed.id().name;
     let pod = Child::Invalidation.name(&cluster);
     if let Some(refusal) = observed.kubernetes.invalidation_pod_refusal() {
         let message =
             format!("Kubernetes does not create the pod of Deployment {pod}: {refusal}; change what refuses it");
-        return Some(Finding::no(KIND, "PodNotCreated", message));
+        return Some(Finding::no(KIND, Reason::PodNotCreated, message));
     }
     let message = format!(
         "the pod of Deployment {pod} is not ready; status.problems or its log says why: kubectl logs deploy/{pod}. If it has not \
          started: kubectl describe pod -l app.kubernetes.io/instance={cluster},app.kubernetes.io/component={INVALIDATION}"
     );
-    Some(Finding::no(KIND, "NotReading", message))
+    Some(Finding::no(KIND, Reason::NotReading, message))
 }
 
 /// None if there are no volumes yet.
 fn volumes_large_enough(observed: &Observed) -> Option<Finding> {
     const KIND: &str = "VolumesLargeEnough";
-    let id = observed.id();
     let spec = &observed.kubernetes.cluster.spec;
     let claims = &observed.kubernetes.volume_claims;
     if spec.storage.is_none() || claims.is_empty() {
         return None;
     }
-    let Some(TooSmall { claims, has, needs, enough }) = volumes::too_small(spec, claims) else {
-        return Some(Finding::yes(KIND, "LargeEnough", "two snapshots of a full node fit on each volume"));
+    let Some(TooSmall { has, needs, enough }) = volumes::too_small(spec, claims) else {
+        return Some(Finding::yes(KIND, Reason::LargeEnough, "two snapshots of a full node fit on each volume"));
     };
-    let more = if claims.len() > MAX_CLAIMS { " and so on" } else { "" };
-    let claims = claims[..claims.len().min(MAX_CLAIMS)].join(" ");
-    let has = human_readable(has);
-    let needs = human_readable(needs);
-    let cluster = &id.name;
-    let enough = enough.0;
     let message = format!(
-        "a volume has {has}, and a full node may need {needs} for two snapshots. If the storage class allows it, enlarge them{more}: \
-         kubectl patch pvc {claims} --patch '{{\"spec\":{{\"resources\":{{\"requests\":{{\"storage\":\"{enough}\"}}}}}}}}'. Then \
-         kubectl delete statefulset {cluster} --cascade=orphan makes the operator create it again, so that new pods get as much"
+        "a volume has {} and needs {}: set storage.size to {}, and wait until the storage class has enlarged the volumes",
+        human_readable(has),
+        human_readable(needs),
+        enough.0
     );
-    Some(Finding::no(KIND, "TooSmall", message))
+    Some(Finding::no(KIND, Reason::TooSmall, message))
 }
 
 /// None if there are no credentials.
@@ -186,10 +175,11 @@ fn credentials_in_sync(observed: &Observed) -> Option<Finding> {
     let differs = observed.nodes.successful().any(|(_, reply)| !uses_it(reply));
     if !differs && nodes > 0 && (is_confirmed || are_up_to_date == nodes) {
         let message = format!("every node uses the Secrets in these versions: {}", credentials.versions);
-        return Some(Finding::yes(credentials::CONDITION, "InSync", message));
+        return Some(Finding::yes(credentials::CONDITION, Reason::InSync, message));
     }
     let is_behind = |ordinal: &u32| !matches!(observed.nodes.get(*ordinal), Some(Ok(reply)) if uses_it(reply));
-    let behind: Vec<String> = running.into_iter().filter(is_behind).map(|ordinal| observed.id().pod(ordinal)).collect();
+    let behind: Vec<String> =
+        running.into_iter().filter(is_behind).map(|ordinal| observed.kubernetes.pod_name(ordinal)).collect();
     let message = match (&credentials.problem, behind.is_empty()) {
         (Some(problem), _) => problem.clone(),
         (None, true) => "no node runs".to_owned(),
@@ -197,73 +187,76 @@ fn credentials_in_sync(observed: &Observed) -> Option<Finding> {
             format!("not every node uses the newest passwords and certificates yet; missing: {}", behind.join(", "))
         }
     };
-    Some(Finding::no(credentials::CONDITION, "WaitingForNodes", message))
+    Some(Finding::no(credentials::CONDITION, Reason::WaitingForNodes, message))
 }
 
 fn available(reconciled: &Reconciled<'_>) -> Finding {
     const KIND: &str = "Available";
     let observed = reconciled.observed;
     if reconciled.plan.replicas == 0 && observed.kubernetes.current_replicas() == 0 {
-        return Finding::no(KIND, STOPPED, stopped(observed));
+        return Finding::no(KIND, Reason::Stopped, stopped(observed));
     }
     let is_serving = observed.kubernetes.pods.values().any(PodState::is_serving);
     if !observed.kubernetes.is_clustered() {
         return if is_serving {
-            Finding::yes(KIND, "Serving", "the node is ready")
+            Finding::yes(KIND, Reason::Serving, "the node is ready")
         } else {
-            Finding::no(KIND, "NoNodeReady", "no node is ready")
+            Finding::no(KIND, Reason::NoNodeReady, "no node is ready")
         };
     }
     let is_unavailable = |old: &&Condition| old.type_ == KIND && old.status == "False";
     let since = reconciled.previous.conditions.iter().find(is_unavailable).map(|old| old.last_transition_time.0);
     if let Some(message) = quorum_wait(observed, since.unwrap_or(observed.now)) {
-        return Finding::no(KIND, "WaitingForQuorum", message);
+        return Finding::no(KIND, Reason::WaitingForQuorum, message);
     }
     if let Some((_, reply)) = observed.nodes.best_informed() {
         return match reply.partitions_unavailable {
-            0 => Finding::yes(KIND, "Serving", "every key is served"),
+            0 => Finding::yes(KIND, Reason::Serving, "every key is served"),
             n => {
                 let message = format!("{n} of {} unavailable", counted(reply.partitions, "partition"));
-                Finding::no(KIND, "PartitionsUnavailable", message)
+                Finding::no(KIND, Reason::PartitionsUnavailable, message)
             }
         };
     }
+    let was_available = reconciled.previous.conditions.iter().any(|old| old.type_ == KIND && old.status == "True");
+    let mut pods = observed.kubernetes.pods.iter();
+    if was_available
+        && pods.any(|(ordinal, pod)| pod.is_serving() && matches!(observed.nodes.get(*ordinal), Some(Err(_))))
+    {
+        let message = "pods are ready, but their nodes don't reply to the operator; this is the last known state";
+        return Finding::yes(KIND, Reason::NodesUnreachable, message);
+    }
     if let Some((ordinal, reply)) = observed.nodes.successful().next() {
         let message = format!("{}: {}", observed.id().pod(ordinal), reply.not_ready_because);
-        return Finding::no(KIND, "NoNodeReady", message);
+        return Finding::no(KIND, Reason::NoNodeReady, message);
     }
-    let was_available = reconciled.previous.conditions.iter().any(|old| old.type_ == KIND && old.status == "True");
-    if is_serving && was_available {
-        let message = "the pods are ready, but no node replies to the operator; this is the last known state";
-        return Finding::yes(KIND, "NodesUnreachable", message);
-    }
-    Finding::no(KIND, "NoNodeReady", "no node is ready")
+    Finding::no(KIND, Reason::NoNodeReady, "no node is ready")
 }
 
 fn ready_reconciling_stalled(reconciled: &Reconciled<'_>) -> [Finding; 3] {
-    let complete = complete(reconciled.observed);
-    let forbidden;
     let (condition, reason, message) = match (&reconciled.outcome.failure, &reconciled.plan.progress) {
-        (Some(failure), _) if failure.kind == FailureKind::Invalid => {
-            ("Stalled", "ConfigRefused", failure.message.as_str())
+        (Some(failure), _) => match stalls(reconciled, failure) {
+            Some(Reason::Forbidden) => (
+                "Stalled",
+                Reason::Forbidden,
+                format!("{}; change the quota, policy or role that forbids it", failure.message),
+            ),
+            Some(reason) => ("Stalled", reason, failure.message.clone()),
+            None => ("Reconciling", Reason::StepFailed, failure.message.clone()),
+        },
+        (None, Progress::Complete) if reconciled.plan.is_stopped() => {
+            ("Ready", Reason::Stopped, stopped(reconciled.observed).to_owned())
         }
-        (Some(failure), _) if stays_forbidden(reconciled, failure) => {
-            forbidden = format!("{}; change the quota, policy or role that forbids it", failure.message);
-            ("Stalled", FORBIDDEN, forbidden.as_str())
-        }
-        (Some(failure), _) => ("Reconciling", "StepFailed", failure.message.as_str()),
-        (None, Progress::Complete) if reconciled.plan.is_stopped() => ("Ready", STOPPED, stopped(reconciled.observed)),
-        (None, Progress::Complete) => ("Ready", "Ready", complete.as_str()),
+        (None, Progress::Complete) => ("Ready", Reason::Ready, complete(reconciled.observed)),
         (None, Progress::InProgress { message, .. }) if is_autoscaling(reconciled) => {
-            ("Ready", "Autoscaling", message.as_str())
+            ("Ready", Reason::Autoscaling, message.clone())
         }
-        (None, Progress::InProgress { reason, message }) => ("Reconciling", reason.as_str(), message.as_str()),
-        (None, Progress::Blocked { reason, message }) => ("Stalled", reason.as_str(), message.as_str()),
+        (None, Progress::InProgress { reason, message }) => ("Reconciling", *reason, message.clone()),
+        (None, Progress::Blocked { reason, message }) => ("Stalled", *reason, message.clone()),
     };
-    let reason = text_limits::reason(reason);
-    let unless_true = |kind, false_reason: &str, otherwise: &str| {
+    let unless_true = |kind, false_reason: Reason, otherwise: &str| {
         if condition == kind {
-            Finding::yes(kind, &reason, message)
+            Finding::yes(kind, reason, &message)
         } else {
             Finding::no(kind, false_reason, otherwise)
         }
@@ -276,9 +269,9 @@ fn ready_reconciling_stalled(reconciled: &Reconciled<'_>) -> [Finding; 3] {
     };
     [
         // It explains itself in any case: `kubectl get` shows its reason, and `kubectl wait` waits for it.
-        unless_true("Ready", &reason, message),
-        unless_true("Reconciling", "NothingToDo", idle),
-        unless_true("Stalled", "NotStalled", not_stalled),
+        unless_true("Ready", reason, &message),
+        unless_true("Reconciling", Reason::NothingToDo, idle),
+        unless_true("Stalled", Reason::NotStalled, not_stalled),
     ]
 }
 
@@ -302,14 +295,22 @@ fn is_autoscaling(reconciled: &Reconciled<'_>) -> bool {
         && pod_problem(observed).is_none()
 }
 
-/// Whether the round before was refused too, and the cluster has not been ready for a while.
-fn stays_forbidden(reconciled: &Reconciled<'_>, failure: &Failure) -> bool {
+/// Why a failed step needs a person. None if it may pass by itself: a refusal counts once the reconcile before was
+/// refused too, and the cluster has not been ready for a while.
+fn stalls(reconciled: &Reconciled<'_>, failure: &Failure) -> Option<Reason> {
     let Reconciled { observed, previous, .. } = *reconciled;
+    let reason = match failure.kind {
+        FailureKind::Invalid => return Some(Reason::ConfigRefused),
+        FailureKind::Lasting => return Some(Reason::WriteRefused),
+        FailureKind::Other => return None,
+        FailureKind::Forbidden => Reason::Forbidden,
+        FailureKind::EvictionRefused => Reason::EvictionRefused,
+    };
     let is_repeated = previous.progress == Some(text_limits::message(&failure.message))
-        || previous.conditions.iter().any(|old| old.reason == FORBIDDEN);
+        || previous.conditions.iter().any(|old| old.reason == reason.as_str());
     let since = observed.kubernetes.not_ready_since();
     let has_lasted = since.is_some_and(|since| observed.now.as_second() - since.as_second() >= FORBIDDEN_SECONDS);
-    failure.kind == FailureKind::Forbidden && is_repeated && has_lasted
+    (is_repeated && has_lasted).then_some(reason)
 }
 
 fn stopped(observed: &Observed) -> &'static str {
@@ -335,14 +336,14 @@ fn config_accepted(reconciled: &Reconciled<'_>) -> Finding {
         reconciled.outcome.failure.as_ref().filter(|failure| failure.kind == FailureKind::Invalid);
     let error = reconciled.plan.invalid_spec.as_ref().or(refused_by_api_server.map(|failure| &failure.message));
     match error {
-        Some(message) => Finding::no("ConfigAccepted", "ConfigRefused", message),
-        None => Finding::yes("ConfigAccepted", "Accepted", "the spec is valid"),
+        Some(message) => Finding::no("ConfigAccepted", Reason::ConfigRefused, message),
+        None => Finding::yes("ConfigAccepted", Reason::Accepted, "the spec is valid"),
     }
 }
 
 fn degraded(problems: &[ProblemStatus]) -> Finding {
     let Some(first) = problems.first() else {
-        return Finding::no("Degraded", "NoProblems", "no node reports a problem");
+        return Finding::no("Degraded", Reason::NoProblems, "no node reports a problem");
     };
     let describe = |problem: &ProblemStatus| {
         if problem.subject.is_empty() {
@@ -352,15 +353,15 @@ fn degraded(problems: &[ProblemStatus]) -> Finding {
         }
     };
     let all: Vec<String> = problems.iter().map(describe).collect();
-    Finding::yes("Degraded", &text_limits::reason(&first.code), all.join("; "))
+    Finding::yes("Degraded", first.code.parse().unwrap_or(Reason::UnknownProblem), all.join("; "))
 }
 
 fn paused(observed: &Observed) -> Finding {
     if observed.kubernetes.cluster.spec.paused {
-        let message = "the operator changes nothing except the disruption budget until spec.paused is false";
-        return Finding::yes("Paused", "SpecPaused", message);
+        let message = "the operator changes nothing except the disruption budget and expiring certificates until spec.paused is false";
+        return Finding::yes("Paused", Reason::SpecPaused, message);
     }
-    Finding::no("Paused", "NotPaused", "changes of the spec are applied")
+    Finding::no("Paused", Reason::NotPaused, "changes of the spec are applied")
 }
 
 fn update_available(reconciled: &Reconciled<'_>) -> Finding {
@@ -369,28 +370,28 @@ fn update_available(reconciled: &Reconciled<'_>) -> Finding {
     if uses_default_image && &reconciled.plan.image != newest {
         let message =
             format!("to update the nodes to {newest}, set spec.image to it, or set spec.update.automatic to true");
-        Finding::yes("UpdateAvailable", "NewerImage", message)
+        Finding::yes("UpdateAvailable", Reason::NewerImage, message)
     } else {
         let message =
             if uses_default_image { "the nodes run the newest image" } else { "spec.image says which image runs" };
-        Finding::no("UpdateAvailable", "UpToDate", message)
+        Finding::no("UpdateAvailable", Reason::UpToDate, message)
     }
 }
 
 fn replicas_unmanaged(reconciled: &Reconciled<'_>) -> Finding {
     const KIND: &str = "ReplicasUnmanaged";
     if reconciled.observed.kubernetes.cluster.spec.mode == Mode::Single {
-        return Finding::no(KIND, "SingleNode", "mode single has one node");
+        return Finding::no(KIND, Reason::SingleNode, "mode single has one node");
     }
     let is_autoscaled = reconciled.observed.kubernetes.autoscaled_replicas().is_some();
     match reconciled.observed.kubernetes.replicas_from() {
         ReplicasFrom::Default if is_autoscaled => {
-            Finding::no(KIND, "Autoscaled", "spec.autoscaling sets the number of nodes")
+            Finding::no(KIND, Reason::Autoscaled, "spec.autoscaling sets the number of nodes")
         }
         _ if is_autoscaled => {
             let message = "spec.autoscaling sets the number of nodes, so spec.replicas and kubectl scale have no effect: \
                            remove replicas from your manifest, and any other autoscaler";
-            Finding::no(KIND, "ReplicasIgnored", message)
+            Finding::no(KIND, Reason::ReplicasIgnored, message)
         }
         ReplicasFrom::Default => {
             let replicas = reconciled.plan.replicas;
@@ -398,54 +399,102 @@ fn replicas_unmanaged(reconciled: &Reconciled<'_>) -> Finding {
                 "nobody has set spec.replicas, so the cluster keeps its {}. To scale, set it or use kubectl scale",
                 counted(replicas, "node")
             );
-            Finding::yes(KIND, "ReplicasNotSet", message)
+            Finding::yes(KIND, Reason::ReplicasNotSet, message)
         }
-        ReplicasFrom::Spec => Finding::no(KIND, "SetInSpec", "spec.replicas is set"),
+        ReplicasFrom::Spec => Finding::no(KIND, Reason::SetInSpec, "spec.replicas is set"),
         ReplicasFrom::Scale => {
-            Finding::no(KIND, "SetByScale", "an autoscaler or kubectl scale has set the number of nodes")
+            Finding::no(KIND, Reason::SetByScale, "an autoscaler or kubectl scale has set the number of nodes")
         }
     }
 }
 
 fn resilient(reconciled: &Reconciled<'_>) -> Finding {
     const KIND: &str = "Resilient";
-    if !reconciled.observed.kubernetes.is_clustered() {
-        return Finding::no(KIND, "SingleNode", "in this mode no other node has a copy of the keys");
+    let observed = reconciled.observed;
+    if observed.kubernetes.cluster.spec.mode != Mode::Ha {
+        return Finding::no(KIND, Reason::SingleNode, "in this mode no other node has a copy of the keys");
     }
     if reconciled.plan.replicas == 0 {
-        return Finding::no(KIND, STOPPED, "replicas is 0");
+        return Finding::no(KIND, Reason::Stopped, "replicas is 0");
     }
     let warnings = validation::warnings(&reconciled.observed.kubernetes.cluster, reconciled.plan.replicas);
-    if warnings.is_empty() {
-        return Finding::yes(KIND, "SurvivesNodeLoss", "no key is lost with one node");
+    if !warnings.is_empty() {
+        return Finding::no(KIND, Reason::QuorumWarning, warnings.join("; "));
     }
-    Finding::no(KIND, "QuorumWarning", warnings.join("; "))
+    let machine = |member| observed.kubernetes.pods.get(&observed.nodes.ordinal(member)?)?.kubernetes_node.as_deref();
+    let finding = match failure_domains::partitions_at_risk(observed, machine) {
+        None => Finding::yes(KIND, Reason::SurvivesNodeLoss, "no key is lost with one pod or one Kubernetes node"),
+        Some(at_risk) => {
+            Finding::no(KIND, Reason::CopiesOnOneMachine, format!("{at_risk}: spread the pods with placement.affinity"))
+        }
+    };
+    once_settled(reconciled, finding, Finding::yes(KIND, Reason::SurvivesNodeLoss, "no key is lost with one pod"))
 }
 
-fn zones_known(observed: &Observed) -> Finding {
+/// Copies move during every change. So until the cache has settled, a finding about their places stays as it was, or is
+/// `default` if the condition had another cause.
+fn once_settled(reconciled: &Reconciled<'_>, finding: Finding, default: Finding) -> Finding {
+    let is_moving = reconciled.observed.nodes.newest().is_none_or(|reply| reply.partitions_moving > 0);
+    if reconciled.plan.progress == Progress::Complete && !is_moving {
+        return finding;
+    }
+    let about_places = [Reason::CopiesOnOneMachine, Reason::CopiesInOneZone, Reason::QuorumInOneZone, default.reason];
+    let previous = reconciled.previous.conditions.iter().find(|old| old.type_ == finding.kind).and_then(|old| {
+        let reason = old.reason.parse().ok().filter(|reason| about_places.contains(reason))?;
+        Some(Finding { kind: finding.kind, holds: old.status == "True", reason, message: old.message.clone() })
+    });
+    previous.unwrap_or(default)
+}
+
+/// For pods in several zones.
+fn zone_spread(reconciled: &Reconciled<'_>, zones: &str) -> Finding {
     const KIND: &str = "ZonesKnown";
+    let observed = reconciled.observed;
+    let spread =
+        || Finding::yes(KIND, Reason::ZonesAssigned, format!("the copies of a key are spread over the zones {zones}"));
+    let at_risk =
+        failure_domains::partitions_at_risk(observed, |member| Some(member.zone.as_str()).filter(|it| !it.is_empty()));
+    let finding = match (at_risk, failure_domains::zone_with_quorum(observed)) {
+        (Some(at_risk), _) => {
+            Finding::no(KIND, Reason::CopiesInOneZone, format!("{at_risk}: run equally many pods in each zone"))
+        }
+        (None, Some(zone)) => {
+            let message = format!(
+                "every partition has copies in several zones, but without the zone {zone} too few nodes would be left for \
+                 a quorum: use three zones, and keep fewer than half of the pods in each"
+            );
+            Finding::no(KIND, Reason::QuorumInOneZone, message)
+        }
+        (None, None) => spread(),
+    };
+    once_settled(reconciled, finding, spread())
+}
+
+fn zones_known(reconciled: &Reconciled<'_>) -> Finding {
+    const KIND: &str = "ZonesKnown";
+    let observed = reconciled.observed;
     let kubernetes = &observed.kubernetes;
     let placement = &kubernetes.cluster.spec.placement;
     let assigned = |zones: BTreeSet<&str>| {
         let names = zones.iter().copied().collect::<Vec<_>>().join(", ");
         match zones.len() {
-            0 => Finding::no(KIND, "NoZonesYet", "no pod has a zone yet"),
+            0 => Finding::no(KIND, Reason::NoZonesYet, "no pod has a zone yet"),
             1 => {
                 let message = format!(
                     "all pods are in the zone {names}, so no key survives its loss: run pods in another zone too"
                 );
-                Finding::no(KIND, "SingleZone", message)
+                Finding::no(KIND, Reason::SingleZone, message)
             }
             _ if kubernetes.cluster.spec.replication.factor == 1 => Finding::no(
                 KIND,
-                "SingleCopy",
+                Reason::SingleCopy,
                 "each key has one copy, and so is in one zone: raise replication.factor",
             ),
-            _ => Finding::yes(KIND, "ZonesAssigned", format!("the copies of a key are spread over the zones {names}")),
+            _ => zone_spread(reconciled, &names),
         }
     };
-    if !kubernetes.is_clustered() || placement.zones == Zones::Off {
-        return Finding::no(KIND, "ZonesOff", "copies are placed without regard to zones");
+    if kubernetes.cluster.spec.mode != Mode::Ha || placement.zones == Zones::Off {
+        return Finding::no(KIND, Reason::ZonesOff, "copies are placed without regard to zones");
     }
     if let Some(label) = &placement.zone_label {
         let lacks_zone = |member: &MemberSummary| member.zone.is_empty() && !is_stopped(member);
@@ -453,7 +502,7 @@ fn zones_known(observed: &Observed) -> Finding {
             let message = format!(
                 "a pod had no label {label} when it started, so it counts as a zone of its own: see docs/pods.md for who can set the label"
             );
-            return Finding::no(KIND, "PodsWithoutZone", message);
+            return Finding::no(KIND, Reason::PodsWithoutZone, message);
         }
         let zones = observed.nodes.all_members().map(|member| member.zone.as_str());
         return assigned(zones.filter(|zone| !zone.is_empty()).collect());
@@ -461,12 +510,12 @@ fn zones_known(observed: &Observed) -> Finding {
     if !observed.operator.reads_nodes {
         let message = "the operator is installed for one namespace and cannot read Kubernetes nodes: set \
                        placement.zoneLabel to a label of the pods that has their zone, or set placement.zones to off";
-        return Finding::no(KIND, "NodesNotReadable", message);
+        return Finding::no(KIND, Reason::NodesNotReadable, message);
     }
     if kubernetes.pods.values().any(|pod| pod.zone.as_deref() == Some(NO_ZONE)) {
         let message =
             format!("a Kubernetes node has no label {ZONE_LABEL}, so each of its pods counts as a zone: add the label");
-        return Finding::no(KIND, "NodesWithoutZone", message);
+        return Finding::no(KIND, Reason::NodesWithoutZone, message);
     }
     assigned(kubernetes.pods.values().filter_map(|pod| pod.zone.as_deref()).collect())
 }

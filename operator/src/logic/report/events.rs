@@ -1,14 +1,14 @@
 //! Events for `kubectl describe` and `kubectl get events`: what the operator did, and what changed.
 
-use mizuya_wire::wording::counted;
+use mizuya_wire::{Reason, wording::counted};
 
-use super::{Reconciled, conditions::STOPPED, text_limits};
+use super::{Reconciled, text_limits};
 use crate::{
     crd::{CacheClusterStatus, ProblemStatus},
     logic::{
         names::{Child, Identity},
         observed::Observed,
-        plan::step::{KubernetesWrite, NodeCall, Step},
+        plan::step::{KubernetesWrite, NodeCall, SecretChange, Step},
     },
 };
 
@@ -47,6 +47,16 @@ fn of_write(reconciled: &Reconciled<'_>, id: &Identity, write: &KubernetesWrite)
     let current = reconciled.observed.kubernetes.current_replicas();
     let replicas = reconciled.plan.replicas;
     match write {
+        // It replaces one whose pods run on.
+        KubernetesWrite::ApplyChild { child: Child::StatefulSet, changed_field: None, .. } if current > 0 => None,
+        KubernetesWrite::ApplyChild { child: Child::DaemonSet, changed_field: None, .. } => Some(Event::normal(
+            "Created",
+            format!("a cache on each Kubernetes node, with image {}", reconciled.plan.image),
+        )),
+        KubernetesWrite::DeleteClaim { claim, .. } => {
+            Some(Event::normal("VolumeDeleted", format!("{claim} is no longer needed")))
+        }
+        KubernetesWrite::WriteSecret { change, .. } => of_secret(*change, current),
         KubernetesWrite::ApplyChild { child: Child::StatefulSet, changed_field: None, .. } => Some(Event::normal(
             "Created",
             format!("{} with image {}", counted(replicas, "node"), reconciled.plan.image),
@@ -75,6 +85,17 @@ fn of_write(reconciled: &Reconciled<'_>, id: &Identity, write: &KubernetesWrite)
         KubernetesWrite::EvictPod { pod, .. } => {
             Some(Event::normal("PodRestarted", format!("{pod} restarts{}", keys_meanwhile(reconciled.observed, pod))))
         }
+        _ => None,
+    }
+}
+
+fn of_secret(change: SecretChange, pods: u32) -> Option<Event> {
+    match change {
+        SecretChange::Generate | SecretChange::Recover if pods > 0 => Some(Event::warning(
+            "SecretsReplaced",
+            "the cache's own Secrets were missing, damaged or those of another cache; the nodes get a new CA",
+        )),
+        SecretChange::Retire => Some(Event::normal("CertificatesRotated", "the nodes have a new CA and gossip key")),
         _ => None,
     }
 }
@@ -141,11 +162,12 @@ fn of_conditions(previous: &CacheClusterStatus, status: &CacheClusterStatus) -> 
         let old = previous.conditions.iter().find(|old| old.type_ == now.type_);
         let has_turned = old.is_none_or(|old| old.status != now.status);
         let has_new_reason = old.is_some_and(|old| old.reason != now.reason);
+        let reason: Option<Reason> = now.reason.parse().ok();
         match (now.type_.as_str(), now.status.as_str()) {
-            ("Available", "False") if now.reason == STOPPED && (has_turned || has_new_reason) => {
-                events.push(Event::normal(STOPPED, &now.message));
+            ("Available", "False") if reason == Some(Reason::Stopped) && (has_turned || has_new_reason) => {
+                events.push(Event::normal(&now.reason, &now.message));
             }
-            _ if now.reason == STOPPED => {}
+            _ if reason == Some(Reason::Stopped) => {}
             ("Ready", "True") if has_turned => events.push(Event::normal("Ready", &now.message)),
             ("Stalled", "True") if has_turned || has_new_reason => {
                 events.push(Event::warning(&now.reason, &now.message));
@@ -154,7 +176,7 @@ fn of_conditions(previous: &CacheClusterStatus, status: &CacheClusterStatus) -> 
                 events.push(Event::warning("Unavailable", &now.message));
             }
             // Who chooses a single node knows it.
-            ("Resilient", "False") if now.reason == "SingleNode" => {}
+            ("Resilient", "False") if reason == Some(Reason::SingleNode) => {}
             ("Resilient" | "VolumesLargeEnough", "False") if has_turned => {
                 events.push(Event::warning(&now.reason, &now.message))
             }
@@ -162,7 +184,7 @@ fn of_conditions(previous: &CacheClusterStatus, status: &CacheClusterStatus) -> 
             ("UsersKnown", "False") if old.is_none_or(|old| old.message != now.message) => {
                 events.push(Event::warning(&now.reason, &now.message));
             }
-            ("Reconciling", "True") if has_new_reason && is_problem(&now.reason) => {
+            ("Reconciling", "True") if has_new_reason && reason.is_some_and(is_problem) => {
                 events.push(Event::warning(&now.reason, &now.message));
             }
             _ => {}
@@ -172,18 +194,18 @@ fn of_conditions(previous: &CacheClusterStatus, status: &CacheClusterStatus) -> 
 }
 
 /// Whether this reason of `Reconciling` is more than normal progress.
-fn is_problem(reason: &str) -> bool {
-    [
-        "ImagePull",
-        "ErrImage",
-        "CrashLoop",
-        "CreateContainer",
-        "Unschedulable",
-        "StepFailed",
-        "NodesUnreachable",
-        "Lost",
-        "NotCreated",
-    ]
-    .iter()
-    .any(|problem| reason.contains(problem))
+fn is_problem(reason: Reason) -> bool {
+    matches!(
+        reason,
+        Reason::ImagePullBackOff
+            | Reason::CrashLoopBackOff
+            | Reason::PodNotStarting
+            | Reason::ContainerNotReady
+            | Reason::Unschedulable
+            | Reason::PodNotCreated
+            | Reason::PodStuckTerminating
+            | Reason::KubernetesNodeLost
+            | Reason::NodesUnreachable
+            | Reason::StepFailed
+    )
 }

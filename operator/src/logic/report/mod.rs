@@ -2,6 +2,7 @@
 
 mod conditions;
 pub mod events;
+mod failure_domains;
 mod problems;
 mod sizing;
 mod statistics;
@@ -41,6 +42,10 @@ pub enum FailureKind {
     Invalid,
     /// A quota, a policy or the operator's role forbids it: usually not before somebody changes that.
     Forbidden,
+    /// A user's disruption budget refuses an eviction: usually not before somebody changes that.
+    EvictionRefused,
+    /// A conflict, or another answer that should pass at once, has lasted.
+    Lasting,
     /// It may.
     Other,
 }

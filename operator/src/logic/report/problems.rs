@@ -2,15 +2,17 @@
 
 use std::collections::BTreeMap;
 
+use mizuya_wire::Reason;
+
 use super::{Reconciled, text_limits};
 use crate::{crd::ProblemStatus, logic::observed::Observed};
 
 /// The status lists at most this many.
 const MAX_PROBLEMS: usize = 16;
-const CERTIFICATE_EXPIRED: &str = "CertificateExpired";
 
 pub(super) fn problems(reconciled: &Reconciled<'_>) -> Vec<ProblemStatus> {
-    let of_nodes = of_nodes(reconciled).into_iter().filter(|problem| problem.code != CERTIFICATE_EXPIRED);
+    let of_nodes =
+        of_nodes(reconciled).into_iter().filter(|problem| problem.code != Reason::CertificateExpired.as_str());
     expired_certificate(reconciled.observed).into_iter().chain(of_nodes).take(MAX_PROBLEMS).collect()
 }
 
@@ -19,7 +21,7 @@ fn expired_certificate(observed: &Observed) -> Option<ProblemStatus> {
     let expiry = observed.credentials.certificate_expiry.filter(|expiry| *expiry < observed.now)?;
     let secret = &observed.kubernetes.cluster.spec.tls.as_ref()?.secret_name;
     Some(ProblemStatus {
-        code: CERTIFICATE_EXPIRED.to_owned(),
+        code: Reason::CertificateExpired.to_string(),
         subject: format!("Secret {secret}"),
         message: format!(
             "tls.crt has expired at {expiry}, so clients refuse it: write a new certificate into the Secret"

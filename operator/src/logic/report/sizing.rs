@@ -7,7 +7,7 @@ use mizuya_wire::{
 
 use super::Reconciled;
 use crate::{
-    crd::{DEFAULT_REPLICAS, SizingStatus},
+    crd::{DEFAULT_REPLICAS, Mode, SizingStatus},
     logic::{
         autoscale::{self, CpuUsage, Goal, Usage},
         observed::{Observed, node_sizes::Size},
@@ -22,14 +22,16 @@ const FULL_PERCENT: u64 = 95;
 pub(super) fn sizing(reconciled: &Reconciled<'_>) -> Option<SizingStatus> {
     let Reconciled { observed, plan, previous, .. } = *reconciled;
     let kubernetes = &observed.kubernetes;
+    if kubernetes.cluster.spec.mode != Mode::Ha {
+        return None;
+    }
     let previous = previous.sizing.as_ref();
     if kubernetes.cluster.spec.paused || kubernetes.outdated_pods().is_some_and(|outdated| !outdated.is_empty()) {
         // Hours that nobody has judged must not count towards `shrinkAfter`.
         return previous.map(|old| SizingStatus { oversized_since: None, sufficient_replicas: None, ..old.clone() });
     }
     let is_steady = matches!(plan.progress, Progress::Complete | Progress::Blocked { .. });
-    let may_decide = kubernetes.is_clustered() && is_steady;
-    let usage = observed.nodes.newest().filter(|_| may_decide).and_then(|reply| usage(observed, reply));
+    let usage = observed.nodes.newest().filter(|_| is_steady).and_then(|reply| usage(observed, reply));
     let decided =
         usage.and_then(|usage| Some(autoscale::decide(previous, goal(observed, usage.nodes)?, &usage, observed.now)));
     decided.or_else(|| previous.cloned())
@@ -83,7 +85,8 @@ pub(super) fn unmatched_rules(reconciled: &Reconciled<'_>) -> Vec<String> {
     let Some(reply) = observed.nodes.newest().filter(|_| plan.progress == Progress::Complete) else {
         return previous.unmatched_rules.clone();
     };
-    let rules = observed.kubernetes.cluster.spec.maps.iter().flat_map(|map| &map.rules);
+    let spec = &observed.kubernetes.cluster.spec;
+    let rules = spec.rules.iter().chain(spec.maps.iter().flat_map(|map| &map.rules));
     let is_unmatched = |prefix: &String| reply.unmatched_prefixes.contains(&KeyRule::normalized_prefix(prefix));
     rules.filter(|rule| rule.enabled_percent != Some(0)).map(|rule| rule.prefix.clone()).filter(is_unmatched).collect()
 }

@@ -56,6 +56,10 @@ pub(super) fn rejected_callers(observed: &Observed) -> Option<i64> {
 /// Totals of each running member: its own reply if it was asked, else what another member knows from its last
 /// heartbeat. None if a member is missing, because the sum would be too low.
 fn totals(observed: &Observed) -> Option<BTreeMap<String, Totals>> {
+    if !observed.kubernetes.is_clustered() {
+        let all = observed.nodes.successful().map(|(_, reply)| Some((reply.member.clone(), reply.totals?)));
+        return all.collect::<Option<_>>().filter(|_| !observed.nodes.is_silent());
+    }
     let id = observed.id();
     let own = |name: &str| observed.nodes.get(id.ordinal_of_member(name)?)?.as_ref().ok()?.totals;
     let is_known = |totals: &Totals| totals.max_bytes > 0;
@@ -65,8 +69,8 @@ fn totals(observed: &Observed) -> Option<BTreeMap<String, Totals>> {
 
 fn sum(totals: &BTreeMap<String, Totals>, at: Time) -> Statistics {
     let sum = |number: fn(&Totals) -> u64| totals.values().map(number).sum::<u64>();
-    let hits = sum(|t| t.hits);
-    let misses = sum(|t| t.misses);
+    let hits = sum(|t| t.recent_hits);
+    let misses = sum(|t| t.recent_misses);
     let bytes = sum(|t| t.bytes);
     let max_bytes = sum(|t| t.max_bytes);
     Statistics {

@@ -1,18 +1,26 @@
 //! The fields of the status, except for its conditions.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use mizuya_wire::quorum::Posture;
+use k8s_openapi::jiff::Timestamp;
+use mizuya_wire::{quorum::Consistency, settings::parse_duration};
 
 use super::{Reconciled, problems, sizing, statistics, text_limits};
 use crate::{
-    crd::{CacheClusterStatus, DrainStatus, FirewallPort, Ports, QuorumStatus, ReplicasFrom},
+    crd::{
+        CacheClusterStatus, CertificateStatus, DrainStatus, FirewallPort, OperatorStatus, PlannedChange, Ports,
+        QuorumStatus, ReplicasFrom,
+    },
     logic::{
+        names::Child,
         observed::Observed,
+        operator_facts::OperatorFacts,
         plan::{
             capacity::Layout,
             progress::Progress,
+            rotation,
             step::{KubernetesWrite, Step},
         },
+        preview::preview,
         validation,
     },
 };
@@ -26,7 +34,9 @@ pub(super) fn status(reconciled: &Reconciled<'_>) -> CacheClusterStatus {
     let pods = kubernetes.pods.len();
     let ready = kubernetes.pods.values().filter(|pod| pod.is_serving()).count();
     let outdated = kubernetes.outdated_pods().map_or(pods, |outdated| outdated.len());
-    let cluster_id = observed.nodes.newest().map(|reply| reply.cluster_id.clone()).filter(|id| !id.is_empty());
+    // Independent nodes each have an ID of their own.
+    let has_one_id = |id: &String| !id.is_empty() && (kubernetes.is_clustered() || previous.cluster_id.is_none());
+    let cluster_id = observed.nodes.newest().map(|reply| reply.cluster_id.clone()).filter(has_one_id);
     let is_applied = plan.invalid_spec.is_none() && !kubernetes.cluster.spec.paused;
     let image = if is_applied {
         Some(plan.image.clone())
@@ -36,6 +46,7 @@ pub(super) fn status(reconciled: &Reconciled<'_>) -> CacheClusterStatus {
     let is_complete = plan.progress == Progress::Complete && reconciled.outcome.failure.is_none();
     let ready_image = Some(plan.image.clone()).filter(|_| is_applied && is_complete && !plan.is_stopped());
     let ready_capacity = capacity(observed, plan.replicas).filter(|_| is_complete);
+    let OperatorFacts { namespace, node_image, reads_nodes } = observed.operator.clone();
     let cancelled_now = plan.cancels_removal.then_some(Time(observed.now));
     CacheClusterStatus {
         observed_generation: kubernetes.cluster.metadata.generation,
@@ -49,7 +60,12 @@ pub(super) fn status(reconciled: &Reconciled<'_>) -> CacheClusterStatus {
         image: image.filter(|image| !image.is_empty()),
         last_ready_image: ready_image.or_else(|| previous.last_ready_image.clone()),
         last_ready_capacity: ready_capacity.or(previous.last_ready_capacity),
-        endpoint: Some(format!("{}.{}.svc:{}", id.name, id.namespace, ports.client)),
+        endpoint: Some(format!(
+            "{}.{}.svc:{}",
+            id.name,
+            id.namespace,
+            kubernetes.cluster.spec.service.port.unwrap_or(ports.client)
+        )),
         ports: firewall_ports(ports),
         cluster_id: cluster_id.or_else(|| previous.cluster_id.clone()),
         quorum: Some(quorum(observed, plan.replicas)),
@@ -57,13 +73,44 @@ pub(super) fn status(reconciled: &Reconciled<'_>) -> CacheClusterStatus {
         sizing: sizing::sizing(reconciled),
         unmatched_rules: sizing::unmatched_rules(reconciled),
         progress: progress(reconciled),
+        plan: if kubernetes.cluster.spec.paused { planned_changes(reconciled) } else { Vec::new() },
+        certificates: certificates(reconciled).or_else(|| previous.certificates.clone()),
+        operator: Some(OperatorStatus { namespace, node_image, reads_nodes }),
         drain: drain(reconciled),
         restarting_pod: plan.restarting.map(|ordinal| id.pod(ordinal)),
-        removal_cancelled_at: cancelled_now.or_else(|| previous.removal_cancelled_at.clone()),
+        scale_down_cancelled_at: cancelled_now.or_else(|| previous.scale_down_cancelled_at.clone()),
         problems: problems::problems(reconciled),
         rejected_callers: statistics::rejected_callers(observed).or(previous.rejected_callers),
         conditions: Vec::new(),
     }
+}
+
+/// The amounts in the messages change all the time, so the former ones stay until the statistics are written.
+fn planned_changes(reconciled: &Reconciled<'_>) -> Vec<PlannedChange> {
+    let Reconciled { observed, previous, .. } = *reconciled;
+    let mut changes = preview(observed);
+    for change in &mut changes {
+        change.message = text_limits::message(&change.message);
+    }
+    let is_same = previous.observed_generation == observed.kubernetes.cluster.metadata.generation
+        && previous.plan.iter().map(|change| change.kind).eq(changes.iter().map(|change| change.kind))
+        && previous.statistics == statistics::statistics(reconciled);
+    if is_same { previous.plan.clone() } else { changes }
+}
+
+fn certificates(reconciled: &Reconciled<'_>) -> Option<CertificateStatus> {
+    let secrets = &reconciled.observed.kubernetes.secrets;
+    let nodes = secrets.get(&Child::SecuritySecret)?;
+    let time = |seconds| Timestamp::from_second(seconds).ok().map(Time);
+    let rotated_at = match rotation::progress(reconciled.observed) {
+        Some(_) => reconciled.previous.certificates.as_ref().and_then(|previous| previous.rotated_at.clone()),
+        None => secrets.get(&Child::OperatorSecret)?.rotated_at.clone(),
+    };
+    Some(CertificateStatus {
+        expires_at: time(nodes.validity?.expires_at)?,
+        ca_expires_at: time(nodes.authority_expires_at?)?,
+        rotated_at,
+    })
 }
 
 fn corrected_replicas(reconciled: &Reconciled<'_>) -> Option<i32> {
@@ -95,11 +142,20 @@ fn firewall_ports(ports: Ports) -> Vec<FirewallPort> {
 }
 
 fn quorum(observed: &Observed, replicas: u32) -> QuorumStatus {
-    let quorums = validation::quorums(&observed.kubernetes.cluster, replicas);
+    let cluster = &observed.kubernetes.cluster;
+    let replicas = if cluster.spec.is_clustered() { replicas } else { replicas.min(1) };
+    let quorums = validation::quorums(cluster, replicas);
+    let near_cache_ttl = cluster.spec.hot_keys.near_cache_ttl.as_deref().and_then(parse_duration).unwrap_or_default();
+    // Clients on different Kubernetes nodes don't see each other's writes.
+    let consistency = if cluster.spec.placement.per_node {
+        Consistency::BestEffort
+    } else {
+        Consistency::of(quorums, near_cache_ttl)
+    };
     QuorumStatus {
         members: quorums.member_count.resolve(replicas) as i32,
         copies: quorums.factor.min(replicas) as i32,
-        posture: Posture::of(quorums.factor, quorums.read, quorums.write).as_str().to_owned(),
+        consistency: consistency.to_string(),
     }
 }
 

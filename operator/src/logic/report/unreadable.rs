@@ -1,11 +1,10 @@
 //! The status of a CacheCluster that the operator can't look after, because it can't read it or something that belongs to it.
 
 use k8s_openapi::{apimachinery::pkg::apis::meta::v1::Time, jiff::Timestamp};
+use mizuya_wire::Reason;
 use serde_json::{Value, json};
 
 use super::text_limits;
-
-const REASON: &str = "Unreadable";
 
 /// `status` with this error in its conditions; everything else stays as it was last seen. None if it has the error already.
 pub fn with_error(status: &Value, generation: Option<i64>, error: &str, now: Timestamp) -> Option<Value> {
@@ -20,7 +19,7 @@ pub fn with_error(status: &Value, generation: Option<i64>, error: &str, now: Tim
         conditions.push(json!({
             "type": kind,
             "status": value,
-            "reason": REASON,
+            "reason": Reason::Unreadable.as_str(),
             "message": error,
             "observedGeneration": generation,
             "lastTransitionTime": since,

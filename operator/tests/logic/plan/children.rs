@@ -2,7 +2,7 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use mizuya_operator::{
-    crd::{Auth, CacheClusterSpec},
+    crd::{Auth, CacheClusterSpec, Network},
     logic::{
         children::pod_template::NEWEST_VERSION,
         names::{Child, TEMPLATE_VERSION_ANNOTATION},
@@ -21,7 +21,8 @@ fn an_empty_spec_creates_every_child_once_and_nothing_is_written_at_rest() {
     assert_eq!(
         world.story,
         [
-            "create 2 Secrets",
+            "secret Generate",
+            "secret Derive",
             "apply ServiceAccount",
             "apply Settings",
             "apply PeersService",
@@ -41,15 +42,22 @@ fn an_empty_spec_creates_every_child_once_and_nothing_is_written_at_rest() {
 #[test]
 fn only_the_clients_that_are_named_can_connect() {
     let mut world = World::settled(3);
-    let rules = |world: &World| world.kubernetes.children[&Child::NetworkPolicy]["spec"]["ingress"].clone();
-    assert_eq!(rules(&world)[0]["ports"].as_array().unwrap().len(), 2);
+    let clients = |world: &World| {
+        let from = world.kubernetes.children[&Child::NetworkPolicy]["spec"]["ingress"][0]["from"].as_array().unwrap();
+        // The last one is the nodes, which check each other's client port.
+        from[..from.len() - 1].to_vec()
+    };
+    assert_eq!(clients(&world), [json!({ "podSelector": {} })], "by default, the cache's own namespace");
     let shop = json!({ "podSelector": { "matchLabels": { "app": "shop" } } });
-    world.edit(|spec| spec.network.clients = vec![serde_json::from_value(shop.clone()).unwrap()]);
+    world.edit(|spec| {
+        spec.network.clients = vec![serde_json::from_value(shop.clone()).unwrap()];
+        spec.network.same_namespace = false;
+    });
     world.run_until_rest(60);
-    let rules = rules(&world);
-    assert_eq!((&rules[0]["from"][0], &rules[0]["ports"][0]["port"]), (&shop, &json!(3320)));
-    assert_eq!(rules[0]["from"][1], rules[2]["from"][0], "the nodes check each other's client port");
-    assert_eq!((&rules[1]["from"], &rules[1]["ports"]), (&json!(null), &json!([{ "port": 8080, "protocol": "TCP" }])));
+    assert_eq!(clients(&world), [shop]);
+    world.edit(|spec| spec.network = Network { policy: false, ..Network::default() });
+    world.run_until_rest(60);
+    assert!(!world.kubernetes.children.contains_key(&Child::NetworkPolicy));
 }
 
 #[test]
@@ -144,10 +152,6 @@ fn what_a_deleted_cluster_left_is_not_taken_over_if_it_is_not_certainly_ours_or_
         child(world, Child::ClientService)["metadata"]["labels"]["app.kubernetes.io/managed-by"] = json!("Helm");
     });
     assert!(text.contains("Service quickstart already exists"), "{text}");
-    let text = refused(CacheClusterSpec::default(), |world| {
-        child(world, Child::SecuritySecret)["isForThisCluster"] = json!(false);
-    });
-    assert!(text.contains("Secret quickstart-security already exists"), "{text}");
 }
 
 #[test]
@@ -170,16 +174,17 @@ fn a_cluster_that_is_being_deleted_is_not_changed() {
 }
 
 #[test]
-fn a_paused_cluster_changes_nothing_but_its_budget() {
+fn a_paused_cluster_changes_nothing_but_lifts_a_budget_of_0() {
     let mut world = World::settled(3);
+    world.nodes.copies.insert(0, vec![0]);
+    world.reconcile(usize::MAX);
     world.edit(|spec| {
         spec.paused = true;
         spec.replicas = 2;
         spec.image = Some("node:9".into());
     });
-    world.nodes.copies.insert(0, vec![0]);
     world.reconcile(usize::MAX);
-    assert_eq!(world.story, ["budget 0"]);
+    assert_eq!(world.story, ["budget 0", "budget 1"], "although the copy is still missing");
     world.run(30);
     assert_eq!(world.story, ["budget 0", "budget 1"]);
     world.edit(|spec| spec.paused = false);

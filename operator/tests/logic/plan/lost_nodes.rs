@@ -213,6 +213,7 @@ fn without_quorum(world: &World) -> Observed {
         member.state = MemberState::Active.into();
     });
     observed.nodes = NodeReplies::new(observed.id(), [(0, Ok(reply))].into());
+    observed.kubernetes.pods.values_mut().for_each(|pod| pod.ready = false);
     observed
 }
 

@@ -1,11 +1,14 @@
 //! The planner's decisions as stories: what a user does, and what the operator then does step by step.
 
 mod autoscaling;
+mod certificates;
+mod changed_minds;
 mod children;
 mod combined_changes;
 mod in_place;
 mod lost_nodes;
 mod observation;
+mod preview;
 mod refused_resources;
 mod replicas;
 mod rolling_restart;
@@ -23,7 +26,7 @@ use crate::world;
 fn reason(progress: &Progress) -> &str {
     match progress {
         Progress::Complete => "Complete",
-        Progress::InProgress { reason, .. } | Progress::Blocked { reason, .. } => reason,
+        Progress::InProgress { reason, .. } | Progress::Blocked { reason, .. } => reason.into(),
     }
 }
 

@@ -25,13 +25,13 @@ fn quorums_are_computed_for_the_status() {
         });
         world.reconcile(usize::MAX);
         let quorum = world.cluster.status.unwrap().quorum.unwrap();
-        (quorum.members, quorum.copies, quorum.posture)
+        (quorum.members, quorum.copies, quorum.consistency)
     };
-    assert_eq!(computed(1, 2, 1, 1), (1, 1, "eventual".to_owned()));
-    assert_eq!(computed(2, 2, 1, 1), (1, 2, "eventual".to_owned()));
-    assert_eq!(computed(3, 2, 1, 1), (2, 2, "eventual".to_owned()));
-    assert_eq!(computed(3, 3, 2, 2), (2, 3, "majority".to_owned()));
-    assert_eq!(computed(5, 3, 1, 3), (3, 3, "strong".to_owned()));
+    assert_eq!(computed(1, 2, 1, 1), (1, 1, "linearizable".to_owned()));
+    assert_eq!(computed(2, 2, 1, 1), (1, 2, "best-effort".to_owned()));
+    assert_eq!(computed(3, 2, 1, 1), (2, 2, "read-after-write".to_owned()));
+    assert_eq!(computed(3, 3, 2, 2), (2, 3, "linearizable".to_owned()));
+    assert_eq!(computed(5, 3, 1, 3), (3, 3, "read-after-write".to_owned()));
 }
 
 #[test]
@@ -206,7 +206,7 @@ fn a_pod_for_invalidation_that_has_no_log_is_explained() {
     {
         observed.diagnosis.missing_database_secret = secret.map(str::to_owned);
         let status = report(&observed, &plan(&observed), &Outcome::default()).status;
-        let message = condition(&status, "ReadsChanges").message;
+        let message = condition(&status, "InvalidationReady").message;
         assert!(message.contains(expected), "{message}");
     }
 }

@@ -1,12 +1,14 @@
 //! The size of the nodes' volumes: of new caches, of existing ones, and after a change of their memory.
 
-use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use mizuya_operator::{
-    crd::{CacheClusterSpec, Storage},
-    logic::{names::Child, volumes::Claim},
+    crd::{CacheClusterSpec, Keep, Storage},
+    logic::names::Child,
 };
 
-use super::world::{World, memory};
+use super::{
+    condition,
+    world::{World, memory},
+};
 
 fn cache(memory_limit: &str, size: Option<&str>) -> World {
     let storage = Some(Storage { size: size.map(str::to_owned), ..Storage::default() });
@@ -42,29 +44,56 @@ fn a_cache_of_an_earlier_version_keeps_its_volumes_and_its_manifest_can_be_repla
 }
 
 #[test]
-fn volumes_that_are_too_small_are_reported_until_they_are_enlarged() {
+fn volumes_that_are_too_small_are_reported_until_a_new_size_enlarges_them_without_a_restart() {
     let mut world = cache("4Gi", Some("1Gi"));
-    let claim = |capacity: &str| Claim {
-        name: "data-quickstart-0".into(),
-        requested: Some(Quantity("12Gi".into())),
-        capacity: Some(Quantity(capacity.into())),
-    };
-    let mut condition = |capacity: &str| {
-        world.volume_claims = vec![claim(capacity)];
-        world.run(1);
-        let status = world.cluster.status.clone().unwrap();
-        status.conditions.into_iter().find(|condition| condition.type_ == "VolumesLargeEnough").unwrap()
-    };
-    let small = condition("1Gi");
+    let large_enough = |world: &World| condition(world.cluster.status.as_ref().unwrap(), "VolumesLargeEnough");
+    let small = large_enough(&world);
     assert_eq!((small.status.as_str(), small.reason.as_str()), ("False", "TooSmall"));
-    for part in
-        ["a volume has 1.0Gi", "patch pvc data-quickstart-0 --patch", "\"storage\":\"12Gi\"", "--cascade=orphan"]
-    {
+    for part in ["a volume has 1.0Gi", "storage.size", "12Gi"] {
         assert!(small.message.contains(part), "{part}: {}", small.message);
     }
-    assert_eq!(condition("12Gi").status, "True");
-    // A new StatefulSet then asks for as much.
-    world.kubernetes.children.remove(&Child::StatefulSet);
+    world.edit(|spec| spec.storage.as_mut().unwrap().size = Some("12Gi".into()));
     world.run_until_rest(60);
-    assert_eq!(size(&world), "12Gi");
+    assert_eq!(large_enough(&world).status, "True");
+    assert_eq!((size(&world), world.steps(&["enlarge"]).len()), ("12Gi", 3));
+    assert_eq!(world.steps(&["evict", "delete volume"]), [""; 0]);
+}
+
+#[test]
+fn the_cache_cluster_owns_the_volumes_only_while_they_are_to_be_deleted_with_it() {
+    let mut world = cache("256Mi", None);
+    for (keep, owners) in [(Keep::Retain, &[][..]), (Keep::Delete, &["cluster-uid"])] {
+        world.edit(|spec| spec.storage.as_mut().unwrap().retention.when_deleted = keep);
+        world.run_until_rest(60);
+        assert!(world.kubernetes.claims.values().all(|claim| claim.owners == owners), "{keep:?}");
+        let policy = &world.kubernetes.children[&Child::StatefulSet]["spec"]["persistentVolumeClaimRetentionPolicy"];
+        assert!(policy["whenDeleted"] != "Delete" && policy["whenScaled"] != "Delete", "{policy}");
+    }
+}
+
+fn lose_volume(world: &mut World, ordinal: u32) {
+    world.kubernetes.lose_node(ordinal, world.now, &mut world.nodes);
+    world.kubernetes.lost_volumes.insert(ordinal);
+    world.kubernetes.give_up_node(ordinal);
+}
+
+#[test]
+fn a_volume_on_a_lost_machine_is_replaced_if_the_other_nodes_have_its_keys() {
+    let mut world = cache("256Mi", None);
+    lose_volume(&mut world, 1);
+    world.run(30);
+    assert!(world.kubernetes.deleted_volumes.is_empty(), "the machine may come back");
+    world.run_until_rest(200);
+    assert_eq!(world.kubernetes.deleted_volumes, [1].into());
+    world.assert_healthy();
+}
+
+#[test]
+fn a_volume_with_the_only_copies_is_never_deleted() {
+    let mut world = cache("256Mi", None);
+    world.edit(|spec| spec.replication.factor = 1);
+    world.run_until_rest(120);
+    lose_volume(&mut world, 1);
+    world.run(300);
+    assert!(world.kubernetes.deleted_volumes.is_empty());
 }

@@ -19,8 +19,13 @@ larger:
           fieldRef:
             apiVersion: v1
             fieldPath: metadata.name
+      - name: POD_NAMESPACE
+        valueFrom:
+          fieldRef:
+            apiVersion: v1
+            fieldPath: metadata.namespace
       - name: MIZUYA_NAME
-        value: $(POD_NAME).larger-peers.default.svc
+        value: $(POD_NAME).larger-peers.$(POD_NAMESPACE).svc
       - name: MIZUYA_ZONE_FILE
         value: /etc/mizuya/zone
       image: node:1
@@ -168,8 +173,13 @@ majority:
           fieldRef:
             apiVersion: v1
             fieldPath: metadata.name
+      - name: POD_NAMESPACE
+        valueFrom:
+          fieldRef:
+            apiVersion: v1
+            fieldPath: metadata.namespace
       - name: MIZUYA_NAME
-        value: $(POD_NAME).majority-peers.default.svc
+        value: $(POD_NAME).majority-peers.$(POD_NAMESPACE).svc
       - name: MIZUYA_ZONE_FILE
         value: /etc/mizuya/zone
       image: node:1
@@ -311,8 +321,13 @@ persistent:
           fieldRef:
             apiVersion: v1
             fieldPath: metadata.name
+      - name: POD_NAMESPACE
+        valueFrom:
+          fieldRef:
+            apiVersion: v1
+            fieldPath: metadata.namespace
       - name: MIZUYA_NAME
-        value: $(POD_NAME).persistent-peers.default.svc
+        value: $(POD_NAME).persistent-peers.$(POD_NAMESPACE).svc
       - name: MIZUYA_ZONE_FILE
         value: /etc/mizuya/zone
       image: node:1
@@ -456,8 +471,13 @@ quickstart:
           fieldRef:
             apiVersion: v1
             fieldPath: metadata.name
+      - name: POD_NAMESPACE
+        valueFrom:
+          fieldRef:
+            apiVersion: v1
+            fieldPath: metadata.namespace
       - name: MIZUYA_NAME
-        value: $(POD_NAME).quickstart-peers.default.svc
+        value: $(POD_NAME).quickstart-peers.$(POD_NAMESPACE).svc
       - name: MIZUYA_ZONE_FILE
         value: /etc/mizuya/zone
       image: node:1
@@ -599,8 +619,13 @@ two-nodes:
           fieldRef:
             apiVersion: v1
             fieldPath: metadata.name
+      - name: POD_NAMESPACE
+        valueFrom:
+          fieldRef:
+            apiVersion: v1
+            fieldPath: metadata.namespace
       - name: MIZUYA_NAME
-        value: $(POD_NAME).two-nodes-peers.default.svc
+        value: $(POD_NAME).two-nodes-peers.$(POD_NAMESPACE).svc
       - name: MIZUYA_ZONE_FILE
         value: /etc/mizuya/zone
       image: node:1

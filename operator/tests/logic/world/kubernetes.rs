@@ -3,11 +3,13 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    str::FromStr,
     sync::Arc,
 };
 
 use k8s_openapi::{
     api::{apps::v1::StatefulSet, policy::v1::PodDisruptionBudget},
+    apimachinery::pkg::api::resource::Quantity,
     jiff::Timestamp,
 };
 use mizuya_operator::logic::{
@@ -17,13 +19,22 @@ use mizuya_operator::logic::{
         resize::{ContainerResources, Resize, Revision},
     },
     quantity,
+    volumes::Claim,
 };
+use mizuya_wire::settings::Environments;
 use serde_json::{Value, json};
 
-use super::{NAME, START, nodes::Nodes};
+use super::{
+    NAME, START,
+    nodes::Nodes,
+    secrets::{Holder, Secrets},
+};
 
 /// What the scheduler says about a pod without room.
 pub const NO_ROOM: &str = "0/3 nodes are available: 3 Insufficient memory.";
+const VOLUME_ELSEWHERE: &str = "0/3 nodes are available: 3 node(s) had volume node affinity conflict.";
+/// Seconds after which a kubelet updates the files of a pod that has not changed.
+const SYNC_PERIOD: u32 = 60;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
@@ -59,6 +70,12 @@ pub struct Pod {
     pub accepted_resources: Value,
     /// The setting with which its node started.
     pub max_memory: Option<u64>,
+    /// The presets with which its node started.
+    pub environments: Option<Environments>,
+    /// The version of the nodes' Secret that it has mounted.
+    pub secret: Option<Arc<Holder>>,
+    /// Name of its volume claim.
+    pub claim: Option<String>,
     /// The annotation that records a resize.
     pub resizing: Option<String>,
     pub phase: Phase,
@@ -96,7 +113,12 @@ pub struct Kubernetes {
     pub evicted_by_users: BTreeMap<u32, String>,
     /// Pods that no Kubernetes node has room for.
     pub without_room: BTreeSet<u32>,
-    /// Pods whose volume was deleted when they were removed.
+    pub secrets: Secrets,
+    /// By the ordinal of their pod.
+    pub claims: BTreeMap<u32, Claim>,
+    /// Pods whose volume is on a machine that is gone.
+    pub lost_volumes: BTreeSet<u32>,
+    /// Pods whose volume was deleted.
     pub deleted_volumes: BTreeSet<u32>,
     /// Bytes of the largest pod that Kubernetes has room for. None: any.
     pub room: Option<u64>,
@@ -117,9 +139,42 @@ impl Kubernetes {
         self.next
     }
 
-    pub fn create_secret(&mut self, child: Child) {
-        let owner = json!([{ "controller": true, "uid": "cluster-uid", "kind": "CacheCluster", "name": NAME, "apiVersion": "x" }]);
-        self.children.insert(child, json!({ "metadata": { "ownerReferences": owner } }));
+    /// The storage class enlarges a volume at once. None: the claim is gone.
+    pub fn patch_claim(&mut self, name: &str, patch: &Value) -> Option<String> {
+        let (ordinal, claim) = self.claims.iter_mut().find(|(_, claim)| claim.name == name)?;
+        if let Some(size) = patch["spec"]["resources"]["requests"]["storage"].as_str() {
+            claim.requested = Some(Quantity(size.to_owned()));
+            claim.capacity.clone_from(&claim.requested);
+            return Some(format!("enlarge volume {ordinal} to {size}"));
+        }
+        let owner = &patch["metadata"]["ownerReferences"][0];
+        let is_removed = owner["$patch"] == "delete";
+        claim.owners = owner["uid"].as_str().filter(|_| !is_removed).map(str::to_owned).into_iter().collect();
+        Some(format!("{} volume {ordinal}", if is_removed { "release" } else { "own" }))
+    }
+
+    /// None: the claim has been replaced.
+    pub fn delete_claim(&mut self, name: &str, uid: &str) -> Option<String> {
+        let (&ordinal, _) = self.claims.iter().find(|(_, claim)| claim.name == name && claim.uid == uid)?;
+        let is_used = self.pods.get(&ordinal).is_some_and(|pod| pod.claim.is_some() && pod.phase != Phase::Pending);
+        assert!(!is_used, "{name} is deleted while its pod uses it");
+        self.claims.remove(&ordinal);
+        self.lost_volumes.remove(&ordinal);
+        self.deleted_volumes.insert(ordinal);
+        Some(format!("delete volume {ordinal}"))
+    }
+
+    /// The name of the claim for this pod, which is created if it is missing. None if the `StatefulSet` has no claims.
+    fn claim_for(&mut self, ordinal: u32) -> Option<String> {
+        let template = self.children[&Child::StatefulSet].pointer("/spec/volumeClaimTemplates/0")?;
+        let size = template["spec"]["resources"]["requests"]["storage"].as_str().map(|size| Quantity(size.to_owned()));
+        let name = format!("data-{NAME}-{ordinal}");
+        if !self.claims.contains_key(&ordinal) {
+            let uid = format!("claim-{}", self.fresh());
+            let claim = Claim { name: name.clone(), uid, requested: size.clone(), capacity: size, ..Claim::default() };
+            self.claims.insert(ordinal, claim);
+        }
+        Some(name)
     }
 
     /// Server-side apply. False: the resource version is not the one observed.
@@ -130,6 +185,8 @@ impl Kubernetes {
         if given.is_some() && given != live_version {
             return false;
         }
+        let claims = |set: &Value| set.pointer("/spec/volumeClaimTemplates").cloned();
+        assert!(old.as_ref().is_none_or(|old| claims(old) == claims(manifest)), "volumeClaimTemplates are immutable");
         let mut new = manifest.clone();
         if let Some(mirror) = self.mirror.as_ref().filter(|_| child == Child::StatefulSet) {
             let image = &mut new["spec"]["template"]["spec"]["containers"][0]["image"];
@@ -190,11 +247,12 @@ impl Kubernetes {
     }
 
     fn has_room(&self, ordinal: u32, resources: &Value) -> bool {
-        !self.without_room.contains(&ordinal) && self.room.is_none_or(|room| memory_limit(resources) <= room)
+        let is_held = self.without_room.contains(&ordinal) || self.lost_volumes.contains(&ordinal);
+        !is_held && self.room.is_none_or(|room| memory_limit(resources) <= room)
     }
 
-    /// A number in the nodes' settings file.
-    fn setting(&self, name: &str) -> Option<u64> {
+    /// A value in the nodes' settings file.
+    fn setting<T: FromStr>(&self, name: &str) -> Option<T> {
         let file = self.children.get(&Child::Settings)?["data"]["settings.yaml"].as_str()?;
         file.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": ")?.parse().ok())
     }
@@ -223,11 +281,15 @@ impl Kubernetes {
                 revision: pod.revision.clone(),
                 resize: self.resize_of(pod),
                 waiting: match pod.phase {
+                    Phase::Pending if self.lost_volumes.contains(ordinal) => {
+                        Some(("Unschedulable".to_owned(), VOLUME_ELSEWHERE.to_owned()))
+                    }
                     Phase::Pending => Some(("Unschedulable".to_owned(), NO_ROOM.to_owned())),
                     Phase::CannotStart => Some(("ImagePullBackOff".to_owned(), "no such image".to_owned())),
                     _ => None,
                 },
                 sidecar: None,
+                claim: pod.claim.clone(),
                 kubernetes_node: (pod.phase != Phase::Pending).then(|| format!("machine-{ordinal}")),
                 zone: pod.zone.clone(),
                 refreshed: pod.refreshed.clone(),
@@ -311,6 +373,7 @@ impl Kubernetes {
     pub fn refresh(&mut self, pod: &str, value: &str) -> String {
         if let Some(pod) = self.pods.get_mut(&Self::ordinal(pod)) {
             pod.refreshed = Some(value.to_owned());
+            pod.secret = self.secrets.holders.get(&Child::SecuritySecret).cloned().or(pod.secret.take());
         }
         format!("refresh {pod}")
     }
@@ -405,7 +468,12 @@ impl Kubernetes {
         let set = &self.children[&Child::StatefulSet];
         self.revisions.entry(revision.clone()).or_insert_with(|| Revision::of(set).unwrap());
         let replicas = self.replicas();
-        for ordinal in 0..replicas {
+        // The controller stops at the first pod that lacks a volume, because the API server refuses to add one.
+        let has_claims = self.children[&Child::StatefulSet].pointer("/spec/volumeClaimTemplates/0").is_some();
+        let lacks_volume = |pod: &Pod| has_claims && pod.claim.is_none() && pod.phase != Phase::Terminating;
+        let refused = self.pods.range(..replicas).find(|(_, pod)| lacks_volume(pod)).map(|(ordinal, _)| *ordinal);
+        for ordinal in 0..refused.unwrap_or(replicas) {
+            let claim = self.claim_for(ordinal);
             if !self.pods.contains_key(&ordinal) {
                 let pod = Pod {
                     uid: format!("pod-{}", self.fresh()),
@@ -414,6 +482,9 @@ impl Kubernetes {
                     resources: self.template_resources().clone(),
                     accepted_resources: self.template_resources().clone(),
                     max_memory: None,
+                    environments: None,
+                    secret: None,
+                    claim,
                     resizing: None,
                     phase: if self.has_room(ordinal, self.template_resources()) {
                         Phase::Starting
@@ -432,11 +503,7 @@ impl Kubernetes {
             }
         }
         let surplus: Vec<u32> = self.pods.keys().copied().filter(|ordinal| *ordinal >= replicas).collect();
-        let retention = &self.children[&Child::StatefulSet]["spec"]["persistentVolumeClaimRetentionPolicy"];
-        if retention["whenScaled"] == "Delete" {
-            self.deleted_volumes.extend(&surplus);
-        }
-        for ordinal in surplus {
+        for ordinal in surplus.into_iter().filter(|_| refused.is_none()) {
             self.terminate(ordinal);
         }
         if let Some(set) = self.children.get_mut(&Child::StatefulSet) {
@@ -456,8 +523,14 @@ impl Kubernetes {
             let ready = self.is_ready(ordinal, nodes);
             let has_room = self.has_room(ordinal, &self.pods[&ordinal].resources);
             let max_memory = self.setting("max_memory");
+            let environments =
+                self.setting("environment").map(|it| Environments::new(it, self.setting("compatible_environment")));
+            let secret = self.secrets.holders.get(&Child::SecuritySecret).cloned();
             let Some(pod) = self.pods.get_mut(&ordinal).filter(|pod| pod.lost.is_none()) else { continue };
             pod.ticks += 1;
+            if secret.is_some() && (pod.phase == Phase::Starting || pod.ticks.is_multiple_of(SYNC_PERIOD)) {
+                pod.secret = secret;
+            }
             pod.has_served |= ready;
             if ready != pod.was_ready && pod.phase == Phase::Running {
                 pod.was_ready = ready;
@@ -469,7 +542,8 @@ impl Kubernetes {
                     pod.phase = Phase::CannotStart;
                     pod.since = now;
                 }
-                Phase::Starting if pod.ticks >= 2 => {
+                Phase::Starting if pod.ticks >= 2 && pod.secret.is_some() => {
+                    pod.environments = environments;
                     pod.phase = Phase::Running;
                     pod.since = now;
                     pod.max_memory = max_memory;

@@ -6,6 +6,7 @@
 
 pub mod kubernetes;
 pub mod nodes;
+mod secrets;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +21,7 @@ use kubernetes::{Kubernetes, Phase};
 use mizuya_operator::{
     crd::{CacheCluster, CacheClusterSpec, Resources},
     logic::{
-        names::{Child, Identity, MANAGER},
+        names::{Child, Identity, MANAGER, ROTATED_AT_ANNOTATION},
         observed::{
             Credentials, Diagnosis, KubernetesState, NodeReplies, Observed,
             diagnosis::{Subject, Warning},
@@ -32,10 +33,10 @@ use mizuya_operator::{
         plan::{
             Plan, plan,
             progress::Progress,
+            rotation,
             step::{KubernetesWrite, NodeCall, Step},
         },
         report::{Outcome, report},
-        volumes::Claim,
     },
 };
 use nodes::Nodes;
@@ -86,7 +87,6 @@ pub struct World {
     pub node_sizes: BTreeSet<Size>,
     /// What the user's Secrets mean.
     pub credentials: Credentials,
-    pub volume_claims: Vec<Claim>,
     /// Events that say why a pod was not created.
     pub warnings: BTreeMap<Subject, Warning>,
 }
@@ -113,7 +113,6 @@ impl World {
             zones: BTreeMap::new(),
             node_sizes: BTreeSet::new(),
             credentials: Credentials::default(),
-            volume_claims: Vec::new(),
             warnings: BTreeMap::new(),
         };
         world.somebody_applies(&json!({ "f:spec": { "f:replicas": {} } }));
@@ -190,6 +189,25 @@ impl World {
         self.kubernetes.stored.clear();
     }
 
+    /// Annotates the CacheCluster with the present time.
+    pub fn ask_for_rotation(&mut self) {
+        let annotations = self.cluster.metadata.annotations.get_or_insert_default();
+        annotations.insert(ROTATED_AT_ANNOTATION.to_owned(), self.now.to_string());
+    }
+
+    /// `kubectl delete secret`.
+    pub fn delete_secret(&mut self, child: Child) {
+        self.kubernetes.children.remove(&child);
+        self.kubernetes.secrets.delete(child);
+    }
+
+    /// Whether any two nodes that run could open a new connection.
+    pub fn nodes_accept_each_other(&self) -> bool {
+        let running = self.kubernetes.pods.values().filter(|pod| pod.phase == Phase::Running && pod.lost.is_none());
+        let secrets: Vec<_> = running.filter_map(|pod| pod.secret.as_ref()).collect();
+        secrets.iter().all(|one| secrets.iter().all(|other| one.can_talk_to(other, self.now)))
+    }
+
     /// A user edits the spec.
     pub fn edit(&mut self, change: impl FnOnce(&mut CacheClusterSpec)) {
         change(&mut self.cluster.spec);
@@ -208,7 +226,9 @@ impl World {
             disruption_budget: self.kubernetes.budget().filter(|budget| id.controls(&budget.metadata)),
             pods: self.kubernetes.pod_states(&self.nodes),
             zones: self.zones.clone(),
-            volume_claims: self.volume_claims.clone(),
+            daemon_set: None,
+            secrets: self.kubernetes.secrets.observed.clone(),
+            volume_claims: self.kubernetes.claims.values().cloned().collect(),
             revisions: self.kubernetes.revisions.clone(),
         };
         let to_read = kubernetes.revisions_to_read();
@@ -246,7 +266,15 @@ impl World {
             if is_silent(ordinal) {
                 return (ordinal, Err("timed out".to_owned()));
             }
-            (ordinal, Ok(self.nodes.reply(ordinal, &self.cluster, self.kubernetes.is_ready(ordinal, &self.nodes))))
+            let pod = &self.kubernetes.pods[&ordinal];
+            let operator = self.kubernetes.secrets.holders.get(&Child::OperatorSecret).zip(pod.secret.as_ref());
+            let Some((_, node)) = operator.filter(|(operator, node)| operator.can_talk_to(node, self.now)) else {
+                return (ordinal, Err("invalid peer certificate".to_owned()));
+            };
+            let mut reply = self.nodes.reply(ordinal, &self.cluster, self.kubernetes.is_ready(ordinal, &self.nodes));
+            reply.secrets = node.fingerprint.clone().into();
+            reply.environment = pod.environments.map(|it| it.to_string()).unwrap_or_default();
+            (ordinal, Ok(reply))
         };
         ordinals.into_iter().map(reply).collect()
     }
@@ -298,10 +326,17 @@ impl World {
     /// None: a conflict.
     fn write(&mut self, write: &KubernetesWrite) -> Option<String> {
         let text = match write {
-            KubernetesWrite::CreateSecrets { missing } => {
-                missing.iter().for_each(|child| self.kubernetes.create_secret(*child));
-                format!("create {} Secrets", missing.len())
+            KubernetesWrite::WriteSecret { change, resource_version } => {
+                let present = self.kubernetes.secrets.observed.get(&change.target());
+                (present.map(|secret| &secret.resource_version) == resource_version.as_ref()).then_some(())?;
+                let (id, observed) = (Identity::of(&self.cluster), self.observe());
+                self.kubernetes.secrets.write(*change, &id, rotation::request(&observed), self.now);
+                let metadata = || json!({ "metadata": { "ownerReferences": [id.owner()] } });
+                self.kubernetes.children.entry(change.target()).or_insert_with(metadata);
+                format!("secret {change:?}")
             }
+            KubernetesWrite::PatchClaim { claim, patch } => self.kubernetes.patch_claim(claim, patch)?,
+            KubernetesWrite::DeleteClaim { claim, uid } => self.kubernetes.delete_claim(claim, uid)?,
             KubernetesWrite::ApplyChild { child, manifest, .. } => {
                 self.kubernetes.apply(*child, manifest).then_some(())?;
                 let budget = manifest.pointer("/spec/maxUnavailable").filter(|_| *child == Child::DisruptionBudget);

@@ -7,12 +7,15 @@ use mizuya_operator::{
     crd::CacheCluster,
     logic::observed::{Intent, Run},
 };
-use mizuya_wire::admin::{Intent as WireIntent, LiveSettings, MemberState, MemberSummary, StatusReply, Totals};
+use mizuya_wire::admin::{
+    CopySet, Intent as WireIntent, LiveSettings, MemberState, MemberSummary, StatusReply, Totals,
+};
 
 use super::{NAME, NAMESPACE};
 
 /// Number of partitions.
 const PARTITIONS: u32 = 12;
+const ENTRY_BYTES: u64 = 100;
 /// Copies that can move per second.
 const SPEED: usize = 3;
 /// Seconds after which a member that is away for a restart counts as down.
@@ -207,12 +210,12 @@ impl Nodes {
             .collect()
     }
 
-    /// Members that may have a copy of a partition which `holders` have: a cordoned member gets no new copy.
+    /// Members that may have a copy of a partition which `holders` have: a cordoned or leaving member gets no new copy.
     fn able_to_hold(&self, holders: &[u32]) -> usize {
         let may = self.members.iter().filter(|(ordinal, m)| match m.state {
             MemberState::Cordoned => holders.contains(ordinal),
-            MemberState::Down => false,
-            _ => m.leaving != Some(Intent::Depart),
+            MemberState::Down | MemberState::Leaving => false,
+            _ => true,
         });
         may.count()
     }
@@ -307,6 +310,7 @@ impl Nodes {
             partitions_unavailable: self.copies.values().filter(|holders| holders.is_empty()).count() as u32,
             partitions_moving: self.partitions_moving,
             partitions: PARTITIONS,
+            copy_sets: self.copies.values().map(|holders| self.copy_set(holders)).collect(),
             generation: own.map_or(1, |m| m.generation),
             voters_reachable: self.members.values().filter(|m| m.running).count() as u32,
             member_quorum: self.quorum(),
@@ -317,10 +321,16 @@ impl Nodes {
         }
     }
 
+    fn copy_set(&self, holders: &[u32]) -> CopySet {
+        let members = (0..).zip(self.members.keys()).filter(|(_, ordinal)| holders.contains(ordinal));
+        CopySet { members: members.map(|(index, _)| index).collect(), partitions: 1 }
+    }
+
     fn totals(&self, member: &Member) -> Totals {
         let protected_bytes = member.bytes / 100 * self.protected_percent;
         let budget_bytes = member.max_bytes - member.max_bytes / 100 * self.budget_cut_percent;
-        Totals { bytes: member.bytes, max_bytes: member.max_bytes, budget_bytes, protected_bytes, ..Totals::default() }
+        let Member { bytes, max_bytes, .. } = *member;
+        Totals { keys: bytes / ENTRY_BYTES, bytes, max_bytes, budget_bytes, protected_bytes, ..Totals::default() }
     }
 
     /// Real nodes have none while the topology changes.

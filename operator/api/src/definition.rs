@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 
 use super::{
     CacheCluster, CacheClusterSpec,
-    validation_rules::{RULES, Rule},
+    validation_rules::{KEY_RULE, RULES, Rule},
 };
 
 /// Size limit of the CRD as JSON. `kubectl apply` stores a copy of it in an annotation, which may not be larger.
@@ -30,7 +30,7 @@ pub enum SchemaError {
     #[error("the derived schema is not JSON of the expected form: {0}")]
     Json(#[from] serde_json::Error),
     /// A validation rule is about a field that does not exist.
-    #[error("the schema has no field '{0}'; correct crd/validation_rules.rs")]
+    #[error("the schema has no field '{0}'; correct validation_rules.rs")]
     NoSuchField(String),
 }
 
@@ -41,6 +41,7 @@ pub fn crd() -> Result<CustomResourceDefinition, SchemaError> {
         .pointer_mut("/spec/versions/0/schema/openAPIV3Schema")
         .ok_or_else(|| SchemaError::NoSuchField("openAPIV3Schema".to_owned()))?;
     add_limits(root);
+    remove_defaults_of_items(root, Position::Field);
     let spec = field_at(root, "spec")?;
     describe_defaults(spec);
     // A name is enough: the API server fills in an absent spec.
@@ -50,16 +51,19 @@ pub fn crd() -> Result<CustomResourceDefinition, SchemaError> {
     field_at(root, "status")?["default"] = json!({ "observedGeneration": -1 });
     for rule in RULES {
         add_rule(root, rule)?;
+        if rule.path == KEY_RULE {
+            add_rule(root, &Rule { path: "spec.maps[].rules[]", ..*rule })?;
+        }
     }
     merge_conditions_by_type(root)?;
     Ok(serde_json::from_value(crd)?)
 }
 
-/// The schema of the field at `path`, such as `spec.replication`.
+/// The schema of the field at `path`, such as `spec.replication` or `spec.rules[]`.
 fn field_at<'a>(root: &'a mut Value, path: &str) -> Result<&'a mut Value, SchemaError> {
     let mut field = root;
     for name in path.split('.').filter(|name| !name.is_empty()) {
-        let pointer = format!("/properties/{name}");
+        let pointer = format!("/properties/{}", name.replace("[]", "/items"));
         field = field.pointer_mut(&pointer).ok_or_else(|| SchemaError::NoSuchField(path.to_owned()))?;
     }
     Ok(field)
@@ -110,6 +114,26 @@ fn add_limits(schema: &mut Value) {
     }
     if let Some(properties) = object.get_mut("properties").and_then(Value::as_object_mut) {
         properties.values_mut().for_each(add_limits);
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Position {
+    Field,
+    InList,
+}
+
+/// GitOps tools compare a list as a whole, so an item that the API server has added a default to would differ for ever.
+fn remove_defaults_of_items(schema: &mut Value, position: Position) {
+    let Some(object) = schema.as_object_mut() else { return };
+    if position == Position::InList {
+        object.remove("default");
+    }
+    if let Some(items) = object.get_mut("items") {
+        remove_defaults_of_items(items, Position::InList);
+    }
+    for field in object.get_mut("properties").and_then(Value::as_object_mut).into_iter().flat_map(Map::values_mut) {
+        remove_defaults_of_items(field, position);
     }
 }
 
@@ -165,6 +189,7 @@ mod tests {
             if path.starts_with(".spec.") && !path.ends_with("[]") && !is_from_kubernetes {
                 assert!(object.contains_key("description"), "{path} has no description");
             }
+            assert!(!path.contains("[]") || !object.contains_key("default"), "{path} has a default");
             match object.get("type").and_then(Value::as_str) {
                 Some("array") => assert!(object.contains_key("maxItems"), "{path}"),
                 Some("string") => {

@@ -45,20 +45,20 @@ use super::{DEFAULT_REPLICAS, field_schemas, status::CacheClusterStatus};
     printcolumn(
         name = "Keys",
         type_ = "integer",
-        json_path = ".status.figures.keys",
+        json_path = ".status.statistics.keys",
         description = "Number of keys; copies do not count"
     ),
     printcolumn(
         name = "Memory",
         type_ = "string",
-        json_path = ".status.figures.memory",
+        json_path = ".status.statistics.memory",
         description = "Memory that entries and their copies use, and may use"
     ),
     printcolumn(
         name = "Hit%",
         type_ = "integer",
-        json_path = ".status.figures.hitPercent",
-        description = "Percentage of reads that found their key"
+        json_path = ".status.statistics.hitPercent",
+        description = "Percentage of reads that hit in the last five minutes"
     ),
     printcolumn(
         name = "Available",
@@ -83,7 +83,7 @@ use super::{DEFAULT_REPLICAS, field_schemas, status::CacheClusterStatus};
     printcolumn(
         name = "Consistency",
         type_ = "string",
-        json_path = ".status.quorum.posture",
+        json_path = ".status.quorum.consistency",
         description = "What reads and writes guarantee together",
         priority = 1
     ),
@@ -109,7 +109,7 @@ pub struct CacheClusterSpec {
     /// The goal for `autoscaling`, and for the advice in `status.sizing`.
     pub sizing: Sizing,
     /// `ha`: the nodes form one cluster. `single`: a local cache of one node. `disabled`: nothing is stored, and every
-    /// key is absent. Cannot be changed.
+    /// key is absent. A change between `single` and `ha` keeps the keys; to `single` it is a scale-down.
     pub mode: Mode,
     /// Image of the nodes. If it is unset, a new cluster gets the operator's default image, and an existing one keeps
     /// its image; see `update`.
@@ -119,10 +119,13 @@ pub struct CacheClusterSpec {
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub image_pull_secrets: Vec<LocalObjectReference>,
     /// How far apart the nodes are: `local` on one host, `lan` in one data center, `wan` in several. It sets the
-    /// timeouts of the failure detector. Cannot be changed.
+    /// timeouts of the failure detector. A change replaces each pod twice, one by one.
     pub environment: Environment,
-    /// Ports of the nodes. Cannot be changed.
+    /// Ports of the nodes. To give clients another port, use `service.port`: these can only change while the cache is
+    /// stopped and has no volumes.
     pub ports: Ports,
+    /// The Service that clients connect to. A change takes effect without a restart.
+    pub service: Service,
     /// Memory of each node.
     pub memory: Memory,
     /// Number of copies, and quorums.
@@ -142,14 +145,26 @@ pub struct CacheClusterSpec {
     /// other changes take effect within a minute, without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<Tls>,
-    /// Who can connect.
+    /// The NetworkPolicy of the cache. A change takes effect without a restart.
     pub network: Network,
     /// What clients may use of each node. A change takes effect within seconds, without a restart.
     pub client_limits: ClientLimits,
-    /// What the cache does with keys beyond what commands say: times to live, and protection of the database behind it. A
-    /// change takes effect within seconds, without a restart.
+    /// Policies for the keys of Redis clients, by prefix: eviction, TTLs and stampede protection. If several rules match
+    /// a key, only the one with the longest prefix applies. A change takes effect within seconds, without a restart.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub maps: Vec<MapRules>,
+    #[schemars(length(max = 128))]
+    pub rules: Vec<KeyRule>,
+    /// TTL of keys that Redis clients write without one, such as `1h`. If it is unset, they stay until they are evicted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "field_schemas::duration")]
+    pub default_ttl: Option<String>,
+    /// How many clients may refill values at once, such as 20: set it to what your database can answer. Above that, `GET`
+    /// returns stale values as long as `serveStale` allows, and `FETCH` makes clients wait. A miss of `GET` is never delayed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub max_concurrent_fills: Option<i32>,
+    /// Policies for the named maps of Olric clients. A change takes effect within seconds, without a restart.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub maps: Vec<NamedMap>,
     /// Invalidates keys when the rows that they depend on change in PostgreSQL. Only in mode `ha`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub invalidation: Option<Invalidation>,
@@ -157,10 +172,12 @@ pub struct CacheClusterSpec {
     /// effect within seconds, without a restart.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub origins: Vec<Origin>,
-    /// Name of the map that Redis commands read and write. Only Olric commands need it. The default is `cc-relay`. Cannot be changed.
+    /// Name of the map that Redis commands read and write. Only Olric commands need it. The default is `cc-relay`. Can only
+    /// change while the cache is stopped and has no volumes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub default_map: Option<String>,
-    /// Number of partitions that the keys are distributed over. Cannot be changed.
+    /// Number of partitions that the keys are distributed over. Can only change while the cache is stopped and has no
+    /// volumes.
     pub partitions: i32,
     /// How long a node may take to hand over its data when it is stopped, such as `5s`.
     pub leave_timeout: String,
@@ -174,7 +191,8 @@ pub struct CacheClusterSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resources: Option<Resources>,
     /// A volume for each node, from which the cache is restored after all nodes were down. If it is unset, data is only
-    /// in memory. `{}` asks for volumes that are large enough for the memory limit. Cannot be added or removed later.
+    /// in memory. `{}` asks for volumes that are large enough for the memory limit. Adding or removing it replaces the
+    /// pods one by one, and keeps the keys.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub storage: Option<Storage>,
     /// Which Kubernetes nodes the pods may run on.
@@ -184,7 +202,8 @@ pub struct CacheClusterSpec {
     pub pod_template: Option<PodTemplate>,
     /// What the nodes write to their logs. A change takes effect within seconds, without a restart.
     pub logging: Logging,
-    /// While true, the operator changes nothing except the disruption budget.
+    /// While true, the operator changes nothing except the disruption budget and expiring certificates.
+    /// `status.plan` says what the changes that wait will do.
     pub paused: bool,
 }
 
@@ -199,6 +218,7 @@ impl Default for CacheClusterSpec {
             image_pull_secrets: Vec::new(),
             environment: Environment::default(),
             ports: Ports::default(),
+            service: Service::default(),
             memory: Memory::default(),
             replication: Replication::default(),
             hot_keys: HotKeys::default(),
@@ -207,6 +227,9 @@ impl Default for CacheClusterSpec {
             tls: None,
             network: Network::default(),
             client_limits: ClientLimits::default(),
+            rules: Vec::new(),
+            default_ttl: None,
+            max_concurrent_fills: None,
             maps: Vec::new(),
             invalidation: None,
             origins: Vec::new(),
@@ -221,6 +244,22 @@ impl Default for CacheClusterSpec {
             pod_template: None,
             logging: Logging::default(),
             paused: false,
+        }
+    }
+}
+
+impl CacheClusterSpec {
+    /// Whether the nodes form one cluster. A `single` cache does, so that its node can hand over its keys to another pod.
+    pub fn is_clustered(&self) -> bool {
+        self.mode != Mode::Disabled && !self.placement.per_node
+    }
+
+    /// `replication` as it takes effect: quorums are for mode `ha`, and copies need a cluster.
+    pub fn effective_replication(&self) -> Replication {
+        match self.mode {
+            Mode::Ha => self.replication.clone(),
+            _ if self.is_clustered() => Replication { factor: self.replication.factor, ..Replication::default() },
+            _ => Replication { factor: 1, ..Replication::default() },
         }
     }
 }
@@ -405,7 +444,7 @@ pub struct HotKeys {
     /// return a value that is this old, but never one older than what the client wrote or read through the same node.
     /// It has no effect if `readQuorum` is above 1. If it is unset, nodes do not cache such values.
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub mirror: Option<String>,
+    pub near_cache_ttl: Option<String>,
 }
 
 /// Users of the cache.
@@ -452,14 +491,86 @@ pub enum TlsMode {
     Optional,
 }
 
+/// The Service that clients connect to.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase", default)]
+pub struct Service {
+    /// `ClusterIP` for clients in this Kubernetes cluster; `NodePort` or `LoadBalancer` for others too, which needs `auth`,
+    /// client certificates or `sourceRanges`.
+    pub r#type: ServiceType,
+    /// Port for Redis clients, such as 6379. The default is `ports.client`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub port: Option<i32>,
+    /// Annotations of the Service, such as those that configure a cloud's load balancer.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub annotations: BTreeMap<String, String>,
+    /// Addresses outside of the Kubernetes cluster that may connect, such as `203.0.113.0/24`. Only for `NodePort` and
+    /// `LoadBalancer`, which accept all addresses if it is empty.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub source_ranges: Vec<String>,
+    /// As in a Service. Only for `NodePort` and `LoadBalancer`. The default is `Local`, because `Cluster` hides a client's
+    /// address from the NetworkPolicy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub external_traffic_policy: Option<ExternalTrafficPolicy>,
+    /// As in a Service. Only for `LoadBalancer`. Kubernetes changes it only together with the type.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub load_balancer_class: Option<String>,
+    /// `PreferDualStack` or `RequireDualStack` give the Service an IPv4 and an IPv6 address.
+    pub ip_family_policy: IpFamilyPolicy,
+}
+
+/// How a Service is exposed.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum ServiceType {
+    /// Inside of the Kubernetes cluster.
+    #[default]
+    ClusterIP,
+    /// Also on a port of each Kubernetes node.
+    NodePort,
+    /// Also through a load balancer.
+    LoadBalancer,
+}
+
+/// Which pods get the connections that arrive at a Kubernetes node from outside.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum ExternalTrafficPolicy {
+    /// Those on that node.
+    #[default]
+    Local,
+    /// All.
+    Cluster,
+}
+
+/// How many address families a Service has.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum IpFamilyPolicy {
+    /// The first one of the Kubernetes cluster.
+    #[default]
+    SingleStack,
+    /// Both, if the Kubernetes cluster has them.
+    PreferDualStack,
+    /// Both.
+    RequireDualStack,
+}
+
 /// Who can connect. A network plugin that supports network policies enforces it.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Network {
-    /// Pods, namespaces or addresses that can connect to the client port, as `from` in a NetworkPolicy. If it is empty,
-    /// everybody can.
+    /// Whether the operator writes NetworkPolicies. They allow all that the cache needs, also in a namespace that denies
+    /// everything by default, and forbid other connections of its pods.
+    pub policy: bool,
+    /// Whether all pods in the cache's namespace can connect to the client port and the ports of `origins`.
+    pub same_namespace: bool,
+    /// Further pods, namespaces or addresses that can connect, as `from` in a NetworkPolicy.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub clients: Vec<NetworkPolicyPeer>,
+}
+
+impl Default for Network {
+    fn default() -> Self {
+        Self { policy: true, same_namespace: true, clients: Vec::new() }
+    }
 }
 
 /// What clients may use of each node.
@@ -485,33 +596,31 @@ impl Default for ClientLimits {
     }
 }
 
-/// What the cache does with the keys of one map.
+/// Policies for one map of Olric clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(rename_all = "camelCase", default)]
-pub struct MapRules {
-    /// Name of a map that Olric clients use. Leave it out for the keys of Redis clients, in all databases. `db1` to
-    /// `db15` give one of those databases settings of its own.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub name: Option<String>,
-    /// Time to live of keys that are written without one, such as `1h`. If it is unset, they stay until they are evicted.
-    #[serde(skip_serializing_if = "Option::is_none")]
+#[serde(rename_all = "camelCase")]
+pub struct NamedMap {
+    /// Name of the map.
+    #[schemars(length(max = 256))]
+    pub name: String,
+    /// TTL of keys that are written without one, such as `1h`. If it is unset, they stay until they are evicted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "field_schemas::duration")]
     pub default_ttl: Option<String>,
-    /// How many clients may renew values at once, such as 20: set it to what your database can answer. Above that, `GET` returns old
-    /// values as long as `serveStale` allows, and `FETCH` makes clients wait. It does not slow clients that find nothing with `GET`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub max_concurrent_fills: Option<i32>,
-    /// Rules for keys by their prefix. If several match a key, only the one with the longest prefix applies.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
+    /// As `spec.rules`, without `database`, `serveStale`, `fillWindow` and `drill.delay`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rules: Vec<KeyRule>,
 }
 
-/// What the cache does with keys that begin with a prefix.
+/// The policy for keys that begin with a prefix.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct KeyRule {
     /// Beginning of the keys, such as `user:` or `user:*`. If it is empty, the rule is for all keys.
     pub prefix: String,
+    /// Restricts the rule to one Redis database, from 0 to 15. It wins over a rule with the same prefix for all databases.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub database: Option<i32>,
     /// How long an expired value may still be returned, such as `30s`. The first `GET` after the expiry finds nothing, so that its
     /// client reads the database and writes the new value. Until then, all others get the old value. Do not use it for locks,
     /// counters and sessions.
@@ -547,7 +656,7 @@ pub struct KeyRule {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub shadow: bool,
     /// Measures how accurate the cache is. With 1000, one in 1,000 clients that `FETCH` a value also reads the database.
-    /// `status.figures.accuracy` counts the values that differ.
+    /// `status.statistics.accuracy` counts the values that differ.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub compare_one_in: Option<i32>,
     /// Rehearses a failure: for a while, reads of a part of the keys find nothing or are slow, so that you see what your database and
@@ -596,7 +705,7 @@ pub struct Origin {
     #[schemars(schema_with = "field_schemas::certificates")]
     pub ca_certificate: Option<String>,
     /// Measures how accurate the cache is. With 1000, one in 1,000 responses that the cache has is also requested from the service.
-    /// `status.figures.accuracy` counts those that differ.
+    /// `status.statistics.accuracy` counts those that differ.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub compare_one_in: Option<i32>,
     /// HTTP addresses of other caches, such as one in another region. When this cache stores a response, they request the same from their
@@ -752,11 +861,12 @@ pub enum Zones {
 #[serde(rename_all = "camelCase", default)]
 pub struct Storage {
     /// Size of each volume, such as `12Gi`. If it is unset, a new cache gets three times the memory limit of a node, and at least
-    /// `1Gi`: two snapshots must fit. The volumes keep their size when you change the memory. If they are too small then, the
-    /// condition `VolumesLargeEnough` says how to enlarge them. Cannot be changed.
+    /// `1Gi`: two snapshots must fit. A larger value enlarges the volumes without a restart, if their storage class allows
+    /// it. They keep their size when you change the memory; the condition `VolumesLargeEnough` says if that is too small.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub size: Option<String>,
-    /// Storage class of the volumes. The default is that of the Kubernetes cluster. Cannot be changed.
+    /// Storage class of the volumes. The default is that of the Kubernetes cluster. To change it, remove `storage`
+    /// and add it again.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub storage_class_name: Option<String>,
     /// Time between two snapshots, such as `5m`. With `0s` a node writes a snapshot only when it stops.
@@ -851,6 +961,9 @@ pub enum Keep {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Placement {
+    /// Runs an independent cache on each Kubernetes node, as a DaemonSet. The Service leads each client to the cache on
+    /// its own Kubernetes node. Only in mode `single` and without `storage`. Can only change while the cache is stopped.
+    pub per_node: bool,
     /// Labels that a Kubernetes node must have, as in a pod.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub node_selector: BTreeMap<String, String>,

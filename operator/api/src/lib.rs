@@ -12,15 +12,17 @@ mod status;
 pub mod validation_rules;
 
 pub use definition::crd;
+pub use mizuya_wire::Reason;
 pub use spec::{
-    Auth, Autoscaling, CacheCluster, CacheClusterSpec, ClientLimits, Drill, Environment, Eviction, HotKeys,
-    InvalidatedTable, Invalidation, Isolation, Keep, KeyRule, LogLevel, Logging, MapRules, Memory, Mode, Origin,
-    Placement, PodMetadata, PodTemplate, Ports, PostgresInvalidation, Replication, RequestBodies, Resources, Restore,
-    Retention, ScaleDown, Sizing, Storage, Tls, TlsMode, Update, Zones,
+    Auth, Autoscaling, CacheCluster, CacheClusterSpec, ClientLimits, Drill, Environment, Eviction,
+    ExternalTrafficPolicy, HotKeys, InvalidatedTable, Invalidation, IpFamilyPolicy, Isolation, Keep, KeyRule, LogLevel,
+    Logging, Memory, Mode, NamedMap, Network, Origin, Placement, PodMetadata, PodTemplate, Ports, PostgresInvalidation,
+    Replication, RequestBodies, Resources, Restore, Retention, ScaleDown, Service, ServiceType, Sizing, Storage, Tls,
+    TlsMode, Update, Zones,
 };
 pub use status::{
-    Accuracy, CacheClusterStatus, DrainStatus, FirewallPort, ProblemStatus, QuorumStatus, ReplicasFrom, SizingReason,
-    SizingStatus, Statistics,
+    Accuracy, CacheClusterStatus, CertificateStatus, ChangeKind, DrainStatus, FirewallPort, OperatorStatus,
+    PlannedChange, ProblemStatus, QuorumStatus, ReplicasFrom, SizingReason, SizingStatus, Statistics,
 };
 
 /// Default of `spec.replicas` (rule O4, number of nodes). Autoscalers cannot start without a value.

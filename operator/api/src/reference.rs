@@ -2,6 +2,7 @@
 
 use std::fmt::Write;
 
+use mizuya_wire::Reason;
 use serde_json::{Map, Value};
 
 const HEADER: &str = "\
@@ -11,17 +12,30 @@ const HEADER: &str = "\
 
 `kubectl explain cc.spec` shows the same. Every field has a default, so an empty `spec` is valid.
 ";
+const REASONS_HEADER: &str = "
+## Reasons
+
+These words are the `reason` of conditions, the `code` in `status.problems`, and the label `code` of the metric `mizuya_problems`.
+[Troubleshooting](troubleshooting.md) has the fixes.
+
+| reason | meaning |
+|---|---|
+";
 /// Their fields are those of a pod.
 const FROM_KUBERNETES: [&str; 5] =
     ["affinity", "conditions", "imagePullSecrets", "tolerations", "topologySpreadConstraints"];
 
-/// One table for `spec`, and one for `status`.
+/// One table each for `spec`, `status` and the reasons.
 pub fn markdown(crd: &Value) -> String {
     let schema = &crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"];
     let mut text = HEADER.to_owned();
     for part in ["spec", "status"] {
         let _ = write!(text, "\n## {part}\n\n| field | type | description |\n|---|---|---|\n");
         fields(&schema[part], "", &mut text);
+    }
+    text.push_str(REASONS_HEADER);
+    for (reason, description) in Reason::described() {
+        let _ = writeln!(text, "| `{reason}` | {description} |");
     }
     text
 }

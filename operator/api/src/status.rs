@@ -51,18 +51,27 @@ pub struct CacheClusterStatus {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub quorum: Option<QuorumStatus>,
     /// Keys, memory and hit ratio. Updated after a change of 5 %, at most once a minute.
-    #[serde(rename = "figures", skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub statistics: Option<Statistics>,
     /// Whether the cache has the right size, and why. Absent unless the mode is `ha`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sizing: Option<SizingStatus>,
-    /// Prefixes of rules in `spec.maps` that have matched no key on any node.
+    /// Prefixes of rules in `spec.rules` and `spec.maps` that have matched no key on any node.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub unmatched_rules: Vec<String>,
     /// What the operator is doing or waiting for, such as `drain of quickstart-2: 61 of 170 partitions left`. Absent
     /// when there is nothing to do.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub progress: Option<String>,
+    /// While `spec.paused` is set: what will happen when it is removed. Absent if nothing will.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub plan: Vec<PlannedChange>,
+    /// The certificates by which nodes and operator recognize each other.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub certificates: Option<CertificateStatus>,
+    /// The operator that manages this cache.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub operator: Option<OperatorStatus>,
     /// The node that is being drained. Absent when there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drain: Option<DrainStatus>,
@@ -70,8 +79,8 @@ pub struct CacheClusterStatus {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restarting_pod: Option<String>,
     /// When a scale-down was last cancelled. The next one starts `scaleDown.stabilization` later.
-    #[serde(rename = "turnedBackAt", skip_serializing_if = "Option::is_none")]
-    pub removal_cancelled_at: Option<Time>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub scale_down_cancelled_at: Option<Time>,
     /// Problems that nodes report, each with how to fix it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<ProblemStatus>,
@@ -165,6 +174,62 @@ pub enum SizingReason {
     Underused,
 }
 
+/// One effect of a change of the spec.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct PlannedChange {
+    /// The kind of effect.
+    pub kind: ChangeKind,
+    /// The effect in one sentence.
+    pub message: String,
+}
+
+/// The kinds of effects that a change can have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub enum ChangeKind {
+    /// The change, or a part of it, will not be applied.
+    Blocked,
+    /// Pods start.
+    Start,
+    /// All pods stop.
+    Stop,
+    /// Running nodes or other objects are updated, without a restart.
+    Live,
+    /// Pods get new resources in place.
+    Resize,
+    /// Pods are replaced one by one.
+    Roll,
+    /// Entries move between nodes.
+    Move,
+    /// The hit ratio changes.
+    Misses,
+}
+
+/// The nodes' own certificates. They are renewed 30 days before they expire.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct CertificateStatus {
+    /// When the nodes' certificate expires.
+    pub expires_at: Time,
+    /// When the CA expires. It is rotated a year before.
+    pub ca_expires_at: Time,
+    /// The value of the annotation `cache.mizuya.dev/rotatedAt` for which the last rotation was completed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rotated_at: Option<String>,
+}
+
+/// How the operator was installed. `kubectl mizuya plan` needs it to plan as the operator does.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct OperatorStatus {
+    /// The namespace of its pod.
+    pub namespace: String,
+    /// Its default image for nodes.
+    pub node_image: String,
+    /// Whether it may read Kubernetes nodes, for their zones and sizes.
+    pub reads_nodes: bool,
+}
+
 /// A port that firewalls must allow.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
@@ -185,8 +250,10 @@ pub struct QuorumStatus {
     pub members: i32,
     /// Copies of each key: `replication.factor`, or the number of nodes if that is lower.
     pub copies: i32,
-    /// What reads and writes guarantee: `eventual`, `majority` or `strong`.
-    pub posture: String,
+    /// What reads return. `linearizable`: every command takes effect at one moment. `read-after-write`: a read sees every
+    /// acknowledged write. `bounded-staleness`: except that hot keys may be `hotKeys.nearCacheTtl` old. `best-effort`: except
+    /// that both sides of a network split go on.
+    pub consistency: String,
 }
 
 /// Statistics of the whole cluster.
@@ -201,7 +268,7 @@ pub struct Statistics {
     pub max_bytes: i64,
     /// Both in readable units, such as `12Mi of 480Mi`.
     pub memory: String,
-    /// Percentage of reads that found their key since the nodes started. Absent before the first read.
+    /// Percentage of reads that hit in the last five minutes. Absent if there were none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hit_percent: Option<i32>,
     /// Entries that were evicted since the nodes started.
@@ -243,7 +310,7 @@ pub struct DrainStatus {
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ProblemStatus {
-    /// Stable identifier, such as `EnvironmentMismatch`.
+    /// One of the reasons in the reference, such as `EnvironmentMismatch`.
     pub code: String,
     /// Node or address that has the problem.
     #[serde(skip_serializing_if = "String::is_empty", default)]

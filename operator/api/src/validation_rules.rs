@@ -20,6 +20,25 @@ const fn rule(path: &'static str, field: &'static str, rule: &'static str, messa
     Rule { path, rule, message, field }
 }
 
+/// The path of rules that hold for each item of `spec.rules` and of `spec.maps[].rules`.
+pub const KEY_RULE: &str = "spec.rules[]";
+
+/// A rule and its message for a field that running nodes or their volumes depend on.
+macro_rules! fixed_while_running {
+    ($field:literal, $is_unchanged:literal, $what:literal) => {
+        rule(
+            "spec",
+            $field,
+            concat!("(", $is_unchanged, ") || self.replicas == 0 && oldSelf.replicas == 0 && !has(oldSelf.storage)"),
+            concat!(
+                $what,
+                ". To keep the keys, create a second CacheCluster and fill it with kubectl mizuya warm --from. To drop \
+                 them, set replicas to 0 and remove storage first"
+            ),
+        )
+    };
+}
+
 /// In the order of the spec's fields.
 pub const RULES: &[Rule] = &[
     rule("", "", "self.metadata.name.size() <= 40", "metadata.name may have at most 40 characters: shorten it"),
@@ -47,7 +66,14 @@ pub const RULES: &[Rule] = &[
         "spec",
         ".replicas",
         "self.mode != 'single' || self.replicas in [0, 1, 3]",
-        "mode single is one local cache: leave replicas out, or set mode to ha",
+        "mode single is one local cache: leave replicas out or set it to 1, or set mode to ha",
+    ),
+    rule(
+        "spec",
+        ".replication",
+        "self.mode != 'single' || self.replication.readQuorum == 1 && self.replication.writeQuorum == 1 && \
+         type(self.replication.memberCountQuorum) != int",
+        "mode single has no quorums: leave them out, or set mode to ha",
     ),
     rule(
         "spec",
@@ -142,36 +168,76 @@ pub const RULES: &[Rule] = &[
         "self.http >= 1024 && self.http <= 65535 && self.http != self.client && self.http != self.client + 2",
         "ports.http must be between 1024 and 65535 and differ from the client port and the gossip port (client + 2)",
     ),
-    rule(
-        "spec",
+    fixed_while_running!(
         ".ports",
         "self.ports.client == oldSelf.ports.client && self.ports.http == oldSelf.ports.http",
-        "ports cannot be changed while the cluster runs: delete this CacheCluster and create it again, or create a second one",
+        "ports cannot be changed while the cache runs, but service.port gives clients another port"
     ),
-    rule(
-        "spec",
-        ".environment",
-        "self.environment == oldSelf.environment",
-        "environment cannot be changed while the cluster runs, because nodes of different environments do not join each other: delete this CacheCluster and create it again, or create a second one",
-    ),
-    rule(
-        "spec",
+    fixed_while_running!(
         ".mode",
-        "self.mode == oldSelf.mode",
-        "mode cannot be changed: delete this CacheCluster and create it again, or create a second one",
+        "(self.mode == 'disabled') == (oldSelf.mode == 'disabled')",
+        "mode cannot be changed to or from disabled while the cache runs, but a rule with enabledPercent: 0 turns caching off"
     ),
-    rule(
-        "spec",
+    fixed_while_running!(
         ".partitions",
         "self.partitions == oldSelf.partitions",
-        "partitions cannot be changed, because they determine where each key is stored: delete this CacheCluster and create it again",
+        "partitions cannot be changed, because they determine where each key is stored"
+    ),
+    fixed_while_running!(
+        ".defaultMap",
+        "(has(self.defaultMap) ? self.defaultMap : 'cc-relay') == (has(oldSelf.defaultMap) ? oldSelf.defaultMap : 'cc-relay')",
+        "defaultMap cannot be changed while the cache runs"
+    ),
+    fixed_while_running!(
+        ".placement.perNode",
+        "self.placement.perNode == oldSelf.placement.perNode",
+        "placement.perNode cannot be changed while the cache runs"
     ),
     rule(
         "spec",
-        ".defaultMap",
-        "has(self.defaultMap) && has(oldSelf.defaultMap) ? self.defaultMap == oldSelf.defaultMap : \
-         (!has(self.defaultMap) || self.defaultMap == 'cc-relay') && (!has(oldSelf.defaultMap) || oldSelf.defaultMap == 'cc-relay')",
-        "defaultMap cannot be changed while the cluster runs: delete this CacheCluster and create it again, or create a second one",
+        ".placement.perNode",
+        "!self.placement.perNode || self.mode == 'single' && !has(self.storage)",
+        "placement.perNode runs independent caches without volumes: set mode to single, and leave storage out",
+    ),
+    rule(
+        "spec",
+        ".service.port",
+        "!has(self.service.port) || self.service.port >= 1 && self.service.port <= 65535 && \
+         (!has(self.origins) || self.origins.all(origin, origin.port != self.service.port))",
+        "service.port must be between 1 and 65535, and differ from the ports of origins",
+    ),
+    rule(
+        "spec.service",
+        "",
+        "(self.type != 'ClusterIP' || !has(self.sourceRanges) && !has(self.externalTrafficPolicy)) && \
+         (self.type == 'LoadBalancer' || !has(self.loadBalancerClass))",
+        "service: sourceRanges, externalTrafficPolicy and loadBalancerClass have no effect with this type: leave them out, or set type to LoadBalancer",
+    ),
+    rule(
+        "spec.service",
+        ".sourceRanges",
+        "!has(self.sourceRanges) || self.sourceRanges.all(range, range.matches('^[0-9a-fA-F.:]+/[0-9]{1,3}$'))",
+        "service.sourceRanges must be networks such as 203.0.113.0/24",
+    ),
+    rule(
+        "spec",
+        ".service.type",
+        "self.service.type == 'ClusterIP' || has(self.service.sourceRanges) && self.service.sourceRanges.size() > 0 || \
+         !has(self.origins) && (has(self.auth) && !self.auth.allowAnonymous || \
+         has(self.tls) && self.tls.requireClientCertificate && self.tls.mode == 'required')",
+        "service.type would open the cache to everybody: set auth or service.sourceRanges. Origins have no passwords, so they need sourceRanges",
+    ),
+    rule(
+        "spec",
+        ".service.sourceRanges",
+        "self.network.policy || self.service.type != 'NodePort' || !has(self.service.sourceRanges)",
+        "only the NetworkPolicy enforces service.sourceRanges of a NodePort: set network.policy to true",
+    ),
+    rule(
+        "spec.network",
+        "",
+        "self.policy || self.sameNamespace && !has(self.clients)",
+        "network: clients and sameNamespace have no effect without the policy: leave them out, or set policy to true",
     ),
     rule(
         "spec",
@@ -211,27 +277,21 @@ pub const RULES: &[Rule] = &[
     ),
     rule(
         "spec.hotKeys",
-        ".mirror",
-        "!has(self.mirror) || self.mirror.matches('^([1-9][0-9]?|100)ms$')",
-        "hotKeys.mirror must be a duration from 1ms to 100ms; leave it out to turn it off",
-    ),
-    rule(
-        "spec",
-        ".storage",
-        "has(self.storage) == has(oldSelf.storage)",
-        "storage cannot be added or removed, because volumes are part of the pods' identity: create a second CacheCluster and move the clients there, or delete this one and create it again",
+        ".nearCacheTtl",
+        "!has(self.nearCacheTtl) || self.nearCacheTtl.matches('^([1-9][0-9]?|100)ms$')",
+        "hotKeys.nearCacheTtl must be a duration from 1ms to 100ms; leave it out to turn it off",
     ),
     rule(
         "spec.storage",
         ".size",
-        "!has(self.size) || !has(oldSelf.size) || self.size == oldSelf.size",
-        "storage.size cannot be changed here: leave it out to keep the volumes as they are, and enlarge the PersistentVolumeClaims themselves if their class allows it; or delete this CacheCluster and create it again",
+        "!has(self.size) || !has(oldSelf.size) || !isQuantity(self.size) || !quantity(self.size).isLessThan(quantity(oldSelf.size))",
+        "storage.size cannot be lowered, because Kubernetes shrinks no volume: remove storage, wait until the cache is Ready, delete any retained claims, and set storage again. The keys stay in memory meanwhile",
     ),
     rule(
         "spec.storage",
         ".storageClassName",
         "has(self.storageClassName) == has(oldSelf.storageClassName) && (!has(self.storageClassName) || self.storageClassName == oldSelf.storageClassName)",
-        "storage.storageClassName cannot be changed: create a second CacheCluster and move the clients there, or delete this one and create it again",
+        "storage.storageClassName cannot be changed: remove storage, wait until the cache is Ready, delete any retained claims, and set storage again. The keys stay in memory meanwhile",
     ),
     rule(
         "spec.storage",
@@ -253,66 +313,77 @@ pub const RULES: &[Rule] = &[
     ),
     rule(
         "spec",
-        ".maps",
-        "!has(self.maps) || self.maps.all(map, !has(map.defaultTtl) || map.defaultTtl.matches('^[0-9]{1,6}(ms|s|m|h)$'))",
-        "maps: defaultTtl must be a duration such as 1h",
+        ".defaultTtl",
+        "(!has(self.defaultTtl) || self.defaultTtl.matches('^[0-9]{1,6}(ms|s|m|h)$')) && \
+         (!has(self.maps) || self.maps.all(map, !has(map.defaultTtl) || map.defaultTtl.matches('^[0-9]{1,6}(ms|s|m|h)$')))",
+        "defaultTtl must be a duration such as 1h",
+    ),
+    rule(
+        "spec",
+        ".maxConcurrentFills",
+        "!has(self.maxConcurrentFills) || self.maxConcurrentFills >= 1 && self.maxConcurrentFills <= 10000",
+        "maxConcurrentFills must be between 1 and 10000; leave it out for no limit",
+    ),
+    rule(
+        KEY_RULE,
+        ".database",
+        "!has(self.database) || self.database >= 0 && self.database <= 15",
+        "database must be between 0 and 15; leave it out for all databases",
+    ),
+    rule(
+        KEY_RULE,
+        "",
+        "(!has(self.serveStale) || self.serveStale.matches('^[0-9]{1,6}(ms|s|m|h)$')) && \
+         (!has(self.negativeTtl) || self.negativeTtl.matches('^[0-9]{1,6}(ms|s|m|h)$')) && \
+         (!has(self.fillWindow) || self.fillWindow.matches('^[0-9]{1,6}(ms|s|m|h)$'))",
+        "serveStale, negativeTtl and fillWindow must be durations such as 30s",
+    ),
+    rule(
+        KEY_RULE,
+        ".maxMemory",
+        "!has(self.maxMemory) || self.maxMemory.matches('^[1-9]([0-9]{0,9}(k|M|G|Ki|Mi|Gi)|[0-9]{6,9})$')",
+        "maxMemory must be a whole size with its unit, such as 64Mi",
+    ),
+    rule(
+        KEY_RULE,
+        ".jitterPercent",
+        "!has(self.jitterPercent) || self.jitterPercent >= 0 && self.jitterPercent <= 90",
+        "jitterPercent must be between 0 and 90",
+    ),
+    rule(
+        KEY_RULE,
+        "",
+        "(!has(self.enabledPercent) || self.enabledPercent >= 0 && self.enabledPercent <= 100) && \
+         (!has(self.compareOneIn) || self.compareOneIn >= 1)",
+        "enabledPercent must be between 0 and 100, and compareOneIn at least 1",
+    ),
+    rule(
+        KEY_RULE,
+        ".drill",
+        "!has(self.drill) || self.drill.percent >= 1 && self.drill.percent <= 100 && \
+         (!has(self.drill.maxReadsPerSecond) || self.drill.maxReadsPerSecond >= 1)",
+        "drill: percent must be between 1 and 100, and maxReadsPerSecond at least 1",
+    ),
+    rule(
+        KEY_RULE,
+        ".drill",
+        "!has(self.drill) || !has(self.drill.delay) || \
+         !has(self.drill.maxReadsPerSecond) && self.drill.delay.matches('^([1-9][0-9]{0,3}ms|[1-9]s|10s)$')",
+        "drill: delay must be between 1ms and 10s, in whole numbers; leave out maxReadsPerSecond, which counts misses",
+    ),
+    rule(
+        "spec.maps[]",
+        ".rules",
+        "!has(self.rules) || self.rules.all(rule, !has(rule.database) && !has(rule.serveStale) && !has(rule.fillWindow) && \
+         (!has(rule.drill) || !has(rule.drill.delay)))",
+        "maps: database, serveStale, fillWindow and drill.delay work for Redis clients only: leave them out, or use spec.rules",
     ),
     rule(
         "spec",
         ".maps",
-        "!has(self.maps) || self.maps.all(map, !has(map.rules) || map.rules.all(rule, \
-         (!has(rule.serveStale) || rule.serveStale.matches('^[0-9]{1,6}(ms|s|m|h)$')) && \
-         (!has(rule.negativeTtl) || rule.negativeTtl.matches('^[0-9]{1,6}(ms|s|m|h)$')) && \
-         (!has(rule.fillWindow) || rule.fillWindow.matches('^[0-9]{1,6}(ms|s|m|h)$'))))",
-        "maps: serveStale, negativeTtl and fillWindow must be durations such as 30s",
-    ),
-    rule(
-        "spec",
-        ".maps",
-        "!has(self.maps) || self.maps.all(map, !has(map.rules) || map.rules.all(rule, \
-         !has(rule.maxMemory) || rule.maxMemory.matches('^[1-9]([0-9]{0,9}(k|M|G|Ki|Mi|Gi)|[0-9]{6,9})$')))",
-        "maps: maxMemory must be a whole size with its unit, such as 64Mi",
-    ),
-    rule(
-        "spec",
-        ".maps",
-        "!has(self.maps) || self.maps.all(map, !has(map.rules) || map.rules.all(rule, rule.jitterPercent >= 0 && rule.jitterPercent <= 90))",
-        "maps: jitterPercent must be between 0 and 90",
-    ),
-    rule(
-        "spec",
-        ".maps",
-        "!has(self.maps) || self.maps.all(map, !has(map.rules) || map.rules.all(rule, \
-         (!has(rule.enabledPercent) || (rule.enabledPercent >= 0 && rule.enabledPercent <= 100)) && \
-         (!has(rule.compareOneIn) || rule.compareOneIn >= 1)))",
-        "maps: enabledPercent must be between 0 and 100, and compareOneIn at least 1",
-    ),
-    rule(
-        "spec",
-        ".maps",
-        "!has(self.maps) || self.maps.all(map, !has(map.rules) || map.rules.all(rule, !has(rule.drill) || \
-         (rule.drill.percent >= 1 && rule.drill.percent <= 100 && (!has(rule.drill.maxReadsPerSecond) || rule.drill.maxReadsPerSecond >= 1))))",
-        "maps: drill: percent must be between 1 and 100, and maxReadsPerSecond at least 1",
-    ),
-    rule(
-        "spec",
-        ".maps",
-        "!has(self.maps) || self.maps.all(map, !has(map.rules) || map.rules.all(rule, !has(rule.drill) || !has(rule.drill.delay) || \
-         (!has(map.name) && !has(rule.drill.maxReadsPerSecond) && rule.drill.delay.matches('^([1-9][0-9]{0,3}ms|[1-9]s|10s)$'))))",
-        "maps: drill: delay must be between 1ms and 10s, in whole numbers; leave out name, and maxReadsPerSecond, which counts reads that find nothing",
-    ),
-    rule(
-        "spec",
-        ".maps",
-        "!has(self.maps) || self.maps.all(map, !has(map.name) || !has(map.rules) || map.rules.all(rule, !has(rule.serveStale) && !has(rule.fillWindow)))",
-        "maps: serveStale and fillWindow work for Redis clients only: leave them out, or leave out name",
-    ),
-    rule(
-        "spec",
-        ".maps",
-        "!has(self.maps) || self.maps.all(map, !has(map.maxConcurrentFills) || \
-         (!has(map.name) && map.maxConcurrentFills >= 1 && map.maxConcurrentFills <= 10000))",
-        "maps: maxConcurrentFills must be between 1 and 10000; leave it out for no limit, and for maps with a name",
+        "!has(self.maps) || self.maps.all(map, !map.name.matches('^(db([1-9]|1[0-5]))?$') && \
+         map.name != (has(self.defaultMap) ? self.defaultMap : 'cc-relay'))",
+        "maps: this name belongs to the keys of Redis clients: use spec.rules and spec.defaultTtl for those",
     ),
     rule(
         "spec",

@@ -4,7 +4,7 @@
 use std::time::{Duration, Instant};
 
 use mizuya_store::partition::partition_of;
-use mizuya_wire::settings::{LONGEST_MIRROR, Settings};
+use mizuya_wire::settings::{MAX_NEAR_CACHE_TTL, Settings};
 
 use crate::support::{
     LIMIT, Member, Place,
@@ -38,7 +38,7 @@ async fn read_until_mirrored(member: &Member, client: &mut Client, key: &str) ->
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_hot_key_is_answered_by_the_node_that_received_the_read() {
     let place = Place::new();
-    let members = place.cluster_with(3, |settings| Settings { hot_key_mirror: LONGEST_MIRROR, ..settings });
+    let members = place.cluster_with(3, |settings| Settings { near_cache_ttl: MAX_NEAR_CACHE_TTL, ..settings });
     let members = members.await;
     let key = remote_key(&members[0]);
     let port = Port::of(members[0].server()).await;
@@ -54,11 +54,11 @@ async fn a_hot_key_is_answered_by_the_node_that_received_the_read() {
         assert_eq!(read_until_mirrored(&members[0], &mut client, &key).await, value.as_bytes());
         // One through another node when a mirror's life is over.
         assert_eq!(other.ask(&format!("SET {key} elsewhere")).await, b"+OK\r\n");
-        tokio::time::sleep(LONGEST_MIRROR).await;
+        tokio::time::sleep(MAX_NEAR_CACHE_TTL).await;
         assert_eq!(client.ask(&format!("GET {key}")).await, b"$9\r\nelsewhere\r\n");
     }
     let (_, metrics) = http(place.address(1, 8080), "/metrics").await;
-    let line = metrics.lines().find_map(|line| line.strip_prefix("mizuya_mirror_hits_total ")).unwrap();
+    let line = metrics.lines().find_map(|line| line.strip_prefix("mizuya_near_cache_hits_total ")).unwrap();
     assert!(line.parse::<u64>().unwrap() >= 20, "{line}");
 }
 
@@ -66,7 +66,7 @@ async fn a_hot_key_is_answered_by_the_node_that_received_the_read() {
 async fn a_mirror_does_not_outlive_its_value() {
     const LIFE: Duration = Duration::from_millis(60);
     let place = Place::new();
-    let settings = |settings| Settings { hot_key_mirror: LONGEST_MIRROR, ..settings };
+    let settings = |settings| Settings { near_cache_ttl: MAX_NEAR_CACHE_TTL, ..settings };
     let members = place.cluster_with(3, settings).await;
     let key = remote_key(&members[0]);
     let port = Port::of(members[0].server()).await;

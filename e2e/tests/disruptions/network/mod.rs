@@ -1,0 +1,4 @@
+//! Networks that lose or forbid packets.
+
+mod packet_loss;
+mod policies;

@@ -1,0 +1,124 @@
+//! TLS configurations from the files `ca.crt`, `tls.crt` and `tls.key`.
+
+use std::sync::Arc;
+
+use rustls::{
+    ClientConfig, ConfigBuilder, RootCertStore, ServerConfig, WantsVerifier,
+    crypto::{CryptoProvider, ring},
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+    server::WebPkiClientVerifier,
+};
+use tonic::transport::{Certificate, ClientTlsConfig, Identity};
+
+use crate::{CA_CERTIFICATE, CERTIFICATE, Error, Files, KEY, file, unverified::Unverified};
+
+/// Whether a server asks its clients for a certificate that a CA in `ca.crt` has issued.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClientCertificates {
+    Ignored,
+    /// A client without one completes the handshake, so that the server can say why it is refused.
+    Optional,
+    Required,
+}
+
+/// Configures a server with `tls.crt` and `tls.key`.
+pub fn server(files: &Files, clients: ClientCertificates) -> Result<ServerConfig, Error> {
+    let builder = ServerConfig::builder_with_provider(provider()).with_safe_default_protocol_versions();
+    let builder = builder.map_err(refused)?;
+    let builder = if clients == ClientCertificates::Ignored {
+        builder.with_no_client_auth()
+    } else {
+        let roots = Arc::new(roots(file(files, CA_CERTIFICATE)?)?);
+        let mut verifier = WebPkiClientVerifier::builder_with_provider(roots, provider());
+        if clients == ClientCertificates::Optional {
+            verifier = verifier.allow_unauthenticated();
+        }
+        let verifier = verifier.build().map_err(|error| Error::Unusable(CA_CERTIFICATE, error.to_string()))?;
+        builder.with_client_cert_verifier(verifier)
+    };
+    builder.with_single_cert(chain(file(files, CERTIFICATE)?, CERTIFICATE)?, key(files)?).map_err(refused)
+}
+
+/// Configures a client that trusts `ca.crt` and presents `tls.crt`.
+pub fn mutual_client(files: &Files) -> Result<ClientConfig, Error> {
+    let builder = client_builder()?.with_root_certificates(roots(file(files, CA_CERTIFICATE)?)?);
+    builder.with_client_auth_cert(chain(file(files, CERTIFICATE)?, CERTIFICATE)?, key(files)?).map_err(refused)
+}
+
+/// As [`mutual_client`], for gRPC calls to a node's admin service.
+pub fn admin_client(files: &Files, server_name: &str) -> Result<ClientTlsConfig, Error> {
+    Ok(ClientTlsConfig::new()
+        .domain_name(server_name)
+        .ca_certificate(Certificate::from_pem(file(files, CA_CERTIFICATE)?))
+        .identity(Identity::from_pem(file(files, CERTIFICATE)?, file(files, KEY)?)))
+}
+
+/// Configures a client without a certificate that trusts the CAs in this PEM text.
+pub fn client(authorities: &[u8]) -> Result<ClientConfig, Error> {
+    Ok(client_builder()?.with_root_certificates(roots(authorities)?).with_no_client_auth())
+}
+
+/// Configures a client that accepts any server: the connection is encrypted, but may lead to anybody.
+pub fn unverified_client() -> Result<ClientConfig, Error> {
+    let verifier = Arc::new(Unverified(provider()));
+    Ok(client_builder()?.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth())
+}
+
+/// The cryptography of all configurations here.
+pub fn provider() -> Arc<CryptoProvider> {
+    Arc::new(ring::default_provider())
+}
+
+fn client_builder() -> Result<ConfigBuilder<ClientConfig, WantsVerifier>, Error> {
+    ClientConfig::builder_with_provider(provider()).with_safe_default_protocol_versions().map_err(refused)
+}
+
+fn chain(text: &[u8], name: &'static str) -> Result<Vec<CertificateDer<'static>>, Error> {
+    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text).collect();
+    chain.ok().filter(|chain| !chain.is_empty()).ok_or(Error::NoCertificate(name))
+}
+
+fn key(files: &Files) -> Result<PrivateKeyDer<'static>, Error> {
+    PrivateKeyDer::from_pem_slice(file(files, KEY)?).map_err(|_| Error::NoKey(KEY))
+}
+
+fn roots(text: &[u8]) -> Result<RootCertStore, Error> {
+    let mut roots = RootCertStore::empty();
+    for root in chain(text, CA_CERTIFICATE)? {
+        roots.add(root).map_err(|error| Error::Unusable(CA_CERTIFICATE, error.to_string()))?;
+    }
+    Ok(roots)
+}
+
+fn refused(error: rustls::Error) -> Error {
+    match error {
+        rustls::Error::InconsistentKeys(_) => Error::KeyMismatch { key: KEY, certificate: CERTIFICATE },
+        other => Error::Unusable(CERTIFICATE, other.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{Authority, Subject};
+
+    #[test]
+    fn a_file_that_cannot_be_used_is_named() {
+        let authority = Authority::generate(0).unwrap();
+        let subject = Subject { common_name: "node", names: Vec::new() };
+        let issue = || authority.issue(&subject, 0, Authority::LIFETIME).unwrap();
+        let mut files = issue();
+        files.insert(CA_CERTIFICATE.to_owned(), authority.certificate().pem.clone().into_bytes());
+        assert!(server(&files, ClientCertificates::Required).is_ok() && mutual_client(&files).is_ok());
+        for (name, content, expected) in [
+            (KEY, &issue()[KEY][..], "tls.key does not fit tls.crt"),
+            (KEY, b"key", "tls.key is not a key in PEM format"),
+            (CERTIFICATE, b"certificate", "tls.crt has no certificate in PEM format"),
+            (CA_CERTIFICATE, b"", "ca.crt is missing"),
+        ] {
+            let mut files = files.clone();
+            files.insert(name.to_owned(), content.to_vec());
+            assert_eq!(server(&files, ClientCertificates::Required).unwrap_err().to_string(), expected);
+        }
+    }
+}

@@ -1,0 +1,258 @@
+//! The reasons of a CacheCluster's conditions, and the codes of the problems that nodes report.
+
+use strum::{Display, EnumIter, EnumMessage, EnumString, IntoEnumIterator, IntoStaticStr};
+
+use crate::admin::Problem;
+
+/// A stable word for programs: in conditions, `status.problems`, events, and the label `code` of `mizuya_problems`.
+/// The doc comments are the table in `docs/reference.md`.
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Display, EnumIter, EnumMessage, EnumString, IntoStaticStr,
+)]
+pub enum Reason {
+    // Progress of a change
+    /// The cache matches its spec.
+    Ready,
+    /// The autoscaler is changing the size. The cache stays `Ready`.
+    Autoscaling,
+    /// `replicas` is 0.
+    Stopped,
+    /// The objects of a new cache are being created.
+    Creating,
+    /// The objects of a deleted or restored CacheCluster are being taken over.
+    Adopting,
+    /// Kubernetes is deleting the cache.
+    Deleting,
+    /// An object is being deleted, and will be created again.
+    WaitingForDeletion,
+    /// A stopped cache is loading its volumes.
+    Starting,
+    /// The pods are stopping.
+    Stopping,
+    /// Nodes are being added.
+    ScalingUp,
+    /// Nodes are being drained and removed.
+    ScalingDown,
+    /// Pods are being replaced.
+    RollingOut,
+    /// Pods are being resized in place.
+    Resizing,
+    /// New settings have not reached every node yet.
+    ApplyingSettings,
+    /// The nodes' CA, certificates and gossip key are being replaced.
+    RotatingCertificates,
+    /// Volumes are being added, enlarged or removed.
+    ChangingVolumes,
+    /// A node is not ready or up to date yet.
+    WaitingForNodes,
+    /// Some partitions have too few copies, which are being rebuilt.
+    CopiesMissing,
+    /// `spec.paused` holds back a change.
+    Paused,
+    /// A call to Kubernetes or a node failed, and is retried.
+    StepFailed,
+
+    // Stalled
+    /// The spec, or a Secret that it names, is invalid.
+    ConfigRefused,
+    /// An object of another owner has a name that the cache needs.
+    NameTaken,
+    /// Fewer nodes or less memory would cost too many misses, or the quorum.
+    ScaleInBlocked,
+    /// No Kubernetes node can hold a pod with the new resources.
+    ResizeInfeasible,
+    /// A drain takes longer than `scaleDown.drainTimeout`.
+    DrainTimeout,
+    /// A quota, policy or role forbids a write.
+    Forbidden,
+    /// A PodDisruptionBudget of yours blocks a roll.
+    EvictionRefused,
+    /// The API server keeps answering a write with 404, 409 or 429.
+    WriteRefused,
+    /// The operator can't read the CacheCluster or one of its objects.
+    Unreadable,
+
+    // Pods
+    /// Kubernetes refuses to create a pod.
+    PodNotCreated,
+    /// No Kubernetes node fits a pod.
+    Unschedulable,
+    /// A pod's image can't be pulled.
+    ImagePullBackOff,
+    /// A container keeps exiting.
+    CrashLoopBackOff,
+    /// A pod does not start for another cause, which the message names.
+    PodNotStarting,
+    /// A sidecar or init container is not ready.
+    ContainerNotReady,
+    /// A pod does not stop.
+    PodStuckTerminating,
+    /// A pod's Kubernetes node is not ready.
+    KubernetesNodeLost,
+
+    // Available
+    /// Every key is served.
+    Serving,
+    /// No node is ready.
+    NoNodeReady,
+    /// Too few nodes run for a quorum.
+    WaitingForQuorum,
+    /// Some partitions have no primary.
+    PartitionsUnavailable,
+    /// The operator gets no reply from the nodes.
+    NodesUnreachable,
+
+    // Other conditions
+    /// The operator has no work.
+    NothingToDo,
+    /// Nothing waits for a person.
+    NotStalled,
+    /// The spec is valid.
+    Accepted,
+    /// No node reports a problem.
+    NoProblems,
+    /// A node of a newer version reports a problem; see `status.problems`.
+    UnknownProblem,
+    /// `spec.paused` is set.
+    SpecPaused,
+    /// `spec.paused` is not set.
+    NotPaused,
+    /// The operator has a newer image for the nodes.
+    NewerImage,
+    /// The nodes run the image that they should.
+    UpToDate,
+    /// `spec.autoscaling` sets the size.
+    Autoscaled,
+    /// `spec.replicas` is set, but `spec.autoscaling` overrides it.
+    ReplicasIgnored,
+    /// Nobody has set `spec.replicas`, so the cache keeps its size.
+    ReplicasNotSet,
+    /// `spec.replicas` sets the size.
+    SetInSpec,
+    /// An autoscaler or `kubectl scale` sets the size.
+    SetByScale,
+    /// In this mode no key has a second copy.
+    SingleNode,
+    /// No key is lost with one pod or one Kubernetes node.
+    SurvivesNodeLoss,
+    /// The quorums or the number of copies survive fewer failures than one would expect.
+    QuorumWarning,
+    /// All copies of some partitions are on one Kubernetes node.
+    CopiesOnOneMachine,
+    /// Every partition has copies in several zones.
+    ZonesAssigned,
+    /// All copies of some partitions are in one zone.
+    CopiesInOneZone,
+    /// The loss of one zone would leave too few nodes for a quorum.
+    QuorumInOneZone,
+    /// Copies are placed without regard to zones.
+    ZonesOff,
+    /// No pod has a zone yet.
+    NoZonesYet,
+    /// All pods are in one zone.
+    SingleZone,
+    /// Each key has one copy.
+    SingleCopy,
+    /// A pod lacks the label `placement.zoneLabel`.
+    PodsWithoutZone,
+    /// A Kubernetes node has no zone label.
+    NodesWithoutZone,
+    /// An operator for one namespace can't read the zones of Kubernetes nodes.
+    NodesNotReadable,
+    /// Every node uses the newest passwords and certificates.
+    InSync,
+    /// The users in the spec and in the Secret match.
+    AllKnown,
+    /// A user has no permissions, or a name in the spec is no user.
+    UsersDiffer,
+    /// Two snapshots fit on each volume.
+    LargeEnough,
+    /// A volume is too small for two snapshots.
+    TooSmall,
+    /// Changes in the database invalidate keys.
+    Reading,
+    /// The pod that reads changes from the database is not ready.
+    NotReading,
+    /// The Secret with the database's address does not exist.
+    SecretMissing,
+
+    // Problems
+    /// The certificate for clients has expired.
+    CertificateExpired,
+    /// A node reaches too few others for a quorum.
+    TooFewMembers,
+    /// A member has been down for long, and still counts for the quorum.
+    MemberLost,
+    /// Two clusters of one name have met, and one has dropped its keys.
+    ClustersMerged,
+    /// A partition had one copy, which was lost.
+    SingleCopyLost,
+    /// Copies are not catching up.
+    CopiesStalled,
+    /// Entries with `evictLast` alone fill a node.
+    ProtectedEntriesEvicted,
+    /// A drill caused more misses than `maxReadsPerSecond`.
+    DrillStopped,
+    /// A command on several slots was too large to be atomic.
+    NotIsolated,
+    /// A command on several slots waited too long for its locks.
+    LockContention,
+    /// A volume can't be written.
+    VolumeFailed,
+    /// The files on a volume can't be used.
+    VolumeUnreadable,
+    /// The name of another node does not resolve.
+    PeerUnresolved,
+    /// A node calls itself by another name than its peers use.
+    PeerNameDiffers,
+    /// The peer port of another node is blocked.
+    PeerPortUnreachable,
+    /// The client port of another node is blocked.
+    ClientPortUnreachable,
+    /// UDP to another node is blocked.
+    GossipUnreachable,
+    /// A peer is listed with its client port.
+    PeerPortIsClientPort,
+    /// A peer is listed with a wrong port.
+    PeerPortDiffers,
+    /// TLS to another node fails.
+    PeerHandshakeFailed,
+    /// A node is too old or too new for the others.
+    ProtocolMismatch,
+    /// A node has another `cluster_name`.
+    ClusterNameMismatch,
+    /// A node has another `environment`.
+    EnvironmentMismatch,
+    /// A node has another `dmap_name`.
+    DefaultMapMismatch,
+    /// A node has other ports.
+    PortMismatch,
+    /// A node has another number of partitions.
+    PartitionsMismatch,
+    /// A node of a new cluster has another `replica_count`.
+    FactorMismatch,
+    /// Changes in the database are not being read.
+    InvalidationStopped,
+    /// Changes in the database were missed, so all dependent keys were invalidated.
+    InvalidationGap,
+    /// PostgreSQL treats the cache as a synchronous standby.
+    CommitsWaitForCache,
+}
+
+impl Reason {
+    /// Every reason with its description.
+    pub fn described() -> impl Iterator<Item = (Self, &'static str)> {
+        Self::iter().map(|reason| (reason, reason.get_documentation().unwrap_or_default()))
+    }
+
+    pub fn as_str(self) -> &'static str {
+        self.into()
+    }
+}
+
+impl Problem {
+    /// `subject` is the member or address that has the problem, and `message` names the fix.
+    pub fn new(reason: Reason, subject: impl Into<String>, message: impl Into<String>) -> Self {
+        Self { code: reason.to_string(), subject: subject.into(), message: message.into() }
+    }
+}

@@ -1,0 +1,135 @@
+//! `kubectl mizuya plan`.
+
+use std::{fs, io, path::PathBuf, process::ExitCode, sync::Arc};
+
+use anyhow::{Context, Result, bail, ensure};
+use clap::Args;
+use kube::{
+    Api, Client,
+    api::{Patch, PatchParams},
+    runtime::events::Recorder,
+};
+use mizuya_api::{CacheCluster, ChangeKind, KIND, OperatorStatus, PlannedChange};
+use mizuya_operator::{
+    io::{
+        node_client::NodeClient,
+        observe::{Observer, Source},
+        watches::watch,
+    },
+    logic::{operator_facts::OperatorFacts, preview::preview},
+};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use crate::cache::connect;
+
+const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
+const CLIENT_SIDE_APPLY: &str = "kubectl-client-side-apply";
+/// The exit status if a change would be refused or blocked.
+const BLOCKED: u8 = 2;
+
+/// Say what applying a file would do to its caches, without changing anything.
+///
+/// The API server validates each CacheCluster in a dry run, and the operator's own planner compares it with the running
+/// cache. The output is Markdown, for a comment on a pull request. The exit status is 2 if a change would be blocked.
+#[derive(Debug, Args)]
+pub(crate) struct Arguments {
+    /// Manifests, or - for standard input. Objects of other kinds are skipped
+    #[arg(short, long = "filename", value_name = "FILE")]
+    file: PathBuf,
+    /// Namespace of the objects that name none [default: the one of your kubeconfig]
+    #[arg(short, long)]
+    namespace: Option<String>,
+    /// Context in your kubeconfig
+    #[arg(long)]
+    context: Option<String>,
+}
+
+pub(crate) async fn plan(arguments: &Arguments) -> Result<ExitCode> {
+    let file = &arguments.file;
+    let text = if file.as_os_str() == "-" { io::read_to_string(io::stdin()) } else { fs::read_to_string(file) };
+    let text = text.with_context(|| format!("cannot read {}", file.display()))?;
+    let mut manifests: Vec<Value> =
+        serde_yaml_ng::Deserializer::from_str(&text).map(Value::deserialize).collect::<Result<_, _>>()?;
+    manifests.retain(|manifest| manifest["kind"] == KIND);
+    ensure!(!manifests.is_empty(), "{} has no {KIND}", file.display());
+    let client = connect(arguments.context.as_deref()).await?;
+    let mut status = ExitCode::SUCCESS;
+    for manifest in manifests {
+        let name = manifest["metadata"]["name"].as_str().context("a CacheCluster has no metadata.name")?;
+        let namespace = manifest["metadata"]["namespace"].as_str().or(arguments.namespace.as_deref());
+        let namespace = namespace.unwrap_or(client.default_namespace());
+        let changes = changes(&client, namespace, name, &manifest).await?;
+        println!("**CacheCluster {namespace}/{name}**{}", if changes.is_empty() { ": no change" } else { "" });
+        for PlannedChange { kind, message } in &changes {
+            println!("- **{kind:?}**: {message}");
+        }
+        println!();
+        if changes.iter().any(|change| change.kind == ChangeKind::Blocked) {
+            status = ExitCode::from(BLOCKED);
+        }
+    }
+    Ok(status)
+}
+
+async fn changes(client: &Client, namespace: &str, name: &str, manifest: &Value) -> Result<Vec<PlannedChange>> {
+    let api: Api<CacheCluster> = Api::namespaced(client.clone(), namespace);
+    let live = api.get_opt(name).await.with_context(|| format!("cannot read CacheCluster {namespace}/{name}"))?;
+    let proposal = match dry_run(&api, name, live.as_ref(), manifest).await {
+        Err(kube::Error::Api(refusal))
+            if [400, 422].contains(&refusal.code) || refusal.message.contains("not declared") =>
+        {
+            // For an unknown field, the API server quotes the whole object first.
+            let message = refusal.message.rsplit("strict decoding error: ").next().unwrap_or_default().to_owned();
+            return Ok(vec![PlannedChange { kind: ChangeKind::Blocked, message }]);
+        }
+        proposal => proposal.context("the dry run has failed")?,
+    };
+    let operator = match live.and_then(|live| live.status?.operator) {
+        Some(OperatorStatus { namespace, node_image, reads_nodes }) => {
+            OperatorFacts { node_image, namespace, reads_nodes }
+        }
+        // A cache that no operator has seen has nothing to compare with.
+        None => OperatorFacts { node_image: String::new(), namespace: String::new(), reads_nodes: false },
+    };
+    // The watches are never started, so their stores stay empty.
+    let (caches, _) = watch(client, Some(namespace), Recorder::new(client.clone(), "".into()), &Arc::default());
+    let observer = Observer::new(client.clone(), caches, NodeClient::PortForward(client.clone()), operator);
+    let observed = Box::pin(observer.observe(&proposal, Source::Proposal)).await?.context("the cache is gone")?;
+    if let Some(error) = observed.nodes.first_error().filter(|_| observed.nodes.is_silent()) {
+        bail!("no node of {namespace}/{name} replies, which needs the right to create pods/portforward: {error}");
+    }
+    Ok(preview(&observed))
+}
+
+/// Applies the manifest as the tool does that has applied it before. Only then fields that it no longer has are removed,
+/// while those that somebody else has set stay.
+async fn dry_run(
+    api: &Api<CacheCluster>,
+    name: &str,
+    live: Option<&CacheCluster>,
+    manifest: &Value,
+) -> kube::Result<CacheCluster> {
+    let owners = live.into_iter().flat_map(|live| live.metadata.managed_fields.iter().flatten());
+    let appliers = owners.filter(|owner| owner.operation.as_deref() == Some("Apply") && owner.subresource.is_none());
+    let applier =
+        appliers.max_by_key(|owner| owner.fields_v1.as_ref().map(|fields| fields.0["f:spec"].to_string().len()));
+    let applier = applier.and_then(|owner| owner.manager.as_deref());
+    let last_applied = live.and_then(|live| live.metadata.annotations.as_ref()?.get(LAST_APPLIED));
+    let Some(last_applied) = last_applied.filter(|_| applier.is_none()) else {
+        let params = PatchParams::apply(applier.unwrap_or("kubectl")).force().dry_run().validation_strict();
+        return api.patch(name, &params, &Patch::Apply(manifest)).await;
+    };
+    let mut patch = manifest.clone();
+    add_removals(&mut patch["spec"], &serde_json::from_str::<Value>(last_applied).unwrap_or_default()["spec"]);
+    patch["metadata"]["annotations"][LAST_APPLIED] = json!(manifest.to_string());
+    api.patch(name, &PatchParams::apply(CLIENT_SIDE_APPLY).dry_run().validation_strict(), &Patch::Merge(patch)).await
+}
+
+/// Adds a null to a merge patch for each field that only `before` has.
+fn add_removals(patch: &mut Value, before: &Value) {
+    let (Some(patch), Some(before)) = (patch.as_object_mut(), before.as_object()) else { return };
+    for (name, before) in before {
+        add_removals(patch.entry(name).or_insert(Value::Null), before);
+    }
+}

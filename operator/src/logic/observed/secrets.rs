@@ -1,0 +1,95 @@
+//! The state of a cluster's own two Secrets (rule O20, certificates).
+
+use std::{fmt, sync::Arc};
+
+use mizuya_pki::{
+    Authority, CA_CERTIFICATE, CA_KEY, CERTIFICATE, Certificate, Files, GOSSIP_KEY, KEY, NODE_FILES, file, fingerprint,
+    gossip, tls,
+};
+
+use crate::logic::{children::secrets::NEXT_CA_KEY, names::Identity};
+
+/// A Secret as it was read. It has no CA key and no gossip key.
+#[derive(Clone, Debug, Default)]
+pub struct OwnSecret {
+    pub resource_version: String,
+    /// As nodes report it when they use these files.
+    pub fingerprint: Vec<u8>,
+    /// Of the CAs and gossip keys, which both Secrets must agree on.
+    pub trust: Vec<u8>,
+    /// When the first CA expires. None if the CAs or gossip keys can't be used, or were made for a cache in another
+    /// namespace.
+    pub authority_expires_at: Option<i64>,
+    /// None if the holder's certificate can't be used, or another CA than the first has issued it.
+    pub validity: Option<Validity>,
+    /// Whether it has the key of the first CA.
+    pub can_issue: bool,
+    pub stage: Stage,
+    /// The value of the annotation that has started the last rotation.
+    pub rotated_at: Option<String>,
+    pub client_files: ClientFiles,
+}
+
+/// In seconds since 1970.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Validity {
+    pub issued_at: i64,
+    pub expires_at: i64,
+}
+
+/// How far a rotation is, by the operator's Secret.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Stage {
+    /// There is one CA and one gossip key.
+    #[default]
+    Steady,
+    /// The new ones are trusted, and the old ones still used.
+    Trusting,
+    /// The new ones are used, and the old ones still trusted.
+    Switched,
+}
+
+/// The files with which the holder connects to a node.
+#[derive(Clone, Default)]
+pub struct ClientFiles(pub Arc<Files>);
+
+impl fmt::Debug for ClientFiles {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ClientFiles")
+    }
+}
+
+impl OwnSecret {
+    /// `rotated_at` is its annotation.
+    pub fn new(id: &Identity, files: &Files, resource_version: String, rotated_at: Option<String>) -> Self {
+        let content = |name| file(files, name).unwrap_or_default();
+        let authorities = Certificate::all(content(CA_CERTIFICATE), CA_CERTIFICATE).unwrap_or_default();
+        let certificate = Certificate::first(content(CERTIFICATE), CERTIFICATE).ok();
+        let suffix = format!(".{}", id.peers_domain());
+        let is_copy =
+            certificate.as_ref().is_some_and(|it| it.names.first().is_some_and(|name| !name.ends_with(&suffix)));
+        let authority = authorities.first().filter(|_| !is_copy && gossip::parse(content(GOSSIP_KEY)).is_ok());
+        let is_usable =
+            |it: &Certificate| authority.is_some_and(|ca| it.is_issued_by(ca)) && tls::mutual_client(files).is_ok();
+        let has_key = |name, authority: &Certificate| Authority::load(content(name), authority.pem.as_bytes()).is_ok();
+        let stage = match &authorities[..] {
+            [_, .., next] if has_key(NEXT_CA_KEY, next) => Stage::Trusting,
+            [_, _, ..] => Stage::Switched,
+            _ => Stage::Steady,
+        };
+        let client_files = [CA_CERTIFICATE, CERTIFICATE, KEY].map(|name| (name.to_owned(), content(name).to_vec()));
+        Self {
+            resource_version,
+            fingerprint: fingerprint(files, &NODE_FILES),
+            trust: fingerprint(files, &[CA_CERTIFICATE, GOSSIP_KEY]),
+            authority_expires_at: authority.map(|authority| authority.expires_at),
+            validity: certificate
+                .filter(is_usable)
+                .map(|it| Validity { issued_at: it.issued_at, expires_at: it.expires_at }),
+            can_issue: authority.is_some_and(|authority| has_key(CA_KEY, authority)),
+            stage,
+            rotated_at,
+            client_files: ClientFiles(Arc::new(client_files.into())),
+        }
+    }
+}

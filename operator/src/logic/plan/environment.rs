@@ -1,0 +1,28 @@
+//! Takes a running cache from one `environment` to another in two rolls (rule T14, changing the environment).
+//!
+//! For `lan` → `wan`, the first roll gives every node the times of `lan+wan`, which can share a cluster with either. The
+//! second one gives it those of `wan`.
+
+use mizuya_wire::settings::{Environment, Environments};
+
+use crate::logic::observed::Observed;
+
+/// The presets to write into the settings file.
+pub fn environments(observed: &Observed) -> Environments {
+    let kubernetes = &observed.kubernetes;
+    let target = Environment::from(kubernetes.cluster.spec.environment);
+    let has_nodes = kubernetes.is_clustered() && !kubernetes.running_nodes().is_empty();
+    let Some(current) = kubernetes.current_environments().filter(|_| has_nodes) else {
+        return Environments::new(target, None);
+    };
+    if current.nearest == current.farthest {
+        return Environments::new(current.nearest, Some(target));
+    }
+    let has_rolled = kubernetes.outdated_pods().is_some_and(|outdated| outdated.is_empty())
+        && observed.nodes.successful().all(|(_, reply)| reply.environment == current.to_string());
+    if has_rolled {
+        Environments::new(if target == current.nearest { target } else { current.farthest }, None)
+    } else {
+        current
+    }
+}

@@ -1,0 +1,133 @@
+//! Adds, enlarges and deletes volumes (rule O16, volumes).
+//!
+//! Kubernetes changes no claims in an existing `StatefulSet`. So that is deleted without its pods, and created again.
+//! Pods that then lack a volume, or have one too many, are outdated and get rolled.
+//!
+//! The `StatefulSet` owns no claim, so its deletion takes no volume with it. For `retention.whenDeleted: Delete` the
+//! CacheCluster is the owner, and for `whenScaled: Delete` the operator deletes the claim.
+
+use k8s_openapi::apimachinery::pkg::{api::resource::Quantity, apis::meta::v1::OwnerReference};
+use mizuya_wire::admin::MemberState;
+use serde_json::json;
+
+use super::{
+    progress::Progress,
+    step::{KubernetesWrite, Step},
+};
+use crate::{
+    crd::{CacheClusterSpec, Keep},
+    logic::{
+        observed::{KubernetesState, Observed, PodState},
+        quantity,
+        volumes::Claim,
+    },
+};
+
+/// A pod waits this long for the machine of its volume before it gets a new one.
+const LOST_VOLUME_SECONDS: i64 = 60;
+
+/// Whether the `StatefulSet` has to be replaced for this spec.
+pub fn has_other_claims(kubernetes: &KubernetesState, spec: &CacheClusterSpec) -> bool {
+    match (kubernetes.current_volume_size(), &spec.storage) {
+        // A stopped `StatefulSet` remembers the number of pods.
+        (Some(size), Some(_)) => kubernetes.current_replicas() > 0 && wanted_bytes(spec) > quantity::bytes(size),
+        (size, storage) => kubernetes.stateful_set.is_some() && size.is_some() != storage.is_some(),
+    }
+}
+
+fn wanted_bytes(spec: &CacheClusterSpec) -> Option<u64> {
+    quantity::bytes(&Quantity(spec.storage.as_ref()?.size.clone()?))
+}
+
+/// Whether the spec has volumes, and the `StatefulSet` has none yet.
+pub fn adds_volumes(kubernetes: &KubernetesState) -> bool {
+    kubernetes.current_volume_size().is_none() && has_other_claims(kubernetes, &kubernetes.cluster.spec)
+}
+
+/// Whether the `StatefulSet` has claims that some pod does not use. Kubernetes then fails on that pod, and neither
+/// creates nor removes one with a higher ordinal.
+pub fn pods_lack_volumes(kubernetes: &KubernetesState) -> bool {
+    kubernetes.current_volume_size().is_some() && kubernetes.pods.values().any(|pod| pod.claim.is_none())
+}
+
+/// Whether the `StatefulSet` must be without claims for now, so that Kubernetes can create a missing pod: see
+/// [`pods_lack_volumes`]. The claims are added when all of these `replicas` serve.
+pub fn waits_for_pods(kubernetes: &KubernetesState, replicas: u32) -> bool {
+    let Some((&first, _)) = kubernetes.pods.iter().find(|(_, pod)| pod.claim.is_none()) else { return false };
+    if kubernetes.current_volume_size().is_some() {
+        (first..replicas).any(|ordinal| !kubernetes.pods.contains_key(&ordinal))
+    } else {
+        !(0..replicas).all(|ordinal| kubernetes.pods.get(&ordinal).is_some_and(PodState::is_serving))
+    }
+}
+
+/// The changes of claims that are due. `progress` is that of the cache without them.
+pub fn steps(observed: &Observed, progress: &Progress) -> Vec<Step> {
+    let step = |claim: &Claim| {
+        if is_unused(observed, claim) && *progress == Progress::Complete || is_lost(observed, claim) {
+            return Some(KubernetesWrite::DeleteClaim { claim: claim.name.clone(), uid: claim.uid.clone() });
+        }
+        patch(&observed.kubernetes, claim)
+    };
+    observed
+        .kubernetes
+        .volume_claims
+        .iter()
+        .filter(|claim| !claim.terminating)
+        .filter_map(step)
+        .map(Step::from)
+        .collect()
+}
+
+fn patch(kubernetes: &KubernetesState, claim: &Claim) -> Option<KubernetesWrite> {
+    let id = kubernetes.id();
+    let spec = &kubernetes.cluster.spec;
+    let storage = spec.storage.as_ref()?;
+    let with_owner = |owner| json!({ "metadata": { "uid": claim.uid, "ownerReferences": [owner] } });
+    let patch = match (storage.retention.when_deleted, claim.owners.contains(&id.uid)) {
+        (Keep::Delete, false) => {
+            with_owner(json!(OwnerReference { controller: None, block_owner_deletion: None, ..id.owner() }))
+        }
+        (Keep::Retain, true) => with_owner(json!({ "$patch": "delete", "uid": id.uid })),
+        // Kubernetes enlarges only a claim that has a volume.
+        _ if claim.capacity.is_some() && wanted_bytes(spec) > claim.requested.as_ref().and_then(quantity::bytes) => {
+            let resources = json!({ "requests": { "storage": storage.size } });
+            json!({ "metadata": { "uid": claim.uid }, "spec": { "resources": resources } })
+        }
+        _ => return None,
+    };
+    Some(KubernetesWrite::PatchClaim { claim: claim.name.clone(), patch })
+}
+
+/// Whether no pod will use the claim again, and `retention` does not keep it.
+fn is_unused(observed: &Observed, claim: &Claim) -> bool {
+    let kubernetes = &observed.kubernetes;
+    let id = kubernetes.id();
+    let replicas = kubernetes.current_replicas();
+    let has_pod = kubernetes.pods.values().any(|pod| pod.claim.as_ref() == Some(&claim.name));
+    !has_pod
+        && match &kubernetes.cluster.spec.storage {
+            None => claim.owners.contains(&id.uid),
+            Some(storage) => {
+                let is_removed = replicas > 0 && claim.ordinal(&id).is_some_and(|ordinal| ordinal >= replicas);
+                is_removed && storage.retention.when_scaled == Keep::Delete
+            }
+        }
+}
+
+/// Whether the claim keeps its pod from running, and the other nodes have every key without it.
+fn is_lost(observed: &Observed, claim: &Claim) -> bool {
+    let kubernetes = &observed.kubernetes;
+    let Some(ordinal) = claim.ordinal(&kubernetes.id()) else { return false };
+    let is_stuck = kubernetes.pods.get(&ordinal).is_some_and(|pod| {
+        pod.is_held_by_its_volume() && pod.seconds_since_ready_changed(observed.now) >= LOST_VOLUME_SECONDS
+    });
+    let is_down = observed.nodes.member(ordinal).is_none_or(|member| member.state() == MemberState::Down);
+    let has_copies = kubernetes.cluster.spec.effective_replication().factor > 1;
+    is_stuck
+        && claim.capacity.is_some()
+        && is_down
+        && has_copies
+        && observed.nodes.serve_every_key()
+        && !observed.nodes.copies_are_missing()
+}

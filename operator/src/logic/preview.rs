@@ -1,0 +1,214 @@
+//! Says what a change of the spec will do, before it is applied (rule O36, previews).
+//!
+//! `status.plan` and `kubectl mizuya plan` both show this. It describes the first reconcile of the real planner, and
+//! looks ahead with the planner's own checks.
+
+use mizuya_wire::{settings::Environments, wording::counted};
+use serde_json::Value;
+
+use super::{
+    autoscale::curve::{Curve, percent},
+    names::{Child, TEMPLATE_ANNOTATION},
+    observed::{
+        Observed,
+        resize::{ContainerResources, Revision},
+    },
+    plan::{
+        self, Plan,
+        capacity::{self, Layout},
+        environment,
+        progress::Progress,
+        refused_resources::budget_of,
+        step::{KubernetesWrite, NodeCall, SecretChange, Step},
+        volume_changes::has_other_claims,
+    },
+    quantity::human_readable,
+};
+use crate::crd::{ChangeKind, PlannedChange};
+
+/// The effects of the observed spec once it is not paused. Empty if the cache matches it.
+pub fn preview(observed: &Observed) -> Vec<PlannedChange> {
+    let mut observed = observed.clone();
+    let kubernetes = &mut observed.kubernetes;
+    kubernetes.cluster.spec.paused = false;
+    // A new generation alone would count as a change of the settings file.
+    kubernetes.cluster.metadata.generation = kubernetes.settings_generation();
+    let plan = plan::plan(&observed);
+    let preview = Preview { observed: &observed, plan: &plan };
+    let blocked = preview.blocked();
+    if plan.invalid_spec.is_some() {
+        return blocked.into_iter().collect();
+    }
+    if let Some(start_or_stop) = preview.start_or_stop() {
+        return vec![blocked.unwrap_or(start_or_stop)];
+    }
+    let capacity = if blocked.is_none() { [preview.moves(), preview.misses()] } else { [None, None] };
+    [blocked, preview.live(), preview.pods()].into_iter().chain(capacity).flatten().collect()
+}
+
+fn change(kind: ChangeKind, message: impl Into<String>) -> PlannedChange {
+    PlannedChange { kind, message: message.into() }
+}
+
+struct Preview<'a> {
+    observed: &'a Observed,
+    plan: &'a Plan,
+}
+
+impl Preview<'_> {
+    /// The nodes now, and after the change.
+    fn layouts(&self) -> Option<(Layout, Layout)> {
+        let kubernetes = &self.observed.kubernetes;
+        let before = Layout { nodes: kubernetes.current_replicas(), budget: kubernetes.template_budget()? };
+        let after = Layout { nodes: self.plan.replicas, budget: budget_of(&kubernetes.cluster.spec) };
+        (kubernetes.is_clustered() && before.nodes > 0 && after.nodes > 0).then_some((before, after))
+    }
+
+    fn blocked(&self) -> Option<PlannedChange> {
+        if let Progress::Blocked { reason, message } = &self.plan.progress {
+            return Some(change(ChangeKind::Blocked, format!("{reason}: {message}")));
+        }
+        // The planner checks a scale-down only after a new template.
+        let (_, after) = self.layouts().filter(|(before, after)| after.nodes < before.nodes)?;
+        let shortfall = capacity::check(self.observed, after).err()?;
+        let fix = "Raise the memory, raise replicas, or allow evictions with scaleDown.allowEviction";
+        Some(change(ChangeKind::Blocked, format!("ScaleInBlocked: {shortfall}. {fix}")))
+    }
+
+    fn start_or_stop(&self) -> Option<PlannedChange> {
+        let kubernetes = &self.observed.kubernetes;
+        let keys = if kubernetes.cluster.spec.storage.is_some() {
+            "the keys stay on the volumes"
+        } else {
+            "all keys are lost"
+        };
+        match (kubernetes.current_replicas(), self.plan.replicas) {
+            (0, 1..) if kubernetes.cluster.spec.placement.per_node => {
+                Some(change(ChangeKind::Start, "starts a pod on each Kubernetes node"))
+            }
+            (0, replicas @ 1..) => Some(change(ChangeKind::Start, format!("starts {}", counted(replicas, "pod")))),
+            (current @ 1.., 0) => Some(change(ChangeKind::Stop, format!("stops {}; {keys}", counted(current, "pod")))),
+            _ => None,
+        }
+    }
+
+    fn live(&self) -> Option<PlannedChange> {
+        let name = self.observed.id().name;
+        let is_shown = |child: &Child| !child.is_workload() && *child != Child::DisruptionBudget;
+        let describe = |step: &Step| match step {
+            Step::Node(NodeCall::ApplySettings(_)) => Some("changes the copies or quorums".to_owned()),
+            Step::Kubernetes(write) => match write {
+                KubernetesWrite::ApplyChild { child: Child::Settings, .. } => {
+                    Some("updates the nodes' settings".to_owned())
+                }
+                KubernetesWrite::ApplyChild { child, changed_field, .. } if is_shown(child) => Some(format!(
+                    "{} {}",
+                    if changed_field.is_some() { "updates" } else { "creates" },
+                    child.describe(&name)
+                )),
+                KubernetesWrite::DeleteChild { child, .. } if is_shown(child) => {
+                    Some(format!("deletes {}", child.describe(&name)))
+                }
+                KubernetesWrite::PatchClaim { .. } => Some("changes the size or retention of the volumes".to_owned()),
+                KubernetesWrite::DeleteClaim { claim, .. } => Some(format!("deletes the volume {claim}")),
+                KubernetesWrite::WriteSecret { change: SecretChange::Trust, .. } => {
+                    Some("rotates the certificates".to_owned())
+                }
+                _ => None,
+            },
+            Step::Node(_) => None,
+        };
+        let mut parts: Vec<String> = self.plan.steps.iter().filter_map(describe).collect();
+        parts.dedup();
+        (!parts.is_empty()).then(|| change(ChangeKind::Live, parts.join(", ")))
+    }
+
+    /// The `StatefulSet` or `DaemonSet` as the plan writes it.
+    fn workload(&self) -> Option<&Value> {
+        self.plan.steps.iter().find_map(|step| match step {
+            Step::Kubernetes(KubernetesWrite::ApplyChild { child, manifest, .. }) if child.is_workload() => {
+                Some(manifest)
+            }
+            _ => None,
+        })
+    }
+
+    fn pods(&self) -> Option<PlannedChange> {
+        let kubernetes = &self.observed.kubernetes;
+        let spec = &kubernetes.cluster.spec;
+        let staying = kubernetes.current_replicas().min(self.plan.replicas);
+        let template =
+            self.workload().and_then(|manifest| manifest["metadata"]["annotations"][TEMPLATE_ANNOTATION].as_str());
+        let has_new_template =
+            template.is_some_and(|new| Some(new) != kubernetes.workload_annotation(TEMPLATE_ANNOTATION));
+        let changes_volumes =
+            has_other_claims(kubernetes, spec) && kubernetes.current_volume_size().is_some() != spec.storage.is_some();
+        let present = ContainerResources::of(kubernetes.current_container()?.resources.as_ref());
+        let has_new_resources =
+            self.workload().and_then(Revision::of).is_some_and(|new| !present.include(&new.resources));
+        let pods = if has_new_template || changes_volumes || (has_new_resources && spec.placement.per_node) {
+            staying
+        } else if has_new_resources {
+            let pods = counted(staying, "pod");
+            return Some(change(
+                ChangeKind::Resize,
+                format!("resizes {pods} in place, or replaces them where Kubernetes can't"),
+            ));
+        } else {
+            kubernetes.outdated_pods()?.range(..staying).count() as u32
+        };
+        let Environments { nearest, farthest } = environment::environments(self.observed);
+        let times = if nearest == farthest { "" } else { " twice" };
+        let keys = if kubernetes.is_clustered() { "no key is lost" } else { "each starts empty" };
+        (pods > 0).then(|| {
+            change(ChangeKind::Roll, format!("replaces {}{times}, one at a time; {keys}", counted(pods, "pod")))
+        })
+    }
+
+    /// Bytes of all entries with their copies.
+    fn bytes(&self) -> u64 {
+        let members = self.observed.nodes.newest().into_iter().flat_map(|reply| &reply.members);
+        members.filter_map(|member| member.totals).map(|totals| totals.bytes).sum()
+    }
+
+    fn present_copies(&self, before: Layout) -> Option<u32> {
+        Some(self.observed.nodes.newest()?.settings?.factor.min(before.nodes).max(1))
+    }
+
+    fn moves(&self) -> Option<PlannedChange> {
+        let (before, after) = self.layouts()?;
+        let copies = self.present_copies(before).unwrap_or_else(|| before.copies(self.observed));
+        let new_copies = after.copies(self.observed);
+        if before.nodes == after.nodes && copies == new_copies {
+            return None;
+        }
+        // Each node that stays has this share of the entries before, and needs that share after. New nodes have none.
+        let share = |copies: u32, layout: Layout| f64::from(copies) / f64::from(layout.nodes);
+        let kept = f64::from(before.nodes.min(after.nodes)) * share(copies, before).min(share(new_copies, after));
+        let moved = self.bytes() as f64 / f64::from(copies) * (f64::from(new_copies) - kept);
+        let message = format!(
+            "goes from {} to {}, with {} of each key; about {} move",
+            before.nodes,
+            counted(after.nodes, "node"),
+            counted(new_copies, "copy"),
+            human_readable(moved as u64)
+        );
+        Some(change(ChangeKind::Move, message))
+    }
+
+    fn misses(&self) -> Option<PlannedChange> {
+        let (before, after) = self.layouts()?;
+        let copies = u64::from(self.present_copies(before)?);
+        let present = before.budget * u64::from(before.nodes) / copies;
+        let capacity = after.capacity(self.observed);
+        let curve = Curve::of(&self.observed.nodes.newest()?.sizing_windows).filter(|_| capacity != present);
+        let estimate = curve.and_then(|curve| {
+            let then = curve.miss_ratio_at(f64::from(curve.nodes()) * capacity as f64 / present as f64)?;
+            Some(format!("{} of reads would miss instead of {}", percent(then), percent(curve.present_miss_ratio())))
+        });
+        let evicted = (self.bytes() / copies).checked_sub(capacity).filter(|_| capacity < present);
+        let evicted = evicted.map(|bytes| format!("about {} of entries are evicted", human_readable(bytes)));
+        let parts: Vec<String> = evicted.into_iter().chain(estimate).collect();
+        (!parts.is_empty()).then(|| change(ChangeKind::Misses, parts.join("; ")))
+    }
+}
