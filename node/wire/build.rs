@@ -14,6 +14,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let build = ["script", "transaction", "call"]
         .iter()
         .fold(build, |build, body| build.boxed(format!("mizuya.peer.v1.Forward.body.{body}")));
+    let as_json = r#"#[derive(serde::Serialize)] #[serde(rename_all = "camelCase")]"#;
+    let build = ["Totals", "Problem"]
+        .iter()
+        .fold(build, |build, name| build.type_attribute(format!(".mizuya.admin.v1.{name}"), as_json));
     build.bytes(".").compile_fds(descriptors)?;
     Ok(())
 }

@@ -10,6 +10,7 @@ use mizuya_store::{
     partition::Partition,
     resp::Reply,
 };
+use mizuya_wire::admin::Totals;
 use parking_lot::Mutex;
 
 use crate::{
@@ -17,7 +18,7 @@ use crate::{
     effects::{Effects, Level},
     executor::Executor,
     membership::member::MemberName,
-    message::{Message, Totals},
+    message::{MemberReport, Message},
     origin::Origin,
     partitions::{Partitions, room::RoomContext},
     peers::Outboxes,
@@ -53,14 +54,11 @@ impl Shared {
             evictions: partitions.eviction.evictions(),
             protected_evictions: partitions.eviction.protected_evictions(),
             expirations: partitions.expirations(),
-            matched_rules: partitions.protection.quotas().matched_rules(),
-            miniatures: partitions.miniature_counts(),
             connections: load(&counters.connections),
             lost_partitions: load(&counters.lost_partitions),
             diverged_copies: load(&counters.diverged_copies),
             rejected_callers: load(&counters.rejected_callers),
             cpu_ms: load(&counters.cpu_ms),
-            stored: counters.snapshot_stored.load(Ordering::Relaxed),
             hits: load(&counters.mirror_hits),
             ..Totals::default()
         };
@@ -77,6 +75,15 @@ impl Shared {
         }
         let recent = counters.recent_reads.lock().of(Reads { hits: totals.hits, misses: totals.misses });
         Totals { recent_hits: recent.hits, recent_misses: recent.misses, ..totals }
+    }
+
+    pub(crate) fn report(&self) -> MemberReport {
+        MemberReport {
+            totals: self.totals(),
+            stored: self.counters.snapshot_stored.load(Ordering::Relaxed),
+            matched_rules: self.partitions.protection.quotas().matched_rules(),
+            miniatures: self.partitions.miniature_counts(),
+        }
     }
 
     pub(crate) fn record_recent_reads(&self, now: Millis) {

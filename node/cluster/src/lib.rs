@@ -229,8 +229,8 @@ impl Node {
     fn tick_sizing(&self, now: Millis) {
         let mut sizing = self.sizing.lock();
         if sizing.is_due(self.epoch(), now) {
-            let totals = status::totals_of_all(&self.shared, &self.control.lock());
-            sizing.observe(totals.as_deref(), now);
+            let reports = status::reports_of_all(&self.shared, &self.control.lock());
+            sizing.observe(reports.as_deref(), now);
         }
     }
 

@@ -23,6 +23,7 @@ use mizuya_store::{
     partition::Partition,
     version::{PartitionEpoch, Version},
 };
+use mizuya_wire::admin::Totals;
 
 use crate::{
     membership::member::{Generation, MemberId, MemberName, ProtocolRange, State},
@@ -76,48 +77,12 @@ pub struct Refusal {
     pub message: String,
 }
 
-/// A member's numbers since its start. Every heartbeat carries them, so that any member can report on all.
+/// What a member says about itself in every heartbeat, so that any member can report on all.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Totals {
-    /// In partitions that it is primary of.
-    pub keys: u64,
-    /// In its other copies.
-    pub replica_keys: u64,
-    /// Accounted for all entries.
-    pub bytes: u64,
-    pub max_bytes: u64,
-    pub hits: u64,
-    pub misses: u64,
-    /// The parts of `hits` and `misses` that are from the last five minutes.
-    pub recent_hits: u64,
-    pub recent_misses: u64,
-    pub evictions: u64,
-    pub expirations: u64,
-    /// Executed on partitions.
-    pub commands: u64,
-    /// Open now.
-    pub connections: u64,
-    /// Partitions that started empty because no in-sync copy was left.
-    pub lost_partitions: u64,
-    /// Copies here that differed from their primary and were rebuilt.
-    pub diverged_copies: u64,
-    /// Entries sent to build copies.
-    pub moved_keys: u64,
-    pub moved_bytes: u64,
-    /// Calls to the peer port without a certificate of this cluster.
-    pub rejected_callers: u64,
-    /// Cached values that were compared with their source, and those that differed (rule R5, samples).
-    pub compared_values: u64,
-    pub differing_values: u64,
+pub struct MemberReport {
+    pub totals: Totals,
     /// A snapshot is on its volume now.
     pub stored: bool,
-    /// The parts of `bytes` and `evictions` that concern protected entries.
-    pub protected_bytes: u64,
-    pub protected_evictions: u64,
-    /// What entries may take now: `max_bytes`, or less while the process is near its memory limit.
-    pub budget_bytes: u64,
-    /// CPU time of the process.
-    pub cpu_ms: u64,
     pub matched_rules: MatchedRules,
     pub miniatures: miniatures::Counts,
 }
@@ -281,7 +246,7 @@ pub enum Message {
         /// The highest topology that the sender has accepted.
         accepted: Epoch,
         committed: Epoch,
-        totals: Box<Totals>,
+        report: Box<MemberReport>,
         /// Members whose heartbeats the sender does not receive (rule T10, failure detection).
         silent: Vec<MemberId>,
     },

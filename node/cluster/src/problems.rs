@@ -33,8 +33,8 @@ fn too_few_members(control: &Control, now: Millis) -> String {
     let (silent, left) = control.awaited(now);
     let silent: Vec<&str> = silent.into_iter().map(MemberName::as_str).collect();
     let way_out = match left {
+        _ if silent.is_empty() => "they are about to agree again".to_owned(),
         Some(seconds) => format!("unless {} returns, the others go on without it in {seconds} s", silent.join(" or ")),
-        None if silent.is_empty() => "they are about to agree again".to_owned(),
         None => format!("start {} again, or repair the network between them", silent.join(" or ")),
     };
     format!("fewer than {needed} reach each other, so reads and writes are refused; {way_out}")
@@ -84,7 +84,7 @@ pub(crate) fn of_this_member(shared: &Shared, control: &Control, now: Millis) ->
         problems.push(Problem::new(
             Reason::SingleCopyLost,
             name,
-            format!("{lost} partitions were lost with their only copy; set replica_count to 2 or more"),
+            format!("{lost} partitions were lost with their only copy; set replica_count (in a CacheCluster: replication.factor) to 2 or more"),
         ));
     }
     problems

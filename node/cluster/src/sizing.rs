@@ -15,7 +15,7 @@ use mizuya_wire::{
     sizing::KEPT_WINDOWS,
 };
 
-use crate::message::Totals;
+use crate::message::MemberReport;
 
 /// A window stays open until it has this many sampled reads, so an idle cache closes none.
 const MIN_SAMPLED_READS: u64 = 1000;
@@ -50,20 +50,20 @@ struct Reading {
 
 impl Reading {
     /// None until all members simulate the same sizes, for this many members.
-    fn of(members: &[Totals], at: Millis) -> Option<Self> {
+    fn of(members: &[MemberReport], at: Millis) -> Option<Self> {
         let scale = members.first()?.miniatures.scale;
         let agree = scale.nodes as usize == members.len() && members.iter().all(|it| it.miniatures.scale == scale);
-        let sum = |counter: &dyn Fn(&Totals) -> u64| members.iter().map(counter).fold(0, u64::wrapping_add);
+        let sum = |counter: &dyn Fn(&MemberReport) -> u64| members.iter().map(counter).fold(0, u64::wrapping_add);
         agree.then(|| Self {
             at,
-            hits: sum(&|totals| totals.hits),
-            misses: sum(&|totals| totals.misses),
-            cpu_ms: sum(&|totals| totals.cpu_ms),
+            hits: sum(&|report| report.totals.hits),
+            misses: sum(&|report| report.totals.misses),
+            cpu_ms: sum(&|report| report.totals.cpu_ms),
             miniatures: Counts {
                 scale,
-                sampled_reads: sum(&|totals| totals.miniatures.sampled_reads),
-                misses: std::array::from_fn(|size| sum(&|totals| totals.miniatures.misses[size])),
-                variances: std::array::from_fn(|size| sum(&|totals| totals.miniatures.variances[size])),
+                sampled_reads: sum(&|report| report.miniatures.sampled_reads),
+                misses: std::array::from_fn(|size| sum(&|report| report.miniatures.misses[size])),
+                variances: std::array::from_fn(|size| sum(&|report| report.miniatures.variances[size])),
             },
         })
     }
@@ -112,8 +112,8 @@ impl Windows {
         now >= self.next_try && self.open.is_none_or(|start| now >= start.at + self.settings.window)
     }
 
-    /// `members`: the totals of all members, if they are known.
-    pub(crate) fn observe(&mut self, members: Option<&[Totals]>, now: Millis) {
+    /// `members`: the reports of all members, if they are known.
+    pub(crate) fn observe(&mut self, members: Option<&[MemberReport]>, now: Millis) {
         self.next_try = now + RETRY_INTERVAL;
         let Some(reading) = members.and_then(|members| Reading::of(members, now)) else { return };
         if self.cpu_readings.back().is_none_or(|last| now >= last.at + self.settings.window) {
@@ -150,15 +150,18 @@ impl Windows {
 
 #[cfg(test)]
 mod tests {
+    use mizuya_wire::admin::Totals;
+
     use mizuya_store::entries::miniatures::Scale;
 
     use super::*;
 
     /// Four members that have each had this many reads, of which a fifth missed.
-    fn members(reads: u64) -> [Totals; 4] {
+    fn members(reads: u64) -> [MemberReport; 4] {
         let misses = [50, 35, 30, 26, 20, 5].map(|percent| reads * percent / 100);
         let miniatures = Counts { scale: Scale::of(4), sampled_reads: reads / 10, misses, variances: [0; SIZES] };
-        [Totals { hits: reads * 4 / 5, misses: reads / 5, miniatures, ..Totals::default() }; 4]
+        let totals = Totals { hits: reads * 4 / 5, misses: reads / 5, ..Totals::default() };
+        [MemberReport { totals, miniatures, ..MemberReport::default() }; 4]
     }
 
     fn tick(windows: &mut Windows, epoch: u64, minute: u64, reads: u64) -> Vec<SizingWindow> {
@@ -188,7 +191,10 @@ mod tests {
     fn cpu_usage_is_the_mean_of_two_windows_also_without_reads() {
         let mut windows = Windows::default();
         let usage = [(0, 0), (5, 1), (9, 2), (10, 3), (15, 6)].map(|(minute, cpu_minutes)| {
-            let members = members(0).map(|totals| Totals { cpu_ms: cpu_minutes * 60_000, ..totals });
+            let members = members(0).map(|report| MemberReport {
+                totals: Totals { cpu_ms: cpu_minutes * 60_000, ..report.totals },
+                ..report
+            });
             windows.observe(Some(&members), Millis(minute * 60_000));
             windows.cpu_millicores()
         });

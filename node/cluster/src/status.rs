@@ -9,7 +9,7 @@ use crate::{
     call::Shared,
     control::{Control, bootstrap::Bootstrap},
     membership::member::{Intent, Member, MemberName, State},
-    message::Totals,
+    message::MemberReport,
     problems,
     topology::{Assignment, LiveSettings, Topology, next_topology::drained},
 };
@@ -121,14 +121,14 @@ pub(crate) fn client_connections(shared: &Shared, control: &Control, now: Millis
     let contacts = reached.filter_map(|member| control.reachability.heartbeats.get(&member.name));
     ClientConnections {
         own: shared.counters.connections.load(Ordering::Relaxed),
-        others: contacts.map(|contact| (contact.totals.connections, contact.since)).collect(),
+        others: contacts.map(|contact| (contact.report.totals.connections, contact.since)).collect(),
     }
 }
 
 /// The admin service's view of this node and its cluster.
 pub(crate) fn status(shared: &Shared, control: &Control, clock: Clock) -> admin::StatusReply {
     let config = &shared.config;
-    let own = shared.totals();
+    let own = shared.report();
     let ready = ready(shared, control, clock);
     let mut reply = admin::StatusReply {
         program_version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -137,7 +137,7 @@ pub(crate) fn status(shared: &Shared, control: &Control, clock: Clock) -> admin:
         not_ready_because: ready.err().unwrap_or_default(),
         state: admin::MemberState::Joining.into(),
         settings: Some(live_settings(&config.live)),
-        totals: Some(wire_totals(&own)),
+        totals: Some(own.totals),
         problems: problems::of_this_member(shared, control, clock.now),
         partitions: u32::from(config.partitions),
         generation: config.identity.generation.0,
@@ -149,26 +149,31 @@ pub(crate) fn status(shared: &Shared, control: &Control, clock: Clock) -> admin:
     if let Some(topology) = &routing.topology {
         ClusterView { shared, control, topology, own: &own, clock }.add_to(&mut reply);
         let members = with_other_members(&own, topology, shared, control).unwrap_or_default();
-        if members.iter().any(|totals| totals.keys > 0) {
-            let matched: Vec<_> = members.iter().map(|totals| totals.matched_rules).collect();
+        if members.iter().any(|report| report.totals.keys > 0) {
+            let matched: Vec<_> = members.iter().map(|report| report.matched_rules).collect();
             reply.unmatched_prefixes = shared.partitions.protection.quotas().unmatched_prefixes(&matched);
         }
     }
     reply
 }
 
-/// The totals of all members, from their last heartbeats. None if a member's present run was not heard yet.
-pub(crate) fn totals_of_all(shared: &Shared, control: &Control) -> Option<Vec<Totals>> {
-    with_other_members(&shared.totals(), shared.view.routing().topology.as_ref()?, shared, control)
+/// The reports of all members, from their last heartbeats. None if a member's present run was not heard yet.
+pub(crate) fn reports_of_all(shared: &Shared, control: &Control) -> Option<Vec<MemberReport>> {
+    with_other_members(&shared.report(), shared.view.routing().topology.as_ref()?, shared, control)
 }
 
-fn with_other_members(own: &Totals, topology: &Topology, shared: &Shared, control: &Control) -> Option<Vec<Totals>> {
-    let totals = |member: &Member| {
+fn with_other_members(
+    own: &MemberReport,
+    topology: &Topology,
+    shared: &Shared,
+    control: &Control,
+) -> Option<Vec<MemberReport>> {
+    let report = |member: &Member| {
         let contact = control.reachability.heartbeats.get(&member.name);
-        let heard = contact.filter(|contact| contact.generation == member.generation).map(|contact| contact.totals);
+        let heard = contact.filter(|contact| contact.generation == member.generation).map(|contact| contact.report);
         if member.name == shared.config.identity.name { Some(*own) } else { heard }
     };
-    topology.members.iter().map(totals).collect()
+    topology.members.iter().map(report).collect()
 }
 
 /// The part of a status that needs a topology.
@@ -176,7 +181,7 @@ struct ClusterView<'a> {
     shared: &'a Shared,
     control: &'a Control,
     topology: &'a Topology,
-    own: &'a Totals,
+    own: &'a MemberReport,
     clock: Clock,
 }
 
@@ -225,7 +230,7 @@ impl ClusterView<'_> {
         let is_own = member.name == self.shared.config.identity.name;
         let contact = self.control.reachability.heartbeats.get(&member.name);
         let contact = contact.filter(|contact| contact.generation == member.generation);
-        let totals = if is_own { Some(*self.own) } else { contact.map(|contact| contact.totals) };
+        let report = if is_own { Some(*self.own) } else { contact.map(|contact| contact.report) };
         let epoch =
             if is_own { self.topology.epoch.counter } else { contact.map_or(0, |known| known.committed.counter) };
         let departs = member.state == State::Leaving(Intent::Depart);
@@ -235,7 +240,7 @@ impl ClusterView<'_> {
             _ => admin::Intent::Unspecified,
         };
         // A snapshot on the volume of a member that departs must be erased first (rule S2, writes to the volume).
-        let erased = !totals.is_some_and(|totals| totals.stored && departs);
+        let erased = !report.is_some_and(|report| report.stored && departs);
         admin::MemberSummary {
             name: member.name.to_string(),
             state: wire_state(member.state).into(),
@@ -244,7 +249,7 @@ impl ClusterView<'_> {
             primaries: holdings.primaries,
             replicas: holdings.replicas,
             replicas_syncing: holdings.syncing,
-            totals: Some(wire_totals(&totals.unwrap_or_default())),
+            totals: Some(report.unwrap_or_default().totals),
             generation: member.generation.0,
             epoch,
             drained: drained(self.topology, member.id) && erased,
@@ -300,32 +305,5 @@ fn live_settings(live: &LiveSettings) -> admin::LiveSettings {
         read_quorum: live.read_quorum,
         write_quorum: live.write_quorum,
         member_count_quorum: live.member_quorum.to_wire(),
-    }
-}
-
-fn wire_totals(totals: &Totals) -> admin::Totals {
-    admin::Totals {
-        keys: totals.keys,
-        replica_keys: totals.replica_keys,
-        bytes: totals.bytes,
-        max_bytes: totals.max_bytes,
-        hits: totals.hits,
-        misses: totals.misses,
-        recent_hits: totals.recent_hits,
-        recent_misses: totals.recent_misses,
-        evictions: totals.evictions,
-        expirations: totals.expirations,
-        commands: totals.commands,
-        connections: totals.connections,
-        lost_partitions: totals.lost_partitions,
-        diverged_copies: totals.diverged_copies,
-        moved_keys: totals.moved_keys,
-        moved_bytes: totals.moved_bytes,
-        rejected_callers: totals.rejected_callers,
-        compared_values: totals.compared_values,
-        differing_values: totals.differing_values,
-        protected_bytes: totals.protected_bytes,
-        protected_evictions: totals.protected_evictions,
-        budget_bytes: totals.budget_bytes,
     }
 }

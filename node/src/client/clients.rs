@@ -166,15 +166,15 @@ pub(super) struct Clients {
     bytes_written: AtomicU64,
 }
 
-/// Counters for `INFO`.
+/// Counters for `INFO` and the metrics.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Traffic {
-    pub(super) open: u64,
-    pub(super) accepted: u64,
-    pub(super) refused: u64,
-    pub(super) commands: u64,
-    pub(super) bytes_read: u64,
-    pub(super) bytes_written: u64,
+pub(crate) struct Traffic {
+    pub(crate) open: u64,
+    pub(crate) accepted: u64,
+    pub(crate) refused: u64,
+    pub(crate) commands: u64,
+    pub(crate) bytes_read: u64,
+    pub(crate) bytes_written: u64,
 }
 
 impl Clients {

@@ -12,11 +12,12 @@
 //!    client, piece by piece.
 //!
 //! [`access`] decides who may connect and which commands a user may send. [`draining`] is how a connection ends when the node
-//! closes it, and [`balance`] closes some so that clients go to other nodes.
+//! closes it, and [`balance`] closes some so that clients go to other nodes. [`command_stats`] counts and times the commands.
 
 pub(crate) mod access;
 pub(crate) mod balance;
-mod clients;
+pub(crate) mod clients;
+pub(crate) mod command_stats;
 mod commands;
 mod connection;
 mod draining;

@@ -11,7 +11,8 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     access::{Access, authorize_script},
-    clients::Clients,
+    clients::{Clients, Traffic},
+    command_stats::CommandStats,
 };
 use crate::{
     engine::{Engine, unix_micros},
@@ -38,6 +39,7 @@ pub(super) struct PortContext {
     pub(super) admission: Admission,
     /// Its counters change all the time, so it isn't beside what all threads only read.
     pub(super) clients: Arc<Clients>,
+    pub(super) command_stats: Arc<CommandStats>,
 }
 
 impl ClientPort {
@@ -51,7 +53,17 @@ impl ClientPort {
         let memory = Arc::new(ClientMemory::new(engine.node().max_bytes()));
         let admission = Admission::default();
         let clients = Arc::<Clients>::default();
-        Self { threads, context: Arc::new(PortContext { engine, throttle, memory, access, admission, clients }) }
+        let command_stats = Arc::default();
+        let context = PortContext { engine, throttle, memory, access, admission, clients, command_stats };
+        Self { threads, context: Arc::new(context) }
+    }
+
+    pub(crate) fn traffic(&self) -> Traffic {
+        self.context.clients.traffic()
+    }
+
+    pub(crate) fn command_stats(&self) -> &CommandStats {
+        &self.context.command_stats
     }
 
     pub(crate) fn memory(&self) -> Arc<ClientMemory> {

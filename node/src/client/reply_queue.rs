@@ -14,7 +14,10 @@ use mizuya_store::{
 };
 use smallvec::SmallVec;
 
-use super::long_reply::{HeldReply, LongReply, PartReply, Progress};
+use super::{
+    command_stats::CommandStats,
+    long_reply::{HeldReply, LongReply, PartReply, Progress},
+};
 use crate::engine::reply_router::LateReply;
 
 /// Larger collections are freed when all requests are answered, so that an idle connection takes little memory.
@@ -149,6 +152,11 @@ impl ReplyQueue {
         self.first + self.queue.len() as u64
     }
 
+    /// The number of requests whose replies are in the output.
+    pub(super) fn written_requests(&self) -> u64 {
+        self.first
+    }
+
     #[inline]
     pub(super) fn awaited(&self) -> &AwaitedPartitions {
         &self.awaited
@@ -169,9 +177,18 @@ impl ReplyQueue {
     }
 
     /// Adds a request whose parts are all answered.
-    pub(super) fn push_answered(&mut self, parts: Parts, protocol: Protocol, out: &mut OutputBuffer) {
+    pub(super) fn push_answered(
+        &mut self,
+        parts: Parts,
+        protocol: Protocol,
+        out: &mut OutputBuffer,
+        stats: &CommandStats,
+    ) {
         match parts.merged() {
-            State::Ready(reply) => self.push_ready(reply, protocol, out),
+            State::Ready(reply) => {
+                stats.count_reply(&reply);
+                self.push_ready(reply, protocol, out);
+            }
             state => self.queue.push_back(Entry { protocol, state }),
         }
     }
@@ -189,7 +206,13 @@ impl ReplyQueue {
     }
 
     /// Stores the reply to a part. One that was received before, or is unknown, is ignored.
-    pub(super) fn receive(&mut self, request_id: RequestId, reply: LateReply, out: &mut OutputBuffer) -> Received {
+    pub(super) fn receive(
+        &mut self,
+        request_id: RequestId,
+        reply: LateReply,
+        out: &mut OutputBuffer,
+        stats: &CommandStats,
+    ) -> Received {
         let reply = match reply {
             LateReply::Close => return Received::Close,
             LateReply::Whole(reply) => PartReply::Here(reply),
@@ -234,11 +257,11 @@ impl ReplyQueue {
                 self.request_bytes = self.request_bytes.saturating_sub(parts.request_bytes);
             }
         }
-        self.merge(index, out)
+        self.merge(index, out, stats)
     }
 
     /// All parts of this request are answered.
-    fn merge(&mut self, index: usize, out: &mut OutputBuffer) -> Received {
+    fn merge(&mut self, index: usize, out: &mut OutputBuffer, stats: &CommandStats) -> Received {
         let entry = &mut self.queue[index];
         let State::Parts(parts) = std::mem::replace(&mut entry.state, State::Ready(Reply::Nil)) else {
             return Received::Nothing;
@@ -246,6 +269,7 @@ impl ReplyQueue {
         let held: Vec<u64> = parts.replies.iter().flatten().filter_map(PartReply::held_id).collect();
         entry.state = parts.merged();
         if let State::Ready(reply) = &entry.state {
+            stats.count_reply(reply);
             self.waiting_bytes += reply.size_hint();
             self.flush(out);
             if !held.is_empty() {
@@ -303,10 +327,14 @@ impl ReplyQueue {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::LazyLock;
+
     use bytes::Buf;
     use smallvec::smallvec;
 
     use super::*;
+
+    static STATS: LazyLock<CommandStats> = LazyLock::new(CommandStats::default);
 
     fn request_id(request: u64, part: u32) -> RequestId {
         RequestId { connection: 1, request, part }
@@ -334,10 +362,10 @@ mod tests {
         queue.push_pending(one(2), Protocol::Resp3, 9);
         queue.push_ready(Reply::Integer(4), Protocol::Resp2, &mut out);
         assert_eq!((queue.in_flight(), queue.next_request()), (4, 5));
-        queue.receive(request_id(3, 0), LateReply::Whole(Reply::Nil), &mut out);
+        queue.receive(request_id(3, 0), LateReply::Whole(Reply::Nil), &mut out, &STATS);
         assert_eq!(written(&mut out), "");
         assert!(queue.waiting_bytes() > 0 && queue.request_bytes() == 100);
-        queue.receive(request_id(1, 0), LateReply::Whole(Reply::Integer(1)), &mut out);
+        queue.receive(request_id(1, 0), LateReply::Whole(Reply::Integer(1)), &mut out, &STATS);
         assert_eq!(written(&mut out), ":1\r\n:2\r\n_\r\n:4\r\n");
         assert!(queue.is_empty() && queue.in_flight() == 0 && queue.waiting_bytes() == 0 && queue.awaited.is_empty());
         assert_eq!(queue.request_bytes(), 0);
@@ -355,15 +383,15 @@ mod tests {
             1,
         );
         assert_eq!(queue.in_flight(), 3);
-        queue.receive(request_id(0, 2), LateReply::Whole(Reply::Integer(1)), &mut out);
-        queue.receive(request_id(0, 2), LateReply::Whole(Reply::Integer(1000)), &mut out);
-        queue.receive(request_id(0, 1), LateReply::Whole(Reply::Integer(1000)), &mut out);
-        queue.receive(request_id(0, 9), LateReply::Whole(Reply::Integer(1000)), &mut out);
-        queue.receive(request_id(7, 0), LateReply::Whole(Reply::Integer(1000)), &mut out);
+        queue.receive(request_id(0, 2), LateReply::Whole(Reply::Integer(1)), &mut out, &STATS);
+        queue.receive(request_id(0, 2), LateReply::Whole(Reply::Integer(1000)), &mut out, &STATS);
+        queue.receive(request_id(0, 1), LateReply::Whole(Reply::Integer(1000)), &mut out, &STATS);
+        queue.receive(request_id(0, 9), LateReply::Whole(Reply::Integer(1000)), &mut out, &STATS);
+        queue.receive(request_id(7, 0), LateReply::Whole(Reply::Integer(1000)), &mut out, &STATS);
         assert_eq!(written(&mut out), "");
-        queue.receive(request_id(0, 0), LateReply::Whole(Reply::Integer(1)), &mut out);
+        queue.receive(request_id(0, 0), LateReply::Whole(Reply::Integer(1)), &mut out, &STATS);
         assert_eq!(written(&mut out), ":12\r\n");
-        queue.receive(request_id(0, 0), LateReply::Whole(Reply::Integer(1000)), &mut out);
+        queue.receive(request_id(0, 0), LateReply::Whole(Reply::Integer(1000)), &mut out, &STATS);
         assert!(queue.is_empty() && written(&mut out).is_empty());
     }
 
@@ -376,9 +404,9 @@ mod tests {
         let merge = Some(ReplyMerge::InOrder(vec![vec![0], vec![1]]));
         queue.push_pending(Parts { partitions, replies, merge, values: 2, request_bytes: 0 }, Protocol::Resp2, 5);
         let held = LateReply::Long(effects::LongReply::Held { id: 7, bytes: 9 << 20 });
-        queue.receive(request_id(0, 0), held, &mut out);
+        queue.receive(request_id(0, 0), held, &mut out, &STATS);
         assert_eq!(queue.held_bytes(), 9 << 20);
-        let received = queue.receive(request_id(0, 1), LateReply::Whole(Reply::error("ERR no")), &mut out);
+        let received = queue.receive(request_id(0, 1), LateReply::Whole(Reply::error("ERR no")), &mut out, &STATS);
         assert!(matches!(received, Received::Forget(held) if held == [7]));
         assert_eq!((queue.held_bytes(), queue.in_flight(), written(&mut out).as_str()), (0, 0, "-ERR no\r\n"));
     }
@@ -392,9 +420,9 @@ mod tests {
         assert!(queue.awaited().may_send(Partition(1), 5));
         assert!(!queue.awaited().may_send(Partition(1), 6));
         assert!(queue.awaited().may_send(Partition(2), 6));
-        queue.receive(request_id(0, 0), LateReply::Whole(Reply::OK), &mut out);
+        queue.receive(request_id(0, 0), LateReply::Whole(Reply::OK), &mut out, &STATS);
         assert!(!queue.awaited().may_send(Partition(1), 6));
-        queue.receive(request_id(1, 0), LateReply::Whole(Reply::OK), &mut out);
+        queue.receive(request_id(1, 0), LateReply::Whole(Reply::OK), &mut out, &STATS);
         assert!(queue.awaited().may_send(Partition(1), 6));
     }
 }

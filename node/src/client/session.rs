@@ -12,9 +12,10 @@ mod long_list;
 mod parsing;
 mod permissions;
 mod tasks;
+mod timing;
 mod transactions;
 
-use std::{io, sync::Arc};
+use std::{collections::VecDeque, io, sync::Arc};
 
 use bytes::{Buf, Bytes};
 use mizuya_cluster::{multi::Output, origin::RequestId};
@@ -32,6 +33,7 @@ use tokio::time::Instant;
 use self::{
     parsing::{Group, KeyCommand, Kind, Parsed, limits},
     tasks::Waits,
+    timing::Timed,
     transactions::TransactionState,
 };
 use super::{
@@ -108,6 +110,9 @@ struct Backlog {
     yields: bool,
     /// A drill makes the client wait for its replies.
     delayed_until: Option<Box<Instant>>,
+    /// Oldest first.
+    #[expect(clippy::box_collection, reason = "one word instead of four in an idle connection")]
+    timed: Option<Box<VecDeque<Timed>>>,
 }
 
 impl Session {
@@ -269,6 +274,7 @@ impl Session {
     /// Executes the commands in `input` as far as limits allow. Returns how many bytes they took.
     pub(super) fn process(&mut self, input: &[u8]) -> usize {
         self.continue_long_reply();
+        self.finish_timing();
         self.backlog.yields = false;
         self.charge_memory();
         if !self.login.refresh(&self.port.access) {
@@ -307,7 +313,14 @@ impl Session {
                 if delays_reads {
                     self.delay(&group, parsed);
                 }
+                let is_timed = parsed.command().is_some_and(|command| self.port.command_stats.count_call(command));
+                if is_timed {
+                    self.start_timing(parsed, &group.args);
+                }
                 let command = self.execute_parsed(&mut batch, &group, parsed);
+                if is_timed {
+                    self.finish_timing();
+                }
                 taken += parsed.length;
                 let is_command = !matches!(parsed.kind, Kind::Empty | Kind::ProtocolError(_));
                 executed += u64::from(is_command);
@@ -323,6 +336,7 @@ impl Session {
         }
         self.client.set_buffered(input.len() - taken, self.output.remaining());
         self.charge_memory();
+        self.finish_timing();
         self.backlog.yields = batch.effects.took_long();
         self.port.engine.apply(batch.effects);
         taken
@@ -352,7 +366,11 @@ impl Session {
                 }
                 Some(command)
             }
-            Kind::Inline => self.execute_inline(batch, &group.inline),
+            Kind::Inline => {
+                let command = self.execute_inline(batch, &group.inline)?;
+                self.port.command_stats.count_call(command);
+                Some(command)
+            }
             Kind::Invalid(error, command) => {
                 self.refuse_transaction();
                 self.answer((**error).clone());
@@ -394,7 +412,7 @@ impl Session {
     /// A reply that was not ready at once has arrived.
     pub(super) fn receive_reply(&mut self, request_id: RequestId, reply: LateReply) {
         let Some(reply) = self.receive_for_task(request_id, reply) else { return };
-        match self.replies.receive(request_id, reply, &mut self.output) {
+        match self.replies.receive(request_id, reply, &mut self.output, &self.port.command_stats) {
             Received::Forget(held) => held.into_iter().for_each(|id| self.port.engine.fetch_reply(id, 0)),
             Received::Close if self.output.remaining() > MAX_UNREAD_WHEN_FULL => self.end = End::Broken,
             // A client that was to lose its connection may have read its replies meanwhile.
@@ -429,6 +447,7 @@ impl Session {
 
     /// Answers the newest command.
     fn answer(&mut self, reply: Reply) {
+        self.port.command_stats.count_reply(&reply);
         self.replies.push_ready(reply, self.protocol, &mut self.output);
     }
 

@@ -40,9 +40,18 @@ pub struct LinkState {
     /// None while the stream is up.
     pub down_since: Option<Millis>,
     /// Why the last attempt failed.
-    pub error: Option<String>,
+    pub error: Option<LinkError>,
     /// The name that the peer gave itself, if it differs from the name that was dialled.
     pub calls_itself: Option<MemberName>,
+}
+
+/// How far an attempt to open the streams got, with the text of its error.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LinkError {
+    /// The name did not resolve, or no TCP connection was made.
+    Unreachable(String),
+    /// The peer accepted the connection.
+    Connected(String),
 }
 
 /// The streams to one peer: one for data, and one for heartbeats, leases and votes.
@@ -107,7 +116,7 @@ impl Link {
     }
 
     /// Returns whether the stream was up.
-    pub(crate) fn set_down(&self, error: Option<String>, now: Millis) -> bool {
+    pub(crate) fn set_down(&self, error: Option<LinkError>, now: Millis) -> bool {
         let was_up = self.up.swap(false, Ordering::AcqRel);
         let mut state = self.state.lock();
         state.up_since = None;

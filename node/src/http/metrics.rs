@@ -11,12 +11,21 @@ use prometheus_client::{
 };
 
 use super::HttpPort;
-use crate::{engine::Engine, memory::limit::resident};
+use crate::{
+    client::{
+        clients::Traffic,
+        command_stats::{CommandStats, Durations},
+    },
+    engine::Engine,
+    memory::limit::resident,
+};
 
 /// The values of all metrics at one moment.
 pub(super) struct Values {
     pub(super) status: StatusReply,
     pub(super) connections: u64,
+    pub(super) traffic: Traffic,
+    pub(super) commands: Commands,
     pub(super) refused: Refused,
     pub(super) resident: u64,
     pub(super) mirror_hits: u64,
@@ -30,6 +39,19 @@ pub(super) struct Values {
     pub(super) http: Vec<(String, u64, u64)>,
     /// When each certificate expires, in seconds since 1970.
     pub(super) certificates: BTreeMap<String, u64>,
+}
+
+/// Of the clients that are connected to this node.
+pub(super) struct Commands {
+    calls: Vec<(&'static str, u64)>,
+    errors: Vec<(&'static str, u64)>,
+    durations: Durations,
+}
+
+impl Commands {
+    fn read(stats: &CommandStats) -> Self {
+        Self { calls: stats.calls().collect(), errors: stats.errors().collect(), durations: stats.durations() }
+    }
 }
 
 /// What came from callers who may not send it.
@@ -85,7 +107,7 @@ impl CrossSlot {
 }
 
 impl Values {
-    pub(super) fn read(HttpPort { engine, refusals, throttle, access, origins, security }: &HttpPort) -> Self {
+    pub(super) fn read(HttpPort { engine, refusals, throttle, access, origins, security, clients }: &HttpPort) -> Self {
         let secrets = security.secrets();
         let expiries = [
             ("ca", secrets.as_ref().map(|secrets| secrets.authority_expires_at)),
@@ -96,6 +118,8 @@ impl Values {
         Self {
             status: access.complete(engine.status()),
             connections: engine.replies().connection_count(),
+            traffic: clients.traffic(),
+            commands: Commands::read(clients.command_stats()),
             refused: Refused { peers: refusals.callers(), datagrams: refusals.datagrams(), requests: access.denials() },
             resident: resident(),
             mirror_hits: engine.node().mirror_hits(),
@@ -114,6 +138,7 @@ impl Values {
 pub(super) fn text(values: &Values) -> String {
     let mut registry = Registry::with_prefix("mizuya");
     node(&mut registry, values);
+    clients(&mut registry, &values.commands, &values.traffic);
     protection(&mut registry, &values.protection);
     cluster(&mut registry, &values.status);
     miss_ratio_curve(&mut registry, &values.status);
@@ -148,6 +173,43 @@ fn by_label(registry: &mut Registry, name: &str, help: &str, label: &str, values
     registry.register(name, help, family);
 }
 
+fn seconds(registry: &mut Registry, name: &str, help: &str, value: Duration) {
+    let metric = Counter::<f64, AtomicU64>::default();
+    metric.inc_by(value.as_secs_f64());
+    registry.register(name, help, metric);
+}
+
+fn counters(registry: &mut Registry, name: &str, help: &str, label: &'static str, values: &[(&'static str, u64)]) {
+    let family = Family::<[(&str, &str); 1], Counter>::default();
+    for (label_value, value) in values {
+        family.get_or_create(&[(label, *label_value)]).inc_by(*value);
+    }
+    registry.register(name, help, family);
+}
+
+fn clients(registry: &mut Registry, commands: &Commands, traffic: &Traffic) {
+    counters(
+        registry,
+        "client_commands",
+        "Commands that clients sent to this node, by `command`",
+        "command",
+        &commands.calls,
+    );
+    counters(
+        registry,
+        "error_replies",
+        "Error replies to clients, by their first word (`code`)",
+        "code",
+        &commands.errors,
+    );
+    let help = "Time until the reply for one in 32 commands, by `group` (`read`, `write`, `script`, `other`) and `route` \
+                (`local`, `forwarded`)";
+    registry.register("command_duration_seconds", help, commands.durations.clone());
+    counter(registry, "client_received_bytes", "Bytes received from clients", traffic.bytes_read);
+    counter(registry, "client_sent_bytes", "Bytes sent to clients", traffic.bytes_written);
+    counter(registry, "rejected_connections", "Client connections that were refused", traffic.refused);
+}
+
 fn cross_slot(registry: &mut Registry, values: &CrossSlot) {
     let commands = Family::<[(&str, &str); 2], Counter>::default();
     for (kind, result, count) in &values.commands {
@@ -159,9 +221,7 @@ fn cross_slot(registry: &mut Registry, values: &CrossSlot) {
         commands,
     );
     counter(registry, "cross_slot_retries", "Their attempts after the first", values.retries);
-    let waited = Counter::<f64, AtomicU64>::default();
-    waited.inc_by(values.waited.as_secs_f64());
-    registry.register("cross_slot_wait_seconds", "How long they waited for locks between attempts", waited);
+    seconds(registry, "cross_slot_wait_seconds", "How long they waited for locks between attempts", values.waited);
     counter(
         registry,
         "expired_lock_leases",
@@ -192,6 +252,7 @@ fn node(registry: &mut Registry, values: &Values) {
     gauge(registry, "memory_budget_bytes", budget, values.budget);
     gauge(registry, "connections", "Open client connections", values.connections);
     gauge(registry, "process_resident_bytes", "Resident memory of the process", values.resident);
+    seconds(registry, "process_cpu_seconds", "CPU time of the process", Duration::from_millis(totals.cpu_ms));
     let slowed = "Reads from clients that were delayed because the process was near its memory limit";
     counter(registry, "slowed_reads", slowed, values.slowed_reads);
     let limited = "Reads from clients that were delayed because their user had sent more commands than its limit";
@@ -332,6 +393,8 @@ mod tests {
         text(&Values {
             status,
             connections: 2,
+            traffic: Traffic::default(),
+            commands: Commands { calls: vec![("get", 1)], ..Commands::read(&CommandStats::default()) },
             refused: Refused { peers: 1, datagrams: 4, requests: 5 },
             resident: 8,
             mirror_hits: 3,

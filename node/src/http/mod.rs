@@ -17,7 +17,7 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    client::access::Access,
+    client::{ClientPort, access::Access},
     engine::Engine,
     http_cache::Origins,
     memory::read_throttle::ReadThrottle,
@@ -33,6 +33,7 @@ pub(crate) struct HttpPort {
     pub(crate) access: Arc<Access>,
     pub(crate) origins: Arc<Origins>,
     pub(crate) security: Arc<Security>,
+    pub(crate) clients: ClientPort,
 }
 
 /// Serves until `stop`.
@@ -70,7 +71,7 @@ async fn metrics(State(port): State<HttpPort>) -> impl IntoResponse {
 }
 
 async fn stats(State(port): State<HttpPort>) -> impl IntoResponse {
-    Json(stats::json(&port.access.complete(port.engine.status()), &port.engine.node().topology()))
+    Json(stats::Stats::new(port.access.complete(port.engine.status()), &port.engine.node().topology()))
 }
 
 async fn status_page(State(port): State<HttpPort>) -> impl IntoResponse {

@@ -1,68 +1,102 @@
 //! `/_stats`: status and statistics as JSON, with the owners of each partition.
 
-use mizuya_wire::admin::{MemberSummary, StatusReply, TopologyReply};
-use serde_json::{Value, json};
+use mizuya_wire::admin::{MemberSummary, Problem, StatusReply, TopologyReply, Totals};
+use serde::Serialize;
 
 use super::metrics::state_name;
 
-pub(super) fn json(status: &StatusReply, topology: &TopologyReply) -> Value {
-    let totals = status.totals.unwrap_or_default();
-    let name = |index: &u32| topology.members.get(*index as usize).cloned().unwrap_or_default();
-    let owners: Vec<Value> = topology
-        .partitions
-        .iter()
-        .map(|owners| {
-            json!({
-                "partition": owners.partition,
-                "inSync": owners.in_sync.iter().map(name).collect::<Vec<_>>(),
-                "syncing": owners.syncing.iter().map(name).collect::<Vec<_>>(),
-            })
-        })
-        .collect();
-    json!({
-        "member": status.member,
-        "mode": status.mode,
-        "version": status.program_version,
-        "ready": status.ready,
-        "notReadyBecause": status.not_ready_because,
-        "hits": totals.hits,
-        "misses": totals.misses,
-        "hitRatio": hit_ratio(totals.hits, totals.misses),
-        "keys": totals.keys,
-        "replicaKeys": totals.replica_keys,
-        "bytes": totals.bytes,
-        "maxBytes": totals.max_bytes,
-        "evictions": totals.evictions,
-        "expirations": totals.expirations,
-        "commands": totals.commands,
-        "connections": totals.connections,
-        "clusterId": status.cluster_id,
-        "epoch": status.epoch,
-        "peerProtocol": status.peer_protocol,
-        "coordinator": status.coordinator,
-        "partitionsShortOfCopies": status.partitions_short_of_copies,
-        "partitionsUnavailable": status.partitions_unavailable,
-        "problems": status.problems.iter().map(|p| json!({"code": p.code, "subject": p.subject, "message": p.message})).collect::<Vec<_>>(),
-        "members": status.members.iter().map(member).collect::<Vec<_>>(),
-        "topology": { "epoch": topology.epoch, "partitions": owners },
-    })
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Stats {
+    member: String,
+    mode: String,
+    version: String,
+    ready: bool,
+    not_ready_because: String,
+    #[serde(flatten)]
+    totals: Totals,
+    hit_ratio: Option<f64>,
+    cluster_id: String,
+    epoch: u64,
+    peer_protocol: u32,
+    coordinator: String,
+    partitions_short_of_copies: u32,
+    partitions_unavailable: u32,
+    problems: Vec<Problem>,
+    members: Vec<Member>,
+    topology: Topology,
 }
 
-fn member(member: &MemberSummary) -> Value {
-    let totals = member.totals.unwrap_or_default();
-    json!({
-        "name": member.name,
-        "state": state_name(member.state),
-        "reachable": member.reachable,
-        "primaries": member.primaries,
-        "replicas": member.replicas,
-        "replicasSyncing": member.replicas_syncing,
-        "keys": totals.keys,
-        "bytes": totals.bytes,
-        "hits": totals.hits,
-        "misses": totals.misses,
-        "evictions": totals.evictions,
-    })
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Member {
+    name: String,
+    state: String,
+    reachable: bool,
+    primaries: u32,
+    replicas: u32,
+    replicas_syncing: u32,
+    #[serde(flatten)]
+    totals: Totals,
+}
+
+#[derive(Serialize)]
+struct Topology {
+    epoch: u64,
+    partitions: Vec<Owners>,
+}
+
+/// Members by name, the primary first.
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Owners {
+    partition: u32,
+    in_sync: Vec<String>,
+    syncing: Vec<String>,
+}
+
+impl Stats {
+    pub(super) fn new(status: StatusReply, topology: &TopologyReply) -> Self {
+        let totals = status.totals.unwrap_or_default();
+        Self {
+            member: status.member,
+            mode: status.mode,
+            version: status.program_version,
+            ready: status.ready,
+            not_ready_because: status.not_ready_because,
+            totals,
+            hit_ratio: hit_ratio(totals.hits, totals.misses),
+            cluster_id: status.cluster_id,
+            epoch: status.epoch,
+            peer_protocol: status.peer_protocol,
+            coordinator: status.coordinator,
+            partitions_short_of_copies: status.partitions_short_of_copies,
+            partitions_unavailable: status.partitions_unavailable,
+            problems: status.problems,
+            members: status.members.into_iter().map(Member::new).collect(),
+            topology: Topology::new(topology),
+        }
+    }
+}
+
+impl Member {
+    fn new(member: MemberSummary) -> Self {
+        let MemberSummary { name, state, reachable, primaries, replicas, replicas_syncing, totals, .. } = member;
+        let (state, totals) = (state_name(state), totals.unwrap_or_default());
+        Self { name, state, reachable, primaries, replicas, replicas_syncing, totals }
+    }
+}
+
+impl Topology {
+    fn new(topology: &TopologyReply) -> Self {
+        let name = |index: &u32| topology.members.get(*index as usize).cloned().unwrap_or_default();
+        let partitions = topology.partitions.iter().map(|owners| Owners {
+            partition: owners.partition,
+            in_sync: owners.in_sync.iter().map(name).collect(),
+            syncing: owners.syncing.iter().map(name).collect(),
+        });
+        Self { epoch: topology.epoch, partitions: partitions.collect() }
+    }
 }
 
 /// Share of reads that found a value; null before the first read.
@@ -73,7 +107,8 @@ pub(super) fn hit_ratio(hits: u64, misses: u64) -> Option<f64> {
 
 #[cfg(test)]
 mod tests {
-    use mizuya_wire::admin::{PartitionOwners, Totals};
+    use mizuya_wire::admin::PartitionOwners;
+    use serde_json::json;
 
     use super::*;
 
@@ -86,7 +121,8 @@ mod tests {
             members: vec!["a".to_owned(), "b".to_owned()],
             partitions: vec![PartitionOwners { partition: 0, in_sync: vec![1, 0], syncing: vec![9] }],
         };
-        let json = json(&status, &topology);
+        let json = json!(Stats::new(status, &topology));
+        assert_eq!((&json["hits"], &json["protectedEvictions"]), (&json!(3), &json!(0)));
         assert_eq!(json["hitRatio"], 0.75);
         assert_eq!(json["topology"]["partitions"][0]["inSync"], json!(["b", "a"]));
         assert_eq!(hit_ratio(0, 0), None);

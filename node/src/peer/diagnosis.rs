@@ -18,7 +18,7 @@ use tokio::{
 
 use crate::engine::{
     Engine,
-    links::{LinkState, connect_timeout},
+    links::{LinkError, LinkState, connect_timeout},
     problems::FoundBy,
 };
 
@@ -126,9 +126,12 @@ impl PeerCheck<'_> {
 
     fn unresolved(&self, error: &str) -> Problem {
         let Self { name, port, .. } = self;
-        let message = format!(
-            "the name '{name}' does not resolve ({error}); correct it in peers, or in DNS (getent hosts {name})"
-        );
+        let fix = if self.engine.settings().is_from_operator() {
+            "check that its pod runs, and that the cluster's DNS works".to_owned()
+        } else {
+            format!("correct it in peers, or in DNS (getent hosts {name})")
+        };
+        let message = format!("the name '{name}' does not resolve ({error}); {fix}");
         Problem::new(Reason::PeerUnresolved, format!("{name}:{port}"), message)
     }
 
@@ -170,11 +173,24 @@ impl PeerCheck<'_> {
             );
             return Problem::new(Reason::PeerPortIsClientPort, format!("{name}:{port}"), message);
         }
-        let error = state.error.as_deref().unwrap_or("it has not answered yet");
-        let message = format!(
-            "{name}:{port} accepts connections, but not as a member of this cluster ({error}); all members need a \
-             certificate that the same ca.crt signed and that has their name, or all need security.insecure"
-        );
+        let error = match &state.error {
+            Some(LinkError::Unreachable(error)) => {
+                let message = format!(
+                    "{name}:{port} accepts connections now, but the last attempt to open a stream failed ({error}); if \
+                     this lasts, DNS or the network is slow or loses packets"
+                );
+                return Problem::new(Reason::PeerPortUnreachable, format!("{name}:{port}/tcp"), message);
+            }
+            Some(LinkError::Connected(error)) => error,
+            None => "it has not answered yet",
+        };
+        let fix = if self.engine.settings().is_from_operator() {
+            "the operator repairs the nodes' certificates, so check that it runs"
+        } else {
+            "all members need a certificate that the same ca.crt signed and that has their name, or all need security.insecure"
+        };
+        let message =
+            format!("{name}:{port} accepts connections, but not as a member of this cluster ({error}); {fix}");
         Problem::new(Reason::PeerHandshakeFailed, format!("{name}:{port}/tcp"), message)
     }
 

@@ -39,7 +39,7 @@ use super::{
     FRAME_BYTES, MAX_FRAME_BYTES, OURSELVES, PeerPort, StreamEvent, convert,
     frames::{Frames, OPENING_TIMEOUT, PREFACE, frames, opening, prepare},
 };
-use crate::engine::links::{Link, connect_timeout};
+use crate::engine::links::{Link, LinkError, connect_timeout};
 
 /// The list of peers is read again after this time, also when nothing reported a change.
 const REFRESH_PEERS: Duration = Duration::from_millis(500);
@@ -61,6 +61,8 @@ const LATE: Duration = Duration::from_millis(2);
 enum StreamError {
     #[error("this address belongs to this member itself")]
     Ourselves,
+    #[error("{0}")]
+    Unreachable(String),
     #[error("cannot connect: {0}")]
     Connect(String),
     #[error("refused: {0}")]
@@ -162,7 +164,7 @@ impl PeerStreams {
 
     async fn open_stream(&self, lane: Lane) -> Result<(Frames, Opening), StreamError> {
         let failed = |error| StreamError::Connect(describe(&error));
-        let socket = self.connect().await.map_err(failed)?;
+        let socket = self.connect().await.map_err(|error| StreamError::Unreachable(describe(&error)))?;
         let address = socket.peer_addr().map_err(failed)?;
         let (frames, answer) = timeout(OPENING_TIMEOUT, self.introduce(socket, lane))
             .await
@@ -249,7 +251,11 @@ impl PeerStreams {
     /// Reports to the node and the failure detector that the stream is down, if it was up.
     fn report_down(&self, error: &StreamError) {
         let engine = &self.port.engine;
-        let shown = (!matches!(error, StreamError::Ourselves)).then(|| error.to_string());
+        let shown = match error {
+            StreamError::Ourselves => None,
+            StreamError::Unreachable(text) => Some(LinkError::Unreachable(text.clone())),
+            _ => Some(LinkError::Connected(error.to_string())),
+        };
         let was_up = self.link.set_down(shown, engine.clock().now);
         tracing::debug!(peer = %self.name, %error, "no stream to the peer");
         if was_up {

@@ -197,7 +197,8 @@ impl Server {
             server.spawn(volume::request_snapshots(engine.clone(), interval));
         }
         if let Some(listener) = listeners.http {
-            let port = HttpPort { engine, refusals, throttle, access, origins, security };
+            let clients = server.client_port.clone();
+            let port = HttpPort { engine, refusals, throttle, access, origins, security, clients };
             server.tasks.spawn(http::serve(listener, port, server.stop.clone()));
         }
         if let Some(listener) = listeners.client {

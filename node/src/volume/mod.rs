@@ -127,8 +127,7 @@ fn recover(folder: &Path, keys: &Keys, engine: &Engine) -> Result<(), StartError
 /// Whether a backup was restored into another namespace. The node would call the original's members, and wait for them.
 fn is_of_another_cache(topology: &Topology, engine: &Engine) -> bool {
     let own = domain_of(engine.identity().name.as_str());
-    engine.settings().generated_by.is_some()
-        && topology.members.iter().all(|member| domain_of(member.name.as_str()) != own)
+    engine.settings().is_from_operator() && topology.members.iter().all(|member| domain_of(member.name.as_str()) != own)
 }
 
 /// Requests a snapshot at every `interval`. Never returns.

@@ -15,6 +15,7 @@ mod full_cache;
 mod hostile_commands;
 mod isolation;
 mod memory_limit;
+mod metrics;
 mod near_cache;
 mod ordinary_clients;
 mod recovery;

@@ -13,14 +13,22 @@ pub mod wording;
 
 pub use reason::Reason;
 
-/// The admin service that every node offers to the operator: status, topology, cordon, drain and live settings.
-#[allow(missing_docs, clippy::pedantic)]
-pub mod admin {
-    tonic::include_proto!("mizuya.admin.v1");
-}
+pub use self::proto::{admin::v1 as admin, peer::v1 as peer};
 
-/// The stream between two nodes: replication, forwarded requests and heartbeats.
+/// Nested as the protobuf packages are, because generated code refers to other packages by relative paths.
 #[allow(missing_docs, clippy::pedantic)]
-pub mod peer {
-    tonic::include_proto!("mizuya.peer.v1");
+mod proto {
+    pub(crate) mod admin {
+        /// The admin service that every node offers to the operator: status, topology, cordon, drain and live settings.
+        pub mod v1 {
+            tonic::include_proto!("mizuya.admin.v1");
+        }
+    }
+
+    pub(crate) mod peer {
+        /// The stream between two nodes: replication, forwarded requests and heartbeats.
+        pub mod v1 {
+            tonic::include_proto!("mizuya.peer.v1");
+        }
+    }
 }

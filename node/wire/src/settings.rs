@@ -533,6 +533,11 @@ impl Settings {
         Ok(warnings)
     }
 
+    /// Whether the operator has written them, so that advice must not ask for an edit of this file.
+    pub fn is_from_operator(&self) -> bool {
+        self.generated_by.is_some()
+    }
+
     /// Whether other members can join. The operator lists a `single` node as its own peer, so that the node can hand
     /// over its keys when the cache changes to `ha` or its pod is replaced.
     pub fn is_clustered(&self) -> bool {

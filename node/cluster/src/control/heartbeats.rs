@@ -11,7 +11,7 @@ use mizuya_store::clock::Millis;
 
 use crate::{
     membership::member::{Generation, Member, MemberId, MemberName, State},
-    message::Totals,
+    message::MemberReport,
     topology::{Epoch, Topology},
 };
 
@@ -51,7 +51,7 @@ pub(crate) struct Contact {
     /// The highest topology that it has accepted.
     pub(crate) accepted: Epoch,
     pub(crate) committed: Epoch,
-    pub(crate) totals: Totals,
+    pub(crate) report: MemberReport,
 }
 
 impl Contact {
@@ -68,7 +68,7 @@ pub(crate) struct Heartbeat {
     /// Epoch of the highest topology that it has accepted.
     pub(crate) accepted: Epoch,
     pub(crate) committed: Epoch,
-    pub(crate) totals: Totals,
+    pub(crate) report: MemberReport,
     /// Whom it doesn't hear.
     pub(crate) silent: Vec<MemberId>,
 }
@@ -95,7 +95,7 @@ impl Heartbeats {
             closed: None,
             accepted: Epoch::default(),
             committed: Epoch::default(),
-            totals: Totals::default(),
+            report: MemberReport::default(),
         };
         let contact = self.members.entry(name.clone()).or_insert(fresh);
         if contact.generation != generation {
@@ -118,7 +118,7 @@ impl Heartbeats {
         let contact = self.of(name, generation, now);
         contact.accepted = heartbeat.accepted;
         contact.committed = heartbeat.committed;
-        contact.totals = heartbeat.totals;
+        contact.report = heartbeat.report;
     }
 
     /// The answer to a heartbeat that this member sent at `sent`.

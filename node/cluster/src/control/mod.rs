@@ -83,12 +83,12 @@ pub(crate) struct Control {
     /// Messages of this member to itself: it votes on its own proposals.
     loopback: VecDeque<Message>,
     next_heartbeat: Millis,
-    /// When the next heartbeat goes to all members, also in a large cluster: it carries this member's totals.
-    next_totals: Millis,
+    /// When the next heartbeat goes to all members, also in a large cluster: it carries this member's report.
+    next_report: Millis,
 }
 
-/// How old the totals may be that members without a vote know of each other.
-const TOTALS_INTERVAL: Duration = Duration::from_secs(10);
+/// How old the reports may be that members without a vote know of each other.
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// One run of another member, such as the sender of a message.
 #[derive(Clone, Copy)]
@@ -115,7 +115,7 @@ impl Control {
             volume: Volume::new(config.restore.is_some()),
             loopback: VecDeque::new(),
             next_heartbeat: now,
-            next_totals: now,
+            next_report: now,
         }
     }
 
@@ -150,9 +150,9 @@ impl Control {
                 self.introductions.accept(from.name, *hello, cx.now());
             }
             Message::Refused(refusal) => self.refused(from.name, &refusal, None, cx),
-            Message::Heartbeat { sent, accepted, committed, totals, silent } => {
+            Message::Heartbeat { sent, accepted, committed, report, silent } => {
                 if !self.introductions.is_replaced(from.name, from.generation, cx.now()) {
-                    let heartbeat = Heartbeat { accepted, committed, totals: *totals, silent };
+                    let heartbeat = Heartbeat { accepted, committed, report: *report, silent };
                     self.reachability.heartbeats.heartbeat(from.name, from.generation, heartbeat, cx.now());
                 }
                 self.answer_heartbeat(from, sent, committed, cx);
@@ -269,7 +269,7 @@ impl Control {
         // Voters of a large cluster answer many.
         self.next_heartbeat = cx.now() + if topology.all_vote() { heartbeat } else { lease / 4 };
         let accepted = self.voter.accepted_epoch();
-        let totals = Box::new(cx.shared.totals());
+        let report = Box::new(cx.shared.report());
         let sent = stamp(cx.now(), cx.shared.config.identity.generation);
         let own_name = cx.own_name();
         // Whoever hears only the voters knows nothing of the others.
@@ -277,18 +277,18 @@ impl Control {
         let silent = if hears_all { self.reachability.silent(topology, cx.now()) } else { Vec::new() };
         // Without voters the others must find each other (rule T11, five voters).
         let is_alone = self.reachability.coordinator(topology, cx.now()).is_none();
-        let to_all = topology.all_vote() || is_alone || cx.now() >= self.next_totals;
+        let to_all = topology.all_vote() || is_alone || cx.now() >= self.next_report;
         if to_all {
-            self.next_totals = cx.now() + TOTALS_INTERVAL;
+            self.next_report = cx.now() + REPORT_INTERVAL;
         }
         // Who has no topology yet sends no heartbeats, and so would not be told that it lacks one.
         let lacks_topology = |member: &Member| self.reachability.heartbeats.committed(member) == Epoch::default();
         let is_recipient = |member: &&Member| to_all || member.has_vote || (hears_all && lacks_topology(member));
         for member in topology.members.iter().filter(|member| member.name != *own_name).filter(is_recipient) {
             let committed = topology.epoch;
-            let totals = totals.clone();
+            let report = report.clone();
             let silent = silent.clone();
-            cx.send(&member.name, Message::Heartbeat { sent, accepted, committed, totals, silent });
+            cx.send(&member.name, Message::Heartbeat { sent, accepted, committed, report, silent });
         }
     }
 

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     membership::member::{Generation, Intent, Member, MemberId, MemberName, ProtocolRange, State},
-    message::{Hello, Totals},
+    message::{Hello, MemberReport},
     topology::{
         Assignment, ClusterId, Epoch, LiveSettings, SyncState, Topology,
         copy_report::CopyId,
@@ -181,7 +181,7 @@ fn an_old_verdict_does_not_remove_a_member_that_others_hear() {
             let heartbeat = Heartbeat {
                 accepted: Epoch::default(),
                 committed: Epoch::default(),
-                totals: Totals::default(),
+                report: MemberReport::default(),
                 silent,
             };
             reachability.heartbeats.heartbeat(&name(1), Generation(1), heartbeat, now);

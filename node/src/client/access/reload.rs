@@ -159,7 +159,7 @@ impl Access {
         let access = Self::default();
         let sources = Sources::read(&settings.auth, &settings.tls, &settings.clients);
         match sources.and_then(|sources| access.apply(&sources)) {
-            Err(error) if settings.generated_by.is_some() => {
+            Err(error) if settings.is_from_operator() => {
                 tracing::error!(%error, "no client can connect until this is corrected");
                 access.closed.store(Some(Arc::new(error.to_string())));
             }

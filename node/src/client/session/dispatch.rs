@@ -191,7 +191,7 @@ impl Session {
             (0..partitions.len()).map(|part| size_of_args(args(part)) as u32).fold(0, u32::saturating_add);
         let parts = Parts { partitions: partitions.into(), replies, merge: Some(merge), values, request_bytes };
         if is_answered {
-            self.replies.push_answered(parts, self.protocol, &mut self.output);
+            self.replies.push_answered(parts, self.protocol, &mut self.output, &self.port.command_stats);
         } else {
             self.replies.push_pending(parts, self.protocol, batch.context.epoch());
         }

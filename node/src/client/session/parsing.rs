@@ -54,6 +54,18 @@ pub(super) struct Parsed {
     pub(super) length: usize,
 }
 
+impl Parsed {
+    /// None if its name is unknown, or was not looked up yet.
+    #[inline]
+    pub(super) fn command(&self) -> Option<&'static Command> {
+        match self.kind {
+            Kind::OneKey(KeyCommand { command, .. }, _) | Kind::Other(command, _) => Some(command),
+            Kind::Invalid(_, command) => command,
+            Kind::Inline | Kind::Empty | Kind::ProtocolError(_) => None,
+        }
+    }
+}
+
 pub(super) enum Kind {
     /// A command for one key, and where its arguments are in [`Group::args`].
     OneKey(KeyCommand, Range<usize>),

@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use mizuya_cluster::{
     membership::member::{Generation, MemberId, MemberName},
-    message::{Hello, Message, Refusal, Totals},
+    message::{Hello, MemberReport, Message, Refusal},
     topology::Epoch,
     topology::saved_state::SavedState,
 };
@@ -43,12 +43,12 @@ pub fn to_wire(message: Message, now: Millis) -> wire::Message {
         Message::Hello(hello) => Kind::Hello(Box::new(hello_out(*hello))),
         Message::Welcome(hello) => Kind::Welcome(Box::new(hello_out(*hello))),
         Message::Refused(Refusal { code, message }) => Kind::Refused(wire::Refusal { code, message }),
-        Message::Heartbeat { sent, accepted, committed, totals, silent } => {
+        Message::Heartbeat { sent, accepted, committed, report, silent } => {
             Kind::Heartbeat(Box::new(wire::Heartbeat {
                 sent,
                 accepted: Some(epoch_out(accepted)),
                 committed: Some(epoch_out(committed)),
-                totals: Some(totals_out(&totals)),
+                report: Some(report_out(&report)),
                 silent: silent.into_iter().map(|member| member.0).collect(),
             }))
         }
@@ -101,7 +101,7 @@ pub fn from_wire(message: wire::Message, now: Millis) -> Result<Option<Message>,
             sent: beat.sent,
             accepted: epoch_in(need(beat.accepted, "accepted")?),
             committed: epoch_in(need(beat.committed, "committed")?),
-            totals: Box::new(totals_in(beat.totals.unwrap_or_default())),
+            report: Box::new(report_in(beat.report.unwrap_or_default())),
             silent: beat.silent.into_iter().map(MemberId).collect(),
         },
         Kind::HeartbeatAck(wire::HeartbeatAck { sent, confirms }) => Message::HeartbeatAck { sent, confirms },
@@ -236,39 +236,17 @@ fn hello_in(hello: wire::Hello) -> Result<Hello, Malformed> {
     })
 }
 
-fn totals_out(totals: &Totals) -> wire::Totals {
-    wire::Totals {
-        keys: totals.keys,
-        replica_keys: totals.replica_keys,
-        bytes: totals.bytes,
-        max_bytes: totals.max_bytes,
-        hits: totals.hits,
-        misses: totals.misses,
-        recent_hits: totals.recent_hits,
-        recent_misses: totals.recent_misses,
-        evictions: totals.evictions,
-        expirations: totals.expirations,
-        commands: totals.commands,
-        connections: totals.connections,
-        lost_partitions: totals.lost_partitions,
-        diverged_copies: totals.diverged_copies,
-        moved_keys: totals.moved_keys,
-        moved_bytes: totals.moved_bytes,
-        rejected_callers: totals.rejected_callers,
-        compared_values: totals.compared_values,
-        differing_values: totals.differing_values,
-        stored: totals.stored,
-        protected_bytes: totals.protected_bytes,
-        protected_evictions: totals.protected_evictions,
-        budget_bytes: totals.budget_bytes,
-        cpu_ms: totals.cpu_ms,
-        matched_rules: totals.matched_rules.to_vec(),
+fn report_out(report: &MemberReport) -> wire::MemberReport {
+    wire::MemberReport {
+        totals: Some(report.totals),
+        stored: report.stored,
+        matched_rules: report.matched_rules.to_vec(),
         miniatures: Some(wire::MiniatureCounts {
-            nodes: totals.miniatures.scale.nodes,
-            max_nodes: totals.miniatures.scale.max_nodes,
-            sampled_reads: totals.miniatures.sampled_reads,
-            misses: totals.miniatures.misses.to_vec(),
-            variances: totals.miniatures.variances.to_vec(),
+            nodes: report.miniatures.scale.nodes,
+            max_nodes: report.miniatures.scale.max_nodes,
+            sampled_reads: report.miniatures.sampled_reads,
+            misses: report.miniatures.misses.to_vec(),
+            variances: report.miniatures.variances.to_vec(),
         }),
     }
 }
@@ -283,34 +261,12 @@ fn counts_in(counts: wire::MiniatureCounts) -> Option<Counts> {
     })
 }
 
-fn totals_in(totals: wire::Totals) -> Totals {
-    Totals {
-        keys: totals.keys,
-        replica_keys: totals.replica_keys,
-        bytes: totals.bytes,
-        max_bytes: totals.max_bytes,
-        hits: totals.hits,
-        misses: totals.misses,
-        recent_hits: totals.recent_hits,
-        recent_misses: totals.recent_misses,
-        evictions: totals.evictions,
-        expirations: totals.expirations,
-        commands: totals.commands,
-        connections: totals.connections,
-        lost_partitions: totals.lost_partitions,
-        diverged_copies: totals.diverged_copies,
-        moved_keys: totals.moved_keys,
-        moved_bytes: totals.moved_bytes,
-        rejected_callers: totals.rejected_callers,
-        compared_values: totals.compared_values,
-        differing_values: totals.differing_values,
-        stored: totals.stored,
-        protected_bytes: totals.protected_bytes,
-        protected_evictions: totals.protected_evictions,
-        budget_bytes: totals.budget_bytes,
-        cpu_ms: totals.cpu_ms,
-        matched_rules: totals.matched_rules.try_into().unwrap_or_default(),
-        miniatures: totals.miniatures.and_then(counts_in).unwrap_or_default(),
+fn report_in(report: wire::MemberReport) -> MemberReport {
+    MemberReport {
+        totals: report.totals.unwrap_or_default(),
+        stored: report.stored,
+        matched_rules: report.matched_rules.try_into().unwrap_or_default(),
+        miniatures: report.miniatures.and_then(counts_in).unwrap_or_default(),
     }
 }
 

@@ -18,7 +18,7 @@ use mizuya_store::{
     },
     entries::{BucketUsage, Cause, Op, Piece, RangeDigest, Record, Tags, Victims, miniatures::Counts},
 };
-use mizuya_wire::quorum::MemberQuorum;
+use mizuya_wire::{admin::Totals, quorum::MemberQuorum};
 use proptest::{collection::vec, option, prelude::*};
 use prost::Message as _;
 
@@ -228,13 +228,13 @@ fn control() -> impl Strategy<Value = Message> {
         any::<(String, String)>().prop_map(|(code, message)| Message::Refused(Refusal { code, message })),
         (any::<(u64, u64)>(), epoch(), epoch(), vec(any::<u32>().prop_map(MemberId), 0..3)).prop_map(
             |((sent, keys), accepted, committed, silent)| {
-                let totals = Box::new(Totals {
-                    keys,
+                let report = Box::new(MemberReport {
+                    totals: Totals { keys, ..Totals::default() },
                     matched_rules: [keys; 4],
                     miniatures: Counts { misses: [keys; 6], ..Counts::default() },
-                    ..Totals::default()
+                    ..MemberReport::default()
                 });
-                Message::Heartbeat { sent, accepted, committed, totals, silent }
+                Message::Heartbeat { sent, accepted, committed, report, silent }
             }
         ),
         any::<(u64, bool)>().prop_map(|(sent, confirms)| Message::HeartbeatAck { sent, confirms }),

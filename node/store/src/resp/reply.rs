@@ -102,6 +102,16 @@ impl Reply {
         matches!(self, Self::Error(_) | Self::Declined(_))
     }
 
+    /// The text that a client gets, if this is an error.
+    #[inline]
+    pub fn error_text(&self) -> Option<&str> {
+        match self {
+            Self::Error(text) => Some(text),
+            Self::Declined(reason) => Some(reason.text()),
+            _ => None,
+        }
+    }
+
     /// Whether this is an error with this prefix.
     pub fn starts_with(&self, prefix: &str) -> bool {
         matches!(self, Self::Error(text) if text.starts_with(prefix))

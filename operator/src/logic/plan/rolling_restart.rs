@@ -178,7 +178,9 @@ impl Restart<'_> {
             return Operation { pod: None, blocks_evictions: false, ..waiting };
         }
         if !disruption_budget::blocks_evictions(self.observed) {
-            return self.wait(&format!("waiting to replace {name}: blocking evictions of other pods first"));
+            return self.wait(&format!(
+                "waiting to replace {name}: the disruption budget does not protect the other pods yet"
+            ));
         }
         if !self.pod.ready {
             if self.pod.seconds_since_ready_changed(self.observed.now) < UNREADY_LIMIT_SECONDS {

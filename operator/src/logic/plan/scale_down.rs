@@ -190,7 +190,9 @@ impl Removal<'_> {
             return self.lower_replicas(format!("removing {pod}, which is not in the topology"));
         };
         if !disruption_budget::blocks_evictions(self.observed) {
-            return self.in_progress(format!("waiting to remove {pod}: blocking evictions of other pods first"));
+            return self.in_progress(format!(
+                "waiting to remove {pod}: the disruption budget does not protect the other pods yet"
+            ));
         }
         match member.state() {
             MemberState::Active => {
