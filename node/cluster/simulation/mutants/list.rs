@@ -213,6 +213,10 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "environments_are_mixed",
         "scenarios::failures::a_member_that_is_cut_off_while_the_environment_changes_answers_no_stale_read",
     ),
+    mutant(
+        "longer_wait_of_a_new_member_is_ignored",
+        "scenarios::planned_changes::the_first_node_with_a_slower_environment_makes_no_command_fail",
+    ),
     mutant("former_primary_goes_on", former_primary_is_silent::NAME),
     mutant("removed_member_still_answers", former_primary_is_silent::NAME),
     mutant(

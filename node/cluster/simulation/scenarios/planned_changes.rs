@@ -5,8 +5,14 @@ use mizuya_cluster::{
     message::Change,
     topology::LiveSettings,
 };
+use mizuya_wire::settings::{Environment, Environments};
 
-use crate::{cluster::Cluster, nodes::name_of, spec::ClusterSpec, world::PARTITIONS};
+use crate::{
+    cluster::Cluster,
+    nodes::name_of,
+    spec::{ClusterSpec, Variation},
+    world::PARTITIONS,
+};
 
 #[test]
 fn three_nodes_form_one_cluster_and_share_the_partitions() {
@@ -98,6 +104,21 @@ fn a_rolling_restart_loses_nothing_and_no_command_fails() {
         ignore_errors_of_joining_nodes(&mut cluster);
         cluster.check_without_errors();
     }
+}
+
+/// Rule T14, changing the environment. A node with two presets confirms nothing until the longer lease is over.
+#[test]
+fn the_first_node_with_a_slower_environment_makes_no_command_fail() {
+    let local = Environments::new(Environment::Local, None);
+    let both = Environments::new(Environment::Local, Some(Environment::Wan));
+    let mut cluster = Cluster::healthy(ClusterSpec::THREE_NODES, 85);
+    cluster.start_clients();
+    cluster.run_for(500);
+    cluster.spec.variation = Variation::Environments(both, local);
+    restart(&mut cluster, 0);
+    cluster.run_for(6000);
+    ignore_errors_of_joining_nodes(&mut cluster);
+    cluster.check_without_errors();
 }
 
 /// Rule T12, protocol versions. Nodes of two releases form one cluster, which uses what all of them speak.

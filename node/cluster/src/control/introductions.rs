@@ -206,7 +206,8 @@ impl Introductions {
     /// changing the environment).
     pub(super) fn recently_started(&self, topology: &Topology, lease: Duration, now: Millis) -> BTreeSet<MemberId> {
         let waits_until = |received: &ReceivedHello| {
-            let slower = Environments::farthest_of_two(&received.hello.environment);
+            let slower = Environments::farthest_of_two(&received.hello.environment)
+                .filter(|_| !mutant!("longer_wait_of_a_new_member_is_ignored"));
             received.since + slower.map_or(lease, |preset| lease.max(preset.timing().lease))
         };
         let has_just_started = |member: &&Member| self.of(member).is_some_and(|received| now < waits_until(received));
