@@ -223,7 +223,9 @@ fn operator_that_may_not_read_a_secret_says_so_until_it_may() {
         let stalled = stalled?;
         scenario.log(&stalled.message);
         ensure!(stalled.reason == "Unreadable", "{stalled:?}");
-        ensure!(stalled.message.contains("Secret users") && stalled.message.contains("forbidden"), "{stalled:?}");
+        // The operator also rereads the cache's own Secrets, and names the first one that it is refused.
+        let names_a_secret = ["Secret users", "Secret guarded-"].iter().any(|name| stalled.message.contains(name));
+        ensure!(names_a_secret && stalled.message.contains("forbidden"), "{stalled:?}");
         cache.wait_until_ready(LIMIT).await?;
         cache.wait_for_condition("Stalled", "False", READY_LIMIT).await.map(drop)
     });

@@ -142,8 +142,8 @@ fn validation_refuses_invalid_specs_and_says_how_to_fix_them() {
 fn validation_cannot_prevent_every_mistake_but_an_unreadable_cache_stops_no_other() {
     scenario("unreadable", Duration::from_mins(3), async |scenario| {
         scenario.ends_with_a_broken_cache();
-        // In this mode the API server has no reason to compare the quorum with the replicas.
-        let spec = json!({ "mode": "single", "replication": { "memberCountQuorum": 5_000_000_000_u64 } });
+        // The API server does not compare the quorum with the replicas of a stopped cache.
+        let spec = json!({ "replicas": 0, "replication": { "memberCountQuorum": 5_000_000_000_u64 } });
         scenario.cache("unreadable").apply(&spec).await?;
         let names_it = |event: &str| event.starts_with("Unreadable") && event.contains("member_count_quorum");
         scenario.wait_for_event(Duration::from_mins(1), names_it).await?;
