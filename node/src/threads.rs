@@ -81,6 +81,11 @@ pub(crate) fn default_count(max_bytes: u64, cpus: Option<NonZeroUsize>) -> usize
     count_for(thread::available_parallelism().map_or(1, NonZeroUsize::get), max_bytes, cpus)
 }
 
+/// How many of `threads` can run at once, by the container's CPU limit and the process's affinity.
+pub(crate) fn usable_cores(threads: usize) -> usize {
+    thread::available_parallelism().map_or(threads, |cores| threads.min(cores.get()))
+}
+
 fn count_for(cores: usize, max_bytes: u64, cpus: Option<NonZeroUsize>) -> usize {
     if cores == 1 {
         return 0;

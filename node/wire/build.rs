@@ -1,5 +1,25 @@
 //! Compiles the protobuf of the admin service and of the peer stream with protox, so that no protoc is needed.
 
+/// Messages of the admin service that `/_stats` and `ACTIVITY` send as JSON.
+const JSON_MESSAGES: [&str; 16] = [
+    "BigKey",
+    "CacheActivity",
+    "ClientGroup",
+    "ClientTraffic",
+    "CommandStatistics",
+    "CurvePoint",
+    "DatabaseSize",
+    "Histogram",
+    "HotKey",
+    "KeyActivity",
+    "NodeActivity",
+    "PrefixStatistics",
+    "Problem",
+    "SizingWindow",
+    "SlowCommand",
+    "Totals",
+];
+
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let files = ["proto/admin.proto", "proto/peer.proto"];
     for file in files {
@@ -14,8 +34,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let build = ["script", "transaction", "call"]
         .iter()
         .fold(build, |build, body| build.boxed(format!("mizuya.peer.v1.Forward.body.{body}")));
-    let as_json = r#"#[derive(serde::Serialize)] #[serde(rename_all = "camelCase")]"#;
-    let build = ["Totals", "Problem"]
+    let as_json = r#"#[derive(serde::Serialize, serde::Deserialize)] #[serde(rename_all = "camelCase", default)]"#;
+    let build = JSON_MESSAGES
         .iter()
         .fold(build, |build, name| build.type_attribute(format!(".mizuya.admin.v1.{name}"), as_json));
     build.bytes(".").compile_fds(descriptors)?;

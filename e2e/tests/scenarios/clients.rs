@@ -54,7 +54,7 @@ async fn redis_cli(service: SocketAddr) -> Result<()> {
     }
     call(&["SET", "scanned", "1"]).await?;
     ensure!(call(&["--scan"]).await?.lines().any(|key| key == "scanned"), "--scan");
-    ensure!(call(&["INFO", "stats"]).await?.contains("mizuya_cluster_keyspace_hits:"), "INFO stats");
+    ensure!(call(&["INFO", "stats"]).await?.contains("keyspace_hits:"), "INFO stats");
     ensure!(call(&["INFO", "server"]).await?.contains("redis_version"), "INFO");
     Ok(())
 }

@@ -62,7 +62,7 @@ async fn hits_are_those_of_all_pods(cache: &Cache) -> Result<()> {
     for address in cache.pod_addresses().await? {
         let look = async || {
             let info = Connection::open(address).await?.call(&["INFO", "stats"]).await?;
-            Ok(format!("{info:?}").contains("mizuya_cluster_keyspace_hits:90").then_some(()))
+            Ok(format!("{info:?}").contains("keyspace_hits:90").then_some(()))
         };
         Wait::new("the hits of all pods in INFO", READY_LIMIT).by_polling(look).await?;
     }

@@ -59,6 +59,9 @@ impl Shared {
             diverged_copies: load(&counters.diverged_copies),
             rejected_callers: load(&counters.rejected_callers),
             cpu_ms: load(&counters.cpu_ms),
+            oversized_values: load(&counters.oversized_values),
+            replication_lag_ms: load(&counters.replication_lag_ms),
+            fills: partitions.protection.fills.begun(),
             hits: load(&counters.mirror_hits),
             ..Totals::default()
         };
@@ -94,12 +97,15 @@ impl Shared {
     }
 }
 
-/// Since the start of the process. The server sets the first three.
+/// Since the start of the process. The server sets the first four.
 #[derive(Default)]
 pub(crate) struct Counters {
     pub(crate) connections: AtomicU64,
     pub(crate) rejected_callers: AtomicU64,
     pub(crate) cpu_ms: AtomicU64,
+    pub(crate) oversized_values: AtomicU64,
+    /// At the last tick.
+    pub(crate) replication_lag_ms: AtomicU64,
     pub(crate) lost_partitions: AtomicU64,
     pub(crate) diverged_copies: AtomicU64,
     pub(crate) restored_partitions: AtomicU64,

@@ -181,6 +181,7 @@ impl Node {
         let mut log_bytes = 0;
         let mut held = 0;
         let mut counted = 0;
+        let mut lag = 0;
         let mut primaries = PrimaryLoad::default();
         let quotas = partitions.protection.quotas();
         for replica in partitions.iter() {
@@ -204,6 +205,7 @@ impl Node {
             if replica.is_waiting() {
                 replica.release_replies(&mut due);
                 replica.overdue(clock.now, &mut due);
+                lag = lag.max(replica.replication_lag(clock.now));
             }
             drop(replica);
             for name in &report.wake {
@@ -214,9 +216,10 @@ impl Node {
             }
         }
         partitions.set_log_bytes(log_bytes);
+        self.shared.counters.replication_lag_ms.store(lag, Ordering::Relaxed);
         if let Some(topology) = &self.shared.view.routing().topology {
             let max_nodes = self.sizing.lock().max_nodes();
-            partitions.run_miniatures(topology, primaries, max_nodes, clock.now);
+            partitions.process_samples(topology, primaries, max_nodes, clock.now);
         }
         partitions.remove_expired(clock, outboxes, effects);
         let mut room = RoomContext { clock, random, outboxes, effects };
@@ -760,6 +763,27 @@ impl Node {
         counters.connections.store(usage.connections, Ordering::Relaxed);
         counters.rejected_callers.store(usage.rejected_callers, Ordering::Relaxed);
         counters.cpu_ms.store(usage.cpu_time.as_millis() as u64, Ordering::Relaxed);
+        counters.oversized_values.store(usage.oversized_values, Ordering::Relaxed);
+    }
+
+    /// The counters of this member, as its heartbeats carry them.
+    pub fn totals(&self) -> admin::Totals {
+        self.shared.totals()
+    }
+
+    /// The hot keys, big keys and prefixes of this member's primaries. Takes some milliseconds.
+    pub fn key_activity(&self, clock: Clock) -> admin::KeyActivity {
+        self.shared.partitions.key_activity(clock.now)
+    }
+
+    /// The keys of this member's primaries, by database.
+    pub fn database_sizes(&self, clock: Clock) -> Vec<admin::DatabaseSize> {
+        self.shared.partitions.database_sizes(clock.now)
+    }
+
+    /// The seconds from the last write of an entry to its eviction, estimated from a sample.
+    pub fn evicted_ages(&self) -> admin::Histogram {
+        self.shared.partitions.evicted_ages()
     }
 
     /// Whether clients should be sent here, or why not (rule O10, readiness).

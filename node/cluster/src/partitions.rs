@@ -16,11 +16,13 @@ use mizuya_store::{
     clock::{Clock, Millis},
     commands::{Args, Database, command_table::Command, max_value_bytes},
     entries::{
-        Cause, Change, Discarded, HashOrder, LookupHint, Op,
+        Cause, Change, Discarded, HashOrder, Key, LookupHint, Op,
+        activity::{KeyStatistics, ReportScope},
         miniatures::{Capacity, Counts, Miniatures, Scale},
     },
     partition::Partition,
 };
+use mizuya_wire::admin::{DatabaseSize, Histogram, KeyActivity};
 use parking_lot::{Mutex, MutexGuard};
 
 use crate::{
@@ -65,6 +67,8 @@ pub(crate) struct Partitions {
     pub(crate) eviction: EvictionState,
     /// Locked before a partition, never after one.
     miniatures: Mutex<Miniatures>,
+    /// Locked after `miniatures` and before a partition.
+    key_statistics: Mutex<KeyStatistics>,
     expiry: ExpiryState,
     /// Entries that were dropped all at once. The server frees them in small steps.
     discarded: Mutex<Vec<Discarded>>,
@@ -106,6 +110,7 @@ impl Partitions {
             max_bytes: AtomicU64::new(config.max_bytes),
             eviction: EvictionState::new(config),
             miniatures: Mutex::new(Miniatures::new(config.eviction)),
+            key_statistics: Mutex::default(),
             expiry: ExpiryState::default(),
             discarded: Mutex::default(),
             log_bytes: AtomicUsize::new(0),
@@ -316,10 +321,11 @@ impl Partitions {
         self.expiry.expired.load(Ordering::Relaxed)
     }
 
-    // ---- the miss-ratio curve
+    // ---- the miss-ratio curve and the statistics of keys
 
-    /// Replays the sampled accesses of the last tick (rule Z1, miniatures), and adopts the policy that misses less.
-    pub(crate) fn run_miniatures(&self, topology: &Topology, primaries: PrimaryLoad, max_nodes: u32, now: Millis) {
+    /// Replays the sampled accesses of the last tick (rule Z1, miniatures), adopts the policy that misses
+    /// less, and updates the statistics of keys.
+    pub(crate) fn process_samples(&self, topology: &Topology, primaries: PrimaryLoad, max_nodes: u32, now: Millis) {
         let nodes = topology.members.len() as u32;
         let factor = topology.live.factor;
         let share = match self.bytes() {
@@ -330,19 +336,53 @@ impl Partitions {
         let mut miniatures = self.miniatures.lock();
         miniatures
             .prepare(Capacity { scale: Scale { nodes, max_nodes }, factor, bytes, entries: primaries.entries }, now);
+        let mut key_statistics = self.key_statistics.lock();
         for replica in &self.replicas {
             let mut replica = replica.lock();
             if replica.is_primary() {
                 miniatures.collect(replica.partition(), &mut replica.store);
+                key_statistics.collect(&mut replica.store);
             } else {
                 miniatures.exclude(replica.partition(), &mut replica.store);
+                KeyStatistics::exclude(&mut replica.store);
             }
         }
+        key_statistics.update(&self.protection.quotas().groups(), now);
+        drop(key_statistics);
         miniatures.replay(now);
         self.eviction.set_policy(miniatures.policy());
     }
 
     pub(crate) fn miniature_counts(&self) -> Counts {
         self.miniatures.lock().counts()
+    }
+
+    /// Counts `weight` reads of a key of the default map that the near cache has answered with `bytes` each.
+    pub(crate) fn record_near_cache_hits(&self, key: &[u8], bytes: usize, weight: u64) {
+        let key = Key::at(key, self.hint(key));
+        self.key_statistics.lock().record_near_cache_hits(&self.default_map, key, bytes, weight);
+    }
+
+    pub(crate) fn evicted_ages(&self) -> Histogram {
+        self.key_statistics.lock().evicted_ages()
+    }
+
+    /// The partitions whose primary is here, locked one after the other.
+    fn primaries(&self) -> impl Iterator<Item = MutexGuard<'_, Replica>> {
+        self.replicas.iter().map(Mutex::lock).filter(|replica| replica.is_primary())
+    }
+
+    pub(crate) fn key_activity(&self, now: Millis) -> KeyActivity {
+        let entries = self.primaries().map(|replica| replica.store.len()).sum();
+        let rules = self.protection.quotas().groups();
+        let scope = ReportScope { rules: &rules, default_map: &self.default_map, entries, now };
+        let stores = self.primaries().map(|replica| MutexGuard::map(replica, |replica| &mut replica.store));
+        self.key_statistics.lock().report(stores, scope)
+    }
+
+    pub(crate) fn database_sizes(&self, now: Millis) -> Vec<DatabaseSize> {
+        let mut sizes = Vec::new();
+        self.primaries().for_each(|replica| sizes.extend(replica.store.database_sizes(&self.default_map, now)));
+        DatabaseSize::merged(sizes)
     }
 }

@@ -39,6 +39,8 @@ pub struct ProcessUsage {
     pub rejected_callers: u64,
     /// Of all threads, in user and kernel mode.
     pub cpu_time: Duration,
+    /// Commands that were refused because a value was too large.
+    pub oversized_values: u64,
 }
 
 /// Whether clients should be sent here, or why not (rule O10, readiness).

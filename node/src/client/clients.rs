@@ -1,8 +1,9 @@
-//! The open connections of the client port, and its counters, for `CLIENT LIST` and `INFO`.
+//! The open connections of the client port, and its counters, for `CLIENT` and `INFO`.
 
 use std::{
     collections::BTreeMap,
     net::SocketAddr,
+    os::fd::RawFd,
     ptr,
     sync::{
         Arc,
@@ -12,6 +13,11 @@ use std::{
 };
 
 use mizuya_store::{clock::Millis, commands::command_table};
+use mizuya_wire::{
+    activity::printable,
+    admin::{ClientFilter, ClientGroup, ClientTraffic},
+};
+use nix::sys::socket::{Shutdown, shutdown};
 use parking_lot::Mutex;
 
 use super::{access::DEFAULT_USER, stream::Transport};
@@ -20,6 +26,8 @@ use super::{access::DEFAULT_USER, stream::Transport};
 const IDLE: Duration = Duration::from_mins(1);
 /// A younger connection may still be in its handshake, which libraries don't retry.
 const MIN_AGE_TO_MOVE: Duration = Duration::from_secs(1);
+/// Bytes of a name in the list of the busiest clients.
+const MAX_LISTED_LABEL: usize = 64;
 
 /// What a client has set with `CLIENT SETNAME`, `CLIENT SETINFO` or `HELLO`.
 #[derive(Clone, Debug, Default)]
@@ -31,13 +39,24 @@ pub(super) struct Labels {
     pub(super) user: Option<Box<str>>,
 }
 
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Socket {
+    /// `CLIENT KILL` shuts it down, which wakes the connection whatever it waits for.
+    pub(super) descriptor: RawFd,
+    pub(super) peer: SocketAddr,
+    pub(super) local: SocketAddr,
+    pub(super) transport: Transport,
+}
+
 /// What `CLIENT LIST` shows of a connection, which updates it without a lock.
 #[derive(Debug)]
 pub(super) struct Client {
+    /// The connection's number on this node.
     pub(super) id: u64,
-    peer: SocketAddr,
-    local: SocketAddr,
-    transport: Transport,
+    /// What `CLIENT ID` replies: unique among all nodes.
+    pub(super) public_id: u64,
+    socket: Socket,
+    commands: AtomicU64,
     opened: Millis,
     pub(super) labels: Mutex<Labels>,
     /// When it last sent a command, in `Millis`.
@@ -56,12 +75,12 @@ pub(super) struct Client {
 }
 
 impl Client {
-    pub(super) fn new(id: u64, peer: SocketAddr, local: SocketAddr, transport: Transport, now: Millis) -> Self {
+    fn new(id: u64, public_id: u64, socket: Socket, now: Millis) -> Self {
         Self {
             id,
-            peer,
-            local,
-            transport,
+            public_id,
+            socket,
+            commands: AtomicU64::new(0),
             opened: now,
             labels: Mutex::default(),
             last_used: AtomicU64::new(now.0),
@@ -76,7 +95,23 @@ impl Client {
     }
 
     pub(super) fn peer(&self) -> SocketAddr {
-        self.peer
+        self.socket.peer
+    }
+
+    pub(super) fn matches(&self, filter: &ClientFilter, now: Millis) -> bool {
+        let is_address = |wanted: &Option<String>, own| wanted.as_ref().is_none_or(|text| text.parse() == Ok(own));
+        let is_user = |user: &String| user == self.labels.lock().user.as_deref().unwrap_or(DEFAULT_USER);
+        (filter.ids.is_empty() || filter.ids.contains(&self.public_id))
+            && filter.except_id != Some(self.public_id)
+            && is_address(&filter.address, self.socket.peer)
+            && is_address(&filter.local_address, self.socket.local)
+            && filter.user.as_ref().is_none_or(is_user)
+            && now.since(self.opened) / 1000 >= filter.min_age_seconds.unwrap_or(0)
+    }
+
+    /// Only the connection's own task calls this, so it needs no atomic addition.
+    pub(super) fn count_commands(&self, count: u64) {
+        self.commands.store(self.commands.load(Ordering::Relaxed) + count, Ordering::Relaxed);
     }
 
     pub(super) fn set_last_command(&self, command: &'static command_table::Command, now: Millis) {
@@ -103,7 +138,7 @@ impl Client {
     fn can_move(&self, now: Millis) -> bool {
         let is_idle = Millis(self.last_used.load(Ordering::Relaxed)) + IDLE <= now;
         let is_new = now < self.opened + MIN_AGE_TO_MOVE;
-        !is_idle && !is_new && reconnects_without_error(&self.labels.lock().library.0, self.transport)
+        !is_idle && !is_new && reconnects_without_error(&self.labels.lock().library.0, self.socket.transport)
     }
 
     fn last_command_name(&self) -> Option<&'static str> {
@@ -128,9 +163,9 @@ impl Client {
             "id={} addr={} laddr={} fd=-1 name={} age={} idle={idle} flags={flags} db={} sub=0 psub=0 ssub=0 multi=-1 qbuf={} \
              qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem={} tot-mem=0 events=r cmd={command} \
              user={} redir=-1 resp={resp} lib-name={} lib-ver={}\n",
-            self.id,
-            self.peer,
-            self.local,
+            self.public_id,
+            self.socket.peer,
+            self.socket.local,
             labels.name,
             now.since(self.opened) / 1000,
             self.database.load(Ordering::Relaxed),
@@ -158,29 +193,26 @@ fn reconnects_without_error(library: &str, transport: Transport) -> bool {
 /// The open connections by id, and counters since the start.
 #[derive(Debug, Default)]
 pub(super) struct Clients {
+    first_id: u64,
     open: Mutex<BTreeMap<u64, Arc<Client>>>,
     accepted: AtomicU64,
     refused: AtomicU64,
-    commands: AtomicU64,
     bytes_read: AtomicU64,
     bytes_written: AtomicU64,
 }
 
-/// Counters for `INFO` and the metrics.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Traffic {
-    pub(crate) open: u64,
-    pub(crate) accepted: u64,
-    pub(crate) refused: u64,
-    pub(crate) commands: u64,
-    pub(crate) bytes_read: u64,
-    pub(crate) bytes_written: u64,
-}
-
 impl Clients {
-    pub(super) fn add(&self, client: Arc<Client>) {
+    /// Clients see the ids of their connections counted from `first_id`.
+    pub(super) fn new(first_id: u64) -> Self {
+        Self { first_id, ..Self::default() }
+    }
+
+    /// The caller must [remove](Self::remove) the connection before it closes the socket.
+    pub(super) fn add(&self, id: u64, socket: Socket, now: Millis) -> Arc<Client> {
+        let client = Arc::new(Client::new(id, self.first_id + id, socket, now));
         self.accepted.fetch_add(1, Ordering::Relaxed);
-        self.open.lock().insert(client.id, client);
+        self.open.lock().insert(id, client.clone());
+        client
     }
 
     pub(super) fn remove(&self, id: u64) {
@@ -193,24 +225,21 @@ impl Clients {
         self.refused.fetch_add(1, Ordering::Relaxed);
     }
 
-    pub(super) fn count_commands(&self, commands: u64) {
-        self.commands.fetch_add(commands, Ordering::Relaxed);
-    }
-
     pub(super) fn count_bytes(&self, read: usize, written: usize) {
         self.bytes_read.fetch_add(read as u64, Ordering::Relaxed);
         self.bytes_written.fetch_add(written as u64, Ordering::Relaxed);
     }
 
-    pub(super) fn traffic(&self) -> Traffic {
+    /// Without commands and errors.
+    pub(super) fn traffic(&self) -> ClientTraffic {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
-        Traffic {
-            open: self.open.lock().len() as u64,
-            accepted: load(&self.accepted),
-            refused: load(&self.refused),
-            commands: load(&self.commands),
-            bytes_read: load(&self.bytes_read),
-            bytes_written: load(&self.bytes_written),
+        ClientTraffic {
+            open_connections: self.open.lock().len() as u64,
+            accepted_connections: load(&self.accepted),
+            rejected_connections: load(&self.refused),
+            received_bytes: load(&self.bytes_read),
+            sent_bytes: load(&self.bytes_written),
+            ..ClientTraffic::default()
         }
     }
 
@@ -232,10 +261,37 @@ impl Clients {
         slow.max_by_key(|client| (!client.no_evict.load(Ordering::Relaxed), unread(client))).map(|client| client.id)
     }
 
-    /// The lines of those whose id `which` accepts, in the order of their ids.
-    pub(super) fn list(&self, now: Millis, which: impl Fn(u64) -> bool) -> String {
+    /// A copy of the list, so that connections can open and close while the caller goes through it.
+    fn snapshot(&self) -> Vec<Arc<Client>> {
+        self.open.lock().values().cloned().collect()
+    }
+
+    /// The lines of the connections that match, in the order of their ids.
+    pub(super) fn list(&self, filter: &ClientFilter, now: Millis) -> String {
+        self.snapshot().iter().filter(|client| client.matches(filter, now)).map(|client| client.line(now)).collect()
+    }
+
+    /// Closes the connections that match, and returns their number.
+    pub(super) fn kill(&self, filter: &ClientFilter, now: Millis) -> u64 {
+        // A connection leaves this list before it closes its socket, so under the lock no descriptor is reused.
         let open = self.open.lock();
-        open.values().filter(|client| which(client.id)).map(|client| client.line(now)).collect()
+        let matching = open.values().filter(|client| client.matches(filter, now));
+        matching.filter(|client| shutdown(client.socket.descriptor, Shutdown::Both).is_ok()).count() as u64
+    }
+
+    /// The busiest clients, by host and user.
+    pub(super) fn groups(&self) -> Vec<ClientGroup> {
+        ClientGroup::merged(self.snapshot().iter().map(|client| {
+            let labels = client.labels.lock();
+            ClientGroup {
+                host: client.socket.peer.ip().to_string(),
+                user: labels.user.as_deref().unwrap_or(DEFAULT_USER).to_owned(),
+                name: printable(labels.name.as_bytes(), MAX_LISTED_LABEL),
+                library: printable(labels.library.0.as_bytes(), MAX_LISTED_LABEL),
+                connections: 1,
+                commands: client.commands.load(Ordering::Relaxed),
+            }
+        }))
     }
 }
 
@@ -245,12 +301,10 @@ mod tests {
 
     #[test]
     fn a_connection_with_no_evict_is_closed_last() {
-        let address = SocketAddr::from(([127, 0, 0, 1], 3320));
         let clients = Clients::default();
         let add = |id, unread| {
-            let client = Arc::new(Client::new(id, address, address, Transport::Plain, Millis(0)));
+            let client = clients.add(id, socket(Transport::Plain), Millis(0));
             client.buffered.1.store(unread, Ordering::Relaxed);
-            clients.add(client.clone());
             client
         };
         let slowest = add(1, 9000);
@@ -262,9 +316,13 @@ mod tests {
         assert_eq!(clients.slowest_reader(1000), Some(1));
     }
 
-    fn client(library: &str, transport: Transport) -> Client {
+    fn socket(transport: Transport) -> Socket {
         let address = SocketAddr::from(([127, 0, 0, 1], 1));
-        let client = Client::new(1, address, address, transport, Millis(0));
+        Socket { descriptor: -1, peer: address, local: address, transport }
+    }
+
+    fn client(library: &str, transport: Transport) -> Client {
+        let client = Client::new(1, 1, socket(transport), Millis(0));
         client.labels.lock().library.0 = library.to_owned();
         client
     }

@@ -1,32 +1,38 @@
 //! Counts the commands and error replies of the client port, and times a sample of the commands.
 
 use std::{
+    collections::HashMap,
     sync::atomic::{AtomicU32, AtomicU64, Ordering},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use mizuya_store::{
     commands::{
         Access,
-        command_table::{self, Command},
+        command_table::{self, Command, Cost},
+        refuses_size,
     },
+    entries::GOLDEN_STEP,
     resp::Reply,
 };
-use prometheus_client::metrics::{family::Family, histogram::Histogram};
+use mizuya_wire::admin::{CommandStatistics, Histogram};
+use parking_lot::Mutex;
 use thread_local::ThreadLocal;
 
-/// One in so many commands is timed: two readings of the clock and a lock are too much for each.
-const TIMED_ONE_IN: u32 = 32;
-/// 2³² divided by the golden ratio. Its multiples have no period, so a client that alternates between commands has all
-/// of them timed.
-const GOLDEN_STEP: u32 = 0x9E37_79B9;
-/// Upper bounds in seconds.
-const BUCKETS: [f64; 14] = [25e-6, 1e-4, 2.5e-4, 5e-4, 1e-3, 2.5e-3, 5e-3, 0.01, 0.025, 0.05, 0.1, 0.25, 1.0, 5.0];
+/// Commands that a thread times in a second, besides those that are always timed. Two readings of the clock are too
+/// much for each command of a busy thread.
+const SAMPLES_PER_SECOND: u64 = 200;
+/// The sampling period is adapted after this many samples, or at the first sample after [`ADAPT_EVERY`].
+const ADAPT_AFTER_SAMPLES: u64 = 32;
+const ADAPT_EVERY: Duration = Duration::from_millis(250);
+/// When the load drops, about this many commands pass until the period follows.
+const MAX_PERIOD: u64 = 256;
 
 /// The first words of error replies. A script can return any other, even a key's name; those count as the last one.
-const ERROR_CODES: [&str; 22] = [
+const ERROR_CODES: [&str; 24] = [
     "BUSY",
     "BUSYKEY",
+    "CLUSTERQUORUM",
     "CROSSSLOT",
     "ERR",
     "EXECABORT",
@@ -40,6 +46,7 @@ const ERROR_CODES: [&str; 22] = [
     "NOSCRIPT",
     "NOTBUSY",
     "OOM",
+    "OUTCOMEUNKNOWN",
     "OVERLOADED",
     "READQUORUM",
     "UNAVAILABLE",
@@ -48,9 +55,6 @@ const ERROR_CODES: [&str; 22] = [
     "WRONGTYPE",
     "OTHER",
 ];
-
-/// Histograms in seconds, by the labels `group` and `route`.
-pub(crate) type Durations = Family<[(&'static str, &'static str); 2], Histogram, fn() -> Histogram>;
 
 /// Where a command is executed.
 #[derive(Clone, Copy)]
@@ -61,79 +65,149 @@ pub(super) enum Route {
 }
 
 /// Counters since the start of the process.
-pub(crate) struct CommandStats {
-    threads: ThreadLocal<ThreadCalls>,
+#[derive(Default)]
+pub(super) struct CommandStats {
+    threads: ThreadLocal<ThreadStats>,
     errors: [AtomicU64; ERROR_CODES.len()],
-    durations: Durations,
+    oversized_values: AtomicU64,
 }
 
 /// Only its own thread writes to it, so counting needs no atomic addition.
-struct ThreadCalls {
+struct ThreadStats {
     /// In the order of the command table.
-    calls: Box<[AtomicU64]>,
+    commands: Box<[CallCount]>,
+    /// A call is timed if `phase` is at most `threshold`.
     phase: AtomicU32,
+    threshold: AtomicU32,
+    samples: Mutex<Samples>,
 }
 
-impl Default for CommandStats {
-    fn default() -> Self {
-        let durations = Durations::new_with_constructor(|| Histogram::new(BUCKETS));
-        Self { threads: ThreadLocal::new(), errors: Default::default(), durations }
+struct CallCount {
+    calls: AtomicU64,
+    /// A short request may take long, and must not escape the slow log.
+    is_always_timed: bool,
+}
+
+struct Samples {
+    /// Microseconds, by the index of the command and by [`Route`].
+    durations: HashMap<usize, [Histogram; 2]>,
+    /// The samples since the period was last adapted.
+    count: u64,
+    since: Instant,
+}
+
+impl ThreadStats {
+    fn new() -> Self {
+        let count = |command: &Command| CallCount {
+            calls: AtomicU64::new(0),
+            is_always_timed: command.may_take_long()
+                || command.cost == Cost::Large
+                || command.name == "exec"
+                || command.scope() == "all",
+        };
+        Self {
+            commands: command_table::all().iter().map(count).collect(),
+            phase: AtomicU32::new(0),
+            threshold: AtomicU32::new(u32::MAX),
+            samples: Mutex::new(Samples { durations: HashMap::new(), count: 0, since: Instant::now() }),
+        }
     }
 }
 
 impl CommandStats {
-    /// Returns whether this call is in the sample that is timed.
+    /// Returns whether this call is to be timed.
     #[inline]
     pub(super) fn count_call(&self, command: &Command) -> bool {
-        let thread = self.threads.get_or(|| ThreadCalls {
-            calls: command_table::all().iter().map(|_| AtomicU64::new(0)).collect(),
-            phase: AtomicU32::new(0),
-        });
-        let calls = &thread.calls[command.index()];
+        let thread = self.threads.get_or(ThreadStats::new);
+        let CallCount { calls, is_always_timed } = &thread.commands[command.index()];
         calls.store(calls.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
         let phase = thread.phase.load(Ordering::Relaxed);
         thread.phase.store(phase.wrapping_add(GOLDEN_STEP), Ordering::Relaxed);
-        phase < u32::MAX / TIMED_ONE_IN
+        *is_always_timed || phase <= thread.threshold.load(Ordering::Relaxed)
+    }
+
+    /// Begins to time a call that [`Self::count_call`] has chosen. Returns the number of calls that it stands for.
+    pub(super) fn begin_sample(&self, command: &Command, now: Instant) -> u64 {
+        let thread = self.threads.get_or(ThreadStats::new);
+        if thread.commands[command.index()].is_always_timed {
+            return 1;
+        }
+        let period = u64::from(u32::MAX / thread.threshold.load(Ordering::Relaxed));
+        let mut samples = thread.samples.lock();
+        samples.count += 1;
+        let elapsed = now.saturating_duration_since(samples.since);
+        if samples.count >= ADAPT_AFTER_SAMPLES || elapsed >= ADAPT_EVERY {
+            let per_second = samples.count * period * 1_000_000 / (elapsed.as_micros() as u64).max(1);
+            let next_period = per_second.div_ceil(SAMPLES_PER_SECOND).clamp(1, MAX_PERIOD);
+            thread.threshold.store(u32::MAX / next_period as u32, Ordering::Relaxed);
+            samples.count = 0;
+            samples.since = now;
+        }
+        period
+    }
+
+    pub(super) fn record_duration(&self, command: &Command, route: Route, duration: Duration, weight: u64) {
+        let mut samples = self.threads.get_or(ThreadStats::new).samples.lock();
+        let micros = duration.as_nanos().div_ceil(1000) as u64;
+        samples.durations.entry(command.index()).or_default()[route as usize].record(micros, weight);
     }
 
     /// Counts the reply if it is an error.
     #[inline]
     pub(super) fn count_reply(&self, reply: &Reply) {
         if let Some(text) = reply.error_text() {
-            let code = text.split(' ').next();
-            let index = ERROR_CODES.iter().position(|known| Some(*known) == code).unwrap_or(ERROR_CODES.len() - 1);
-            self.errors[index].fetch_add(1, Ordering::Relaxed);
+            self.count_error(text);
         }
     }
 
-    pub(super) fn record_duration(&self, command: &Command, route: Route, duration: Duration) {
-        let group = match command.access {
-            _ if command.is_script() || command.name == "exec" => "script",
-            _ if !command.concerns_keys() => "other",
-            Access::Read => "read",
-            Access::Write => "write",
-        };
-        let route = match route {
-            Route::Local => "local",
-            Route::Forwarded => "forwarded",
-        };
-        self.durations.get_or_create(&[("group", group), ("route", route)]).observe(duration.as_secs_f64());
+    #[cold]
+    fn count_error(&self, text: &str) {
+        let code = text.split(' ').next();
+        let index = ERROR_CODES.iter().position(|known| Some(*known) == code).unwrap_or(ERROR_CODES.len() - 1);
+        self.errors[index].fetch_add(1, Ordering::Relaxed);
+        if refuses_size(text) {
+            self.count_oversized_value();
+        }
     }
 
-    /// The commands that were sent at least once, with their numbers of calls.
-    pub(crate) fn calls(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        let sum = |index: usize| self.threads.iter().map(|thread| thread.calls[index].load(Ordering::Relaxed)).sum();
-        let all = command_table::all().iter().map(move |command| (command.name, sum(command.index())));
-        all.filter(|(_, calls)| *calls > 0)
+    pub(super) fn count_oversized_value(&self) {
+        self.oversized_values.fetch_add(1, Ordering::Relaxed);
+    }
+
+    pub(super) fn oversized_values(&self) -> u64 {
+        self.oversized_values.load(Ordering::Relaxed)
+    }
+
+    /// The commands that were sent at least once, sorted by name.
+    pub(super) fn commands(&self) -> Vec<CommandStatistics> {
+        let statistics = |command: &Command| {
+            let calls = |thread: &ThreadStats| thread.commands[command.index()].calls.load(Ordering::Relaxed);
+            let calls = Some(self.threads.iter().map(calls).sum()).filter(|calls| *calls > 0)?;
+            let mut sums = <[Histogram; 2]>::default();
+            for thread in &self.threads {
+                let samples = thread.samples.lock();
+                let histograms = samples.durations.get(&command.index()).into_iter().flatten();
+                sums.iter_mut().zip(histograms).for_each(|(sum, histogram)| sum.add(histogram));
+            }
+            let [local, forwarded] = sums.map(Some);
+            let name = command.name.to_owned();
+            Some(CommandStatistics { name, group: group(command).to_owned(), calls, local, forwarded })
+        };
+        command_table::all().iter().filter_map(statistics).collect()
     }
 
     /// Every code, also with a count of 0, so that `rate()` sees its first error.
-    pub(crate) fn errors(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        ERROR_CODES.into_iter().zip(self.errors.iter().map(|count| count.load(Ordering::Relaxed)))
+    pub(super) fn errors(&self) -> impl Iterator<Item = (String, u64)> {
+        ERROR_CODES.map(str::to_owned).into_iter().zip(self.errors.iter().map(|count| count.load(Ordering::Relaxed)))
     }
+}
 
-    pub(crate) fn durations(&self) -> Durations {
-        self.durations.clone()
+fn group(command: &Command) -> &'static str {
+    match command.access {
+        _ if command.is_script() || command.name == "exec" => "script",
+        _ if !command.concerns_keys() => "other",
+        Access::Read => "read",
+        Access::Write => "write",
     }
 }
 
@@ -141,15 +215,34 @@ impl CommandStats {
 mod tests {
     use super::*;
 
+    /// Sends `calls` of `GET` with a fixed distance. Returns the weight of each call; 0 if it was not timed.
+    fn weights(stats: &CommandStats, now: &mut Instant, calls: usize, distance: Duration) -> Vec<u64> {
+        let get = command_table::find(b"get").unwrap();
+        let call = |_| {
+            *now += distance;
+            if stats.count_call(get) { stats.begin_sample(get, *now) } else { 0 }
+        };
+        (0..calls).map(call).collect()
+    }
+
     #[test]
     fn every_position_in_a_repeated_sequence_of_commands_is_sampled_alike() {
-        let stats = CommandStats::default();
+        let all = weights(&CommandStats::default(), &mut Instant::now(), 64 * 25_600, Duration::from_micros(1));
+        assert!(all.iter().filter(|weight| **weight > 0).count() < all.len() / 200);
         for period in [1, 2, 16, 32, 64] {
-            let mut drawn = vec![0_u32; period];
-            for position in (0..period).cycle().take(period * 3200) {
-                drawn[position] += u32::from(stats.count_call(&command_table::all()[0]));
+            for position in 0..period {
+                let estimate: u64 = all.iter().skip(position).step_by(period).sum();
+                let truth = (all.len() / period) as u64;
+                assert!(estimate.abs_diff(truth) < truth / 10, "{estimate} at {position} of {period}");
             }
-            assert!(drawn.iter().all(|count| (90..=110).contains(count)), "{drawn:?}");
         }
+    }
+
+    #[test]
+    fn after_a_burst_every_command_of_a_quiet_client_is_timed_again() {
+        let stats = CommandStats::default();
+        let mut now = Instant::now();
+        weights(&stats, &mut now, 10_000, Duration::from_micros(1));
+        assert_eq!(weights(&stats, &mut now, 1500, Duration::from_millis(10))[1400..], [1; 100]);
     }
 }

@@ -12,6 +12,7 @@ use std::{
     io::{self, IoSlice},
     net::SocketAddr,
     ops::RangeInclusive,
+    os::fd::AsRawFd,
     pin::{Pin, pin},
     sync::Arc,
     time::Duration,
@@ -32,7 +33,7 @@ use tokio::{
 
 use super::{
     access::CommandRate,
-    clients::Client,
+    clients::Socket,
     draining::Draining,
     port::PortContext,
     session::Session,
@@ -206,12 +207,13 @@ impl Drop for Registration {
 }
 
 struct Connection {
-    reader: Reader,
-    writer: Writer,
     session: Session,
     /// Replies that were not ready at once.
     late_replies: mpsc::UnboundedReceiver<(RequestId, LateReply)>,
+    /// Dropped before the socket: see [`Clients::add`](super::clients::Clients::add).
     registration: Registration,
+    reader: Reader,
+    writer: Writer,
     input: Input,
     /// Size of the next read.
     read_size: u32,
@@ -288,8 +290,8 @@ impl Connection {
         let (sender, late_replies) = mpsc::unbounded();
         let engine = &port.engine;
         let registration = Registration { id: engine.replies().open(sender), port: port.clone() };
-        let client = Arc::new(Client::new(registration.id, peer, local, stream.transport(), engine.clock().now));
-        port.clients.add(client.clone());
+        let socket = Socket { descriptor: socket.as_raw_fd(), peer, local, transport: stream.transport() };
+        let client = port.clients.add(registration.id, socket, engine.clock().now);
         let (reader, writer) = stream.into_split();
         Ok(Self {
             reader,

@@ -12,12 +12,14 @@
 //!    client, piece by piece.
 //!
 //! [`access`] decides who may connect and which commands a user may send. [`draining`] is how a connection ends when the node
-//! closes it, and [`balance`] closes some so that clients go to other nodes. [`command_stats`] counts and times the commands.
+//! closes it, and [`balance`] closes some so that clients go to other nodes. [`command_stats`] counts and times the commands,
+//! and [`activity`] has the slow log and asks other nodes for their numbers.
 
 pub(crate) mod access;
+mod activity;
 pub(crate) mod balance;
-pub(crate) mod clients;
-pub(crate) mod command_stats;
+mod clients;
+mod command_stats;
 mod commands;
 mod connection;
 mod draining;

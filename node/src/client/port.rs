@@ -6,20 +6,29 @@ use std::sync::{
 };
 
 use mizuya_cluster::executor::ScriptHost;
+use mizuya_wire::admin::{ActivityRequest, CacheActivity, ClientTraffic, NodeActivity};
+use nix::sys::{
+    resource::{UsageWho, getrusage},
+    time::TimeValLike,
+};
 use parking_lot::Mutex;
+use tokio::{sync::Semaphore, task::spawn_blocking};
 use tokio_util::sync::CancellationToken;
 
 use super::{
     access::{Access, authorize_script},
-    clients::{Clients, Traffic},
+    activity::{peers::Peers, slow_log::SlowLog},
+    clients::Clients,
     command_stats::CommandStats,
 };
 use crate::{
     engine::{Engine, unix_micros},
     memory::{
         client_memory::{ClientMemory, MAX_UNREAD_WHEN_FULL},
+        limit::resident,
         read_throttle::ReadThrottle,
     },
+    security::Security,
     threads::Threads,
 };
 
@@ -40,6 +49,67 @@ pub(super) struct PortContext {
     /// Its counters change all the time, so it isn't beside what all threads only read.
     pub(super) clients: Arc<Clients>,
     pub(super) command_stats: Arc<CommandStats>,
+    pub(super) slow_log: SlowLog,
+    peers: Peers,
+    /// One report of this node's activity is made at a time.
+    report_permit: Semaphore,
+}
+
+impl PortContext {
+    fn traffic(&self) -> ClientTraffic {
+        ClientTraffic {
+            commands: self.command_stats.commands(),
+            errors: self.command_stats.errors().collect(),
+            ..self.clients.traffic()
+        }
+    }
+
+    /// Carries out a request on all nodes, and merges their replies.
+    pub(super) async fn cache_activity(self: Arc<Self>, request: ActivityRequest) -> CacheActivity {
+        let (own, mut others) = tokio::join!(self.clone().node_activity(request.clone()), self.peers.ask(&request));
+        match own {
+            Some(own) => others.nodes.push(own),
+            None => others.unreachable.push(self.engine.identity().name.to_string()),
+        }
+        CacheActivity::new(others.nodes, others.unreachable)
+    }
+
+    /// Carries out a request on this node. None if the runtime is shutting down.
+    async fn node_activity(self: Arc<Self>, request: ActivityRequest) -> Option<NodeActivity> {
+        let _permit = self.report_permit.acquire().await.ok()?;
+        let port = self.clone();
+        // A census of the keys or a list of all clients would hold up this thread's clients or heartbeats.
+        spawn_blocking(move || port.report(&request)).await.ok()
+    }
+
+    fn report(&self, request: &ActivityRequest) -> NodeActivity {
+        let node = self.engine.node();
+        let clock = self.engine.clock();
+        if request.reset_slow_log {
+            self.slow_log.reset();
+        }
+        let usage = getrusage(UsageWho::RUSAGE_SELF).ok();
+        NodeActivity {
+            member: self.engine.identity().name.to_string(),
+            uptime_ms: clock.now.since(self.engine.started()),
+            traffic: Some(self.traffic()),
+            databases: node.database_sizes(clock),
+            keys: request.keys.then(|| node.key_activity(clock)),
+            slow_log: if request.slow_log { self.slow_log.commands() } else { Vec::new() },
+            clients: if request.clients { self.clients.groups() } else { Vec::new() },
+            totals: Some(node.totals()),
+            client_list: request
+                .client_list
+                .as_ref()
+                .map(|filter| self.clients.list(filter, clock.now))
+                .unwrap_or_default(),
+            killed_clients: request.kill_clients.as_ref().map_or(0, |filter| self.clients.kill(filter, clock.now)),
+            resident_bytes: resident(),
+            max_clients: self.access.connections.limit() as u64,
+            user_cpu_us: usage.map_or(0, |usage| usage.user_time().num_microseconds() as u64),
+            system_cpu_us: usage.map_or(0, |usage| usage.system_time().num_microseconds() as u64),
+        }
+    }
 }
 
 impl ClientPort {
@@ -48,22 +118,37 @@ impl ClientPort {
         threads: Arc<Threads>,
         throttle: Arc<ReadThrottle>,
         access: Arc<Access>,
+        security: Arc<Security>,
     ) -> Self {
         engine.node().executor().set_script_host(ScriptHost { authorize: authorize_script, read_time: unix_micros });
-        let memory = Arc::new(ClientMemory::new(engine.node().max_bytes()));
-        let admission = Admission::default();
-        let clients = Arc::<Clients>::default();
-        let command_stats = Arc::default();
-        let context = PortContext { engine, throttle, memory, access, admission, clients, command_stats };
+        // Each run of a node has its own range of ids, below 2⁵³ so that JavaScript and Lua can hold them.
+        let first_id = (engine.identity().generation.0 % (1 << 20) + 1) << 32;
+        let context = PortContext {
+            throttle,
+            memory: Arc::new(ClientMemory::new(engine.node().max_bytes())),
+            access,
+            admission: Admission::default(),
+            clients: Arc::new(Clients::new(first_id)),
+            command_stats: Arc::default(),
+            slow_log: SlowLog::new(engine.identity().name.to_string(), first_id),
+            peers: Peers::new(engine.clone(), security),
+            report_permit: Semaphore::new(1),
+            engine,
+        };
         Self { threads, context: Arc::new(context) }
     }
 
-    pub(crate) fn traffic(&self) -> Traffic {
-        self.context.clients.traffic()
+    pub(crate) fn traffic(&self) -> ClientTraffic {
+        self.context.traffic()
     }
 
-    pub(crate) fn command_stats(&self) -> &CommandStats {
-        &self.context.command_stats
+    pub(crate) fn oversized_values(&self) -> u64 {
+        self.context.command_stats.oversized_values()
+    }
+
+    /// Carries out a request on this node. None if the runtime is shutting down.
+    pub(crate) async fn activity(&self, request: ActivityRequest) -> Option<NodeActivity> {
+        self.context.clone().node_activity(request).await
     }
 
     pub(crate) fn memory(&self) -> Arc<ClientMemory> {

@@ -42,6 +42,7 @@ enum State {
 
 /// The parts of a request. A partition with many keys or long values has several.
 pub(super) struct Parts {
+    /// Empty for a request to all nodes, which has one reply.
     pub(super) partitions: SmallVec<[Partition; 1]>,
     /// In the same order; none: unanswered.
     pub(super) replies: SmallVec<[Option<PartReply>; 1]>,
@@ -249,7 +250,7 @@ impl ReplyQueue {
                     _ => return Received::Nothing,
                 }
                 *place = Some(reply);
-                self.awaited.answered(parts.partitions[part]);
+                parts.partitions.get(part).into_iter().for_each(|partition| self.awaited.answered(*partition));
                 if parts.replies.iter().any(Option::is_none) {
                     return Received::Nothing;
                 }

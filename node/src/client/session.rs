@@ -15,7 +15,7 @@ mod tasks;
 mod timing;
 mod transactions;
 
-use std::{collections::VecDeque, io, sync::Arc};
+use std::{io, sync::Arc};
 
 use bytes::{Buf, Bytes};
 use mizuya_cluster::{multi::Output, origin::RequestId};
@@ -25,7 +25,7 @@ use mizuya_store::{
         command_table::{self, Command},
         copy_args,
     },
-    resp::{OutputBuffer, Protocol, Reply, RequestParser},
+    resp::{OutputBuffer, Protocol, ProtocolError, Reply, RequestParser},
 };
 use smallvec::SmallVec;
 use tokio::time::Instant;
@@ -33,7 +33,7 @@ use tokio::time::Instant;
 use self::{
     parsing::{Group, KeyCommand, Kind, Parsed, limits},
     tasks::Waits,
-    timing::Timed,
+    timing::Timings,
     transactions::TransactionState,
 };
 use super::{
@@ -110,9 +110,7 @@ struct Backlog {
     yields: bool,
     /// A drill makes the client wait for its replies.
     delayed_until: Option<Box<Instant>>,
-    /// Oldest first.
-    #[expect(clippy::box_collection, reason = "one word instead of four in an idle connection")]
-    timed: Option<Box<VecDeque<Timed>>>,
+    timings: Option<Box<Timings>>,
 }
 
 impl Session {
@@ -315,7 +313,7 @@ impl Session {
                 }
                 let is_timed = parsed.command().is_some_and(|command| self.port.command_stats.count_call(command));
                 if is_timed {
-                    self.start_timing(parsed, &group.args);
+                    self.start_timing_parsed(parsed, &group.args);
                 }
                 let command = self.execute_parsed(&mut batch, &group, parsed);
                 if is_timed {
@@ -329,7 +327,7 @@ impl Session {
         }
         if let Some(command) = last {
             self.client.set_last_command(command, batch.context.clock().now);
-            self.port.clients.count_commands(executed);
+            self.client.count_commands(executed);
             if self.login.rate().is_some_and(|rate| rate.count(executed, batch.context.clock().now)) {
                 self.port.access.limited_reads.add();
             }
@@ -366,11 +364,7 @@ impl Session {
                 }
                 Some(command)
             }
-            Kind::Inline => {
-                let command = self.execute_inline(batch, &group.inline)?;
-                self.port.command_stats.count_call(command);
-                Some(command)
-            }
+            Kind::Inline => self.execute_inline(batch, &group.inline),
             Kind::Invalid(error, command) => {
                 self.refuse_transaction();
                 self.answer((**error).clone());
@@ -378,6 +372,9 @@ impl Session {
             }
             Kind::Empty => None,
             Kind::ProtocolError(error) => {
+                if matches!(error, ProtocolError::LongArg(..)) && self.login.is_authenticated() {
+                    self.port.command_stats.count_oversized_value();
+                }
                 self.answer(Reply::error(format!("ERR Protocol error: {error}")));
                 self.end = End::Refused;
                 None
@@ -394,6 +391,9 @@ impl Session {
         let args = borrow_args(line);
         match command_table::lookup(&args) {
             Ok(command) => {
+                if self.port.command_stats.count_call(command) {
+                    self.start_timing(command, &args);
+                }
                 if !self.refuses_or_queues(batch, command, &args)
                     && self.execute(batch, command, &args) == Outcome::MustWait
                 {

@@ -195,7 +195,7 @@ impl Links {
     }
 
     pub(crate) fn add_address(&self, peer: &MemberName, address: IpAddr) {
-        if self.addresses.read().get(peer).is_some_and(|known| known.contains(&address)) {
+        if self.addresses.read().get(peer).is_some_and(|known| known.last() == Some(&address)) {
             return;
         }
         let mut all = self.addresses.write();
@@ -203,6 +203,7 @@ impl Links {
             return;
         }
         let known = all.entry(peer.clone()).or_default();
+        known.retain(|other| *other != address);
         if known.len() == MAX_ADDRESSES {
             known.remove(0);
         }

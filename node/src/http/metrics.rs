@@ -1,31 +1,30 @@
 //! `/metrics`: all metrics in the text format of `OpenMetrics`.
 
-use std::{collections::BTreeMap, sync::atomic::AtomicU64, time::Duration};
+use std::{collections::BTreeMap, fmt, sync::atomic::AtomicU64, time::Duration};
 
 use mizuya_cluster::{executor::report::Report, protection};
-use mizuya_wire::admin::{MemberState, StatusReply};
+use mizuya_wire::{
+    admin::{ClientTraffic, Histogram, StatusReply},
+    histogram::BUCKETS,
+    stats::state_name,
+};
 use prometheus_client::{
-    encoding::text::encode,
-    metrics::{counter::Counter, family::Family, gauge::Gauge},
+    encoding::{EncodeMetric, MetricEncoder, NoLabelSet, text::encode},
+    metrics::{MetricType, counter::Counter, family::Family, gauge::Gauge},
     registry::Registry,
 };
 
 use super::HttpPort;
-use crate::{
-    client::{
-        clients::Traffic,
-        command_stats::{CommandStats, Durations},
-    },
-    engine::Engine,
-    memory::limit::resident,
-};
+use crate::{engine::Engine, memory::limit::resident, threads::usable_cores};
 
 /// The values of all metrics at one moment.
 pub(super) struct Values {
     pub(super) status: StatusReply,
     pub(super) connections: u64,
-    pub(super) traffic: Traffic,
-    pub(super) commands: Commands,
+    pub(super) traffic: ClientTraffic,
+    /// In seconds.
+    pub(super) evicted_ages: Histogram,
+    pub(super) cpu_cores: usize,
     pub(super) refused: Refused,
     pub(super) resident: u64,
     pub(super) mirror_hits: u64,
@@ -39,19 +38,6 @@ pub(super) struct Values {
     pub(super) http: Vec<(String, u64, u64)>,
     /// When each certificate expires, in seconds since 1970.
     pub(super) certificates: BTreeMap<String, u64>,
-}
-
-/// Of the clients that are connected to this node.
-pub(super) struct Commands {
-    calls: Vec<(&'static str, u64)>,
-    errors: Vec<(&'static str, u64)>,
-    durations: Durations,
-}
-
-impl Commands {
-    fn read(stats: &CommandStats) -> Self {
-        Self { calls: stats.calls().collect(), errors: stats.errors().collect(), durations: stats.durations() }
-    }
 }
 
 /// What came from callers who may not send it.
@@ -119,7 +105,8 @@ impl Values {
             status: access.complete(engine.status()),
             connections: engine.replies().connection_count(),
             traffic: clients.traffic(),
-            commands: Commands::read(clients.command_stats()),
+            evicted_ages: engine.node().evicted_ages(),
+            cpu_cores: usable_cores(clients.thread_count()),
             refused: Refused { peers: refusals.callers(), datagrams: refusals.datagrams(), requests: access.denials() },
             resident: resident(),
             mirror_hits: engine.node().mirror_hits(),
@@ -138,7 +125,7 @@ impl Values {
 pub(super) fn text(values: &Values) -> String {
     let mut registry = Registry::with_prefix("mizuya");
     node(&mut registry, values);
-    clients(&mut registry, &values.commands, &values.traffic);
+    clients(&mut registry, &values.traffic);
     protection(&mut registry, &values.protection);
     cluster(&mut registry, &values.status);
     miss_ratio_curve(&mut registry, &values.status);
@@ -156,6 +143,12 @@ pub(super) fn text(values: &Values) -> String {
 fn gauge(registry: &mut Registry, name: &str, help: &str, value: u64) {
     let metric = Gauge::<i64>::default();
     metric.set(i64::try_from(value).unwrap_or(i64::MAX));
+    registry.register(name, help, metric);
+}
+
+fn float_gauge(registry: &mut Registry, name: &str, help: &str, value: f64) {
+    let metric = Gauge::<f64, AtomicU64>::default();
+    metric.set(value);
     registry.register(name, help, metric);
 }
 
@@ -179,35 +172,77 @@ fn seconds(registry: &mut Registry, name: &str, help: &str, value: Duration) {
     registry.register(name, help, metric);
 }
 
-fn counters(registry: &mut Registry, name: &str, help: &str, label: &'static str, values: &[(&'static str, u64)]) {
-    let family = Family::<[(&str, &str); 1], Counter>::default();
+fn counters<'a>(
+    registry: &mut Registry,
+    name: &str,
+    help: &str,
+    label: &'static str,
+    values: impl Iterator<Item = (&'a String, &'a u64)>,
+) {
+    let family = Family::<[(&str, String); 1], Counter>::default();
     for (label_value, value) in values {
-        family.get_or_create(&[(label, *label_value)]).inc_by(*value);
+        family.get_or_create(&[(label, label_value.clone())]).inc_by(*value);
     }
     registry.register(name, help, family);
 }
 
-fn clients(registry: &mut Registry, commands: &Commands, traffic: &Traffic) {
-    counters(
-        registry,
-        "client_commands",
-        "Commands that clients sent to this node, by `command`",
-        "command",
-        &commands.calls,
-    );
-    counters(
-        registry,
-        "error_replies",
-        "Error replies to clients, by their first word (`code`)",
-        "code",
-        &commands.errors,
-    );
-    let help = "Time until the reply for one in 32 commands, by `group` (`read`, `write`, `script`, `other`) and `route` \
-                (`local`, `forwarded`)";
-    registry.register("command_duration_seconds", help, commands.durations.clone());
-    counter(registry, "client_received_bytes", "Bytes received from clients", traffic.bytes_read);
-    counter(registry, "client_sent_bytes", "Bytes sent to clients", traffic.bytes_written);
-    counter(registry, "rejected_connections", "Client connections that were refused", traffic.refused);
+/// Histograms that were recorded elsewhere, each with its labels.
+#[derive(Debug)]
+struct Histograms {
+    series: BTreeMap<Vec<(&'static str, String)>, Histogram>,
+    /// How many of the recorded units make a second.
+    per_second: f64,
+    /// The bucket of the lowest bound that is exposed.
+    first_bucket: usize,
+}
+
+impl EncodeMetric for Histograms {
+    fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
+        for (labels, histogram) in &self.series {
+            let mut buckets: Vec<(f64, u64)> =
+                (self.first_bucket..BUCKETS - 1).map(|bucket| (f64::from(1 << bucket) / self.per_second, 0)).collect();
+            buckets.push((f64::MAX, 0));
+            for (bucket, count) in histogram.counts.iter().enumerate() {
+                buckets[bucket.saturating_sub(self.first_bucket)].1 += count;
+            }
+            let sum = histogram.sum as f64 / self.per_second;
+            if labels.is_empty() {
+                encoder.encode_histogram::<NoLabelSet>(sum, histogram.count(), &buckets, None)?;
+            } else {
+                encoder.encode_family(labels)?.encode_histogram::<NoLabelSet>(
+                    sum,
+                    histogram.count(),
+                    &buckets,
+                    None,
+                )?;
+            }
+        }
+        Ok(())
+    }
+
+    fn metric_type(&self) -> MetricType {
+        MetricType::Histogram
+    }
+}
+
+fn clients(registry: &mut Registry, traffic: &ClientTraffic) {
+    let calls = traffic.commands.iter().map(|command| (&command.name, &command.calls));
+    counters(registry, "client_commands", "Commands that clients sent to this node, by `command`", "command", calls);
+    let help = "Error replies to clients, by their first word (`code`)";
+    counters(registry, "error_replies", help, "code", traffic.errors.iter());
+    let mut series = BTreeMap::<_, Histogram>::new();
+    for command in &traffic.commands {
+        for (route, histogram) in [("local", &command.local), ("forwarded", &command.forwarded)] {
+            let labels = vec![("group", command.group.clone()), ("route", route.to_owned())];
+            histogram.iter().for_each(|histogram| series.entry(labels.clone()).or_default().add(histogram));
+        }
+    }
+    let help =
+        "Time until the reply, by `group` (`read`, `write`, `script`, `other`) and `route` (`local`, `forwarded`)";
+    registry.register("command_duration_seconds", help, Histograms { series, per_second: 1e6, first_bucket: 3 });
+    counter(registry, "client_received_bytes", "Bytes received from clients", traffic.received_bytes);
+    counter(registry, "client_sent_bytes", "Bytes sent to clients", traffic.sent_bytes);
+    counter(registry, "rejected_connections", "Client connections that were refused", traffic.rejected_connections);
 }
 
 fn cross_slot(registry: &mut Registry, values: &CrossSlot) {
@@ -253,6 +288,15 @@ fn node(registry: &mut Registry, values: &Values) {
     gauge(registry, "connections", "Open client connections", values.connections);
     gauge(registry, "process_resident_bytes", "Resident memory of the process", values.resident);
     seconds(registry, "process_cpu_seconds", "CPU time of the process", Duration::from_millis(totals.cpu_ms));
+    gauge(registry, "cpu_cores", "Whole CPUs that the worker threads can use", values.cpu_cores as u64);
+    let lag = "How long the oldest unacknowledged write has waited for its replicas";
+    float_gauge(registry, "replication_lag_seconds", lag, totals.replication_lag_ms as f64 / 1000.0);
+    let fills = "Reads that told their client to load the value, by FETCH or under `serveStale`";
+    counter(registry, "fills", fills, totals.fills);
+    counter(registry, "oversized_values", "Commands refused because a value was too large", totals.oversized_values);
+    let series = BTreeMap::from([(Vec::new(), values.evicted_ages.clone())]);
+    let ages = Histograms { series, per_second: 1.0, first_bucket: 0 };
+    registry.register("evicted_entry_age_seconds", "Time from the last write of an entry to its eviction", ages);
     let slowed = "Reads from clients that were delayed because the process was near its memory limit";
     counter(registry, "slowed_reads", slowed, values.slowed_reads);
     let limited = "Reads from clients that were delayed because their user had sent more commands than its limit";
@@ -357,15 +401,11 @@ fn miss_ratio_curve(registry: &mut Registry, status: &StatusReply) {
     registry.register("estimated_miss_ratio", help, ratios);
 }
 
-/// A member's state in lower case, such as `active`.
-pub(super) fn state_name(state: i32) -> String {
-    let name = MemberState::try_from(state).unwrap_or_default().as_str_name();
-    name.trim_start_matches("MEMBER_STATE_").to_lowercase()
-}
-
 #[cfg(test)]
 mod tests {
-    use mizuya_wire::admin::{CurvePoint, MemberSummary, Problem, SizingWindow, Totals};
+    use mizuya_wire::admin::{
+        CommandStatistics, CurvePoint, MemberState, MemberSummary, Problem, SizingWindow, Totals,
+    };
 
     use super::*;
 
@@ -390,11 +430,23 @@ mod tests {
             }],
             ..StatusReply::default()
         };
+        let get = CommandStatistics {
+            name: "get".to_owned(),
+            group: "read".to_owned(),
+            calls: 3,
+            local: Some(Histogram { counts: vec![1, 0, 0, 0, 2], sum: 31 }),
+            forwarded: None,
+        };
         text(&Values {
             status,
             connections: 2,
-            traffic: Traffic::default(),
-            commands: Commands { calls: vec![("get", 1)], ..Commands::read(&CommandStats::default()) },
+            traffic: ClientTraffic {
+                commands: vec![get],
+                errors: [("ERR".to_owned(), 1)].into(),
+                ..ClientTraffic::default()
+            },
+            evicted_ages: Histogram { counts: vec![0, 0, 2], sum: 7 },
+            cpu_cores: 2,
             refused: Refused { peers: 1, datagrams: 4, requests: 5 },
             resident: 8,
             mirror_hits: 3,
@@ -434,6 +486,8 @@ mod tests {
             "mizuya_slowed_reads_total 2",
             "mizuya_limited_reads_total 5",
             "mizuya_estimated_miss_ratio{nodes=\"6\"} 0.25",
+            r#"mizuya_command_duration_seconds_bucket{le="0.000016",group="read",route="local"} 3"#,
+            r#"mizuya_evicted_entry_age_seconds_bucket{le="4.0"} 2"#,
             "mizuya_ready 1",
             "mizuya_epoch 7",
             "mizuya_primaries 3",

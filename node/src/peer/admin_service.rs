@@ -18,9 +18,10 @@ use mizuya_store::{
 };
 use mizuya_wire::{
     admin::{
-        ApplySettingsRequest, ChangeReply, CordonRequest, DrainRequest, ForgetRequest, Intent as WireIntent,
-        InvalidateReply, InvalidateRequest, Problem, ReportEndedReply, ReportEndedRequest, StatusReply, StatusRequest,
-        TopologyReply, TopologyRequest, UncordonRequest, admin_server::Admin,
+        ActivityRequest, ApplySettingsRequest, ChangeReply, CordonRequest, DrainRequest, ForgetRequest,
+        Intent as WireIntent, InvalidateReply, InvalidateRequest, NodeActivity, Problem, ReportEndedReply,
+        ReportEndedRequest, StatusReply, StatusRequest, TopologyReply, TopologyRequest, UncordonRequest,
+        admin_server::Admin,
     },
     quorum::MemberQuorum,
 };
@@ -30,7 +31,7 @@ use tonic::{Request, Response, Status};
 
 use super::{PeerPort, caller::check_caller};
 use crate::{
-    client::access::Access,
+    client::{ClientPort, access::Access},
     engine::{Engine, local_client::LocalClient},
     memory::limit::resident_anonymous,
     security::{Security, refusals::Refusals},
@@ -58,10 +59,11 @@ pub(super) struct AdminService {
     refusals: Arc<Refusals>,
     access: Arc<Access>,
     security: Arc<Security>,
+    clients: ClientPort,
 }
 
 impl AdminService {
-    pub(super) fn new(PeerPort { engine, refusals, access, security, .. }: PeerPort) -> Self {
+    pub(super) fn new(PeerPort { engine, refusals, access, security, clients, .. }: PeerPort) -> Self {
         Self {
             client: LocalClient::new(engine.clone()),
             reported: Mutex::default(),
@@ -69,6 +71,7 @@ impl AdminService {
             refusals,
             access,
             security,
+            clients,
         }
     }
 
@@ -255,6 +258,12 @@ impl Admin for AdminService {
             self.run_all((0..partitions).map(on).collect()).await?;
         }
         Ok(Response::new(InvalidateReply { tags: known_tags }))
+    }
+
+    async fn activity(&self, request: Request<ActivityRequest>) -> Result<Response<NodeActivity>, Status> {
+        self.check_caller(&request)?;
+        let activity = self.clients.activity(request.into_inner()).await;
+        activity.map(Response::new).ok_or_else(|| Status::unavailable("the node is shutting down"))
     }
 }
 

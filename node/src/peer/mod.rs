@@ -21,7 +21,7 @@ use mizuya_cluster::membership::member::MemberName;
 use tokio::{runtime::Handle, sync::mpsc};
 
 use crate::{
-    client::access::Access,
+    client::{ClientPort, access::Access},
     engine::Engine,
     security::{Security, refusals::Refusals},
     threads::Threads,
@@ -44,6 +44,7 @@ pub(crate) struct PeerPort {
     pub(crate) security: Arc<Security>,
     pub(crate) refusals: Arc<Refusals>,
     pub(crate) access: Arc<Access>,
+    pub(crate) clients: ClientPort,
     /// To the failure detector in `gossip`.
     pub(crate) events: mpsc::Sender<StreamEvent>,
 }

@@ -150,7 +150,13 @@ impl Server {
         let (events, stream_events) = mpsc::channel(gossip::MAX_EVENTS);
         let (leave_gossip, leave) = mpsc::channel(1);
         let mut server = Self {
-            client_port: ClientPort::new(engine.clone(), threads.clone(), throttle.clone(), access.clone()),
+            client_port: ClientPort::new(
+                engine.clone(),
+                threads.clone(),
+                throttle.clone(),
+                access.clone(),
+                security.clone(),
+            ),
             refusals: refusals.clone(),
             leave_gossip,
             stop: CancellationToken::new(),
@@ -158,7 +164,7 @@ impl Server {
             engine: engine.clone(),
             _watchdog: watchdog,
         };
-        server.spawn(tick(engine.clone(), threads.clone(), refusals.clone(), owns_process));
+        server.spawn(tick(server.client_port.clone(), threads.clone(), refusals.clone(), owns_process));
         server.spawn(security.clone().follow_files());
         let origins = Arc::<Origins>::default();
         let (memory_sender, memory_settings) = watch::channel(MemorySettings::of(engine.settings()));
@@ -189,6 +195,7 @@ impl Server {
             security: security.clone(),
             refusals: refusals.clone(),
             access: access.clone(),
+            clients: server.client_port.clone(),
             events,
         };
         server.serve_peers(listeners.peer, &peer_port, gossip::Inbox { streams: stream_events, leave });
@@ -341,7 +348,8 @@ fn watch_ticks(engine: &Arc<Engine>) -> Result<Watchdog, StartError> {
 }
 
 /// Lets time pass for the node. Never returns.
-async fn tick(engine: Arc<Engine>, threads: Arc<Threads>, refusals: Arc<Refusals>, owns_process: bool) {
+async fn tick(clients: ClientPort, threads: Arc<Threads>, refusals: Arc<Refusals>, owns_process: bool) {
+    let engine = clients.engine();
     let mut ticks = time::interval(TICK);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
     for count in 0_u64.. {
@@ -361,6 +369,7 @@ async fn tick(engine: Arc<Engine>, threads: Arc<Threads>, refusals: Arc<Refusals
                 connections: engine.replies().connection_count(),
                 rejected_callers: refusals.callers(),
                 cpu_time: ClockId::CLOCK_PROCESS_CPUTIME_ID.now().map(Duration::from).unwrap_or_default(),
+                oversized_values: clients.oversized_values(),
             });
         }
         engine.tick();

@@ -23,9 +23,9 @@ fn note(command: &Command) -> &'static str {
         "hexpire" | "hexpireat" | "hexpiretime" | "hgetdel" | "hgetex" | "hpersist" | "hpexpire" | "hpexpireat"
         | "hpexpiretime" | "hpttl" | "hsetex" | "httl" => "As in Redis 8.",
         "hrandfield" | "srandmember" | "zrandmember" => "A negative count goes down to -10,000.",
-        "info" => {
-            "About the node that answers: `db0` counts its keys of all databases. Fields with `mizuya_cluster_` are sums over all nodes."
-        }
+        "activity" => "Not in Redis: see [activity](activity.md#all-of-it-as-json).",
+        "client" | "hotkeys" | "info" | "latency" | "slowlog" => "About the [whole cache](activity.md).",
+        "object" => "`IDLETIME` is refused, as in Redis under LFU. See [hot keys](activity.md#hot-keys).",
         "invalidate" | "invalidateprefix" | "invalidatetag" => {
             "Not in Redis: see [invalidation](invalidation.md). For all databases."
         }

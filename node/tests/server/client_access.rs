@@ -114,6 +114,11 @@ async fn a_user_reaches_only_its_databases() {
         ("FLUSHDB", "-NOPERM"),
         ("SELECT 0", "+OK"),
         ("SET own y", "+OK"),
+        // Their replies could name keys of other databases.
+        ("HOTKEYS GET", "-NOPERM 'hotkeys' shows key names"),
+        ("SLOWLOG GET", "-NOPERM 'slowlog' shows key names"),
+        ("ACTIVITY", "-NOPERM 'activity' shows key names"),
+        ("SLOWLOG LEN", ":"),
         ("SELECT 1", "-NOPERM"),
         ("COPY own secret DB 1 REPLACE", "-NOPERM"),
         ("FLUSHALL", "-NOPERM"),
@@ -125,6 +130,7 @@ async fn a_user_reaches_only_its_databases() {
         ("AUTH two", "+OK"),
         ("SELECT 1", "+OK"),
         ("GET secret", "$1\r\nx"),
+        ("HOTKEYS GET", "*1"),
     ] {
         let answer = ask(&mut client, command).await;
         assert!(answer.starts_with(reply), "{command}: {answer}");

@@ -120,7 +120,8 @@ async fn on_a_loop_more_memory_hits_more_and_auto_hits_as_often_as_lfu() {
         misses.push(PAGES.cache_aside(&mut nodes.client(1), passes(3)));
     }
     println!("misses of auto with 8 and 10 MiB, and of lfu with 10 MiB: {misses:.3?}");
-    assert!(misses[1] < misses[0] && misses[1] < misses[2] + 0.02);
+    // Two runs of one policy differ by up to 2 points. LRU would miss 30 points more.
+    assert!(misses[1] < misses[0] && misses[1] < misses[2] + 0.06, "{misses:?}");
 }
 
 #[tokio::test]

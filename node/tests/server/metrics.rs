@@ -39,12 +39,12 @@ async fn commands_errors_and_latencies_are_counted_where_the_client_is_connected
     assert!(!metrics.keys().any(|name| name.contains("SECRETKEY") || name.contains("nosuch")));
     assert!(count("mizuya_client_received_bytes_total") > Some(KEYS * 30));
     assert!(count("mizuya_client_sent_bytes_total") > Some(KEYS * 15));
-    // One in 32 is timed, and two of three keys are on other nodes.
+    // The histograms are estimates from a sample, and two of three keys are on other nodes.
     for group in ["read", "write"] {
         let timed =
             |route| count(&format!(r#"mizuya_command_duration_seconds_count{{group="{group}",route="{route}"}}"#));
-        let (local, forwarded) = (timed("local").unwrap(), timed("forwarded").unwrap());
-        assert!((45..=55).contains(&(local + forwarded)), "{group}: {local} + {forwarded}");
+        let both = [timed("local").unwrap(), timed("forwarded").unwrap()];
+        assert!((KEYS / 2..KEYS * 2).contains(&both.iter().sum()) && both[1] > 0, "{group}: {both:?}");
     }
     let elsewhere = scrape(&place, 2).await;
     assert!(!elsewhere.contains_key(r#"mizuya_client_commands_total{command="get"}"#));

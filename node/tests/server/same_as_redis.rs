@@ -283,6 +283,18 @@ async fn what_a_cache_leaves_out_is_refused_with_advice() {
         let reply = connect(&nodes, 1).ask(&parse(line)).remove(0);
         assert!(reply.text.starts_with("-ERR unknown command") && reply.text.contains(advice), "{reply:?}");
     }
+    let names = reference::redis().connect().ask(&parse("COMMAND LIST")).remove(0).items;
+    let mut unexplained = Vec::new();
+    for name in &names {
+        let words: Vec<String> =
+            name.text.rsplit(r"\n").next().unwrap().to_lowercase().split('|').map(str::to_owned).collect();
+        let error = command_table::lookup(&words.iter().map(String::as_bytes).collect::<Vec<_>>()).err();
+        let text = error.as_ref().and_then(|error| error.error_text()).unwrap_or_default();
+        if text.starts_with("ERR unknown") && !text.contains(" use ") {
+            unexplained.push(text.to_owned());
+        }
+    }
+    assert!(names.len() > 300 && unexplained.is_empty(), "{unexplained:#?}");
 }
 
 /// What random commands rarely do.

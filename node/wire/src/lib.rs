@@ -1,7 +1,9 @@
 //! The interfaces between the operator and the nodes, and between nodes: two protobuf services, the settings file, and
 //! the quorum rules, which the operator validates and the nodes apply.
 
+pub mod activity;
 pub mod credentials;
+pub mod histogram;
 pub mod invalidation;
 pub mod memory;
 pub mod permissions;
@@ -9,6 +11,7 @@ pub mod quorum;
 mod reason;
 pub mod settings;
 pub mod sizing;
+pub mod stats;
 pub mod wording;
 
 pub use reason::Reason;

@@ -75,6 +75,12 @@ impl Replica {
         }
     }
 
+    /// The milliseconds for which the oldest unacknowledged write has waited for copies.
+    pub fn replication_lag(&self, now: Millis) -> u64 {
+        let Role::Primary(primary) = &self.role else { return 0 };
+        primary.writes.front().map_or(0, |write| (now + WRITE_TIMEOUT).since(write.deadline))
+    }
+
     /// Whether the log has room for another change. Copies that are being built never take that room: they start again. If those
     /// that writes wait for are behind, the next write waits until they have confirmed more.
     pub fn has_log_room(&mut self, limit: usize) -> bool {

@@ -67,6 +67,8 @@ use crate::{
     topology::Routing,
 };
 
+/// One in so many hits of the near cache counts for the statistics of keys. A prime, so that it matches no client's cycle.
+const NEAR_CACHE_SAMPLE: u64 = 61;
 /// With fewer commands or messages than this, prefetching costs more than it saves.
 pub const MIN_PREFETCH_BATCH: usize = 4;
 
@@ -245,7 +247,10 @@ impl Requests {
         } else {
             match self.mirrored(&batch.routing, routed, clock.now) {
                 Seen::Mirrored(value) => {
-                    shared.counters.mirror_hits.fetch_add(1, Ordering::Relaxed);
+                    let hits = shared.counters.mirror_hits.fetch_add(1, Ordering::Relaxed);
+                    if hits.is_multiple_of(NEAR_CACHE_SAMPLE) {
+                        shared.partitions.record_near_cache_hits(routed.args[1], value.len(), NEAR_CACHE_SAMPLE);
+                    }
                     return Some(mirror::reply(value, writer));
                 }
                 Seen::Hot => hot = true,

@@ -38,6 +38,8 @@ pub(in crate::client) enum Refusal {
     /// With the name of the subcommand, as `client|list`.
     Command(String),
     Key(Vec<u8>),
+    /// The reply could name keys that the user may not read.
+    KeyNames,
     /// With its number.
     Database(String),
 }
@@ -55,6 +57,9 @@ impl Refusal {
                 Reply::error(format!("NOPERM this user has no permissions to run the '{name}' command"))
             }
             Self::Database(_) => Reply::error("NOPERM No permissions to access database"),
+            Self::KeyNames => Reply::error(format!(
+                "NOPERM '{command}' shows key names, so it needs a user who may read all keys of all databases (%R~*)"
+            )),
             Self::Key(_) => {
                 Reply::error("NOPERM this user has no permissions to access one of the keys used as arguments")
             }
@@ -111,6 +116,9 @@ impl Permissions {
         {
             return Some(Refusal::Database(other.number().to_string()));
         }
+        if reveals_keys(command, args) && !self.reads_all_keys() {
+            return Some(Refusal::KeyNames);
+        }
         // One pattern has to allow both, as in Redis.
         let is_allowed = |key: &[u8], KeyAccess { reads, writes }| {
             let allows = |pattern: &&KeyPattern| (pattern.reads || !reads) && (pattern.writes || !writes);
@@ -127,6 +135,10 @@ impl Permissions {
         })
     }
 
+    fn reads_all_keys(&self) -> bool {
+        self.databases.is_none() && self.keys.iter().any(|key| key.reads && key.pattern == "*")
+    }
+
     /// Whether a pattern allows writing to every key that begins so.
     fn allows_prefix(&self, prefix: &[u8]) -> bool {
         let is_open = |pattern: &str| pattern.ends_with('*') && !pattern.ends_with("\\*");
@@ -134,6 +146,12 @@ impl Permissions {
             |key: &KeyPattern| key.writes && is_open(&key.pattern) && glob::matches(key.pattern.as_bytes(), prefix);
         self.keys.iter().any(allows)
     }
+}
+
+/// Whether the reply may have names and values of any keys.
+fn reveals_keys(command: &Command, args: &Args<'_>) -> bool {
+    let is_get = || args.get(1).is_some_and(|name| name.eq_ignore_ascii_case(b"get"));
+    command.name == "activity" || matches!(command.name, "hotkeys" | "slowlog") && is_get()
 }
 
 /// The databases that a command reads, changes or selects. An invalid number counts as none: the command fails because of it.
@@ -218,6 +236,7 @@ mod tests {
             ("~* +@read", "SET a 1", "set"),
             ("~* +@all -@dangerous", "FLUSHALL", "flushall"),
             ("~* +@all -@dangerous", "CLIENT LIST", "client|list"),
+            ("~* +@all -@admin", "CLIENT KILL ID 1", "client|kill"),
             ("~* +@all -@dangerous", "CLIENT ID", ""),
             ("~* +@all -@dangerous", "CONFIG GET x", "config|get"),
             ("~* +@all -@dangerous", "ACL WHOAMI", ""),

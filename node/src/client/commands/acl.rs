@@ -113,6 +113,7 @@ fn dry_run(user: &User, request: &[Bytes], context: &CommandContext<'_>) -> Repl
         Some(Refusal::Key(key)) => {
             Reply::text(&format!("This user has no permissions to access the '{}' key", String::from_utf8_lossy(&key)))
         }
+        Some(Refusal::KeyNames) => Reply::text("This user has no permissions to read all keys"),
         Some(Refusal::Database(number)) => {
             Reply::text(&format!("This user has no permissions to access database {number}"))
         }

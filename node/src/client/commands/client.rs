@@ -1,15 +1,21 @@
-//! `CLIENT`: names and lists the connections of this node.
+//! `CLIENT`: names a connection, and lists and closes those of all nodes.
 
-use std::{collections::BTreeSet, sync::atomic::Ordering};
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use mizuya_store::resp::{Reply, integer};
+use mizuya_wire::{
+    activity::printable,
+    admin::{ActivityRequest, ClientFilter},
+};
 
-use super::{CommandContext, help, subcommand};
+use super::{Answer, CommandContext, help, subcommand};
 
 pub(super) const BAD_NAME: &str = "ERR Client names cannot contain spaces, newlines or special characters.";
 /// Longest name of a client or of its library.
 const MAX_LABEL: usize = 1 << 10;
+/// Most ids of one `CLIENT LIST`. Each connection is compared with all of them.
+const MAX_IDS: usize = 1024;
 
 const HELP: &[&str] = &[
     "GETNAME",
@@ -18,8 +24,10 @@ const HELP: &[&str] = &[
     "    Return the ID of the current connection.",
     "INFO",
     "    Return information about the current client connection.",
+    "KILL <ip:port> | <option> <value> [<option> <value> ...]",
+    "    Close connections on all nodes. Options: ADDR, ID, LADDR, MAXAGE, SKIPME, TYPE, USER.",
     "LIST [options ...]",
-    "    Return information about client connections. Options:",
+    "    Return information about the client connections of all nodes. Options:",
     "    * TYPE (NORMAL|MASTER|REPLICA|PUBSUB)",
     "      Return clients of specified type.",
     "    * ID <id> [<id> ...]",
@@ -42,13 +50,12 @@ pub(super) fn answer(args: &[Bytes], context: &CommandContext<'_>) -> Reply {
             let name = client.labels.lock().name.clone();
             if name.is_empty() { Reply::Nil } else { Reply::text(&name) }
         }
-        "id" => Reply::Integer(client.id as i64),
+        "id" => Reply::Integer(client.public_id as i64),
         "info" => Reply::Verbatim(client.line(context.engine.clock().now)),
-        "list" => list(&args[2..], context).unwrap_or_else(|error| error),
         flag @ ("no-evict" | "no-touch") => {
             let is_on = args[2].eq_ignore_ascii_case(b"on");
             if !is_on && !args[2].eq_ignore_ascii_case(b"off") {
-                return Reply::error("ERR syntax error");
+                return syntax_error();
             }
             if flag == "no-evict" {
                 client.no_evict.store(is_on, Ordering::Relaxed)
@@ -95,23 +102,87 @@ fn set_info(args: &[Bytes], context: &CommandContext<'_>) -> Reply {
     }
 }
 
-/// CLIENT LIST [TYPE type | ID id ...]
-fn list(options: &[Bytes], context: &CommandContext<'_>) -> Result<Reply, Reply> {
-    let now = context.engine.clock().now;
-    let all = |which: &dyn Fn(u64) -> bool| Ok(Reply::Verbatim(context.clients.list(now, which)));
-    let Some((option, rest)) = options.split_first() else { return all(&|_| true) };
-    match (&option.to_ascii_lowercase()[..], rest) {
-        (b"type", [kind]) => match &kind.to_ascii_lowercase()[..] {
-            b"normal" => all(&|_| true),
-            b"master" | b"replica" | b"slave" | b"pubsub" => all(&|_| false),
-            _ => Err(Reply::error(format!("ERR Unknown client type '{}'", String::from_utf8_lossy(kind)))),
-        },
-        (b"id", [_, ..]) => {
-            let ids: Option<BTreeSet<u64>> =
-                rest.iter().map(|id| integer::parse(id).and_then(|id| id.try_into().ok())).collect();
-            let ids = ids.ok_or_else(|| Reply::error("ERR Invalid client ID"))?;
-            all(&|id| ids.contains(&id))
-        }
-        _ => Err(Reply::error("ERR syntax error")),
+fn syntax_error() -> Reply {
+    Reply::error("ERR syntax error")
+}
+
+/// Whether connections of this type exist here. All are `normal`.
+fn type_exists(name: &[u8]) -> Result<bool, Reply> {
+    match &name.to_ascii_lowercase()[..] {
+        b"normal" => Ok(true),
+        b"master" | b"replica" | b"slave" | b"pubsub" => Ok(false),
+        _ => Err(Reply::error(format!("ERR Unknown client type '{}'", printable(name, MAX_LABEL)))),
     }
+}
+
+/// CLIENT LIST [TYPE type | ID id ...]
+pub(super) fn list(options: &[Bytes]) -> Result<Answer, Reply> {
+    let mut filter = ClientFilter::default();
+    match options {
+        [] => {}
+        [option, name] if option.eq_ignore_ascii_case(b"type") => {
+            if !type_exists(name)? {
+                return Ok(Reply::Verbatim(String::new()).into());
+            }
+        }
+        [option, ids @ ..] if option.eq_ignore_ascii_case(b"id") && (1..=MAX_IDS).contains(&ids.len()) => {
+            let ids: Option<_> = ids.iter().map(|id| integer::parse(id)?.try_into().ok()).collect();
+            filter.ids = ids.ok_or_else(|| Reply::error("ERR Invalid client ID"))?;
+        }
+        _ => return Err(syntax_error()),
+    }
+    let request = ActivityRequest { client_list: Some(filter), ..ActivityRequest::default() };
+    Ok(Answer::of_all_nodes(request, |cache| {
+        Reply::Verbatim(cache.nodes.into_iter().map(|node| node.client_list).collect())
+    }))
+}
+
+/// CLIENT KILL address | CLIENT KILL filter value [filter value ...]
+pub(super) fn kill(options: &[Bytes], context: &mut CommandContext<'_>) -> Result<Answer, Reply> {
+    let is_old_form = options.len() == 1;
+    let filter = match options {
+        [address] => Some(ClientFilter { address: Some(printable(address, MAX_LABEL)), ..ClientFilter::default() }),
+        _ => kill_filter(options, context)?,
+    };
+    let Some(filter) = filter else { return Ok(Reply::Integer(0).into()) };
+    // The caller's own connection is closed after the reply.
+    let kills_caller = context.client.matches(&filter, context.engine.clock().now);
+    context.is_over |= kills_caller;
+    let filter = ClientFilter { except_id: Some(context.client.public_id), ..filter };
+    let request = ActivityRequest { kill_clients: Some(filter), ..ActivityRequest::default() };
+    Ok(Answer::of_all_nodes(request, move |cache| {
+        match cache.nodes.iter().map(|node| node.killed_clients).sum::<u64>() + u64::from(kills_caller) {
+            0 if is_old_form => Reply::error("ERR No such client"),
+            _ if is_old_form => Reply::OK,
+            killed => Reply::Integer(killed as i64),
+        }
+    }))
+}
+
+/// None if no connection can match.
+fn kill_filter(options: &[Bytes], context: &CommandContext<'_>) -> Result<Option<ClientFilter>, Reply> {
+    let (pairs, []) = options.as_chunks() else { return Err(syntax_error()) };
+    let own_id = context.client.public_id;
+    let mut filter = ClientFilter { except_id: Some(own_id), ..ClientFilter::default() };
+    let mut can_match = true;
+    for [option, value] in pairs {
+        let text = printable(value, MAX_LABEL);
+        let positive = |name| {
+            let number = text.parse().ok().filter(|number: &u64| *number > 0);
+            number.ok_or_else(|| Reply::error(format!("ERR {name} should be greater than 0")))
+        };
+        match &option.to_ascii_lowercase()[..] {
+            b"addr" => filter.address = Some(text),
+            b"id" => filter.ids = vec![positive("client-id")?],
+            b"laddr" => filter.local_address = Some(text),
+            b"maxage" => filter.min_age_seconds = Some(positive("maxage")?),
+            b"skipme" if value.eq_ignore_ascii_case(b"yes") => filter.except_id = Some(own_id),
+            b"skipme" if value.eq_ignore_ascii_case(b"no") => filter.except_id = None,
+            b"type" => can_match = type_exists(value)?,
+            b"user" if context.access.users().find(value).is_some() => filter.user = Some(text),
+            b"user" => return Err(Reply::error(format!("ERR No such user '{text}'"))),
+            _ => return Err(syntax_error()),
+        }
+    }
+    Ok(can_match.then_some(filter))
 }

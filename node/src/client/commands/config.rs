@@ -5,9 +5,10 @@ use mizuya_store::{
     commands::{Database, glob},
     resp::Reply,
 };
-use mizuya_wire::settings::Eviction;
+use mizuya_wire::{activity::SLOW_LOG_LENGTH, settings::Eviction};
 
 use super::{CommandContext, MAX_PATTERN_BYTES, cluster::redis_mode, help, patterns_too_long, subcommand};
+use crate::client::activity::slow_log::SLOWER_THAN;
 
 const HELP: &[&str] = &["GET <pattern>", "    Return parameters matching the glob-like <pattern> and their values."];
 
@@ -64,6 +65,8 @@ fn parameters(context: &CommandContext<'_>) -> Vec<(&'static str, String)> {
         ("proto-max-bulk-len", engine.node().max_value().to_string()),
         ("requirepass", String::new()),
         ("save", String::new()),
+        ("slowlog-log-slower-than", SLOWER_THAN.as_micros().to_string()),
+        ("slowlog-max-len", SLOW_LOG_LENGTH.to_string()),
         ("tcp-keepalive", text("300")),
         ("timeout", connections.idle_timeout().unwrap_or_default().as_secs().to_string()),
     ]

@@ -89,7 +89,7 @@ fn greeting(context: &CommandContext<'_>) -> Reply {
         pair("server", Reply::text("redis")),
         pair("version", Reply::text(REDIS_VERSION)),
         pair("proto", Reply::Integer(version)),
-        pair("id", Reply::Integer(context.client.id as i64)),
+        pair("id", Reply::Integer(context.client.public_id as i64)),
         pair("mode", Reply::text(redis_mode(context.engine))),
         pair("role", Reply::text("master")),
         pair("modules", Reply::Array(Vec::new())),

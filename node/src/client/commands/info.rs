@@ -1,76 +1,88 @@
-//! `INFO`: statistics of this node, in the sections and fields of Redis.
+//! `INFO`: statistics in the sections and fields of Redis.
+//!
+//! `server` and `node` are about the node that answers. All other numbers are sums over the nodes.
 
 use std::{fmt::Write, process};
 
 use bytes::Bytes;
 use mizuya_store::resp::Reply;
-use mizuya_wire::admin::{StatusReply, Totals};
-use nix::sys::{
-    resource::{UsageWho, getrusage},
-    time::TimeVal,
+use mizuya_wire::admin::{
+    ActivityRequest, CacheActivity, ClientTraffic, CommandStatistics, DatabaseSize, NodeActivity, Totals,
 };
 
-use super::{CommandContext, REDIS_VERSION, cluster::redis_mode, config};
-use crate::{client::clients::Traffic, engine::Engine, memory::limit::resident};
+use super::{Answer, CommandContext, REDIS_VERSION, cluster::redis_mode, config};
+use crate::engine::Engine;
 
-const SECTIONS: [&str; 8] = ["server", "clients", "memory", "stats", "replication", "cpu", "cluster", "keyspace"];
+type Lines = Vec<(String, String)>;
+
+/// The sections in their order.
+const TITLES: [&str; 12] = [
+    "Server",
+    "Clients",
+    "Memory",
+    "Stats",
+    "Replication",
+    "CPU",
+    "Commandstats",
+    "Errorstats",
+    "Latencystats",
+    "Cluster",
+    "Keyspace",
+    "Node",
+];
+/// Sections that only `all`, `everything` or their own name selects.
+const ON_REQUEST: [&str; 3] = ["Commandstats", "Latencystats", "Node"];
 
 /// INFO [section ...]
-pub(super) fn answer(args: &[Bytes], context: &CommandContext<'_>) -> Reply {
-    let wanted: Vec<String> = args[1..].iter().map(|name| String::from_utf8_lossy(name).to_ascii_lowercase()).collect();
-    let all = wanted.is_empty() || wanted.iter().any(|name| ["all", "default", "everything"].contains(&&name[..]));
+pub(super) fn answer(args: &[Bytes], context: &CommandContext<'_>) -> Answer {
+    let is_named = |name: &str| args[1..].iter().any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
+    let is_default = args.len() == 1 || is_named("default");
+    let is_wanted = |title: &&str| {
+        is_named(title) || is_named("all") || is_named("everything") || is_default && !ON_REQUEST.contains(title)
+    };
     let engine = context.engine;
-    let traffic = context.clients.traffic();
-    let status = engine.node().status(engine.clock());
-    let totals = status.totals.unwrap_or_default();
-    let mut text = String::new();
-    for section in SECTIONS.into_iter().filter(|section| all || wanted.iter().any(|name| name == section)) {
-        if !text.is_empty() {
-            text.push_str("\r\n");
+    let sections: Vec<_> =
+        TITLES.into_iter().filter(is_wanted).map(|title| (title, known_here(title, engine))).collect();
+    let needs_nodes = sections.iter().any(|(_, lines)| lines.is_none());
+    let member = engine.identity().name.to_string();
+    let policy = config::policy(engine.settings().eviction);
+    let reply = move |cache: CacheActivity| {
+        let sums = Sums { traffic: cache.traffic(), cache, member, policy };
+        let mut text = String::new();
+        for (title, lines) in sections {
+            // Writing to a string does not fail.
+            let _ = write!(text, "{}# {title}\r\n", if text.is_empty() { "" } else { "\r\n" });
+            for (name, value) in lines.unwrap_or_else(|| sums.section(title)) {
+                let _ = write!(text, "{name}:{value}\r\n");
+            }
         }
-        let title = section[..1].to_uppercase() + &section[1..];
-        let mut lines = lines(section, context, &traffic, &totals);
-        if section == "stats" {
-            lines.extend(of_all_nodes(&status));
-        }
-        // Writing to a string does not fail.
-        let _ = write!(text, "# {}\r\n", if section == "cpu" { "CPU" } else { &title });
-        for (name, value) in lines {
-            let _ = write!(text, "{name}:{value}\r\n");
-        }
+        Reply::Verbatim(text)
+    };
+    if needs_nodes {
+        Answer::of_reachable_nodes(ActivityRequest::default(), reply)
+    } else {
+        reply(CacheActivity::default()).into()
     }
-    Reply::Verbatim(text)
 }
 
-type Lines = Vec<(&'static str, String)>;
+fn lines<V: ToString>(fields: impl IntoIterator<Item = (&'static str, V)>) -> Lines {
+    fields.into_iter().map(|(name, value)| (name.to_owned(), value.to_string())).collect()
+}
 
-fn lines(section: &str, context: &CommandContext<'_>, traffic: &Traffic, totals: &Totals) -> Lines {
-    let engine = context.engine;
-    match section {
-        "server" => server(engine),
-        "clients" => {
-            let open = traffic.open.to_string();
-            let most = context.access.connections.limit().to_string();
-            vec![("connected_clients", open), ("maxclients", most), ("blocked_clients", "0".to_owned())]
-        }
-        "memory" => memory_lines(engine, totals),
-        "stats" => stats(traffic, totals),
-        "replication" => vec![
-            ("role", "master".to_owned()),
-            ("connected_slaves", "0".to_owned()),
-            ("master_repl_offset", "0".to_owned()),
-        ],
-        "cpu" => cpu(),
-        "cluster" => vec![("cluster_enabled", u8::from(redis_mode(engine) == "cluster").to_string())],
-        _ if totals.keys == 0 => Vec::new(),
-        _ => vec![("db0", format!("keys={},expires=0,avg_ttl=0", totals.keys))],
-    }
+/// None if the section needs the nodes' counters.
+fn known_here(title: &str, engine: &Engine) -> Option<Lines> {
+    Some(match title {
+        "Server" => server(engine),
+        "Replication" => lines([("role", "master"), ("connected_slaves", "0"), ("master_repl_offset", "0")]),
+        "Cluster" => lines([("cluster_enabled", u8::from(redis_mode(engine) == "cluster"))]),
+        _ => return None,
+    })
 }
 
 fn server(engine: &Engine) -> Lines {
     let up = engine.clock().now.since(engine.started()) / 1000;
     let identity = engine.identity();
-    vec![
+    lines([
         ("redis_version", REDIS_VERSION.to_owned()),
         ("redis_mode", redis_mode(engine).to_owned()),
         ("os", std::env::consts::OS.to_owned()),
@@ -84,66 +96,127 @@ fn server(engine: &Engine) -> Lines {
         ("mizuya_version", env!("CARGO_PKG_VERSION").to_owned()),
         ("mizuya_mode", engine.mode().to_owned()),
         ("mizuya_member", identity.name.to_string()),
-    ]
+    ])
 }
 
-fn memory_lines(engine: &Engine, totals: &Totals) -> Lines {
-    let resident = resident();
-    vec![
-        ("used_memory", totals.bytes.to_string()),
-        ("used_memory_human", human(totals.bytes)),
-        ("used_memory_rss", resident.to_string()),
-        ("used_memory_rss_human", human(resident)),
-        ("maxmemory", totals.max_bytes.to_string()),
-        ("maxmemory_human", human(totals.max_bytes)),
-        ("maxmemory_policy", config::policy(engine.settings().eviction).to_owned()),
-        ("mem_fragmentation_ratio", format!("{:.2}", resident as f64 / (totals.bytes.max(1)) as f64)),
-        ("mem_allocator", "mimalloc".to_owned()),
-        ("mizuya_memory_budget", engine.node().budget().to_string()),
-    ]
+struct Sums {
+    cache: CacheActivity,
+    traffic: ClientTraffic,
+    /// The node that answers.
+    member: String,
+    policy: &'static str,
 }
 
-fn stats(traffic: &Traffic, totals: &Totals) -> Lines {
-    [
-        ("total_connections_received", traffic.accepted),
-        ("total_commands_processed", traffic.commands),
-        ("total_net_input_bytes", traffic.bytes_read),
-        ("total_net_output_bytes", traffic.bytes_written),
-        ("rejected_connections", traffic.refused),
-        ("expired_keys", totals.expirations),
-        ("evicted_keys", totals.evictions),
-        ("keyspace_hits", totals.hits),
-        ("keyspace_misses", totals.misses),
-    ]
-    .into_iter()
-    .map(|(name, count)| (name, count.to_string()))
-    .collect()
-}
-
-/// All other lines are about this node. What the others have counted is as old as their last heartbeat.
-fn of_all_nodes(status: &StatusReply) -> Lines {
-    let sum = |number: fn(&Totals) -> u64| {
-        let members = status.members.iter().filter_map(|member| member.totals.as_ref());
-        let all: u64 = members.map(number).sum();
-        // A node that belongs to no cluster lists no members.
-        all.max(status.totals.as_ref().map_or(0, number)).to_string()
-    };
-    vec![
-        ("mizuya_cluster_keyspace_hits", sum(|totals| totals.hits)),
-        ("mizuya_cluster_keyspace_misses", sum(|totals| totals.misses)),
-        ("mizuya_cluster_evicted_keys", sum(|totals| totals.evictions)),
-        ("mizuya_cluster_keys", sum(|totals| totals.keys)),
-    ]
-}
-
-fn cpu() -> Lines {
-    let seconds = |time: TimeVal| format!("{}.{:06}", time.tv_sec(), time.tv_usec());
-    match getrusage(UsageWho::RUSAGE_SELF) {
-        Ok(usage) => {
-            vec![("used_cpu_sys", seconds(usage.system_time())), ("used_cpu_user", seconds(usage.user_time()))]
-        }
-        Err(_) => Vec::new(),
+impl Sums {
+    fn of_nodes(&self, number: impl Fn(&NodeActivity) -> u64) -> u64 {
+        self.cache.nodes.iter().map(number).sum()
     }
+
+    fn total(&self, number: fn(&Totals) -> u64) -> u64 {
+        self.of_nodes(|node| node.totals.as_ref().map_or(0, number))
+    }
+
+    fn section(&self, title: &str) -> Lines {
+        let seconds = |micros: u64| format!("{}.{:06}", micros / 1_000_000, micros % 1_000_000);
+        let commands = self.traffic.commands.iter();
+        match title {
+            "Clients" => lines([
+                ("connected_clients", self.traffic.open_connections),
+                ("maxclients", self.of_nodes(|node| node.max_clients)),
+                ("blocked_clients", 0),
+            ]),
+            "Memory" => self.memory(),
+            "Stats" => self.stats(),
+            "CPU" => lines([
+                ("used_cpu_sys", seconds(self.of_nodes(|node| node.system_cpu_us))),
+                ("used_cpu_user", seconds(self.of_nodes(|node| node.user_cpu_us))),
+            ]),
+            "Commandstats" => commands.map(command_line).collect(),
+            "Errorstats" => self.errors(),
+            "Latencystats" => commands.filter_map(latency_line).collect(),
+            "Keyspace" => self.keyspace(),
+            _ => self.node(),
+        }
+    }
+
+    fn memory(&self) -> Lines {
+        let used = self.total(|totals| totals.bytes);
+        let most = self.total(|totals| totals.max_bytes);
+        let resident = self.of_nodes(|node| node.resident_bytes);
+        lines([
+            ("used_memory", used.to_string()),
+            ("used_memory_human", human(used)),
+            ("used_memory_rss", resident.to_string()),
+            ("used_memory_rss_human", human(resident)),
+            ("maxmemory", most.to_string()),
+            ("maxmemory_human", human(most)),
+            ("maxmemory_policy", self.policy.to_owned()),
+            ("mem_fragmentation_ratio", format!("{:.2}", resident as f64 / used.max(1) as f64)),
+            ("mem_allocator", "mimalloc".to_owned()),
+            ("mizuya_memory_budget", self.total(|totals| totals.budget_bytes).to_string()),
+        ])
+    }
+
+    fn stats(&self) -> Lines {
+        let traffic = &self.traffic;
+        lines([
+            ("total_connections_received", traffic.accepted_connections),
+            ("total_commands_processed", traffic.calls()),
+            ("total_net_input_bytes", traffic.received_bytes),
+            ("total_net_output_bytes", traffic.sent_bytes),
+            ("rejected_connections", traffic.rejected_connections),
+            ("expired_keys", self.total(|totals| totals.expirations)),
+            ("evicted_keys", self.total(|totals| totals.evictions)),
+            ("keyspace_hits", self.total(|totals| totals.hits)),
+            ("keyspace_misses", self.total(|totals| totals.misses)),
+            ("total_error_replies", traffic.errors.values().sum()),
+            ("mizuya_nodes", self.cache.nodes.len() as u64),
+            ("mizuya_unreachable_nodes", self.cache.unreachable.len() as u64),
+        ])
+    }
+
+    fn errors(&self) -> Lines {
+        let errors = self.traffic.errors.iter().filter(|(_, count)| **count > 0);
+        let mut lines: Lines =
+            errors.map(|(code, count)| (format!("errorstat_{code}"), format!("count={count}"))).collect();
+        lines.sort();
+        lines
+    }
+
+    fn keyspace(&self) -> Lines {
+        let sizes = DatabaseSize::merged(self.cache.nodes.iter().flat_map(|node| node.databases.clone()));
+        let line = |DatabaseSize { database, keys, expires, ttl_sum_ms }| {
+            (format!("db{database}"), format!("keys={keys},expires={expires},avg_ttl={}", ttl_sum_ms / expires.max(1)))
+        };
+        sizes.into_iter().map(line).collect()
+    }
+
+    fn node(&self) -> Lines {
+        let Some(node) = self.cache.nodes.iter().find(|node| node.member == self.member) else { return Lines::new() };
+        let totals = node.totals.unwrap_or_default();
+        lines([
+            ("node_connected_clients", node.traffic.as_ref().map_or(0, |traffic| traffic.open_connections)),
+            ("node_keys", totals.keys),
+            ("node_used_memory", totals.bytes),
+            ("node_used_memory_rss", node.resident_bytes),
+            ("node_maxmemory", totals.max_bytes),
+        ])
+    }
+}
+
+/// `usec` is estimated from the calls that were timed.
+fn command_line(command: &CommandStatistics) -> (String, String) {
+    let latency = command.latency();
+    let mean = latency.sum as f64 / latency.count().max(1) as f64;
+    let CommandStatistics { name, calls, .. } = command;
+    (format!("cmdstat_{name}"), format!("calls={calls},usec={:.0},usec_per_call={mean:.2}", mean * *calls as f64))
+}
+
+fn latency_line(command: &CommandStatistics) -> Option<(String, String)> {
+    let latency = command.latency();
+    let [median, p99, p999] = [0.5, 0.99, 0.999].map(|share| latency.quantile(share));
+    let values = format!("p50={:.3},p99={:.3},p99.9={:.3}", median?, p99?, p999?);
+    Some((format!("latency_percentiles_usec_{}", command.name), values))
 }
 
 /// With the units and the rounding of Redis.
@@ -157,19 +230,7 @@ fn human(bytes: u64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use mizuya_wire::admin::MemberSummary;
-
     use super::*;
-
-    #[test]
-    fn hits_of_all_nodes_are_added() {
-        let member =
-            |hits| MemberSummary { totals: Some(Totals { hits, ..Totals::default() }), ..MemberSummary::default() };
-        let status = StatusReply { members: vec![member(3), member(4)], ..StatusReply::default() };
-        assert_eq!(of_all_nodes(&status)[0], ("mizuya_cluster_keyspace_hits", "7".to_owned()));
-        let alone = StatusReply { totals: member(5).totals, ..StatusReply::default() };
-        assert_eq!(of_all_nodes(&alone)[0].1, "5");
-    }
 
     #[test]
     fn sizes_are_written_as_redis_writes_them() {

@@ -1,8 +1,9 @@
 //! Answers commands that are about the connection or the whole server, such as `PING`, `CLIENT` and `INFO`.
 //!
-//! They need no partition, so they never reach the node. Their replies are those of Redis.
+//! They need no partition. Their replies are those of Redis.
 
 mod acl;
+mod activity;
 mod client;
 mod cluster;
 mod command;
@@ -14,13 +15,14 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use mizuya_store::{
-    commands::{Database, command_table::Command, parse_database, script},
+    commands::{Args, Database, command_table::Command, parse_database, script},
     resp::{Protocol, Reply, integer},
 };
+use mizuya_wire::admin::{ActivityRequest, CacheActivity};
 
 use super::{
     access::{Access, Login},
-    clients::{Client, Clients},
+    clients::Client,
 };
 use crate::engine::Engine;
 
@@ -33,7 +35,6 @@ const MAX_PATTERN_BYTES: usize = 16 << 10;
 /// What such a command may read, and what it may change of its connection.
 pub(super) struct CommandContext<'a> {
     pub(super) engine: &'a Engine,
-    pub(super) clients: &'a Clients,
     /// The one that sent the command.
     pub(super) client: &'a Client,
     pub(super) access: &'a Access,
@@ -64,8 +65,67 @@ impl CommandContext<'_> {
     }
 }
 
+/// A reply, or how to get it.
+pub(super) enum Answer {
+    Ready(Reply),
+    OfNodes(Query),
+}
+
+/// What to ask all nodes, and how their answers become the reply.
+pub(super) struct Query {
+    pub(super) request: ActivityRequest,
+    pub(super) reply: Box<dyn FnOnce(CacheActivity) -> Reply + Send>,
+}
+
+impl From<Reply> for Answer {
+    fn from(reply: Reply) -> Self {
+        Self::Ready(reply)
+    }
+}
+
+impl Answer {
+    /// For a reply that says itself which nodes it lacks.
+    fn of_reachable_nodes(
+        request: ActivityRequest,
+        reply: impl FnOnce(CacheActivity) -> Reply + Send + 'static,
+    ) -> Self {
+        Self::OfNodes(Query { request, reply: Box::new(reply) })
+    }
+
+    /// Replies with an error if a node does not answer, because the client would take a part for the whole.
+    fn of_all_nodes(request: ActivityRequest, reply: impl FnOnce(CacheActivity) -> Reply + Send + 'static) -> Self {
+        Self::of_reachable_nodes(request, |cache| match &cache.unreachable[..] {
+            [] => reply(cache),
+            names => Reply::error(format!("UNAVAILABLE no answer from {}; try again", names.join(", "))),
+        })
+    }
+}
+
+/// Whether [`answer`] may return [`Answer::OfNodes`].
+pub(super) fn may_ask_all_nodes(command: &Command, args: &Args<'_>) -> bool {
+    match command.name {
+        "activity" | "hotkeys" | "info" | "latency" | "slowlog" => true,
+        "client" => [b"kill", b"list"].iter().any(|name| args[1].eq_ignore_ascii_case(*name)),
+        _ => false,
+    }
+}
+
 /// Answers a command that was found in the command table, which also checked the number of its arguments.
-pub(super) fn answer(command: &Command, args: &[Bytes], context: &mut CommandContext<'_>) -> Reply {
+pub(super) fn answer(command: &Command, args: &[Bytes], context: &mut CommandContext<'_>) -> Answer {
+    match command.name {
+        "activity" => activity::activity(),
+        "client" if subcommand(args) == "kill" => client::kill(&args[2..], context).unwrap_or_else(Answer::from),
+        "client" if subcommand(args) == "list" => client::list(&args[2..]).unwrap_or_else(Answer::from),
+        "hotkeys" => activity::hot_keys(args, context.engine.clock().wall),
+        "info" => info::answer(args, context),
+        "latency" => activity::latency(args),
+        "slowlog" => activity::slow_log(args),
+        _ => answer_alone(command, args, context).into(),
+    }
+}
+
+/// Answers a command that needs no other node.
+fn answer_alone(command: &Command, args: &[Bytes], context: &mut CommandContext<'_>) -> Reply {
     match command.name {
         "acl" => acl::answer(args, context),
         "auth" => hello::auth(args, context),
@@ -75,7 +135,6 @@ pub(super) fn answer(command: &Command, args: &[Bytes], context: &mut CommandCon
         "config" => config::answer(args, context),
         "echo" => Reply::Bulk(args[1].clone()),
         "hello" => hello::hello(args, context),
-        "info" => info::answer(args, context),
         "ping" => ping(args),
         // Nobody can subscribe. Locks of some libraries announce their release all the same.
         "publish" => Reply::Integer(0),

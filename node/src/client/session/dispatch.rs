@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     client::{
-        commands::{self as connection_commands, CommandContext},
+        commands::{self as connection_commands, Answer, CommandContext, Query, may_ask_all_nodes},
         long_reply::PartReply,
         reply_queue::{Parts, SLOW_COMMAND_WEIGHT},
     },
@@ -48,9 +48,15 @@ impl Session {
             Ok(Route::Connection) if command.name == "wait" && !self.replies.awaited().is_empty() => {
                 return Outcome::MustWait;
             }
+            // The reply must reflect all earlier commands, and a connection asks all nodes only once at a time.
+            Ok(Route::Connection) if may_ask_all_nodes(command, args) && !self.replies.is_empty() => {
+                return Outcome::MustWait;
+            }
             Ok(Route::Connection) if command.name != "script" => {
-                let reply = self.execute_on_connection(command, &copy_args(args));
-                self.answer(reply);
+                match self.execute_on_connection(command, &copy_args(args)) {
+                    Answer::Ready(reply) => self.answer(reply),
+                    Answer::OfNodes(query) => self.ask_all_nodes(batch, query),
+                }
             }
             Ok(Route::Partition(partition)) if !command.is_watch() => {
                 return self.execute_on_partition(batch, KeyCommand { command, partition, hint: None }, args);
@@ -74,11 +80,24 @@ impl Session {
         Outcome::Accepted
     }
 
+    /// Answers the newest command when the nodes have replied or timed out.
+    fn ask_all_nodes(&mut self, batch: &Batch, query: Query) {
+        let request_id = self.request_id(0);
+        let parts =
+            Parts { partitions: smallvec![], replies: smallvec![None], merge: None, values: 1, request_bytes: 0 };
+        self.replies.push_pending(parts, self.protocol, batch.context.epoch());
+        let port = self.port.clone();
+        // Not owned by the connection: `CLIENT KILL` must reach all nodes even if its client goes.
+        tokio::spawn(async move {
+            let activity = port.clone().cache_activity(query.request).await;
+            port.engine.answer(request_id, (query.reply)(activity));
+        });
+    }
+
     /// A command about the connection or the whole server.
-    pub(super) fn execute_on_connection(&mut self, command: &Command, args: &[Bytes]) -> Reply {
+    fn execute_on_connection(&mut self, command: &Command, args: &[Bytes]) -> Answer {
         let mut context = CommandContext {
             engine: &self.port.engine,
-            clients: &self.port.clients,
             client: &self.client,
             access: &self.port.access,
             login: &mut self.login,

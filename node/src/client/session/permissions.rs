@@ -35,6 +35,7 @@ impl Session {
         let (reason, object) = match &refusal {
             Refusal::Command(name) => ("command", name.as_bytes()),
             Refusal::Key(key) => ("key", &key[..]),
+            Refusal::KeyNames => ("key", &b"*"[..]),
             Refusal::Database(number) => ("database", number.as_bytes()),
             Refusal::NotAuthenticated => ("", &b""[..]),
         };

@@ -1,55 +1,90 @@
-//! Times the sampled commands of a connection, from the start of their execution until their reply is in the output.
+//! Times commands of a connection, from the start of their execution until their reply is in the output.
 
-use std::time::Instant;
+use std::{collections::VecDeque, time::Instant};
 
-use mizuya_store::{commands::command_table::Command, partition::partition_of};
+use mizuya_store::{
+    commands::{Args, command_table::Command},
+    partition::partition_of,
+};
 
 use super::{
     Session,
     parsing::{Kind, Parsed},
 };
-use crate::client::command_stats::Route;
+use crate::client::{
+    activity::slow_log::{SLOWER_THAN, ShortArgs},
+    command_stats::Route,
+};
 
-/// A sampled command without a reply. A connection has at most [`super::MAX_IN_FLIGHT`] commands without one.
-pub(super) struct Timed {
+/// The timed commands of a connection that have no reply yet.
+#[derive(Default)]
+pub(super) struct Timings {
+    /// Oldest first. A connection has at most [`super::MAX_IN_FLIGHT`] commands without a reply.
+    commands: VecDeque<Timed>,
+    /// When the last of them was answered. The slow log doesn't blame a command for the wait behind a slow one.
+    last_reply: Option<Instant>,
+}
+
+struct Timed {
     /// Its number in the reply queue.
     request: u64,
     started: Instant,
     command: &'static Command,
+    args: ShortArgs,
     route: Route,
+    /// The number of calls that it stands for.
+    weight: u64,
 }
 
 impl Session {
     /// To be called before the command is executed.
     #[cold]
-    pub(super) fn start_timing(&mut self, parsed: &Parsed, args: &[&[u8]]) {
+    pub(super) fn start_timing_parsed(&mut self, parsed: &Parsed, args: &Args<'_>) {
+        if let (Some(command), Kind::OneKey(_, range) | Kind::Other(_, range)) = (parsed.command(), &parsed.kind) {
+            self.start_timing(command, &args[range.clone()]);
+        }
+    }
+
+    pub(super) fn start_timing(&mut self, command: &'static Command, args: &Args<'_>) {
+        // A command in a transaction is only queued now. `EXEC` is timed.
+        if self.is_in_transaction() && command.name != "exec" {
+            return;
+        }
         let engine = &self.port.engine;
         let routing = engine.node().routing();
-        let is_remote = |partition| routing.primary(partition).is_some_and(|name| *name != engine.identity().name);
-        let (command, is_forwarded) = match &parsed.kind {
-            Kind::OneKey(key_command, _) => (key_command.command, is_remote(key_command.partition)),
-            Kind::Other(command, range) => {
-                let mut keys = command.keys_in(&args[range.clone()]);
-                (*command, keys.any(|key| is_remote(partition_of(key, engine.partitions()))))
-            }
-            _ => return,
+        let is_remote = |key: &&[u8]| {
+            routing.primary(partition_of(key, engine.partitions())).is_some_and(|name| *name != engine.identity().name)
         };
-        let route = if is_forwarded { Route::Forwarded } else { Route::Local };
-        let timed = Timed { request: self.replies.next_request(), started: Instant::now(), command, route };
-        self.backlog.timed.get_or_insert_default().push_back(timed);
+        let route = if command.keys_in(args).any(is_remote) { Route::Forwarded } else { Route::Local };
+        let args = ShortArgs::new(command, args);
+        let started = Instant::now();
+        let weight = self.port.command_stats.begin_sample(command, started);
+        let timed = Timed { request: self.replies.next_request(), started, command, args, route, weight };
+        self.backlog.timings.get_or_insert_default().commands.push_back(timed);
     }
 
     /// Records the commands whose replies have reached the output.
     #[inline]
     pub(super) fn finish_timing(&mut self) {
-        let Some(timed) = &mut self.backlog.timed else { return };
-        let written = self.replies.written_requests();
-        let answered = timed.partition_point(|timed| timed.request < written);
-        for Timed { started, command, route, .. } in timed.drain(..answered) {
-            self.port.command_stats.record_duration(command, route, started.elapsed());
+        if self.backlog.timings.is_some() {
+            self.record_answered();
         }
-        if timed.is_empty() {
-            self.backlog.timed = None;
+    }
+
+    fn record_answered(&mut self) {
+        let Some(Timings { commands, last_reply }) = self.backlog.timings.as_deref_mut() else { return };
+        let written = self.replies.written_requests();
+        let answered = commands.partition_point(|timed| timed.request < written);
+        for Timed { started, command, args, route, weight, .. } in commands.drain(..answered) {
+            let now = Instant::now();
+            self.port.command_stats.record_duration(command, route, now - started, weight);
+            let own_time = now - last_reply.replace(now).map_or(started, |earlier| earlier.max(started));
+            if own_time >= SLOWER_THAN {
+                self.port.slow_log.add(&args, own_time, &self.client, self.port.engine.clock().wall);
+            }
+        }
+        if commands.is_empty() {
+            self.backlog.timings = None;
         }
     }
 }

@@ -12,12 +12,12 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::{Args, Context, Lookup, Outcome, errors, write_value};
+use super::{Args, Context, Lookup, Outcome, command_table::Command, errors, write_value};
 use crate::{
     clock::Millis,
     entries::{
-        Cause, Change, CollectionEdit, DELETED, Database, Entry, Key, LookupHint, MIN_SHARED_VALUE, NewValue, Store,
-        StringPatch, Tags, Value,
+        Cause, Change, CollectionEdit, DELETED, Database, Entry, Key, KeyUse, LookupHint, MIN_SHARED_VALUE, NewValue,
+        Store, StringPatch, Tags, Value,
         collection::{CollectionView, Elements, Excerpt, Kind},
         overwritten,
     },
@@ -206,7 +206,20 @@ impl<'a> CommandCall<'a, '_> {
         let entry = self.store.peek(self.map, self.key(key), self.context.clock.now);
         let found = entry.map(StoredValue::of);
         self.count(found.is_some());
+        let key_use = if found.is_some() { KeyUse::Hit { bytes: 0 } } else { KeyUse::Miss };
+        self.store.sample_access(self.map, self.key(key), || key_use);
         found
+    }
+
+    /// Counts a command that may write for the statistics of its first key, whether or not it changed anything.
+    #[inline]
+    pub(super) fn sample_write(&mut self, command: &Command) {
+        if let Some(key) = self.args.get(command.keys.first).filter(|_| command.keys.first > 0) {
+            let args = self.args;
+            self.store.sample_access(self.map, (*key).into(), || KeyUse::Write {
+                bytes: args.iter().map(|arg| arg.len()).sum(),
+            });
+        }
     }
 
     /// Replies with a key's value, without a copy of it where there is a [`ReplyWriter`].

@@ -251,7 +251,7 @@ impl Command {
     pub fn categories(&self, subcommand: &str) -> impl Iterator<Item = &'static str> {
         let has = |flag| self.flags.contains(&flag);
         let is_admin = self.category == "admin" && !matches!(subcommand, "cat" | "help" | "whoami")
-            || matches!((self.name, subcommand), ("client", "list" | "no-evict"));
+            || matches!((self.name, subcommand), ("client", "kill" | "list" | "no-evict"));
         let is_dangerous = is_admin
             || self.category == "dangerous"
             || matches!(self.name, "flushall" | "flushdb" | "keys" | "restore");
@@ -541,6 +541,7 @@ const CLIENT: &[Subcommand] = &[
     sub("help", 2),
     sub("id", 2),
     sub("info", 2),
+    sub("kill", -3),
     sub("list", -2),
     sub("no-evict", 3),
     sub("no-touch", 3),
@@ -563,6 +564,11 @@ const SCRIPT: &[Subcommand] =
 const SCRIPTS: Flags = &["noscript", "stale", "skip_monitor", "no_mandatory_keys", "movablekeys"];
 const READING_SCRIPTS: Flags = &["readonly", "noscript", "stale", "skip_monitor", "no_mandatory_keys", "movablekeys"];
 const MEMORY: &[Subcommand] = &[sub("help", 2), sub("usage", -3)];
+const OBJECT: &[Subcommand] =
+    &[sub("encoding", 3), sub("freq", 3), sub("help", 2), sub("idletime", 3), sub("refcount", 3)];
+const HOTKEYS: &[Subcommand] = &[sub("get", 2), sub("help", 2), sub("reset", 2), sub("start", -2), sub("stop", 2)];
+const LATENCY: &[Subcommand] = &[sub("help", 2), sub("histogram", -2), sub("latest", 2)];
+const SLOWLOG: &[Subcommand] = &[sub("get", -2), sub("help", 2), sub("len", 2), sub("reset", 2)];
 const CONFIG: &[Subcommand] = &[sub("get", -3), sub("help", 2)];
 
 /// A static, so that each command has one address by which [`Command`]s are compared.
@@ -586,6 +592,7 @@ const WATCH: usize = position("watch");
 /// Sorted by name.
 const COMMANDS: &[Command] = &[
     parent("acl", -2, "admin", ACL),
+    connection("activity", 1, INFORMATION, "admin"),
     string("append", 3, WRITE_MEMORY_FAST, ONE_KEY, RequestPolicy::SingleKey(strings::append)).costly().uses(WRITES),
     connection("auth", -2, HANDSHAKE, "connection"),
     of_key("bitcount", -2, READ, "bitmap", bits::bit_count).costly(),
@@ -654,6 +661,7 @@ const COMMANDS: &[Command] = &[
     of_key("hlen", 2, READ_FAST, "hash", hashes::h_len).uses(METADATA),
     of_key("hmget", -3, READ_FAST, "hash", hashes::h_m_get),
     of_key("hmset", -4, WRITE_MEMORY_FAST, "hash", hashes::h_m_set).uses(WRITES),
+    parent("hotkeys", -2, "admin", HOTKEYS),
     of_key("hpersist", -5, WRITE_FAST, "hash", field_expiry::h_persist).uses(WRITES),
     of_key("hpexpire", -6, WRITE_FAST, "hash", field_expiry::h_p_expire).uses(WRITES),
     of_key("hpexpireat", -6, WRITE_FAST, "hash", field_expiry::h_p_expire_at).uses(WRITES),
@@ -688,6 +696,7 @@ const COMMANDS: &[Command] = &[
         RequestPolicy::AllPartitions(refill::invalidate_tag, ResponsePolicy::AllOk),
     ),
     key("keys", 2, READ, NO_KEYS, RequestPolicy::Scan(scan::scan)),
+    parent("latency", -2, "admin", LATENCY),
     of_key("lindex", 3, READ, "list", lists::l_index),
     of_key("linsert", 5, WRITE_MEMORY, "list", lists::l_insert).costly().uses(WRITES),
     of_key("llen", 2, READ_FAST, "list", lists::l_len).uses(METADATA),
@@ -712,6 +721,10 @@ const COMMANDS: &[Command] = &[
     of_keys("msetex", -4, STORE_COUNTED, "string", COUNTED_PAIRS, strings::m_set_all, CrossSlot::SetAll).uses(WRITES),
     of_keys("msetnx", -3, WRITE_MEMORY, "string", PAIRS, strings::m_set_all, CrossSlot::SetAll).uses(WRITES),
     connection("multi", 1, TRANSACTION, "transaction"),
+    Command {
+        subcommands: OBJECT,
+        ..of_keys("object", -2, READ, "keyspace", SECOND_IS_KEY, keys::object, CrossSlot::Combine).uses(METADATA)
+    },
     key("persist", 2, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::persist)).uses(WRITES),
     key("pexpire", -3, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::p_expire)).uses(WRITES),
     key("pexpireat", -3, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::p_expire_at)).uses(WRITES),
@@ -759,6 +772,7 @@ const COMMANDS: &[Command] = &[
     combine("sintercard", -3, READ_COUNTED, "set", COUNTED_KEYS, sets::s_inter_card),
     combine("sinterstore", -3, WRITE_MEMORY, "set", ALL_KEYS, sets::s_inter_store),
     of_key("sismember", 3, READ_FAST, "set", sets::s_is_member).uses(METADATA),
+    parent("slowlog", -2, "admin", SLOWLOG),
     of_key("smembers", 2, READ, "set", sets::s_members),
     of_key("smismember", -3, READ_FAST, "set", sets::s_m_is_member),
     of_keys("smove", 4, WRITE_FAST, "set", TWO_KEYS, sets::s_move, CrossSlot::MoveMember)

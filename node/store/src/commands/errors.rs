@@ -1,11 +1,19 @@
 //! Error replies. Clients compare some of these texts, so where Redis or Olric has an error for a case, it is the same
 //! here.
 
-use super::Args;
+use super::{Args, advice};
 use crate::resp::Reply;
 
 /// How many bytes of a request an error repeats.
 const MAX_REPEATED: usize = 128;
+
+const COLLECTION_TOO_LARGE: &str = "ERR a hash, set or list has at most";
+const VALUE_TOO_LONG: &str = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
+
+/// Whether an error reply refuses a value for its size.
+pub fn refuses_size(error: &str) -> bool {
+    [COLLECTION_TOO_LARGE, VALUE_TOO_LONG, "OOM "].iter().any(|start| error.starts_with(start))
+}
 
 pub(super) fn syntax() -> Reply {
     Reply::error("ERR syntax error")
@@ -20,7 +28,7 @@ pub(super) fn wrong_kind() -> Reply {
 }
 
 pub(super) fn collection_too_large(limit: usize) -> Reply {
-    Reply::error(format!("ERR a hash, set or list has at most {limit} bytes here; use several keys"))
+    Reply::error(format!("{COLLECTION_TOO_LARGE} {limit} bytes here; use several keys"))
 }
 
 pub(super) fn reply_too_long(limit: usize) -> Reply {
@@ -60,28 +68,17 @@ pub(super) fn unknown_command(args: &Args<'_>) -> Reply {
     }
     let name = args.first().map(|name| printable(&name[..name.len().min(MAX_REPEATED)])).unwrap_or_default();
     // Clients recognise the first words, and then do without the command.
-    if let Some(advice) = advice(&name.to_ascii_lowercase()) {
+    if let Some(advice) = advice::for_command(&name.to_ascii_lowercase()) {
         return Reply::error(format!("ERR unknown command '{name}': {advice}"));
     }
     Reply::error(format!("ERR unknown command '{name}', with args beginning with: {arguments}"))
 }
 
-/// What to use in place of a command of Redis that is left out on purpose.
-fn advice(name: &str) -> Option<&'static str> {
-    match name {
-        "blmove" | "blmpop" | "blpop" | "brpop" | "brpoplpush" | "bzmpop" | "bzpopmax" | "bzpopmin" | "xack"
-        | "xadd" | "xautoclaim" | "xclaim" | "xdel" | "xgroup" | "xinfo" | "xlen" | "xpending" | "xrange" | "xread"
-        | "xreadgroup" | "xrevrange" | "xtrim" => {
-            Some("a cache evicts data, so it has no streams or blocking commands; use a queue such as NATS")
-        }
-        "fcall" | "fcall_ro" | "function" => Some("functions aren't supported; use EVAL or EVALSHA"),
-        "psubscribe" | "ssubscribe" | "subscribe" => Some("pub/sub isn't supported; use a message broker"),
-        _ => None,
-    }
-}
-
 pub(super) fn unknown_subcommand(command: &str, sub: &[u8]) -> Reply {
     let sub = printable(&sub[..sub.len().min(MAX_REPEATED)]);
+    if let Some(advice) = advice::for_command(&format!("{command}|{}", sub.to_ascii_lowercase())) {
+        return Reply::error(format!("ERR unknown subcommand '{sub}': {advice}"));
+    }
     Reply::error(format!("ERR unknown subcommand '{sub}'. Try {} HELP.", command.to_ascii_uppercase()))
 }
 
@@ -90,7 +87,7 @@ pub(super) fn key_too_long(limit: usize) -> Reply {
 }
 
 pub(super) fn value_too_long() -> Reply {
-    Reply::error("ERR string exceeds maximum allowed size (proto-max-bulk-len)")
+    Reply::error(VALUE_TOO_LONG)
 }
 
 pub(super) fn not_for_a_partition(command: &str) -> Reply {

@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::atomic::{AtomicU32, Ordering},
+    sync::atomic::{AtomicU32, AtomicU64, Ordering},
 };
 
 use parking_lot::Mutex;
@@ -17,6 +17,7 @@ pub struct FillBudget {
     running: Mutex<BTreeMap<u64, Millis>>,
     /// Among how many the limit is shared. 0 counts as 1.
     members: AtomicU32,
+    begun: AtomicU64,
 }
 
 /// A client that wants to renew a value.
@@ -40,9 +41,17 @@ impl FillBudget {
     /// Takes one of `limit` places until the fill [ends](Self::end), or until its time is over. False: too many are running. Renewals
     /// of values that can still be served leave a quarter of the places, and at least one, to keys that have none.
     pub fn begin(&self, fill: Fill, limit: u32) -> bool {
-        if limit == 0 {
-            return true;
-        }
+        let may_begin = limit == 0 || self.take_place(fill, limit);
+        self.begun.fetch_add(may_begin.into(), Ordering::Relaxed);
+        may_begin
+    }
+
+    /// The fills that have begun since the start.
+    pub fn begun(&self) -> u64 {
+        self.begun.load(Ordering::Relaxed)
+    }
+
+    fn take_place(&self, fill: Fill, limit: u32) -> bool {
         let share = limit.div_ceil(self.members.load(Ordering::Relaxed).max(1));
         let reserved = if fill.has_old_value && share > 1 { share.div_ceil(4) } else { 0 };
         let places = (share - reserved) as usize;

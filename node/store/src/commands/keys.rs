@@ -11,8 +11,7 @@ use super::{
     errors,
 };
 use crate::{
-    entries::SCRIPTS,
-    entries::{HASH_BITS, mix},
+    entries::{HASH_BITS, SCRIPTS, Value, collection::Kind, mix},
     resp::{Reply, integer},
     version,
 };
@@ -147,6 +146,37 @@ pub(super) fn memory(call: &mut CommandCall<'_, '_>) -> CommandResult {
     }
     let entry = call.store.peek(call.map, call.arg(2), call.now());
     Ok(entry.map_or(Reply::Nil, |entry| Reply::Integer(entry.bytes() as i64)))
+}
+
+/// `OBJECT ENCODING|FREQ|IDLETIME|REFCOUNT key` and `OBJECT HELP`. None of them counts as a use of the key.
+pub(super) fn object(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    let [_, subcommand, key] = call.args else {
+        let lines = [
+            "OBJECT <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
+            "ENCODING <key>",
+            "FREQ <key>",
+            "REFCOUNT <key>",
+            "HELP",
+        ];
+        return Ok(Reply::Array(lines.map(Reply::Simple).into()));
+    };
+    let Some(entry) = call.store.peek(call.map, *key, call.now()) else { return Ok(Reply::Nil) };
+    match &subcommand.to_ascii_lowercase()[..] {
+        b"encoding" => Ok(Reply::text(match entry.value() {
+            Value::Embedded(_) => "embstr",
+            Value::Shared(_) => "raw",
+            Value::Collection(_) if !entry.is_large_collection() => "listpack",
+            Value::Collection(elements) => match elements.kind() {
+                Kind::Hash | Kind::Set => "hashtable",
+                Kind::SortedSet => "skiplist",
+                Kind::List => "quicklist",
+            },
+        })),
+        b"freq" => Ok(Reply::Integer(call.store.frequency(call.map, key).unwrap_or(0).into())),
+        b"refcount" => Ok(Reply::Integer(1)),
+        // Redis refuses this too, under an LFU policy.
+        _ => Err(Reply::error("ERR entries have no access time, so idle time is not tracked; use OBJECT FREQ")),
+    }
 }
 
 /// `WATCH key [key ...]`: the version of each. The connection keeps them until `EXEC`.

@@ -18,6 +18,7 @@
 // All commands have one signature, including those that can't fail.
 #![allow(clippy::unnecessary_wraps)]
 
+mod advice;
 mod bit_fields;
 mod bits;
 mod call;
@@ -60,6 +61,7 @@ use self::{
     command_table::{Command, RequestPolicy},
 };
 pub use self::{
+    errors::refuses_size,
     fill_budget::{Fill, FillBudget},
     keys::{CopyOptions, parse_database},
     merge::ReplyMerge,
@@ -201,7 +203,11 @@ pub fn execute<'a>(
         is_up_to_date: false,
         tags: Tags::default(),
     };
-    handler(&mut call).unwrap_or_else(|error| {
+    let result = handler(&mut call);
+    if command.access == Access::Write && call.outcome.hits + call.outcome.misses == 0 {
+        call.sample_write(command);
+    }
+    result.unwrap_or_else(|error| {
         *outcome = Outcome { work: outcome.work, ..Outcome::default() };
         error
     })

@@ -19,8 +19,6 @@ pub(super) type TickAndHash = [u16; 5];
 pub(super) struct Deadlines {
     ordered: BTreeSet<TickAndHash>,
     entries: usize,
-    /// Sum of all deadlines, for the average.
-    sum: u128,
 }
 
 impl Deadlines {
@@ -30,7 +28,6 @@ impl Deadlines {
         }
         self.ordered.insert(tick_and_hash(expires, hash));
         self.entries += 1;
-        self.sum += u128::from(expires);
     }
 
     /// Removes an entry's deadline. `shared`: another entry has the same hash and tick.
@@ -42,16 +39,10 @@ impl Deadlines {
             self.ordered.remove(&tick_and_hash(expires, hash));
         }
         self.entries -= 1;
-        self.sum -= u128::from(expires);
     }
 
     pub(super) fn len(&self) -> usize {
         self.entries
-    }
-
-    pub(super) fn average_ttl(&self, now: Millis) -> u64 {
-        let mean = self.sum.checked_div(self.entries as u128).unwrap_or(0);
-        (mean as u64).saturating_sub(now.0)
     }
 
     /// Ticks and hashes of all expired entries from one on, the longest expired first, and of some that expire within the present

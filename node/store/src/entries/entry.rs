@@ -175,6 +175,11 @@ impl<'a> Entry<'a> {
         self.entry.bytes()
     }
 
+    /// Whether the value is a collection that is too large to be packed into the entry's block.
+    pub(crate) fn is_large_collection(&self) -> bool {
+        self.entry.large_collection().is_some()
+    }
+
     pub(super) fn key(&self) -> &'a [u8] {
         self.entry.key_and_tags(&self.header).0
     }

@@ -87,6 +87,11 @@ impl Groups {
         self.find(map, key)?.number
     }
 
+    /// The prefix of the rule that holds for a key.
+    pub(super) fn prefix_of(&self, map: &[u8], key: &[u8]) -> Option<&Bytes> {
+        self.find(map, key).map(|group| &group.rule.prefix)
+    }
+
     /// Classifies an entry that is stored, and notes that its rule has matched.
     #[inline]
     pub(super) fn classify(&self, map: &[u8], key: &[u8], has_ttl: bool) -> Class {

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::{
-    Store,
+    Cause, Store,
     entry::EntryBox,
     eviction::{Policy, Victims},
     hash::mix,
@@ -79,7 +79,7 @@ impl Store {
                 let Some(entry) = self.table.take(victim) else { continue };
                 removed(self.maps.name(entry.map()), entry.key());
                 self.evictions.entry_evicted(victim.bucket, self.table.buckets(), &entry);
-                self.entry_removed(self.hash_of(&entry), &entry);
+                self.entry_removed(self.hash_of(&entry), &entry, Cause::Evicted);
                 evicted.entries += 1;
                 evicted.protected += usize::from(first == Victims::Any);
                 if self.bytes() <= target && (first != Victims::Old || before - self.bytes() >= MIN_EVICTION) {
@@ -128,7 +128,7 @@ impl Store {
                 wanted[group] = wanted[group].saturating_sub(entry.bytes());
                 removed(self.maps.name(entry.map()), entry.key());
                 self.evictions.entry_evicted(bucket, buckets, &entry);
-                self.entry_removed(self.hash_of(&entry), &entry);
+                self.entry_removed(self.hash_of(&entry), &entry, Cause::Evicted);
                 count += 1;
             }
         }

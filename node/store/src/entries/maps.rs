@@ -6,8 +6,15 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use mizuya_wire::admin::DatabaseSize;
 
-use super::{hash::HashOrder, key::bytes_equal, map_names::is_hidden};
+use super::{
+    entry::NEVER,
+    hash::HashOrder,
+    key::bytes_equal,
+    map_names::{Database, is_hidden},
+};
+use crate::clock::Millis;
 
 /// A map's number within its partition, of no meaning elsewhere.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,6 +24,9 @@ struct Map {
     name: Bytes,
     order: HashOrder,
     entries: usize,
+    /// The entries with a deadline, and the sum of their deadlines.
+    expiring: u64,
+    deadline_sum: u128,
 }
 
 /// Accounted bytes of a map besides its name.
@@ -61,7 +71,7 @@ impl Maps {
         self.hidden += usize::from(is_hidden(&name));
         self.bytes += name.len() as u64 + MAP_OVERHEAD;
         let order = HashOrder::new(self.seed, &name);
-        self.maps[id.0 as usize] = Some(Map { order, name: name.clone(), entries: 0 });
+        self.maps[id.0 as usize] = Some(Map { order, name: name.clone(), entries: 0, expiring: 0, deadline_sum: 0 });
         self.ids.insert(name, id);
         id
     }
@@ -82,6 +92,39 @@ impl Maps {
         if map.entries == 0 {
             self.remove(id);
         }
+    }
+
+    #[inline]
+    pub(super) fn deadline_added(&mut self, id: MapId, expires: u64) {
+        if expires != NEVER
+            && let Some(map) = &mut self.maps[id.0 as usize]
+        {
+            map.expiring += 1;
+            map.deadline_sum += u128::from(expires);
+        }
+    }
+
+    #[inline]
+    pub(super) fn deadline_removed(&mut self, id: MapId, expires: u64) {
+        if expires != NEVER
+            && let Some(map) = &mut self.maps[id.0 as usize]
+        {
+            map.expiring -= 1;
+            map.deadline_sum -= u128::from(expires);
+        }
+    }
+
+    pub(super) fn database_sizes(&self, default_map: &[u8], now: Millis) -> impl Iterator<Item = DatabaseSize> {
+        Database::all().filter_map(move |database| {
+            let map = self.maps[self.find(database.map(default_map))?.0 as usize].as_ref()?;
+            let ttl_sum = map.deadline_sum.saturating_sub(u128::from(map.expiring) * u128::from(now.0));
+            Some(DatabaseSize {
+                database: database.number().into(),
+                keys: map.entries as u64,
+                expires: map.expiring,
+                ttl_sum_ms: u64::try_from(ttl_sum).unwrap_or(u64::MAX),
+            })
+        })
     }
 
     /// Removes a map whose entries were all removed.

@@ -10,8 +10,10 @@
 //! - the deadlines in order (`deadlines`, `field_deadlines`), prefixes whose keys were invalidated (`invalidations`), and what eviction
 //!   remembers (`eviction`, `window`);
 //! - a sample of its accesses (`sampler`), from which a node estimates the miss-ratio curve (`miniatures`);
+//! - a sample of its keys' events (`key_events`) and its largest entries (`largest`), for statistics (`activity`);
 //! - the accounted bytes, also those of keys whose memory has a limit (`groups`), and a digest by which two stores are compared (`digest`).
 
+pub mod activity;
 mod allocation;
 mod change;
 pub mod collection;
@@ -26,6 +28,8 @@ mod hash;
 mod hash_table;
 mod invalidations;
 mod key;
+mod key_events;
+mod largest;
 mod loading;
 mod make_room;
 mod map_names;
@@ -42,8 +46,9 @@ mod window;
 use std::{ops::ControlFlow, sync::Arc};
 
 use bytes::Bytes;
+use mizuya_wire::admin::DatabaseSize;
 
-pub(crate) use self::{change::overwritten, invalidations::invalidation};
+pub(crate) use self::{change::overwritten, invalidations::invalidation, key_events::KeyUse};
 pub use self::{
     change::{Cause, Change, CollectionEdit, NewValue, Op, Record, StringPatch},
     defrag::DefragCursor,
@@ -53,6 +58,7 @@ pub use self::{
     groups::{GroupRule, Groups},
     hash::{HASH_BITS, HashOrder, mix},
     key::{Key, LookupHint},
+    key_events::GOLDEN_STEP,
     loading::LoadPriority,
     make_room::Evicted,
     map_names::{
@@ -74,6 +80,8 @@ use self::{
     groups::Class,
     hash_table::{HashTable, Location, Tagged},
     invalidations::Invalidated,
+    key_events::{KeyEvents, LifeEvent},
+    largest::Largest,
     map_names::{is_hidden, is_refills},
     maps::{MapId, Maps},
     sampler::{Access, Contents, Sampler},
@@ -147,6 +155,8 @@ pub struct Store {
     evictions: Evictions,
     window: Window,
     sampler: Sampler,
+    key_events: KeyEvents,
+    largest: Largest,
     invalidated: Invalidated,
     /// Accounted bytes of all entries. `maps` accounts for the names of maps.
     bytes: u64,
@@ -234,6 +244,8 @@ impl Store {
             invalidated: Invalidated::default(),
             window: Window::new(Version::default(), Version::default()),
             sampler: Sampler::default(),
+            key_events: KeyEvents::default(),
+            largest: Largest::default(),
             bytes: 0,
             protected_bytes: 0,
             groups: Arc::default(),
@@ -277,8 +289,11 @@ impl Store {
     #[inline]
     pub fn get<'k>(&mut self, map: &[u8], key: impl Into<Key<'k>>, now: Millis) -> Option<Entry<'_>> {
         let key = key.into();
-        let location = self.find(map, key)?.1?;
-        let entry = Self::used(&mut self.table, self.no_touch, location)?.view(now)?;
+        let (hash, location) = self.find(map, key)?;
+        if self.sampler.selects(hash) {
+            self.record_life(hash, map, &key, LifeEvent::Read);
+        }
+        let entry = Self::used(&mut self.table, self.no_touch, location?)?.view(now)?;
         self.invalidated.ended(map, &key, entry).is_none().then_some(entry)
     }
 
@@ -287,13 +302,28 @@ impl Store {
     pub fn read<'k>(&mut self, map: &[u8], key: impl Into<Key<'k>>, now: Millis) -> Option<Entry<'_>> {
         let key = key.into();
         let (hash, location) = self.find(map, key).unwrap_or_else(|| (self.position_in(map, key), None));
-        let stored = location.and_then(|location| Self::used(&mut self.table, self.no_touch, location));
-        let entry = stored.and_then(|entry| entry.view(now));
-        let entry = entry.filter(|entry| self.invalidated.ended(map, &key, *entry).is_none());
         if self.sampler.selects(hash) {
-            self.sampler.record(hash, Access::Read(entry.and(stored).map(Contents::of)));
+            self.sample_read(hash, map, key, now);
         }
-        entry
+        if self.key_events.draws() {
+            let access = KeyUse::of_read(self.peek(map, key, now));
+            self.record_access(hash, map, &key, access);
+        }
+        let entry = Self::used(&mut self.table, self.no_touch, location?)?.view(now)?;
+        self.invalidated.ended(map, &key, entry).is_none().then_some(entry)
+    }
+
+    /// Records a read of a key that the sampler selects.
+    #[cold]
+    fn sample_read(&mut self, hash: u64, map: &[u8], key: Key<'_>, now: Millis) {
+        let stored = self.stored(map, key).map(Contents::of);
+        let found = stored.filter(|_| self.peek(map, key, now).is_some());
+        self.sampler.record(hash, Access::Read(found));
+        if stored.is_some() && found.is_none() {
+            // Its removal follows with a later tick.
+            self.record_life(hash, map, &key, LifeEvent::Removed(Cause::Expired));
+        }
+        self.record_life(hash, map, &key, if found.is_some() { LifeEvent::Read } else { LifeEvent::Missed });
     }
 
     /// The entry at a location, with one more use.
@@ -474,10 +504,10 @@ impl Store {
     /// The change that gives a key what it has now, even if that is nothing.
     pub fn recreating(&self, map: &Bytes, key: &Bytes) -> Op {
         let removal = || Op::Remove { map: map.clone(), key: key.clone(), cause: Cause::Deleted };
-        self.stored(map, key).map_or_else(removal, |entry| self.record_of(entry).op)
+        self.stored(map, &key[..]).map_or_else(removal, |entry| self.record_of(entry).op)
     }
 
-    fn stored(&self, map: &[u8], key: &[u8]) -> Option<&EntryBox> {
+    fn stored<'k>(&self, map: &[u8], key: impl Into<Key<'k>>) -> Option<&EntryBox> {
         self.table.at(self.find(map, key.into())?.1?)
     }
 
@@ -707,9 +737,9 @@ impl Store {
         self.deadlines.len()
     }
 
-    /// Mean time to live of the entries with a deadline, in milliseconds.
-    pub fn average_ttl(&self, now: Millis) -> u64 {
-        self.deadlines.average_ttl(now)
+    /// The keys and TTLs of each numbered database that has entries, including expired ones that weren't removed yet.
+    pub fn database_sizes(&self, default_map: &[u8], now: Millis) -> impl Iterator<Item = DatabaseSize> {
+        self.maps.database_sizes(default_map, now)
     }
 
     /// Accounted bytes: what the allocator uses for entries and names of maps, with their share of tables and indexes.
@@ -800,9 +830,9 @@ impl Store {
     }
 
     fn put(&mut self, put: Put<'_>, written: Written) {
-        let Put { map, key, tags, value, expires, version } = put;
-        let class = self.groups.classify(map, &key, expires != entry::NEVER);
-        let map = self.maps.find_or_add(map);
+        let Put { map: map_name, key, tags, value, expires, version } = put;
+        let class = self.groups.classify(map_name, &key, expires != entry::NEVER);
+        let map = self.maps.find_or_add(map_name);
         let hash = self.position(map, key);
         self.evictions.prefetch(self.table.bucket_of(hash));
         let location = self.locate(map, key, hash);
@@ -821,6 +851,8 @@ impl Store {
             self.window.count_write(version, written.bytes(before.bytes, after.bytes));
             self.digest = self.digest.wrapping_sub(before.digest).wrapping_add(after.digest);
             self.remove_deadline(before.expires, hash);
+            self.maps.deadline_removed(map, before.expires);
+            self.largest.resize(hash, before.bytes, after.bytes);
             after.bytes
         } else {
             self.maps.entry_added(map);
@@ -829,6 +861,7 @@ impl Store {
             entry.set_uses(uses.with_protection(class.protection));
             let stats = entry.stats(hash);
             self.bytes += stats.bytes;
+            self.largest.resize(hash, 0, stats.bytes);
             self.window.count_write(version, stats.bytes);
             self.digest = self.digest.wrapping_add(stats.digest);
             let maps = &self.maps;
@@ -837,8 +870,12 @@ impl Store {
         };
         self.account(class, version, bytes as i64);
         self.deadlines.add(expires, hash);
+        self.maps.deadline_added(map, expires);
         if self.sampler.selects(hash) {
             self.sampler.record(hash, Access::Write(Contents::new(bytes, expires, class.protection)));
+            if matches!(written, Written::Whole) {
+                self.record_life(hash, map_name, &key, LifeEvent::Stored);
+            }
         }
     }
 
@@ -858,12 +895,16 @@ impl Store {
         if is_invalidation(map) {
             self.invalidated.of_kind_mut(map).remove(&key);
         }
-        self.entry_removed(hash, &entry);
+        self.entry_removed(hash, &entry, cause);
     }
 
     /// Updates everything beside the table after an entry was taken out of it.
-    fn entry_removed(&mut self, hash: u64, entry: &EntryBox) {
+    fn entry_removed(&mut self, hash: u64, entry: &EntryBox, cause: Cause) {
+        if self.sampler.selects(hash) {
+            self.record_life(hash, &self.maps.name(entry.map()).clone(), entry.key(), LifeEvent::Removed(cause));
+        }
         let stats = entry.stats(hash);
+        self.largest.resize(hash, stats.bytes, 0);
         self.bytes -= stats.bytes;
         if stats.is_collection {
             self.collection_removed(hash, entry.large_collection().map(|large| Collection::clone(large)));
@@ -872,6 +913,7 @@ impl Store {
         self.remove_deadline(stats.expires, hash);
         let group = if self.group_bytes.is_empty() { None } else { self.group_of(entry.map(), entry.key()) };
         self.account(Class { group, protection: entry.uses().protection() }, stats.version, -(stats.bytes as i64));
+        self.maps.deadline_removed(entry.map(), stats.expires);
         self.maps.entry_removed(entry.map());
     }
 
@@ -902,6 +944,7 @@ impl Store {
                 let hash = maps.position(map, entry.key());
                 let stats = entry.stats(hash);
                 bytes += stats.bytes;
+                self.largest.resize(hash, stats.bytes, 0);
                 if stats.is_collection {
                     collections.push((hash, entry.large_collection().cloned()));
                 }

@@ -364,7 +364,7 @@ fn an_entry_lives_in_the_millisecond_of_its_deadline() {
     assert!(store.expired(Millis(10), 9, |_, _, _| false).is_empty());
     assert!(store.peek(b"m", b"k", Millis(11)).is_none());
     assert_eq!(store.expired(Millis(11), 9, |_, _, _| false), [(bytes("m"), bytes("k"))]);
-    assert_eq!(store.average_ttl(Millis(4)), 6);
+    assert_eq!(store.database_sizes(b"m", Millis(4)).map(|size| size.ttl_sum_ms).sum::<u64>(), 6);
 }
 
 #[test]

@@ -30,6 +30,11 @@ impl Uses {
         self >= Self::PROTECTED
     }
 
+    /// 0 to 13; at most 1 for a protected entry.
+    pub(super) fn count(self) -> u8 {
+        if self.is_protected() { self.0 - Self::PROTECTED.0 } else { self.0 }
+    }
+
     pub(super) fn is_unused(self) -> bool {
         self == Self::NONE || self == Self::PROTECTED
     }

@@ -1,0 +1,152 @@
+//! Asks the other members for their activity, through their admin services.
+
+use std::{
+    collections::BTreeMap,
+    io,
+    net::SocketAddr,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use futures::future::join_all;
+use hyper_util::rt::TokioIo;
+use mizuya_cluster::membership::member::{Member, MemberName};
+use mizuya_wire::admin::{ActivityRequest, NodeActivity, admin_client::AdminClient};
+use rustls::pki_types::ServerName;
+use tokio::{net::TcpStream, sync::Mutex, time};
+use tokio_rustls::TlsConnector;
+use tokio_util::either::Either;
+use tonic::transport::{Channel, Endpoint};
+
+use crate::{engine::Engine, security::Security};
+
+/// Many clients send `INFO` when they connect, and wait for this long while a member hangs.
+const COUNTERS_TIMEOUT: Duration = Duration::from_secs(1);
+const DETAILS_TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause between two rounds of requests of one kind, which bounds the load that clients can cause on all nodes.
+const MIN_INTERVAL: Duration = Duration::from_millis(10);
+/// About 40,000 lines of `CLIENT LIST`.
+const MAX_REPLY_BYTES: usize = 16 << 20;
+
+/// The replies of the other members.
+#[derive(Clone, Default)]
+pub(in crate::client) struct Replies {
+    pub(in crate::client) nodes: Vec<NodeActivity>,
+    pub(in crate::client) unreachable: Vec<String>,
+}
+
+pub(in crate::client) struct Peers {
+    engine: Arc<Engine>,
+    security: Arc<Security>,
+    channels: parking_lot::Mutex<BTreeMap<MemberName, (SocketAddr, Channel)>>,
+    /// The last round of requests for counters alone. Locked during a round.
+    counters: Mutex<Option<Round>>,
+    /// The last round of other requests, without its replies.
+    details: Mutex<Option<Instant>>,
+}
+
+struct Round {
+    started: Instant,
+    replies: Replies,
+}
+
+impl Peers {
+    pub(in crate::client) fn new(engine: Arc<Engine>, security: Arc<Security>) -> Self {
+        Self {
+            engine,
+            security,
+            channels: parking_lot::Mutex::default(),
+            counters: Mutex::default(),
+            details: Mutex::default(),
+        }
+    }
+
+    /// Sends a request to all other members that are believed to run. The replies are newer than this call.
+    pub(in crate::client) async fn ask(&self, request: &ActivityRequest) -> Replies {
+        if self.members().is_empty() {
+            return Replies::default();
+        }
+        if *request != ActivityRequest::default() {
+            let mut last = self.details.lock().await;
+            *last = Some(after_interval(*last).await);
+            return self.ask_all(request, DETAILS_TIMEOUT).await;
+        }
+        // Single-flight: all callers that arrive during one round share the next.
+        let called = Instant::now();
+        let mut last = self.counters.lock().await;
+        if let Some(round) = last.as_ref().filter(|round| round.started >= called) {
+            return round.replies.clone();
+        }
+        let started = after_interval(last.as_ref().map(|round| round.started)).await;
+        let replies = self.ask_all(request, COUNTERS_TIMEOUT).await;
+        last.insert(Round { started, replies }).replies.clone()
+    }
+
+    fn members(&self) -> Vec<Member> {
+        let routing = self.engine.node().routing();
+        let members = routing.topology.iter().flat_map(|topology| &topology.members);
+        members.filter(|member| member.state.is_live() && member.name != self.engine.identity().name).cloned().collect()
+    }
+
+    async fn ask_all(&self, request: &ActivityRequest, timeout: Duration) -> Replies {
+        let members = self.members();
+        let answers =
+            join_all(members.iter().map(|member| time::timeout(timeout, self.ask_one(member, request)))).await;
+        let mut replies = Replies::default();
+        for (member, answer) in members.iter().zip(answers) {
+            match answer {
+                Ok(Some(activity)) => replies.nodes.push(activity),
+                _ => replies.unreachable.push(member.name.to_string()),
+            }
+        }
+        // A channel that has failed may lead to a process that is gone.
+        self.channels.lock().retain(|name, _| replies.nodes.iter().any(|node| node.member == name.as_str()));
+        replies
+    }
+
+    async fn ask_one(&self, member: &Member, request: &ActivityRequest) -> Option<NodeActivity> {
+        let mut client = AdminClient::new(self.channel(member)?).max_decoding_message_size(MAX_REPLY_BYTES);
+        let failed = |error: &_| tracing::debug!(peer = %member.name, %error, "no activity from a member");
+        let activity = client.activity(request.clone()).await.inspect_err(failed).ok()?.into_inner();
+        (activity.member == member.name.as_str()).then_some(activity)
+    }
+
+    /// None while there is no stream to the member. Uses the stream's address, so that DNS is not needed.
+    fn channel(&self, member: &Member) -> Option<Channel> {
+        let links = self.engine.links();
+        links.get(&member.name).filter(|link| link.is_up())?;
+        let address = SocketAddr::new(*links.earlier_addresses(&member.name).first()?, member.peer_port);
+        let mut channels = self.channels.lock();
+        if let Some((_, channel)) = channels.get(&member.name).filter(|(known, _)| *known == address) {
+            return Some(channel.clone());
+        }
+        let name = member.name.clone();
+        let security = self.security.clone();
+        let connector = tower::service_fn(move |_| connect(address, name.clone(), security.clone()));
+        // The connector decides where the channel leads, and adds TLS with the certificates of that moment.
+        let channel = Endpoint::from_static("http://member").connect_with_connector_lazy(connector);
+        channels.insert(member.name.clone(), (address, channel.clone()));
+        Some(channel)
+    }
+}
+
+/// Waits until a round may start, and returns that time.
+async fn after_interval(last_start: Option<Instant>) -> Instant {
+    if let Some(last_start) = last_start {
+        time::sleep_until((last_start + MIN_INTERVAL).into()).await;
+    }
+    Instant::now()
+}
+
+type Socket = Either<tokio_rustls::client::TlsStream<TcpStream>, TcpStream>;
+
+async fn connect(address: SocketAddr, name: MemberName, security: Arc<Security>) -> io::Result<TokioIo<Socket>> {
+    let open = async {
+        let socket = TcpStream::connect(address).await?;
+        socket.set_nodelay(true)?;
+        let Some(secrets) = security.secrets() else { return Ok(Either::Right(socket)) };
+        let host = ServerName::try_from(name.to_string()).map_err(io::Error::other)?;
+        TlsConnector::from(secrets.client.clone()).connect(host, socket).await.map(Either::Left)
+    };
+    time::timeout(DETAILS_TIMEOUT, open).await?.map(TokioIo::new)
+}

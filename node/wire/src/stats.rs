@@ -1,0 +1,176 @@
+//! The JSON of `/_stats`: one node's view of itself and of its cluster. Has no key names and no secrets.
+
+use serde::{Deserialize, Serialize};
+
+use crate::admin::{
+    ClientTraffic, MemberState, MemberSummary, Problem, SizingWindow, StatusReply, TopologyReply, Totals,
+};
+
+/// Fields without a description are those of [`StatusReply`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+#[expect(missing_docs, reason = "see StatusReply")]
+pub struct Stats {
+    pub member: String,
+    pub mode: String,
+    pub version: String,
+    pub environment: String,
+    pub ready: bool,
+    pub not_ready_because: String,
+    /// Of this node.
+    #[serde(flatten)]
+    pub totals: Totals,
+    /// The share of this node's reads that hit. Null before the first read.
+    pub hit_ratio: Option<f64>,
+    /// Of the clients that are connected to this node.
+    pub traffic: ClientTraffic,
+    pub cluster_id: String,
+    pub epoch: u64,
+    pub peer_protocol: u32,
+    pub coordinator: String,
+    /// The configured number of copies of each key.
+    pub factor: u32,
+    pub member_quorum: u32,
+    pub voters_reachable: u32,
+    pub partitions_short_of_copies: u32,
+    pub partitions_unavailable: u32,
+    pub partitions_moving: u32,
+    pub problems: Vec<Problem>,
+    pub members: Vec<Member>,
+    /// The miss-ratio curve of the whole cluster over up to an hour. Null until a window has closed.
+    pub sizing: Option<SizingWindow>,
+    pub topology: Topology,
+}
+
+/// Fields are those of [`MemberSummary`].
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+#[expect(missing_docs, reason = "see MemberSummary")]
+pub struct Member {
+    pub name: String,
+    /// See [`state_name`].
+    pub state: String,
+    pub zone: String,
+    pub reachable: bool,
+    pub primaries: u32,
+    pub replicas: u32,
+    pub replicas_syncing: u32,
+    #[serde(flatten)]
+    pub totals: Totals,
+}
+
+/// The committed placement of all partitions.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Topology {
+    /// Rises with each change.
+    pub epoch: u64,
+    /// In the order of their numbers.
+    pub partitions: Vec<Owners>,
+}
+
+/// The members that hold a partition, by name.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Owners {
+    /// From 0.
+    pub partition: u32,
+    /// The primary first.
+    pub in_sync: Vec<String>,
+    /// Members that are still receiving their copy.
+    pub syncing: Vec<String>,
+}
+
+impl Stats {
+    /// Combines what one node reports.
+    pub fn new(status: StatusReply, topology: &TopologyReply, traffic: ClientTraffic) -> Self {
+        let totals = status.totals.unwrap_or_default();
+        Self {
+            member: status.member,
+            mode: status.mode,
+            version: status.program_version,
+            environment: status.environment,
+            ready: status.ready,
+            not_ready_because: status.not_ready_because,
+            totals,
+            hit_ratio: hit_ratio(totals.hits, totals.misses),
+            traffic,
+            cluster_id: status.cluster_id,
+            epoch: status.epoch,
+            peer_protocol: status.peer_protocol,
+            coordinator: status.coordinator,
+            factor: status.settings.unwrap_or_default().factor,
+            member_quorum: status.member_quorum,
+            voters_reachable: status.voters_reachable,
+            partitions_short_of_copies: status.partitions_short_of_copies,
+            partitions_unavailable: status.partitions_unavailable,
+            partitions_moving: status.partitions_moving,
+            problems: status.problems,
+            members: status.members.into_iter().map(Member::new).collect(),
+            sizing: SizingWindow::merged(&status.sizing_windows),
+            topology: Topology::new(topology),
+        }
+    }
+}
+
+impl Member {
+    fn new(member: MemberSummary) -> Self {
+        Self {
+            name: member.name,
+            state: state_name(member.state),
+            zone: member.zone,
+            reachable: member.reachable,
+            primaries: member.primaries,
+            replicas: member.replicas,
+            replicas_syncing: member.replicas_syncing,
+            totals: member.totals.unwrap_or_default(),
+        }
+    }
+}
+
+impl Topology {
+    fn new(topology: &TopologyReply) -> Self {
+        let name = |index: &u32| topology.members.get(*index as usize).cloned().unwrap_or_default();
+        let partitions = topology.partitions.iter().map(|owners| Owners {
+            partition: owners.partition,
+            in_sync: owners.in_sync.iter().map(name).collect(),
+            syncing: owners.syncing.iter().map(name).collect(),
+        });
+        Self { epoch: topology.epoch, partitions: partitions.collect() }
+    }
+}
+
+/// A [`MemberState`] in lower case, such as `active`.
+pub fn state_name(state: i32) -> String {
+    let name = MemberState::try_from(state).unwrap_or_default().as_str_name();
+    name.trim_start_matches("MEMBER_STATE_").to_lowercase()
+}
+
+/// The share of reads that hit. None before the first read.
+pub fn hit_ratio(hits: u64, misses: u64) -> Option<f64> {
+    let reads = hits + misses;
+    (reads > 0).then(|| hits as f64 / reads as f64)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::admin::PartitionOwners;
+
+    #[test]
+    fn owners_are_names_and_the_ratio_is_null_before_the_first_read() {
+        let status =
+            StatusReply { totals: Some(Totals { hits: 3, misses: 1, ..Totals::default() }), ..StatusReply::default() };
+        let topology = TopologyReply {
+            epoch: 4,
+            members: vec!["a".to_owned(), "b".to_owned()],
+            partitions: vec![PartitionOwners { partition: 0, in_sync: vec![1, 0], syncing: vec![9] }],
+        };
+        let json = json!(Stats::new(status, &topology, ClientTraffic::default()));
+        assert_eq!((&json["hits"], &json["protectedEvictions"]), (&json!(3), &json!(0)));
+        assert_eq!(json["hitRatio"], 0.75);
+        assert_eq!(json["topology"]["partitions"][0]["inSync"], json!(["b", "a"]));
+        assert_eq!(hit_ratio(0, 0), None);
+    }
+}
