@@ -1,7 +1,6 @@
 //! The HTTP port: health for the kubelet, metrics for Prometheus, statistics and a status page for people.
 
 mod metrics;
-mod stats;
 mod status_page;
 
 use std::sync::Arc;
@@ -10,9 +9,10 @@ use axum::{
     Json, Router,
     extract::State,
     http::{StatusCode, header},
-    response::{Html, IntoResponse},
+    response::IntoResponse,
     routing::get,
 };
+use mizuya_wire::stats::Stats;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
@@ -43,7 +43,7 @@ pub(crate) async fn serve(listener: TcpListener, port: HttpPort, stop: Cancellat
         .route("/readyz", get(readyz))
         .route("/metrics", get(metrics))
         .route("/_stats", get(stats))
-        .route("/", get(status_page))
+        .merge(status_page::routes())
         .with_state(port);
     mizuya_http_port::serve(listener, router, stop).await;
 }
@@ -71,9 +71,6 @@ async fn metrics(State(port): State<HttpPort>) -> impl IntoResponse {
 }
 
 async fn stats(State(port): State<HttpPort>) -> impl IntoResponse {
-    Json(stats::Stats::new(port.access.complete(port.engine.status()), &port.engine.node().topology()))
-}
-
-async fn status_page(State(port): State<HttpPort>) -> impl IntoResponse {
-    Html(status_page::html(&port.access.complete(port.engine.status())))
+    let status = port.access.complete(port.engine.status());
+    Json(Stats::new(status, &port.engine.node().topology(), port.clients.traffic()))
 }

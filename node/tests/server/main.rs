@@ -5,6 +5,7 @@
 
 #![allow(missing_docs, unreachable_pub, clippy::unwrap_used, clippy::expect_used)]
 
+mod activity;
 mod client_access;
 mod cluster;
 mod connection_balance;
@@ -24,6 +25,7 @@ mod reference;
 mod restart_from_volume;
 mod same_as_redis;
 mod standalone_program;
+mod status_page;
 #[path = "../support/mod.rs"]
 mod support;
 mod transactions;

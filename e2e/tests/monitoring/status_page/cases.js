@@ -1,0 +1,75 @@
+// Gives the page's modules readings that real nodes produce only by chance. Runs in the page, and returns the failed cases.
+
+const { RateWindow } = await import("./_page/rates.js");
+const { healthVerdict } = await import("./_page/health.js");
+const { sizeVerdict } = await import("./_page/sizing.js");
+const { showStats } = await import("./_page/view.js");
+
+// A real reading is the base, so that the cases follow changes of its format.
+const real = await (await fetch("_stats")).json();
+const failures = [];
+function expect(name, actual, expected) {
+  if (JSON.stringify(actual) !== JSON.stringify(expected)) failures.push(`${name}: ${JSON.stringify(actual)}`);
+}
+
+const member = (name, fields) => ({ ...real.members[0], name, maxBytes: 100, budgetBytes: 100, ...fields });
+const three = (fields) => ["a", "b", "c"].map((name) => member(name, fields));
+
+/** `readings` has the fields that differ from the real reading, and the second of each if that is not its index. */
+function windowOf(readings) {
+  const rates = new RateWindow();
+  readings.forEach((reading, index) => rates.add({ ...real, ...reading }, 1000 * (reading.second ?? index)));
+  return rates;
+}
+const commandRate = (...readings) => windowOf(readings).ofCache("commands");
+const counts = (...commands) => ({ members: commands.map((commands, index) => member(`m${index}`, { commands })) });
+const unreachable = { members: [member("m0", { commands: 10, reachable: false })] };
+
+expect("one reading has no rate", commandRate(counts(500)), null);
+expect("rates of members add up", commandRate(counts(0, 0), counts(10, 30)), 40);
+expect("a late heartbeat is smoothed", commandRate(counts(0), counts(0), counts(20)), 10);
+expect("a restart is no negative rate", commandRate(counts(9000), counts(9010), counts(0), counts(10)), 10);
+expect("a new member is no spike", commandRate(counts(0), counts(10, 9000), counts(20, 9010)), 20);
+expect("a member that left doesn't count", commandRate(counts(0, 0), counts(10, 10), counts(20)), 10);
+expect("a member that returns is no spike", commandRate(counts(0), counts(10), unreachable, counts(9000)), 10);
+expect("a throttled tab is no spike", commandRate(counts(0), { ...counts(600), second: 60 }), 10);
+expect("a clock that steps back", commandRate({ ...counts(0), second: 9 }, counts(10), counts(20)), 10);
+
+const traffic = (counts, errors = {}) => ({ traffic: { commands: [{ group: "read", local: { counts }, forwarded: null }], errors } });
+const slow = [50, 0, 0, 0, 0, 0, 0, 90];
+expect("latency is of the window", windowOf([traffic([50]), traffic(slow)]).latency(0.5), 96);
+expect("latency after a restart", windowOf([traffic(slow), traffic([60])]).latency(0.5), null);
+expect("latency of two nodes is not mixed", windowOf([traffic([50]), { ...traffic(slow), member: "other" }]).latency(0.5), null);
+expect("errors", windowOf([traffic([], { ERR: 7 }), traffic([], { ERR: 7, OOM: 3 })]).errors(), [{ code: "OOM", rate: 3 }]);
+
+const health = (fields) => healthVerdict({ ...real, ...fields }).title;
+const away = member("d", { state: "away", reachable: false });
+expect("not ready", health({ ready: false, notReadyBecause: "no quorum" }), "This node is not ready");
+expect("unavailable", health({ partitionsUnavailable: 1 }), "Some keys are unavailable");
+expect("a problem", health({ problems: [{ code: "VolumeFailed" }] }), "Needs attention");
+expect("missing copies", health({ partitionsShortOfCopies: 1, partitionsMoving: 1 }), "Degraded");
+expect("a planned restart", health({ members: [...three(), away], partitionsShortOfCopies: 9 }), "Rebalancing");
+
+/** `misses` are of 1,000 reads, with 2, 3, 6 and 12 nodes. */
+function size(misses, { members = three({ bytes: 99 }), variance = 0, ageMs = 0 } = {}) {
+  const curve = [2, 3, 6, 12].map((nodes, index) => ({ nodes, misses: misses[index], variance }));
+  return sizeVerdict({ ...real, members, sizing: { nodes: 3, reads: 1000, ageMs, curve } });
+}
+const steep = [300, 180, 60, 60];
+expect("growth by at most a half", size(steep).detail, "With 5 nodes 10 % of reads would miss instead of 18 %.");
+expect("a cliff", size([900, 900, 900, 0]).detail, "With 7 nodes 75 % of reads would miss instead of 90 %.");
+expect("a flat curve", size([400, 400, 390, 380]).title, "Large enough");
+expect("noise", size(steep, { variance: 10_000 }).title, "Large enough");
+expect("free memory", size(steep, { members: three({ bytes: 50 }) }).title, "Warming up");
+expect("one full node", size(steep, { members: [member("d", { bytes: 99 }), ...three({ bytes: 9 })] }).title, "Unevenly filled");
+expect("an old curve", size(steep, { ageMs: 4_000_000 }).title, "Not known yet");
+
+const markup = "<b id=injected>";
+const problems = [{ code: markup, subject: markup, message: markup }];
+const hostile = { ...real, member: markup, version: markup, members: [member(markup, { zone: markup })], problems };
+showStats(hostile, new RateWindow(), Date.now());
+expect("markup is text", [document.getElementById("injected"), document.querySelector(".message").textContent], [null, markup]);
+showStats({ ...real, members: [], topology: { partitions: [] }, ready: false }, new RateWindow(), Date.now());
+expect("a node without a cluster", /NaN|undefined|Infinity/.exec(document.body.innerText), null);
+
+return failures;
