@@ -22,9 +22,9 @@ use tokio::process::{Child, Command};
 use url::Url;
 
 const LIMIT: Duration = Duration::from_mins(3);
-pub const DESKTOP_WIDTH: u64 = 1200;
+pub(super) const DESKTOP_WIDTH: u64 = 1200;
 
-pub struct Browser {
+pub(super) struct Browser {
     client: Client,
     _driver: Driver,
 }
@@ -43,7 +43,7 @@ impl Drop for Driver {
     }
 }
 
-/// A command that `chromedriver` has in addition to those of WebDriver.
+/// A command that `chromedriver` has in addition to those of the W3C standard.
 #[derive(Debug)]
 struct DriverCommand {
     path: &'static str,
@@ -61,7 +61,7 @@ impl WebDriverCompatibleCommand for DriverCommand {
 }
 
 impl Browser {
-    pub async fn open(url: &str) -> Result<Self> {
+    pub(super) async fn open(url: &str) -> Result<Self> {
         let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
         let profile = tempfile::tempdir()?;
         let process = Command::new("chromedriver")
@@ -89,17 +89,17 @@ impl Browser {
         Ok(browser)
     }
 
-    pub async fn visit(&self, url: &str) -> Result<()> {
+    pub(super) async fn visit(&self, url: &str) -> Result<()> {
         Ok(self.client.goto(url).await?)
     }
 
     /// Runs the body of an async function in the page.
-    pub async fn run(&self, body: &str) -> Result<Value> {
+    pub(super) async fn run(&self, body: &str) -> Result<Value> {
         Ok(self.client.execute(&format!("return (async () => {{ {body} }})()"), Vec::new()).await?)
     }
 
     /// The visible text of all elements that match a CSS selector, a line for each.
-    pub async fn text(&self, selector: &str) -> Result<String> {
+    pub(super) async fn text(&self, selector: &str) -> Result<String> {
         let script = format!(
             "const visible = [...document.querySelectorAll({})].filter((element) => element.checkVisibility());
              return visible.map((element) => element.innerText.replace(/\\s+/g, ' ').trim()).join('\\n');",
@@ -108,7 +108,7 @@ impl Browser {
         Ok(serde_json::from_value(self.run(&script).await?)?)
     }
 
-    pub async fn wait_for_text(&self, selector: &str, is_wanted: impl Fn(&str) -> bool) -> Result<String> {
+    pub(super) async fn wait_for_text(&self, selector: &str, is_wanted: impl Fn(&str) -> bool) -> Result<String> {
         let check = async || Ok(Some(self.text(selector).await?).filter(|text| is_wanted(text)));
         match Wait::new(selector, LIMIT).by_polling(check).await {
             Ok(text) => Ok(text),
@@ -117,29 +117,29 @@ impl Browser {
     }
 
     /// Waits until a JavaScript expression is true.
-    pub async fn wait_until(&self, expression: &str) -> Result<()> {
+    pub(super) async fn wait_until(&self, expression: &str) -> Result<()> {
         let check = async || Ok((self.run(&format!("return {expression}")).await? == true).then_some(()));
         Wait::new(expression, LIMIT).by_polling(check).await
     }
 
-    pub async fn press(&self, key: Key) -> Result<()> {
+    pub(super) async fn press(&self, key: Key) -> Result<()> {
         let value = key.into();
         let keys = KeyActions::new("keyboard".to_owned()).then(KeyAction::Down { value }).then(KeyAction::Up { value });
         Ok(self.client.perform_actions(keys).await?)
     }
 
-    pub async fn resize(&self, width: u64, height: u64) -> Result<()> {
+    pub(super) async fn resize(&self, width: u64, height: u64) -> Result<()> {
         let metrics = json!({ "width": width, "height": height, "deviceScaleFactor": 1.5, "mobile": false });
         self.devtools("Emulation.setDeviceMetricsOverride", metrics).await.map(drop)
     }
 
-    pub async fn prefer_color_scheme(&self, scheme: &str) -> Result<()> {
+    pub(super) async fn prefer_color_scheme(&self, scheme: &str) -> Result<()> {
         let media = json!({ "features": [{ "name": "prefers-color-scheme", "value": scheme }] });
         self.devtools("Emulation.setEmulatedMedia", media).await.map(drop)
     }
 
     /// The roles of what a screen reader would announce without a name, although the role needs one.
-    pub async fn unnamed_controls(&self) -> Result<Vec<String>> {
+    pub(super) async fn unnamed_controls(&self) -> Result<Vec<String>> {
         let tree = self.devtools("Accessibility.getFullAXTree", json!({})).await?;
         let nodes = tree["nodes"].as_array().context("no accessibility tree")?;
         let unnamed = nodes.iter().filter(|node| node["ignored"] == false && node["name"]["value"] == "");
@@ -149,14 +149,14 @@ impl Browser {
     }
 
     /// Errors and warnings since the last call. Violations of the Content-Security-Policy are among them.
-    pub async fn console_errors(&self) -> Result<Vec<Value>> {
+    pub(super) async fn console_errors(&self) -> Result<Vec<Value>> {
         let mut entries = self.log("browser").await?;
         entries.retain(|entry| entry["level"] == "SEVERE" || entry["level"] == "WARNING");
         Ok(entries)
     }
 
     /// Fails if the console has an error, or if a request since the last call went elsewhere than to `prefix`.
-    pub async fn require_clean_logs(&self, prefix: &str) -> Result<()> {
+    pub(super) async fn require_clean_logs(&self, prefix: &str) -> Result<()> {
         let errors = self.console_errors().await?;
         ensure!(errors.is_empty(), "the console has errors: {errors:#?}");
         let mut urls = Vec::new();
@@ -175,7 +175,7 @@ impl Browser {
     }
 
     /// Writes the whole page to a PNG file in `docs/`.
-    pub async fn save_picture(&self, name: &str) -> Result<()> {
+    pub(super) async fn save_picture(&self, name: &str) -> Result<()> {
         let height = self.run("return document.body.offsetHeight").await?;
         let clip = json!({ "x": 0, "y": 0, "width": DESKTOP_WIDTH, "height": height, "scale": 1 });
         let picture =

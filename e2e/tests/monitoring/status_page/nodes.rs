@@ -27,13 +27,13 @@ const VALUE_BYTES: usize = 8000;
 const BATCH: usize = 25;
 const INTERVAL: Duration = Duration::from_millis(20);
 
-pub struct Nodes {
+pub(super) struct Nodes {
     folder: TempDir,
     processes: BTreeMap<u8, Child>,
 }
 
 impl Nodes {
-    pub async fn start(count: u8) -> Result<Self> {
+    pub(super) async fn start(count: u8) -> Result<Self> {
         let folder = tempfile::tempdir()?;
         let hosts: Vec<_> = (0..MAX_NODES).map(|node| format!("{} shop-{node}\n", ip(node))).collect();
         fs::write(folder.path().join("hosts"), hosts.concat())?;
@@ -44,7 +44,7 @@ impl Nodes {
         Ok(nodes)
     }
 
-    pub async fn start_node(&mut self, node: u8) -> Result<()> {
+    pub(super) async fn start_node(&mut self, node: u8) -> Result<()> {
         let settings = json!({
             "mode": "ha",
             "name": format!("shop-{node}"),
@@ -78,11 +78,11 @@ impl Nodes {
         Ok(())
     }
 
-    pub async fn kill(&mut self, node: u8) -> Result<()> {
+    pub(super) async fn kill(&mut self, node: u8) -> Result<()> {
         Ok(self.processes.remove(&node).context("the node doesn't run")?.kill().await?)
     }
 
-    pub fn signal(&self, node: u8, signal: Signal) -> Result<()> {
+    pub(super) fn signal(&self, node: u8, signal: Signal) -> Result<()> {
         let id = self.processes.get(&node).and_then(Child::id).context("the node doesn't run")?;
         Ok(kill(Pid::from_raw(id as i32), signal)?)
     }
@@ -92,16 +92,16 @@ fn ip(node: u8) -> Ipv4Addr {
     Ipv4Addr::new(127, 91, (std::process::id() % 250) as u8, node + 1)
 }
 
-pub fn page_url(node: u8) -> String {
+pub(super) fn page_url(node: u8) -> String {
     format!("http://{}:8080/", ip(node))
 }
 
-pub fn client_address(node: u8) -> SocketAddr {
+pub(super) fn client_address(node: u8) -> SocketAddr {
     (ip(node), 3320).into()
 }
 
 /// Starts a client for each node, which reconnects for as long as its handle lives.
-pub fn start_load() -> Vec<AbortOnDropHandle<()>> {
+pub(super) fn start_load() -> Vec<AbortOnDropHandle<()>> {
     let client = async |node| {
         let mut retries = interval(Duration::from_millis(200));
         retries.set_missed_tick_behavior(MissedTickBehavior::Delay);
