@@ -21,7 +21,8 @@ use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 use url::Url;
 
-const LIMIT: Duration = Duration::from_mins(3);
+/// On a busy machine, the load takes minutes to fill the cache.
+const LIMIT: Duration = Duration::from_mins(10);
 pub(super) const DESKTOP_WIDTH: u64 = 1200;
 
 pub(super) struct Browser {

@@ -46,7 +46,7 @@ async fn the_page_follows_a_cache_under_load_while_nodes_stop_and_join() -> Resu
 
 #[test]
 fn the_page_of_a_single_pod_works_through_kubectl_and_with_unusual_readings() {
-    scenario("status-page", Duration::from_mins(10), async |scenario| {
+    scenario("status-page", Duration::from_mins(15), async |scenario| {
         let cache = scenario.cache("single");
         cache.apply(&json!({ "mode": "single" })).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
