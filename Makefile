@@ -17,7 +17,7 @@ FRAMEWORKS := /usr/share/doc/php-redis=php-redis /usr/share/doc/ruby-activesuppo
 	$(foreach part,cache lock rate-limiter http-foundation,/usr/share/doc/php-symfony-$(part)=php-symfony-$(part))
 CRD := crds/cache.mizuya.dev_cacheclusters.yaml
 
-.PHONY: build demo demo-down demo-db demo-autoscale test sim sim-porcupine sim-mutants cluster-up cluster-down kubeconfig images install generate picture release push compose update gitops keda clients frameworks chaos attack scale fuzz kind-check bench bench-pods fmt lint help
+.PHONY: build demo demo-down demo-db demo-autoscale test sim sim-porcupine sim-mutants cluster-up cluster-down kubeconfig images install generate picture picture-top release push compose update gitops keda monitoring clients frameworks chaos attack scale fuzz kind-check bench bench-pods fmt lint help
 
 help: ## List all targets.
 	@sed -nE 's/^([a-z-]+):.*## (.*)/\1\t\2/p' $(MAKEFILE_LIST) | awk -F'\t' '{ printf "%-14s %s\n", $$1, $$2 }'
@@ -64,17 +64,24 @@ images: cluster-up ## Build the images of the node and the operator, and load th
 install: images ## Build and install the operator of this source tree.
 	@$(BIN)/demo install
 
-generate: build ## Regenerate the CRD, the install manifests and the reference pages from the code.
+generate: build ## Regenerate the CRD, the manifests, the Helm chart and the reference pages from the code.
 	@$(BIN)/mizuya-operator crd > $(CRD).new && mv $(CRD).new $(CRD)
 	@$(BIN)/mizuya-operator manifests > manifests/install.yaml.new && mv manifests/install.yaml.new manifests/install.yaml
 	@$(BIN)/mizuya-operator manifests --without-crd > manifests/install/operator.yaml.new && \
 		mv manifests/install/operator.yaml.new manifests/install/operator.yaml
+	@$(BIN)/mizuya-operator monitoring > manifests/monitoring.yaml.new && mv manifests/monitoring.yaml.new manifests/monitoring.yaml
+	@$(BIN)/mizuya-operator alert-table docs/alerts.md
 	@$(BIN)/mizuya-operator chart operator/chart
 	@$(BIN)/mizuya-operator reference > docs/reference.md.new && mv docs/reference.md.new docs/reference.md
 	@GENERATE=1 cargo test --quiet $(CI_PROFILE) --workspace --test command_reference >/dev/null
 
 picture: images ## Run the demo, and write what it prints as a picture to docs/demo.svg.
 	@$(BIN)/demo show | .ci/picture docs/demo.svg
+
+picture-top: install ## Plant faults in a cache, and write what `kubectl mizuya top` shows as a picture to docs/top.svg.
+	@.ci/tools tmux >&2
+	@TOP_SCREEN=$(CURDIR)/target/top.txt cargo test $(CI_PROFILE) --workspace --test scenarios plugin::
+	@.ci/picture docs/top.svg "kubectl mizuya top" < target/top.txt
 
 release: ## Build images (amd64 and arm64), Helm chart and manifests of a release. REGISTRY=host/path, VERSION=x.
 	@.ci/release
@@ -91,6 +98,10 @@ gitops: install ## Test caches that Flux applies, and their health as Flux and A
 keda: install ## Test that KEDA scales a cache by its recommendation, through Prometheus. Builds KEDA first.
 	@.ci/tools prometheus >&2
 	@cargo test $(CI_PROFILE) --workspace --test gitops -- --nocapture keda
+
+monitoring: install ## Test alerts and dashboard with Prometheus, the status page with Chromium, and redis_exporter. ONLY=part of a name.
+	@.ci/tools prometheus curl initdb=postgresql chromium chromedriver=chromium-driver $(if $(PICTURES),pngquant /usr/share/doc/fonts-inter=fonts-inter) >&2
+	@cargo test $(CI_PROFILE) --workspace --test monitoring -- --test-threads=1 --nocapture $(ONLY)
 
 update: images ## Update an earlier version and its cache to this source tree under load. FROM=tag or commit (the last release).
 	@.ci/update
@@ -146,4 +157,4 @@ lint: ## Check format and lints.
 	@cargo fmt --all --check
 	@cargo clippy $(CI_PROFILE) --workspace --all-targets -- --deny warnings
 	@# `--all-targets` leaves these out, because they need a cluster.
-	@cargo clippy $(CI_PROFILE) --workspace --test scenarios --test disruptions --test release --test gitops --test clients --test frameworks --test update -- --deny warnings
+	@cargo clippy $(CI_PROFILE) --workspace --test scenarios --test disruptions --test release --test gitops --test monitoring --test clients --test frameworks --test update -- --deny warnings

@@ -15,6 +15,7 @@ mod live_changes;
 mod missing_pods;
 mod origins;
 mod plan;
+mod plugin;
 mod pod_loss;
 mod pods;
 mod protection;

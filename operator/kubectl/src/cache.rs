@@ -1,117 +1,249 @@
-//! Connections to the pods of a CacheCluster.
+//! Finds a CacheCluster, and connects to its pods.
 
-use std::{sync::Arc, time::Duration};
+use std::{env, sync::Arc, time::Duration};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
+use bytes::Bytes;
+use clap::Args;
+use http_body_util::{BodyExt, Empty, Limited};
+use hyper::{Request, client::conn::http1::handshake, header};
+use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::{Pod, Secret};
-use kube::{
-    Api, Client, Config, ResourceExt,
-    api::ListParams,
-    config::{KubeConfigOptions, Kubeconfig},
-};
-use mizuya_api::{Auth, CacheCluster, CacheClusterSpec, TlsMode};
+use kube::{ResourceExt, api::ListParams};
+use mizuya_api::{CacheCluster, CacheClusterSpec, Tls, TlsMode};
 use mizuya_operator::logic::{names::Identity, observed::pod::PodState};
-use mizuya_pki::tls::unverified_client;
+use mizuya_pki::{
+    CA_CERTIFICATE, CERTIFICATE, file,
+    tls::{mutual_client, unverified_client},
+};
+use mizuya_wire::{
+    admin::CacheActivity,
+    credentials::{DEFAULT_USER, Files},
+    stats::Stats,
+};
 use rand::seq::IndexedRandom;
-use redis::{AsyncConnectionConfig, RedisConnectionInfo, aio::MultiplexedConnection};
-use rustls::pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite, DuplexStream};
+use redis::{AsyncConnectionConfig, RedisConnectionInfo, aio::MultiplexedConnection, cmd};
+use rustls::{ClientConfig, pki_types::ServerName};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, DuplexStream},
+    time::timeout,
+};
 use tokio_rustls::TlsConnector;
 
-/// Clients that name no user are this one.
-pub(crate) const DEFAULT_USER: &str = "default";
-/// Enough for a batch of values over a slow line.
-const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+use crate::{
+    kubernetes::Kubernetes,
+    login::{self, LoginFlags, PASSWORD_VARIABLE, Purpose},
+};
 
-/// Which CacheCluster, and who asks for it. What is left out is taken from the kubeconfig.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Place<'a> {
-    pub(crate) context: Option<&'a str>,
-    pub(crate) namespace: Option<&'a str>,
-    pub(crate) name: &'a str,
-    /// Of `spec.auth`.
-    pub(crate) user: &'a str,
+/// Enough for a batch of values over a slow network.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// A pod on a lost machine must not delay the report about the other pods for long.
+const POD_TIMEOUT: Duration = Duration::from_secs(10);
+const MAX_STATS_BYTES: usize = 16 << 20;
+
+#[derive(Debug, Args)]
+pub(crate) struct CacheName {
+    /// Name of the CacheCluster [default: the only one in the namespace]
+    #[arg(value_name = "CACHE")]
+    pub(crate) name: Option<String>,
 }
 
 pub(crate) struct Cache {
-    client: Client,
-    object: CacheCluster,
-    id: Identity,
-    user: String,
+    pub(crate) kubernetes: Kubernetes,
+    pub(crate) object: CacheCluster,
+    pub(crate) id: Identity,
+    login: LoginFlags,
 }
 
-/// Connects to the Kubernetes cluster of a context in the kubeconfig, or of the current one.
-pub(crate) async fn connect(context: Option<&str>) -> Result<Client> {
-    let config = match context {
-        None => Config::infer().await.context("cannot read the kubeconfig")?,
-        Some(context) => {
-            let options = KubeConfigOptions { context: Some(context.to_owned()), ..KubeConfigOptions::default() };
-            Config::from_custom_kubeconfig(Kubeconfig::read()?, &options).await?
+pub(crate) async fn list(kubernetes: &Kubernetes) -> Result<Vec<CacheCluster>> {
+    let caches = kubernetes.request(kubernetes.api().list(&ListParams::default())).await;
+    match caches {
+        Err(error) if matches!(error.downcast_ref(), Some(kube::Error::Api(status)) if status.code == 404) => {
+            bail!("this Kubernetes cluster has no CacheCluster resource: install Mizuya, or choose another --context")
         }
-    };
-    Ok(Client::try_from(config)?)
+        caches => Ok(caches.context("cannot list CacheClusters")?.items),
+    }
 }
 
 impl Cache {
-    pub(crate) async fn find(place: Place<'_>) -> Result<Self> {
-        let client = connect(place.context).await?;
-        let namespace = place.namespace.unwrap_or(client.default_namespace()).to_owned();
-        let caches: Api<CacheCluster> = Api::namespaced(client.clone(), &namespace);
-        let missing = || format!("cannot read CacheCluster {} in the namespace {namespace}", place.name);
-        let object = caches.get(place.name).await.with_context(missing)?;
-        Ok(Self { id: Identity::of(&object), client, object, user: place.user.to_owned() })
+    /// Accepts `NAME`, and `cc/NAME` as kubectl does.
+    pub(crate) async fn find(kubernetes: &Kubernetes, name: Option<&str>) -> Result<Self> {
+        let namespace = &kubernetes.namespace;
+        let name = name.and_then(|name| name.rsplit('/').next());
+        if let Some(name) = name {
+            let object = kubernetes.request(kubernetes.api().get_opt(name)).await;
+            if let Some(object) = object.with_context(|| format!("cannot read CacheCluster {namespace}/{name}"))? {
+                return Ok(Self::new(kubernetes, object));
+            }
+        }
+        let mut caches = list(kubernetes).await?;
+        let names = caches.iter().map(ResourceExt::name_any).collect::<Vec<_>>().join(", ");
+        match (name, caches.len()) {
+            (_, 0) => bail!("the namespace {namespace} has no CacheCluster: `kubectl get cc -A` lists all, -n selects"),
+            (Some(name), _) => bail!("the namespace {namespace} has no CacheCluster {name}, only {names}"),
+            (None, 1) => Ok(Self::new(kubernetes, caches.remove(0))),
+            (None, _) => bail!("the namespace {namespace} has several caches: name one of {names}"),
+        }
+    }
+
+    fn new(kubernetes: &Kubernetes, object: CacheCluster) -> Self {
+        Self { kubernetes: kubernetes.clone(), id: Identity::of(&object), object, login: LoginFlags::default() }
+    }
+
+    pub(crate) fn with_login(self, login: &LoginFlags) -> Self {
+        Self { login: login.clone(), ..self }
     }
 
     pub(crate) fn spec(&self) -> &CacheClusterSpec {
         &self.object.spec
     }
 
-    /// Through the API server, as `kubectl port-forward` does.
+    /// In the order of their ordinals.
+    pub(crate) async fn pods(&self) -> Result<Vec<Pod>> {
+        let selection = ListParams::default().labels(&self.id.selector());
+        let pods = self.kubernetes.request(self.kubernetes.api::<Pod>().list(&selection)).await;
+        let mut pods = pods.context("cannot list the pods")?.items;
+        pods.sort_by_key(|pod| self.id.ordinal_of_pod(&pod.name_any()));
+        Ok(pods)
+    }
+
+    /// Chooses one at random.
+    pub(crate) async fn ready_pod(&self) -> Result<String> {
+        let ready: Vec<PodState> = self.pods().await?.iter().map(PodState::of).filter(PodState::is_serving).collect();
+        let none = || {
+            format!("no pod is ready: `kubectl mizuya doctor {} {}` says why", self.id.name, self.kubernetes.scope())
+        };
+        Ok(ready.choose(&mut rand::rng()).with_context(none)?.name.clone())
+    }
+
+    /// Connects to a port of any ready pod.
     pub(crate) async fn stream(&self, port: i32) -> Result<DuplexStream> {
+        self.forward(&self.ready_pod().await?, port).await
+    }
+
+    /// Connects through the API server, as `kubectl port-forward` does.
+    async fn forward(&self, pod: &str, port: i32) -> Result<DuplexStream> {
         let port = u16::try_from(port)?;
-        let pods: Api<Pod> = Api::namespaced(self.client.clone(), &self.id.namespace);
-        let found = pods.list(&ListParams::default().labels(&self.id.selector())).await?;
-        let states: Vec<PodState> = found.iter().map(PodState::of).collect();
-        let ready: Vec<&PodState> = states.iter().filter(|pod| pod.ready && !pod.terminating).collect();
-        let none = || format!("no pod is ready: `kubectl describe cc {}` shows why", self.id.name);
-        let pod = ready.choose(&mut rand::rng()).with_context(none)?;
-        let refused =
-            || format!("cannot connect to {}: this needs the rights to get and to create pods/portforward", pod.name);
-        let mut forwarder = pods.portforward(&pod.name, &[port]).await.with_context(refused)?;
+        let forwarder = self.kubernetes.request(self.kubernetes.api::<Pod>().portforward(pod, &[port])).await;
+        let mut forwarder = forwarder.map_err(|error| {
+            if format!("{error:#}").contains("403") {
+                anyhow!("you may not forward ports: ask for the rights get and create on pods/portforward")
+            } else {
+                error.context("cannot forward a port")
+            }
+        })?;
         forwarder.take_stream(port).context("the port was just requested")
     }
 
-    /// As a Redis client.
-    pub(crate) async fn connect(&self) -> Result<MultiplexedConnection> {
-        let spec = self.spec();
-        let login = self.login().await?;
-        let stream = self.stream(spec.ports.client).await?;
-        let Some(tls) = spec.tls.as_ref().filter(|tls| tls.mode == TlsMode::Required) else {
-            return open(&login, stream).await;
+    /// Reads a pod's `/_stats`, which needs no login and also works while the pod is not ready.
+    pub(crate) async fn stats(&self, pod: &str) -> Result<Stats> {
+        let read = async {
+            let stream = self.forward(pod, self.spec().ports.http).await?;
+            let (mut sender, driver) = handshake(TokioIo::new(stream)).await?;
+            tokio::spawn(driver);
+            let request = Request::get("/_stats").header(header::HOST, "localhost").body(Empty::<Bytes>::new())?;
+            let response = sender.send_request(request).await.context("the HTTP port does not answer")?;
+            ensure!(response.status().is_success(), "/_stats returns {}", response.status());
+            let body = Limited::new(response.into_body(), MAX_STATS_BYTES).collect().await;
+            let body = body.map_err(|error| anyhow!(error))?.to_bytes();
+            serde_json::from_slice(&body).context("cannot parse /_stats: use the plugin of the nodes' version")
         };
-        ensure!(
-            !tls.require_client_certificate,
-            "{} accepts only clients with a certificate, and this command has none: set spec.tls.mode to optional meanwhile",
-            self.id.name
-        );
-        let name = ServerName::try_from(format!("{}.{}.svc", self.id.name, self.id.namespace))?;
-        // The API server has been verified, and it leads to no other pod. The certificate's authority may be known to pods only.
-        let stream = TlsConnector::from(Arc::new(unverified_client()?)).connect(name, stream).await?;
-        open(&login, stream).await
+        timeout(POD_TIMEOUT, read).await.map_err(|_| anyhow!("no answer in {POD_TIMEOUT:?}"))?
     }
 
-    async fn login(&self) -> Result<RedisConnectionInfo> {
-        let login = RedisConnectionInfo::default();
-        let needs_none = |auth: &Auth| auth.allow_anonymous && self.user == DEFAULT_USER;
-        let Some(auth) = self.spec().auth.as_ref().filter(|auth| !needs_none(auth)) else { return Ok(login) };
-        let secrets: Api<Secret> = Api::namespaced(self.client.clone(), &self.id.namespace);
-        let unreadable = || format!("cannot read the Secret {} with the passwords", auth.secret_name);
-        let secret = secrets.get(&auth.secret_name).await.with_context(unreadable)?;
-        let passwords = secret.data.as_ref().and_then(|users| users.get(&self.user));
-        let unknown = || format!("the Secret {} has no user {}", secret.name_any(), self.user);
-        let passwords = String::from_utf8(passwords.with_context(unknown)?.0.clone())?;
-        let password = passwords.lines().next().unwrap_or_default();
-        Ok(login.set_username(&self.user).set_password(password))
+    /// Connects to any ready pod as a Redis client.
+    pub(crate) async fn connect(&self, purpose: Purpose) -> Result<MultiplexedConnection> {
+        let pod = self.ready_pod().await?;
+        let login = self.login(purpose).await?;
+        let spec = self.spec();
+        let tls = match spec.tls.as_ref().filter(|tls| tls.mode == TlsMode::Required) {
+            Some(tls) => Some(self.tls_config(tls).await?),
+            None => None,
+        };
+        let open = async {
+            let stream = self.forward(&pod, spec.ports.client).await?;
+            let Some(tls) = tls else { return open(&login, stream).await };
+            let name = ServerName::try_from(format!("{}.{}.svc", self.id.name, self.id.namespace))?;
+            open(&login, TlsConnector::from(Arc::new(tls)).connect(name, stream).await?).await
+        };
+        let connection = timeout(RESPONSE_TIMEOUT, open).await.unwrap_or_else(|late| Err(late.into()));
+        connection.with_context(|| format!("cannot connect to {pod}"))
+    }
+
+    /// Doesn't verify the pod's certificate, whose CA may be known to pods only. The API server is verified, and it leads
+    /// to no other pod.
+    async fn tls_config(&self, tls: &Tls) -> Result<ClientConfig> {
+        let mut config = unverified_client()?;
+        if tls.require_client_certificate {
+            let missing = || format!("{} requires a client certificate: add --cache-certificate SECRET", self.id.name);
+            let name = self.login.cache_certificate.as_ref().with_context(missing)?;
+            let mut files = self.secret(name).await?;
+            let unusable = || format!("the Secret {name} has no usable certificate");
+            // `mutual_client` needs some CA. Only its client certificate is used.
+            files.insert(CA_CERTIFICATE.to_owned(), file(&files, CERTIFICATE).with_context(unusable)?.to_vec());
+            config.client_auth_cert_resolver = mutual_client(&files).with_context(unusable)?.client_auth_cert_resolver;
+        }
+        Ok(config)
+    }
+
+    async fn login(&self, purpose: Purpose) -> Result<RedisConnectionInfo> {
+        let login = RedisConnectionInfo::default().set_lib_name("kubectl-mizuya", env!("CARGO_PKG_VERSION"));
+        let Some(auth) = &self.spec().auth else {
+            ensure!(self.login.cache_user.is_none(), "{} has no users (spec.auth): remove --cache-user", self.id.name);
+            return Ok(login);
+        };
+        if let Ok(password) = env::var(PASSWORD_VARIABLE) {
+            let user = self.login.cache_user.as_deref().unwrap_or(DEFAULT_USER);
+            return Ok(login.set_username(user).set_password(password));
+        }
+        let user = self.login.user(auth, purpose);
+        if auth.allow_anonymous && user.is_none_or(|user| user == DEFAULT_USER) {
+            return Ok(login);
+        }
+        let name = &auth.secret_name;
+        let secret =
+            self.secret(name).await.with_context(|| format!("no password ({PASSWORD_VARIABLE} is not set)"))?;
+        let found = login::credentials(&secret, user, purpose).map_err(|error| anyhow!("the Secret {name} {error}"))?;
+        Ok(login.set_username(found.user).set_password(found.password))
+    }
+
+    async fn secret(&self, name: &str) -> Result<Files> {
+        let secret = self.kubernetes.request(self.kubernetes.api::<Secret>().get(name)).await;
+        let data = secret.with_context(|| format!("cannot read the Secret {name}"))?.data.unwrap_or_default();
+        Ok(data.into_iter().map(|(name, content)| (name, content.0)).collect())
+    }
+}
+
+/// Reads `ACTIVITY` repeatedly over one connection, and reconnects after a failure.
+#[derive(Default)]
+pub(crate) struct ActivityReader {
+    connection: Option<MultiplexedConnection>,
+    /// Not retried, because the node logs each refused command.
+    refusal: Option<String>,
+}
+
+impl ActivityReader {
+    pub(crate) async fn read(&mut self, cache: &Cache) -> Result<CacheActivity> {
+        if let Some(refusal) = &self.refusal {
+            bail!(refusal.clone());
+        }
+        let mut connection = match self.connection.take() {
+            Some(connection) => connection,
+            None => cache.connect(Purpose::Activity).await?,
+        };
+        let reply = timeout(POD_TIMEOUT, cmd("ACTIVITY").query_async::<Vec<u8>>(&mut connection)).await;
+        match reply.map_err(|_| anyhow!("no answer to ACTIVITY in {POD_TIMEOUT:?}"))? {
+            Ok(json) => {
+                self.connection = Some(connection);
+                serde_json::from_slice(&json).context("cannot parse ACTIVITY: use the plugin of the nodes' version")
+            }
+            Err(error) if error.code() == Some("NOPERM") => {
+                let refusal =
+                    "this user may not run ACTIVITY: choose a --cache-user with the permissions `%R~* +activity`";
+                bail!(self.refusal.insert(refusal.to_owned()).clone())
+            }
+            Err(error) => Err(error).context("ACTIVITY failed"),
+        }
     }
 }
 

@@ -1,38 +1,41 @@
 //! `kubectl mizuya`: what people do with caches beyond `kubectl apply`.
 //!
-//! - [`cache`] finds a CacheCluster and connects to its pods, as `kubectl port-forward` does;
-//! - [`plan`] says what a changed manifest would do;
-//! - [`warm`] fills a cache before clients need it.
+//! Each verb is a module: [`status`], [`top`], [`doctor`], [`cli`], [`firewall`], [`report`], [`plan`], [`warm`] and
+//! [`completion`]. [`command_line`] selects the verb. The verbs share:
+//!
+//! - [`kubernetes`]: kubectl's flags, and the connection to the API server;
+//! - [`cache`]: finds a CacheCluster and connects to its pods, as `kubectl port-forward` does, with a [`login`];
+//! - [`snapshot`]: the state of a cache at one moment;
+//! - [`diagnosis`]: turns snapshots into findings, without IO;
+//! - [`output`]: tables, colours, JSON and YAML.
 
 mod cache;
+mod cli;
+mod command_line;
+mod completion;
+mod diagnosis;
+mod doctor;
+mod firewall;
+mod kubernetes;
+mod login;
+mod output;
 mod plan;
+mod report;
+mod snapshot;
+mod status;
+mod top;
 mod warm;
 
 use std::process::ExitCode;
 
-use clap::{Parser, Subcommand};
 use rustls::crypto::ring;
 
-/// Work with the caches of Mizuya.
-#[derive(Debug, Parser)]
-#[command(name = "kubectl mizuya", bin_name = "kubectl mizuya", version)]
-struct Arguments {
-    #[command(subcommand)]
-    command: Command,
-}
-
-#[derive(Debug, Subcommand)]
-enum Command {
-    Plan(plan::Arguments),
-    Warm(Box<warm::Arguments>),
-}
-
 #[tokio::main]
-async fn main() -> anyhow::Result<ExitCode> {
+async fn main() -> ExitCode {
     // It only fails if it is already installed.
     let _ = ring::default_provider().install_default();
-    match Arguments::parse().command {
-        Command::Plan(arguments) => Box::pin(plan::plan(&arguments)).await,
-        Command::Warm(arguments) => warm::warm(&arguments).await.map(|()| ExitCode::SUCCESS),
-    }
+    Box::pin(command_line::run()).await.unwrap_or_else(|error| {
+        eprintln!("error: {}", output::error_line(&error));
+        ExitCode::FAILURE
+    })
 }

@@ -18,34 +18,43 @@ use mizuya_operator::{
     },
     logic::{operator_facts::OperatorFacts, preview::preview},
 };
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::cache::connect;
+use crate::{
+    kubernetes::Kubernetes,
+    output::{self, Format},
+};
 
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 const CLIENT_SIDE_APPLY: &str = "kubectl-client-side-apply";
 /// The exit status if a change would be refused or blocked.
 const BLOCKED: u8 = 2;
 
+const EXAMPLES: &str = "Examples:
+  kubectl mizuya plan -f sessions.yaml
+  kustomize build . | kubectl mizuya plan -f -";
+
 /// Say what applying a file would do to its caches, without changing anything.
 ///
 /// The API server validates each CacheCluster in a dry run, and the operator's own planner compares it with the running
 /// cache. The output is Markdown, for a comment on a pull request. The exit status is 2 if a change would be blocked.
 #[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
 pub(crate) struct Arguments {
     /// Manifests, or - for standard input. Objects of other kinds are skipped
     #[arg(short, long = "filename", value_name = "FILE")]
     file: PathBuf,
-    /// Namespace of the objects that name none [default: the one of your kubeconfig]
-    #[arg(short, long)]
-    namespace: Option<String>,
-    /// Context in your kubeconfig
-    #[arg(long)]
-    context: Option<String>,
 }
 
-pub(crate) async fn plan(arguments: &Arguments) -> Result<ExitCode> {
+#[derive(Serialize)]
+struct Plan {
+    name: String,
+    namespace: String,
+    changes: Vec<PlannedChange>,
+}
+
+pub(crate) async fn run(arguments: &Arguments, kubernetes: &Kubernetes, format: Option<Format>) -> Result<ExitCode> {
     let file = &arguments.file;
     let text = if file.as_os_str() == "-" { io::read_to_string(io::stdin()) } else { fs::read_to_string(file) };
     let text = text.with_context(|| format!("cannot read {}", file.display()))?;
@@ -53,23 +62,22 @@ pub(crate) async fn plan(arguments: &Arguments) -> Result<ExitCode> {
         serde_yaml_ng::Deserializer::from_str(&text).map(Value::deserialize).collect::<Result<_, _>>()?;
     manifests.retain(|manifest| manifest["kind"] == KIND);
     ensure!(!manifests.is_empty(), "{} has no {KIND}", file.display());
-    let client = connect(arguments.context.as_deref()).await?;
-    let mut status = ExitCode::SUCCESS;
+    let mut plans = Vec::new();
     for manifest in manifests {
         let name = manifest["metadata"]["name"].as_str().context("a CacheCluster has no metadata.name")?;
-        let namespace = manifest["metadata"]["namespace"].as_str().or(arguments.namespace.as_deref());
-        let namespace = namespace.unwrap_or(client.default_namespace());
-        let changes = changes(&client, namespace, name, &manifest).await?;
-        println!("**CacheCluster {namespace}/{name}**{}", if changes.is_empty() { ": no change" } else { "" });
-        for PlannedChange { kind, message } in &changes {
-            println!("- **{kind:?}**: {message}");
-        }
-        println!();
-        if changes.iter().any(|change| change.kind == ChangeKind::Blocked) {
-            status = ExitCode::from(BLOCKED);
-        }
+        let namespace = manifest["metadata"]["namespace"].as_str().unwrap_or(&kubernetes.namespace);
+        let changes = kubernetes.request(changes(&kubernetes.client, namespace, name, &manifest)).await?;
+        plans.push(Plan { name: name.to_owned(), namespace: namespace.to_owned(), changes });
     }
-    Ok(status)
+    output::print(format, &plans, |plans| plans.iter().map(markdown).collect())?;
+    let is_blocked = plans.iter().flat_map(|plan| &plan.changes).any(|change| change.kind == ChangeKind::Blocked);
+    Ok(if is_blocked { ExitCode::from(BLOCKED) } else { ExitCode::SUCCESS })
+}
+
+fn markdown(Plan { name, namespace, changes }: &Plan) -> String {
+    let heading = format!("**CacheCluster {namespace}/{name}**{}", if changes.is_empty() { ": no change" } else { "" });
+    let items = changes.iter().map(|PlannedChange { kind, message }| format!("- **{kind:?}**: {message}"));
+    [heading].into_iter().chain(items).collect::<Vec<_>>().join("\n") + "\n\n"
 }
 
 async fn changes(client: &Client, namespace: &str, name: &str, manifest: &Value) -> Result<Vec<PlannedChange>> {

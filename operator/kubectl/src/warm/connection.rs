@@ -8,7 +8,10 @@ use redis::{
 };
 use tokio::time::sleep;
 
-use crate::cache::{Cache, connection_config};
+use crate::{
+    cache::{Cache, connection_config},
+    login::Purpose,
+};
 
 /// How often commands are sent, with pauses between: enough for a pod that is replaced.
 const ATTEMPTS: u32 = 30;
@@ -25,7 +28,7 @@ pub(super) enum Server {
 impl Server {
     async fn connect(&self) -> Result<MultiplexedConnection> {
         match self {
-            Self::Cache(cache) => cache.connect().await,
+            Self::Cache(cache) => cache.connect(Purpose::Commands).await,
             Self::Redis(client) => {
                 Ok(client.get_multiplexed_async_connection_with_config(&connection_config()).await?)
             }
@@ -35,13 +38,32 @@ impl Server {
 
 pub(super) struct Connection {
     server: Server,
-    /// None: it broke.
-    connection: Option<MultiplexedConnection>,
+    /// None after a failure.
+    socket: Option<MultiplexedConnection>,
+    /// Selected again after each reconnect.
+    database: u32,
 }
 
 impl Connection {
     pub(super) async fn open(server: Server) -> Result<Self> {
-        Ok(Self { connection: Some(server.connect().await?), server })
+        Ok(Self { socket: Some(server.connect().await?), server, database: 0 })
+    }
+
+    pub(super) async fn select(&mut self, database: u32) -> Result<()> {
+        // Some proxies have no SELECT at all.
+        if database != self.database {
+            let selected = self.call_one::<()>(cmd("SELECT").arg(database).clone()).await;
+            selected.with_context(|| format!("cannot select database {database}"))?;
+            self.database = database;
+        }
+        Ok(())
+    }
+
+    /// Sends groups of commands in one pipeline, and returns the replies in the same groups.
+    pub(super) async fn call_groups(&mut self, groups: Vec<Vec<Cmd>>) -> Result<Vec<Vec<Value>>> {
+        let lengths: Vec<usize> = groups.iter().map(Vec::len).collect();
+        let mut replies = self.call(&groups.into_iter().flatten().collect::<Vec<Cmd>>()).await?.into_iter();
+        Ok(lengths.into_iter().map(|length| replies.by_ref().take(length).collect()).collect())
     }
 
     /// The replies to all commands, with errors among them. It may send them more than once.
@@ -62,7 +84,7 @@ impl Connection {
                     Some(error) => anyhow!("{} {}", error.code(), error.details().unwrap_or_default()),
                 },
                 Err(error) => {
-                    self.connection = None;
+                    self.socket = None;
                     error
                 }
             };
@@ -75,10 +97,14 @@ impl Connection {
     }
 
     async fn try_call(&mut self, pipeline: &Pipeline) -> Result<Vec<Value>> {
-        if self.connection.is_none() {
-            self.connection = Some(self.server.connect().await?);
+        if self.socket.is_none() {
+            let mut connection = self.server.connect().await?;
+            if self.database != 0 {
+                cmd("SELECT").arg(self.database).exec_async(&mut connection).await?;
+            }
+            self.socket = Some(connection);
         }
-        let connection = self.connection.as_mut().context("it was just opened")?;
+        let connection = self.socket.as_mut().context("it was just opened")?;
         Ok(connection.send_packed_commands(pipeline, 0, pipeline.len()).await?)
     }
 
@@ -87,7 +113,7 @@ impl Connection {
         Ok(from_redis_value(reply.extract_error()?)?)
     }
 
-    /// How many it has.
+    /// Counts the keys of the selected database.
     pub(super) async fn keys(&mut self) -> Result<u64> {
         self.call_one(cmd("DBSIZE")).await
     }

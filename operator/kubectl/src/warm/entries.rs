@@ -1,51 +1,62 @@
-//! Copies entries with their times to live.
+//! Copies the entries of one database with their TTLs.
 
 use std::{fmt, time::Duration};
 
 use anyhow::{Result, bail};
-use redis::{Cmd, ServerError, Value, cmd};
+use redis::{Cmd, Value, cmd, from_redis_value};
+use serde::Serialize;
 
-use super::{connection::Connection, progress::Progress};
+use super::{
+    collections::{Collection, Kind},
+    connection::Connection,
+    progress::Progress,
+};
+use crate::output::{printable, units};
 
-/// Values are read together up to so many bytes.
+/// Values are read together up to this size.
 const BYTES_AT_ONCE: u64 = 4 << 20;
 const KEYS_AT_ONCE: usize = 200;
+/// Assumed for each key if the source refuses `MEMORY USAGE`.
+const UNKNOWN_BYTES: u64 = 64 << 10;
+/// A key that takes this many times the largest value in the source's memory is not even read.
+const MAX_SOURCE_OVERHEAD: u64 = 8;
 
-/// What is to be copied.
-pub(super) struct Wanted<'a> {
+pub(super) struct Options<'a> {
     pub(super) prefix: &'a str,
-    pub(super) longest_ttl: Option<Duration>,
-    /// Keys that begin so are left out.
-    pub(super) skipped: Vec<String>,
+    pub(super) skipped_prefixes: Vec<String>,
+    pub(super) max_ttl: Option<Duration>,
+    /// Of the target, which applies it to strings by itself.
+    pub(super) default_ttl: Option<Duration>,
+    /// A larger value would make the target close the connection.
+    pub(super) max_value_bytes: u64,
 }
 
-/// What became of the entries.
-#[derive(Default)]
-pub(super) struct Copied {
-    written: u64,
-    /// They were there already.
-    present: u64,
-    /// Lists, hashes and others.
-    other_types: u64,
-    /// How many could not be read or written, and why the first one.
-    pub(super) refused: Option<(u64, String)>,
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Outcome {
+    copied: u64,
+    already_present: u64,
+    /// Streams and the types of modules.
+    unsupported_types: u64,
+    pub(super) refused: u64,
+    first_refusal: Option<String>,
 }
 
-impl Copied {
-    fn refuse(&mut self, error: &ServerError) {
-        let reason = || format!("{} {}", error.code(), error.details().unwrap_or_default());
-        self.refused.get_or_insert_with(|| (0, reason())).0 += 1;
+impl Outcome {
+    pub(super) fn refuse(&mut self, keys: u64, reason: String) {
+        self.refused += keys;
+        self.first_refusal.get_or_insert(reason);
     }
 }
 
-impl fmt::Display for Copied {
+impl fmt::Display for Outcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "copied {} entries, {} were there already", self.written, self.present)?;
-        if self.other_types > 0 {
-            write!(f, ", {} are not strings", self.other_types)?;
+        write!(f, "copied {} entries, {} were there already", self.copied, self.already_present)?;
+        if self.unsupported_types > 0 {
+            write!(f, ", {} have an unsupported type", self.unsupported_types)?;
         }
-        if let Some((count, reason)) = &self.refused {
-            write!(f, ", {count} were refused: {reason}")?;
+        if let Some(reason) = &self.first_refusal {
+            write!(f, ", {} were refused: {}", self.refused, printable(reason))?;
         }
         Ok(())
     }
@@ -53,60 +64,179 @@ impl fmt::Display for Copied {
 
 struct Entry<'a> {
     key: &'a [u8],
+    /// None: a string.
+    kind: Option<Kind>,
     bytes: u64,
-    /// In milliseconds.
-    ttl: Option<u64>,
+    ttl_ms: Option<u64>,
 }
 
-pub(super) async fn copy(
-    from: &mut Connection,
-    to: &mut Connection,
-    wanted: &Wanted<'_>,
-    mut progress: Progress,
-) -> Result<Copied> {
-    let mut copied = Copied::default();
-    let mut cursor = "0".to_owned();
-    loop {
-        let (next, mut keys) = from.scan(&cursor, wanted.prefix).await?;
-        keys.retain(|key| !wanted.skipped.iter().any(|prefix| key.starts_with(prefix.as_bytes())));
-        for keys in keys.chunks(KEYS_AT_ONCE) {
-            let entries = sizes(from, keys, wanted.longest_ttl, &mut copied).await?;
-            for entries in batches(&entries) {
-                copy_batch(from, to, entries, &mut copied).await?;
+pub(super) struct Copier<'a> {
+    pub(super) source: Connection,
+    pub(super) target: Connection,
+    pub(super) options: Options<'a>,
+    pub(super) result: Outcome,
+    /// Keeps the staging keys of concurrent runs apart.
+    pub(super) run: u64,
+}
+
+impl Copier<'_> {
+    pub(super) async fn copy_database(&mut self, database: u32, progress: &mut Progress) -> Result<()> {
+        self.source.select(database).await?;
+        self.target.select(database).await?;
+        let mut cursor = "0".to_owned();
+        loop {
+            let (next, mut keys) = self.source.scan(&cursor, self.options.prefix).await?;
+            keys.retain(|key| !self.options.skipped_prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes())));
+            for keys in keys.chunks(KEYS_AT_ONCE) {
+                let entries = self.inspect(keys).await?;
+                for batch in batches(&entries) {
+                    self.copy_batch(batch).await?;
+                }
+                progress.wait_after(keys.len()).await;
             }
-            progress.wait_after(keys.len()).await;
+            if next == "0" {
+                return Ok(());
+            }
+            cursor = next;
         }
-        if next == "0" {
-            return Ok(copied);
-        }
-        cursor = next;
     }
-}
 
-/// Leaves out what is not a string or has ended.
-async fn sizes<'a>(
-    from: &mut Connection,
-    keys: &'a [Vec<u8>],
-    longest_ttl: Option<Duration>,
-    copied: &mut Copied,
-) -> Result<Vec<Entry<'a>>> {
-    let ask = |key| ["STRLEN", "PTTL"].map(|name| cmd(name).arg(key).clone());
-    let replies = from.call(&keys.iter().flat_map(ask).collect::<Vec<Cmd>>()).await?;
-    let mut entries = Vec::with_capacity(keys.len());
-    for (key, replies) in keys.iter().zip(replies.as_chunks().0) {
-        let (bytes, ttl) = match replies {
-            [Value::Int(_), Value::Int(-2)] => continue,
-            [Value::Int(bytes), Value::Int(ttl)] => (*bytes as u64, u64::try_from(*ttl).ok()),
-            [Value::ServerError(error), _] if error.code() == "WRONGTYPE" => {
-                copied.other_types += 1;
+    /// Leaves out keys that have expired or can't be copied.
+    async fn inspect<'k>(&mut self, keys: &'k [Vec<u8>]) -> Result<Vec<Entry<'k>>> {
+        let ask = |key| {
+            [cmd("TYPE").arg(key).clone(), cmd("PTTL").arg(key).clone(), cmd("MEMORY").arg("USAGE").arg(key).clone()]
+        };
+        let replies = self.source.call(&keys.iter().flat_map(ask).collect::<Vec<Cmd>>()).await?;
+        let max_ttl_ms = self.options.max_ttl.map(|ttl| ttl.as_millis() as u64);
+        let mut entries = Vec::with_capacity(keys.len());
+        for (key, replies) in keys.iter().zip(replies.as_chunks::<3>().0) {
+            if let Some(error) = first_error(&replies[..2]) {
+                self.result.refuse(1, error);
                 continue;
             }
-            [other, _] => bail!("cannot read the keys: {other:?}"),
-        };
-        let longest = longest_ttl.map(|ttl| ttl.as_millis() as u64);
-        entries.push(Entry { key, bytes, ttl: ttl.into_iter().chain(longest).min() });
+            let [Value::SimpleString(kind), Value::Int(ttl), size] = replies else {
+                bail!("the source gives unexpected replies to TYPE and PTTL: {replies:?}");
+            };
+            let bytes = if let Value::Int(bytes) = size { *bytes as u64 } else { UNKNOWN_BYTES };
+            match (kind.as_str(), Kind::parse(kind)) {
+                _ if kind == "none" || *ttl == -2 => {}
+                (name, None) if name != "string" => self.result.unsupported_types += 1,
+                _ if bytes > self.options.max_value_bytes * MAX_SOURCE_OVERHEAD => self.refuse_size(key),
+                (_, kind) => {
+                    let ttl_ms = u64::try_from(*ttl).ok().into_iter().chain(max_ttl_ms).min().map(|ttl| ttl.max(1));
+                    entries.push(Entry { key, kind, bytes, ttl_ms });
+                }
+            }
+        }
+        Ok(entries)
     }
-    Ok(entries)
+
+    fn refuse_size(&mut self, key: &[u8]) {
+        let limit = units::bytes(self.options.max_value_bytes);
+        self.result.refuse(1, format!("{} is larger than {limit}: raise resources.limits.memory", key.escape_ascii()));
+    }
+
+    async fn copy_batch(&mut self, entries: &[Entry<'_>]) -> Result<()> {
+        let read = |entry: &Entry<'_>| {
+            entry.kind.map_or_else(|| cmd("GET").arg(entry.key).clone(), |kind| kind.read(entry.key))
+        };
+        let values = self.source.call(&entries.iter().map(read).collect::<Vec<Cmd>>()).await?;
+        let mut strings = Vec::new();
+        let mut collections = Vec::new();
+        for (entry, value) in entries.iter().zip(values) {
+            if let Some(error) = first_error(std::slice::from_ref(&value)) {
+                self.result.refuse(1, error);
+                continue;
+            }
+            let items: Vec<Vec<u8>> = match value {
+                Value::BulkString(value) => vec![value],
+                value => from_redis_value(value)?,
+            };
+            match entry.kind {
+                // The key has expired or was deleted meanwhile.
+                _ if items.is_empty() => {}
+                _ if items.iter().map(Vec::len).sum::<usize>() as u64 > self.options.max_value_bytes => {
+                    self.refuse_size(entry.key)
+                }
+                // NX, because what the cache has is newer.
+                None => strings.push(
+                    cmd("SET").arg(entry.key).arg(items).arg("NX").arg(entry.ttl_ms.map(|ttl| ("PX", ttl))).clone(),
+                ),
+                Some(kind) => {
+                    let ttl_ms = entry.ttl_ms.or(self.options.default_ttl.map(|ttl| ttl.as_millis() as u64));
+                    collections.push(Collection { kind, key: entry.key, ttl_ms, items, field_ttls: Vec::new() });
+                }
+            }
+        }
+        for reply in self.target.call(&strings).await? {
+            self.count(&reply);
+        }
+        self.read_field_ttls(&mut collections).await?;
+        self.write_collections(&collections).await
+    }
+
+    async fn read_field_ttls(&mut self, collections: &mut [Collection<'_>]) -> Result<()> {
+        let ask = |collection: &Collection<'_>| {
+            let command = |fields: Vec<&Vec<u8>>| {
+                cmd("HPTTL").arg(collection.key).arg("FIELDS").arg(fields.len()).arg(fields).clone()
+            };
+            collection.field_chunks().map(command).collect()
+        };
+        let replies = self.source.call_groups(collections.iter().map(ask).collect()).await?;
+        for (collection, replies) in collections.iter_mut().zip(replies) {
+            match first_error(&replies) {
+                // Before Redis 7.4, fields have no TTLs.
+                Some(error) if error.starts_with("ERR unknown command") => continue,
+                Some(error) => bail!("cannot read the TTLs of hash fields: {error}"),
+                None => {}
+            }
+            let ttls = from_redis_value::<Vec<Vec<i64>>>(Value::Array(replies))?.concat();
+            let expiring = collection.field_chunks().flatten().zip(ttls).filter(|(_, ttl)| *ttl != -1);
+            // A field that has expired since it was read has -2.
+            collection.field_ttls = expiring.map(|(field, ttl)| (field.clone(), ttl.max(1) as u64)).collect();
+        }
+        Ok(())
+    }
+
+    async fn write_collections(&mut self, collections: &[Collection<'_>]) -> Result<()> {
+        let run = self.run;
+        let stage = |collection: &Collection<'_>| [collection.stage(run), collection.expire(run)];
+        let staged = self.target.call_groups(collections.iter().flat_map(stage).collect()).await?;
+        let mut complete = Vec::new();
+        for (collection, [built, expired]) in collections.iter().zip(staged.as_chunks().0) {
+            match first_error(built).or_else(|| first_error(expired)) {
+                Some(error) => self.result.refuse(1, error),
+                None if built.last() == Some(&Value::Int(collection.len() as i64)) => {
+                    complete.push(collection.publish(run))
+                }
+                None => self.result.refuse(1, "evicted while it was copied: raise resources.limits.memory".to_owned()),
+            }
+        }
+        for reply in self.target.call(&complete).await? {
+            // Without its staging key, the collection has expired or an earlier attempt has renamed it.
+            if first_error(std::slice::from_ref(&reply)).is_none_or(|error| error != "ERR no such key") {
+                self.count(&reply);
+            }
+        }
+        self.target.call(&collections.iter().map(|collection| collection.discard(run)).collect::<Vec<Cmd>>()).await?;
+        Ok(())
+    }
+
+    /// Counts a reply to `SET NX` or `RENAMENX`.
+    fn count(&mut self, reply: &Value) {
+        match first_error(std::slice::from_ref(reply)) {
+            Some(error) => self.result.refuse(1, error),
+            None if matches!(reply, Value::Nil | Value::Int(0)) => self.result.already_present += 1,
+            None => self.result.copied += 1,
+        }
+    }
+}
+
+fn first_error(replies: &[Value]) -> Option<String> {
+    replies.iter().find_map(|reply| match reply {
+        Value::ServerError(error) => Some(format!("{} {}", error.code(), error.details().unwrap_or_default())),
+        _ => None,
+    })
 }
 
 /// Parts that fit into memory together, with at least one entry each.
@@ -125,50 +255,18 @@ fn batches<'a, 'b>(entries: &'b [Entry<'a>]) -> impl Iterator<Item = &'b [Entry<
     })
 }
 
-async fn copy_batch(
-    from: &mut Connection,
-    to: &mut Connection,
-    entries: &[Entry<'_>],
-    copied: &mut Copied,
-) -> Result<()> {
-    let reads: Vec<Cmd> = entries.iter().map(|entry| cmd("GET").arg(entry.key).clone()).collect();
-    let values = from.call(&reads).await?;
-    let mut writes = Vec::new();
-    for (entry, value) in entries.iter().zip(values) {
-        let value = match value {
-            Value::BulkString(value) => value,
-            Value::ServerError(error) => {
-                copied.refuse(&error);
-                continue;
-            }
-            // It has ended meanwhile.
-            _ => continue,
-        };
-        let mut set = cmd("SET");
-        // What the cache has is newer.
-        set.arg(entry.key).arg(value).arg("NX");
-        if let Some(ttl) = entry.ttl {
-            set.arg("PX").arg(ttl.max(1));
-        }
-        writes.push(set);
-    }
-    for reply in to.call(&writes).await? {
-        match reply {
-            Value::Nil => copied.present += 1,
-            Value::ServerError(error) => copied.refuse(&error),
-            _ => copied.written += 1,
-        }
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn values_are_read_together_as_far_as_they_fit() {
-        let entries = [1, 2, 9, 1, 1].map(|parts| Entry { key: b"a", bytes: BYTES_AT_ONCE / 4 * parts, ttl: None });
+        let entries = [1, 2, 9, 1, 1].map(|parts| Entry {
+            key: b"a",
+            kind: None,
+            bytes: BYTES_AT_ONCE / 4 * parts,
+            ttl_ms: None,
+        });
         let sizes: Vec<usize> = batches(&entries).map(<[Entry<'_>]>::len).collect();
         assert_eq!(sizes, [2, 1, 2]);
     }

@@ -1,67 +1,78 @@
 //! `kubectl mizuya warm`.
 //!
-//! - [`entries`] copies them from another cache, or from a Redis server;
-//! - [`responses`] lets the cache request them from an HTTP service.
+//! - [`entries`] and [`collections`] copy keys from another cache, or from a Redis server;
+//! - [`responses`] lets the cache request responses from an HTTP service.
 
+mod collections;
 mod connection;
 mod entries;
 mod progress;
 mod responses;
 
-use std::{path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, path::PathBuf, process::ExitCode, time::Duration};
 
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use hyper::Uri;
 use mizuya_wire::settings::parse_duration;
-use redis::{Client, IntoConnectionInfo};
+use redis::{Client, IntoConnectionInfo, ProtocolVersion, RedisError};
 
 use self::{
     connection::{Connection, Server},
+    entries::{Copier, Options, Outcome},
     progress::Progress,
 };
-use crate::cache::{Cache, DEFAULT_USER, Place};
+use crate::{
+    cache::{Cache, CacheName},
+    kubernetes::{Kubernetes, duration},
+    login::LoginFlags,
+    output::{self, Format},
+    snapshot::max_value_bytes,
+};
 
 /// As `redis-cli` does, so that no password is in the arguments.
 const PASSWORD_VARIABLE: &str = "REDISCLI_AUTH";
+const CACHE_DATABASES: u32 = 16;
+/// The search for the source's databases ends here.
+const MAX_SOURCE_DATABASES: u32 = 256;
+
+const EXAMPLES: &str = "Examples:
+  kubectl mizuya warm sessions --from redis://redis.example.com:6379     # all databases
+  kubectl mizuya warm sessions --from redis://redis.example.com:6379/1   # only database 1
+  kubectl mizuya warm pages --from pages --from-context europe --prefix page: --max-ttl 10m
+  kubectl mizuya warm pages --origin shop --paths paths.txt";
 
 /// Fill a cache before clients need it.
 ///
-/// Copies entries from another cache, or requests responses from an HTTP service. What the cache already has stays as it is, so you can
-/// run an interrupted command again.
+/// Copies strings, hashes, sets, sorted sets and lists with their TTLs, each into the database that it came from. Or
+/// requests responses from an HTTP service. Existing keys are not changed, so you can run an interrupted command again.
 #[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
 pub(crate) struct Arguments {
-    /// CacheCluster to fill
-    #[arg(value_name = "CACHECLUSTER")]
-    cache: String,
-    /// Its namespace [default: the one of your kubeconfig]
-    #[arg(short, long)]
-    namespace: Option<String>,
-    /// Its context in your kubeconfig
-    #[arg(long)]
-    context: Option<String>,
-    /// User to log in as, from spec.auth
-    #[arg(long, default_value = DEFAULT_USER)]
-    user: String,
+    #[command(flatten)]
+    cache: CacheName,
     /// Another CacheCluster that has the keys, or a Redis server
     ///
     /// A server is named by its address, such as `redis://redis.example.com:6379`. Its password is read from the variable `REDISCLI_AUTH`.
-    #[arg(long, value_name = "CACHECLUSTER|URL", required_unless_present = "paths")]
+    #[arg(long, value_name = "CACHE|URL", required_unless_present = "paths")]
     from: Option<String>,
-    /// Namespace of that CacheCluster [default: the one of your kubeconfig]
-    #[arg(long)]
+    /// Namespace of the other CacheCluster [default: that of the cache to fill]
+    #[arg(long, value_name = "NAMESPACE", requires = "from")]
     from_namespace: Option<String>,
-    /// Its context in your kubeconfig
-    #[arg(long)]
+    /// Context of the other CacheCluster [default: that of the cache to fill]
+    #[arg(long, value_name = "CONTEXT", requires = "from")]
     from_context: Option<String>,
-    /// User to log in as there, from its spec.auth
-    #[arg(long, default_value = DEFAULT_USER)]
-    from_user: String,
+    /// User of the other CacheCluster's spec.auth to log in as
+    #[arg(long, value_name = "USER", requires = "from")]
+    from_user: Option<String>,
+    /// Copy only this database [default: the one in the URL, or all]
+    #[arg(long, value_name = "NUMBER", conflicts_with = "origin")]
+    database: Option<u32>,
     /// Copy only keys with this prefix
     #[arg(long, default_value = "", hide_default_value = true, conflicts_with = "origin")]
     prefix: String,
     /// Let copied entries expire after at most this time, such as 10m, because later changes there don't reach this cache
-    #[arg(long, value_parser = duration, conflicts_with = "origin")]
+    #[arg(long, value_parser = duration, value_name = "TIME", conflicts_with = "origin")]
     max_ttl: Option<Duration>,
     /// Instead of copying entries, request responses from this service of spec.origins
     #[arg(long, value_name = "NAME")]
@@ -72,28 +83,39 @@ pub(crate) struct Arguments {
     /// Copy or request at most this many keys a second
     #[arg(long, default_value_t = 5000, value_parser = clap::value_parser!(u32).range(1..))]
     rate: u32,
+    #[command(flatten)]
+    login: LoginFlags,
 }
 
-pub(crate) async fn warm(arguments: &Arguments) -> Result<()> {
-    let place = Place {
-        context: arguments.context.as_deref(),
-        namespace: arguments.namespace.as_deref(),
-        name: &arguments.cache,
-        user: &arguments.user,
-    };
-    let cache = Cache::find(place).await?;
+pub(crate) async fn run(arguments: &Arguments, kubernetes: &Kubernetes, format: Option<Format>) -> Result<ExitCode> {
+    let cache = Cache::find(kubernetes, arguments.cache.name.as_deref()).await?.with_login(&arguments.login);
+    let name = cache.id.name.clone();
     let source = match &arguments.from {
-        Some(from) => Some(Connection::open(source(arguments, from).await?).await.context("--from")?),
+        Some(from) => Some(open_source(arguments, from, &cache).await.context("--from")?),
         None => None,
     };
-    let Some(name) = &arguments.origin else {
-        let source = source.context("--paths needs --origin")?;
-        return copy_entries(arguments, source, cache).await;
-    };
+    if let Some(origin) = &arguments.origin {
+        let requested = request_responses(arguments, origin, source, &cache).await?;
+        output::print(format, &requested, |requested| format!("{name}: {requested}\n"))?;
+        ensure!(requested.failed == 0, "some requests failed: try again later");
+    } else {
+        let copied = copy_entries(arguments, source.context("--paths needs --origin")?, cache).await?;
+        output::print(format, &copied, |copied| format!("{name}: {copied}\n"))?;
+        ensure!(copied.refused == 0, "not all entries could be copied");
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+async fn request_responses(
+    arguments: &Arguments,
+    name: &str,
+    source: Option<Connection>,
+    cache: &Cache,
+) -> Result<responses::Requested> {
     let origins = &cache.spec().origins;
-    let Some(origin) = origins.iter().find(|origin| origin.name == *name) else {
+    let Some(origin) = origins.iter().find(|origin| origin.name == name) else {
         let names: Vec<&str> = origins.iter().map(|origin| &origin.name[..]).collect();
-        bail!("{} has no origin {name}; it has: {}", arguments.cache, names.join(", "));
+        bail!("{} has no origin {name}; it has: {}", cache.id.name, names.join(", "));
     };
     let paths = match (source, &arguments.paths) {
         (Some(mut source), _) => responses::paths_in(&mut source, name).await?,
@@ -107,43 +129,87 @@ pub(crate) async fn warm(arguments: &Arguments) -> Result<()> {
         bail!("'{path}' is not a path such as /products/7?page=2");
     }
     let progress = Progress::new(arguments.rate, Some(paths.len() as u64));
-    let requested = responses::request(&cache, origin.port, paths, progress).await?;
-    println!("{}: {requested}", arguments.cache);
-    ensure!(requested.failed == 0, "some requests failed: try again later");
-    Ok(())
+    responses::request(cache, origin.port, paths, progress).await
 }
 
-async fn copy_entries(arguments: &Arguments, mut source: Connection, cache: Cache) -> Result<()> {
-    // They depend on the service behind each cache.
-    let skipped = cache.spec().origins.iter().map(|origin| format!("http:{}:", origin.name)).collect();
-    let wanted = entries::Wanted { prefix: &arguments.prefix, longest_ttl: arguments.max_ttl, skipped };
-    let mut target = Connection::open(Server::Cache(Box::new(cache))).await?;
-    let all = if arguments.prefix.is_empty() { Some(source.keys().await?) } else { None };
-    let progress = Progress::new(arguments.rate, all);
-    let copied = entries::copy(&mut source, &mut target, &wanted, progress).await?;
-    println!("{}: {copied}", arguments.cache);
-    ensure!(copied.refused.is_none(), "not all entries could be copied");
-    Ok(())
-}
-
-async fn source(arguments: &Arguments, from: &str) -> Result<Server> {
-    if from.contains("://") {
-        let mut server = from.into_connection_info()?;
-        if let (None, Ok(password)) = (server.redis_settings().password(), std::env::var(PASSWORD_VARIABLE)) {
-            let login = server.redis_settings().clone().set_password(password);
-            server = server.set_redis_settings(login);
-        }
-        return Ok(Server::Redis(Box::new(Client::open(server)?)));
-    }
-    let place = Place {
-        context: arguments.from_context.as_deref(),
-        namespace: arguments.from_namespace.as_deref(),
-        name: from,
-        user: &arguments.from_user,
+async fn copy_entries(arguments: &Arguments, mut source: Connection, cache: Cache) -> Result<Outcome> {
+    let in_url = arguments.from.as_deref().and_then(database_in_url);
+    ensure!(in_url.is_none() || arguments.database.is_none(), "name the database either in the URL or with --database");
+    let databases = count_keys(&mut source, arguments.database.or(in_url)).await.context("--from")?;
+    let options = Options {
+        prefix: &arguments.prefix,
+        // Cached responses depend on the service behind each cache.
+        skipped_prefixes: cache.spec().origins.iter().map(|origin| format!("http:{}:", origin.name)).collect(),
+        max_ttl: arguments.max_ttl,
+        default_ttl: cache.spec().default_ttl.as_deref().and_then(parse_duration),
+        max_value_bytes: max_value_bytes(&cache.stats(&cache.ready_pod().await?).await?),
     };
-    Ok(Server::Cache(Box::new(Cache::find(place).await?)))
+    let target = Connection::open(Server::Cache(Box::new(cache))).await?;
+    let mut progress = Progress::new(arguments.rate, arguments.prefix.is_empty().then(|| databases.values().sum()));
+    let mut copier = Copier { source, target, options, result: Outcome::default(), run: rand::random() };
+    for (database, keys) in databases {
+        if database < CACHE_DATABASES {
+            copier.copy_database(database, &mut progress).await?;
+        } else {
+            copier.result.refuse(keys, format!("they are in database {database}, and a cache has only 0 to 15"));
+        }
+    }
+    Ok(copier.result)
 }
 
-fn duration(text: &str) -> Result<Duration, &'static str> {
-    parse_duration(text).ok_or("write a time such as 30s, 10m or 2h")
+/// Returns the number of keys in each database that has some. Unlike `INFO`, `SELECT` needs no admin rights.
+async fn count_keys(source: &mut Connection, only: Option<u32>) -> Result<BTreeMap<u32, u64>> {
+    let mut databases = BTreeMap::new();
+    for database in only.map_or(0..=MAX_SOURCE_DATABASES, |only| only..=only) {
+        match source.select(database).await {
+            Ok(()) => databases.insert(database, source.keys().await?),
+            Err(error) if only.is_some() => return Err(error),
+            // The database is out of range, or the server is in cluster mode.
+            Err(error) if error.downcast_ref().and_then(RedisError::code) == Some("ERR") => break,
+            Err(error) => return Err(error.context("cannot copy all databases; choose one with --database")),
+        };
+    }
+    databases.retain(|_, keys| *keys > 0);
+    Ok(databases)
+}
+
+fn database_in_url(from: &str) -> Option<u32> {
+    redis::parse_redis_url(from)?.path().trim_matches('/').parse().ok()
+}
+
+async fn open_source(arguments: &Arguments, from: &str, target: &Cache) -> Result<Connection> {
+    if from.contains("://") {
+        ensure!(
+            arguments.from_namespace.is_none() && arguments.from_context.is_none() && arguments.from_user.is_none(),
+            "--from-namespace, --from-context and --from-user are for a CacheCluster; put a server's user into its URL"
+        );
+        let server = from.into_connection_info()?;
+        // `Connection` selects the database, and replies are parsed as RESP2.
+        let mut login = server.redis_settings().clone().set_db(0).set_protocol(ProtocolVersion::RESP2);
+        if let (None, Ok(password)) = (login.password(), std::env::var(PASSWORD_VARIABLE)) {
+            login = login.set_password(password);
+        }
+        return Connection::open(Server::Redis(Box::new(Client::open(server.set_redis_settings(login))?))).await;
+    }
+    let mut kubernetes = match &arguments.from_context {
+        Some(context) => Kubernetes::connect(&target.kubernetes.flags.for_context(context)).await?,
+        None => target.kubernetes.clone(),
+    };
+    kubernetes.namespace = arguments.from_namespace.clone().unwrap_or_else(|| target.id.namespace.clone());
+    let login = LoginFlags { cache_user: arguments.from_user.clone(), ..arguments.login.clone() };
+    let source = Cache::find(&kubernetes, Some(from)).await?.with_login(&login);
+    ensure!(source.id != target.id, "{from} is the cache to fill: add --from-namespace or --from-context");
+    Connection::open(Server::Cache(Box::new(source))).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_url_with_a_path_selects_a_database() {
+        let sources =
+            ["redis://host:6379", "redis://host/", "redis://host/0", "rediss://user:pw@host:1/12", "sessions"];
+        assert_eq!(sources.map(database_in_url), [None, None, Some(0), Some(12), None]);
+    }
 }

@@ -13,6 +13,7 @@ use hyper::{
     header,
 };
 use hyper_util::rt::TokioIo;
+use serde::Serialize;
 use tokio::{
     sync::Mutex,
     time::{sleep, sleep_until, timeout},
@@ -30,10 +31,11 @@ const PAUSE: Duration = Duration::from_secs(1);
 const LONGEST: Duration = Duration::from_secs(90);
 
 /// What became of the requests.
-#[derive(Default)]
+#[derive(Default, Serialize)]
+#[serde(rename_all = "camelCase")]
 pub(super) struct Requested {
     stored: u64,
-    present: u64,
+    already_present: u64,
     /// Their headers don't allow to store them.
     not_stored: u64,
     /// The service had no time or failed.
@@ -42,7 +44,7 @@ pub(super) struct Requested {
 
 impl fmt::Display for Requested {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "stored {} responses, {} were there already", self.stored, self.present)?;
+        write!(f, "stored {} responses, {} were there already", self.stored, self.already_present)?;
         if self.not_stored > 0 {
             write!(f, ", {} may not be stored", self.not_stored)?;
         }
@@ -98,7 +100,7 @@ fn count_of<'a>(requested: &'a mut Requested, response: &Response<Incoming>) -> 
     let status = response.headers().get("cache-status").and_then(|status| status.to_str().ok()).unwrap_or_default();
     match status {
         _ if response.status().is_server_error() => &mut requested.failed,
-        status if status.contains("hit") => &mut requested.present,
+        status if status.contains("hit") => &mut requested.already_present,
         status if status.contains("stored") => &mut requested.stored,
         _ => &mut requested.not_stored,
     }

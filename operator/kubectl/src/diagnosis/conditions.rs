@@ -1,0 +1,147 @@
+//! Findings from the operator's conditions and the nodes' problems.
+
+use std::collections::BTreeSet;
+
+use mizuya_api::Reason;
+
+use super::finding::{Finding, Severity};
+use crate::snapshot::{Snapshot, pod_of_member};
+
+/// Conditions with the status that is a finding. Causes come before their consequences.
+const ABNORMAL: [(&str, &str, Severity); 11] = [
+    ("ConfigAccepted", "False", Severity::Error),
+    ("Stalled", "True", Severity::Error),
+    ("Available", "False", Severity::Error),
+    ("InvalidationReady", "False", Severity::Error),
+    ("Reconciling", "True", Severity::Warning),
+    ("UsersKnown", "False", Severity::Warning),
+    ("VolumesLargeEnough", "False", Severity::Warning),
+    ("Resilient", "False", Severity::Warning),
+    ("ZonesKnown", "False", Severity::Note),
+    ("Paused", "True", Severity::Note),
+    ("UpdateAvailable", "True", Severity::Note),
+];
+
+/// The operator doesn't watch the Secrets of users, so its finding outlasts the repair.
+const DELAY: &str = "# takes effect within a minute";
+
+pub(super) fn findings(snapshot: &Snapshot) -> Vec<Finding> {
+    let mut findings = Vec::from_iter(silent_operator(snapshot));
+    for (kind, status, severity) in ABNORMAL {
+        let Some(condition) = snapshot.condition(kind).filter(|condition| condition.status == status) else { continue };
+        let severity = match condition.reason.parse() {
+            Ok(Reason::ZonesOff | Reason::NoZonesYet | Reason::NodesWithoutZone) => continue,
+            Ok(Reason::Stopped) if kind == "Resilient" => continue,
+            Ok(Reason::SingleNode | Reason::Stopped) => Severity::Note,
+            Ok(Reason::QuorumWarning) if snapshot.cache.spec.replicas == 1 => Severity::Note,
+            _ => severity,
+        };
+        let fix = fix(snapshot, &condition.reason, &condition.message);
+        findings.push(Finding::new(severity, &condition.reason, &condition.message).fix(fix));
+    }
+    let Some(status) = snapshot.status() else { return findings };
+    if snapshot.condition("Available").is_some_and(|condition| condition.reason == Reason::NodesUnreachable.as_str()) {
+        let port = snapshot.cache.spec.ports.gossip_port();
+        let finding =
+            Finding::new(Severity::Warning, "NodesUnreachable", "the pods are ready, but don't answer the operator");
+        findings.push(finding.fix(format!("allow {port}/tcp from the operator to the pods")));
+    }
+    for prefix in &status.unmatched_rules {
+        let finding = Finding::new(Severity::Note, "UnmatchedRule", "no key has the prefix of this rule");
+        findings.push(finding.about(prefix).fix("compare spec.rules with the prefixes in `kubectl mizuya top`"));
+    }
+    findings
+}
+
+fn silent_operator(snapshot: &Snapshot) -> Option<Finding> {
+    let observed = snapshot.status().and_then(|status| status.observed_generation);
+    (observed < snapshot.cache.metadata.generation).then(|| {
+        Finding::new(Severity::Warning, "SpecNotObserved", "the operator has not seen the current spec yet").fix(
+            "if this lasts, check that the operator runs and watches this namespace: \
+             kubectl get pods -A -l app.kubernetes.io/name=mizuya-operator",
+        )
+    })
+}
+
+/// Prefers what the nodes say now. The status has their problems also if no port can be forwarded.
+pub(super) fn problems(snapshot: &Snapshot) -> Vec<Finding> {
+    let of_nodes = snapshot.stats().flat_map(|stats| &stats.problems).map(|it| (&it.code, &it.subject, &it.message));
+    let in_status = snapshot.status().into_iter().flat_map(|status| &status.problems);
+    let mut seen = BTreeSet::new();
+    let problems = of_nodes.chain(in_status.map(|it| (&it.code, &it.subject, &it.message)));
+    let problems = problems.filter(|(code, subject, _)| seen.insert((*code, *subject)));
+    let findings = problems.map(|(code, subject, message)| {
+        let severity = match code.parse() {
+            Ok(
+                Reason::ClustersMerged
+                | Reason::CommitsWaitForCache
+                | Reason::DrillStopped
+                | Reason::InvalidationGap
+                | Reason::LockContention
+                | Reason::NotIsolated
+                | Reason::ProtectedEntriesEvicted
+                | Reason::SingleCopyLost
+                | Reason::VolumeUnreadable,
+            ) => Severity::Warning,
+            _ => Severity::Error,
+        };
+        Finding::new(severity, code, message).about(pod_of_member(subject)).fix(fix(snapshot, code, message))
+    });
+    findings.collect()
+}
+
+/// Returns the next command to run, where the message doesn't have it.
+fn fix(snapshot: &Snapshot, reason: &str, message: &str) -> String {
+    let name = snapshot.name();
+    let scope = &snapshot.scope;
+    let spec = &snapshot.cache.spec;
+    let patch = |spec: &str| format!("kubectl {scope} patch cc/{name} --type merge -p '{{\"spec\":{spec}}}'");
+    let Ok(reason) = reason.parse() else { return String::new() };
+    match reason {
+        Reason::ConfigRefused => match (message.split_once(':'), &spec.auth, &spec.tls) {
+            (Some(("auth.secretName", cause)), Some(auth), _) if cause.contains("does not exist") => format!(
+                "kubectl {scope} create secret generic {} --from-literal=default=\"$(openssl rand -hex 16)\" {DELAY}",
+                auth.secret_name
+            ),
+            (Some(("tls.secretName", cause)), _, Some(tls)) if cause.contains("does not exist") => {
+                format!("kubectl {scope} create secret tls {} --cert=FILE --key=FILE {DELAY}", tls.secret_name)
+            }
+            _ => String::new(),
+        },
+        Reason::PeerPortUnreachable
+        | Reason::ClientPortUnreachable
+        | Reason::GossipUnreachable
+        | Reason::CopiesStalled => {
+            format!(
+                "look for a policy that blocks the port (kubectl {scope} get networkpolicies). \
+                 Rules for the machines' firewall: kubectl mizuya firewall {name} {scope}"
+            )
+        }
+        Reason::PeerUnresolved => format!(
+            "check that this pod exists, that DNS runs (kubectl get pods -A -l k8s-app=kube-dns), and that no policy blocks \
+             port 53 (kubectl {scope} get networkpolicies)"
+        ),
+        Reason::PeerPortIsClientPort
+        | Reason::PeerPortDiffers
+        | Reason::PortMismatch
+        | Reason::EnvironmentMismatch
+        | Reason::DefaultMapMismatch
+        | Reason::ClusterNameMismatch
+        | Reason::PartitionsMismatch
+        | Reason::FactorMismatch => {
+            format!(
+                "delete the pod that has other settings, so that it starts with the current ones: kubectl {scope} delete pod POD"
+            )
+        }
+        Reason::TooFewMembers | Reason::WaitingForQuorum | Reason::PartitionsUnavailable => format!(
+            "fix the pod and network errors first. To log membership changes: {}",
+            patch(r#"{"logging":{"level":"debug"}}"#)
+        ),
+        Reason::SingleCopyLost | Reason::QuorumWarning if spec.replication.factor == 1 => {
+            patch(r#"{"replication":{"factor":2}}"#)
+        }
+        Reason::SpecPaused => patch(r#"{"paused":false}"#),
+        Reason::Stopped => format!("kubectl {scope} scale cc/{name} --replicas 3"),
+        _ => String::new(),
+    }
+}

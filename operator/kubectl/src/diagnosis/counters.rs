@@ -1,0 +1,191 @@
+//! Findings from the nodes' statistics.
+//!
+//! Counters never fall, so they would still show a fault after its repair. A counter is therefore a warning only if it
+//! rose between two snapshots, and a note otherwise.
+
+use mizuya_api::SizingReason;
+use mizuya_wire::{
+    stats::{Stats, hit_ratio},
+    wording::counted,
+};
+
+use super::finding::{Finding, Severity};
+use crate::{
+    output::units,
+    snapshot::{Snapshot, max_value_bytes},
+};
+
+const TARGET_HIT_RATIO: f64 = 0.8;
+/// Fewer reads in five minutes are not judged.
+const MIN_READS: u64 = 500;
+const MAX_REPLICATION_LAG_MS: u64 = 1000;
+
+/// Error replies that point to a fault, with its fix.
+const ERROR_REPLIES: [(&str, &str); 11] = [
+    ("NOAUTH", "give the clients a password from the Secret in spec.auth.secretName"),
+    ("WRONGPASS", "give the clients a current password from the Secret in spec.auth.secretName"),
+    ("NOPERM", "`kubectl mizuya cli -- acl log` shows the user, command and key; change spec.auth.permissions"),
+    ("OOM", "a command is larger than a node's memory: send less, or raise spec.resources.limits.memory"),
+    ("OVERLOADED", "send smaller batches, add nodes, or raise spec.clientLimits"),
+    ("CROSSSLOT", "split the script or transaction, or give its keys a common {hash tag}"),
+    ("CLUSTERQUORUM", "too few nodes reached each other: keep spec.replication.memberCountQuorum pods running"),
+    ("WRITEQUORUM", "too few copies were in sync: add nodes, or lower spec.replication.writeQuorum"),
+    ("READQUORUM", "too few copies were in sync: add nodes, or lower spec.replication.readQuorum"),
+    ("UNAVAILABLE", "a primary was unreachable or a key was locked: look for restarted pods"),
+    ("OUTCOMEUNKNOWN", "a primary was lost before it answered: look for restarted pods"),
+];
+
+struct Readings<'a> {
+    now: &'a Snapshot,
+    earlier: Option<&'a Snapshot>,
+}
+
+/// A counter above zero.
+struct Count {
+    total: u64,
+    severity: Severity,
+    /// Such as "since the pods started, 3 in the last 5s".
+    period: String,
+}
+
+impl Readings<'_> {
+    fn count(&self, counter: impl Fn(&Stats) -> u64) -> Option<Count> {
+        let total = Some(self.now.sum(&counter)).filter(|total| *total > 0)?;
+        let Some(earlier) = self.earlier else {
+            return Some(Count { total, severity: Severity::Note, period: "since the pods started".to_owned() });
+        };
+        let increases = self.now.pods.iter().filter_map(|pod| {
+            let before = earlier.pods.iter().find(|old| old.state.name == pod.state.name)?;
+            Some(counter(pod.stats()?).saturating_sub(counter(before.stats()?)))
+        });
+        let recent: u64 = increases.sum();
+        let window = units::age(self.now.at.duration_since(earlier.at).as_secs());
+        let severity = if recent > 0 { Severity::Warning } else { Severity::Note };
+        Some(Count { total, severity, period: format!("since the pods started, {recent} in the last {window}") })
+    }
+}
+
+pub(super) fn findings(now: &Snapshot, earlier: Option<&Snapshot>) -> Vec<Finding> {
+    let readings = Readings { now, earlier };
+    let of_cache = [
+        oversized_values(&readings),
+        rejected_connections(&readings),
+        lost_partitions(&readings),
+        evictions(&readings),
+        sizing(now),
+        low_hit_ratio(now),
+        no_clients(now),
+    ];
+    of_cache.into_iter().flatten().chain(error_replies(&readings)).chain(of_pods(now)).collect()
+}
+
+fn oversized_values(readings: &Readings<'_>) -> Option<Finding> {
+    let count = readings.count(|stats| stats.totals.oversized_values)?;
+    let limit = units::bytes(readings.now.stats().map(max_value_bytes).min()?);
+    let cause = format!("values above {limit} are refused: {} {}", counted(count.total, "write"), count.period);
+    Some(Finding::new(count.severity, "ValuesTooLarge", cause).fix(
+        "compress or split the values, or raise spec.resources.limits.memory: a value may take an eighth of a node's memory \
+         for entries, up to 64Mi",
+    ))
+}
+
+fn rejected_connections(readings: &Readings<'_>) -> Option<Finding> {
+    let count = readings.count(|stats| stats.traffic.rejected_connections)?;
+    let cause = format!("{} rejected {}", counted(count.total, "connection"), count.period);
+    let fix = "use connection pools, or raise spec.clientLimits.maxConnections; `kubectl mizuya top` shows the clients";
+    Some(Finding::new(count.severity, "ConnectionsRejected", cause).fix(fix))
+}
+
+fn lost_partitions(readings: &Readings<'_>) -> Option<Finding> {
+    let count = readings.count(|stats| stats.totals.lost_partitions)?;
+    let cause = format!("{} lost all copies {}", counted(count.total, "partition"), count.period);
+    Some(
+        Finding::new(count.severity, "PartitionsLost", cause).fix("raise spec.replication.factor, or add spec.storage"),
+    )
+}
+
+fn error_replies(readings: &Readings<'_>) -> Vec<Finding> {
+    let finding = |(code, fix): (&str, &str)| {
+        let count = readings.count(|stats| stats.traffic.errors.get(code).copied().unwrap_or_default())?;
+        let cause = format!("{} got {code} {}", counted(count.total, "command"), count.period);
+        Some(Finding::new(count.severity, "ErrorReplies", cause).about(code).fix(fix))
+    };
+    ERROR_REPLIES.into_iter().filter_map(finding).collect()
+}
+
+/// A full cache always evicts. That is a warning only while too many reads miss.
+fn evictions(readings: &Readings<'_>) -> Option<Finding> {
+    let count = readings.count(|stats| stats.totals.evictions)?;
+    let severity = if low_hit_ratio(readings.now).is_some() { count.severity } else { Severity::Note };
+    let cause = format!("memory is full: {} evicted {}", counted(count.total, "entry"), count.period);
+    let sizing = readings.now.status().and_then(|status| status.sizing.as_ref());
+    let advice = sizing.filter(|it| !it.advice.is_empty()).map(|it| format!(". {}", it.advice)).unwrap_or_default();
+    let fix =
+        format!("if too many reads miss, raise spec.replicas or spec.resources.limits.memory, or shorten TTLs{advice}");
+    Some(Finding::new(severity, "Evictions", cause).fix(fix))
+}
+
+fn sizing(snapshot: &Snapshot) -> Option<Finding> {
+    let sizing = snapshot.status()?.sizing.as_ref()?;
+    let fix = match (sizing.reason, snapshot.cache.spec.autoscaling) {
+        (SizingReason::AtMaximum, Some(_)) => "raise spec.autoscaling.maxReplicas".to_owned(),
+        (_, None) if sizing.recommended_replicas > sizing.observed_replicas => {
+            format!(
+                "kubectl {} scale cc/{} --replicas {}",
+                snapshot.scope,
+                snapshot.name(),
+                sizing.recommended_replicas
+            )
+        }
+        _ => return None,
+    };
+    Some(Finding::new(Severity::Warning, "TooFewNodes", &sizing.message).fix(fix))
+}
+
+/// Only a note, because the ratio lags five minutes behind a repair.
+fn low_hit_ratio(snapshot: &Snapshot) -> Option<Finding> {
+    let hits = snapshot.sum(|stats| stats.totals.recent_hits);
+    let misses = snapshot.sum(|stats| stats.totals.recent_misses);
+    let ratio = hit_ratio(hits, misses).filter(|ratio| hits + misses >= MIN_READS && *ratio < TARGET_HIT_RATIO)?;
+    let cause = format!("{} of the reads in the last five minutes were hits; aim for 80%", units::percent(ratio));
+    Some(Finding::new(Severity::Note, "LowHitRatio", cause).fix(
+        "the usual causes are short TTLs, keys with a timestamp or request ID, and evictions; `kubectl mizuya top` shows the \
+         misses by prefix",
+    ))
+}
+
+fn no_clients(snapshot: &Snapshot) -> Option<Finding> {
+    let is_idle = |stats: &Stats| {
+        stats.ready
+            && stats.totals.hits + stats.totals.misses == 0
+            && stats.traffic.commands.iter().all(|command| command.group == "other")
+    };
+    if snapshot.pods.is_empty() || !snapshot.pods.iter().all(|pod| pod.stats().is_some_and(is_idle)) {
+        return None;
+    }
+    let address = snapshot.status()?.endpoint.as_ref()?;
+    let policy =
+        if snapshot.cache.spec.network.policy { ", and admit other namespaces in spec.network.clients" } else { "" };
+    let finding =
+        Finding::new(Severity::Note, "NoClients", "no client has read or written a key since the pods started");
+    Some(finding.fix(format!("connect to {address}{policy}")))
+}
+
+fn of_pods(snapshot: &Snapshot) -> Vec<Finding> {
+    let mut findings = Vec::new();
+    for pod in &snapshot.pods {
+        let Some(totals) = pod.stats().map(|stats| stats.totals) else { continue };
+        if (1..totals.max_bytes).contains(&totals.budget_bytes) {
+            let cause =
+                "the process is near its memory limit, so it evicts entries early and reads from clients slowly";
+            let fix = "raise spec.resources.limits.memory, or use fewer connections and smaller pipelines";
+            findings.push(Finding::new(Severity::Warning, "MemoryPressure", cause).about(&pod.state.name).fix(fix));
+        }
+        if totals.replication_lag_ms > MAX_REPLICATION_LAG_MS {
+            let cause = "replicas take over a second to confirm this pod's writes";
+            let fix = "look for a pod that lacks CPU in `kubectl mizuya top`, and check the network between the pods";
+            findings.push(Finding::new(Severity::Warning, "ReplicationLag", cause).about(&pod.state.name).fix(fix));
+        }
+    }
+    findings
+}

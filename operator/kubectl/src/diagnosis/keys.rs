@@ -1,0 +1,167 @@
+//! Findings from `ACTIVITY`. They contain key names and prefixes.
+
+use k8s_openapi::jiff::Timestamp;
+use mizuya_wire::{
+    admin::{CacheActivity, KeyActivity, PrefixStatistics},
+    wording::counted,
+};
+use serde::Serialize;
+
+use super::finding::{Finding, Severity};
+use crate::output::units::{self, share};
+
+/// The counters of prefixes are estimated from samples, so smaller counts are not judged.
+const MIN_COUNT: u64 = 500;
+/// A busy cache samples rarely, and one sample then stands for hundreds of events. So a prefix also needs this share of
+/// all events: since the pods started, and in an interval of seconds.
+pub(crate) const MIN_TOTAL_SHARE: f64 = 0.001;
+const MIN_RECENT_SHARE: f64 = 0.02;
+const MAX_PREFIX_FINDINGS: usize = 8;
+/// A key is hot from this rate on.
+const HOT_COMMANDS_PER_SECOND: f64 = 10_000.0;
+const BIG_KEY_BYTES: u64 = 1 << 20;
+/// Older slow commands are not reported.
+const SLOW_LOG_SECONDS: i64 = 600;
+
+/// Why the keys of a prefix don't profit from the cache.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub(crate) enum Waste {
+    TtlTooShort,
+    KeysNeverRepeat,
+    NeverRead,
+}
+
+impl Waste {
+    pub(crate) fn of(prefix: &PrefixStatistics, min_count: u64) -> Option<Self> {
+        [Self::TtlTooShort, Self::KeysNeverRepeat, Self::NeverRead]
+            .into_iter()
+            .find(|waste| waste.evidence(prefix) >= min_count && waste.shows_in(prefix))
+    }
+
+    /// Counts the events on which the verdict rests.
+    fn evidence(self, prefix: &PrefixStatistics) -> u64 {
+        match self {
+            Self::TtlTooShort | Self::KeysNeverRepeat => prefix.hits + prefix.misses,
+            Self::NeverRead => prefix.retired,
+        }
+    }
+
+    fn shows_in(self, prefix: &PrefixStatistics) -> bool {
+        let missed = share(prefix.misses, prefix.hits + prefix.misses).unwrap_or_default();
+        let expired = share(prefix.expired_misses, prefix.misses).unwrap_or_default();
+        match self {
+            Self::TtlTooShort => missed > 0.2 && expired >= 0.5,
+            Self::KeysNeverRepeat => missed > 0.9 && expired < 0.5,
+            Self::NeverRead => share(prefix.retired_unread, prefix.retired).is_some_and(|unread| unread >= 0.9),
+        }
+    }
+
+    fn finding(self, severity: Severity, prefix: &PrefixStatistics) -> Finding {
+        let percent = |part, whole| units::or_unknown(share(part, whole), units::percent);
+        let missed = percent(prefix.misses, prefix.hits + prefix.misses);
+        let (cause, fix) = match self {
+            Self::TtlTooShort => (
+                format!(
+                    "{missed} of the reads miss, and {} of the misses are for keys that had expired",
+                    percent(prefix.expired_misses, prefix.misses)
+                ),
+                "raise the TTL that the application sets (or spec.defaultTtl), or add a rule with serveStale for this prefix",
+            ),
+            Self::KeysNeverRepeat => (
+                format!("{missed} of the reads miss, mostly for keys that were not cached before"),
+                "unless the cache is still cold or too small: remove timestamps and request IDs from the keys, and check that \
+                 the application writes the keys that it reads",
+            ),
+            Self::NeverRead => (
+                format!(
+                    "{} of the values were replaced, evicted or expired without ever being read",
+                    percent(prefix.retired_unread, prefix.retired)
+                ),
+                "stop caching these values, or check that readers build the same keys as writers",
+            ),
+        };
+        let period =
+            if severity == Severity::Note { " (since the pods started; it was not seen in this interval)" } else { "" };
+        Finding::new(severity, &format!("{self:?}"), cause + period).about(prefix_name(prefix)).fix(fix)
+    }
+}
+
+/// Returns how many events of a prefix are needed for a verdict.
+pub(crate) fn min_count(prefixes: &[PrefixStatistics], min_share: f64) -> u64 {
+    let events: u64 = prefixes.iter().map(|prefix| prefix.hits + prefix.misses + prefix.retired).sum();
+    MIN_COUNT.max((events as f64 * min_share) as u64)
+}
+
+pub(crate) fn prefix_name(prefix: &PrefixStatistics) -> &str {
+    if prefix.prefix.is_empty() { "(other keys)" } else { &prefix.prefix }
+}
+
+/// Returns how much a prefix's counters rose since an earlier reading.
+pub(crate) fn increase(now: &PrefixStatistics, earlier: &CacheActivity) -> PrefixStatistics {
+    let mut prefixes = earlier.keys.iter().flat_map(|keys| &keys.prefixes);
+    let Some(before) = prefixes.find(|old| old.prefix == now.prefix && old.is_rule == now.is_rule) else {
+        return now.clone();
+    };
+    PrefixStatistics {
+        hits: now.hits.saturating_sub(before.hits),
+        misses: now.misses.saturating_sub(before.misses),
+        expired_misses: now.expired_misses.saturating_sub(before.expired_misses),
+        evictions: now.evictions.saturating_sub(before.evictions),
+        retired: now.retired.saturating_sub(before.retired),
+        retired_unread: now.retired_unread.saturating_sub(before.retired_unread),
+        ..now.clone()
+    }
+}
+
+pub(crate) fn findings(now: &CacheActivity, earlier: &CacheActivity, at: Timestamp) -> Vec<Finding> {
+    let keys = now.keys.clone().unwrap_or_default();
+    let mut findings = of_prefixes(&keys.prefixes, earlier);
+    findings.extend([hot_key(&keys), big_key(&keys), slow_commands(now, at)].into_iter().flatten());
+    findings
+}
+
+/// Recent traffic decides if there is enough of it, so that a repair shows at once.
+fn of_prefixes(totals: &[PrefixStatistics], earlier: &CacheActivity) -> Vec<Finding> {
+    let increases: Vec<PrefixStatistics> = totals.iter().map(|total| increase(total, earlier)).collect();
+    let min_total = min_count(totals, MIN_TOTAL_SHARE);
+    let min_recent = min_count(&increases, MIN_RECENT_SHARE);
+    let judge = |(total, recent): (&PrefixStatistics, &PrefixStatistics)| {
+        if let Some(waste) = Waste::of(recent, min_recent) {
+            return Some(waste.finding(Severity::Warning, recent));
+        }
+        let waste = Waste::of(total, min_total).filter(|waste| waste.evidence(recent).max(recent.hits) < min_recent)?;
+        Some(waste.finding(if waste.shows_in(recent) { Severity::Warning } else { Severity::Note }, total))
+    };
+    let mut findings: Vec<Finding> = totals.iter().zip(&increases).filter_map(judge).collect();
+    findings.sort_by_key(|finding| finding.severity);
+    findings.truncate(MAX_PREFIX_FINDINGS);
+    findings
+}
+
+fn hot_key(keys: &KeyActivity) -> Option<Finding> {
+    let key = keys.hot_keys.first().filter(|key| key.commands_per_second >= HOT_COMMANDS_PER_SECOND)?;
+    let cause = format!("one pod serves {} commands a second for this key", units::rate(key.commands_per_second));
+    let fix = "if they are reads, let every pod answer them: set spec.hotKeys.nearCacheTtl. Otherwise split the key";
+    Some(Finding::new(Severity::Note, "HotKey", cause).about(&key.key).fix(fix))
+}
+
+fn big_key(keys: &KeyActivity) -> Option<Finding> {
+    let key = keys.big_keys.first().filter(|key| key.bytes >= BIG_KEY_BYTES)?;
+    let cause = format!("this {} has {}: reading it whole delays other commands", key.r#type, units::bytes(key.bytes));
+    Some(Finding::new(Severity::Note, "BigKey", cause).about(&key.key).fix("compress or split the value"))
+}
+
+fn slow_commands(activity: &CacheActivity, at: Timestamp) -> Option<Finding> {
+    let since_ms = (at.as_second() - SLOW_LOG_SECONDS) as u64 * 1000;
+    let recent = || activity.slow_log.iter().filter(|command| command.unix_time_ms >= since_ms);
+    let slowest = recent().max_by_key(|command| command.duration_us)?;
+    let cause = format!(
+        "{} in the last ten minutes; the slowest was {} from {}, with {}",
+        counted(recent().count() as u64, "slow command"),
+        slowest.args.first()?.to_uppercase(),
+        slowest.client_address,
+        units::micros(slowest.duration_us as f64)
+    );
+    let fix = "`kubectl mizuya top` shows them. Split long scripts and big keys, or give the pods more CPU";
+    Some(Finding::new(Severity::Note, "SlowCommands", cause).fix(fix))
+}

@@ -1,0 +1,187 @@
+//! The flags that all kubectl commands have, and the connection to the API server that they select.
+
+use std::{path::PathBuf, time::Duration};
+
+use anyhow::{Context, Result, anyhow};
+use clap::Args;
+use hyper::Uri;
+use kube::{
+    Api, Client, Config, Resource,
+    config::{AuthInfo, KubeConfigOptions, Kubeconfig},
+    core::NamespaceResourceScope,
+};
+use mizuya_wire::settings::parse_duration;
+use tokio::time::timeout;
+
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
+
+// The short help leaves out the flags that are rarely needed.
+#[derive(Clone, Debug, Default, Args)]
+pub(crate) struct KubectlFlags {
+    /// Namespace of the cache [default: from the kubeconfig]
+    #[arg(short, long, global = true)]
+    pub(crate) namespace: Option<String>,
+    /// Context in the kubeconfig
+    #[arg(long, global = true)]
+    pub(crate) context: Option<String>,
+    /// Path of the kubeconfig
+    #[arg(long, global = true, value_name = "FILE")]
+    kubeconfig: Option<PathBuf>,
+    /// Cluster in the kubeconfig
+    #[arg(long, global = true, hide_short_help = true)]
+    cluster: Option<String>,
+    /// User in the kubeconfig
+    #[arg(long, global = true, hide_short_help = true)]
+    user: Option<String>,
+    /// User to impersonate
+    #[arg(long = "as", global = true, hide_short_help = true, value_name = "USER")]
+    impersonate: Option<String>,
+    /// Group to impersonate; can be repeated
+    #[arg(long, global = true, hide_short_help = true, value_name = "GROUP")]
+    as_group: Vec<String>,
+    /// UID to impersonate
+    #[arg(long, global = true, hide_short_help = true, value_name = "UID")]
+    as_uid: Option<String>,
+    /// Address of the API server
+    #[arg(short, long, global = true, hide_short_help = true, value_name = "URL")]
+    server: Option<Uri>,
+    /// Bearer token for the API server
+    #[arg(long, global = true, hide_short_help = true)]
+    token: Option<String>,
+    /// CA of the API server
+    #[arg(long, global = true, hide_short_help = true, value_name = "FILE")]
+    certificate_authority: Option<PathBuf>,
+    /// Client certificate for the API server
+    #[arg(long, global = true, hide_short_help = true, value_name = "FILE")]
+    client_certificate: Option<String>,
+    /// Key of the client certificate
+    #[arg(long, global = true, hide_short_help = true, value_name = "FILE")]
+    client_key: Option<String>,
+    /// Name to verify in the API server's certificate
+    #[arg(long, global = true, hide_short_help = true, value_name = "NAME")]
+    tls_server_name: Option<String>,
+    /// Don't verify the API server's certificate
+    #[arg(long, global = true, hide_short_help = true)]
+    #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+    insecure_skip_tls_verify: Option<bool>,
+    /// Timeout of each request to the API server; 0 for none [default: 30s]
+    #[arg(long, global = true, hide_short_help = true, value_parser = duration, value_name = "TIME")]
+    request_timeout: Option<Duration>,
+}
+
+impl KubectlFlags {
+    pub(crate) fn read_kubeconfig(&self) -> Result<Kubeconfig> {
+        Ok(self.kubeconfig.as_ref().map_or_else(Kubeconfig::read, Kubeconfig::read_from)?)
+    }
+
+    /// Selects another context of the same kubeconfig. Drops the overrides, so that no credentials reach a second cluster.
+    pub(crate) fn for_context(&self, context: &str) -> Self {
+        Self {
+            context: Some(context.to_owned()),
+            kubeconfig: self.kubeconfig.clone(),
+            request_timeout: self.request_timeout,
+            ..Self::default()
+        }
+    }
+
+    async fn config(&self) -> Result<Config> {
+        let options =
+            KubeConfigOptions { context: self.context.clone(), cluster: self.cluster.clone(), user: self.user.clone() };
+        let selects =
+            self.kubeconfig.is_some() || self.context.is_some() || self.cluster.is_some() || self.user.is_some();
+        let from_file = async { anyhow::Ok(Config::from_custom_kubeconfig(self.read_kubeconfig()?, &options).await?) };
+        let mut config = match (from_file.await, &self.server) {
+            (Ok(config), _) => config,
+            (Err(error), _) if selects => return Err(error),
+            (Err(_), Some(server)) => Config::new(server.clone()),
+            (Err(error), None) => Config::incluster().map_err(|_| error)?,
+        };
+        self.apply_overrides(&mut config);
+        Ok(config)
+    }
+
+    fn apply_overrides(&self, config: &mut Config) {
+        config.default_namespace = self.namespace.clone().unwrap_or(config.default_namespace.clone());
+        config.cluster_url = self.server.clone().unwrap_or(config.cluster_url.clone());
+        config.tls_server_name = self.tls_server_name.clone().or(config.tls_server_name.take());
+        config.accept_invalid_certs = self.insecure_skip_tls_verify.unwrap_or(config.accept_invalid_certs);
+        if self.certificate_authority.is_some() {
+            config.root_cert = None;
+            config.root_cert_file.clone_from(&self.certificate_authority);
+        }
+        if self.token.is_some() || self.client_certificate.is_some() || self.client_key.is_some() {
+            config.auth_info = AuthInfo {
+                token: self.token.clone().map(Into::into),
+                client_certificate: self.client_certificate.clone(),
+                client_key: self.client_key.clone(),
+                ..AuthInfo::default()
+            };
+        }
+        let auth = &mut config.auth_info;
+        auth.impersonate = self.impersonate.clone().or(auth.impersonate.take());
+        auth.impersonate_uid = self.as_uid.clone().or(auth.impersonate_uid.take());
+        if !self.as_group.is_empty() {
+            auth.impersonate_groups = Some(self.as_group.clone());
+        }
+    }
+}
+
+/// A connection to an API server, with a namespace.
+#[derive(Clone)]
+pub(crate) struct Kubernetes {
+    pub(crate) client: Client,
+    pub(crate) namespace: String,
+    pub(crate) flags: KubectlFlags,
+}
+
+impl Kubernetes {
+    pub(crate) async fn connect(flags: &KubectlFlags) -> Result<Self> {
+        let config = flags.config().await.context("cannot use the kubeconfig")?;
+        let namespace = config.default_namespace.clone();
+        Ok(Self { client: Client::try_from(config)?, namespace, flags: flags.clone() })
+    }
+
+    pub(crate) fn api<K: Resource<Scope = NamespaceResourceScope, DynamicType = ()>>(&self) -> Api<K> {
+        Api::namespaced(self.client.clone(), &self.namespace)
+    }
+
+    /// Applies `--request-timeout`. The client's own read timeout would also end idle port forwards.
+    pub(crate) async fn request<T, E: Into<anyhow::Error>>(
+        &self,
+        request: impl Future<Output = Result<T, E>>,
+    ) -> Result<T> {
+        let limit = self.flags.request_timeout.unwrap_or(DEFAULT_TIMEOUT);
+        let response = timeout(if limit.is_zero() { Duration::MAX } else { limit }, Box::pin(request)).await;
+        let response = response.map_err(|_| anyhow!("the API server did not answer in {limit:?} (--request-timeout)"));
+        response?.map_err(Into::into)
+    }
+
+    /// Returns the flags that a suggested command needs to reach the same namespace.
+    pub(crate) fn scope(&self) -> String {
+        let kubeconfig = self.flags.kubeconfig.iter().map(|path| format!("--kubeconfig {}", path.display()));
+        let context = self.flags.context.iter().map(|context| format!("--context {context}"));
+        kubeconfig.chain(context).chain([format!("-n {}", self.namespace)]).collect::<Vec<_>>().join(" ")
+    }
+}
+
+/// Parses a flag's value.
+pub(crate) fn duration(text: &str) -> Result<Duration, &'static str> {
+    parse_duration(text).ok_or("write a time such as 30s, 10m or 2h")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_replaces_the_credentials_of_the_kubeconfig_and_stays_with_its_cluster() {
+        let flags =
+            KubectlFlags { token: Some("t".to_owned()), namespace: Some("shop".to_owned()), ..KubectlFlags::default() };
+        let mut config = Config::new(Uri::from_static("https://a"));
+        config.auth_info.client_certificate = Some("admin.crt".to_owned());
+        flags.apply_overrides(&mut config);
+        assert!(config.auth_info.token.is_some() && config.auth_info.client_certificate.is_none());
+        assert_eq!(config.default_namespace, "shop");
+        assert_eq!(flags.for_context("other").token, None);
+    }
+}

@@ -1,0 +1,297 @@
+//! `kubectl mizuya status`.
+
+use std::process::ExitCode;
+
+use anyhow::Result;
+use clap::Args;
+use kube::ResourceExt;
+use mizuya_api::{QuorumStatus, SizingStatus, TlsMode};
+use mizuya_operator::logic::names::NO_ZONE;
+use mizuya_wire::{
+    admin::Totals,
+    stats::{Member, hit_ratio},
+    wording::counted,
+};
+use serde::Serialize;
+
+use crate::{
+    cache::{Cache, CacheName},
+    diagnosis::{
+        diagnose,
+        finding::{Finding, Severity},
+    },
+    kubernetes::Kubernetes,
+    output::{
+        self, Format, Tone, printable,
+        table::{
+            Column::{Number, Text},
+            Table,
+        },
+        units::{self, or_unknown},
+    },
+    snapshot::{PodSnapshot, Snapshot},
+};
+
+/// The status should fit on one screen. `doctor` shows all findings.
+const MAX_SHOWN_FINDINGS: usize = 3;
+
+const EXAMPLES: &str = "Examples:
+  kubectl mizuya status
+  kubectl mizuya status sessions -n shop -o yaml";
+
+/// Show a cache on one screen: what is wrong, its pods, and whether its size is right.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub(crate) struct Arguments {
+    #[command(flatten)]
+    cache: CacheName,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Status {
+    name: String,
+    namespace: String,
+    /// The reason of the condition `Ready`.
+    state: Option<String>,
+    /// Such as `3/3`.
+    ready: Option<String>,
+    findings: Vec<Finding>,
+    endpoint: Option<String>,
+    security: String,
+    image: Option<String>,
+    quorum: Option<QuorumStatus>,
+    /// None if no pod has answered.
+    usage: Option<Usage>,
+    sizing: Option<SizingStatus>,
+    pods: Vec<PodRow>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Usage {
+    keys: u64,
+    bytes: u64,
+    max_bytes: u64,
+    connections: u64,
+    /// Of the last five minutes.
+    hit_ratio: Option<f64>,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "camelCase")]
+struct PodRow {
+    name: String,
+    ready: bool,
+    state: String,
+    zone: Option<String>,
+    kubernetes_node: Option<String>,
+    usage: Option<Usage>,
+    primaries: Option<u32>,
+    restarts: i32,
+    age_seconds: Option<i64>,
+}
+
+pub(crate) async fn run(arguments: &Arguments, kubernetes: &Kubernetes, format: Option<Format>) -> Result<ExitCode> {
+    let cache = Cache::find(kubernetes, arguments.cache.name.as_deref()).await?;
+    let snapshot = Snapshot::take(&cache).await?;
+    output::print(format, &Status::of(&snapshot), |status| status.text(&snapshot.scope))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+impl Status {
+    fn of(snapshot: &Snapshot) -> Self {
+        let status = snapshot.status().cloned().unwrap_or_default();
+        let spec = &snapshot.cache.spec;
+        let passwords = match &spec.auth {
+            None => "no password",
+            Some(auth) if auth.allow_anonymous => "password optional",
+            Some(_) => "password required",
+        };
+        let tls = match spec.tls.as_ref().map(|tls| tls.mode) {
+            None => "no TLS",
+            Some(TlsMode::Optional) => "TLS optional",
+            Some(TlsMode::Required) => "TLS required",
+        };
+        Self {
+            name: snapshot.name(),
+            namespace: snapshot.cache.namespace().unwrap_or_default(),
+            state: snapshot.condition("Ready").map(|condition| condition.reason.clone()),
+            ready: Some(status.ready).filter(|ready| !ready.is_empty()),
+            findings: diagnose(snapshot, None),
+            endpoint: status.endpoint,
+            security: format!("{passwords}, {tls}"),
+            image: status.image,
+            quorum: status.quorum,
+            usage: Usage::of(&snapshot.stats().map(|stats| stats.totals).collect::<Vec<_>>()),
+            sizing: status.sizing,
+            pods: snapshot.pods.iter().map(|pod| PodRow::of(snapshot, pod)).collect(),
+        }
+    }
+
+    fn text(&self, scope: &str) -> String {
+        let tone = match self.findings.first().map(|finding| finding.severity) {
+            Some(Severity::Error) => Tone::Error,
+            Some(Severity::Warning) => Tone::Warning,
+            _ => Tone::Good,
+        };
+        let headline = format!(
+            "{}: {}{}\n",
+            Tone::Heading.paint(&format!("{}/{}", self.namespace, self.name)),
+            tone.paint(self.state.as_deref().unwrap_or("no status")),
+            self.ready.as_ref().map(|ready| format!(", {ready} pods ready")).unwrap_or_default()
+        );
+        let urgent = self.findings.iter().filter(|finding| finding.severity != Severity::Note);
+        let mut findings: Vec<String> = urgent.take(MAX_SHOWN_FINDINGS).map(Finding::text).collect();
+        let others: Vec<&str> = self.findings[findings.len()..].iter().map(|finding| finding.code.as_str()).collect();
+        if !others.is_empty() {
+            findings.push(format!(
+                "Also: {}. Details: kubectl mizuya doctor {} {scope}\n",
+                printable(&others.join(", ")),
+                self.name
+            ));
+        }
+        let sections = [headline, findings.concat(), self.summary(), self.pod_table()];
+        sections.into_iter().filter(|section| !section.is_empty()).collect::<Vec<_>>().join("\n")
+    }
+
+    fn summary(&self) -> String {
+        let usage = self.usage.as_ref();
+        let copies = |quorum: &QuorumStatus| {
+            format!(
+                "{} of each key, {}, quorum of {}",
+                quorum.copies,
+                quorum.consistency,
+                counted(quorum.members as u64, "pod")
+            )
+        };
+        let lines = [
+            ("Address", self.endpoint.as_ref().map(|endpoint| format!("{endpoint} ({})", self.security))),
+            ("Image", self.image.clone()),
+            ("Copies", self.quorum.as_ref().map(copies)),
+            ("Data", usage.map(|usage| format!("{} keys, memory {}", units::count(usage.keys), usage.memory()))),
+            ("Hits", usage.and_then(|it| Some(format!("{} in the last five minutes", units::percent(it.hit_ratio?))))),
+            ("Sizing", self.sizing.as_ref().map(|sizing| sizing.message.clone())),
+            ("Advice", self.sizing.as_ref().map(|sizing| sizing.advice.clone())),
+        ];
+        let line = |(label, value): (&str, Option<String>)| {
+            Some(format!("{label:9}{}\n", printable(&value.filter(|value| !value.is_empty())?)))
+        };
+        lines.into_iter().filter_map(line).collect()
+    }
+
+    fn pod_table(&self) -> String {
+        if self.pods.is_empty() {
+            return "There are no pods.\n".to_owned();
+        }
+        let mut table = Table::new([
+            Text("POD"),
+            Text("STATE"),
+            Text("ZONE"),
+            Text("NODE"),
+            Number("MEMORY"),
+            Number("KEYS"),
+            Number("PRIMARIES"),
+            Number("CONNS"),
+            Number("RESTARTS"),
+            Number("AGE"),
+        ]);
+        for pod in &self.pods {
+            let usage = pod.usage.as_ref();
+            let cells = [
+                pod.name.clone(),
+                pod.state.clone(),
+                or_unknown(pod.zone.as_ref(), String::clone),
+                or_unknown(pod.kubernetes_node.as_ref(), String::clone),
+                or_unknown(usage, Usage::memory),
+                or_unknown(usage, |usage| units::count(usage.keys)),
+                or_unknown(pod.primaries, |primaries| primaries.to_string()),
+                or_unknown(usage, |usage| units::count(usage.connections)),
+                pod.restarts.to_string(),
+                or_unknown(pod.age_seconds, units::age),
+            ];
+            table.add(if pod.ready { Tone::Plain } else { Tone::Warning }, cells);
+        }
+        table.text()
+    }
+}
+
+impl Usage {
+    fn of(nodes: &[Totals]) -> Option<Self> {
+        let sum = |field: fn(&Totals) -> u64| nodes.iter().map(field).sum();
+        (!nodes.is_empty()).then(|| Self {
+            keys: sum(|totals| totals.keys),
+            bytes: sum(|totals| totals.bytes),
+            max_bytes: sum(|totals| totals.max_bytes),
+            connections: sum(|totals| totals.connections),
+            hit_ratio: hit_ratio(sum(|totals| totals.recent_hits), sum(|totals| totals.recent_misses)),
+        })
+    }
+
+    fn memory(&self) -> String {
+        let share = or_unknown(units::share(self.bytes, self.max_bytes), units::percent);
+        format!("{} of {} ({share})", units::bytes(self.bytes), units::bytes(self.max_bytes))
+    }
+}
+
+impl PodRow {
+    fn of(snapshot: &Snapshot, pod: &PodSnapshot) -> Self {
+        let state = &pod.state;
+        let member: Option<&Member> =
+            pod.stats().and_then(|stats| stats.members.iter().find(|it| it.name == stats.member));
+        let zones = member.map(|member| &member.zone).into_iter().chain(&state.zone);
+        Self {
+            name: state.name.clone(),
+            ready: state.is_serving(),
+            state: match (&state.waiting, member) {
+                _ if state.terminating => "Terminating".to_owned(),
+                (Some((reason, _)), _) => reason.clone(),
+                _ if !state.ready => "NotReady".to_owned(),
+                (None, Some(member)) if member.state != "active" => format!("Ready, {}", member.state),
+                _ => "Ready".to_owned(),
+            },
+            zone: zones.into_iter().find(|zone| !zone.is_empty() && *zone != NO_ZONE).cloned(),
+            kubernetes_node: state.kubernetes_node.clone(),
+            usage: pod.stats().and_then(|stats| Usage::of(&[stats.totals])),
+            primaries: member.map(|member| member.primaries),
+            restarts: pod.container().map_or(0, |container| container.restart_count),
+            age_seconds: pod.pod.creation_timestamp().map(|created| snapshot.at.as_second() - created.0.as_second()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn problems_come_first_and_a_pod_without_statistics_keeps_its_row() {
+        let snapshot = Snapshot::example(|example| {
+            let waiting = json!({ "waiting": { "reason": "ErrImagePull", "message": "not found" } });
+            example["pod"]["status"] = json!({ "containerStatuses": [{ "name": "node", "state": waiting }] });
+            example["cache"]["status"]["ready"] = json!("2/3");
+            example["cache"]["status"]["sizing"] = json!({ "message": "3 nodes are right" });
+        });
+        let text = Status::of(&snapshot).text(&snapshot.scope);
+        let expected = "\
+web/shop: no status, 2/3 pods ready
+
+error: ImagePullBackOff (shop-0)
+  not found
+  fix: correct spec.image or spec.imagePullSecrets: kubectl -n web edit cc/shop
+
+Address  shop.web.svc:3320 (no password, no TLS)
+Data     2000 keys, memory 32Mi of 320Mi (10%)
+Hits     90% in the last five minutes
+Sizing   3 nodes are right
+
+POD     STATE             ZONE  NODE                  MEMORY  KEYS  PRIMARIES  CONNS  RESTARTS  AGE
+shop-0  ImagePullBackOff  -     machine                    -     -          -      -         0  60m
+shop-1  Ready             -     machine  16Mi of 160Mi (10%)  1000          -      4         0  60m
+shop-2  Ready             -     machine  16Mi of 160Mi (10%)  1000          -      4         0  60m
+";
+        assert_eq!(anstream::adapter::strip_str(&text).to_string(), expected);
+    }
+}
