@@ -29,3 +29,29 @@ nodeSelector: {}
 tolerations: []
 affinity: {}
 priorityClassName: ""
+
+# Objects for the Prometheus Operator and Grafana: see docs/monitoring.md.
+monitoring:
+  # Namespace of these objects, if Prometheus or Grafana watch only their own. The default is the release's namespace.
+  namespace: ""
+  # Labels of these objects, by which Prometheus selects them. For kube-prometheus-stack: {release: NAME-OF-ITS-RELEASE}.
+  labels: {}
+  podMonitors:
+    # Scrape the caches and the operator. Alerts and dashboard need the labels that these PodMonitors attach.
+    enabled: false
+  alerts:
+    # A PrometheusRule for all caches that Prometheus scrapes. With several releases, enable it in one.
+    enabled: false
+    # Labels of every alert, for routing in Alertmanager: {team: platform}.
+    labels: {}
+    # Where your team reads docs/alerts.md. Each alert then has a `runbook_url` that points to its section.
+    runbookUrl: ""
+    # Changes by alert name: {MizuyaHighLatency: {threshold: 0.005, for: 5m, severity: critical}, MizuyaHighCpu: {enabled: false}}
+    overrides: {}
+  dashboard:
+    # A ConfigMap for Grafana's dashboard sidecar. With several releases, enable it in one.
+    enabled: false
+    # Labels by which the sidecar finds the ConfigMap.
+    labels: {grafana_dashboard: "1"}
+    # For example the sidecar's folder: {grafana_folder: Caches}.
+    annotations: {}

@@ -1,4 +1,4 @@
-//! What every scenario ends with: its caches have no problem, all conditions are normal, and no alert of docs/monitoring.md would fire.
+//! What every scenario ends with: its caches have no problem, all conditions are normal, and no alert of docs/alerts.md would fire.
 
 use super::cache::{Cache, is_current, resource};
 use super::kubernetes::Kubernetes;
@@ -39,6 +39,16 @@ const NORMAL: [(&str, &str); 11] = [
     ("UsersKnown", "True"),
     ("VolumesLargeEnough", "True"),
     ("InvalidationReady", "True"),
+];
+/// The alerts that a single scrape of a pod can decide.
+const CHECKED_ALERTS: [&str; 7] = [
+    "MizuyaPartitionsUnavailable",
+    "MizuyaCopiesMissing",
+    "MizuyaDataLost",
+    "MizuyaProblemReported",
+    "MizuyaMemoryPressure",
+    "MizuyaFillsDelayed",
+    "MizuyaInvalidationDelayed",
 ];
 
 /// Something that isn't as it should be.
@@ -113,7 +123,7 @@ async fn signs(kubernetes: &Kubernetes, namespace: &str, alerts: &[Alert]) -> Re
             match metrics(kubernetes, namespace, pod).await {
                 Ok(text) => signs.extend(fired(alerts, &text).map(|(name, line)| {
                     let pod = pod.name_any();
-                    sign(&name, format!("an alert of docs/monitoring.md would fire for {pod}: {line}"))
+                    sign(&name, format!("an alert of docs/alerts.md would fire for {pod}: {line}"))
                 })),
                 Err(error) => signs.push(sign("metrics", format!("{}: {error:#}", pod.name_any()))),
             }
@@ -179,17 +189,18 @@ async fn metrics(kubernetes: &Kubernetes, namespace: &str, pod: &Pod) -> Result<
     Ok(text.to_owned())
 }
 
-/// The alerts in the first table of docs/monitoring.md. Those that compare with an hour ago, or with a share, need more than a look.
 fn alerts() -> Result<Vec<Alert>> {
-    let page = std::fs::read_to_string(source_tree().join("docs/monitoring.md"))?;
-    let rows = page.lines().skip_while(|line| !line.starts_with("| alert |")).skip(2);
-    let expressions = rows.take_while(|line| line.starts_with('|')).filter_map(|row| row.split('`').nth(1));
-    Ok(expressions.filter(|text| !text.contains(" * ")).filter_map(parse).collect())
+    let file: Value =
+        serde_yaml_ng::from_slice(&std::fs::read(source_tree().join("operator/chart/files/alerts.yaml"))?)?;
+    let rules = file["groups"][0]["rules"].as_array().context("the file of alerts has no rules")?;
+    let find = |name: &str| parse(rules.iter().find(|rule| rule["alert"] == name)?["expr"].as_str()?);
+    CHECKED_ALERTS.iter().map(|name| find(name).with_context(|| format!("can't read the alert {name}"))).collect()
 }
 
+/// Takes the first metric and the last comparison.
 fn parse(expression: &str) -> Option<Alert> {
     let is_above = expression.contains(" > ");
-    let (left, limit) = expression.split_once(if is_above { " > " } else { " < " })?;
+    let (left, limit) = expression.rsplit_once(if is_above { " > " } else { " < " })?;
     let name = &left[left.find("mizuya_")?..];
     let end = name.find(|c: char| c != '_' && !c.is_ascii_lowercase()).unwrap_or(name.len());
     Some(Alert { metric: name[..end].to_owned(), is_above, limit: limit.to_owned() })

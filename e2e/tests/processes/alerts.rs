@@ -1,102 +1,138 @@
-//! The alerts of docs/monitoring.md, in the rule engine of Prometheus: each fires when it should, and none while all is well.
+//! The alerts in the rule engine of Prometheus: each fires when it should, and none while all is well. `make monitoring`
+//! tests them with real caches.
 
 use anyhow::{Context, Result, ensure};
 use mizuya_e2e::source_tree;
 use serde_json::{Value, json};
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-const CACHE: &str = r#"namespace="shop",app_kubernetes_io_instance="sessions""#;
-/// One value a minute, for three hours. The last hour is what the alerts look at.
-const WELL: [(&str, &str); 15] = [
-    // A node that has just started hears nobody.
-    (r#"mizuya_partitions_unavailable{pod="0",CACHE}"#, "0x180"),
-    (r#"mizuya_partitions_unavailable{pod="1",CACHE}"#, "0x148 256x32"),
-    ("mizuya_partitions_short_of_copies{CACHE}", "0x140 9x5 0x35"),
-    ("mizuya_lost_partitions_total{CACHE}", "2x180"),
-    ("mizuya_memory_budget_bytes{CACHE}", "100x180"),
-    ("mizuya_max_bytes{CACHE}", "100x180"),
-    ("mizuya_hits_total{CACHE}", "0+90x180"),
-    ("mizuya_misses_total{CACHE}", "0+10x180"),
-    ("mizuya_delayed_fills_total{CACHE}", "7x180"),
-    (r#"mizuya_http_origin_requests_total{origin="catalog",CACHE}"#, "0+60x180"),
-    ("mizuya_invalidation_delay_seconds{CACHE}", "1x180"),
-    ("mizuya_differing_values_total{CACHE}", "0x180"),
-    ("mizuya_compared_values_total{CACHE}", "0+100x180"),
-    ("mizuya_build{CACHE}", "1x180"),
+const RULES: &str = "operator/chart/files/alerts.yaml";
+const CACHE: &str = r#"namespace="shop",cache="sessions""#;
+/// Series have one value a minute. Faults begin after an hour.
+const CHECKED_AT: &str = "100m";
+
+/// A busy cache. Around minute 70 it has a rolling restart, an update of the operator and other short disturbances.
+const HEALTHY: [(&str, &str); 34] = [
+    ("mizuya_operator_leader", "1x69 0x2 1x30"),
+    ("mizuya_cache_available{CACHE}", "1x69 0 1x30"),
+    ("mizuya_cache_stalled{CACHE}", "0x69 1x5 0x30"),
+    ("mizuya_recommended_replicas{CACHE}", "4x69 6x10 4x30"),
+    ("mizuya_min_replicas{CACHE}", "3x100"),
+    ("mizuya_max_replicas{CACHE}", "6x100"),
+    (r#"mizuya_members{state="down",CACHE}"#, "0x69 1x3 0x30"),
+    (r#"up{job="mizuya",pod="1",CACHE}"#, "1x69 0x2 1x30"),
+    (r#"mizuya_partitions_unavailable{pod="0",CACHE}"#, "0x100"),
+    // A node that has just started reaches nobody.
+    (r#"mizuya_partitions_unavailable{pod="1",CACHE}"#, "0x69 256x30"),
+    ("mizuya_partitions_short_of_copies{CACHE}", "0x69 9x5 0x30"),
+    ("mizuya_lost_partitions_total{CACHE}", "2x69 0x30"),
+    ("mizuya_client_commands_total{CACHE}", "0+6000x100"),
+    (r#"mizuya_error_replies_total{code="UNAVAILABLE",CACHE}"#, "0x69 500x30"),
+    (r#"mizuya_error_replies_total{code="WRONGTYPE",CACHE}"#, "0+600x100"),
+    (r#"mizuya_command_duration_seconds_bucket{group="read",le="0.001",CACHE}"#, "0+199x100"),
+    (r#"mizuya_command_duration_seconds_bucket{group="read",le="1",CACHE}"#, "0+200x100"),
+    (r#"mizuya_command_duration_seconds_bucket{group="read",le="+Inf",CACHE}"#, "0+200x100"),
+    (r#"mizuya_command_duration_seconds_count{group="read",CACHE}"#, "0+200x100"),
+    (r#"mizuya_process_cpu_seconds_total{pod="0",CACHE}"#, "0+90x100"),
+    (r#"mizuya_cpu_cores{pod="0",CACHE}"#, "2x100"),
+    ("mizuya_memory_budget_bytes{CACHE}", "100x69 90x5 100x30"),
+    ("mizuya_max_bytes{CACHE}", "100x100"),
+    ("mizuya_protected_bytes{CACHE}", "60x100"),
+    ("mizuya_protected_evictions_total{CACHE}", "5x100"),
+    ("mizuya_hits_total{CACHE}", "0+900x69 0+900x30"),
+    ("mizuya_misses_total{CACHE}", "0+100x69 0+100x30"),
+    ("mizuya_delayed_fills_total{CACHE}", "7x69 9x30"),
+    (r#"mizuya_http_origin_requests_total{origin="catalog",CACHE}"#, "0+120x100"),
+    // The last commit was late, but that was long ago.
+    ("mizuya_invalidation_delay_seconds{CACHE}", "1x69 60x30"),
+    ("mizuya_invalidation_changes_total{CACHE}", "0+10x70 700x30"),
+    ("mizuya_differing_values_total{CACHE}", "0x100"),
+    ("mizuya_compared_values_total{CACHE}", "0+100x100"),
     // The clock of these tests starts at 0, so this is in 30 days.
-    ("mizuya_certificate_expiry_timestamp_seconds{CACHE}", "2592000x180"),
+    (r#"mizuya_certificate_expiry_timestamp_seconds{certificate="client",CACHE}"#, "2592000x100"),
 ];
-/// For each alert, by a part of its text, what differs when it should fire.
-const ILL: [(&str, &str, &str); 11] = [
-    ("can't be served", r#"mizuya_partitions_unavailable{pod="0",CACHE}"#, "0x120 64x60"),
-    ("copies are missing", "mizuya_partitions_short_of_copies{CACHE}", "0x120 9x60"),
-    ("data was lost", "mizuya_lost_partitions_total{CACHE}", "2x120 3x60"),
-    ("reports a problem", r#"mizuya_problems{code="PeerUnresolved",CACHE}"#, "1x180"),
-    ("memory is tight", "mizuya_memory_budget_bytes{CACHE}", "100x120 90x60"),
-    ("fewer queries", "mizuya_hits_total{CACHE}", "0+90x120 10800+10x60"),
-    ("can't keep up", "mizuya_delayed_fills_total{CACHE}", "7x120 7+1x60"),
-    ("HTTP service", r#"mizuya_http_origin_requests_total{origin="catalog",CACHE}"#, "0+60x120 7200+180x60"),
-    ("invalidate their keys late", "mizuya_invalidation_delay_seconds{CACHE}", "1x120 9x60"),
-    ("read old values", "mizuya_differing_values_total{CACHE}", "0x120 0+1x60"),
-    ("certificate expires", "mizuya_certificate_expiry_timestamp_seconds{CACHE}", "864000x180"),
+
+/// Each alert, and the series that makes it fire when it replaces the healthy series.
+const FAULTS: [(&str, &str, &str); 22] = [
+    ("MizuyaCacheUnavailable", "mizuya_cache_available{CACHE}", "1x60 0x40"),
+    ("MizuyaPartitionsUnavailable", r#"mizuya_partitions_unavailable{pod="0",CACHE}"#, "0x60 64x40"),
+    ("MizuyaCommandsFailing", r#"mizuya_error_replies_total{code="UNAVAILABLE",CACHE}"#, "0x60 0+100x40"),
+    ("MizuyaProtectedKeysEvicted", "mizuya_protected_evictions_total{CACHE}", "5x60 5+1x40"),
+    ("MizuyaDataLost", "mizuya_lost_partitions_total{CACHE}", "2x60 3x40"),
+    ("MizuyaCopiesMissing", "mizuya_partitions_short_of_copies{CACHE}", "0x60 9x40"),
+    ("MizuyaMemberDown", r#"mizuya_members{state="down",CACHE}"#, "0x60 1x40"),
+    ("MizuyaPodDown", r#"up{job="mizuya",pod="1",CACHE}"#, "1x60 0x40"),
+    ("MizuyaProblemReported", r#"mizuya_problems{code="PeerUnresolved",CACHE}"#, "_x60 1x40"),
+    ("MizuyaCacheStalled", "mizuya_cache_stalled{CACHE}", "0x60 1x40"),
+    ("MizuyaOperatorDown", "mizuya_operator_leader", "1x60 stale"),
+    ("MizuyaHighLatency", r#"mizuya_command_duration_seconds_bucket{group="read",le="0.001",CACHE}"#, "0+190x100"),
+    ("MizuyaHighCpu", r#"mizuya_cpu_cores{pod="0",CACHE}"#, "2x60 1.6x40"),
+    ("MizuyaProtectedMemoryFilling", "mizuya_protected_bytes{CACHE}", "60x60 95x40"),
+    ("MizuyaMemoryPressure", "mizuya_memory_budget_bytes{CACHE}", "100x60 90x40"),
+    ("MizuyaAtMaxReplicas", "mizuya_recommended_replicas{CACHE}", "4x60 6x40"),
+    ("MizuyaHitRatioDropped", "mizuya_hits_total{CACHE}", "0+900x60 54000+100x40"),
+    ("MizuyaFillsDelayed", "mizuya_delayed_fills_total{CACHE}", "7x60 7+1x40"),
+    ("MizuyaOriginTrafficHigh", r#"mizuya_http_origin_requests_total{origin="catalog",CACHE}"#, "0+120x60 7200+360x40"),
+    ("MizuyaInvalidationDelayed", "mizuya_invalidation_changes_total{CACHE}", "0+10x100"),
+    ("MizuyaStaleValues", "mizuya_differing_values_total{CACHE}", "0x60 0+1x40"),
+    (
+        "MizuyaCertificateExpiring",
+        r#"mizuya_certificate_expiry_timestamp_seconds{certificate="client",CACHE}"#,
+        "864000x100",
+    ),
 ];
-/// In the last hour of the series.
-const LOOK_AT: &str = "2h30m";
+
+/// Changes that look like a fault, but are none.
+const HARMLESS: [(&str, &[(&str, &str)]); 3] = [
+    ("a fixed size", &[("mizuya_min_replicas{CACHE}", "4x100"), ("mizuya_max_replicas{CACHE}", "4x100")]),
+    (
+        "a cache that is hardly read at night",
+        &[("mizuya_hits_total{CACHE}", "0+900x60 54000x40"), ("mizuya_misses_total{CACHE}", "0+10x100")],
+    ),
+    (
+        "a few requests to an origin that had none",
+        &[(r#"mizuya_http_origin_requests_total{origin="catalog",CACHE}"#, "0x60 0+10x40")],
+    ),
+];
 
 #[test]
-fn each_alert_of_the_documentation_fires_when_it_should_and_not_otherwise() -> Result<()> {
-    let rules = rules()?;
-    let alerts: Vec<&str> = rules.iter().filter_map(|rule| rule["alert"].as_str()).collect();
-    let untested = alerts.iter().find(|alert| !ILL.iter().any(|(part, ..)| alert.contains(part)));
-    ensure!(untested.is_none(), "nothing makes this alert fire: {untested:?}");
-    let mut tests = vec![case("all is well", &[], None)];
-    for (part, series, values) in ILL {
-        let alert = alerts.iter().find(|alert| alert.contains(part)).with_context(|| format!("no alert '{part}'"))?;
-        tests.push(case(part, &[(series, values)], Some(alert)));
-    }
+fn each_alert_fires_when_it_should_and_not_otherwise() -> Result<()> {
+    let rules = fs::read_to_string(source_tree().join(RULES))?;
+    let alerts: BTreeSet<&str> = rules.lines().filter_map(|line| Some(line.split_once("- alert: ")?.1)).collect();
+    ensure!(alerts == FAULTS.iter().map(|fault| fault.0).collect(), "each of these needs a fault: {alerts:?}");
+    let mut tests = vec![case("healthy", &[], None)];
+    tests.extend(HARMLESS.map(|(name, changes)| case(name, changes, None)));
+    tests.extend(FAULTS.map(|(alert, series, values)| case(alert, &[(series, values)], Some(alert))));
     let folder = tempfile::tempdir()?;
-    let write = |name: &str, content: Value| fs::write(folder.path().join(name), content.to_string());
+    fs::write(folder.path().join("rules.yaml"), &rules)?;
     // JSON is YAML, too.
-    write("rules.yaml", json!({ "groups": [{ "name": "mizuya", "rules": rules }] }))?;
-    write("tests.yaml", json!({ "rule_files": ["rules.yaml"], "evaluation_interval": "1m", "tests": tests }))?;
+    let tests = json!({ "rule_files": ["rules.yaml"], "evaluation_interval": "1m", "tests": tests });
+    fs::write(folder.path().join("tests.yaml"), tests.to_string())?;
     promtool(folder.path(), &["check", "rules", "rules.yaml"])?;
     promtool(folder.path(), &["test", "rules", "tests.yaml"])
 }
 
-/// One rule for each row of the first table, and one for each value that a row wants to be recorded.
-fn rules() -> Result<Vec<Value>> {
-    let page = fs::read_to_string(source_tree().join("docs/monitoring.md"))?;
-    let rows = page.lines().skip_while(|line| !line.starts_with("| alert |")).skip(2);
-    let mut rules = Vec::new();
-    for row in rows.take_while(|line| line.starts_with('|')) {
-        let name = row.split('|').nth(1).unwrap_or_default().trim();
-        let code: Vec<&str> = row.split('`').skip(1).step_by(2).collect();
-        let expression = code.first().with_context(|| format!("no expression: {row}"))?;
-        if let [_, recorded, value] = code[..] {
-            rules.push(json!({ "record": recorded, "expr": value }));
-        }
-        rules.push(json!({ "alert": name, "expr": expression }));
-    }
-    Ok(rules)
-}
-
-/// Expects exactly this alert.
+/// Expects that exactly this alert has fired at any time, with the labels by which Alertmanager routes it.
 fn case(name: &str, changes: &[(&str, &str)], alert: Option<&str>) -> Value {
-    let unchanged = WELL.iter().filter(|(series, _)| !changes.iter().any(|(changed, _)| series == changed));
+    let unchanged = HEALTHY.iter().filter(|(series, _)| !changes.iter().any(|(changed, _)| series == changed));
     let series = unchanged
         .chain(changes)
         .map(|(series, values)| json!({ "series": series.replace("CACHE", CACHE), "values": values }));
-    let fires = alert.map(|alert| json!({ "labels": format!("{{alertname=\"{alert}\"}}"), "value": 1 }));
+    let expected = alert.map(|alert| {
+        let cache = if alert == "MizuyaOperatorDown" { "" } else { CACHE };
+        json!({ "labels": format!("{{alertname=\"{alert}\",{cache}}}"), "value": 1 })
+    });
     json!({
         "name": name,
         "interval": "1m",
         "input_series": series.collect::<Vec<_>>(),
         "promql_expr_test": [{
-            "expr": "count by (alertname) (ALERTS)",
-            "eval_time": LOOK_AT,
-            "exp_samples": fires.into_iter().collect::<Vec<_>>(),
+            "expr": r#"count by (alertname, namespace, cache) (max_over_time(ALERTS{alertstate="firing"}[2h]))"#,
+            "eval_time": CHECKED_AT,
+            "exp_samples": expected.into_iter().collect::<Vec<_>>(),
         }],
     })
 }

@@ -25,7 +25,7 @@ use super::{
 use crate::{
     crd,
     logic::{
-        install::{self, Install},
+        install::{self, Install, monitoring},
         names::MANAGER,
         operator_facts::{self, OperatorFacts},
     },
@@ -54,7 +54,15 @@ enum Command {
     Manifests(Manifests),
     /// Print the documentation of all fields of a CacheCluster as Markdown.
     Reference,
-    /// Write the templates of the Helm chart into the folder of the chart.
+    /// Print the objects for the Prometheus Operator and Grafana as YAML: pod monitors, alerts and a dashboard.
+    Monitoring {
+        /// Namespace of the operator.
+        #[arg(long, default_value = "mizuya-system")]
+        namespace: String,
+    },
+    /// Update the table of alerts in a Markdown page.
+    AlertTable { page: PathBuf },
+    /// Write the generated files of the Helm chart into the folder of the chart.
     Chart { folder: PathBuf },
 }
 
@@ -133,9 +141,19 @@ pub fn main(arguments: Arguments) -> anyhow::Result<()> {
             print!("{}", crd::reference::markdown(&serde_json::to_value(crd::crd()?)?));
             Ok(())
         }
+        Some(Command::Monitoring { namespace }) => {
+            print!("{}", install::to_yaml("mizuya-operator monitoring", &monitoring::objects(&namespace))?);
+            Ok(())
+        }
+        Some(Command::AlertTable { page }) => {
+            let text = std::fs::read_to_string(&page).with_context(|| format!("cannot read {}", page.display()))?;
+            let text = monitoring::with_alert_table(&text)
+                .with_context(|| format!("{} lacks the comments around the table: restore them", page.display()))?;
+            std::fs::write(&page, text).with_context(|| format!("cannot write {}", page.display()))
+        }
         Some(Command::Chart { folder }) => {
-            for (name, text) in install::chart::templates(serde_json::to_value(crd::crd()?)?)? {
-                let file = folder.join("templates").join(name);
+            for (name, text) in install::chart::files(serde_json::to_value(crd::crd()?)?)? {
+                let file = folder.join(name);
                 std::fs::write(&file, text).with_context(|| format!("cannot write {}", file.display()))?;
             }
             Ok(())

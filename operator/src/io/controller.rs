@@ -23,7 +23,7 @@ use super::{
     error_status::write_error,
     expiring_cache::ExpiringCache,
     kubernetes_error::KubernetesError,
-    metrics::Metrics,
+    metrics::{CacheGauges, Metrics},
     node_client::NodeClient,
     observe::{ObserveError, Observer, Source},
     status_writer::{StatusWriter, WrittenVersions},
@@ -114,12 +114,16 @@ impl Reconciler {
     async fn reconcile(&self, name: &ClusterName) -> Option<Findings> {
         let Some(cluster) = self.observer.caches.cluster(name) else {
             self.written.forget(name);
-            self.metrics.set_recommended_replicas(name, None);
+            self.metrics.set_cache(name, &CacheGauges::default());
             return None;
         };
         let started = Instant::now();
         let result = Box::pin(self.reconcile_steps(&cluster)).await;
         self.metrics.reconciled(started.elapsed(), result.is_ok());
+        if let (Err(_), Some(status)) = (&result, &cluster.status) {
+            // A reconcile that keeps failing writes `Stalled` without a report.
+            self.metrics.set_cache(name, &CacheGauges::new(&cluster.spec, status));
+        }
         let failure = if let Err(ReconcileError::Observe(error)) = &result { Some(error) } else { None };
         self.report_failure(&cluster, failure).await;
         Some(result.unwrap_or_else(|error| {
@@ -148,8 +152,8 @@ impl Reconciler {
         }
         let report = report(&observed, &plan, &outcome);
         self.status_writer.write(&observed, &report).await?;
-        let recommended = report.status.sizing.as_ref().map(|sizing| sizing.recommended_replicas);
-        self.metrics.set_recommended_replicas(&observed.id().cluster(), recommended);
+        let gauges = CacheGauges::new(&observed.kubernetes.cluster.spec, &report.status);
+        self.metrics.set_cache(&observed.id().cluster(), &gauges);
         // Numbers always change. They are no reason to look again soon.
         let status = CacheClusterStatus { statistics: None, ..report.status };
         let text = serde_json::to_string(&status).unwrap_or_default();

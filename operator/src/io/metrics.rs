@@ -1,4 +1,4 @@
-//! Prometheus metrics of the operator itself.
+//! Prometheus metrics of the operator itself, and of the status of each cache.
 
 use std::time::Duration;
 
@@ -9,7 +9,10 @@ use prometheus_client::{
     registry::Registry,
 };
 
-use crate::logic::{names::ClusterName, plan::step::Step};
+use crate::{
+    crd::{CacheClusterSpec, CacheClusterStatus},
+    logic::{names::ClusterName, plan::step::Step},
+};
 
 /// Metrics about the operator have the prefix `mizuya_operator`.
 pub struct Metrics {
@@ -20,7 +23,57 @@ pub struct Metrics {
     status_writes: Counter,
     requests: Family<MethodLabel, Counter>,
     leader: Gauge,
-    recommended_replicas: Family<CacheLabels, Gauge>,
+    /// In the order of [`CACHE_GAUGES`].
+    caches: [Family<CacheLabels, Gauge>; CACHE_GAUGES.len()],
+}
+
+/// What the operator reports about one cache. None removes the series, so the default is a deleted cache.
+#[derive(Debug, Default)]
+pub struct CacheGauges {
+    available: Option<i32>,
+    stalled: Option<i32>,
+    recommended_replicas: Option<i32>,
+    min_replicas: Option<i32>,
+    max_replicas: Option<i32>,
+}
+
+struct CacheGauge {
+    name: &'static str,
+    help: &'static str,
+    value: fn(&CacheGauges) -> Option<i32>,
+}
+
+const CACHE_GAUGES: [CacheGauge; 5] = [
+    CacheGauge {
+        name: "cache_available",
+        help: "1 if the condition `Available` is True",
+        value: |cache| cache.available,
+    },
+    CacheGauge { name: "cache_stalled", help: "1 if the condition `Stalled` is True", value: |cache| cache.stalled },
+    CacheGauge {
+        name: "recommended_replicas",
+        help: "`status.sizing.recommendedReplicas`",
+        value: |cache| cache.recommended_replicas,
+    },
+    CacheGauge { name: "min_replicas", help: "`spec.autoscaling.minReplicas`", value: |cache| cache.min_replicas },
+    CacheGauge { name: "max_replicas", help: "`spec.autoscaling.maxReplicas`", value: |cache| cache.max_replicas },
+];
+
+impl CacheGauges {
+    pub fn new(spec: &CacheClusterSpec, status: &CacheClusterStatus) -> Self {
+        let condition = |kind: &str| status.conditions.iter().find(|condition| condition.type_ == kind);
+        let is_true = |kind: &str| condition(kind).map(|condition| i32::from(condition.status == "True"));
+        // A cache that is new or stopped on purpose has no outage.
+        let should_serve = status.last_ready_image.is_some() && spec.replicas != 0;
+        let autoscaling = spec.autoscaling.filter(|_| should_serve);
+        Self {
+            available: is_true("Available").filter(|_| should_serve),
+            stalled: is_true("Stalled"),
+            recommended_replicas: status.sizing.as_ref().map(|sizing| sizing.recommended_replicas),
+            min_replicas: autoscaling.map(|limits| limits.min_replicas),
+            max_replicas: autoscaling.map(|limits| limits.max_replicas),
+        }
+    }
 }
 
 /// Prometheus gives the label `namespace` to the operator's own.
@@ -53,13 +106,12 @@ impl Default for Metrics {
         let status_writes = Counter::default();
         let requests = Family::default();
         let leader = Gauge::default();
-        let recommended_replicas = Family::default();
         let mut root = Registry::with_prefix("mizuya");
-        root.register(
-            "recommended_replicas",
-            "`status.sizing.recommendedReplicas` of each cache",
-            recommended_replicas.clone(),
-        );
+        let caches = CACHE_GAUGES.map(|gauge| {
+            let family = Family::default();
+            root.register(gauge.name, gauge.help, family.clone());
+            family
+        });
         let registry = root.sub_registry_with_prefix("operator");
         registry.register("reconciles", "Reconciles by result", reconciles.clone());
         registry.register("reconcile_seconds", "Duration of a reconcile", reconcile_seconds.clone());
@@ -67,16 +119,7 @@ impl Default for Metrics {
         registry.register("status_writes", "Writes of a CacheCluster's status", status_writes.clone());
         registry.register("requests", "Requests to the API server by method", requests.clone());
         registry.register("leader", "1 if this process is the leader", leader.clone());
-        Self {
-            registry: root,
-            reconciles,
-            reconcile_seconds,
-            steps,
-            status_writes,
-            requests,
-            leader,
-            recommended_replicas,
-        }
+        Self { registry: root, reconciles, reconcile_seconds, steps, status_writes, requests, leader, caches }
     }
 }
 
@@ -91,13 +134,14 @@ impl Metrics {
         self.steps.get_or_create(&StepLabel { step: step.metric_label() }).inc();
     }
 
-    /// None: the cache is gone, or has no recommendation.
-    pub fn set_recommended_replicas(&self, cluster: &ClusterName, replicas: Option<i32>) {
+    pub fn set_cache(&self, cluster: &ClusterName, gauges: &CacheGauges) {
         let labels = CacheLabels { cache_namespace: cluster.namespace.clone(), cache: cluster.name.clone() };
-        if let Some(replicas) = replicas {
-            self.recommended_replicas.get_or_create(&labels).set(replicas.into());
-        } else {
-            self.recommended_replicas.remove(&labels);
+        for (family, gauge) in self.caches.iter().zip(&CACHE_GAUGES) {
+            if let Some(value) = (gauge.value)(gauges) {
+                family.get_or_create(&labels).set(value.into());
+            } else {
+                family.remove(&labels);
+            }
         }
     }
 
@@ -126,14 +170,47 @@ impl Metrics {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::{Value, from_value, json};
+
     use super::*;
+
+    fn pages() -> ClusterName {
+        ClusterName { namespace: "shop".to_owned(), name: "pages".to_owned() }
+    }
+
+    /// The gauges of a cache that is not available.
+    fn gauges(spec: Value, last_ready_image: Option<&str>) -> CacheGauges {
+        let condition = |kind: &str| json!({ "type": kind, "status": "False", "reason": "", "message": "", "lastTransitionTime": "2026-01-01T00:00:00Z" });
+        let status = CacheClusterStatus {
+            conditions: from_value(json!([condition("Available"), condition("Stalled")])).unwrap(),
+            last_ready_image: last_ready_image.map(str::to_owned),
+            sizing: Some(crate::crd::SizingStatus { recommended_replicas: 6, ..Default::default() }),
+            ..CacheClusterStatus::default()
+        };
+        CacheGauges::new(&from_value(spec).unwrap(), &status)
+    }
+
+    #[test]
+    fn only_a_cache_that_should_serve_is_reported_as_unavailable() {
+        assert_eq!(gauges(json!({}), Some("node")).available, Some(0));
+        assert_eq!(gauges(json!({}), None).available, None);
+        assert_eq!(gauges(json!({ "replicas": 0 }), Some("node")).available, None);
+    }
+
+    #[test]
+    fn a_deleted_cache_leaves_no_series() {
+        let metrics = Metrics::default();
+        metrics.set_cache(&pages(), &gauges(json!({ "autoscaling": { "maxReplicas": 9 } }), Some("node")));
+        assert_eq!(metrics.render().unwrap().matches("pages").count(), CACHE_GAUGES.len());
+        metrics.set_cache(&pages(), &CacheGauges::default());
+        assert_eq!(metrics.render().unwrap().matches("pages").count(), 0);
+    }
 
     #[test]
     fn the_documentation_names_every_metric() {
         let page = include_str!("../../../docs/monitoring.md");
         let metrics = Metrics::default();
-        metrics
-            .set_recommended_replicas(&ClusterName { namespace: "shop".to_owned(), name: "pages".to_owned() }, Some(6));
+        metrics.set_cache(&pages(), &gauges(json!({ "autoscaling": { "maxReplicas": 9 } }), Some("node")));
         let text = metrics.render().unwrap();
         assert!(text.contains(r#"mizuya_recommended_replicas{cache_namespace="shop",cache="pages"} 6"#), "{text}");
         for name in text.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next()) {

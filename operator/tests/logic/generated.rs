@@ -4,7 +4,7 @@ use std::{fs, path::PathBuf};
 
 use mizuya_operator::{
     crd,
-    logic::install::{Install, chart, objects, to_yaml},
+    logic::install::{Install, chart, monitoring, objects, to_yaml},
 };
 
 fn assert_same(file: &str, command: &str, expected: &str) {
@@ -35,9 +35,24 @@ fn the_install_files_are_up_to_date() {
 #[test]
 fn the_templates_of_the_helm_chart_are_up_to_date() {
     let crd = serde_json::to_value(crd::crd().unwrap()).unwrap();
-    for (name, expected) in chart::templates(crd).unwrap() {
-        assert_same(&format!("operator/chart/templates/{name}"), "chart operator/chart", &expected);
+    for (name, expected) in chart::files(crd).unwrap() {
+        assert_same(&format!("operator/chart/{name}"), "chart operator/chart", &expected);
     }
+}
+
+#[test]
+fn the_monitoring_manifest_is_up_to_date() {
+    let expected = to_yaml("mizuya-operator monitoring", &monitoring::objects(&Install::default().namespace)).unwrap();
+    assert_same("manifests/monitoring.yaml", "monitoring", &expected);
+}
+
+#[test]
+fn the_page_of_alerts_lists_every_alert_and_has_exactly_their_runbooks() {
+    let page = include_str!("../../../docs/alerts.md");
+    assert_same("docs/alerts.md", "alert-table docs/alerts.md", &monitoring::with_alert_table(page).unwrap());
+    let alerts: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix("| [")?.split(']').next()).collect();
+    let runbooks: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix("### ")).collect();
+    assert_eq!(alerts, runbooks);
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod admission;
 pub mod chart;
+pub mod monitoring;
 mod rights;
 
 use serde_json::{Value, json};
