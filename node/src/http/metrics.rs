@@ -201,7 +201,7 @@ impl EncodeMetric for Histograms {
         for (labels, histogram) in &self.series {
             let mut buckets: Vec<(f64, u64)> =
                 (self.first_bucket..BUCKETS - 1).map(|bucket| (f64::from(1 << bucket) / self.per_second, 0)).collect();
-            buckets.push((f64::MAX, 0));
+            buckets.push((f64::INFINITY, 0));
             for (bucket, count) in histogram.counts.iter().enumerate() {
                 buckets[bucket.saturating_sub(self.first_bucket)].1 += count;
             }
@@ -500,6 +500,7 @@ mod tests {
             "mizuya_members{state=\"down\"} 1",
             "mizuya_members{state=\"leaving\"} 0",
             "mizuya_problems{code=\"PeerUnresolved\"} 1",
+            "mizuya_evicted_entry_age_seconds_bucket{le=\"+Inf\"} 2",
             "# EOF",
         ] {
             assert!(text.lines().any(|found| found == line), "{line} not in\n{text}");
