@@ -32,12 +32,16 @@ fn too_few_members(control: &Control, now: Millis) -> String {
     let needed = control.voter.committed().map(|topology| needed(topology)).unwrap_or_default();
     let (silent, left) = control.awaited(now);
     let silent: Vec<&str> = silent.into_iter().map(MemberName::as_str).collect();
-    let way_out = match left {
+    format!("fewer than {needed} reach each other, so reads and writes are refused; {}", quorum_remedy(&silent, left))
+}
+
+/// `seconds_left` is the time until the others continue without the `silent` members, if they can.
+fn quorum_remedy(silent: &[&str], seconds_left: Option<u64>) -> String {
+    match seconds_left {
         _ if silent.is_empty() => "they are about to agree again".to_owned(),
         Some(seconds) => format!("unless {} returns, the others go on without it in {seconds} s", silent.join(" or ")),
         None => format!("start {} again, or repair the network between them", silent.join(" or ")),
-    };
-    format!("fewer than {needed} reach each other, so reads and writes are refused; {way_out}")
+    }
 }
 
 /// What this member knows without asking anybody.
@@ -195,6 +199,12 @@ mod tests {
         membership::member::{Generation, MemberId, ProtocolRange},
         topology::{ClusterId, Epoch, LiveSettings},
     };
+
+    #[test]
+    fn a_remedy_never_has_an_empty_name() {
+        assert!(quorum_remedy(&["a", "b"], Some(9)).starts_with("unless a or b returns"));
+        assert_eq!([quorum_remedy(&[], Some(9)), quorum_remedy(&[], None)], ["they are about to agree again"; 2]);
+    }
 
     fn topology(members: &[(&str, State)]) -> Topology {
         let member = |(number, (name, state)): (usize, &(&str, State))| Member {

@@ -52,7 +52,7 @@ pub(super) struct PortContext {
     pub(super) slow_log: SlowLog,
     peers: Peers,
     /// One report of this node's activity is made at a time.
-    report_permit: Semaphore,
+    report_permit: Arc<Semaphore>,
 }
 
 impl PortContext {
@@ -66,20 +66,18 @@ impl PortContext {
 
     /// Carries out a request on all nodes, and merges their replies.
     pub(super) async fn cache_activity(self: Arc<Self>, request: ActivityRequest) -> CacheActivity {
-        let (own, mut others) = tokio::join!(self.clone().node_activity(request.clone()), self.peers.ask(&request));
-        match own {
-            Some(own) => others.nodes.push(own),
-            None => others.unreachable.push(self.engine.identity().name.to_string()),
-        }
-        CacheActivity::new(others.nodes, others.unreachable)
+        self.peers.ask(&request, self.clone().node_activity(request.clone())).await
     }
 
     /// Carries out a request on this node. None if the runtime is shutting down.
     async fn node_activity(self: Arc<Self>, request: ActivityRequest) -> Option<NodeActivity> {
-        let _permit = self.report_permit.acquire().await.ok()?;
-        let port = self.clone();
+        let permit = self.report_permit.clone().acquire_owned().await.ok()?;
         // A census of the keys or a list of all clients would hold up this thread's clients or heartbeats.
-        spawn_blocking(move || port.report(&request)).await.ok()
+        let report = move || {
+            let _permit = permit;
+            self.report(&request)
+        };
+        spawn_blocking(report).await.ok()
     }
 
     fn report(&self, request: &ActivityRequest) -> NodeActivity {
@@ -132,7 +130,7 @@ impl ClientPort {
             command_stats: Arc::default(),
             slow_log: SlowLog::new(engine.identity().name.to_string(), first_id),
             peers: Peers::new(engine.clone(), security),
-            report_permit: Semaphore::new(1),
+            report_permit: Arc::new(Semaphore::new(1)),
             engine,
         };
         Self { threads, context: Arc::new(context) }

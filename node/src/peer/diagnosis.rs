@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc, time::Duration}
 use futures::{StreamExt, stream};
 use mizuya_cluster::membership::member::{MemberName, State};
 use mizuya_store::clock::Millis;
-use mizuya_wire::{Reason, admin::Problem};
+use mizuya_wire::{Reason, admin::Problem, settings::Settings};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpStream, lookup_host},
@@ -99,7 +99,7 @@ impl PeerCheck<'_> {
                 findings.client_port = Some(ClientPort { checked: self.now, problem: None });
                 // A new pod gets its name only when it runs.
                 if state.down_since.is_none_or(|since| since + GRACE * 2 <= self.now) {
-                    findings.problems.push(self.unresolved(&error));
+                    findings.problems.push(unresolved(self.engine.settings(), &self.name, self.port, &error));
                 }
                 return findings;
             }
@@ -122,17 +122,6 @@ impl PeerCheck<'_> {
         let routing = self.engine.node().routing();
         let member = routing.topology.as_ref().and_then(|topology| topology.named(&self.name));
         member.is_some_and(|member| member.state == State::Away)
-    }
-
-    fn unresolved(&self, error: &str) -> Problem {
-        let Self { name, port, .. } = self;
-        let fix = if self.engine.settings().is_from_operator() {
-            "check that its pod runs, and that the cluster's DNS works".to_owned()
-        } else {
-            format!("correct it in peers, or in DNS (getent hosts {name})")
-        };
-        let message = format!("the name '{name}' does not resolve ({error}); {fix}");
-        Problem::new(Reason::PeerUnresolved, format!("{name}:{port}"), message)
     }
 
     fn other_name(&self, state: &LinkState) -> Option<Problem> {
@@ -173,25 +162,7 @@ impl PeerCheck<'_> {
             );
             return Problem::new(Reason::PeerPortIsClientPort, format!("{name}:{port}"), message);
         }
-        let error = match &state.error {
-            Some(LinkError::Unreachable(error)) => {
-                let message = format!(
-                    "{name}:{port} accepts connections now, but the last attempt to open a stream failed ({error}); if \
-                     this lasts, DNS or the network is slow or loses packets"
-                );
-                return Problem::new(Reason::PeerPortUnreachable, format!("{name}:{port}/tcp"), message);
-            }
-            Some(LinkError::Connected(error)) => error,
-            None => "it has not answered yet",
-        };
-        let fix = if self.engine.settings().is_from_operator() {
-            "the operator repairs the nodes' certificates, so check that it runs"
-        } else {
-            "all members need a certificate that the same ca.crt signed and that has their name, or all need security.insecure"
-        };
-        let message =
-            format!("{name}:{port} accepts connections, but not as a member of this cluster ({error}); {fix}");
-        Problem::new(Reason::PeerHandshakeFailed, format!("{name}:{port}/tcp"), message)
+        failed_stream(self.engine.settings(), name, *port, state.error.as_ref())
     }
 
     async fn check_client_port(&self, addresses: &[SocketAddr]) -> Option<Problem> {
@@ -200,6 +171,38 @@ impl PeerCheck<'_> {
         let error = connect(&addresses, connect_timeout(&self.engine.timing())).await.err()?;
         Some(unreachable_port(Reason::ClientPortUnreachable, &self.name, port, &error))
     }
+}
+
+fn unresolved(settings: &Settings, name: &MemberName, port: u16, error: &str) -> Problem {
+    let fix = if settings.is_from_operator() {
+        "check that its pod runs, and that the cluster's DNS works".to_owned()
+    } else {
+        format!("correct it in peers, or in DNS (getent hosts {name})")
+    };
+    let message = format!("the name '{name}' does not resolve ({error}); {fix}");
+    Problem::new(Reason::PeerUnresolved, format!("{name}:{port}"), message)
+}
+
+/// Explains why the last attempt to open a stream failed, although the peer's port accepts connections now.
+fn failed_stream(settings: &Settings, name: &MemberName, port: u16, error: Option<&LinkError>) -> Problem {
+    let error = match error {
+        Some(LinkError::Unreachable(error)) => {
+            let message = format!(
+                "{name}:{port} accepts connections now, but the last attempt to open a stream failed ({error}); if \
+                 this lasts, DNS or the network is slow or loses packets"
+            );
+            return Problem::new(Reason::PeerPortUnreachable, format!("{name}:{port}/tcp"), message);
+        }
+        Some(LinkError::Connected(error)) => error,
+        None => "it has not answered yet",
+    };
+    let fix = if settings.is_from_operator() {
+        "the operator repairs the nodes' certificates, so check that it runs"
+    } else {
+        "all members need a certificate that the same ca.crt signed and that has their name, or all need security.insecure"
+    };
+    let message = format!("{name}:{port} accepts connections, but not as a member of this cluster ({error}); {fix}");
+    Problem::new(Reason::PeerHandshakeFailed, format!("{name}:{port}/tcp"), message)
 }
 
 fn unreachable_port(code: Reason, name: &MemberName, port: u16, error: &io::Error) -> Problem {
@@ -244,6 +247,18 @@ mod tests {
     use tokio::net::TcpListener;
 
     use super::*;
+
+    #[test]
+    fn advice_on_kubernetes_names_no_setting_and_a_dns_timeout_is_not_blamed_on_certificates() {
+        let name = MemberName::from("cache-1");
+        let standalone = Settings::default();
+        let in_pod = Settings { generated_by: Some("operator".to_owned()), ..Settings::default() };
+        assert!(unresolved(&standalone, &name, 3322, "no such host").message.contains("in peers"));
+        assert!(!unresolved(&in_pod, &name, 3322, "no such host").message.contains("peers"));
+        let explain = |error| failed_stream(&in_pod, &name, 3322, Some(&error)).message;
+        assert!(!explain(LinkError::Unreachable("DNS did not answer in time".to_owned())).contains("certificate"));
+        assert!(explain(LinkError::Connected("unknown issuer".to_owned())).contains("the operator repairs"));
+    }
 
     #[tokio::test]
     async fn a_client_port_is_told_from_a_silent_one() {

@@ -15,10 +15,6 @@ use crate::support::{
     workload::Keys,
 };
 
-/// Takes at least 20 ms, also on a fast machine.
-const SLOW_SCRIPT: &str = "local function now() local t = redis.call('TIME') return t[1] * 1e6 + t[2] end \
-                           local start = now() while now() < start + 20000 do end";
-
 async fn start() -> Nodes {
     Nodes::new(3).with(|settings| Settings { max_memory: Some(64 << 20), ..settings }).patient().started().await
 }
@@ -46,8 +42,15 @@ fn ask_all(nodes: &Nodes, member: u8, args: &[&str]) -> String {
 }
 
 fn activity(client: &mut Client) -> CacheActivity {
-    let Answer::Value(json) = client.call(&[b"ACTIVITY"]) else { panic!("ACTIVITY has failed") };
-    serde_json::from_slice(json).unwrap()
+    let began = Instant::now();
+    loop {
+        let Answer::Value(json) = client.call(&[b"ACTIVITY"]) else { panic!("ACTIVITY has failed") };
+        let activity: CacheActivity = serde_json::from_slice(json).unwrap();
+        if activity.unreachable.is_empty() {
+            return activity;
+        }
+        assert!(began.elapsed() < LIMIT, "{:?}", activity.unreachable);
+    }
 }
 
 fn prefix(activity: &CacheActivity, prefix: &str) -> PrefixStatistics {
@@ -78,7 +81,9 @@ async fn a_hot_key_a_big_key_a_useless_prefix_and_a_slow_script_are_found_throug
         Keys::new("search:", 100).write(client, (reads..reads + 20).map(|key| key % 1000));
         reads += 100;
     }
-    client.call(&[b"EVAL", SLOW_SCRIPT.as_bytes(), b"1", b"report:1"]);
+    // The node stops this script after 100 ms of CPU time.
+    let stopped = client.call(&[b"EVAL", b"while true do end", b"1", b"report:1"]);
+    assert!(matches!(stopped, Answer::Line(error) if error.contains("took longer")), "{stopped:?}");
 
     let found = activity(&mut nodes.client(2));
     let keys = found.keys.as_ref().unwrap();
@@ -91,18 +96,22 @@ async fn a_hot_key_a_big_key_a_useless_prefix_and_a_slow_script_are_found_throug
     assert!(useless.retired > 0 && useless.retired_unread == useless.retired, "{useless:?}");
     assert_eq!(found.clients[0].connections, 2);
 
+    FLAG.missing(client, [7; 2000]);
     assert!(ask_all(&nodes, 3, &["HOTKEYS", "GET"]).contains("by-commands\nflag:7\n"));
+    FLAG.missing(client, [7; 2000]);
     assert!(
         redis_cli(&nodes, 3, &["--hotkeys"])
             .lines()
             .any(|line| line.starts_with("hot key found") && line.contains("flag:7"))
     );
     let script = found.slow_log.iter().find(|command| command.args[0] == "EVAL").unwrap();
-    assert!(script.duration_us >= 20_000 && script.args[3] == "report:1", "{script:?}");
+    assert!(script.duration_us >= 50_000 && script.args[3] == "report:1", "{script:?}");
     assert!(ask_all(&nodes, 3, &["SLOWLOG", "GET", "-1"]).contains("\nreport:1\n"));
     assert!(ask_all(&nodes, 3, &["LATENCY", "LATEST"]).starts_with("command\n"));
     assert_eq!(ask_all(&nodes, 2, &["SLOWLOG", "RESET"]), "OK\n");
-    assert!(!ask_all(&nodes, 1, &["SLOWLOG", "GET", "-1"]).contains("report:1"));
+    for _ in 0..2 {
+        assert_eq!(ask_all(&nodes, 1, &["SLOWLOG", "LEN"]), "0\n");
+    }
 
     for path in ["/", "/_stats", "/metrics"] {
         let (_, page) = http(nodes.place.address(1, 8080), path).await;
@@ -148,19 +157,32 @@ async fn info_counts_the_keys_commands_and_errors_of_all_nodes() {
 async fn a_pipeline_and_a_transaction_keep_their_order_around_a_command_for_all_nodes() {
     let nodes = start().await;
     let mut client = nodes.client(1);
-    let commands =
-        ["SET a 1", "SLOWLOG RESET", "GET a", "MULTI", "SET a 2", "CLIENT KILL ID 1", "GET a", "EXEC", "PING"];
+    let commands = [
+        "SET a 1",
+        "SLOWLOG RESET",
+        "GET a",
+        "MULTI",
+        "SET a 2",
+        "CLIENT KILL ID 1",
+        "GET a",
+        "EXEC",
+        "INFO keyspace stats",
+        "FLUSHALL",
+    ];
     for command in commands {
         client.add(&command.split(' ').map(str::as_bytes).collect::<Vec<_>>());
     }
     client.send();
-    for expected in ["+OK", "+OK", "1", "+OK", "+QUEUED", "+QUEUED", "+QUEUED", "*3", "+OK", ":0", "2", "+PONG"] {
+    for expected in ["+OK", "+OK", "1", "+OK", "+QUEUED", "+QUEUED", "+QUEUED", "*3", "+OK", ":0", "2"] {
         let answer = client.answer();
         assert!(
             [Answer::Line(expected), Answer::Value(expected.as_bytes())].contains(&answer),
             "{answer:?} for {expected}"
         );
     }
+    let Answer::Value(info) = client.answer() else { panic!("INFO has failed") };
+    let info = String::from_utf8_lossy(info);
+    assert!(info.contains("db0:keys=1,") || !info.contains("mizuya_nodes:3"), "INFO has seen the FLUSHALL behind it");
 }
 
 #[tokio::test]
@@ -184,6 +206,14 @@ async fn a_connection_to_one_node_is_listed_and_killed_through_another() {
     assert_eq!(bystander.ask(&format!("CLIENT KILL ADDR {own_address}")).await, b":0\r\n");
     assert_eq!(bystander.ask(&format!("CLIENT KILL {own_address}")).await, b"+OK\r\n");
     assert_eq!(bystander.rest().await, b"");
+
+    let mut client = connect(1).await;
+    let own_address = client.stream.local_addr().unwrap();
+    for command in ["MULTI", &format!("CLIENT KILL {own_address}"), "SET a 1"] {
+        client.ask(command).await;
+    }
+    assert_eq!(client.ask("EXEC").await, b"*2\r\n+OK\r\n+OK\r\n");
+    assert_eq!(client.rest().await, b"");
 }
 
 #[tokio::test]

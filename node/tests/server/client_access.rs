@@ -54,18 +54,23 @@ async fn until(client: &mut Client, command: &str, expected: &str) {
     }
 }
 
-#[tokio::test]
-async fn a_script_may_do_what_its_user_may() {
-    let dir = tempfile::tempdir().unwrap();
-    fs::write(dir.path().join("app"), "one").unwrap();
-    fs::write(dir.path().join("default"), "two").unwrap();
-    let permissions = [("app", "~app:* +@read +eval +evalsha +script"), ("default", "~* +@all")];
+/// The user `app` has the password `one` and these rules. `default` has the password `two`, and may do everything.
+async fn port_with_app_user(dir: &Path, rules: &str) -> Port {
+    fs::write(dir.join("app"), "one").unwrap();
+    fs::write(dir.join("default"), "two").unwrap();
+    let permissions = [("app", rules), ("default", "~* +@all")];
     let auth = Auth {
-        dir: Some(dir.path().to_string_lossy().into_owned()),
+        dir: Some(dir.to_string_lossy().into_owned()),
         anonymous: false,
         permissions: permissions.map(|(name, rules)| (name.to_owned(), rules.to_owned())).into(),
     };
-    let port = Port::with(settings(auth, Tls::default())).await;
+    Port::with(settings(auth, Tls::default())).await
+}
+
+#[tokio::test]
+async fn a_script_may_do_what_its_user_may() {
+    let dir = tempfile::tempdir().unwrap();
+    let port = port_with_app_user(dir.path(), "~app:* +@read +eval +evalsha +script").await;
     let mut client = port.client().await;
     let no_key = "-NOPERM this user has no permissions to access one of the keys used as arguments";
     let no_command = "-NOPERM this user has no permissions to run the";
@@ -94,15 +99,7 @@ async fn a_script_may_do_what_its_user_may() {
 #[tokio::test]
 async fn a_user_reaches_only_its_databases() {
     let dir = tempfile::tempdir().unwrap();
-    fs::write(dir.path().join("app"), "one").unwrap();
-    fs::write(dir.path().join("default"), "two").unwrap();
-    let permissions = [("app", "~* db=0 +@all"), ("default", "~* +@all")];
-    let auth = Auth {
-        dir: Some(dir.path().to_string_lossy().into_owned()),
-        anonymous: false,
-        permissions: permissions.map(|(name, rules)| (name.to_owned(), rules.to_owned())).into(),
-    };
-    let port = Port::with(settings(auth, Tls::default())).await;
+    let port = port_with_app_user(dir.path(), "~* db=0 +@all").await;
     let mut client = port.client().await;
     for (command, reply) in [
         ("AUTH two", "+OK"),

@@ -81,7 +81,8 @@ impl CacheActivity {
 }
 
 impl KeyActivity {
-    /// Adds up the reports of several nodes, sorts the lists, and shortens those of keys to [`LISTED_KEYS`].
+    /// Adds up the reports of several nodes, sorts the lists, and shortens those of keys to [`LISTED_KEYS`]. The
+    /// hot keys are followed by as many more with the most bytes.
     pub fn merged(reports: impl IntoIterator<Item = Self>) -> Self {
         let mut all = Self::default();
         for report in reports {
@@ -96,7 +97,10 @@ impl KeyActivity {
         };
         let mut hot_keys = combine(all.hot_keys, |hot| (hot.database.clone(), hot.key.clone()), add);
         hot_keys.sort_by(|one, other| other.commands_per_second.total_cmp(&one.commands_per_second));
-        hot_keys.truncate(LISTED_KEYS);
+        // A large value may take most of the bandwidth with few commands.
+        let mut others = hot_keys.split_off(hot_keys.len().min(LISTED_KEYS));
+        others.sort_by(|one, other| other.bytes_per_second.total_cmp(&one.bytes_per_second));
+        hot_keys.extend(others.into_iter().take(LISTED_KEYS));
         all.big_keys.sort_by_key(|big| Reverse(big.bytes));
         all.big_keys.truncate(LISTED_KEYS);
         let mut prefixes = combine(all.prefixes, |row| (row.prefix.clone(), row.is_rule), |sum, row| sum.add(&row));
@@ -156,6 +160,15 @@ mod tests {
         assert_eq!(printable("café:1".as_bytes(), 9), "café:1");
         assert_eq!(printable(b"\x1b[2J\xff\xc2\x9b", 9), r"\x1b[2J\xff\xc2\x9b");
         assert_eq!(printable("café".as_bytes(), 4), r"caf\xc3...");
+    }
+
+    #[test]
+    fn a_key_with_few_commands_and_many_bytes_stays_in_the_list() {
+        let hot =
+            |number: u32| HotKey { key: number.to_string(), commands_per_second: number.into(), ..HotKey::default() };
+        let large = HotKey { bytes_per_second: 1e6, ..hot(0) };
+        let hot_keys = (1..100).map(hot).chain([large.clone()]).collect();
+        assert!(KeyActivity::merged([KeyActivity { hot_keys, ..KeyActivity::default() }]).hot_keys.contains(&large));
     }
 
     #[test]

@@ -11,7 +11,7 @@ use std::{
 use futures::future::join_all;
 use hyper_util::rt::TokioIo;
 use mizuya_cluster::membership::member::{Member, MemberName};
-use mizuya_wire::admin::{ActivityRequest, NodeActivity, admin_client::AdminClient};
+use mizuya_wire::admin::{ActivityRequest, CacheActivity, NodeActivity, admin_client::AdminClient};
 use rustls::pki_types::ServerName;
 use tokio::{net::TcpStream, sync::Mutex, time};
 use tokio_rustls::TlsConnector;
@@ -23,17 +23,11 @@ use crate::{engine::Engine, security::Security};
 /// Many clients send `INFO` when they connect, and wait for this long while a member hangs.
 const COUNTERS_TIMEOUT: Duration = Duration::from_secs(1);
 const DETAILS_TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause between two rounds of requests of one kind, which bounds the load that clients can cause on all nodes.
-const MIN_INTERVAL: Duration = Duration::from_millis(10);
+/// The least time from one round of requests to the next. It bounds the load that clients can cause on all nodes.
+const COUNTERS_INTERVAL: Duration = Duration::from_millis(10);
+const DETAILS_INTERVAL: Duration = Duration::from_millis(50);
 /// About 40,000 lines of `CLIENT LIST`.
 const MAX_REPLY_BYTES: usize = 16 << 20;
-
-/// The replies of the other members.
-#[derive(Clone, Default)]
-pub(in crate::client) struct Replies {
-    pub(in crate::client) nodes: Vec<NodeActivity>,
-    pub(in crate::client) unreachable: Vec<String>,
-}
 
 pub(in crate::client) struct Peers {
     engine: Arc<Engine>,
@@ -41,13 +35,13 @@ pub(in crate::client) struct Peers {
     channels: parking_lot::Mutex<BTreeMap<MemberName, (SocketAddr, Channel)>>,
     /// The last round of requests for counters alone. Locked during a round.
     counters: Mutex<Option<Round>>,
-    /// The last round of other requests, without its replies.
+    /// When the last round of other requests started. Locked during a round.
     details: Mutex<Option<Instant>>,
 }
 
 struct Round {
     started: Instant,
-    replies: Replies,
+    activity: CacheActivity,
 }
 
 impl Peers {
@@ -61,25 +55,29 @@ impl Peers {
         }
     }
 
-    /// Sends a request to all other members that are believed to run. The replies are newer than this call.
-    pub(in crate::client) async fn ask(&self, request: &ActivityRequest) -> Replies {
-        if self.members().is_empty() {
-            return Replies::default();
-        }
+    /// Sends a request to all members that are believed to run, and merges their replies, which are newer than this
+    /// call. `own` carries out the request on this node.
+    pub(in crate::client) async fn ask(
+        &self,
+        request: &ActivityRequest,
+        own: impl Future<Output = Option<NodeActivity>>,
+    ) -> CacheActivity {
         if *request != ActivityRequest::default() {
-            let mut last = self.details.lock().await;
-            *last = Some(after_interval(*last).await);
-            return self.ask_all(request, DETAILS_TIMEOUT).await;
+            let Ok(mut last) = time::timeout(DETAILS_TIMEOUT, self.details.lock()).await else {
+                return CacheActivity::new(Vec::new(), vec![self.engine.identity().name.to_string()]);
+            };
+            *last = Some(start_round(*last, DETAILS_INTERVAL).await);
+            return self.ask_all(request, own, DETAILS_TIMEOUT).await;
         }
         // Single-flight: all callers that arrive during one round share the next.
         let called = Instant::now();
         let mut last = self.counters.lock().await;
         if let Some(round) = last.as_ref().filter(|round| round.started >= called) {
-            return round.replies.clone();
+            return round.activity.clone();
         }
-        let started = after_interval(last.as_ref().map(|round| round.started)).await;
-        let replies = self.ask_all(request, COUNTERS_TIMEOUT).await;
-        last.insert(Round { started, replies }).replies.clone()
+        let started = start_round(last.as_ref().map(|round| round.started), COUNTERS_INTERVAL).await;
+        let activity = self.ask_all(request, own, COUNTERS_TIMEOUT).await;
+        last.insert(Round { started, activity }).activity.clone()
     }
 
     fn members(&self) -> Vec<Member> {
@@ -88,20 +86,22 @@ impl Peers {
         members.filter(|member| member.state.is_live() && member.name != self.engine.identity().name).cloned().collect()
     }
 
-    async fn ask_all(&self, request: &ActivityRequest, timeout: Duration) -> Replies {
+    async fn ask_all(
+        &self,
+        request: &ActivityRequest,
+        own: impl Future<Output = Option<NodeActivity>>,
+        timeout: Duration,
+    ) -> CacheActivity {
         let members = self.members();
-        let answers =
-            join_all(members.iter().map(|member| time::timeout(timeout, self.ask_one(member, request)))).await;
-        let mut replies = Replies::default();
-        for (member, answer) in members.iter().zip(answers) {
-            match answer {
-                Ok(Some(activity)) => replies.nodes.push(activity),
-                _ => replies.unreachable.push(member.name.to_string()),
-            }
-        }
+        let answers = join_all(members.iter().map(|member| time::timeout(timeout, self.ask_one(member, request))));
+        let (own, others) = tokio::join!(own, answers);
+        let nodes: Vec<NodeActivity> = others.into_iter().flatten().chain([own]).flatten().collect();
+        let has_answered = |name: &MemberName| nodes.iter().any(|node| node.member == name.as_str());
         // A channel that has failed may lead to a process that is gone.
-        self.channels.lock().retain(|name, _| replies.nodes.iter().any(|node| node.member == name.as_str()));
-        replies
+        self.channels.lock().retain(|name, _| has_answered(name));
+        let names = members.iter().map(|member| &member.name).chain([&self.engine.identity().name]);
+        let unreachable = names.filter(|name| !has_answered(name)).map(ToString::to_string).collect();
+        CacheActivity::new(nodes, unreachable)
     }
 
     async fn ask_one(&self, member: &Member, request: &ActivityRequest) -> Option<NodeActivity> {
@@ -131,9 +131,9 @@ impl Peers {
 }
 
 /// Waits until a round may start, and returns that time.
-async fn after_interval(last_start: Option<Instant>) -> Instant {
+async fn start_round(last_start: Option<Instant>, interval: Duration) -> Instant {
     if let Some(last_start) = last_start {
-        time::sleep_until((last_start + MIN_INTERVAL).into()).await;
+        time::sleep_until((last_start + interval).into()).await;
     }
     Instant::now()
 }

@@ -1,8 +1,16 @@
 //! `SLOWLOG`, `HOTKEYS`, `LATENCY` and `ACTIVITY`: what the clients of all nodes do.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
-use mizuya_store::resp::{Reply, integer};
-use mizuya_wire::admin::{ActivityRequest, CommandStatistics, HotKey, SlowCommand};
+use mizuya_store::{
+    commands::command_table,
+    resp::{Reply, integer},
+};
+use mizuya_wire::{
+    activity::LISTED_KEYS,
+    admin::{ActivityRequest, CommandStatistics, HotKey, SlowCommand},
+};
 
 use super::{Answer, help, subcommand};
 
@@ -98,6 +106,7 @@ pub(super) fn hot_keys(args: &[Bytes], unix_time_ms: u64) -> Answer {
 fn ranking(keys: &[HotKey], rate: fn(&HotKey) -> f64) -> Reply {
     let mut keys: Vec<&HotKey> = keys.iter().collect();
     keys.sort_by(|one, other| rate(other).total_cmp(&rate(one)));
+    keys.truncate(LISTED_KEYS);
     let name =
         |key: &HotKey| if key.database == "db0" { key.key.clone() } else { format!("{}/{}", key.database, key.key) };
     Reply::Array(
@@ -109,11 +118,11 @@ fn ranking(keys: &[HotKey], rate: fn(&HotKey) -> f64) -> Reply {
 pub(super) fn latency(args: &[Bytes]) -> Answer {
     match &subcommand(args)[..] {
         "histogram" => {
-            let names = args[2..].to_vec();
+            let wants_all = args.len() == 2;
+            let names: BTreeSet<&str> =
+                args[2..].iter().filter_map(|name| Some(command_table::find(name)?.name)).collect();
             Answer::of_all_nodes(ActivityRequest::default(), move |cache| {
-                let is_wanted = |command: &&CommandStatistics| {
-                    names.is_empty() || names.iter().any(|name| name.eq_ignore_ascii_case(command.name.as_bytes()))
-                };
+                let is_wanted = |command: &&CommandStatistics| wants_all || names.contains(&command.name[..]);
                 Reply::Map(cache.traffic().commands.iter().filter(is_wanted).filter_map(histogram).collect())
             })
         }

@@ -15,7 +15,7 @@ use mizuya_store::{
 use smallvec::{SmallVec, smallvec};
 
 use super::{
-    End, Outcome, Session,
+    Outcome, Session,
     long_list::is_long_list,
     parsing::{KeyCommand, limits},
     transactions::{TransactionState, is_control},
@@ -48,7 +48,7 @@ impl Session {
             Ok(Route::Connection) if command.name == "wait" && !self.replies.awaited().is_empty() => {
                 return Outcome::MustWait;
             }
-            // The reply must reflect all earlier commands, and a connection asks all nodes only once at a time.
+            // The reply must reflect all earlier commands.
             Ok(Route::Connection) if may_ask_all_nodes(command, args) && !self.replies.is_empty() => {
                 return Outcome::MustWait;
             }
@@ -87,11 +87,11 @@ impl Session {
             Parts { partitions: smallvec![], replies: smallvec![None], merge: None, values: 1, request_bytes: 0 };
         self.replies.push_pending(parts, self.protocol, batch.context.epoch());
         let port = self.port.clone();
-        // Not owned by the connection: `CLIENT KILL` must reach all nodes even if its client goes.
-        tokio::spawn(async move {
+        let task = tokio::spawn(async move {
             let activity = port.clone().cache_activity(query.request).await;
             port.engine.answer(request_id, (query.reply)(activity));
         });
+        self.wait_for_nodes(task);
     }
 
     /// A command about the connection or the whole server.
@@ -111,8 +111,8 @@ impl Session {
         if matches!(command.name, "reset" | "unwatch") {
             self.transaction = TransactionState::default();
         }
-        if context.is_over && self.end == End::Open {
-            self.end = End::AfterReplies;
+        if context.is_over {
+            self.end_after_reply();
         }
         if command.is_for_login() {
             self.parser.set_limits(limits(&self.login, &self.port));

@@ -16,7 +16,11 @@ use mizuya_store::{
     resp::Reply,
 };
 use smallvec::smallvec;
-use tokio::{task::spawn_blocking, time::Instant};
+use tokio::{
+    task::{JoinHandle, spawn_blocking},
+    time::Instant,
+};
+use tokio_util::task::AbortOnDropHandle;
 
 use super::{End, Outcome, Session};
 use crate::{
@@ -39,12 +43,14 @@ enum Wait {
     Turn(Task),
     /// For replies to the task's requests, or until this time.
     Replies(Task, Option<Millis>),
+    /// For the reply to a command that asks all nodes. The asking stops when the connection closes.
+    Nodes { _asking: AbortOnDropHandle<()> },
 }
 
 impl Wait {
     fn task(&mut self) -> Option<&mut Task> {
         match self {
-            Self::Output(_) => None,
+            Self::Output(_) | Self::Nodes { .. } => None,
             Self::Begin(task) | Self::Turn(task) | Self::Replies(task, _) => Some(task),
         }
     }
@@ -52,7 +58,7 @@ impl Wait {
     fn bytes(&self) -> usize {
         match self {
             Self::Output(Output::Command(args)) => size_of_args(args),
-            Self::Output(_) => 0,
+            Self::Output(_) | Self::Nodes { .. } => 0,
             Self::Begin(task) | Self::Turn(task) | Self::Replies(task, _) => task.request_bytes,
         }
     }
@@ -65,6 +71,8 @@ pub(super) struct Waits {
     stack: Vec<Wait>,
     /// Tasks whose replies have their place in the reply queue.
     pipelined: Vec<Wait>,
+    /// A command of the transaction on the stack has killed its own connection.
+    ends_connection: bool,
 }
 
 impl Session {
@@ -103,6 +111,20 @@ impl Session {
     #[cold]
     pub(super) fn hold(&mut self, output: Output) {
         self.waits().stack.push(Wait::Output(output));
+    }
+
+    /// Holds back later commands until `asking` has answered the newest one.
+    pub(super) fn wait_for_nodes(&mut self, asking: JoinHandle<()>) {
+        self.waits().stack.push(Wait::Nodes { _asking: AbortOnDropHandle::new(asking) });
+    }
+
+    /// Closes the connection after the reply to the present command, or to the transaction that contains it.
+    pub(super) fn end_after_reply(&mut self) {
+        if self.is_blocked() {
+            self.waits().ends_connection = true;
+        } else if self.end == End::Open {
+            self.end = End::AfterReplies;
+        }
     }
 
     /// For the task of the newest command.
@@ -155,6 +177,9 @@ impl Session {
                 break;
             }
         }
+        if !self.is_blocked() && self.waits().ends_connection {
+            self.end_after_reply();
+        }
         self.backlog.waits.take_if(|waits| waits.stack.is_empty() && waits.pipelined.is_empty());
     }
 
@@ -183,6 +208,7 @@ impl Session {
                 Ok(()) => return self.end != End::Broken,
                 Err(output) => (Wait::Output(output), None),
             },
+            Err(Wait::Nodes { .. }) if self.replies.is_empty() => return true,
             Err(wait) => (wait, None),
         };
         let has_output = output.is_some();

@@ -14,6 +14,7 @@ use super::{
 use crate::client::{
     activity::slow_log::{SLOWER_THAN, ShortArgs},
     command_stats::Route,
+    commands::may_ask_all_nodes,
 };
 
 /// The timed commands of a connection that have no reply yet.
@@ -30,7 +31,8 @@ struct Timed {
     request: u64,
     started: Instant,
     command: &'static Command,
-    args: ShortArgs,
+    /// None for a command that asks all nodes: a monitor would fill the slow log with its own commands.
+    args: Option<ShortArgs>,
     route: Route,
     /// The number of calls that it stands for.
     weight: u64,
@@ -56,7 +58,7 @@ impl Session {
             routing.primary(partition_of(key, engine.partitions())).is_some_and(|name| *name != engine.identity().name)
         };
         let route = if command.keys_in(args).any(is_remote) { Route::Forwarded } else { Route::Local };
-        let args = ShortArgs::new(command, args);
+        let args = (!may_ask_all_nodes(command, args)).then(|| ShortArgs::new(command, args));
         let started = Instant::now();
         let weight = self.port.command_stats.begin_sample(command, started);
         let timed = Timed { request: self.replies.next_request(), started, command, args, route, weight };
@@ -79,7 +81,7 @@ impl Session {
             let now = Instant::now();
             self.port.command_stats.record_duration(command, route, now - started, weight);
             let own_time = now - last_reply.replace(now).map_or(started, |earlier| earlier.max(started));
-            if own_time >= SLOWER_THAN {
+            if let Some(args) = args.filter(|_| own_time >= SLOWER_THAN) {
                 self.port.slow_log.add(&args, own_time, &self.client, self.port.engine.clock().wall);
             }
         }

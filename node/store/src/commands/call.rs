@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::{Args, Context, Lookup, Outcome, command_table::Command, errors, write_value};
+use super::{Args, Context, Lookup, Outcome, errors, write_value};
 use crate::{
     clock::Millis,
     entries::{
@@ -211,10 +211,10 @@ impl<'a> CommandCall<'a, '_> {
         found
     }
 
-    /// Counts a command that may write for the statistics of its first key, whether or not it changed anything.
+    /// Counts a command that may write for the statistics of the key in argument `index`, whether or not it changed anything.
     #[inline]
-    pub(super) fn sample_write(&mut self, command: &Command) {
-        if let Some(key) = self.args.get(command.keys.first).filter(|_| command.keys.first > 0) {
+    pub(super) fn sample_write(&mut self, index: usize) {
+        if let Some(key) = self.args.get(index) {
             let args = self.args;
             self.store.sample_access(self.map, (*key).into(), || KeyUse::Write {
                 bytes: args.iter().map(|arg| arg.len()).sum(),

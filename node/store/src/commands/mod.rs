@@ -204,8 +204,8 @@ pub fn execute<'a>(
         tags: Tags::default(),
     };
     let result = handler(&mut call);
-    if command.access == Access::Write && call.outcome.hits + call.outcome.misses == 0 {
-        call.sample_write(command);
+    if command.access == Access::Write && command.keys.first > 0 && call.outcome.hits + call.outcome.misses == 0 {
+        call.sample_write(command.keys.first);
     }
     result.unwrap_or_else(|error| {
         *outcome = Outcome { work: outcome.work, ..Outcome::default() };

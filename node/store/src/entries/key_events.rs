@@ -127,7 +127,7 @@ impl Store {
         self.record_event(hash, map, key, EventKind::Access(access), weight);
         self.key_events.drawn += 1;
         if self.key_events.drawn.is_multiple_of(HALVE_AFTER) {
-            self.key_events.threshold = self.key_events.threshold.div_ceil(2);
+            self.key_events.threshold = (self.key_events.threshold / 2).max(1);
         }
     }
 

@@ -233,7 +233,7 @@ impl KeyStatistics {
         let prefixes = discovered.chain(of_rules).collect();
         let seconds = self.windows.map_or(0, |[previous, _]| scope.now.since(previous)).max(1000) as f64 / 1000.0;
         let hot_keys = self.hot_keys.iter().map(|(name, usage)| HotKey {
-            key: printable(&name.key, MAX_NAME_BYTES),
+            key: hot_key_name(name),
             database: scope.database(&name.map),
             commands_per_second: usage.commands as f64 / seconds,
             bytes_per_second: usage.bytes as f64 / seconds,
@@ -261,6 +261,12 @@ impl KeyStatistics {
             }
         });
     }
+}
+
+/// A key that was cut gets a suffix from its hash, so that it isn't merged with others that begin alike.
+fn hot_key_name(name: &KeyName) -> String {
+    let text = printable(&name.key, MAX_NAME_BYTES);
+    if name.key.len() > MAX_NAME_BYTES { format!("{text}#{:04x}", mix(name.hash) as u16) } else { text }
 }
 
 /// A row for a report. Resets the sizes, which each census counts anew.

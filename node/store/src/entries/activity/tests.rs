@@ -174,3 +174,16 @@ fn a_large_key_that_shrinks_or_is_deleted_leaves_the_list() {
     let big_keys = node.report().big_keys;
     assert!(big_keys[0].key == "c" && big_keys[1].bytes < 1000, "{big_keys:?}");
 }
+
+#[test]
+fn a_burst_on_a_quiet_node_counts_whole_and_long_keys_stay_apart() {
+    let mut node = Node::new();
+    let long_key = |number| format!("url:{}{number}", "x".repeat(200));
+    (0..900).for_each(|_| _ = node.read(&long_key(1)));
+    node.tick();
+    (0..10).for_each(|_| _ = node.read(&long_key(2)));
+    node.tick();
+    let report = node.report();
+    assert_close(row(&report, "url:").misses, 910);
+    assert_eq!(report.hot_keys.len(), 2);
+}
