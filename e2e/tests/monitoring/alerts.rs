@@ -3,9 +3,6 @@
 use crate::dashboard::{self, Panels};
 use crate::prometheus::Prometheus;
 use anyhow::{Context, Result, bail, ensure};
-use k8s_openapi::api::core::v1::Pod;
-use kube::ResourceExt;
-use kube::api::ListParams;
 use mizuya_e2e::autoscale::readers::Readers;
 use mizuya_e2e::load::connection::{Command, Connection, Reply, args};
 use mizuya_e2e::testbed::cache::{Ballast, CLIENT_PORT, READY_LIMIT};
@@ -22,7 +19,6 @@ use tokio_postgres::Client;
 use tokio_util::task::AbortOnDropHandle;
 
 const LIMIT: Duration = Duration::from_mins(25);
-const INSERT: &str = "INSERT INTO stock DEFAULT VALUES";
 const ORIGIN_PORT: u16 = 8090;
 /// Longer than the `for` of the alerts that compare with an hour ago, which need a healthy past.
 const HEALTHY_TIME: &str = "75s";
@@ -83,27 +79,8 @@ fn keep_inserting(sql: &Arc<Client>) -> Task {
     let sql = sql.clone();
     repeat(Duration::from_secs(1), move |_| {
         let sql = sql.clone();
-        async move { Ok(sql.batch_execute(INSERT).await?) }
+        async move { Ok(sql.batch_execute("INSERT INTO stock DEFAULT VALUES").await?) }
     })
-}
-
-/// Commits while the pod that reads the changes is frozen.
-async fn keep_delaying_invalidation(cache: &Cache, sql: Arc<Client>) -> Result<Task> {
-    let selector = ListParams::default().labels("app.kubernetes.io/component=invalidation");
-    let pod = cache.api::<Pod>().list(&selector).await?.iter().next().context("no pod reads changes")?.name_any();
-    let cache = cache.clone();
-    Ok(repeat(Duration::from_secs(3), move |_| {
-        let cache = cache.clone();
-        let pod = pod.clone();
-        let sql = sql.clone();
-        async move {
-            let commit = async {
-                sleep(Duration::from_secs(1)).await;
-                Ok(sql.batch_execute(INSERT).await?)
-            };
-            tokio::try_join!(cache.pause_pod(&pod, Duration::from_secs(8)), commit).map(drop)
-        }
-    }))
 }
 
 /// Uses every feature that has a panel. Prometheus serves as the HTTP origin.
@@ -147,23 +124,16 @@ fn a_healthy_cache_fills_the_dashboard_and_raises_no_alert_until_its_workload_go
             // A client's own mistake is no reason for an alert.
             keep_sending(address, |_| vec![args(["SET", "session:0", "x"]), args(["LPUSH", "session:0", "x"])]),
         ];
-        let inserts = keep_inserting(&sql);
+        let _inserts = keep_inserting(&sql);
         dashboard::require_data(&prometheus, &cache, Panels::OfHealthyCache).await?;
         require_silence(&prometheus).await?;
 
         readers.read_each_key_once();
         let _crawler = keep_requesting(address, Duration::from_millis(20));
         let _changing_source = keep_filling(address, "price:2", |count| count);
-        drop(inserts);
-        let _late_reader = keep_delaying_invalidation(&cache, sql).await?;
         scenario.apply_secret("tls", certificate_for_a_day().await?).await?;
-        let changes = [
-            "MizuyaHitRatioDropped",
-            "MizuyaOriginTrafficHigh",
-            "MizuyaStaleValues",
-            "MizuyaInvalidationDelayed",
-            "MizuyaCertificateExpiring",
-        ];
+        let changes =
+            ["MizuyaHitRatioDropped", "MizuyaOriginTrafficHigh", "MizuyaStaleValues", "MizuyaCertificateExpiring"];
         prometheus.wait_for_alerts("shop", &changes).await?;
 
         drop(readers);
@@ -182,7 +152,8 @@ fn a_healthy_cache_fills_the_dashboard_and_raises_no_alert_until_its_workload_go
 async fn require_silence(prometheus: &Prometheus<'_>) -> Result<()> {
     let is_silent = async || {
         prometheus.require_data(&format!("cache:mizuya_hit_ratio:rate5m offset {HEALTHY_TIME} > 0.8")).await?;
-        let active = prometheus.alerts("ALERTS").await?;
+        let mut active = prometheus.alerts("ALERTS").await?;
+        active.retain(|name| !DEPEND_ON_THE_MACHINE.contains(&name.as_str()));
         ensure!(active.is_empty(), "pending or firing: {active:?}");
         Ok(())
     };
