@@ -326,14 +326,14 @@ spec:
                             format: int32
                             type: integer
                           drill:
-                            description: 'Rehearses a failure: for a while, reads of a part of the keys find nothing or are slow, so that you see what your database and applications do.'
+                            description: 'Rehearses a failure: for a while, reads of some keys miss or are slow, so that you see what your database and applications do.'
                             properties:
                               delay:
                                 description: Instead of hiding the keys, delays replies by up to this time, such as `200ms`. At most `10s`.
                                 maxLength: 16
                                 type: string
                               maxReadsPerSecond:
-                                description: Ends it early if it makes more reads a second find nothing. This is for all nodes together, and each allows its share.
+                                description: Aborts the drill if it causes more than this many misses per second. The limit is for all nodes together, and each node allows its share.
                                 format: int32
                                 type: integer
                               percent:
@@ -341,7 +341,7 @@ spec:
                                 format: int32
                                 type: integer
                               until:
-                                description: When it ends, such as `2027-01-31T15:30:00Z`.
+                                description: When the drill ends, such as `2027-01-31T15:30:00Z`.
                                 format: date-time
                                 type: string
                             required:
@@ -349,7 +349,7 @@ spec:
                             - until
                             type: object
                           enabledPercent:
-                            description: Caches only this percentage of the keys, such as 10. Reads of other keys find nothing, so clients ask the database. Raise it step by step to introduce a cache.
+                            description: Caches only this percentage of the keys, such as 10. Reads of other keys miss, so clients ask the database. Raise it step by step to introduce a cache.
                             format: int32
                             type: integer
                           evictLast:
@@ -360,7 +360,7 @@ spec:
                             maxLength: 16
                             type: string
                           jitterPercent:
-                            description: Makes times to live shorter by a random part of up to this many percent, so that keys that were written together do not end together.
+                            description: Shortens each TTL by a random amount of up to this percentage, so that keys that were written together do not expire together.
                             format: int32
                             type: integer
                           maxMemory:
@@ -376,11 +376,11 @@ spec:
                             maxLength: 1024
                             type: string
                           serveStale:
-                            description: How long an expired value may still be returned, such as `30s`. The first `GET` after the expiry finds nothing, so that its client reads the database and writes the new value. Until then, all others get the old value. Do not use it for locks, counters and sessions.
+                            description: How long an expired value may still be returned, such as `30s`. The first `GET` after the expiry misses, so that its client reads the database and writes the new value. Until then, all others get the old value. Do not use it for locks, counters and sessions.
                             maxLength: 16
                             type: string
                           shadow:
-                            description: Stores values, but `GET`, `MGET` and `FETCH` find nothing. The metrics show how many reads would have been hits.
+                            description: Stores values, but `GET`, `MGET` and `FETCH` miss. The metrics show how many reads would have been hits.
                             type: boolean
                         type: object
                         x-kubernetes-validations:
@@ -1268,7 +1268,7 @@ spec:
                     type: object
                   perNode:
                     default: false
-                    description: 'Runs an independent cache on each Kubernetes node, as a DaemonSet. The Service leads each client to the cache on its own Kubernetes node. Only in mode `single` and without `storage`. Can only change while the cache is stopped. Default: `false`.'
+                    description: 'Runs an independent cache on each Kubernetes node, as a DaemonSet. The Service leads each client to the cache on its own Kubernetes node. Only in mode `single`, and without `storage` or `replication`. Can only change while the cache is stopped. Default: `false`.'
                     type: boolean
                   priorityClassName:
                     description: Priority class, as in a pod.
@@ -1486,7 +1486,7 @@ spec:
                 properties:
                   factor:
                     default: 2
-                    description: 'Copies of each key. A node has at most one of them. Default: `2`.'
+                    description: 'Copies of each key. A node has at most one of them. Leave it out with `placement.perNode`, which keeps one copy. Default: `2`.'
                     format: int32
                     type: integer
                   memberCountQuorum:
@@ -1551,14 +1551,14 @@ spec:
                       format: int32
                       type: integer
                     drill:
-                      description: 'Rehearses a failure: for a while, reads of a part of the keys find nothing or are slow, so that you see what your database and applications do.'
+                      description: 'Rehearses a failure: for a while, reads of some keys miss or are slow, so that you see what your database and applications do.'
                       properties:
                         delay:
                           description: Instead of hiding the keys, delays replies by up to this time, such as `200ms`. At most `10s`.
                           maxLength: 16
                           type: string
                         maxReadsPerSecond:
-                          description: Ends it early if it makes more reads a second find nothing. This is for all nodes together, and each allows its share.
+                          description: Aborts the drill if it causes more than this many misses per second. The limit is for all nodes together, and each node allows its share.
                           format: int32
                           type: integer
                         percent:
@@ -1566,7 +1566,7 @@ spec:
                           format: int32
                           type: integer
                         until:
-                          description: When it ends, such as `2027-01-31T15:30:00Z`.
+                          description: When the drill ends, such as `2027-01-31T15:30:00Z`.
                           format: date-time
                           type: string
                       required:
@@ -1574,7 +1574,7 @@ spec:
                       - until
                       type: object
                     enabledPercent:
-                      description: Caches only this percentage of the keys, such as 10. Reads of other keys find nothing, so clients ask the database. Raise it step by step to introduce a cache.
+                      description: Caches only this percentage of the keys, such as 10. Reads of other keys miss, so clients ask the database. Raise it step by step to introduce a cache.
                       format: int32
                       type: integer
                     evictLast:
@@ -1585,7 +1585,7 @@ spec:
                       maxLength: 16
                       type: string
                     jitterPercent:
-                      description: Makes times to live shorter by a random part of up to this many percent, so that keys that were written together do not end together.
+                      description: Shortens each TTL by a random amount of up to this percentage, so that keys that were written together do not expire together.
                       format: int32
                       type: integer
                     maxMemory:
@@ -1601,11 +1601,11 @@ spec:
                       maxLength: 1024
                       type: string
                     serveStale:
-                      description: How long an expired value may still be returned, such as `30s`. The first `GET` after the expiry finds nothing, so that its client reads the database and writes the new value. Until then, all others get the old value. Do not use it for locks, counters and sessions.
+                      description: How long an expired value may still be returned, such as `30s`. The first `GET` after the expiry misses, so that its client reads the database and writes the new value. Until then, all others get the old value. Do not use it for locks, counters and sessions.
                       maxLength: 16
                       type: string
                     shadow:
-                      description: Stores values, but `GET`, `MGET` and `FETCH` find nothing. The metrics show how many reads would have been hits.
+                      description: Stores values, but `GET`, `MGET` and `FETCH` miss. The metrics show how many reads would have been hits.
                       type: boolean
                   type: object
                   x-kubernetes-validations:
@@ -1783,7 +1783,7 @@ spec:
                         type: string
                     type: object
                   size:
-                    description: 'Size of each volume, such as `12Gi`. If it is unset, a new cache gets three times the memory limit of a node, and at least `1Gi`: two snapshots must fit. A larger value enlarges the volumes without a restart, if their storage class allows it. They keep their size when you change the memory; the condition `VolumesLargeEnough` says if that is too small.'
+                    description: 'Size of each volume, such as `12Gi`. If it is unset, a new cache gets three times the memory limit of a node, and at least `1Gi`: two snapshots must fit. A larger value enlarges the volumes without a restart, if their storage class allows it, and a value below `status.volumeSize` is refused. The volumes keep their size when you change the memory; the condition `VolumesLargeEnough` says if that is too small.'
                     maxLength: 1024
                     type: string
                   snapshotInterval:
@@ -1896,6 +1896,9 @@ spec:
             - fieldPath: .placement.perNode
               message: 'placement.perNode runs independent caches without volumes: set mode to single, and leave storage out'
               rule: '!self.placement.perNode || self.mode == ''single'' && !has(self.storage)'
+            - fieldPath: .replication.factor
+              message: 'placement.perNode keeps one copy of each key: leave replication.factor out or set it to 1, or use mode ha for copies'
+              rule: '!self.placement.perNode || self.replication.factor <= 2'
             - fieldPath: .service.port
               message: service.port must be between 1 and 65535, and differ from the ports of origins
               rule: '!has(self.service.port) || self.service.port >= 1 && self.service.port <= 65535 && (!has(self.origins) || self.origins.all(origin, origin.port != self.service.port))'
@@ -2377,6 +2380,10 @@ spec:
                 description: Number of pods that have the newest template.
                 format: int32
                 type: integer
+              volumeSize:
+                description: Size that each volume was asked for, such as `12Gi`. Absent without `spec.storage`.
+                maxLength: 1024
+                type: string
             type: object
         required: []
         title: CacheCluster
@@ -2386,6 +2393,9 @@ spec:
           rule: self.metadata.name.size() <= 40
         - message: 'metadata.name becomes the name of a Service: use lower-case letters, digits and ''-'', begin with a letter and end with a letter or digit'
           rule: self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')
+        - fieldPath: .spec.storage.size
+          message: 'storage.size is below status.volumeSize, and Kubernetes shrinks no volume: raise it or leave it out. For smaller volumes, remove storage, wait until the cache is Ready, delete any retained claims, and set storage again'
+          rule: '!has(self.spec.storage) || !has(self.spec.storage.size) || !isQuantity(self.spec.storage.size) || !has(oldSelf.spec.storage) || has(oldSelf.spec.storage.size) || !has(oldSelf.status.volumeSize) || !quantity(self.spec.storage.size).isLessThan(quantity(oldSelf.status.volumeSize))'
     served: true
     storage: true
     subresources:

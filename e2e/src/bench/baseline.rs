@@ -41,7 +41,9 @@ impl Baseline {
         let mut listener =
             TcpListener::bind(self.address).with_context(|| format!("can't listen on {}", self.address))?;
         poll.registry().register(&mut listener, LISTENER, Interest::READABLE)?;
-        let (mut connections, mut input, replies) = (HashMap::new(), vec![0; 64 << 10], vec![b'$'; self.replies]);
+        let mut connections = HashMap::new();
+        let mut input = vec![0; 64 << 10];
+        let replies = vec![b'$'; self.replies];
         loop {
             poll.poll(&mut events, None)?;
             for event in &events {

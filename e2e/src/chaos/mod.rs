@@ -9,7 +9,7 @@ mod fault;
 mod summary;
 
 use crate::load::{Load, Retries};
-use crate::testbed::cache::{Ballast, READY_LIMIT};
+use crate::testbed::cache::Ballast;
 use crate::testbed::{Cache, Kubernetes, Wait, operator};
 use anyhow::{Context, Result, bail, ensure};
 use collections::CollectionLoad;
@@ -50,9 +50,8 @@ pub async fn run(duration: Duration, seed: u64, only: &str) -> Result<()> {
 
 async fn inject_faults(cache: &Cache, kinds: Vec<Fault>, seed: u64, duration: Duration) -> Result<()> {
     let replication = json!({ "factor": 2, "writeQuorum": 2 });
-    cache.apply(&Ballast::spec(json!({ "replicas": 3, "replication": replication, "storage": {} }))).await?;
-    cache.wait_until_ready(READY_LIMIT).await?;
-    let mut ballast = Ballast::start(cache).await?;
+    let mut ballast =
+        cache.create_full(&Ballast::spec(json!({ "replicas": 3, "replication": replication, "storage": {} }))).await?;
     let mut collections = CollectionLoad::start(cache.service_address().await?);
     let mut load = Load::start(cache.load_options(Retries::Once).await?).await?;
     let start = Instant::now();

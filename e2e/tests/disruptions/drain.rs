@@ -5,7 +5,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::Api;
 use mizuya_e2e::load::Retries;
 use mizuya_e2e::recording::RecordedLoad;
-use mizuya_e2e::testbed::cache::{Ballast, READY_LIMIT};
+use mizuya_e2e::testbed::cache::Ballast;
 use mizuya_e2e::testbed::{Cache, Scenario, scenario};
 use serde_json::json;
 use std::time::Duration;
@@ -32,9 +32,7 @@ fn drain_of_a_node_during_a_roll_causes_no_client_errors() {
 /// Drains the node of one pod of a full cache under load. `also` is called just before that.
 async fn drained(scenario: &Scenario, also: impl AsyncFnOnce(&Cache) -> Result<()>) -> Result<()> {
     let cache = scenario.cache("drained");
-    cache.apply(&Ballast::spec(json!({ "replicas": 3 }))).await?;
-    cache.wait_until_ready(READY_LIMIT).await?;
-    let _ballast = Ballast::start(&cache).await?;
+    let _ballast = cache.create_full(&Ballast::spec(json!({ "replicas": 3 }))).await?;
     let load = RecordedLoad::start(&cache, Retries::Off).await?;
     let pod = cache.pod(1);
     let node = node_of(&cache, &pod).await?;

@@ -41,9 +41,7 @@ fn operator_killed_in_a_scale_down_is_replaced_by_one_that_finishes_it() {
 fn operator_killed_at_each_step_rotates_everything_twice_while_a_pod_is_down() {
     scenario("rotation", LIMIT, async |scenario| {
         let cache = scenario.cache("rotated");
-        cache.apply(&Ballast::small_spec(json!({ "replicas": 3 }))).await?;
-        cache.wait_until_ready(READY_LIMIT).await?;
-        let _ballast = Ballast::start(&cache).await?;
+        let _ballast = cache.create_full(&Ballast::small_spec(json!({ "replicas": 3 }))).await?;
         let load = RecordedLoad::start(&cache, Retries::Off).await?;
         scenario.kubectl(&["create", "quota", "two-pods", "--hard=pods=2"]).await?;
         scenario.kubectl(&["wait", "quota/two-pods", "--for=jsonpath={.status.used.pods}=3"]).await?;
@@ -215,17 +213,16 @@ fn operator_that_may_not_read_a_secret_says_so_until_it_may() {
         let secrets = rules.iter_mut().find(|rule| rule["resources"] == json!(["secrets"]));
         secrets.context("the operator's role has no rule for Secrets")?["verbs"] = json!(["create", "patch"]);
         kubernetes.kubectl_with_input(&["replace", "-f", "-"], &without.to_string()).await?;
-        let stalled = cache.wait_for("Stalled", LIMIT, |object| {
-            condition(object, "Stalled").filter(|stalled| stalled.status == "True")
+        // The operator rereads the cache's own Secrets more often, so the status may name one of those first.
+        let stalled = cache.wait_for("Stalled to name Secret users", READY_LIMIT, |object| {
+            condition(object, "Stalled")
+                .filter(|stalled| stalled.status == "True" && stalled.message.contains("Secret users"))
         });
         let stalled = stalled.await;
         kubernetes.kubectl_with_input(&["replace", "-f", "-"], &role.to_string()).await?;
         let stalled = stalled?;
         scenario.log(&stalled.message);
-        ensure!(stalled.reason == "Unreadable", "{stalled:?}");
-        // The operator also rereads the cache's own Secrets, and names the first one that it is refused.
-        let names_a_secret = ["Secret users", "Secret guarded-"].iter().any(|name| stalled.message.contains(name));
-        ensure!(names_a_secret && stalled.message.contains("forbidden"), "{stalled:?}");
+        ensure!(stalled.reason == "Unreadable" && stalled.message.contains("forbidden"), "{stalled:?}");
         cache.wait_until_ready(LIMIT).await?;
         cache.wait_for_condition("Stalled", "False", READY_LIMIT).await.map(drop)
     });

@@ -20,9 +20,7 @@ const DAY: Duration = Duration::from_hours(24);
 fn certificates_that_are_old_or_lack_one_secret_are_replaced_without_client_errors() {
     scenario("renewal", LIMIT, async |scenario| {
         let cache = scenario.cache("renewed");
-        cache.apply(&Ballast::small_spec(json!({ "replicas": 3 }))).await?;
-        cache.wait_until_ready(READY_LIMIT).await?;
-        let _ballast = Ballast::start(&cache).await?;
+        let _ballast = cache.create_full(&Ballast::small_spec(json!({ "replicas": 3 }))).await?;
         let load = RecordedLoad::start(&cache, Retries::Off).await?;
         let pods = cache.pod_uids().await?;
         let first = cache.secret_files(&cache.nodes_secret()).await?;
@@ -62,9 +60,7 @@ fn certificates_that_are_old_or_lack_one_secret_are_replaced_without_client_erro
 fn certificates_are_repaired_without_losing_a_key_when_both_secrets_are_deleted_and_a_pod_is_evicted() {
     scenario("deleted-secrets", LIMIT, async |scenario| {
         let cache = scenario.cache("repaired");
-        cache.apply(&Ballast::small_spec(json!({ "replicas": 3 }))).await?;
-        cache.wait_until_ready(READY_LIMIT).await?;
-        let _ballast = Ballast::start(&cache).await?;
+        let _ballast = cache.create_full(&Ballast::small_spec(json!({ "replicas": 3 }))).await?;
         let load = RecordedLoad::start(&cache, Retries::Once).await?;
         let evicted = cache.pod(1);
         let before = cache.pod_uid(&evicted).await?;

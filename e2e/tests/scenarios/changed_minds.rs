@@ -95,9 +95,7 @@ fn changed_machine_gets_a_new_volume_if_the_old_one_is_bound_to_a_lost_machine()
 /// Runs `changes` on a full cache, and fails if a client of the checked load notices them.
 async fn under_load(scenario: &Scenario, spec: Value, changes: impl AsyncFnOnce(&Cache) -> Result<()>) -> Result<()> {
     let cache = scenario.cache("changed");
-    cache.apply(&Ballast::small_spec(spec)).await?;
-    cache.wait_until_ready(READY_LIMIT).await?;
-    let _ballast = Ballast::start(&cache).await?;
+    let _ballast = cache.create_full(&Ballast::small_spec(spec)).await?;
     let mut options = cache.load_options(Retries::Off).await?;
     // These scenarios run side by side for minutes.
     options.writes_per_second /= 2;

@@ -37,9 +37,7 @@ fn plan_says_what_a_change_will_do_and_changes_nothing() {
         let spec = Ballast::spec(json!({ "replicas": 3 }));
         let new = plan(scenario, &cache, &spec).await?;
         ensure!(new.kinds() == ["Start"] && new.text.contains("3 pods"), "{new:?}");
-        cache.apply(&spec).await?;
-        cache.wait_until_ready(READY_LIMIT).await?;
-        let _ballast = Ballast::start(&cache).await?;
+        let _ballast = cache.create_full(&spec).await?;
         let load = RecordedLoad::start(&cache, Retries::Off).await?;
         let before = versions(scenario).await?;
         let mut wrong = Vec::new();

@@ -83,9 +83,7 @@ fn resize_of_a_full_cache_to_half_the_memory_keeps_all_protected_keys() {
         let mut spec = Ballast::spec(json!({ "replicas": 3, "storage": {} }));
         spec["memory"] = json!({});
         spec["resources"] = memory("192Mi")["resources"].take();
-        cache.apply(&spec).await?;
-        cache.wait_until_ready(READY_LIMIT).await?;
-        let _ballast = Ballast::start(&cache).await?;
+        let _ballast = cache.create_full(&spec).await?;
         let load = RecordedLoad::start(&cache, Retries::Off).await?;
         let before = cache.incarnations().await?;
         cache.patch(&memory("96Mi")).await?;

@@ -34,9 +34,7 @@ fn restore_under_another_name_is_a_cache_of_its_own_and_the_original_notices_not
         let original = scenario.cache("sessions");
         // Without the policy, nothing but the nodes themselves keeps the copies out.
         let spec = json!({ "replicas": 3, "storage": {}, "network": { "policy": false } });
-        original.apply(&Ballast::small_spec(spec)).await?;
-        original.wait_until_ready(READY_LIMIT).await?;
-        let _ballast = Ballast::start(&original).await?;
+        let _ballast = original.create_full(&Ballast::small_spec(spec)).await?;
         let load = RecordedLoad::start(&original, Retries::Off).await?;
         let replace_a_pod = async || {
             let pod = original.pod(1);
@@ -82,9 +80,7 @@ fn restore_under_another_name_is_a_cache_of_its_own_and_the_original_notices_not
 fn restore_under_the_same_name_after_a_year_has_the_keys_of_its_volumes() {
     scenario("restored", LIMIT, async |scenario| {
         let cache = scenario.cache("sessions");
-        cache.apply(&Ballast::small_spec(json!({ "replicas": 3, "storage": {} }))).await?;
-        cache.wait_until_ready(READY_LIMIT).await?;
-        let ballast = Ballast::start(&cache).await?;
+        let ballast = cache.create_full(&Ballast::small_spec(json!({ "replicas": 3, "storage": {} }))).await?;
         write(&cache, 0..KEYS).await?;
         let mut backup = Backup::of(scenario).await?;
         backup.replace_secrets(&cache.aged_secrets(YEAR).await?);
@@ -111,9 +107,7 @@ fn restore_under_the_same_name_after_a_year_has_the_keys_of_its_volumes() {
 fn restore_of_a_deleted_stateful_set_finds_all_volumes_and_retention_still_holds() {
     scenario("deleted-set", LIMIT, async |scenario| {
         let cache = scenario.cache("kept");
-        cache.apply(&Ballast::small_spec(json!({ "replicas": 3, "storage": {} }))).await?;
-        cache.wait_until_ready(READY_LIMIT).await?;
-        let _ballast = Ballast::start(&cache).await?;
+        let _ballast = cache.create_full(&Ballast::small_spec(json!({ "replicas": 3, "storage": {} }))).await?;
         write(&cache, 0..KEYS).await?;
         let claims = claim_uids(&cache, 3).await?;
         let pods = cache.pod_uids().await?;

@@ -149,9 +149,7 @@ async fn take_images_from_elsewhere(scenario: &Scenario) -> Result<()> {
 /// Starts a rolling restart of a full cache under load, and checks the recordings when every pod was replaced.
 async fn rolled(scenario: &Scenario, start: impl AsyncFnOnce(&Cache) -> Result<()>) -> Result<Cache> {
     let cache = scenario.cache("rolled");
-    cache.apply(&Ballast::spec(json!({ "replicas": 3 }))).await?;
-    cache.wait_until_ready(READY_LIMIT).await?;
-    let _ballast = Ballast::start(&cache).await?;
+    let _ballast = cache.create_full(&Ballast::spec(json!({ "replicas": 3 }))).await?;
     let pods = cache.pod_names().await?;
     let mut before = Vec::new();
     for pod in &pods {

@@ -20,9 +20,7 @@ const REDIS_PORT: u16 = 6379;
 fn service_changes_its_port_and_type_without_a_restart_or_a_new_address() {
     scenario("service", LIMIT, async |scenario| {
         let cache = scenario.cache("exposed");
-        cache.apply(&Ballast::spec(json!({ "replicas": 2 }))).await?;
-        cache.wait_until_ready(READY_LIMIT).await?;
-        let _ballast = Ballast::start(&cache).await?;
+        let _ballast = cache.create_full(&Ballast::spec(json!({ "replicas": 2 }))).await?;
         let incarnations = cache.incarnations().await?;
         let mut options = cache.load_options(Retries::Off).await?;
         options.address.set_port(REDIS_PORT);

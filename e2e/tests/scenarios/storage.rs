@@ -90,7 +90,7 @@ fn storage_that_is_retained_brings_nothing_back_that_was_deleted_meanwhile() {
     });
 }
 
-/// Three times the memory limit, and not again when that changes.
+/// The size is three times the first memory limit. Neither a later limit nor a later `storage.size` lowers it.
 #[test]
 fn storage_without_a_size_follows_the_memory_of_a_new_cache() {
     scenario("volume-size", LIMIT, async |scenario| {
@@ -104,7 +104,12 @@ fn storage_without_a_size_follows_the_memory_of_a_new_cache() {
         cache.apply(&spec("300Mi")).await?;
         cache.wait_until_ready(LIMIT).await?;
         ensure!(claimed(&cache).await? == "2Gi", "{}", claimed(&cache).await?);
-        Ok(())
+
+        // 1Gi is what a new cache with this memory would get.
+        let refusal = cache.patch(&json!({ "storage": { "size": "1Gi" } })).await.err();
+        let refusal = format!("{:#}", refusal.context("a size below that of the volumes was accepted")?);
+        ensure!(refusal.contains("storage.size is below status.volumeSize"), "{refusal}");
+        cache.patch(&json!({ "storage": { "size": "2Gi" } })).await
     });
 }
 

@@ -57,6 +57,11 @@ fn invalid() -> Vec<(&'static str, Value, &'static [&'static str])> {
         ),
         ("several single nodes", json!({ "mode": "single", "replicas": 2 }), &["leave replicas out"]),
         ("no partitions", json!({ "partitions": 0 }), &["partitions", "leave it out"]),
+        (
+            "copies in a cache on each Kubernetes node",
+            json!({ "mode": "single", "placement": { "perNode": true }, "replication": { "factor": 3 } }),
+            &["perNode keeps one copy", "leave replication.factor out"],
+        ),
         ("an image with a space", json!({ "image": "mizuya node" }), &["image", "without spaces"]),
         ("a leave timeout without a unit", json!({ "leaveTimeout": "5" }), &["leaveTimeout", "5s"]),
         (

@@ -38,6 +38,9 @@ pub struct CacheClusterStatus {
     /// at least this capacity is never blocked for lack of memory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_ready_capacity: Option<i64>,
+    /// Size that each volume was asked for, such as `12Gi`. Absent without `spec.storage`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub volume_size: Option<String>,
     /// Address for clients inside the Kubernetes cluster, such as `quickstart.default.svc:3320`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<String>,

@@ -199,6 +199,13 @@ pub const RULES: &[Rule] = &[
         "!self.placement.perNode || self.mode == 'single' && !has(self.storage)",
         "placement.perNode runs independent caches without volumes: set mode to single, and leave storage out",
     ),
+    // 2 is the default, which looks the same as a 2 that somebody wrote.
+    rule(
+        "spec",
+        ".replication.factor",
+        "!self.placement.perNode || self.replication.factor <= 2",
+        "placement.perNode keeps one copy of each key: leave replication.factor out or set it to 1, or use mode ha for copies",
+    ),
     rule(
         "spec",
         ".service.port",
@@ -286,6 +293,15 @@ pub const RULES: &[Rule] = &[
         ".size",
         "!has(self.size) || !has(oldSelf.size) || !isQuantity(self.size) || !quantity(self.size).isLessThan(quantity(oldSelf.size))",
         "storage.size cannot be lowered, because Kubernetes shrinks no volume: remove storage, wait until the cache is Ready, delete any retained claims, and set storage again. The keys stay in memory meanwhile",
+    ),
+    // Without a former size, only the status knows what the operator has chosen.
+    rule(
+        "",
+        ".spec.storage.size",
+        "!has(self.spec.storage) || !has(self.spec.storage.size) || !isQuantity(self.spec.storage.size) || \
+         !has(oldSelf.spec.storage) || has(oldSelf.spec.storage.size) || !has(oldSelf.status.volumeSize) || \
+         !quantity(self.spec.storage.size).isLessThan(quantity(oldSelf.status.volumeSize))",
+        "storage.size is below status.volumeSize, and Kubernetes shrinks no volume: raise it or leave it out. For smaller volumes, remove storage, wait until the cache is Ready, delete any retained claims, and set storage again",
     ),
     rule(
         "spec.storage",

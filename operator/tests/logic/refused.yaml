@@ -277,6 +277,13 @@
 - name: per-node-cluster
   spec: {placement: {perNode: true}}
   refused: 'placement.perNode runs independent caches'
+- name: per-node-with-copies
+  spec: {mode: single, placement: {perNode: true}, replication: {factor: 3}}
+  refused: 'placement.perNode keeps one copy of each key'
+- name: first-size-below-the-chosen-one
+  before: {storage: {}}
+  spec: {storage: {size: 500Mi}}
+  refused: 'storage.size is below status.volumeSize'
 - name: service-port-of-an-origin
   spec: {service: {port: 8090}, origins: [{name: a, port: 8090, url: 'http://a'}]}
   refused: 'service.port must be between 1 and 65535'

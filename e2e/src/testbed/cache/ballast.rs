@@ -1,6 +1,6 @@
 //! Evictable entries that keep a cache full and evicting, as a real one always is.
 
-use super::Cache;
+use super::{Cache, READY_LIMIT};
 use crate::load::connection::{Command, Connection};
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
@@ -76,6 +76,13 @@ async fn keep_writing(address: SocketAddr, mut next: usize) {
 }
 
 impl Cache {
+    /// Applies a spec from [`Ballast::spec`] or [`Ballast::small_spec`], and returns when the cache is ready and evicts.
+    pub async fn create_full(&self, spec: &Value) -> Result<Ballast> {
+        self.apply(spec).await?;
+        self.wait_until_ready(READY_LIMIT).await?;
+        Ballast::start(self).await
+    }
+
     /// Fails if a node may have evicted checked keys, because a test can't tell those from lost ones. In a cache that
     /// evicts, they must have `evictLast`.
     pub async fn require_no_checked_key_evicted(&self) -> Result<()> {

@@ -78,7 +78,7 @@ impl Finding {
             status: status.to_owned(),
             reason: self.reason.to_string(),
             message: text_limits::message(&self.message),
-            observed_generation: reconciled.observed.kubernetes.cluster.metadata.generation,
+            observed_generation: reconciled.generation(),
             last_transition_time: unchanged
                 .map_or(Time(reconciled.observed.now), |old| old.last_transition_time.clone()),
         }

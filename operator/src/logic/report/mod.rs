@@ -14,7 +14,10 @@ use events::Event;
 
 use super::{
     observed::Observed,
-    plan::{Plan, step::Step},
+    plan::{
+        Plan,
+        step::{KubernetesWrite, Step},
+    },
 };
 use crate::crd::CacheClusterStatus;
 
@@ -67,6 +70,23 @@ struct Reconciled<'a> {
     outcome: &'a Outcome,
     /// The status that the reconcile before wrote.
     previous: &'a CacheClusterStatus,
+}
+
+impl Reconciled<'_> {
+    /// The size that this reconcile wrote to `spec.replicas`.
+    fn written_replicas(&self) -> Option<u32> {
+        self.outcome.done.iter().find_map(|step| match step {
+            Step::Kubernetes(KubernetesWrite::CorrectScale { replicas }) => Some(*replicas),
+            _ => None,
+        })
+    }
+
+    /// The generation that the new status describes. The operator's own write to `spec.replicas` raises the generation,
+    /// and must not look like a user's change. That write names the resource version, so no other change came between.
+    fn generation(&self) -> Option<i64> {
+        let observed = self.observed.kubernetes.cluster.metadata.generation?;
+        Some(observed + i64::from(self.written_replicas().is_some()))
+    }
 }
 
 /// Compares with the previous status too: an event is only published when something changes.

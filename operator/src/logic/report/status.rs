@@ -14,12 +14,7 @@ use crate::{
         names::Child,
         observed::Observed,
         operator_facts::OperatorFacts,
-        plan::{
-            capacity::Layout,
-            progress::Progress,
-            rotation,
-            step::{KubernetesWrite, Step},
-        },
+        plan::{capacity::Layout, progress::Progress, rotation},
         preview::preview,
         validation,
     },
@@ -49,7 +44,7 @@ pub(super) fn status(reconciled: &Reconciled<'_>) -> CacheClusterStatus {
     let OperatorFacts { namespace, node_image, reads_nodes } = observed.operator.clone();
     let cancelled_now = plan.cancels_removal.then_some(Time(observed.now));
     CacheClusterStatus {
-        observed_generation: kubernetes.cluster.metadata.generation,
+        observed_generation: reconciled.generation(),
         replicas: pods as i32,
         replicas_from: kubernetes.replicas_from(),
         corrected_replicas: corrected_replicas(reconciled),
@@ -60,6 +55,7 @@ pub(super) fn status(reconciled: &Reconciled<'_>) -> CacheClusterStatus {
         image: image.filter(|image| !image.is_empty()),
         last_ready_image: ready_image.or_else(|| previous.last_ready_image.clone()),
         last_ready_capacity: ready_capacity.or(previous.last_ready_capacity),
+        volume_size: kubernetes.current_volume_size().map(|size| size.0.clone()),
         endpoint: Some(format!(
             "{}.{}.svc:{}",
             id.name,
@@ -114,10 +110,7 @@ fn certificates(reconciled: &Reconciled<'_>) -> Option<CertificateStatus> {
 }
 
 fn corrected_replicas(reconciled: &Reconciled<'_>) -> Option<i32> {
-    let written = reconciled.outcome.done.iter().find_map(|step| match step {
-        Step::Kubernetes(KubernetesWrite::CorrectScale { replicas }) => Some(*replicas as i32),
-        _ => None,
-    });
+    let written = reconciled.written_replicas().map(|replicas| replicas as i32);
     let is_unmanaged = reconciled.observed.kubernetes.replicas_from() == ReplicasFrom::Default;
     written.or(reconciled.previous.corrected_replicas).filter(|_| is_unmanaged)
 }

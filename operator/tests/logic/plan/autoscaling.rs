@@ -1,6 +1,7 @@
 //! The miss-ratio curve in whole reconciles: scale-downs of a full cache, and `spec.autoscaling` (rules Z7 and Z8).
 
 use mizuya_operator::crd::Autoscaling;
+use serde_json::json;
 
 use super::{condition, message, reason, world::World};
 
@@ -90,4 +91,12 @@ fn a_cache_stays_ready_while_the_autoscaler_changes_it_unless_a_pod_cannot_run()
     let mut world = full(3, |_| 0.3);
     world.kubernetes.without_room.insert(3);
     assert_eq!(unready_reasons_while_growing(&mut world), ["Unschedulable"]);
+}
+
+#[test]
+fn a_cache_stays_ready_when_the_operator_writes_the_autoscalers_size_to_a_spec_without_replicas() {
+    let mut world = full(3, |_| 0.3);
+    world.somebody_applies(&json!({ "f:spec": { "f:autoscaling": {} } }));
+    assert_eq!(unready_reasons_while_growing(&mut world), [""; 0]);
+    assert_eq!(world.steps(&["scale to"]), ["scale to 4"]);
 }

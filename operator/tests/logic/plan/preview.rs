@@ -63,7 +63,10 @@ fn fewer_nodes_move_keys_cost_misses_or_are_blocked() {
     assert!(plan[0].0 == ChangeKind::Blocked && plan[0].1.starts_with("ScaleInBlocked"), "{plan:?}");
     assert_eq!(world.kubernetes.pods.len(), 3);
 
-    let (plan, world) = planned(100, |spec| (spec.replicas, spec.scale_down.allow_eviction) = (2, true));
+    let (plan, world) = planned(100, |spec| {
+        spec.replicas = 2;
+        spec.scale_down.allow_eviction = true;
+    });
     assert!(kinds(&plan).ends_with(&[ChangeKind::Move, ChangeKind::Misses]), "{plan:?}");
     assert!(world.nodes.has_evicted);
 }

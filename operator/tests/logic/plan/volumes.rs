@@ -31,6 +31,7 @@ fn volumes_follow_the_memory_of_a_new_cache_and_stay_as_they_are_afterwards() {
     world.edit(|spec| spec.resources = Some(memory("8Gi")));
     world.run_until_rest(300);
     assert_eq!(size(&world), "12Gi");
+    assert_eq!(world.cluster.status.unwrap().volume_size.as_deref(), Some("12Gi"));
 }
 
 /// Its size was written into the spec as the default of that time.

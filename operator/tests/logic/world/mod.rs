@@ -329,7 +329,8 @@ impl World {
             KubernetesWrite::WriteSecret { change, resource_version } => {
                 let present = self.kubernetes.secrets.observed.get(&change.target());
                 (present.map(|secret| &secret.resource_version) == resource_version.as_ref()).then_some(())?;
-                let (id, observed) = (Identity::of(&self.cluster), self.observe());
+                let id = Identity::of(&self.cluster);
+                let observed = self.observe();
                 self.kubernetes.secrets.write(*change, &id, rotation::request(&observed), self.now);
                 let metadata = || json!({ "metadata": { "ownerReferences": [id.owner()] } });
                 self.kubernetes.children.entry(change.target()).or_insert_with(metadata);
