@@ -84,11 +84,7 @@ pub async fn run(memory: &str, selection: Selection<'_>) -> Result<()> {
     let other = Cache::named(&kubernetes, NAMESPACE, OTHER);
     let result = attack_all(&cache, &other, memory, &attacks, selection).await;
     if result.is_ok() {
-        // First, because Kubernetes looks after a namespace with running pods only once a minute or so.
-        kubernetes
-            .kubectl(&["delete", "cachecluster", NAME, OTHER, "--namespace", NAMESPACE, "--cascade=foreground"])
-            .await?;
-        kubernetes.remove_namespace(NAMESPACE).await?;
+        kubernetes.remove_caches_and_namespace(NAMESPACE).await?;
     } else {
         println!("the cache was not removed, so that you can examine it: kubectl -n {NAMESPACE} describe cc {NAME}");
     }

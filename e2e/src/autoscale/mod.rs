@@ -47,7 +47,7 @@ pub async fn show(plot: Option<&Path>) -> Result<()> {
     kubernetes.kubectl(&["create", "namespace", NAMESPACE]).await?;
     let cache = Cache::named(&kubernetes, NAMESPACE, "pages");
     follow_working_set(&cache, async || cache.apply_as_gitops_agent(&spec()).await, plot).await?;
-    kubernetes.remove_namespace(NAMESPACE).await
+    kubernetes.remove_caches_and_namespace(NAMESPACE).await
 }
 
 /// Doubles the working set, halves it, and then reads each key once. Fails if the cache doesn't follow, changes its

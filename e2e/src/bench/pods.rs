@@ -21,7 +21,7 @@ pub(super) async fn measure(run: &Run<'_>) -> Result<Vec<Row>> {
     kubernetes.remove_namespace(NAMESPACE).await?;
     kubernetes.kubectl(&["create", "namespace", NAMESPACE]).await?;
     let measured = measure_cache(run, &Cache::named(&kubernetes, NAMESPACE, NAME)).await;
-    let removed = kubernetes.remove_namespace(NAMESPACE).await;
+    let removed = kubernetes.remove_caches_and_namespace(NAMESPACE).await;
     let rows = measured?;
     removed.map(|()| rows)
 }

@@ -41,7 +41,7 @@ pub async fn run(duration: Duration, seed: u64, only: &str) -> Result<()> {
     let result = inject_faults(&cache, kinds, seed, duration).await;
     heal_partitions()?;
     if result.is_ok() {
-        kubernetes.remove_namespace(NAMESPACE).await?;
+        kubernetes.remove_caches_and_namespace(NAMESPACE).await?;
     } else {
         println!("the cache was not removed, so that you can examine it: kubectl -n {NAMESPACE} describe cc {NAME}");
     }

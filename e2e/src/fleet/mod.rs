@@ -138,9 +138,6 @@ async fn new_cache(kubernetes: &Kubernetes) -> Result<NewCache> {
     let created = start.elapsed().as_secs_f64();
     cache.wait_until_ready(READY_LIMIT).await?;
     let ready = start.elapsed().as_secs_f64();
-    kubernetes
-        .kubectl(&["delete", "cachecluster", &cache.name, "--namespace", OTHER_NAMESPACE, "--cascade=foreground"])
-        .await?;
-    kubernetes.remove_namespace(OTHER_NAMESPACE).await?;
+    kubernetes.remove_caches_and_namespace(OTHER_NAMESPACE).await?;
     Ok(NewCache { created, ready })
 }

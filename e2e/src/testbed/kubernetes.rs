@@ -93,6 +93,13 @@ impl Kubernetes {
         run(self.kubectl_command(arguments), input).await
     }
 
+    /// Deletes the caches of a namespace, and then the namespace. Kubernetes would wait for half the pods' grace period
+    /// before it checks a namespace with running pods again.
+    pub async fn remove_caches_and_namespace(&self, name: &str) -> Result<()> {
+        self.kubectl(&["delete", "cacheclusters", "--all", "--namespace", name, "--cascade=foreground"]).await?;
+        self.remove_namespace(name).await
+    }
+
     /// Deletes a namespace, if it exists, and waits until everything in it is deleted.
     pub async fn remove_namespace(&self, name: &str) -> Result<()> {
         let limit = format!("--timeout={}s", NAMESPACE_LIMIT.as_secs());

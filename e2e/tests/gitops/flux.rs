@@ -51,7 +51,8 @@ pub(crate) struct Flux<'a> {
     files: TempDir,
     address: String,
     revision: Cell<u32>,
-    _processes: [Child; 2],
+    _server: Child,
+    controller: Child,
 }
 
 impl<'a> Flux<'a> {
@@ -105,8 +106,14 @@ impl<'a> Flux<'a> {
         controller.env("RUNTIME_NAMESPACE", namespace).env("KUBECONFIG", scenario.kubernetes.kubeconfig());
         let log = fs::File::create(files.path().join("controller.log"))?;
         controller.stdout(log.try_clone()?).stderr(log).kill_on_drop(true);
-        let processes = [server.spawn()?, controller.spawn()?];
-        Ok(Self { scenario, files, address: address.to_string(), revision: Cell::new(0), _processes: processes })
+        Ok(Self {
+            scenario,
+            files,
+            address: address.to_string(),
+            revision: Cell::new(0),
+            _server: server.spawn()?,
+            controller: controller.spawn()?,
+        })
     }
 
     /// Changes fields of the Kustomization's spec, such as the `interval` at which Flux looks for drift.
@@ -163,5 +170,17 @@ impl<'a> Flux<'a> {
         };
         let done = Wait::new("Flux to apply the files", LIMIT).by_polling(applied).await;
         done.with_context(|| fs::read_to_string(self.files.path().join("controller.log")).unwrap_or_default())
+    }
+}
+
+impl Drop for Flux<'_> {
+    /// Removes the controller's finalizer, which would keep the namespace from being deleted.
+    fn drop(&mut self) {
+        let _ = self.controller.start_kill();
+        let kubernetes = &self.scenario.kubernetes;
+        let mut kubectl = std::process::Command::new(kubernetes.kubectl_path());
+        kubectl.args(["patch", "kustomization", "caches", "--namespace", &self.scenario.namespace, "--type=merge"]);
+        kubectl.args(["-p", r#"{"metadata":{"finalizers":null}}"#]).env("KUBECONFIG", kubernetes.kubeconfig());
+        let _ = kubectl.stdout(Stdio::null()).status();
     }
 }

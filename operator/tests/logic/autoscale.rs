@@ -185,6 +185,36 @@ fn a_cache_grows_with_its_working_set_within_hours_and_shrinks_a_day_after_it() 
 }
 
 #[test]
+fn misses_that_refill_a_cache_after_a_removal_bring_no_node_back_unless_they_last_or_are_many() {
+    let shrunk = || {
+        let mut cache = Cache::new(4);
+        while cache.changes.is_empty() {
+            cache.run(1, FULL);
+            assert!(cache.time < 2 * DAY, "no node was removed");
+        }
+        cache
+    };
+    // With three nodes, 6 % more reads miss than with four.
+    let refilling = Workload { working_set: 3.2, ..FULL };
+    let mut cache = shrunk();
+    cache.run(HOUR / 2, refilling);
+    cache.run(DAY, FULL);
+    assert_eq!(cache.changes, [3]);
+
+    let mut cache = shrunk();
+    cache.run(1, refilling);
+    cache.run(2 * HOUR, Workload { is_idle: true, ..FULL });
+    cache.run(HOUR / 2, refilling);
+    assert_eq!(cache.changes, [3], "time without reads refills nothing");
+    cache.run(HOUR, refilling);
+    assert_eq!(cache.changes, [3, 4]);
+
+    let mut cache = shrunk();
+    cache.run(2, Workload { working_set: 6.0, ..FULL });
+    assert_eq!(cache.changes, [3, 5]);
+}
+
+#[test]
 fn keys_that_are_read_once_keep_a_cache_small_and_a_high_hit_ratio_does_not() {
     let mut cache = Cache::new(3);
     cache.run(3 * DAY, Workload { read_once: 0.4, ..FULL });

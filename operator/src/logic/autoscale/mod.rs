@@ -26,7 +26,7 @@ const HALF_HOURS: u32 = 48;
 const HOURS: u32 = 24;
 /// Windows in a row that must ask for growth.
 const GROWTH_WINDOWS: usize = 2;
-/// For an hour after a removal, growth takes this multiple of the allowed misses.
+/// While a cache refills after a removal, growth takes at least this multiple of the allowed misses.
 const CAUTION: f64 = 3.0;
 /// Shares of the CPU that the user has given each node: more than this adds nodes, and a removal may lead to this.
 const BUSY: f64 = 0.7;
@@ -163,15 +163,23 @@ impl Decider<'_> {
         oversized.or(underused).unwrap_or_else(|| self.stay())
     }
 
+    /// Whether a removal may still cause misses. It evicts up to one node's share of the entries, and each of them misses
+    /// once, which the curve can't tell from a lack of memory. Refilling takes reads, so windows count as well as time.
+    fn is_refilling(&self) -> bool {
+        let is_recent = |at| !self.has_passed(at, HOURS) || self.usage.windows.len() < KEPT_WINDOWS;
+        self.next.shrunk_at.as_ref().is_some_and(is_recent)
+    }
+
     /// Rule Z4, growth.
     fn grow_for_misses(&self) -> Option<Verdict> {
         let Usage { nodes, windows, bytes, .. } = *self.usage;
         let last = windows.last_chunk::<GROWTH_WINDOWS>().filter(|_| self.usage.fill(bytes, nodes) >= FULL)?;
-        let is_cautious = self.next.shrunk_at.as_ref().is_some_and(|at| !self.has_passed(at, HOURS));
-        let factor = if is_cautious { CAUTION } else { 1.0 };
         let misses_too_much = |curve: Curve| {
             let best = curve.best_size(self.goal.max);
-            curve.certain_excess(best) > factor * curve.allowance(best, self.goal.extra_misses)
+            let allowance = curve.allowance(best, self.goal.extra_misses);
+            let removed_share = 1.0 / f64::from(nodes + 1);
+            let tolerated = if self.is_refilling() { removed_share.max(CAUTION * allowance) } else { allowance };
+            curve.certain_excess(best) > tolerated
         };
         if !last.chunks(1).all(|window| Curve::of(window).is_some_and(misses_too_much)) {
             return None;
