@@ -61,7 +61,7 @@ fn scrape_config(monitor: &Value) -> Result<Value> {
     let name = text(&monitor["metadata"]["name"]);
     let endpoint = &monitor["spec"]["podMetricsEndpoints"][0];
     let relabelings = |field: &str| -> Result<Value> {
-        let camel_case = Value::from_iter(items(&endpoint[field]).cloned()).to_string();
+        let camel_case = items(&endpoint[field]).cloned().collect::<Value>().to_string();
         let snake_case = camel_case.replace("sourceLabels", "source_labels").replace("targetLabel", "target_label");
         Ok(serde_json::from_str(&snake_case)?)
     };
