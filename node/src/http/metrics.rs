@@ -234,7 +234,9 @@ fn clients(registry: &mut Registry, traffic: &ClientTraffic) {
     for command in &traffic.commands {
         for (route, histogram) in [("local", &command.local), ("forwarded", &command.forwarded)] {
             let labels = vec![("group", command.group.clone()), ("route", route.to_owned())];
-            histogram.iter().for_each(|histogram| series.entry(labels.clone()).or_default().add(histogram));
+            if let Some(histogram) = histogram {
+                series.entry(labels).or_default().add(histogram);
+            }
         }
     }
     let help =

@@ -88,7 +88,7 @@ mod tests {
     fn a_bucket_includes_its_upper_bound_and_quantiles_are_interpolated() {
         let mut histogram = Histogram::default();
         assert_eq!(histogram.quantile(0.5), None);
-        [0, 1, 2, 3, 4].into_iter().for_each(|value| histogram.record(value, 1));
+        (0..=4).for_each(|value| histogram.record(value, 1));
         assert_eq!(histogram.counts, [2, 1, 2]);
         let earlier = histogram.clone();
         histogram.record(100, 90);

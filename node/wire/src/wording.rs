@@ -2,7 +2,7 @@
 
 /// A number with its noun, such as `1 pod` and `3 pods`.
 pub fn counted(number: impl Into<u64>, noun: &str) -> String {
-    match (number.into(), noun.strip_suffix('y')) {
+    match (number.into(), noun.strip_suffix('y').filter(|stem| !stem.ends_with(['a', 'e', 'o', 'u']))) {
         (1, _) => format!("1 {noun}"),
         (number, Some(stem)) => format!("{number} {stem}ies"),
         (number, None) => format!("{number} {noun}s"),
@@ -17,5 +17,6 @@ mod tests {
     fn only_one_thing_is_singular() {
         let texts = [counted(0_u64, "pod"), counted(1_u64, "pod"), counted(2_u64, "pod"), counted(2_u64, "copy")];
         assert_eq!(texts, ["0 pods", "1 pod", "2 pods", "2 copies"]);
+        assert_eq!(counted(2_u64, "key"), "2 keys");
     }
 }

@@ -32,7 +32,9 @@ impl ShortArgs {
         let may_have_password = command.is_for_login() || command.name == "acl";
         let kept = &args[..args.len().min(if may_have_password { 1 } else { MAX_ARGS })];
         let mut bytes = SmallVec::new();
-        kept.iter().for_each(|arg| bytes.extend_from_slice(&arg[..arg.len().min(MAX_ARG_BYTES)]));
+        for arg in kept {
+            bytes.extend_from_slice(&arg[..arg.len().min(MAX_ARG_BYTES)]);
+        }
         Self { bytes, lengths: kept.iter().map(|arg| arg.len() as u32).collect(), left_out: args.len() - kept.len() }
     }
 

@@ -68,7 +68,7 @@ impl CommandContext<'_> {
 /// A reply, or how to get it.
 pub(super) enum Answer {
     Ready(Reply),
-    OfNodes(Query),
+    OfNodes(Box<Query>),
 }
 
 /// What to ask all nodes, and how their answers become the reply.
@@ -89,7 +89,7 @@ impl Answer {
         request: ActivityRequest,
         reply: impl FnOnce(CacheActivity) -> Reply + Send + 'static,
     ) -> Self {
-        Self::OfNodes(Query { request, reply: Box::new(reply) })
+        Self::OfNodes(Box::new(Query { request, reply: Box::new(reply) }))
     }
 
     /// Replies with an error if a node does not answer, because the client would take a part for the whole.

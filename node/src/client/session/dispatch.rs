@@ -55,7 +55,7 @@ impl Session {
             Ok(Route::Connection) if command.name != "script" => {
                 match self.execute_on_connection(command, &copy_args(args)) {
                     Answer::Ready(reply) => self.answer(reply),
-                    Answer::OfNodes(query) => self.ask_all_nodes(batch, query),
+                    Answer::OfNodes(query) => self.ask_all_nodes(batch, *query),
                 }
             }
             Ok(Route::Partition(partition)) if !command.is_watch() => {

@@ -828,7 +828,7 @@ fn block_layout(flags: u8, key_end: usize, value_length: usize) -> Layout {
 }
 
 #[inline]
-fn deadline(expires: u64) -> Option<Millis> {
+pub(super) fn deadline(expires: u64) -> Option<Millis> {
     Some(expires).filter(|at| *at != NEVER).map(Millis)
 }
 

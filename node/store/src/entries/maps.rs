@@ -9,7 +9,6 @@ use bytes::Bytes;
 use mizuya_wire::admin::DatabaseSize;
 
 use super::{
-    entry::NEVER,
     hash::HashOrder,
     key::bytes_equal,
     map_names::{Database, is_hidden},
@@ -95,22 +94,22 @@ impl Maps {
     }
 
     #[inline]
-    pub(super) fn deadline_added(&mut self, id: MapId, expires: u64) {
-        if expires != NEVER
+    pub(super) fn deadline_added(&mut self, id: MapId, deadline: Option<Millis>) {
+        if let Some(deadline) = deadline
             && let Some(map) = &mut self.maps[id.0 as usize]
         {
             map.expiring += 1;
-            map.deadline_sum += u128::from(expires);
+            map.deadline_sum += u128::from(deadline.0);
         }
     }
 
     #[inline]
-    pub(super) fn deadline_removed(&mut self, id: MapId, expires: u64) {
-        if expires != NEVER
+    pub(super) fn deadline_removed(&mut self, id: MapId, deadline: Option<Millis>) {
+        if let Some(deadline) = deadline
             && let Some(map) = &mut self.maps[id.0 as usize]
         {
             map.expiring -= 1;
-            map.deadline_sum -= u128::from(expires);
+            map.deadline_sum -= u128::from(deadline.0);
         }
     }
 

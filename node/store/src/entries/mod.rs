@@ -851,7 +851,7 @@ impl Store {
             self.window.count_write(version, written.bytes(before.bytes, after.bytes));
             self.digest = self.digest.wrapping_sub(before.digest).wrapping_add(after.digest);
             self.remove_deadline(before.expires, hash);
-            self.maps.deadline_removed(map, before.expires);
+            self.maps.deadline_removed(map, entry::deadline(before.expires));
             self.largest.resize(hash, before.bytes, after.bytes);
             after.bytes
         } else {
@@ -870,7 +870,7 @@ impl Store {
         };
         self.account(class, version, bytes as i64);
         self.deadlines.add(expires, hash);
-        self.maps.deadline_added(map, expires);
+        self.maps.deadline_added(map, entry::deadline(expires));
         if self.sampler.selects(hash) {
             self.sampler.record(hash, Access::Write(Contents::new(bytes, expires, class.protection)));
             if matches!(written, Written::Whole) {
@@ -913,7 +913,7 @@ impl Store {
         self.remove_deadline(stats.expires, hash);
         let group = if self.group_bytes.is_empty() { None } else { self.group_of(entry.map(), entry.key()) };
         self.account(Class { group, protection: entry.uses().protection() }, stats.version, -(stats.bytes as i64));
-        self.maps.deadline_removed(entry.map(), stats.expires);
+        self.maps.deadline_removed(entry.map(), entry::deadline(stats.expires));
         self.maps.entry_removed(entry.map());
     }
 

@@ -94,7 +94,9 @@ fn sample_entries<'a>(store: &'a Store, all_entries: usize, mut visit: impl FnMu
     let step = all_entries.div_ceil(CENSUS_ENTRIES).min(MAX_CENSUS_STEP).min(represented).max(1);
     let wanted = (represented * CENSUS_ENTRIES).div_ceil(all_entries.max(1));
     let sample: Vec<&EntryBox> = others.skip(store.digest as usize % step).step_by(step).take(wanted).collect();
-    largest.iter().for_each(|entry| visit(entry, 1));
+    for entry in &largest {
+        visit(entry, 1);
+    }
     for (index, entry) in sample.iter().enumerate() {
         // The weights differ by at most one, and add up to `represented`.
         visit(entry, ((represented + index) / sample.len()) as u64);

@@ -46,6 +46,7 @@ impl Prefixes {
     pub(super) fn of(&mut self, key: &[u8]) -> &mut PrefixStatistics {
         let [short, long] = candidates(key);
         let prefix = if self.rows.contains_key(long) { long } else { self.add(short, long) };
+        #[expect(clippy::expect_used, reason = "`entry` would allocate the prefix for each key")]
         let row = self.rows.get_mut(prefix).expect("the row was found or added");
         row.is_used = true;
         &mut row.counts
@@ -74,7 +75,9 @@ impl Prefixes {
     fn merge_into(&mut self, target: &[u8], is_merged: impl Fn(&[u8], &Row) -> bool) -> &mut Row {
         let merged: Vec<_> = self.rows.extract_if(.., |prefix, row| is_merged(prefix, row)).collect();
         let row = self.rows.entry(target.into()).or_default();
-        merged.iter().for_each(|(_, merged)| row.counts.add(&merged.counts));
+        for (_, merged) in &merged {
+            row.counts.add(&merged.counts);
+        }
         row
     }
 
