@@ -14,6 +14,7 @@ use super::{
     Cause, Entry, Key, Store,
     hash::{HASH_BITS, mix},
     map_names::is_hidden,
+    sampler::KEPT_CAPACITY,
 };
 
 /// Longer keys are cut.
@@ -33,6 +34,8 @@ pub(super) struct KeyEvents {
     pub(super) threshold: u32,
     pub(super) waiting: Vec<KeyEvent>,
     drawn: usize,
+    /// The revision of the node's statistics that `threshold` and `frequencies` are from. 0 on a replica.
+    pub(super) revision: u64,
     /// The positions of the node's hot keys, each with its logarithmic access count.
     pub(super) frequencies: Option<Arc<[(u64, u8)]>>,
 }
@@ -104,11 +107,12 @@ impl KeyEvents {
         self.phase < self.threshold
     }
 
-    /// Removes the waiting events, and draws one in `period` accesses from now on.
-    pub(super) fn take(&mut self, period: u32) -> Vec<KeyEvent> {
+    /// Moves the waiting events to `events`, and draws one in `period` accesses from now on.
+    pub(super) fn drain_into(&mut self, events: &mut Vec<KeyEvent>, period: u32) {
         self.threshold = u32::MAX / period;
         self.drawn = 0;
-        std::mem::take(&mut self.waiting)
+        events.append(&mut self.waiting);
+        self.waiting.shrink_to(KEPT_CAPACITY);
     }
 }
 
@@ -127,6 +131,8 @@ impl Store {
         self.record_event(hash, map, key, EventKind::Access(access), weight);
         self.key_events.drawn += 1;
         if self.key_events.drawn.is_multiple_of(HALVE_AFTER) {
+            // The next tick restores the threshold, even if the map is hidden and no event waits.
+            self.key_events.revision = u64::MAX;
             self.key_events.threshold = (self.key_events.threshold / 2).max(1);
         }
     }
@@ -134,7 +140,14 @@ impl Store {
     /// Only for a key that the sampler selects.
     #[cold]
     pub(super) fn record_life(&mut self, hash: u64, map: &[u8], key: &[u8], event: LifeEvent) {
-        if self.key_events.waiting.len() < MAX_WAITING {
+        if self.key_events.waiting.len() >= MAX_WAITING {
+            return;
+        }
+        if matches!(event, LifeEvent::Read) {
+            // The most frequent event counts for no prefix, so it needs no name and no weight.
+            let name = KeyName { hash, ..KeyName::default() };
+            self.key_events.waiting.push(KeyEvent { name, kind: EventKind::Life(event), weight: 0 });
+        } else {
             // Rounding at random keeps the mean of a weight such as 1.14.
             let weight = ((1 << HASH_BITS) + mix(hash) % self.sampler.threshold) / self.sampler.threshold;
             self.record_event(hash, map, key, EventKind::Life(event), weight);

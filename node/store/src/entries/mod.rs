@@ -303,7 +303,7 @@ impl Store {
         let key = key.into();
         let (hash, location) = self.find(map, key).unwrap_or_else(|| (self.position_in(map, key), None));
         if self.sampler.selects(hash) {
-            self.sample_read(hash, map, key, now);
+            self.sample_read(hash, location, map, &key, now);
         }
         if self.key_events.draws() {
             let access = KeyUse::of_read(self.peek(map, key, now));
@@ -315,15 +315,17 @@ impl Store {
 
     /// Records a read of a key that the sampler selects.
     #[cold]
-    fn sample_read(&mut self, hash: u64, map: &[u8], key: Key<'_>, now: Millis) {
-        let stored = self.stored(map, key).map(Contents::of);
-        let found = stored.filter(|_| self.peek(map, key, now).is_some());
+    fn sample_read(&mut self, hash: u64, location: Option<Location>, map: &[u8], key: &[u8], now: Millis) {
+        let stored = location.and_then(|location| self.table.at(location));
+        let is_stored = stored.is_some();
+        let is_valid = |entry: Entry<'_>| self.invalidated.ended(map, key, entry).is_none();
+        let found = stored.filter(|stored| stored.view(now).is_some_and(is_valid)).map(Contents::of);
         self.sampler.record(hash, Access::Read(found));
-        if stored.is_some() && found.is_none() {
+        if is_stored && found.is_none() {
             // Its removal follows with a later tick.
-            self.record_life(hash, map, &key, LifeEvent::Removed(Cause::Expired));
+            self.record_life(hash, map, key, LifeEvent::Removed(Cause::Expired));
         }
-        self.record_life(hash, map, &key, if found.is_some() { LifeEvent::Read } else { LifeEvent::Missed });
+        self.record_life(hash, map, key, if found.is_some() { LifeEvent::Read } else { LifeEvent::Missed });
     }
 
     /// The entry at a location, with one more use.
@@ -504,10 +506,10 @@ impl Store {
     /// The change that gives a key what it has now, even if that is nothing.
     pub fn recreating(&self, map: &Bytes, key: &Bytes) -> Op {
         let removal = || Op::Remove { map: map.clone(), key: key.clone(), cause: Cause::Deleted };
-        self.stored(map, &key[..]).map_or_else(removal, |entry| self.record_of(entry).op)
+        self.stored(map, key).map_or_else(removal, |entry| self.record_of(entry).op)
     }
 
-    fn stored<'k>(&self, map: &[u8], key: impl Into<Key<'k>>) -> Option<&EntryBox> {
+    fn stored(&self, map: &[u8], key: &[u8]) -> Option<&EntryBox> {
         self.table.at(self.find(map, key.into())?.1?)
     }
 

@@ -98,6 +98,6 @@ impl Store {
     /// Whether the whole collection of this piece is here already, because a change has replaced it meanwhile.
     pub fn has_all_of(&self, piece: &Record) -> bool {
         let Op::Edit { map, key, .. } = &piece.op else { return false };
-        self.stored(map, &key[..]).is_some_and(|entry| entry.version() == piece.version)
+        self.stored(map, key).is_some_and(|entry| entry.version() == piece.version)
     }
 }

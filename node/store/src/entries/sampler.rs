@@ -9,6 +9,8 @@ use crate::clock::Millis;
 
 /// Accesses that wait at most. Further ones are dropped; at such a rate the threshold is about to fall.
 const MAX_WAITING: usize = 4096;
+/// Room that a partition keeps for the next tick's samples, so that most of them need no allocation.
+pub(super) const KEPT_CAPACITY: usize = 4;
 
 #[derive(Default)]
 pub(super) struct Sampler {

@@ -48,6 +48,7 @@ const MAX_CENSUS_STEP: usize = 16;
 pub struct KeyStatistics {
     events: Vec<KeyEvent>,
     pace: Pace,
+    revision: Revision,
     /// The number of stores that have begun to sample.
     phases: u64,
     hot_keys: HotKeys,
@@ -58,6 +59,16 @@ pub struct KeyStatistics {
     prefixes: Prefixes,
     rules: BTreeMap<Bytes, PrefixStatistics>,
     evicted_ages: Histogram,
+}
+
+/// Rises when the stores need a new sampling period or new frequencies. Never 0.
+#[derive(Default)]
+struct Revision(u64);
+
+impl Revision {
+    fn get(&self) -> u64 {
+        self.0 + 1
+    }
 }
 
 /// Chooses the sampling period from the recent rate of accesses.
@@ -122,17 +133,24 @@ impl ReportScope<'_> {
 
 impl KeyStatistics {
     /// Takes the events that a primary has recorded.
+    #[inline]
     pub fn collect(&mut self, store: &mut Store) {
+        if !store.key_events.waiting.is_empty() || store.key_events.revision != self.revision.get() {
+            self.collect_news(store);
+        }
+    }
+
+    fn collect_news(&mut self, store: &mut Store) {
         self.lives.limit_to(store.sampler.threshold);
-        if store.key_events.threshold == 0 {
+        let key_events = &mut store.key_events;
+        if key_events.revision == 0 {
             // With equal phases, all partitions would draw their nth access, or none of them.
             self.phases += 1;
-            store.key_events.phase = mix(self.phases) as u32;
+            key_events.phase = mix(self.phases) as u32;
         }
-        self.events.append(&mut store.key_events.take(self.pace.period.max(1)));
-        let frequencies = &mut store.key_events.frequencies;
-        if !frequencies.as_ref().is_some_and(|known| Arc::ptr_eq(known, &self.frequencies)) {
-            *frequencies = Some(self.frequencies.clone());
+        key_events.drain_into(&mut self.events, self.pace.period.max(1));
+        if std::mem::replace(&mut key_events.revision, self.revision.get()) != self.revision.get() {
+            key_events.frequencies = Some(self.frequencies.clone());
         }
     }
 
@@ -164,12 +182,14 @@ impl KeyStatistics {
             self.hot_keys.next_window();
             self.prefixes.drop_unused();
         }
+        let period = self.pace.period;
         if self.pace.adapt(now) {
             let logarithm = |commands: u64| (8.0 * (commands as f64).log2()) as u8;
             let frequencies: Vec<_> =
                 self.hot_keys.iter().map(|(name, usage)| (name.hash, logarithm(usage.commands))).collect();
-            if *self.frequencies != *frequencies {
+            if *self.frequencies != *frequencies || self.pace.period != period {
                 self.frequencies = frequencies.into();
+                self.revision.0 += 1;
             }
         }
     }

@@ -24,7 +24,7 @@ use super::{
     Store,
     eviction::Policy,
     hash::{HASH_BITS, mix},
-    sampler::{Access, CoarseTime, Contents, Sample, Sampler},
+    sampler::{Access, CoarseTime, Contents, KEPT_CAPACITY, Sample, Sampler},
     uses::Uses,
 };
 use crate::{clock::Millis, partition::Partition};
@@ -219,9 +219,15 @@ impl Miniatures {
     }
 
     /// Takes the accesses that a primary has recorded. Also reads its entries that are new to the sample.
+    #[inline]
     pub fn collect(&mut self, partition: Partition, store: &mut Store) {
-        let Sampler { threshold: known, samples } = std::mem::take(&mut store.sampler);
-        store.sampler.threshold = self.threshold;
+        if !store.sampler.samples.is_empty() || store.sampler.threshold != self.threshold {
+            self.collect_news(partition, store);
+        }
+    }
+
+    fn collect_news(&mut self, partition: Partition, store: &mut Store) {
+        let known = std::mem::replace(&mut store.sampler.threshold, self.threshold);
         if known == 0 && !self.partitions.insert(partition) {
             self.outdated.insert(partition);
         }
@@ -236,7 +242,8 @@ impl Miniatures {
                 uses: entry.uses(),
             }));
         }
-        self.samples.extend(samples.into_iter().map(|sample| (partition, sample)));
+        self.samples.extend(store.sampler.samples.drain(..).map(|sample| (partition, sample)));
+        store.sampler.samples.shrink_to(KEPT_CAPACITY);
     }
 
     /// This node is not the partition's primary.
