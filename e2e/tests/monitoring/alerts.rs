@@ -182,7 +182,7 @@ fn slow_scripts_raise_the_alerts_for_cpu_and_latency() {
         cache.wait_until_ready(READY_LIMIT).await?;
         let address = cache.service_address().await?;
         // Each script runs until its time limit, and delays the writes that other pods forward to its pod.
-        let script = |_| vec![args(["EVAL", "while true do end", "1", "key"])];
+        let script = |_| vec![args(["EVAL", "while true do end", "1", "key"]); 10];
         let _scripts: Vec<Task> = (0..3).map(|_| keep_sending(address, script)).collect();
         let _writes = keep_sending(address, |_| (0..20).map(|key| args(["SET", &key.to_string(), "x"])).collect());
         prometheus.wait_for_alerts("busy", &DEPEND_ON_THE_MACHINE).await
