@@ -81,9 +81,20 @@ pub(crate) fn default_count(max_bytes: u64, cpus: Option<NonZeroUsize>) -> usize
     count_for(thread::available_parallelism().map_or(1, NonZeroUsize::get), max_bytes, cpus)
 }
 
-/// How many of `threads` can run at once, by the container's CPU limit and the process's affinity.
-pub(crate) fn usable_cores(threads: usize) -> usize {
-    thread::available_parallelism().map_or(threads, |cores| threads.min(cores.get()))
+/// The CPUs that so many threads can use, within the process's affinity and its container's CPU limit.
+pub(crate) fn usable_cores(threads: usize) -> f64 {
+    let cores = thread::available_parallelism().map_or(threads, |cores| threads.min(cores.get())) as f64;
+    // `available_parallelism` rounds a limit such as `500m` to whole CPUs.
+    let read = |file: &str| std::fs::read_to_string(format!("/sys/fs/cgroup/{file}")).unwrap_or_default();
+    let limit = cpu_limit(&read("cpu.max"))
+        .or_else(|| cpu_limit(&(read("cpu/cpu.cfs_quota_us") + &read("cpu/cpu.cfs_period_us"))));
+    limit.map_or(cores, |limit| limit.min(threads as f64))
+}
+
+/// The CPUs that a cgroup's quota and period allow. Without a limit, the quota is `max` (version 2) or -1 (version 1).
+fn cpu_limit(quota_and_period: &str) -> Option<f64> {
+    let mut numbers = quota_and_period.split_whitespace().map(|number| number.parse::<u32>().ok().map(f64::from));
+    Some(numbers.next()?? / numbers.next()??)
 }
 
 fn count_for(cores: usize, max_bytes: u64, cpus: Option<NonZeroUsize>) -> usize {
@@ -248,6 +259,12 @@ mod tests {
             ends.push(end);
         }
         (names, ends)
+    }
+
+    #[test]
+    fn a_cpu_limit_may_be_a_fraction() {
+        let limits = ["25000 100000\n", "150000\n100000\n", "max 100000\n", "-1\n100000\n", ""].map(cpu_limit);
+        assert_eq!(limits, [Some(0.25), Some(1.5), None, None, None]);
     }
 
     #[tokio::test]

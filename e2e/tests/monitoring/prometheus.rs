@@ -50,10 +50,6 @@ fn shortened_rule(mut rule: Value) -> Result<Value> {
         }
         expression = changed;
     }
-    if rule["alert"] == "MizuyaHighCpu" {
-        // A small test machine that also runs Kubernetes does not give one pod a whole CPU.
-        expression = expression.replace("> 0.8", "> 0.4");
-    }
     rule["expr"] = expression.into();
     if let Some(pending) = rule.get_mut("for") {
         *pending = shortened(text(pending))?.into();

@@ -24,7 +24,7 @@ pub(super) struct Values {
     pub(super) traffic: ClientTraffic,
     /// In seconds.
     pub(super) evicted_ages: Histogram,
-    pub(super) cpu_cores: usize,
+    pub(super) cpu_cores: f64,
     pub(super) refused: Refused,
     pub(super) resident: u64,
     pub(super) mirror_hits: u64,
@@ -290,7 +290,7 @@ fn node(registry: &mut Registry, values: &Values) {
     gauge(registry, "connections", "Open client connections", values.connections);
     gauge(registry, "process_resident_bytes", "Resident memory of the process", values.resident);
     seconds(registry, "process_cpu_seconds", "CPU time of the process", Duration::from_millis(totals.cpu_ms));
-    gauge(registry, "cpu_cores", "Whole CPUs that the worker threads can use", values.cpu_cores as u64);
+    float_gauge(registry, "cpu_cores", "CPUs that the worker threads can use, within the CPU limit", values.cpu_cores);
     let lag = "How long the oldest unacknowledged write has waited for its replicas";
     float_gauge(registry, "replication_lag_seconds", lag, totals.replication_lag_ms as f64 / 1000.0);
     let fills = "Reads that told their client to load the value, by FETCH or under `serveStale`";
@@ -448,7 +448,7 @@ mod tests {
                 ..ClientTraffic::default()
             },
             evicted_ages: Histogram { counts: vec![0, 0, 2], sum: 7 },
-            cpu_cores: 2,
+            cpu_cores: 2.0,
             refused: Refused { peers: 1, datagrams: 4, requests: 5 },
             resident: 8,
             mirror_hits: 3,
