@@ -38,7 +38,7 @@ fn shortened(duration: &str) -> Result<String> {
     Ok(format!("{}ms", (duration / SPEEDUP).as_millis()))
 }
 
-/// Shortens `for`, ranges such as `[5m]`, and offsets. Lowers the threshold for CPU.
+/// Shortens `for`, ranges such as `[5m]`, and offsets.
 fn shortened_rule(mut rule: Value) -> Result<Value> {
     let mut expression = text(&rule["expr"]).to_owned();
     for marker in ["[", "offset "] {
