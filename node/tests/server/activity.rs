@@ -16,7 +16,14 @@ use crate::support::{
 };
 
 async fn start() -> Nodes {
-    Nodes::new(3).with(|settings| Settings { max_memory: Some(64 << 20), ..settings }).patient().started().await
+    let nodes =
+        Nodes::new(3).with(|settings| Settings { max_memory: Some(64 << 20), ..settings }).patient().started().await;
+    // A node is ready before it has a stream to a member that owns no keys yet.
+    for member in 1..=3 {
+        nodes.whole(member, 3).await;
+        ask_all(&nodes, member, &["INFO", "stats"]);
+    }
+    nodes
 }
 
 /// What the real `redis-cli` prints.
