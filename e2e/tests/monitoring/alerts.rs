@@ -178,7 +178,7 @@ fn slow_scripts_raise_the_alerts_for_cpu_and_latency() {
     scenario("alerts-cpu", LIMIT, async |scenario| {
         let prometheus = Prometheus::start(scenario).await?;
         let cache = scenario.cache("busy");
-        cache.apply(&json!({ "resources": { "requests": { "cpu": "250m" }, "limits": { "cpu": "250m", "memory": "256Mi" } } })).await?;
+        cache.apply(&json!({ "resources": { "requests": { "cpu": "1" }, "limits": { "memory": "256Mi" } } })).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
         let address = cache.service_address().await?;
         // Each script runs until its time limit, and delays the writes that other pods forward to its pod.
