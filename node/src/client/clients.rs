@@ -53,7 +53,7 @@ pub(super) struct Socket {
 pub(super) struct Client {
     /// The connection's number on this node.
     pub(super) id: u64,
-    /// What `CLIENT ID` replies: unique among all nodes.
+    /// The reply to `CLIENT ID`, unique among all nodes.
     pub(super) public_id: u64,
     socket: Socket,
     commands: AtomicU64,

@@ -71,7 +71,7 @@ pub(super) enum Answer {
     OfNodes(Box<Query>),
 }
 
-/// What to ask all nodes, and how their answers become the reply.
+/// A request to all nodes, and the function that builds the reply from their answers.
 pub(super) struct Query {
     pub(super) request: ActivityRequest,
     pub(super) reply: Box<dyn FnOnce(CacheActivity) -> Reply + Send>,

@@ -1,4 +1,4 @@
-//! What to use in place of the commands of Redis 8 that this cache lacks.
+//! Suggests alternatives to the commands of Redis 8 that this cache lacks.
 
 /// Names separated by spaces, subcommands as `client|pause`, and the advice for them. A name that ends with `*` stands
 /// for all that begin so.

@@ -29,7 +29,7 @@ impl Life {
     }
 }
 
-/// What an event says about a value that was followed.
+/// The outcome of an event for a sampled value.
 pub(super) enum Finding {
     /// The value was replaced, evicted or expired.
     Retired(Life),

@@ -114,7 +114,7 @@ fn sample_entries<'a>(store: &'a Store, all_entries: usize, mut visit: impl FnMu
     }
 }
 
-/// What a report is about.
+/// The inputs of [`KeyStatistics::report`] besides the stores.
 #[derive(Clone, Copy)]
 pub struct ReportScope<'a> {
     pub rules: &'a Groups,
@@ -304,7 +304,7 @@ fn take_row(prefix: &[u8], counts: &mut PrefixStatistics) -> PrefixStatistics {
 }
 
 impl Store {
-    /// What `OBJECT FREQ` replies: an entry's use count from 0 to 13, plus 8 for each doubling of the accesses to a
+    /// The reply to `OBJECT FREQ`: an entry's use count from 0 to 13, plus 8 for each doubling of the accesses to a
     /// hot key. None if the key has no entry.
     pub(crate) fn frequency(&self, map: &[u8], key: &[u8]) -> Option<u8> {
         let entry = self.stored(map, key)?;
