@@ -25,6 +25,13 @@ const ROWS: i64 = 3000;
 /// Its change is the last.
 const MARKER: i64 = ROWS;
 
+/// The change stream's lag, compared with `maxAge`.
+#[derive(Clone, Copy, Debug)]
+enum StreamAge {
+    Current,
+    TooOld,
+}
+
 /// A shop whose products are cached, each as its version.
 struct Shop {
     database: Postgres,
@@ -398,9 +405,10 @@ impl Shop {
         Wait::new(&format!("{key} to be {expected}"), LIMIT).by_polling(has_name).await
     }
 
-    async fn wait_until_too_old(&self, expected: bool) -> Result<()> {
-        let is_so = async || Ok(self.status().await?.loads.filter(|loads| loads.is_too_old == expected).map(drop));
-        Wait::new(&format!("is_too_old to be {expected}"), LIMIT).by_polling(is_so).await
+    async fn wait_for_stream(&self, expected: StreamAge) -> Result<()> {
+        let is_too_old = matches!(expected, StreamAge::TooOld);
+        let is_so = async || Ok(self.status().await?.loads.filter(|loads| loads.is_too_old == is_too_old).map(drop));
+        Wait::new(&format!("the stream to be {expected:?}"), LIMIT).by_polling(is_so).await
     }
 }
 
@@ -453,9 +461,9 @@ async fn marks_pass_a_commit_that_waits_for_a_standby_but_not_one_that_waits_for
     let rows = [loaded_rows("products", "version")];
     let mut shop =
         Shop::with_loads(json!({ "public": true, "max_age": format!("{}s", MAX_AGE.as_secs()), "rows": rows })).await?;
-    shop.wait_until_too_old(true).await?;
+    shop.wait_for_stream(StreamAge::TooOld).await?;
     shop.read_changes().await?;
-    shop.wait_until_too_old(false).await?;
+    shop.wait_for_stream(StreamAge::Current).await?;
 
     // No standby of this name exists, so a commit stays invisible once PostgreSQL has applied the setting.
     shop.set_standbys(Standby::NAME).await?;
@@ -468,10 +476,10 @@ async fn marks_pass_a_commit_that_waits_for_a_standby_but_not_one_that_waits_for
     };
     Wait::new("a commit that waits", LIMIT).by_polling(is_held).await?;
     tokio::time::sleep(MAX_AGE).await;
-    shop.wait_until_too_old(false).await?;
+    shop.wait_for_stream(StreamAge::Current).await?;
 
     shop.set_standbys("*").await?;
-    shop.wait_until_too_old(true).await?;
+    shop.wait_for_stream(StreamAge::TooOld).await?;
     shop.set_standbys("").await?;
-    shop.wait_until_too_old(false).await
+    shop.wait_for_stream(StreamAge::Current).await
 }

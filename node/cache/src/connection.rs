@@ -294,7 +294,7 @@ impl Connection {
                 return Err(error);
             }
             let changed = self.changed.lock();
-            // Whoever changes more keys waits until these are deleted, too.
+            // The lock makes concurrent writers wait until these keys are deleted, too.
             if self.enter(State::Connecting) {
                 tracing::info!("the cache answers again");
             }

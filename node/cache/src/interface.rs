@@ -116,7 +116,7 @@ pub trait Cache: fmt::Debug + Send + Sync {
     ///
     /// # Errors
     ///
-    /// Those of [`exists`](Cache::exists). [`CacheError::Full`] if the memory is short, and [`CacheError::Unknown`] if the write
+    /// The errors of [`exists`](Cache::exists). [`CacheError::Full`] if the memory is short, and [`CacheError::Unknown`] if the write
     /// may or may not have been made.
     ///
     /// # Example
@@ -136,7 +136,7 @@ pub trait Cache: fmt::Debug + Send + Sync {
     ///
     /// # Errors
     ///
-    /// Those of [`set`](Cache::set).
+    /// The errors of [`set`](Cache::set).
     ///
     /// # Example
     ///
@@ -154,7 +154,7 @@ pub trait Cache: fmt::Debug + Send + Sync {
     ///
     /// # Errors
     ///
-    /// Those of [`set`](Cache::set).
+    /// The errors of [`set`](Cache::set).
     ///
     /// # Example
     ///
@@ -187,7 +187,7 @@ pub trait Cache: fmt::Debug + Send + Sync {
     ///
     /// # Errors
     ///
-    /// Those of [`exists`](Cache::exists).
+    /// The errors of [`exists`](Cache::exists).
     ///
     /// # Example
     ///
@@ -205,7 +205,7 @@ pub trait Cache: fmt::Debug + Send + Sync {
     ///
     /// # Errors
     ///
-    /// Those of [`set`](Cache::set). The call is not atomic: after an error, some values may be stored.
+    /// The errors of [`set`](Cache::set). The call is not atomic: after an error, some values may be stored.
     ///
     /// # Example
     ///
@@ -253,7 +253,7 @@ pub trait Cache: fmt::Debug + Send + Sync {
     ///
     /// # Errors
     ///
-    /// Those of [`fetch`](Cache::fetch).
+    /// The errors of [`fetch`](Cache::fetch).
     ///
     /// # Example
     ///
@@ -275,7 +275,7 @@ pub trait Cache: fmt::Debug + Send + Sync {
     ///
     /// # Errors
     ///
-    /// Those of [`fetch`](Cache::fetch) and [`set`](Cache::set).
+    /// The errors of [`fetch`](Cache::fetch) and [`set`](Cache::set).
     ///
     /// # Example
     ///
@@ -297,7 +297,7 @@ pub trait Cache: fmt::Debug + Send + Sync {
     ///
     /// # Errors
     ///
-    /// Those of [`set`](Cache::set).
+    /// The errors of [`set`](Cache::set).
     ///
     /// # Example
     ///
@@ -316,7 +316,7 @@ pub trait Cache: fmt::Debug + Send + Sync {
     ///
     /// # Errors
     ///
-    /// Those of [`set`](Cache::set).
+    /// The errors of [`set`](Cache::set).
     ///
     /// # Example
     ///

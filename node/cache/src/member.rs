@@ -15,7 +15,7 @@ use mizuya_node::{
     process::{
         listeners::Listeners,
         own_address,
-        server::{MaxMemorySource, Server, StartError, StartOptions},
+        server::{Server, StartError, StartOptions},
         shutdown,
     },
 };
@@ -56,16 +56,7 @@ impl Member {
     pub(crate) async fn start(mut settings: Settings) -> Result<Self, StartError> {
         own_address::remove_from_peers(&mut settings).await;
         let listeners = Listeners::bind_embedded(&settings).await?;
-        let options = StartOptions {
-            settings,
-            settings_file: None,
-            zone: String::new(),
-            owns_process: false,
-            threads: Some(0),
-            log_filter: None,
-            max_memory_source: MaxMemorySource::Fixed,
-        };
-        let server = Server::start(options, listeners)?;
+        let server = Server::start(StartOptions::embedded(settings), listeners)?;
         let engine = server.engine().clone();
         Ok(Self { client: LocalClient::new(engine.clone()), engine, server: Mutex::new(Some(server)) })
     }

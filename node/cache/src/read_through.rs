@@ -129,7 +129,7 @@ impl dyn Cache + '_ {
     ///
     /// # Errors
     ///
-    /// Those of [`fetch`](Cache::fetch). The future also fails with the error of `load`, unless all its keys have stale values.
+    /// The errors of [`fetch`](Cache::fetch). The future also fails with the error of `load`, unless all its keys have stale values.
     ///
     /// # Example
     ///

@@ -28,7 +28,7 @@ use mizuya_node::{
     peer::convert,
     process::{
         listeners::Listeners,
-        server::{MaxMemorySource, Server, StartOptions},
+        server::{Server, StartOptions},
     },
     security::init_secrets,
 };
@@ -158,16 +158,7 @@ fn start_node() -> (u16, Server, Runtime) {
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().expect("a runtime");
     let (port, server) = runtime.block_on(async {
-        let options = StartOptions {
-            settings,
-            settings_file: None,
-            zone: String::new(),
-            owns_process: false,
-            threads: Some(0),
-            log_filter: None,
-            max_memory_source: MaxMemorySource::Fixed,
-        };
-        let server = Server::start(options, Listeners::default()).expect("a node");
+        let server = Server::start(StartOptions::embedded(settings), Listeners::default()).expect("a node");
         while server.engine().ready().is_err() {
             tokio::task::yield_now().await;
         }

@@ -65,6 +65,21 @@ pub struct StartOptions {
     pub max_memory_source: MaxMemorySource,
 }
 
+impl StartOptions {
+    /// For a node inside another program: it runs on the caller's runtime, and its settings never change.
+    pub fn embedded(settings: Settings) -> Self {
+        Self {
+            settings,
+            settings_file: None,
+            zone: String::new(),
+            owns_process: false,
+            threads: Some(0),
+            log_filter: None,
+            max_memory_source: MaxMemorySource::Fixed,
+        }
+    }
+}
+
 /// Where the setting `max_memory` comes from while the node runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MaxMemorySource {

@@ -7,6 +7,7 @@ use mizuya_wire::settings::{ClientLimits, Mode, Settings};
 use crate::{
     differential::{Connection, compare, parse},
     reference,
+    same_as_redis::connect,
     support::{client_port::Port, nodes::Nodes},
 };
 
@@ -27,10 +28,6 @@ ZADD a 1 v 2 w 3 x 4 y 5 z; ZREMRANGEBYRANK a 0 0; ZREMRANGEBYSCORE a 2 2; ZMPOP
 PFADD a 1; PFMERGE b a
 MULTI; SET a 1; RPUSH b 1; EXEC; EVAL "redis.call('INCR', KEYS[1]) redis.call('DEL', KEYS[2])" 2 a b
 "#;
-
-fn connect(nodes: &Nodes, member: u8) -> Connection {
-    Connection::open(nodes.place.address(member, 3320))
-}
 
 fn ask(connection: &mut Connection, lines: &str) -> String {
     format!("{:?}", connection.ask(&parse(lines)).pop().unwrap())

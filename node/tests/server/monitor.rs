@@ -7,18 +7,18 @@ use std::{
 };
 
 use crate::{
-    differential::{Connection, parse},
+    differential::parse,
+    same_as_redis::connect,
     support::{LIMIT, nodes::Nodes},
 };
 
 #[tokio::test]
 async fn a_monitor_sees_all_nodes_without_values_and_ends_under_load() {
     let nodes = Nodes::new(3).patient().started().await;
-    let connect = |member| Connection::open(nodes.place.address(member, 3320));
-    let mut monitor = connect(1);
+    let mut monitor = connect(&nodes, 1);
     assert_eq!(monitor.ask(&parse("MONITOR"))[0].text, "+OK");
     for member in 1..=3 {
-        connect(member).ask(&parse("SELECT 2\nSET key secret\nAUTH user secret"));
+        connect(&nodes, member).ask(&parse("SELECT 2\nSET key secret\nAUTH user secret"));
         let lines = std::iter::repeat_with(|| monitor.receive().text.replace("\\\"", "'"));
         // Nodes check each other's client port with `PING`.
         let lines: Vec<_> = lines.filter(|line| !line.ends_with("'ping'")).take(3).collect();
@@ -27,7 +27,7 @@ async fn a_monitor_sees_all_nodes_without_values_and_ends_under_load() {
     }
 
     let is_monitored = AtomicBool::new(true);
-    let mut client = connect(2);
+    let mut client = connect(&nodes, 2);
     let load = parse(&"PING\n".repeat(1000));
     let mut shown = 0;
     let end = thread::scope(|scope| {

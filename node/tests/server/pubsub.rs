@@ -14,12 +14,9 @@ use mizuya_wire::settings::{Auth, ClientLimits, Mode, Settings};
 use crate::{
     differential::{Connection, Received, parse},
     reference,
+    same_as_redis::connect,
     support::{LIMIT, client_port::Port, nodes::Nodes},
 };
-
-fn connect(nodes: &Nodes, member: u8) -> Connection {
-    Connection::open(nodes.place.address(member, 3320))
-}
 
 /// A reply's strings and numbers, without their types.
 fn words(reply: &Received) -> String {

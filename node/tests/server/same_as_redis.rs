@@ -21,7 +21,7 @@ fn number(name: &str, default: u64) -> u64 {
     env::var(name).map_or(default, |text| text.parse().expect("a number"))
 }
 
-fn connect(nodes: &Nodes, member: u8) -> Connection {
+pub fn connect(nodes: &Nodes, member: u8) -> Connection {
     Connection::open(nodes.place.address(member, 3320))
 }
 

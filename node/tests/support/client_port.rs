@@ -8,7 +8,7 @@ use mizuya_node::{
     engine::Engine,
     process::{
         listeners::Listeners,
-        server::{MaxMemorySource, Server, StartOptions},
+        server::{Server, StartOptions},
     },
 };
 use mizuya_store::resp::{Protocol, Reply, inline};
@@ -42,16 +42,7 @@ impl Port {
     }
 
     pub async fn with(settings: Settings) -> Self {
-        let options = StartOptions {
-            settings,
-            settings_file: None,
-            zone: String::new(),
-            owns_process: false,
-            threads: Some(0),
-            log_filter: None,
-            max_memory_source: MaxMemorySource::Fixed,
-        };
-        let server = Server::start(options, Listeners::default()).unwrap();
+        let server = Server::start(StartOptions::embedded(settings), Listeners::default()).unwrap();
         let began = Instant::now();
         while server.engine().ready().is_err() {
             assert!(began.elapsed() < LIMIT, "a single node is ready at once");

@@ -143,7 +143,7 @@ impl Shop {
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Queries {
     pub(super) count: i64,
-    /// A query that finds nothing returns one row.
+    /// Includes one placeholder row for each query without a match.
     pub(super) rows: i64,
 }
 

@@ -3,10 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use mizuya_cluster::{
-    ListPart, RoutedCommand,
-    multi::{Output, Task},
-};
+use mizuya_cluster::{ListPart, RoutedCommand, multi::Task};
 use mizuya_store::{
     commands::{
         self, Access, Args, MAX_KEYS_AT_ONCE, ReplyMerge, Route, command_table::Command, copy_args,
@@ -118,8 +115,7 @@ impl Session {
         match connection_commands::parse_config_set(pairs, node.events()) {
             Ok(flags) => {
                 let ticket = node.set_keyspace_flags(flags.0, batch.context.clock(), &mut batch.effects);
-                self.hold(Output::Reply(Reply::OK));
-                self.hold_until_confirmed(ticket);
+                self.answer_when_confirmed(Reply::OK, ticket);
             }
             Err(error) => self.answer(error),
         }

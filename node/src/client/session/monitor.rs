@@ -1,9 +1,6 @@
 //! `MONITOR`: a connection becomes a monitor, and every connection reports its commands while there is one.
 
-use mizuya_cluster::{
-    event::{Event, Interest, InterestKind},
-    multi::Output,
-};
+use mizuya_cluster::event::{Event, Interest, InterestKind};
 use mizuya_store::{
     commands::{
         borrow_args,
@@ -39,8 +36,7 @@ impl Session {
                 let mailbox = self.mailbox();
                 self.port.pushes.monitors.add(mailbox);
                 self.push_state().is_monitor = true;
-                self.hold(Output::Reply(Reply::OK));
-                self.hold_until_confirmed(ticket);
+                self.answer_when_confirmed(Reply::OK, ticket);
             }
             Err(error) => self.answer(error),
         }

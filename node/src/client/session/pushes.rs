@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use mizuya_cluster::event::Ticket;
+use mizuya_cluster::{event::Ticket, multi::Output};
 use mizuya_store::{clock::Millis, resp::Reply};
 
 use super::{End, Session, subscriptions::Subscriptions, tracking_options::TrackingOptions};
@@ -77,8 +77,9 @@ impl Session {
         self.is_subscribed() || self.is_monitor()
     }
 
-    /// Later commands wait until all members have confirmed the ticket. An output that is held before this call waits, too.
-    pub(super) fn hold_until_confirmed(&mut self, ticket: Ticket) {
+    /// The reply and all later commands wait until every member has confirmed the ticket.
+    pub(super) fn answer_when_confirmed(&mut self, reply: Reply, ticket: Ticket) {
+        self.hold(Output::Reply(reply));
         let connection = self.client.id;
         self.port.pushes.await_confirmation(connection, ticket);
         let until = self.port.engine.clock().now + CONFIRMATION_TIMEOUT;

@@ -3,10 +3,7 @@
 use std::{collections::BTreeSet, sync::atomic::Ordering};
 
 use bytes::Bytes;
-use mizuya_cluster::{
-    event::{Interest, InterestKind, Ticket},
-    multi::Output,
-};
+use mizuya_cluster::event::{Interest, InterestKind, Ticket};
 use mizuya_store::{
     commands::{Args, command_table::Command, pubsub::check_name},
     resp::{Protocol, Reply},
@@ -102,11 +99,15 @@ impl Session {
         } else {
             self.subscribe(batch, command, interests)
         };
-        self.count_subscriptions(was_subscribed.into());
+        match (was_subscribed, self.is_subscribed()) {
+            (false, true) => _ = self.port.pushes.subscribers.fetch_add(1, Ordering::Relaxed),
+            (true, false) => _ = self.port.pushes.subscribers.fetch_sub(1, Ordering::Relaxed),
+            _ => {}
+        }
+        self.update_client_list();
         match changed {
             Ok((replies, ticket)) => {
-                self.hold(Output::Reply(Reply::NextItems(replies)));
-                self.hold_until_confirmed(ticket);
+                self.answer_when_confirmed(Reply::NextItems(replies), ticket);
             }
             Err(error) => self.answer(error),
         }
@@ -170,13 +171,11 @@ impl Session {
         let ended: Vec<_> = KINDS.into_iter().flat_map(|kind| subscriptions.of(kind)).collect();
         self.port.pushes.unsubscribe(self.client.id, &ended);
         self.port.engine.call(|node, clock, _, effects| node.remove_interests(&ended, clock, effects));
-        self.count_subscriptions(1);
+        self.port.pushes.subscribers.fetch_sub(1, Ordering::Relaxed);
+        self.update_client_list();
     }
 
-    /// For `CLIENT LIST` and the metrics. `counted`: 1 if the connection has counted as a subscriber so far.
-    fn count_subscriptions(&mut self, counted: u64) {
-        self.port.pushes.subscribers.fetch_add(self.is_subscribed().into(), Ordering::Relaxed);
-        self.port.pushes.subscribers.fetch_sub(counted, Ordering::Relaxed);
+    fn update_client_list(&mut self) {
         let counts = self.push_state().subscriptions.0.each_ref().map(|names| names.len() as u32);
         self.client.labels.lock().subscriptions = counts;
     }

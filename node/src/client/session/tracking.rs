@@ -1,6 +1,5 @@
 //! `CLIENT TRACKING` and its relatives, and the reads and writes of a connection that has it on (rules I1 to I6, tracking).
 
-use mizuya_cluster::multi::Output;
 use mizuya_store::{
     commands::{Access, Args, Database, MAX_KEY_BYTES, command_table::Command, transaction::CommandQueue},
     resp::{Protocol, Reply},
@@ -82,8 +81,7 @@ impl Session {
         if let Some(former) = self.push_state().tracking.replace(options) {
             node.remove_interests(&former.interests(), clock, &mut batch.effects);
         }
-        self.hold(Output::Reply(Reply::OK));
-        self.hold_until_confirmed(ticket);
+        self.answer_when_confirmed(Reply::OK, ticket);
         Ok(())
     }
 

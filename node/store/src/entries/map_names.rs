@@ -85,6 +85,11 @@ impl Database {
         Self::all().find(|database| database.map(default_map) == map)
     }
 
+    /// Whether this is the map of one of the databases 1 to 15. Named maps can't have these names.
+    pub(crate) fn reserves(map: &[u8]) -> bool {
+        Self::all().skip(1).any(|database| database.map(b"") == map)
+    }
+
     /// The hidden map that says who renews its values.
     #[inline]
     pub fn refills(self) -> &'static [u8] {

@@ -81,8 +81,7 @@ impl Maps {
 
     /// The maps that Olric's commands can name, sorted by name, with their numbers of entries.
     pub(super) fn named_sizes(&self) -> impl Iterator<Item = (&Bytes, usize)> {
-        let is_database = |name: &[u8]| Database::all().skip(1).any(|database| database.map(b"") == name);
-        let names = self.ids.keys().filter(move |name| !is_hidden(name) && !is_database(name));
+        let names = self.ids.keys().filter(|name| !is_hidden(name) && !Database::reserves(name));
         names.map(|name| (name, self.entries(name)))
     }
 

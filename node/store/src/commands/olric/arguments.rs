@@ -31,7 +31,7 @@ pub(super) fn check_map_name(map: &[u8]) -> Result<(), Reply> {
         return Err(Reply::error(format!("INVALIDARGUMENT the name of a map has at most {MAX_MAP_NAME_BYTES} bytes")));
     }
     // Permissions for databases would not hold otherwise.
-    if Database::all().skip(1).any(|database| database.map(b"") == map) {
+    if Database::reserves(map) {
         return Err(Reply::error(
             "INVALIDARGUMENT the names db1 to db15 are those of databases; use SELECT, or another name",
         ));
