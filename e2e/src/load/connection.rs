@@ -97,6 +97,13 @@ impl Connection {
         }
     }
 
+    /// Waits for the next message of a subscription.
+    pub async fn receive(&mut self) -> Result<Reply> {
+        let message = timeout(REPLY_LIMIT, self.framed.next()).await;
+        let message = message.with_context(|| format!("no message in {} s", REPLY_LIMIT.as_secs()))?;
+        message.context("the cache closed the connection")?.context("can't read the message")
+    }
+
     /// The value of a key, if it exists.
     pub async fn get(&mut self, key: &str) -> Result<Option<String>> {
         match self.call(&["GET", key]).await? {

@@ -88,7 +88,9 @@ fn access_needs_tls_and_a_password_and_both_change_without_a_restart() {
         ensure!(call("default:first", &["GET", "a"]).await?.trim() == "1", "the old password is still valid");
         // Permissions and limits are a part of the CacheCluster.
         let limits = json!({ "maxConnections": 500, "idleTimeout": "70s", "commandsPerSecond": { "shop": 10_000 } });
-        cache.patch(&json!({ "auth": { "permissions": { "shop": "~* +@all" } }, "clientLimits": limits })).await?;
+        cache
+            .patch(&json!({ "auth": { "permissions": { "shop": "~* &shop:* +@all" } }, "clientLimits": limits }))
+            .await?;
         let changed = Instant::now();
         cache.wait_until_ready(CHANGE_LIMIT).await?;
         scenario.log(format!("new permissions and limits are in use after {:.1} s", changed.elapsed().as_secs_f64()));
@@ -100,10 +102,28 @@ fn access_needs_tls_and_a_password_and_both_change_without_a_restart() {
                 ensure!(found.contains(value), "Ready, but {address} has the former limits: {found}");
             }
         }
+        limits_channels(&cache, &authority).await?;
         needs_client_certificate(&cache, &issuer, &authority).await?;
         ensure!(cache.pod_uids().await? == pods, "a pod was replaced");
         Ok(())
     });
+}
+
+/// Checks on every pod that the rule `&shop:*` allows these channels and no others.
+async fn limits_channels(cache: &Cache, authority: &Path) -> Result<()> {
+    for address in cache.pod_addresses().await? {
+        let allowed = call(address, Some(authority), "shop:second", &["PUBLISH", "shop:prices", "1"]).await?;
+        ensure!(allowed.trim() == "0", "{address} refuses a channel of the user: {allowed}");
+        let script = "return redis.call('PUBLISH', 'orders', '1')";
+        for args in
+            [&["PUBLISH", "orders", "1"][..], &["SUBSCRIBE", "orders"], &["PSUBSCRIBE", "*"], &["EVAL", script, "0"]]
+        {
+            // `-e` ends redis-cli at an error. It would otherwise wait for messages.
+            let found = call(address, Some(authority), "shop:second", &[&["-e"], args].concat()).await?;
+            ensure!(found.contains("channel") && found.contains("permissions"), "{address} {args:?}: {found}");
+        }
+    }
+    Ok(())
 }
 
 /// The status names it, pods that run keep the old certificate, and a pod that starts meanwhile still keeps copies for the others.

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use mizuya_e2e::load::Retries;
-use mizuya_e2e::load::connection::Connection;
+use mizuya_e2e::load::connection::{Connection, Reply};
 use mizuya_e2e::recording::RecordedLoad;
 use mizuya_e2e::testbed::cache::{CLIENT_PORT, READY_LIMIT};
 use mizuya_e2e::testbed::{Cache, Wait, scenario};
@@ -41,7 +41,7 @@ fn live_changes_of_factor_and_quorums_cause_no_client_errors_and_no_restarts() {
 }
 
 #[test]
-fn live_changes_of_logs_and_limits_are_in_use_when_the_cache_is_ready() {
+fn live_changes_of_logs_limits_and_keyspace_events_are_in_use_when_the_cache_is_ready() {
     scenario("live-log", LIMIT, async |scenario| {
         for (name, spec) in [("several", json!({ "replicas": 2 })), ("alone", json!({ "mode": "single" }))] {
             let cache = scenario.cache(name);
@@ -49,7 +49,10 @@ fn live_changes_of_logs_and_limits_are_in_use_when_the_cache_is_ready() {
             cache.wait_until_ready(READY_LIMIT).await?;
             let pods = cache.pod_uids().await?;
             let changed = Instant::now();
-            cache.patch(&json!({ "logging": { "level": "debug" }, "clientLimits": { "maxConnections": 500 } })).await?;
+            let limits = json!({ "maxConnections": 500 });
+            cache
+                .patch(&json!({ "logging": { "level": "debug" }, "clientLimits": limits, "keyspaceEvents": "E$" }))
+                .await?;
             cache.wait_until_ready(CHANGE_LIMIT).await?;
             scenario.log(format!("{name}: the change is in use after {:.1} s", changed.elapsed().as_secs_f64()));
             for pod in cache.pod_names().await? {
@@ -62,10 +65,28 @@ fn live_changes_of_logs_and_limits_are_in_use_when_the_cache_is_ready() {
                 let limit = connection.call(&["CONFIG", "GET", "maxclients"]).await?;
                 ensure!(format!("{limit:?}").contains("500"), "Ready, but {pod} has the former limit: {limit:?}");
             }
+            require_keyspace_events(&cache).await?;
             ensure!(cache.pod_uids().await? == pods, "a pod was replaced");
         }
         Ok(())
     });
+}
+
+/// Checks that a subscriber of each pod gets the `set` events of keys in many partitions, and so of every primary.
+async fn require_keyspace_events(cache: &Cache) -> Result<()> {
+    const CHANNEL: &str = "__keyevent@0__:set";
+    let mut writer = Connection::open(cache.service_address().await?).await?;
+    for address in cache.pod_addresses().await? {
+        let mut subscriber = Connection::open(address).await?;
+        subscriber.call(&["SUBSCRIBE", CHANNEL]).await?;
+        for key in (0..20).map(|number| format!("watched:{number}")) {
+            writer.call(&["SET", &key, "1"]).await?;
+            let expected = ["message", CHANNEL, &key].map(|part| Reply::BulkString(part.to_owned().into()));
+            let event = subscriber.receive().await?;
+            ensure!(event == Reply::Array(expected.into()), "{address} has sent {event:?} after SET {key}");
+        }
+    }
+    Ok(())
 }
 
 /// Waits until every pod uses the settings, and each partition has that many in-sync copies.
