@@ -117,7 +117,7 @@ loads: install ## Check maxAge and the connections of spec.loads under faults. C
 demo-autoscale: install ## Show a cache that sizes itself while its working set doubles and halves. PLOT=FILE.svg.
 	@$(BIN)/demo-autoscale $(if $(PLOT),--plot "$(PLOT)")
 
-clients: install ## Test clients of several languages: failed commands in a rolling restart, changes of their password and certificate, the documented functions for FETCH, and Olric's Go client.
+clients: install ## Test clients of several languages: failed commands in a rolling restart, subscribers and client-side caches that reconnect, changes of their password and certificate, the documented functions for FETCH, and Olric's Go client.
 	@.ci/tools java=default-jdk-headless mvn=maven npm=npm php=php-cli ruby=ruby-redis /usr/share/doc/php-redis=php-redis
 	@cargo test $(CI_PROFILE) --workspace --test clients -- --nocapture
 

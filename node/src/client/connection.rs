@@ -616,6 +616,9 @@ impl Connection {
     async fn close(&mut self) -> io::Result<()> {
         // A pool that gets PONG sends its real command without another check. Without the reply it takes another connection.
         let withholds_pong = self.input_end == InputEnd::ByNode && self.session.has_only_pong();
+        if self.input_end == InputEnd::ByNode {
+            self.session.invalidate_before_close();
+        }
         if self.session.has_output() && !withholds_pong {
             self.writer.cork()?;
             self.write_last_replies().await?;

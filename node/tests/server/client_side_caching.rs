@@ -297,6 +297,18 @@ async fn broadcasts_name_only_keys_that_the_user_may_read() {
 }
 
 #[tokio::test]
+async fn a_node_invalidates_everything_before_it_closes_a_connection() {
+    let port = Port::single().await;
+    let mut tracking = port.client().await;
+    tracking.expect(&[("HELLO 3", "%"), ("CLIENT TRACKING ON", "+OK"), ("GET a", "_")]).await;
+    let mut plain = port.client().await;
+    plain.expect(&[("HELLO 3", "%"), ("GET a", "_")]).await;
+    port.close();
+    assert_eq!(tracking.rest().await, b">2\r\n$10\r\ninvalidate\r\n_\r\n");
+    assert_eq!(plain.rest().await, b"");
+}
+
+#[tokio::test]
 async fn tracking_that_could_not_work_is_refused() {
     let nodes = Nodes::new(1).started().await;
     for (lines, error) in [

@@ -94,6 +94,14 @@ impl Session {
         }
     }
 
+    /// Invalidates everything after the last reply, when the node closes the connection. Jedis doesn't notice a closed connection while it
+    /// serves hits, but it reads pushes (rule I5, missed changes).
+    pub(in crate::client) fn invalidate_before_close(&mut self) {
+        if self.tracking().is_some() {
+            self.write_push(&invalidate(Reply::Nil));
+        }
+    }
+
     /// `CLIENT CACHING`, whose argument belongs to this mode.
     fn make_exception(&mut self, mode: TrackingMode) -> Reply {
         match self.tracking_mut().filter(|options| options.mode == mode) {
