@@ -17,7 +17,7 @@ FRAMEWORKS := /usr/share/doc/php-redis=php-redis /usr/share/doc/ruby-activesuppo
 	$(foreach part,cache lock rate-limiter http-foundation,/usr/share/doc/php-symfony-$(part)=php-symfony-$(part))
 CRD := crds/cache.mizuya.dev_cacheclusters.yaml
 
-.PHONY: build demo demo-down demo-db loads demo-autoscale test sim sim-porcupine sim-mutants cluster-up cluster-down kubeconfig images install generate picture picture-top release push compose update gitops keda monitoring clients frameworks chaos attack scale fuzz kind-check bench bench-pods fmt lint help
+.PHONY: build demo demo-down demo-db loads demo-autoscale test sim sim-porcupine sim-mutants cluster-up cluster-down kubeconfig images install generate picture picture-top release push compose update gitops keda monitoring clients frameworks chaos attack scale fuzz kind-check bench bench-instructions bench-pods fmt lint help
 
 help: ## List all targets.
 	@sed -nE 's/^([a-z-]+):.*## (.*)/\1\t\2/p' $(MAKEFILE_LIST) | awk -F'\t' '{ printf "%-14s %s\n", $$1, $$2 }'
@@ -132,7 +132,7 @@ attack: install ## Send a cache what hostile clients send, and check its data. M
 	@ulimit -n 20000; $(BIN)/attack --memory $(or $(MEMORY),256Mi) $(if $(ONLY),--only "$(ONLY)")
 
 # What measures or is measured needs optimized dependencies, which the profile `ci` has only on the path of a command.
-scale bench bench-pods: export CARGO_PROFILE_CI_OPT_LEVEL = 2
+scale bench bench-instructions bench-pods: export CARGO_PROFILE_CI_OPT_LEVEL = 2
 
 scale: install ## Measure the operator with CACHES (1000) that wait for a quota, over MINUTES (10) at rest. Fails above 128 MB. ONLY=create, measure or remove.
 	@$(BIN)/scale --caches $(or $(CACHES),1000) --minutes $(or $(MINUTES),10) $(if $(ONLY),--only $(ONLY))
@@ -143,16 +143,24 @@ fuzz: ## Send random input to every decoder that strangers reach, each for MINUT
 kind-check: build ## Check that the demo works on kind: build kind and its nodes, run the demo there, clean up.
 	@$(BIN)/local-kubernetes kind-check
 
-bench: ## Compare Mizuya with Redis and memcached. ROUNDS=n (7), ONLY=part of a row's name, JSON=1, PLOT=FILE.svg.
-	@.ci/tools memcached >&2
-	@$(BUILD)
-	@# The node as it is released: without link-time optimisation its crates can't inline each other's functions.
-	@cargo build --release --package mizuya-node --bin mizuya-node
-	@$(BIN)/bench --node $(RELEASE)/mizuya-node --rounds $(or $(ROUNDS),7) $(if $(ONLY),--only "$(ONLY)") $(if $(JSON),--json) \
-		$(if $(PLOT),--plot "$(PLOT)")
+# The node as it is released, because without link-time optimization its crates can't inline each other's functions. Profiles need its symbols.
+BUILD_MEASURED_NODE := CARGO_PROFILE_RELEASE_STRIP=false cargo build --release --package mizuya-node --bin mizuya-node
+BENCH_OPTIONS = --node $(RELEASE)/mizuya-node $(if $(BEFORE),--before "$(BEFORE)") $(if $(ONLY),--only "$(ONLY)") $(if $(JSON),--json)
 
-bench-pods: install ## Compare the latencies of three pods with Redis at a fixed rate. ROUNDS=n (7), ONLY=part of a row's name.
-	@$(BIN)/bench --pods --rounds $(or $(ROUNDS),7) $(if $(ONLY),--only "$(ONLY)")
+bench: ## Compare Mizuya with Valkey, Redis, their proxies and memcached. ONLY="part of a name|another", ROUNDS=n (7), MILLIS=length of a round (1000), BEFORE=an earlier mizuya-node, JSON=1, PLOT=FILE.svg.
+	@.ci/tools memcached haproxy nutcracker >&2
+	@$(BUILD)
+	@$(BUILD_MEASURED_NODE)
+	@scripts/with-servers $(BIN)/bench $(BENCH_OPTIONS) --rounds $(or $(ROUNDS),7) --millis $(or $(MILLIS),1000) $(if $(PLOT),--plot "$(PLOT)")
+
+bench-instructions: ## Count the instructions of all nodes per command with callgrind. ONLY=part of a row's name, BEFORE=an earlier mizuya-node, PROFILES=folder for the profiles.
+	@.ci/tools valgrind >&2
+	@$(BUILD)
+	@$(BUILD_MEASURED_NODE)
+	@$(BIN)/bench --instructions $(BENCH_OPTIONS) $(if $(PROFILES),--profiles "$(PROFILES)")
+
+bench-pods: install ## Compare the latencies of three pods with Valkey and Redis at a fixed rate. ROUNDS=n (7).
+	@scripts/with-servers $(BIN)/bench --pods --rounds $(or $(ROUNDS),7)
 
 fmt: ## Format the code.
 	@cargo fmt --all

@@ -1,5 +1,5 @@
-//! Mizuya compared with Redis, Valkey and memcached: server CPU for each operation, latencies at a fixed rate, and
-//! memory.
+//! Mizuya compared with Valkey, Redis and memcached, also as clusters and behind proxies: server CPU for each operation,
+//! latencies at a fixed rate, memory, and instruction counts.
 //!
 //! Each server is alone on one core and the clients are on another. The result is the server's own CPU time
 //! (`schedstat`), because other work on the machine changes it less than it changes throughput. Servers take turns
@@ -8,7 +8,10 @@
 mod baseline;
 mod clients;
 mod collections;
+mod comparison;
+mod deployment;
 mod goal;
+mod instructions;
 mod open_loop;
 mod plot;
 mod pods;
@@ -18,45 +21,76 @@ mod resp;
 mod run;
 mod server;
 mod server_kind;
+mod setup;
+mod table;
 mod two_nodes;
 mod workload;
 
 use self::clients::Clients;
 use self::report::{BYTES, CPU, Cell, Row};
 use self::run::{Run, pin};
-use self::server::Server;
 use self::server_kind::ServerKind;
+use self::table::Table;
 use self::workload::{Request, Workload};
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use std::fs;
+use std::path::Path;
 
 pub use self::baseline::Baseline;
-pub use self::run::Options;
+pub use self::run::{Mode, Options};
 
 /// Numbers of entries that show how the memory of each entry changes.
 const MEMORY_SIZES: [u64; 4] = [10_000, 100_000, 1_000_000, 10_000_000];
 
 /// Runs the measurements that the options select, and prints them.
 pub async fn run(options: &Options) -> Result<()> {
+    let has_chart = options.mode == Mode::Processes && options.selects(comparison::SETUPS);
+    ensure!(options.plot.is_none() || has_chart, "the chart shows the table \"{}\": select it too", comparison::SETUPS);
     let run = Run::new(options)?;
-    let rows = if options.pods { pods::measure(&run).await? } else { measure_all(&run).await? };
-    if options.json {
-        println!("{}", report::json(&rows)?);
-    } else {
-        println!("{}", report::table(&rows, &run.servers));
+    let mut tables = Vec::new();
+    // Each table is printed at once, so that it is not lost if a later one fails.
+    let mut publish = |table: Table| {
+        if !options.json {
+            println!("{table}");
+        }
+        tables.push(table);
+    };
+    let mut rows = Vec::new();
+    match options.mode {
+        Mode::Pods => publish(pods::measure(&run).await?),
+        Mode::Instructions => publish(instructions::measure(&run).await?),
+        Mode::Processes => {
+            for comparison in comparison::ALL.iter().filter(|comparison| run.wants(comparison.name)) {
+                let table = comparison.measure(&run).await?;
+                if let Some(path) = options.plot.as_ref().filter(|_| table.name == comparison::SETUPS) {
+                    write_chart(&table, path).with_context(|| format!("can't write {}", path.display()))?;
+                }
+                publish(table);
+            }
+            if run.wants(open_loop::NAME) {
+                publish(open_loop::measure(&run, None).await?);
+            }
+            rows = measure_rows(&run).await?;
+        }
     }
-    if let Some(path) = &options.plot {
-        let write = || {
-            path.parent().map_or(Ok(()), fs::create_dir_all)?;
-            fs::write(path, plot::svg(&rows))
-        };
-        write().with_context(|| format!("can't write {}", path.display()))?;
+    let is_empty = rows.is_empty() && tables.iter().all(|table| table.rows.is_empty());
+    ensure!(!is_empty, "no table or row has a name that contains one of {:?}", options.only);
+    if options.json {
+        let all: Vec<_> = tables.iter().map(Table::json).chain(report::json(&rows)).collect();
+        println!("{}", serde_json::to_string_pretty(&all)?);
+    } else if !rows.is_empty() {
+        println!("{}", report::table(&rows, &run.servers));
     }
     Ok(())
 }
 
-/// Everything that needs no Kubernetes.
-async fn measure_all(run: &Run<'_>) -> Result<Vec<Row>> {
+fn write_chart(table: &Table, path: &Path) -> Result<()> {
+    path.parent().map_or(Ok(()), fs::create_dir_all)?;
+    Ok(fs::write(path, plot::svg(table)?)?)
+}
+
+/// Measures the workloads that have one row each.
+async fn measure_rows(run: &Run<'_>) -> Result<Vec<Row>> {
     let mut rows = Vec::new();
     for workload in Workload::all().into_iter().filter(|workload| run.wants(&workload.name)) {
         rows.push(measure(run, &workload).await?);
@@ -68,9 +102,6 @@ async fn measure_all(run: &Run<'_>) -> Result<Vec<Row>> {
         rows.push(two_nodes::forwarding(run).await?);
     }
     rows.extend(pushes::measure(run).await?);
-    for rate in open_loop::RATES.into_iter().filter(|rate| run.wants(&open_loop::name(*rate))) {
-        rows.extend(open_loop::measure(run, rate, None).await?);
-    }
     if run.options.entries > 0 && run.wants("memory") {
         rows.push(memory(run, &Workload::memory(run.options.entries), &run.servers).await?);
         for entries in MEMORY_SIZES {
@@ -92,35 +123,19 @@ async fn measure(run: &Run<'_>, workload: &Workload) -> Result<Row> {
     let mut servers = Vec::new();
     for kind in run.servers.iter().filter(|kind| workload.suits(**kind)) {
         let server = run.start_on(*kind, workload, server_cores).await?;
-        let clients = connect(&server, *kind, workload).await?;
-        for clients in clients.iter().filter(|_| *kind != ServerKind::Baseline) {
+        let clients = Clients::connect(&server.addresses, *kind, workload).await?;
+        if *kind != ServerKind::Baseline {
             clients.fill().await.with_context(|| format!("can't fill {kind}"))?;
         }
         servers.push((*kind, server, clients, Vec::new()));
     }
     for _ in 0..run.options.rounds {
         for (_, server, clients, costs) in &mut servers {
-            costs.push(run.cost(clients, || server.cpu()).await?);
+            costs.push(run.cost(std::slice::from_ref(clients), || server.cpu()).await?);
         }
     }
     let cells = servers.into_iter().map(|(kind, _, _, costs)| Cell::new(kind, costs)).collect();
-    Ok(Row { name: workload.name.clone(), unit: CPU, goal: workload.goal, curve: workload.curve(), cells })
-}
-
-/// The workload's connections. Clients that know the slots are one group for each primary, and use only its keys.
-async fn connect(server: &Server, kind: ServerKind, workload: &Workload) -> Result<Vec<Clients>> {
-    if !workload.knows_slots {
-        return Ok(vec![Clients::connect(&server.addresses, kind, workload).await?]);
-    }
-    let mut groups = Vec::new();
-    let connections = workload.connections / workload.nodes;
-    for (node, address) in server.addresses.iter().enumerate() {
-        let workload = Workload { keys: server.keys_of(node, &workload.keys).await?, connections, ..workload.clone() };
-        if workload.keys.count() > 0 {
-            groups.push(Clients::connect(&[*address], kind, &workload).await?);
-        }
-    }
-    Ok(groups)
+    Ok(Row { name: workload.name.clone(), unit: CPU, goal: workload.goal, curve: None, cells })
 }
 
 /// Bytes of resident memory for each entry, without its key and value.

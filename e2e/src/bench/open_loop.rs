@@ -3,11 +3,12 @@
 //! never sleeps.
 
 use super::clients::Clients;
-use super::goal::Goal;
-use super::report::{Cell, LATENCY, Row, short};
+use super::report::{Cell, short};
 use super::run::Run;
 use super::server_kind::ServerKind;
-use super::workload::{Request, Workload};
+use super::setup::Setup;
+use super::table::{Table, TableRow};
+use super::workload::{CLUSTER, Request, Workload};
 use anyhow::{Result, bail, ensure};
 use mio::net::TcpStream;
 use mio::{Events, Interest, Poll, Token};
@@ -17,8 +18,20 @@ use std::io::{ErrorKind, Read, Write};
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
+pub(super) const NAME: &str = "compare: open loop";
+const PROCESSES: [Setup; 3] = [
+    Setup::plain(ServerKind::Mizuya, CLUSTER),
+    Setup::plain(ServerKind::MizuyaBefore, CLUSTER),
+    Setup::plain(ServerKind::HaProxy, 1),
+];
+const BESIDE_PODS: [Setup; 3] = [
+    Setup::plain(ServerKind::Mizuya, CLUSTER),
+    Setup::plain(ServerKind::Redis, 1),
+    Setup::plain(ServerKind::Valkey, 1),
+];
+const COLUMNS: [&str; 4] = ["GET p50", "GET p99", "SET p50", "SET p99"];
 /// Requests a second.
-pub(super) const RATES: [u64; 2] = [2_000, 20_000];
+const RATES: [u64; 2] = [2_000, 20_000];
 /// One of ten requests is a write.
 const WRITE_RATIO: (u32, u32) = (1, 10);
 /// Measurements take this many times as long as others, to have enough writes for a 99th percentile.
@@ -27,11 +40,6 @@ const DURATION_FACTOR: u32 = 4;
 const WARM_UP: u32 = 8;
 /// How long replies may take after the last request.
 const REPLY_LIMIT: Duration = Duration::from_secs(10);
-
-/// What the names of a rate's rows begin with.
-pub(super) fn name(rate: u64) -> String {
-    format!("open loop, {rate} op/s")
-}
 
 /// In microseconds.
 #[derive(Default)]
@@ -44,6 +52,34 @@ struct Latencies {
     sending: Vec<f64>,
 }
 
+impl Latencies {
+    /// Returns one figure for each of [`COLUMNS`].
+    fn percentiles(&mut self) -> [f64; 4] {
+        [
+            percentile(&mut self.reads, 50),
+            percentile(&mut self.reads, 99),
+            percentile(&mut self.writes, 50),
+            percentile(&mut self.writes, 99),
+        ]
+    }
+}
+
+/// The results of one setup at one rate.
+struct Series {
+    setup: Setup,
+    rate: u64,
+    rounds: Vec<[f64; 4]>,
+}
+
+impl Series {
+    fn row(&self) -> TableRow {
+        let cell =
+            |column: usize| Some(Cell::new(self.setup.kind, self.rounds.iter().map(|round| round[column]).collect()));
+        let label = format!("{}/s: {}", short(self.rate as f64), self.setup.label());
+        TableRow { label, setup: self.setup, cells: (0..COLUMNS.len()).map(cell).collect() }
+    }
+}
+
 struct Connection {
     stream: TcpStream,
     /// Bytes of the reply that have not arrived yet.
@@ -52,49 +88,41 @@ struct Connection {
     writes: bool,
 }
 
-/// Compares a cluster of Mizuya with one Redis and one Valkey. The cluster is these `pods`, or processes on the
-/// servers' core.
-pub(super) async fn measure(run: &Run<'_>, rate: u64, pods: Option<&[SocketAddr]>) -> Result<Vec<Row>> {
+/// Compares three nodes with other servers. The nodes are these `pods`, or processes on the servers' core.
+pub(super) async fn measure(run: &Run<'_>, pods: Option<&[SocketAddr]>) -> Result<Table> {
     run.pin_clients()?;
-    let workload = Workload::open_loop();
-    let mut servers = Vec::new();
-    for kind in
-        run.servers.iter().filter(|kind| matches!(kind, ServerKind::Mizuya | ServerKind::Redis | ServerKind::Valkey))
-    {
-        let results: [Vec<f64>; 4] = std::array::from_fn(|_| Vec::new());
-        servers.push((*kind, results));
-    }
+    let mut setups = Vec::from(if pods.is_some() { BESIDE_PODS } else { PROCESSES });
+    setups.retain(|setup| run.servers.contains(&setup.kind));
+    let at_rate = |rate| setups.iter().map(move |setup| Series { setup: *setup, rate, rounds: Vec::new() });
+    let mut all_series: Vec<Series> = RATES.into_iter().flat_map(at_rate).collect();
     for round in 0..run.options.rounds {
-        for (kind, results) in &mut servers {
+        for setup in &setups {
+            let kind = setup.kind;
+            let workload = setup.workload(Request::Get, 1);
             // Only one server runs at a time, because even an idle one changes the other's 99th percentile. Pods keep
             // running.
             let server = match pods {
-                Some(_) if *kind == ServerKind::Mizuya => None,
-                Some(_) => Some(run.start_on(*kind, &workload, &run.cores).await?),
-                None => Some(run.start(*kind, &workload).await?),
+                Some(_) if kind == ServerKind::Mizuya => None,
+                Some(_) => Some(run.start_on(kind, &workload, &run.cores).await?),
+                None => Some(run.start(kind, &workload).await?),
             };
             let addresses = server.as_ref().map_or(pods.unwrap_or_default(), |server| &server.addresses);
-            Clients::connect(addresses, *kind, &workload).await?.fill().await?;
-            let mut clients = OpenLoopClients::connect(addresses, &workload)?;
-            let Latencies { mut reads, mut writes, mut sending } =
-                clients.run(rate, run.options.duration * DURATION_FACTOR, round as u64)?;
-            eprintln!("  {kind}: 99 % of requests were sent within {} µs", short(percentile(&mut sending, 99)));
-            for (at, result) in results.iter_mut().enumerate() {
-                let latencies = if at < 2 { &mut reads } else { &mut writes };
-                result.push(percentile(latencies, [50, 99][at % 2]));
+            Clients::connect(addresses, kind, &workload).await?.fill().await?;
+            for series in all_series.iter_mut().filter(|series| series.setup.kind == kind) {
+                let mut clients = OpenLoopClients::connect(addresses, &workload)?;
+                let mut latencies = clients.run(series.rate, run.options.duration * DURATION_FACTOR, round as u64)?;
+                let delay = short(percentile(&mut latencies.sending, 99));
+                eprintln!("  {kind}, {}/s: 99 % of requests were sent within {delay} µs", series.rate);
+                series.rounds.push(latencies.percentiles());
             }
         }
     }
-    // A cluster has one network hop more than a single server, and two for a write.
-    let rows = [("GET P50", None), ("GET P99", Some(3.0)), ("SET P50", None), ("SET P99", Some(4.0))];
-    let row = |(at, (what, times)): (usize, (&str, Option<f64>))| Row {
-        name: format!("{}, {what}", name(rate)),
-        unit: LATENCY,
-        goal: times.map(|times| Goal::Ratio(1.0 / times)),
-        curve: None,
-        cells: servers.iter().map(|(kind, results)| Cell::new(*kind, results[at].clone())).collect(),
-    };
-    Ok(rows.into_iter().enumerate().map(row).collect())
+    Ok(Table {
+        name: if pods.is_some() { "pods: open loop" } else { NAME },
+        unit: "latency in µs",
+        columns: COLUMNS.map(str::to_owned).into(),
+        rows: all_series.iter().map(Series::row).collect(),
+    })
 }
 
 fn percentile(latencies: &mut [f64], percent: usize) -> f64 {

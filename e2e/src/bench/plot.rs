@@ -1,58 +1,67 @@
-//! The CPU costs as an SVG bar chart. Each row has its own scale.
+//! The setups that clients reach through one address, as an SVG bar chart. Each command has its own scale.
 
-use super::report::{CPU, Row, short};
+use super::report::short;
 use super::server_kind::ServerKind;
-use std::fmt::Write;
+use super::setup::Client;
+use super::table::{Table, TableRow};
+use std::fmt::{self, Write};
 
-const KINDS: [(ServerKind, &str); 4] = [
-    (ServerKind::Mizuya, "#1b7f79"),
-    (ServerKind::Redis, "#c0504d"),
-    (ServerKind::Valkey, "#8064a2"),
-    (ServerKind::Memcached, "#7f7f7f"),
-];
-/// The left end of all bars, and the length of a row's longest one.
-const LEFT: f64 = 270.0;
-const LONGEST: f64 = 420.0;
-const WIDTH: f64 = 780.0;
-const BAR: f64 = 13.0;
-const GAP: f64 = 11.0;
-/// Height of the title and the legend.
-const TOP: f64 = 56.0;
+const WIDTH: f64 = 760.0;
+const MARGIN: f64 = 16.0;
+/// The left end of all bars.
+const LEFT: f64 = 140.0;
+/// The length of the longest bar of each command.
+const LONGEST: f64 = 460.0;
+/// The height of a bar, and of a line of the legend.
+const LINE: f64 = 19.0;
+const GAP: f64 = 14.0;
 
-/// Draws the rows that compare the CPU costs of several servers.
-pub(super) fn svg(rows: &[Row]) -> String {
-    let is_compared =
-        |row: &&Row| row.unit == CPU && KINDS.iter().filter(|(kind, _)| row.cell(*kind).is_some()).count() > 1;
-    let mut bars = String::new();
-    let mut y = TOP;
-    for row in rows.iter().filter(is_compared) {
-        let cells: Vec<_> =
-            KINDS.iter().filter_map(|(kind, colour)| Some((row.cell(*kind)?.median(), colour))).collect();
-        let most = cells.iter().map(|(cost, _)| *cost).fold(0.0, f64::max);
-        let middle = y + BAR * cells.len() as f64 / 2.0 + 4.0;
-        let _ = writeln!(bars, r#"<text x="{}" y="{middle}" text-anchor="end">{}</text>"#, LEFT - 8.0, row.name);
-        for (cost, colour) in cells {
-            let length = cost / most * LONGEST;
-            let height = BAR - 1.0;
-            let _ =
-                writeln!(bars, r#"<rect x="{LEFT}" y="{y}" width="{length:.1}" height="{height}" fill="{colour}"/>"#);
-            let x = LEFT + length + 5.0;
-            let base = y + BAR - 3.0;
-            let _ = writeln!(bars, r#"<text x="{x:.1}" y="{base}">{}</text>"#, short(cost));
-            y += BAR;
-        }
+pub(super) fn svg(table: &Table) -> Result<String, fmt::Error> {
+    let shown: Vec<(&TableRow, &str)> = table.rows.iter().filter_map(|row| Some((row, colour(row)?))).collect();
+    let mut body = String::new();
+    writeln!(
+        body,
+        r#"<text x="{MARGIN}" y="28" font-size="17" font-weight="bold">CPU per command through one address</text>"#
+    )?;
+    let subtitle = "All nodes, replicas and proxies together. Shorter is better. Each command has its own scale.";
+    writeln!(body, r##"<text x="{MARGIN}" y="48" fill="#555">{subtitle}</text>"##)?;
+    let mut y = 62.0;
+    for (row, colour) in &shown {
+        bar(&mut body, y, LINE - 3.0, colour, &row.label)?;
+        y += LINE;
+    }
+    for (index, column) in table.columns.iter().enumerate() {
         y += GAP;
+        let cost = |row: &TableRow| Some(row.cells[index].as_ref()?.median());
+        let highest = shown.iter().filter_map(|(row, _)| cost(row)).fold(0.0, f64::max);
+        let middle = y + LINE * shown.len() as f64 / 2.0 + 3.0;
+        writeln!(body, r#"<text x="{}" y="{middle}" text-anchor="end">{column}</text>"#, LEFT - 10.0)?;
+        for (row, colour) in &shown {
+            if let Some(cost) = cost(row) {
+                let label = format!("{} µs, {}", short(cost), row.setup.kind);
+                bar(&mut body, y, cost / highest * LONGEST, colour, &label)?;
+            }
+            y += LINE;
+        }
     }
-    let mut text = format!(
-        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {y}\" font-family=\"sans-serif\" font-size=\"12\">\n\
-         <rect width=\"100%\" height=\"100%\" fill=\"white\"/>\n\
-         <text x=\"12\" y=\"20\" font-size=\"14\">{CPU} of the server for each operation (shorter is better; each row has its own scale)</text>\n"
-    );
-    let shown = |kind: ServerKind| rows.iter().filter(is_compared).any(|row| row.cell(kind).is_some());
-    for (at, (kind, colour)) in KINDS.iter().filter(|(kind, _)| shown(*kind)).enumerate() {
-        let x = LEFT + at as f64 * 110.0;
-        let _ = writeln!(text, r#"<rect x="{x}" y="30" width="12" height="12" fill="{colour}"/>"#);
-        let _ = writeln!(text, r#"<text x="{}" y="40">{kind}</text>"#, x + 17.0);
+    let height = y + MARGIN;
+    Ok(format!(
+        "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {height}\" font-family=\"sans-serif\" font-size=\"13\">\n\
+         <rect width=\"100%\" height=\"100%\" fill=\"white\"/>\n{body}</svg>\n"
+    ))
+}
+
+/// None for the rows that the chart leaves out.
+fn colour(row: &TableRow) -> Option<&'static str> {
+    match (row.setup.kind, row.setup.client) {
+        (ServerKind::Mizuya, Client::Plain) => Some("#1b7f79"),
+        (ServerKind::HaProxy, _) => Some("#e0a040"),
+        (ServerKind::Twemproxy, _) => Some("#a8a0c8"),
+        _ => None,
     }
-    text + &bars + "</svg>\n"
+}
+
+fn bar(body: &mut String, y: f64, length: f64, colour: &str, label: &str) -> fmt::Result {
+    writeln!(body, r#"<rect x="{LEFT}" y="{y}" width="{length:.1}" height="{}" fill="{colour}"/>"#, LINE - 3.0)?;
+    writeln!(body, r#"<text x="{:.1}" y="{}">{label}</text>"#, LEFT + length + 6.0, y + LINE - 6.0)
 }

@@ -1,8 +1,7 @@
-//! The results of all servers side by side, as a table or JSON.
+//! Results with one row for each workload and one column for each kind of server, as a table or JSON.
 
 use super::goal::Goal;
 use super::server_kind::ServerKind;
-use anyhow::Result;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};
@@ -11,8 +10,6 @@ use std::fmt::{self, Write};
 pub(super) const CPU: &str = "µs of CPU";
 /// Unit of rows about memory.
 pub(super) const BYTES: &str = "bytes of overhead";
-/// Unit of rows about latency.
-pub(super) const LATENCY: &str = "µs until the reply";
 
 /// One server's results for one workload.
 #[derive(Clone, Debug)]
@@ -33,6 +30,20 @@ impl Cell {
         self.costs.get(self.costs.len() / 2).copied().unwrap_or(f64::NAN)
     }
 
+    pub(super) fn rounds(&self) -> usize {
+        self.costs.len()
+    }
+
+    /// The difference between the largest and the smallest result, as a fraction of the median.
+    pub(super) fn relative_range(&self) -> f64 {
+        let (least, most) = self.spread();
+        (most - least) / self.median()
+    }
+
+    pub(super) fn json(&self) -> Value {
+        json!({ "median": self.median(), "all": self.costs })
+    }
+
     /// The smallest and the largest result.
     fn spread(&self) -> (f64, f64) {
         let end = |cost: Option<&f64>| cost.copied().unwrap_or(f64::NAN);
@@ -50,10 +61,16 @@ impl fmt::Display for Cell {
     }
 }
 
-/// A number with three digits.
+/// Formats a number with two decimals below 10, one below 100, and commas between thousands.
 pub(super) fn short(number: f64) -> String {
-    let digits = if number < 9.995 { 2 } else { usize::from(number < 99.95) };
-    format!("{number:.digits$}")
+    let decimals = if number < 9.995 { 2 } else { usize::from(number < 99.95) };
+    let mut text = format!("{number:.decimals$}");
+    if decimals == 0 {
+        for position in (1..text.len()).rev().skip(2).step_by(3) {
+            text.insert(position, ',');
+        }
+    }
+    text
 }
 
 /// The results of all servers for one workload.
@@ -84,17 +101,18 @@ impl Row {
 
 /// A Markdown table, and how Mizuya's costs grow.
 pub(super) fn table(rows: &[Row], kinds: &[ServerKind]) -> String {
+    let kinds: Vec<_> = kinds.iter().filter(|kind| rows.iter().any(|row| row.cell(**kind).is_some())).collect();
     let mut text = String::new();
     let _ = write!(text, "| {:<36} | {:<21} |", "", "unit");
-    for kind in kinds {
-        let _ = write!(text, " {kind:<20} |");
+    for kind in &kinds {
+        let _ = write!(text, " {:<20} |", kind.title());
     }
-    let _ = writeln!(text, " other ÷ mizuya | goal  |");
+    let _ = writeln!(text, " other ÷ Mizuya | goal  |");
     let _ = writeln!(text, "|---|---|{}---|---|", "---|".repeat(kinds.len()));
     for row in rows {
         let _ = write!(text, "| {:<36} | {:<21} |", row.name, row.unit);
-        for kind in kinds {
-            let cell = row.cell(*kind).map_or_else(String::new, Cell::to_string);
+        for kind in &kinds {
+            let cell = row.cell(**kind).map_or_else(String::new, Cell::to_string);
             let _ = write!(text, " {cell:<20} |");
         }
         let ratio = row.ratio().map_or_else(String::new, |ratio| format!("{ratio:.2}"));
@@ -110,7 +128,7 @@ pub(super) fn table(rows: &[Row], kinds: &[ServerKind]) -> String {
     text
 }
 
-/// How Mizuya's costs grow with the size of the cluster or the data, one line for each curve.
+/// How Mizuya's costs grow with the size of the data, one line for each curve.
 fn curves(rows: &[Row]) -> Vec<String> {
     let mut curves: BTreeMap<(&str, &str), Vec<(f64, f64)>> = BTreeMap::new();
     for row in rows {
@@ -120,8 +138,7 @@ fn curves(rows: &[Row]) -> Vec<String> {
     }
     let sentence = |((of, unit), points): (&(&str, &str), &mut Vec<(f64, f64)>)| {
         points.sort_by(|a, b| a.0.total_cmp(&b.0));
-        // The first point is a special case: a single node forwards nothing, and with few entries buffers outweigh
-        // them.
+        // The first point is a special case: with few entries, buffers outweigh them.
         let grows = exponent(&points[1..])?;
         let costs: Vec<String> = points.iter().map(|(size, cost)| format!("{} at {size}", short(*cost))).collect();
         Some(format!("{of}, {unit}: {}; from {} on it grows as n^{grows:.2}", costs.join(", "), points[1].0))
@@ -141,8 +158,8 @@ fn exponent(points: &[(f64, f64)]) -> Option<f64> {
     (points.len() > 1).then_some(over / under)
 }
 
-pub(super) fn json(rows: &[Row]) -> Result<String> {
-    let cell = |cell: &Cell| (cell.kind.to_string(), json!({ "median": cell.median(), "all": cell.costs }));
+pub(super) fn json(rows: &[Row]) -> Vec<Value> {
+    let cell = |cell: &Cell| (cell.kind.title(), cell.json());
     let row = |row: &Row| {
         let servers: serde_json::Map<String, Value> = row.cells.iter().map(cell).collect();
         let (ratio, most) = match row.goal {
@@ -154,12 +171,18 @@ pub(super) fn json(rows: &[Row]) -> Result<String> {
             "work": row.name, "unit": row.unit, "servers": servers, "ratio": row.ratio(), "goal": ratio, "at_most": most
         })
     };
-    Ok(serde_json::to_string_pretty(&rows.iter().map(row).collect::<Vec<_>>())?)
+    rows.iter().map(row).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn numbers_have_three_digits_or_commas() {
+        let numbers = [0.5, 12.34, 99.99, 999.6, 17_600.0, 1_234_567.0];
+        assert_eq!(numbers.map(short), ["0.50", "12.3", "100", "1,000", "17,600", "1,234,567"]);
+    }
 
     #[test]
     fn the_exponent_of_a_power_function_is_found() {

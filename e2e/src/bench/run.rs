@@ -1,35 +1,62 @@
 //! What all measurements of a run share: the options, the servers to compare, and the processor cores.
 
 use super::clients::Clients;
+use super::deployment::Deployment;
 use super::server::Server;
 use super::server_kind::ServerKind;
 use super::workload::Workload;
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
 use nix::sched::{CpuSet, sched_getaffinity, sched_setaffinity};
+use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use nix::unistd::Pid;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
+
+/// The connections of all servers of a table are open at the same time.
+const OPEN_FILES: u64 = 8192;
+/// Lets asynchronous replicas catch up, so that their work is counted.
+const SETTLE_TIME: Duration = Duration::from_millis(10);
+
+/// Which kind of measurement runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    /// CPU time, latency and memory of processes on this machine.
+    Processes,
+    /// Latency at a fixed rate, with Mizuya as pods of the Kubernetes that `$CLUSTER` selects.
+    Pods,
+    /// Instructions per command, counted by callgrind.
+    Instructions,
+}
 
 /// What to measure, and how often.
 #[derive(Clone, Debug)]
 pub struct Options {
+    pub mode: Mode,
     /// The path of `mizuya-node`.
     pub node: PathBuf,
+    /// The path of an earlier build, which is measured in the same rounds.
+    pub before: Option<PathBuf>,
     /// Each round measures every server once with each workload.
     pub rounds: usize,
     /// How long one measurement takes.
     pub duration: Duration,
-    /// Only measure rows whose name contains this.
-    pub only: Option<String>,
+    /// Only measure tables and rows whose name contains one of these. Empty: measure everything.
+    pub only: Vec<String>,
     /// Number of entries for the measurement of memory, or 0 to skip it.
     pub entries: u64,
     /// Print JSON instead of a table.
     pub json: bool,
-    /// Where to write an SVG file that compares the CPU costs.
+    /// Where to write the chart, as an SVG file.
     pub plot: Option<PathBuf>,
-    /// Only measure latencies at a fixed rate, with Mizuya as pods of the Kubernetes that `$CLUSTER` selects.
-    pub pods: bool,
+    /// The folder in which callgrind's profiles are kept.
+    pub profiles: Option<PathBuf>,
+}
+
+impl Options {
+    pub(super) fn selects(&self, name: &str) -> bool {
+        self.only.is_empty() || self.only.iter().any(|part| name.contains(part.as_str()))
+    }
 }
 
 /// A run of the benchmark.
@@ -44,17 +71,34 @@ pub(super) struct Run<'a> {
 impl<'a> Run<'a> {
     /// Moves this process, which is the client, to the second core.
     pub(super) fn new(options: &'a Options) -> Result<Self> {
-        let cores = two_cores()?;
-        let servers: Vec<ServerKind> = ServerKind::ALL.into_iter().filter(|kind| kind.is_installed()).collect();
-        let run = Self { options, servers, cores };
+        for node in [&options.node].into_iter().chain(&options.before) {
+            ensure!(node.is_file(), "{} doesn't exist: name a build of mizuya-node", node.display());
+        }
+        let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
+        setrlimit(Resource::RLIMIT_NOFILE, soft.max(OPEN_FILES.min(hard)), hard)?;
+        let mut servers = Vec::new();
+        for kind in ServerKind::ALL {
+            if !kind.is_installed() {
+                if options.mode == Mode::Processes {
+                    eprintln!("{kind} is left out, because {} is not in $PATH", kind.program().unwrap_or_default());
+                }
+            } else if kind != ServerKind::MizuyaBefore || options.before.is_some() {
+                servers.push(kind);
+            }
+        }
+        let run = Self { options, servers, cores: two_cores()? };
         run.pin_clients()?;
-        ensure!(run.servers.len() > 1, "there is no server to compare with: `apt-get install redis-server memcached`");
         Ok(run)
     }
 
-    /// Whether to measure the row with this name. Prints the name if so.
+    /// The build of `mizuya-node` that this kind of server runs.
+    pub(super) fn node_program(&self, kind: ServerKind) -> &Path {
+        self.options.before.as_ref().filter(|_| kind == ServerKind::MizuyaBefore).unwrap_or(&self.options.node)
+    }
+
+    /// Whether to measure the table or row with this name. Prints the name if so.
     pub(super) fn wants(&self, name: &str) -> bool {
-        let wants = self.options.only.as_ref().is_none_or(|only| name.contains(only.as_str()));
+        let wants = self.options.selects(name);
         if wants {
             eprintln!("{name}");
         }
@@ -73,15 +117,17 @@ impl<'a> Run<'a> {
 
     /// As [`Self::start`], on other cores.
     pub(super) async fn start_on(&self, kind: ServerKind, workload: &Workload, cores: &[usize]) -> Result<Server> {
+        Self::launch(Deployment::new(kind, self.node_program(kind), workload)?, cores).await
+    }
+
+    /// Starts the processes on these cores, and waits until they are ready.
+    pub(super) async fn launch(deployment: Deployment, cores: &[usize]) -> Result<Server> {
         // A server chooses its number of threads by the cores that it may use when it starts.
         let own = sched_getaffinity(Pid::from_raw(0))?;
         pin(cores)?;
-        let started = Server::spawn(kind, &self.options.node, workload);
+        let started = Server::spawn(deployment);
         sched_setaffinity(Pid::from_raw(0), &own)?;
-        let server = started?;
-        if workload.knows_slots && kind != ServerKind::Mizuya {
-            server.form_cluster().await?;
-        }
+        let mut server = started?;
         server.wait_until_ready().await?;
         Ok(server)
     }
@@ -91,6 +137,7 @@ impl<'a> Run<'a> {
         let before = cpu()?;
         let operations = try_join_all(clients.iter().map(|clients| clients.run_for(self.options.duration))).await?;
         let operations: u64 = operations.into_iter().sum();
+        tokio::time::sleep(SETTLE_TIME).await;
         Ok(cpu()?.saturating_sub(before).as_nanos() as f64 / operations as f64 / 1_000.0)
     }
 }

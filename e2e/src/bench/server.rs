@@ -1,33 +1,35 @@
-//! A server that is measured: one process, or several if it is a cluster.
+//! A server that is measured: one process, or several if it is a cluster or has a proxy.
 
+use super::deployment::{Deployment, Replication};
 use super::server_kind::ServerKind;
-use super::workload::{self, Keys, Workload};
+use super::workload::{self, Keys};
 use crate::load::connection::{Connection, Reply};
 use crate::testbed::Wait;
-use anyhow::{Context, Result, bail, ensure};
+use crate::testbed::program::run_successfully;
+use anyhow::{Context, Result, bail};
 use redis_protocol::redis_keyslot;
 use std::fs;
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::ops::RangeInclusive;
-use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::time::Duration;
 use tempfile::TempDir;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// How long a server may take to answer after its start.
-const START_LIMIT: Duration = Duration::from_secs(20);
+/// How long a server may take to answer after its start, also under callgrind.
+const START_LIMIT: Duration = Duration::from_secs(90);
 
 /// A running server. Its processes are killed when this is dropped.
 #[derive(Debug)]
 pub(super) struct Server {
     kind: ServerKind,
-    /// One for each node.
     processes: Vec<Child>,
-    /// Where they accept clients.
+    /// Where clients connect.
     pub(super) addresses: Vec<SocketAddr>,
-    /// The folder with a cluster's certificates or configuration. It is deleted when this is dropped.
-    _folder: Option<TempDir>,
+    replication: Replication,
+    /// Deleted when this is dropped.
+    _folder: TempDir,
 }
 
 impl Drop for Server {
@@ -40,76 +42,62 @@ impl Drop for Server {
 }
 
 impl Server {
-    /// Starts the processes that the workload needs. `node` is the path of `mizuya-node`.
-    pub(super) fn spawn(kind: ServerKind, node: &Path, workload: &Workload) -> Result<Self> {
-        let port = free_port()?;
-        let http = free_port()?;
-        let nodes = match kind {
-            ServerKind::Mizuya => workload.nodes,
-            // Each primary has a replica.
-            _ if workload.knows_slots => 2 * workload.nodes,
-            _ => 1,
-        };
-        let addresses: Vec<SocketAddr> =
-            (1..=nodes as u8).map(|node| SocketAddr::from((Ipv4Addr::new(127, 0, 0, node), port))).collect();
-        let folder = match kind {
-            ServerKind::Mizuya if nodes > 1 => Some(secrets(node, &addresses)?),
-            _ if nodes > 1 => Some(tempfile::tempdir()?),
-            _ => None,
-        };
-        let commands: Vec<Command> = match kind {
-            ServerKind::Mizuya | ServerKind::MizuyaOneThread => {
-                let command = |address: &SocketAddr| mizuya(node, *address, http, workload.limit);
-                match &folder {
-                    None => addresses.iter().map(|address| alone(command(address))).collect(),
-                    Some(secrets) => {
-                        let member = |address| member(command(address), &addresses, secrets.path(), workload.copies);
-                        addresses.iter().map(member).collect()
-                    }
-                }
-            }
-            ServerKind::Redis | ServerKind::Valkey => {
-                let command = |address| redis(kind, address, workload.limit, folder.as_ref().map(TempDir::path));
-                addresses.iter().map(command).collect()
-            }
-            ServerKind::Memcached => vec![memcached(port, workload.limit)],
-            ServerKind::Baseline => vec![baseline(addresses[0], workload)?],
-        };
-        let mut server = Self { kind, processes: Vec::new(), addresses, _folder: folder };
+    pub(super) fn spawn(deployment: Deployment) -> Result<Self> {
+        let Deployment { kind, commands, addresses, replication, folder } = deployment;
+        let mut server = Self { kind, processes: Vec::new(), addresses, replication, _folder: folder };
         for mut command in commands {
-            if kind == ServerKind::MizuyaOneThread {
-                command.args(["--threads", "1"]);
-            }
             let process = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-            server.processes.push(process.with_context(|| format!("can't start {kind}"))?);
+            server.processes.push(process.with_context(|| format!("can't start {}", command.get_program().display()))?);
         }
         Ok(server)
     }
 
-    pub(super) async fn wait_until_ready(&self) -> Result<()> {
-        for address in &self.addresses {
-            let answers = async || Ok(answers(self.kind, *address).await.then_some(()));
-            Wait::new(&format!("{} to answer at {address}", self.kind), START_LIMIT).by_polling(answers).await?;
+    /// Waits until every address accepts writes, and every replica is connected.
+    pub(super) async fn wait_until_ready(&mut self) -> Result<()> {
+        let kind = self.kind;
+        if !self.replication.cluster_members.is_empty() {
+            self.form_cluster().await?;
+        }
+        for address in self.addresses.clone() {
+            self.wait(&format!("{kind} to answer at {address}"), async || answers(kind, address).await).await?;
+        }
+        let replicas = self.replication.replicas_per_primary;
+        for primary in self.replication.primaries.clone() {
+            let is_replicated = async || has_replicas(primary, replicas).await.unwrap_or(false);
+            self.wait(&format!("the replicas of {primary} to connect"), is_replicated).await?;
         }
         Ok(())
     }
 
-    /// Makes a cluster of Redis servers that run but don't know each other. The second half become replicas.
-    pub(super) async fn form_cluster(&self) -> Result<()> {
-        for address in &self.addresses {
-            let listens = async || Ok(TcpStream::connect(address).await.ok());
-            Wait::new(&format!("{} to listen at {address}", self.kind), START_LIMIT).by_polling(listens).await?;
+    /// Joins Redis or Valkey processes that don't know each other. The second half become replicas.
+    async fn form_cluster(&mut self) -> Result<()> {
+        let members = self.replication.cluster_members.clone();
+        for member in &members {
+            let listens = async || TcpStream::connect(member).await.is_ok();
+            self.wait(&format!("{} to listen at {member}", self.kind), listens).await?;
         }
-        let addresses = self.addresses.iter().map(SocketAddr::to_string);
-        let mut command = tokio::process::Command::new(format!("{}-cli", self.kind));
-        command.args(["--cluster", "create"]).args(addresses).args(["--cluster-replicas", "1", "--cluster-yes"]);
-        let created = command.output().await?;
-        ensure!(created.status.success(), "can't form a cluster: {}", String::from_utf8_lossy(&created.stdout));
-        for address in &self.addresses[..self.addresses.len() / 2] {
-            let reply = Connection::open(*address).await?.call(&["WAIT", "1", "10000"]).await?;
-            ensure!(reply != Reply::Integer(0), "the primary {address} has no replica");
-        }
-        Ok(())
+        let cli = if self.kind == ServerKind::Valkey { "valkey-cli" } else { "redis-cli" };
+        let mut command = tokio::process::Command::new(cli);
+        command.args(["--cluster", "create"]).args(members.iter().map(SocketAddr::to_string));
+        command.args(["--cluster-replicas", "1", "--cluster-yes"]);
+        run_successfully(command, "").await.map(drop)
+    }
+
+    /// Polls `condition`. Fails at once if a process has exited.
+    async fn wait(&mut self, what: &str, condition: impl AsyncFn() -> bool) -> Result<()> {
+        let check = async || {
+            for process in &mut self.processes {
+                if let Some(status) = process.try_wait()? {
+                    bail!("a process of {} ended with {status}", self.kind);
+                }
+            }
+            Ok(condition().await.then_some(()))
+        };
+        Wait::new(what, START_LIMIT).by_polling(check).await
+    }
+
+    pub(super) fn process_ids(&self) -> impl Iterator<Item = u32> {
+        self.processes.iter().map(Child::id)
     }
 
     /// CPU time of all its processes.
@@ -164,9 +152,9 @@ fn slots_of(row: &Reply, name: &str) -> Option<RangeInclusive<i64>> {
 }
 
 async fn answers(kind: ServerKind, address: SocketAddr) -> bool {
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    let (command, expected): (&[u8], &[u8]) =
-        if kind.is_resp() { (b"SET ready 1\r\n", b"+OK") } else { (b"version\r\n", b"VER") };
+    // twemproxy doesn't accept inline commands.
+    const SET: &[u8] = b"*3\r\n$3\r\nSET\r\n$5\r\nready\r\n$1\r\n1\r\n";
+    let (command, expected): (&[u8], &[u8]) = if kind.is_resp() { (SET, b"+OK") } else { (b"version\r\n", b"VER") };
     let Ok(mut stream) = TcpStream::connect(address).await else { return false };
     if kind == ServerKind::Baseline {
         return true;
@@ -177,79 +165,7 @@ async fn answers(kind: ServerKind, address: SocketAddr) -> bool {
     stream.write_all(command).await.is_ok() && stream.read_exact(&mut reply).await.is_ok() && is_answered(&reply)
 }
 
-/// A port that is free together with the port + 2, which Mizuya uses for its peers. Redis uses the port + 10,000 for them.
-fn free_port() -> Result<u16> {
-    for _ in 0..100 {
-        let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?.port();
-        if port < u16::MAX - 10_000 && TcpListener::bind((Ipv4Addr::LOCALHOST, port + 2)).is_ok() {
-            return Ok(port);
-        }
-    }
-    bail!("no free port")
-}
-
-/// A Mizuya node, named after its address.
-fn mizuya(node: &Path, address: SocketAddr, http: u16, limit: u64) -> Command {
-    let mut command = Command::new(node);
-    command.args(["--mode", "ha", "--name", &address.ip().to_string(), "--log", "error"]);
-    command.args(["--bind-addr", &address.to_string(), "--http-addr", &format!("{}:{http}", address.ip())]);
-    command.args(["--max-memory", &limit.to_string()]);
-    command
-}
-
-/// A single node, with one copy of each key.
-fn alone(mut command: Command) -> Command {
-    command.args(["--insecure", "--replica-count", "1", "--bootstrap-timeout", "100ms"]);
-    command
-}
-
-/// A node of a cluster. As in production, its connections and gossip are encrypted.
-fn member(mut command: Command, addresses: &[SocketAddr], secrets: &Path, copies: usize) -> Command {
-    command.args(["--replica-count", &copies.to_string(), "--security-dir"]).arg(secrets);
-    for address in addresses {
-        command.args(["--peer", &format!("{}:{}", address.ip(), address.port() + 2)]);
-    }
-    command
-}
-
-fn secrets(node: &Path, addresses: &[SocketAddr]) -> Result<TempDir> {
-    let folder = tempfile::tempdir()?;
-    let mut command = Command::new(node);
-    command.arg("init-secrets");
-    for address in addresses {
-        command.args(["--name", &address.ip().to_string()]);
-    }
-    let created = command.arg(folder.path()).stdout(Stdio::null()).status().context("can't create certificates")?;
-    ensure!(created.success(), "can't create certificates: {created}");
-    Ok(folder)
-}
-
-/// Redis or Valkey. `cluster`: the folder for its configuration, if it will be a node of a cluster.
-fn redis(kind: ServerKind, address: &SocketAddr, limit: u64, cluster: Option<&Path>) -> Command {
-    let mut command = Command::new(format!("{kind}-server"));
-    let ip = address.ip().to_string();
-    let port = address.port();
-    command.args(["--port", &port.to_string(), "--bind", &ip, "--save", "", "--appendonly", "no"]);
-    command.args(["--maxmemory", &limit.to_string(), "--maxmemory-policy", "allkeys-lru"]);
-    if let Some(folder) = cluster {
-        command.args(["--cluster-announce-ip", &ip, "--repl-diskless-sync-delay", "0"]);
-        command.args(["--cluster-enabled", "yes", "--cluster-config-file", &format!("{ip}.conf"), "--dir"]);
-        command.arg(folder);
-    }
-    command
-}
-
-fn baseline(address: SocketAddr, workload: &Workload) -> Result<Command> {
-    let (requests, replies) = workload.batch_bytes(ServerKind::Baseline);
-    let mut command = Command::new(std::env::current_exe().context("this program has a path")?);
-    command.args(["baseline", "--address", &address.to_string()]);
-    command.args(["--requests", &requests.to_string(), "--replies", &replies.to_string()]);
-    Ok(command)
-}
-
-fn memcached(port: u16, limit: u64) -> Command {
-    let mut command = Command::new("memcached");
-    command.args(["-p", &port.to_string(), "-l", "127.0.0.1", "-t", "1", "-u", "nobody"]);
-    command.args(["-m", &(limit >> 20).to_string(), "-I", "4m"]);
-    command
+async fn has_replicas(primary: SocketAddr, count: usize) -> Result<bool> {
+    let reply = Connection::open(primary).await?.call(&["WAIT", &count.to_string(), "100"]).await?;
+    Ok(reply == Reply::Integer(count as i64))
 }

@@ -10,13 +10,13 @@ const KEY_BYTES: u64 = 16;
 const VALUE_BYTES: usize = 100;
 const LONG_VALUE_BYTES: usize = 1 << 20;
 /// Number of keys in most workloads.
-const KEYS: u64 = 100_000;
+pub(super) const KEYS: u64 = 100_000;
 /// Number of nodes of a usual cluster.
 pub(super) const CLUSTER: usize = 3;
-/// Larger clusters, which show how costs grow.
-const LARGE_CLUSTERS: [usize; 2] = [5, 9];
+/// Copies of each key in a cluster.
+pub(super) const COPIES: usize = 2;
 /// Connections to a cluster, in total.
-const CLUSTER_CONNECTIONS: usize = 48;
+pub(super) const CLUSTER_CONNECTIONS: usize = 48;
 /// Memory for all keys.
 const AMPLE_MEMORY: u64 = 4 << 30;
 /// Memory for at most a fifth of the keys, so that most writes evict.
@@ -84,7 +84,7 @@ pub(super) struct Workload {
     pub(super) limit: u64,
     /// Connections to all nodes together.
     pub(super) connections: usize,
-    /// Mizuya's nodes. All run on the servers' core.
+    /// Mizuya's nodes, or the primaries of a Redis Cluster or behind twemproxy. All run on the servers' core.
     pub(super) nodes: usize,
     /// Copies of each key if there are several nodes.
     pub(super) copies: usize,
@@ -120,35 +120,11 @@ impl Workload {
                 ..Self::short(Request::Collection(request), 16 / request.commands())
             });
         }
-        // All nodes together may cost 2.5 (GET) and 4 (SET) times as much as one Redis, and 3 and 5 times in batches.
-        for (pipeline, get, set) in [(1, 1.0 / 2.5, 1.0 / 4.0), (16, 1.0 / 3.0, 1.0 / 5.0)] {
-            for (name, request, goal) in [("GET", Request::Get, get), ("SET", Request::Set, set)] {
-                let alone = short(name, request, pipeline, goal);
-                let name = format!("{name} by 3 nodes, pipeline {pipeline}");
-                all.push(Self { name, nodes: CLUSTER, connections: CLUSTER_CONNECTIONS, ..alone });
-            }
-        }
         for (form_name, form) in [("script", Form::Script), ("MULTI", Form::Multi)] {
             for (keys, is_hot) in [("", false), (", one of them hot", true)] {
                 let name = format!("two keys: {form_name} by 3 nodes{keys}");
                 let alone = Self::short(Request::TwoKeys { form, is_hot }, 1);
                 all.push(Self { name, nodes: CLUSTER, connections: CLUSTER_CONNECTIONS, ..alone });
-            }
-        }
-        // Clients of Redis Cluster, beside a cluster of Redis with a replica of each primary. That one confirms a write before
-        // its replica has it.
-        for (pipeline, get, set) in [(1, 1.0, 17.0 / 22.0), (16, 1.5, 1.0)] {
-            for (name, request, goal) in [("GET", Request::Get, get), ("SET", Request::Set, set)] {
-                let alone = short(name, request, pipeline, goal);
-                let name = format!("{name} by cluster clients, pipeline {pipeline}");
-                all.push(Self { name, nodes: CLUSTER, connections: CLUSTER_CONNECTIONS, knows_slots: true, ..alone });
-            }
-        }
-        // How the cost grows with the number of nodes.
-        for nodes in LARGE_CLUSTERS {
-            for (name, request) in [("GET", Request::Get), ("SET", Request::Set)] {
-                let name = format!("{name} by {nodes} nodes, pipeline 16");
-                all.push(Self { name, nodes, connections: CLUSTER_CONNECTIONS, ..Self::short(request, 16) });
             }
         }
         // With a second thread an operation may cost 1.11 times as much as with one.
@@ -170,16 +146,11 @@ impl Workload {
             limit: AMPLE_MEMORY,
             connections: 50,
             nodes: 1,
-            copies: 2,
+            copies: COPIES,
             knows_slots: false,
             two_cores: false,
             goal: None,
         }
-    }
-
-    /// For measurements at a fixed rate.
-    pub(super) fn open_loop() -> Self {
-        Self { nodes: CLUSTER, connections: CLUSTER_CONNECTIONS, ..Self::short(Request::Get, 1) }
     }
 
     /// For measurements with two nodes.
@@ -210,37 +181,26 @@ impl Workload {
 
     /// Whether to measure this kind of server.
     pub(super) fn suits(&self, kind: ServerKind) -> bool {
+        if kind.is_proxy() {
+            return false;
+        }
         if self.two_cores || kind == ServerKind::MizuyaOneThread {
             return self.two_cores && matches!(kind, ServerKind::Mizuya | ServerKind::MizuyaOneThread);
         }
         if matches!(self.request, Request::Collection(_) | Request::TwoKeys { .. }) {
-            return matches!(kind, ServerKind::Mizuya | ServerKind::Redis | ServerKind::Valkey);
+            return !matches!(kind, ServerKind::Memcached | ServerKind::Baseline);
         }
         if kind == ServerKind::Baseline {
             return self.nodes == 1 && self.goal.is_some() && !self.evicts();
         }
-        if LARGE_CLUSTERS.contains(&self.nodes) {
-            return kind == ServerKind::Mizuya;
-        }
         // memcached leaves missing keys out of the reply to a multiget, so its length is unknown. And it refuses some
         // writes while it evicts.
-        kind.is_resp() || !(matches!(self.request, Request::GetMany(_)) || self.evicts() || self.nodes > 1)
+        kind.is_resp() || !(matches!(self.request, Request::GetMany(_)) || self.evicts())
     }
 
     /// Whether the server can't keep all keys.
     pub(super) fn evicts(&self) -> bool {
         self.limit == SCARCE_MEMORY
-    }
-
-    /// For workloads that show how costs grow: the name of the curve, and the number of nodes.
-    pub(super) fn curve(&self) -> Option<(String, f64)> {
-        let is_one = self.pipeline == 16 && !self.evicts() && !self.two_cores && !self.knows_slots;
-        let name = match self.request {
-            Request::Get => "GET",
-            Request::Set => "SET",
-            Request::GetMany(_) | Request::Collection(_) | Request::TwoKeys { .. } => return None,
-        };
-        is_one.then(|| (format!("{name} at pipeline 16 by nodes"), self.nodes as f64))
     }
 
     /// Keys in one request. Each counts as one operation.

@@ -2,12 +2,12 @@
 
 use anyhow::{Context, Result};
 use clap::{Parser, Subcommand};
-use mizuya_e2e::bench::{self, Baseline, Options};
+use mizuya_e2e::bench::{self, Baseline, Mode, Options};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Compares Mizuya with Redis, Valkey and memcached: CPU for each operation, latencies at a fixed rate, and memory. The
-/// servers take turns in each round. Those that are not installed are left out.
+/// Compares Mizuya with Valkey, Redis and memcached, also as clusters and behind proxies: CPU for each operation, latencies
+/// at a fixed rate, and memory. The servers take turns in each round. Those that are not in $PATH are left out.
 #[derive(Debug, Parser)]
 struct Arguments {
     /// How often each server is measured with each workload. The median counts.
@@ -16,21 +16,30 @@ struct Arguments {
     /// How long one measurement takes, in milliseconds.
     #[arg(long, default_value_t = 1000)]
     millis: u64,
-    /// Only measure rows whose name contains this.
-    #[arg(long)]
-    only: Option<String>,
+    /// Only measure tables and rows whose name contains this. Separate alternatives with `|`.
+    #[arg(long, value_delimiter = '|')]
+    only: Vec<String>,
     /// Number of entries for the measurement of memory. 0 skips it.
     #[arg(long, default_value_t = 5_000_000)]
     entries: u64,
     /// Print JSON instead of a table.
     #[arg(long)]
     json: bool,
-    /// Also write the CPU costs as a chart to this SVG file.
+    /// Also write a chart of the setups with one address to this SVG file.
     #[arg(long)]
     plot: Option<PathBuf>,
     /// Only measure latencies at a fixed rate, with three pods on the Kubernetes that $CLUSTER selects.
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["instructions", "before", "only"])]
     pods: bool,
+    /// Only count instructions per command, with valgrind's callgrind.
+    #[arg(long, conflicts_with_all = ["rounds", "millis"])]
+    instructions: bool,
+    /// Keep callgrind's profiles in this folder.
+    #[arg(long, requires = "instructions")]
+    profiles: Option<PathBuf>,
+    /// The path of an earlier build of mizuya-node, which is measured in the same rounds.
+    #[arg(long)]
+    before: Option<PathBuf>,
     /// The path of mizuya-node [default: in the same folder as this program].
     #[arg(long)]
     node: Option<PathBuf>,
@@ -55,7 +64,16 @@ async fn main() -> Result<()> {
         let own = std::env::current_exe().context("can't find this program's folder")?;
         Ok::<_, anyhow::Error>(own.with_file_name("mizuya-node"))
     };
+    let mode = if arguments.pods {
+        Mode::Pods
+    } else if arguments.instructions {
+        Mode::Instructions
+    } else {
+        Mode::Processes
+    };
     let options = Options {
+        mode,
+        before: arguments.before,
         node: arguments.node.map_or_else(in_same_folder, Ok)?,
         rounds: arguments.rounds.max(1),
         duration: Duration::from_millis(arguments.millis),
@@ -63,7 +81,7 @@ async fn main() -> Result<()> {
         entries: arguments.entries,
         json: arguments.json,
         plot: arguments.plot,
-        pods: arguments.pods,
+        profiles: arguments.profiles,
     };
     bench::run(&options).await
 }

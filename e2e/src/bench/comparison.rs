@@ -1,0 +1,185 @@
+//! CPU per command of the setups that a user would choose from. The CPU time of all processes of a setup is added up,
+//! including proxies and replicas.
+
+use super::clients::Clients;
+use super::collections::CollectionRequest;
+use super::report::Cell;
+use super::run::Run;
+use super::server::Server;
+use super::server_kind::ServerKind::{HaProxy, Mizuya, MizuyaBefore, Redis, Twemproxy, Valkey};
+use super::setup::{Client, Setup};
+use super::table::{Table, TableRow};
+use super::workload::{CLUSTER, KEYS, Keys, Request, Workload};
+use anyhow::{Context, Result};
+use std::rc::Rc;
+
+/// The name of the table that the chart shows.
+pub(super) const SETUPS: &str = "compare: setups";
+
+pub(super) const ALL: [Comparison; 3] = [
+    Comparison {
+        name: SETUPS,
+        groups: &[&[
+            Setup::plain(Mizuya, CLUSTER),
+            Setup::plain(MizuyaBefore, CLUSTER),
+            Setup::through_one_node(Mizuya, CLUSTER),
+            Setup::through_one_node(MizuyaBefore, CLUSTER),
+            Setup::plain(HaProxy, 1),
+            Setup::plain(Twemproxy, CLUSTER),
+            Setup::cluster(Mizuya, CLUSTER),
+            Setup::cluster(MizuyaBefore, CLUSTER),
+            Setup::cluster(Valkey, CLUSTER),
+            Setup::cluster(Redis, CLUSTER),
+        ]],
+        columns: &[SET, GET, PIPELINED_SET, PIPELINED_GET, MGET],
+    },
+    Comparison {
+        name: "compare: cluster sizes",
+        // The timers of so many idle nodes would take half of the servers' core, so the sizes don't run together.
+        groups: &[
+            &[Setup::plain(Mizuya, 3), Setup::plain(MizuyaBefore, 3)],
+            &[Setup::plain(Mizuya, 5), Setup::plain(MizuyaBefore, 5)],
+            &[Setup::plain(Mizuya, 9), Setup::plain(MizuyaBefore, 9)],
+        ],
+        columns: &[PIPELINED_SET, PIPELINED_GET, MGET],
+    },
+    Comparison {
+        name: "compare: one node",
+        groups: &[&[
+            Setup::plain(Mizuya, 1),
+            Setup::plain(MizuyaBefore, 1),
+            Setup::plain(Valkey, 1),
+            Setup::plain(Redis, 1),
+        ]],
+        columns: &[SET, GET, PIPELINED_SET, PIPELINED_GET, MGET, SCRIPT],
+    },
+];
+
+const SET: Column = Column { title: "SET", request: Request::Set, pipeline: 1 };
+const GET: Column = Column { title: "GET", request: Request::Get, pipeline: 1 };
+const PIPELINED_SET: Column = Column { title: "SET, pipeline 16", request: Request::Set, pipeline: 16 };
+const PIPELINED_GET: Column = Column { title: "GET, pipeline 16", request: Request::Get, pipeline: 16 };
+const MGET: Column = Column { title: "MGET of 50 keys", request: Request::GetMany(50), pipeline: 1 };
+const SCRIPT: Column =
+    Column { title: "EVALSHA, pipeline 16", request: Request::Collection(CollectionRequest::Evalsha), pipeline: 16 };
+
+pub(super) struct Comparison {
+    pub(super) name: &'static str,
+    /// The setups of a group run at the same time, and take turns.
+    groups: &'static [&'static [Setup]],
+    columns: &'static [Column],
+}
+
+struct Column {
+    title: &'static str,
+    request: Request,
+    pipeline: usize,
+}
+
+/// A setup that runs.
+struct Contender {
+    setup: Setup,
+    server: Rc<Server>,
+    /// One for each column. None: the setup doesn't support the command.
+    measurements: Vec<Option<Measurement>>,
+}
+
+struct Measurement {
+    clients: Vec<Clients>,
+    keys_per_command: u64,
+    costs: Vec<f64>,
+}
+
+impl Comparison {
+    pub(super) async fn measure(&self, run: &Run<'_>) -> Result<Table> {
+        run.pin_clients()?;
+        let mut rows = Vec::new();
+        for group in self.groups {
+            rows.extend(self.measure_group(run, group).await?);
+        }
+        let columns = self.columns.iter().map(|column| column.title.to_owned()).collect();
+        Ok(Table { name: self.name, unit: "µs of CPU per command", columns, rows })
+    }
+
+    /// Starts the setups that this machine has. They take turns for each column of each round.
+    async fn measure_group(&self, run: &Run<'_>, setups: &[Setup]) -> Result<Vec<TableRow>> {
+        let mut contenders = Vec::new();
+        for setup in setups.iter().filter(|setup| run.servers.contains(&setup.kind)) {
+            let started = Contender::start(run, *setup, self.columns, &contenders).await;
+            contenders.push(started.with_context(|| format!("can't start {}", setup.label()))?);
+        }
+        for _ in 0..run.options.rounds {
+            for (index, column) in self.columns.iter().enumerate() {
+                for Contender { setup, server, measurements } in &mut contenders {
+                    let Some(measurement) = &mut measurements[index] else { continue };
+                    let cost = run.cost(&measurement.clients, || server.cpu()).await;
+                    let cost = cost.with_context(|| format!("{} failed with {}", column.title, setup.label()))?;
+                    measurement.costs.push(cost * measurement.keys_per_command as f64);
+                }
+            }
+        }
+        Ok(contenders.into_iter().map(Contender::into_row).collect())
+    }
+}
+
+impl Contender {
+    /// Shares the server of one of the `others` if possible, because even idle nodes take some of the servers' core.
+    async fn start(run: &Run<'_>, setup: Setup, columns: &[Column], others: &[Self]) -> Result<Self> {
+        let server = if let Some(other) = others.iter().find(|other| other.setup.has_same_server(setup)) {
+            Rc::clone(&other.server)
+        } else {
+            let strings = setup.workload(Request::Set, 1);
+            let server = run.start(setup.kind, &strings).await?;
+            fill(&connect(&server, setup, &strings).await?).await?;
+            Rc::new(server)
+        };
+        let mut measurements = Vec::new();
+        for column in columns {
+            // Redis Cluster refuses an MGET whose keys are in several hash slots.
+            if setup.client == Client::Cluster && matches!(column.request, Request::GetMany(_)) {
+                measurements.push(None);
+                continue;
+            }
+            let mut workload = setup.workload(column.request, column.pipeline);
+            let needs_own_keys = matches!(column.request, Request::Collection(_));
+            if needs_own_keys {
+                workload.keys = Keys::Chosen((KEYS..2 * KEYS).collect());
+            }
+            let clients = connect(&server, setup, &workload).await?;
+            if needs_own_keys {
+                fill(&clients).await?;
+            }
+            let keys_per_command = workload.keys_of_request();
+            measurements.push(Some(Measurement { clients, keys_per_command, costs: Vec::new() }));
+        }
+        Ok(Self { setup, server, measurements })
+    }
+
+    fn into_row(self) -> TableRow {
+        let kind = self.setup.kind;
+        let cells = self.measurements.into_iter().map(|measured| Some(Cell::new(kind, measured?.costs))).collect();
+        TableRow { label: self.setup.label(), setup: self.setup, cells }
+    }
+}
+
+/// Opens the workload's connections. A cluster client is one group for each primary, which uses only that primary's keys.
+async fn connect(server: &Server, setup: Setup, workload: &Workload) -> Result<Vec<Clients>> {
+    let addresses = if setup.client == Client::OneNode { &server.addresses[..1] } else { &server.addresses };
+    if setup.client != Client::Cluster {
+        return Ok(vec![Clients::connect(addresses, setup.kind, workload).await?]);
+    }
+    let mut groups = Vec::new();
+    let connections = workload.connections / workload.nodes;
+    for (node, address) in addresses.iter().enumerate() {
+        let workload = Workload { keys: server.keys_of(node, &workload.keys).await?, connections, ..workload.clone() };
+        groups.push(Clients::connect(&[*address], setup.kind, &workload).await?);
+    }
+    Ok(groups)
+}
+
+async fn fill(groups: &[Clients]) -> Result<()> {
+    for clients in groups {
+        clients.fill().await?;
+    }
+    Ok(())
+}
