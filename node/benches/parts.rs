@@ -10,8 +10,9 @@ use std::{collections::BTreeSet, hint::black_box, sync::Arc};
 use bytes::Bytes;
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use mizuya_cluster::{
+    flat::{Append, AppendsWriter, write_record},
     membership::member::{Generation, Member, MemberId, MemberName, ProtocolRange, State},
-    message::{Append, Message},
+    message::Message,
     topology::{
         Assignment, ClusterId, Epoch, LiveSettings, Topology,
         electorate::MaxVoters,
@@ -21,8 +22,7 @@ use mizuya_cluster::{
 use mizuya_node::peer::convert::{from_wire, to_wire};
 use mizuya_store::{
     clock::Millis,
-    entries::{Op, Record, Store, Tags},
-    partition::Partition,
+    entries::{Op, Store, Tags},
     resp::{Limits, RequestParser},
     version::{PartitionEpoch, Version},
 };
@@ -171,25 +171,16 @@ fn topologies(criterion: &mut Criterion) {
 /// Changes of one partition, as a primary sends them to a replica.
 fn frame() -> Message {
     let version = |sequence| Version { epoch: PartitionEpoch(1), sequence };
-    let record = |number| Record {
-        version: version(number + 1),
-        op: Op::Put {
-            map: Bytes::from_static(b"default"),
-            key: key(number),
-            value: value(),
-            expires: None,
-            tags: Tags::default(),
-        },
-    };
-    Message::Append(Append {
-        partition: Partition(7),
-        epoch: PartitionEpoch(1),
-        previous: version(0),
-        records: (0..BATCH).map(record).collect(),
-        high_watermark: 0,
-        read_barrier: 0,
-        digest: None,
-    })
+    let mut records = Vec::new();
+    for number in 0..BATCH {
+        let map = Bytes::from_static(b"default");
+        let op = Op::Put { map, key: key(number), value: value(), expires: None, tags: Tags::default() };
+        write_record(&mut records, version(number), version(number + 1), &mut op.change());
+    }
+    let append = Append { previous: version(0), records: BATCH as usize, ..Append::default() };
+    let mut appends = AppendsWriter::default();
+    appends.push(&append, &records, []);
+    Message::Appends(appends.finish(Millis(0)).unwrap())
 }
 
 fn frames(criterion: &mut Criterion) {
@@ -203,7 +194,10 @@ fn frames(criterion: &mut Criterion) {
     group.bench_function("decode", |bencher| {
         bencher.iter(|| {
             let frame = Frame::decode(black_box(wire.clone())).unwrap();
-            frame.messages.into_iter().map(|message| from_wire(message, Millis(0)).unwrap()).collect::<Vec<_>>()
+            for message in frame.messages {
+                let Ok(Some(Message::Appends(appends))) = from_wire(message, Millis(0)) else { panic!("no appends") };
+                black_box(appends.decode(Millis(0)).unwrap());
+            }
         });
     });
     group.finish();

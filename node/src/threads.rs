@@ -166,6 +166,15 @@ impl Threads {
         }
     }
 
+    /// Waits until each thread has run the tasks that the caller has woken so far.
+    pub(crate) async fn until_woken_tasks_ran(&self) {
+        let markers: Vec<_> = self.all.iter().map(|thread| thread.handle.spawn(async {})).collect();
+        for marker in markers {
+            // Fails only if the thread is ending.
+            let _ = marker.await;
+        }
+    }
+
     /// For how many calls in a row a thread has not begun a task that was ready: a command doesn't end, or it waits for a lock.
     /// Each call gives an empty task to the threads that have finished the last one. Calls are counted, not time, because a
     /// process that was paused as a whole does not hang.

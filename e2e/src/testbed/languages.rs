@@ -4,9 +4,14 @@ use super::program::run_successfully;
 use crate::source_tree;
 use anyhow::{Context, Result};
 use mizuya_local_kubernetes::cache_folder;
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use tokio::process::Command;
+use tokio::sync::Mutex;
+
+/// The folders that this process has installed. Parallel tests share them, and a second installation would remove files in use.
+static INSTALLED: Mutex<BTreeSet<PathBuf>> = Mutex::const_new(BTreeSet::new());
 
 /// The language of a client program. Its name in lower case is the folder of the sources.
 #[derive(Clone, Copy, Debug)]
@@ -37,12 +42,16 @@ impl Programs {
         let sources = source_tree().join("e2e/tests").join(&path);
         let folder = cache_folder()?.join(&path);
         std::fs::create_dir_all(&folder)?;
-        match language {
-            Language::Python => install_python(&sources, &folder).await?,
-            Language::Node => install_node(&sources, &folder).await?,
-            Language::Go => install_go(&sources, &folder).await?,
-            Language::Java => install_java(&sources, &folder).await?,
-            Language::Php | Language::Ruby => {}
+        let mut installed = INSTALLED.lock().await;
+        if !installed.contains(&folder) {
+            match language {
+                Language::Python => install_python(&sources, &folder).await?,
+                Language::Node => install_node(&sources, &folder).await?,
+                Language::Go => install_go(&sources, &folder).await?,
+                Language::Java => install_java(&sources, &folder).await?,
+                Language::Php | Language::Ruby => {}
+            }
+            installed.insert(folder.clone());
         }
         Ok(Self { language, sources, folder })
     }

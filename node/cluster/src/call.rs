@@ -132,6 +132,7 @@ pub(crate) struct Counters {
     heartbeat_report: Mutex<CachedReport>,
     /// A snapshot is on the volume now.
     pub(crate) snapshot_stored: AtomicBool,
+    pub(crate) has_logged_malformed: AtomicBool,
 }
 
 #[derive(Default)]

@@ -33,6 +33,19 @@ impl Interest {
     pub fn new(kind: InterestKind, name: &[u8]) -> Self {
         Self { kind, name: Bytes::copy_from_slice(name) }
     }
+
+    /// Whether this is a channel of keyspace events, or a pattern whose literal prefix allows such a channel.
+    pub fn may_get_keyspace_events(&self) -> bool {
+        let wildcard = match self.kind {
+            InterestKind::Channel => None,
+            InterestKind::Pattern => self.name.iter().position(|byte| b"*?[\\".contains(byte)),
+            _ => return false,
+        };
+        let may_have = |prefix: &[u8]| {
+            self.name.starts_with(prefix) || wildcard.is_some_and(|wildcard| prefix.starts_with(&self.name[..wildcard]))
+        };
+        may_have(b"__keyspace@") || may_have(b"__keyevent@")
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,6 +56,8 @@ pub enum Event {
     PartitionChanged(Partition),
     /// A line for `MONITOR`.
     Monitored(Bytes),
+    /// Keyspace events were dropped. Unlike a gap, this concerns only their subscribers.
+    KeyspaceEventsLost,
 }
 
 impl Event {
@@ -54,7 +69,7 @@ impl Event {
                 channel.len() + payload.len() + key.as_ref().map_or(0, |(_, key)| key.len())
             }
             Self::Changed(KeyChange { key: bytes, .. }) | Self::Monitored(bytes) => bytes.len(),
-            Self::PartitionChanged(_) => 0,
+            Self::PartitionChanged(_) | Self::KeyspaceEventsLost => 0,
         };
         FIXED + bytes
     }
@@ -97,7 +112,7 @@ pub struct KeyspaceSetting {
 
 /// A version of this member's interests, for whose confirmation a client waits (rule E2, confirmed interests).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Ticket(pub u64);
+pub struct InterestTicket(pub u64);
 
 /// Events for the clients of this member.
 #[derive(Debug, Default)]
@@ -136,4 +151,22 @@ pub struct EventBatch {
     pub confirmed: u64,
     /// The version that the sender had when it first became a primary. None: the confirmed one.
     pub serving_from: Option<u64>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_interests_that_can_match_keyspace_channels_get_keyspace_events() {
+        let may_get = |kind, name: &str| Interest::new(kind, name.as_bytes()).may_get_keyspace_events();
+        for pattern in ["*", "__key*", "_?keyevent@0__:set", "[_]*", "__keyspace@0__:user:*", "__keyevent@0__:del"] {
+            assert!(may_get(InterestKind::Pattern, pattern), "{pattern}");
+        }
+        for pattern in ["news*", "__key", "__redis__:*"] {
+            assert!(!may_get(InterestKind::Pattern, pattern), "{pattern}");
+        }
+        assert!(may_get(InterestKind::Channel, "__keyevent@0__:del") && !may_get(InterestKind::Channel, "*"));
+        assert!(!may_get(InterestKind::ShardChannel, "__keyevent@0__:del"));
+    }
 }

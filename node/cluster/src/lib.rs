@@ -15,6 +15,7 @@
 //! | [`membership`] | what a member is, and the failure detector |
 //! | [`topology`] | who owns what: the plan for the next topology, and how members agree on it |
 //! | [`partitions`], [`replica`] | this member's copies: entries, log, what copies have confirmed |
+//! | [`flat`] | how changes and confirmations are encoded, in the log and on the wire |
 //! | [`peers`] | what waits to be sent to other members |
 //! | [`events`] | the interests of all members, and the events on their way to them |
 //! | [`tracking`] | the keys that this member's clients keep in their own memory |
@@ -40,6 +41,8 @@ pub mod effects;
 pub mod event;
 pub mod events;
 pub mod executor;
+pub mod flat;
+pub mod forward_batch;
 pub mod membership;
 pub mod message;
 pub mod multi;
@@ -48,9 +51,11 @@ mod partitions;
 pub mod peers;
 mod problems;
 pub mod protection;
+mod receiving;
 mod recent_reads;
 pub mod replica;
 pub mod requests;
+mod send_queue;
 mod sending;
 mod sizing;
 pub mod snapshot;
@@ -85,19 +90,19 @@ pub use crate::{
     effects::Persist,
     peers::pacing::POLL_INTERVAL,
     replica::PartitionSnapshot,
-    requests::{BatchContext, ListPart, MIN_PREFETCH_BATCH, RoutedCommand},
+    requests::{BatchContext, ListPart, MIN_PREFETCH_BATCH, RoutedCommand, scripts::LocalScript},
     status::{ClientConnections, ProcessUsage},
 };
 use crate::{
     call::{CallContext, Counters, Shared},
     config::Config,
     control::{Control, Sender, change_requests::is_shown, reachability::Verdict},
-    effects::{Effects, Level},
-    event::{Delivery, Event, Interest, Ticket},
+    effects::Effects,
+    event::{Delivery, Event, Interest, InterestTicket},
     events::{Events, PACED_BACKLOG},
     executor::Executor,
     membership::member::{Generation, Intent, MemberId, MemberName, State},
-    message::{Append, Change, Confirm, Forward, Lane, Message},
+    message::{Change, Forward, Lane, Message},
     multi::{Progress, Task, TaskContext},
     origin::RequestId,
     partitions::{Partitions, PrimaryLoad, TICK_LOOKS_AT, room::RoomContext},
@@ -129,7 +134,7 @@ impl Node {
             shared: Shared {
                 view: View::default(),
                 partitions: Partitions::new(&config),
-                outboxes: Outboxes::default(),
+                outboxes: Outboxes::new(config.partitions),
                 counters: Counters::default(),
                 executor: Arc::new(Executor::new(&config)),
                 config,
@@ -292,7 +297,7 @@ impl Node {
     }
 
     /// As [`Node::submit`], for one command of a batch. Values may go directly to the client's `writer`: then the reply is
-    /// [`Reply::Written`].
+    /// [`Reply::Written`]. A command for another primary waits in `batch` for [`Node::send_forwards`].
     #[inline]
     pub fn submit_in(
         &self,
@@ -303,6 +308,26 @@ impl Node {
         effects: &mut Effects,
     ) -> Option<Reply> {
         self.requests.submit(batch, request_id, routed, writer, &self.shared, effects)
+    }
+
+    /// Runs `EVAL` or a relative without a [`Task`], if that is possible. All its `KEYS` must be in the partition of `routed`.
+    /// `permissions` are the user's ACL rules, unless the user may do everything.
+    pub fn try_local_script(
+        &self,
+        batch: &mut BatchContext,
+        request_id: RequestId,
+        routed: RoutedCommand<'_>,
+        permissions: Option<&[u8]>,
+        effects: &mut Effects,
+    ) -> LocalScript {
+        self.requests.try_local_script(batch, request_id, routed, permissions, &self.shared, effects)
+    }
+
+    /// Sends the commands that wait in `batch`. Call it after the last [`Node::submit_in`], and before a [`Task`] of the same
+    /// connection advances (rule F4, batches).
+    #[inline]
+    pub fn send_forwards(&self, batch: &mut BatchContext, effects: &mut Effects) {
+        self.requests.send_forwards(batch, &self.shared, effects);
     }
 
     /// What a new [`Task`] needs. Its requests are named like `id`, with other numbers of parts.
@@ -388,16 +413,6 @@ impl Node {
             return;
         }
         let partitions = &self.shared.partitions;
-        let appends = messages.iter().filter_map(|message| match message {
-            Message::Append(Append { partition, records, .. }) => Some((*partition, records)),
-            _ => None,
-        });
-        let changed = appends.flat_map(|(partition, records)| {
-            let entries = records.iter().filter_map(|record| record.op.entry());
-            entries
-                .filter(|(map, _)| **map == partitions.default_map)
-                .map(move |(_, key)| (partition, partitions.hint(key)))
-        });
         // Most commands name one key of the default map, in their first argument; a wrong guess costs little.
         let asked = messages.iter().filter_map(|message| match message {
             Message::Forward(Forward { partition, body: Request::Command(args), .. }) => {
@@ -405,7 +420,7 @@ impl Node {
             }
             _ => None,
         });
-        let mut places: SmallVec<[_; 32]> = changed.chain(asked).collect();
+        let mut places: SmallVec<[_; 32]> = asked.collect();
         partitions.prefetch(&mut places, |(partition, hint)| Some((*partition, hint)));
     }
 
@@ -428,21 +443,26 @@ impl Node {
     ///
     /// # Errors
     /// The reply for the client, if a limit is reached. Then nothing was added.
-    pub fn add_interests(&self, interests: &[Interest], clock: Clock, effects: &mut Effects) -> Result<Ticket, Reply> {
+    pub fn add_interests(
+        &self,
+        interests: &[Interest],
+        clock: Clock,
+        effects: &mut Effects,
+    ) -> Result<InterestTicket, Reply> {
         let ticket = self.events().add(interests, self.max_bytes() / self.members().max(1) as u64, effects)?;
         self.confirm_interests(clock, effects);
         Ok(ticket)
     }
 
     /// The reverse of [`Node::add_interests`].
-    pub fn remove_interests(&self, interests: &[Interest], clock: Clock, effects: &mut Effects) -> Ticket {
+    pub fn remove_interests(&self, interests: &[Interest], clock: Clock, effects: &mut Effects) -> InterestTicket {
         let ticket = self.events().remove(interests, effects);
         self.confirm_interests(clock, effects);
         ticket
     }
 
     /// Sets `notify-keyspace-events` for the whole cluster.
-    pub fn set_keyspace_flags(&self, flags: u32, clock: Clock, effects: &mut Effects) -> Ticket {
+    pub fn set_keyspace_flags(&self, flags: u32, clock: Clock, effects: &mut Effects) -> InterestTicket {
         let ticket = self.events().set_keyspace_flags(flags, clock.wall, effects);
         self.confirm_interests(clock, effects);
         ticket
@@ -460,7 +480,7 @@ impl Node {
         let Some(event) = self.events().address(event).event else { return true };
         let has_room = event.recipients.backlog() <= PACED_BACKLOG;
         if has_room {
-            event.send(effects);
+            event.send(None, effects);
         }
         has_room
     }
@@ -576,7 +596,8 @@ impl Node {
         }
     }
 
-    /// A message came from a peer.
+    /// Handles a message of a peer. Returns the rest of the message if it has taken long: the caller lets other tasks run, and
+    /// then passes the rest in before the peer's next message.
     pub fn receive(
         &self,
         from: &MemberName,
@@ -585,13 +606,11 @@ impl Node {
         clock: Clock,
         random: u64,
         effects: &mut Effects,
-    ) {
+    ) -> Option<Message> {
         let partitions = &self.shared.partitions;
         let mut cx = self.call(clock, random, effects);
         match message {
-            Message::Append(append) if partitions.get(append.partition).is_some() => {
-                self.receive_append(from, append, &mut cx);
-            }
+            Message::Appends(appends) => receiving::receive_appends(from, &appends, &mut cx),
             Message::Chunk(chunk) if partitions.get(chunk.partition).is_some() => {
                 if partitions.change(chunk.partition, |replica| replica.apply_chunk(&chunk)) {
                     cx.schedule_send(from, chunk.partition);
@@ -602,8 +621,11 @@ impl Node {
                     cx.schedule_send(from, digests.partition);
                 }
             }
-            Message::Confirm(confirm) if partitions.get(confirm.partition).is_some() => {
-                self.receive_confirm(from, generation, &confirm, &mut cx);
+            Message::Confirms(confirms) => {
+                let member = self.member_id(from, generation)?;
+                let log_has_room = |partition, cx: &mut CallContext<'_>| self.requests.log_has_room(partition, cx);
+                return receiving::receive_confirms(from, member, &confirms, log_has_room, &mut cx)
+                    .map(Message::Confirms);
             }
             Message::Usage { partition, buckets } => {
                 if let Some(mut replica) = partitions.get(partition).map(Mutex::lock) {
@@ -612,6 +634,10 @@ impl Node {
                     }
                 }
             }
+            Message::ForwardBatch(batch) => {
+                return self.requests.receive_batch(from, &batch, &mut cx).map(Message::ForwardBatch);
+            }
+            Message::Replies(replies) => self.requests.receive_replies(&replies, &mut cx),
             Message::Forward(forward) => self.requests.receive_forward(from, forward, &mut cx),
             Message::Forwarded { id, outcome } => self.requests.receive_outcome(id, outcome, &mut cx),
             Message::Fetch { id, bytes } => self.shared.outboxes.fetch(from, id, bytes, cx.effects),
@@ -630,8 +656,7 @@ impl Node {
                 self.confirm_interests(clock, effects);
                 self.answer_publishers(clock.now, effects);
             }
-            Message::Append(_) | Message::Chunk(_) | Message::Digests(_) | Message::Confirm(_) | Message::Events(_) => {
-            }
+            Message::Chunk(_) | Message::Digests(_) | Message::Events(_) => {}
             control => {
                 // Only the data stream brings answers to forwarded commands.
                 if control.lane() == Lane::Data {
@@ -645,38 +670,7 @@ impl Node {
                 }
             }
         }
-    }
-
-    fn receive_append(&self, from: &MemberName, append: Append, cx: &mut CallContext<'_>) {
-        let partition = append.partition;
-        let outcome = self.shared.partitions.change(partition, |replica| replica.append(append));
-        if outcome.answers {
-            cx.schedule_send(from, partition);
-        }
-        if outcome.differs {
-            self.shared.counters.diverged_copies.fetch_add(1, Ordering::Relaxed);
-            let text = format!("the copy of partition {} here differs from {from}'s and is rebuilt", partition.0);
-            cx.log(Level::Error, text);
-        }
-    }
-
-    fn receive_confirm(&self, from: &MemberName, generation: Generation, confirm: &Confirm, cx: &mut CallContext<'_>) {
-        let Some(member) = self.member_id(from, generation) else { return };
-        let Shared { partitions, outboxes, .. } = &self.shared;
-        let mut due = Vec::new();
-        let mut replica = partitions.lock(confirm.partition);
-        let more = replica.on_confirm(member, confirm, cx.now(), &mut due);
-        if !replica.awaits_chunk(member) {
-            outboxes.outbox(from).pace(|pace| pace.answered(confirm.partition, cx.now()));
-        }
-        replica.release_events(cx.effects);
-        partitions.make_room_for_copies(&mut replica, &mut cx.room());
-        drop(replica);
-        if more {
-            cx.schedule_send(from, confirm.partition);
-        }
-        cx.reply_all(due);
-        self.requests.log_has_room(confirm.partition, cx);
+        None
     }
 
     /// The number of this generation of a member in the committed topology.

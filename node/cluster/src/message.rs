@@ -10,9 +10,9 @@
 //! | who is alive, and leases | `Heartbeat`, `HeartbeatAck` |
 //! | agreeing on a topology | `Prepare`, `Promise`, `Propose`, `ProposeChange`, `Accepted`, `Committed`, `Commit`, `TopologyWanted` |
 //! | asking the coordinator | `Request` |
-//! | replication, from primary to copy and back | [`Append`], [`Chunk`], [`Digests`]; [`Confirm`] |
+//! | replication, from primary to copy and back | [`Appends`], [`Chunk`], [`Digests`]; [`Confirms`] |
 //! | handing a partition over | `Usage` |
-//! | commands of clients | [`Forward`], [`Forwarded`], `Fetch`, `MirrorsEnd` |
+//! | commands of clients | [`ForwardBatch`], [`Forward`]; [`ReplyBatch`], [`Forwarded`]; `Fetch`, `MirrorsEnd` |
 //! | pub/sub and other events | `Interests`, `Events` |
 
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use mizuya_store::{
     commands::{Database, request::Request},
-    entries::{BucketUsage, Op, Piece, RangeDigest, Record, Victims, miniatures},
+    entries::{BucketUsage, Op, Piece, RangeDigest, Record, miniatures},
     partition::Partition,
     version::{PartitionEpoch, Version},
 };
@@ -28,6 +28,8 @@ use mizuya_wire::admin::Totals;
 
 use crate::{
     event::{Event, EventBatch, InterestUpdate},
+    flat::{Appends, Confirms},
+    forward_batch::{ForwardBatch, ReplyBatch},
     membership::member::{Generation, MemberId, MemberName, ProtocolRange, State},
     topology::{
         ClusterId, Epoch, LiveSettings, Topology,
@@ -107,29 +109,11 @@ pub enum Change {
     CopyLost(CopyId, Demotion),
 }
 
-/// Live changes of one partition (rule W3, replication streams).
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Append {
-    pub partition: Partition,
-    /// A copy that knows a higher one ignores the message.
-    pub epoch: PartitionEpoch,
-    /// Version of the change before the first record.
-    pub previous: Version,
-    /// Without a gap.
-    pub records: Vec<Record>,
-    /// Like Kafka's high watermark: every in-sync copy has the changes up to here, so a copy need not keep them in its log.
-    pub high_watermark: u64,
-    /// To be confirmed, for reads that need more than one copy (rule Q1, confirmed reads); 0: none.
-    pub read_barrier: u64,
-    /// Digest of the primary's entries after these changes. An in-sync copy with another one is rebuilt.
-    pub digest: Option<u64>,
-}
-
 /// Existing entries, for a copy that is being built (rule W3, replication streams).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Chunk {
     pub partition: Partition,
-    /// As in [`Append`].
+    /// A replica that knows a higher epoch ignores the message.
     pub epoch: PartitionEpoch,
     /// The entries were read at this version. The copy must be exactly there.
     pub at: Version,
@@ -150,7 +134,7 @@ pub struct Chunk {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Digests {
     pub partition: Partition,
-    /// As in [`Append`].
+    /// A replica that knows a higher epoch ignores the message.
     pub epoch: PartitionEpoch,
     /// As in [`Chunk`].
     pub at: Version,
@@ -158,36 +142,6 @@ pub struct Digests {
     pub from: u64,
     /// One after the other.
     pub ranges: Vec<RangeDigest>,
-}
-
-/// A copy's answer to [`Append`], [`Chunk`] and [`Digests`]: how far it is.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(clippy::struct_excessive_bools)] // independent facts, not one state
-pub struct Confirm {
-    pub partition: Partition,
-    /// The epoch of the message that it answers.
-    pub epoch: PartitionEpoch,
-    /// The topology that added or demoted this copy, as in [`CopyId`]. 0: an older program, which doesn't report it.
-    pub since: u64,
-    /// The last change that it has.
-    pub version: Version,
-    /// What it received doesn't continue its log: replay from `version`, or rebuild.
-    pub gap: bool,
-    /// Always false in this version: a copy does not answer messages of another epoch.
-    pub refused: bool,
-    /// While it is being built: the position from which it needs entries.
-    pub needs_from: Option<u64>,
-    /// Where the next piece starts, if a large collection is there. None: an older program, which needs it as a whole.
-    pub needs_piece: Option<u64>,
-    /// It has entries of its own there, which may be the right ones: send digests first.
-    pub has_entries: bool,
-    /// Its entries at `needs_from` are not the right ones.
-    pub differs: bool,
-    /// The highest one that it has seen.
-    pub read_barrier: u64,
-    /// Its member is over its memory budget: the primary should evict such entries in this partition (rule W4, expiry
-    /// and eviction).
-    pub wanted_room: Option<Victims>,
 }
 
 /// A client's command for a partition whose primary is another member (rule F1, repeated commands).
@@ -296,16 +250,18 @@ pub enum Message {
     TopologyWanted,
     /// To the coordinator.
     Request(Change),
-    Append(Append),
+    Appends(Appends),
     Chunk(Chunk),
     Digests(Digests),
-    Confirm(Confirm),
+    Confirms(Confirms),
     /// From a former primary to its successor. It is sent once, because a loss only costs misses (rule W13, usage
     /// follows the primary).
     Usage {
         partition: Partition,
         buckets: Vec<BucketUsage>,
     },
+    ForwardBatch(ForwardBatch),
+    Replies(ReplyBatch),
     Forward(Forward),
     /// The answer to the forward with this id.
     Forwarded {
@@ -361,14 +317,17 @@ impl Message {
         const FIXED: usize = 48;
         let op = |op: &Op| FIXED + op.size();
         let bytes = match self {
-            Self::Append(append) => append.records.iter().map(|record| op(&record.op)).sum(),
+            Self::Appends(appends) => appends.flat.len() + appends.long_data.iter().map(Bytes::len).sum::<usize>(),
             Self::Chunk(chunk) => chunk.entries.iter().map(|record| op(&record.op)).sum(),
             Self::Digests(digests) => digests.ranges.len() * 20,
             Self::Usage { buckets, .. } => {
                 buckets.iter().map(|bucket| 20 + bucket.entries.len() + bucket.ghosts.len()).sum()
             }
             Self::Forward(forward) => forward.body.size(),
-            Self::Forwarded { outcome: Forwarded::Reply { bytes, .. } | Forwarded::Piece(bytes), .. } => bytes.len(),
+            Self::ForwardBatch(ForwardBatch { commands: bytes, .. })
+            | Self::Replies(ReplyBatch(bytes))
+            | Self::Confirms(Confirms(bytes))
+            | Self::Forwarded { outcome: Forwarded::Reply { bytes, .. } | Forwarded::Piece(bytes), .. } => bytes.len(),
             Self::MirrorsEnd { key: Some(key), .. } => key.len(),
             Self::Interests(update) => update.counts.iter().map(|(interest, _)| 16 + interest.name.len()).sum(),
             Self::Events(batch) => batch.events.iter().map(Event::weight).sum(),

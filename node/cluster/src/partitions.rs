@@ -85,6 +85,29 @@ pub(crate) struct Partitions {
     pub(crate) uncommitted: Arc<AtomicUsize>,
 }
 
+/// Adds up the bytes of several changes, and charges them when it is dropped: all threads share the account.
+pub(crate) struct DeferredCharge<'a> {
+    partitions: &'a Partitions,
+    bytes: i64,
+}
+
+impl DeferredCharge<'_> {
+    #[inline]
+    pub(crate) fn change<T>(&mut self, replica: &mut Replica, change: impl FnOnce(&mut Replica) -> T) -> T {
+        let before = replica.store.bytes();
+        let result = self.partitions.protection.charged(replica, change);
+        self.partitions.collect_discarded(replica);
+        self.bytes += replica.store.bytes() as i64 - before as i64;
+        result
+    }
+}
+
+impl Drop for DeferredCharge<'_> {
+    fn drop(&mut self) {
+        self.partitions.account.charge(self.bytes);
+    }
+}
+
 /// The entries of the partitions of which this member is primary.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct PrimaryLoad {
@@ -252,11 +275,11 @@ impl Partitions {
 
     /// As [`Partitions::change`], for a partition that is locked already.
     pub(crate) fn accounted<T>(&self, replica: &mut Replica, change: impl FnOnce(&mut Replica) -> T) -> T {
-        let before = replica.store.bytes();
-        let result = self.protection.charged(replica, change);
-        self.collect_discarded(replica);
-        self.account.charge(replica.store.bytes() as i64 - before as i64);
-        result
+        self.deferred_charge().change(replica, change)
+    }
+
+    pub(crate) fn deferred_charge(&self) -> DeferredCharge<'_> {
+        DeferredCharge { partitions: self, bytes: 0 }
     }
 
     fn collect_discarded(&self, replica: &mut Replica) {

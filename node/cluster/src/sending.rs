@@ -1,16 +1,13 @@
-//! Fills a frame for a peer: messages from its outbox, and news of the partitions that are marked there.
+//! Fills a frame for a peer: messages from its outbox, and the changes and confirmations of the partitions in its send queue.
 
-use mizuya_store::{clock::Clock, partition::Partition};
+use mizuya_store::clock::Clock;
 
 use crate::{
     call::Shared,
     membership::member::MemberName,
     message::Message,
-    peers::{
-        outbox::Outbox,
-        pacing::{Frame, Pace, Purpose},
-    },
-    replica::{CHUNK_BYTES, Outgoing},
+    peers::pacing::{Frame, Pace, Purpose},
+    replica::{CHUNK_BYTES, Limit, Outgoing},
 };
 
 /// Messages for a peer, of about `max_bytes`; empty: nothing now. Live changes, commands and everything else go before
@@ -27,14 +24,20 @@ pub(crate) fn take_messages(shared: &Shared, peer: &MemberName, max_bytes: usize
     let (mut messages, taken) = if changes_first { (Vec::new(), 0) } else { outbox.take(max_bytes - bytes) };
     bytes += taken;
     messages.extend(events);
-    while bytes < max_bytes {
-        let Some(partition) = outbox.next_marked() else { break };
-        let next = partitions.lock(partition).messages_for(peer, max_bytes - bytes, None, clock);
-        if next.builds {
+    let mut live = Outgoing::for_partitions(outbox.send_queue().len(), max_bytes);
+    while bytes + live.weight() < max_bytes {
+        let Some(partition) = outbox.send_queue().take() else { break };
+        let limit = Limit { bytes: max_bytes - bytes - live.weight(), chunk: None };
+        let unsent = partitions.lock(partition).messages_for(peer, limit, clock.now, &mut live);
+        if unsent.entries {
             outbox.build(partition);
         }
-        bytes += add(next, partition, &outbox, &mut messages);
+        if unsent.changes {
+            outbox.send_queue().add(partition);
+        }
     }
+    bytes += live.weight();
+    messages.extend(live.into_messages(clock.now));
     if changes_first && bytes < max_bytes {
         let (others, others_bytes) = outbox.take(max_bytes - bytes);
         messages.extend(others);
@@ -46,11 +49,15 @@ pub(crate) fn take_messages(shared: &Shared, peer: &MemberName, max_bytes: usize
         outbox.pace(Pace::on_congestion);
     }
     if let Some(partition) = outbox.next_building(frame, clock.now) {
-        let chunk = Some(CHUNK_BYTES.min(max_bytes));
-        let next = partitions.lock(partition).messages_for(peer, max_bytes, chunk, clock);
-        let builds = next.builds;
-        let sent = add(next, partition, &outbox, &mut messages);
-        if builds {
+        let limit = Limit { bytes: max_bytes, chunk: Some(CHUNK_BYTES.min(max_bytes)) };
+        let mut chunk = Outgoing::default();
+        let unsent = partitions.lock(partition).messages_for(peer, limit, clock.now, &mut chunk);
+        if unsent.changes {
+            outbox.send_queue().add(partition);
+        }
+        let sent = chunk.weight();
+        messages.extend(chunk.into_messages(clock.now));
+        if unsent.entries {
             let routing = shared.view.routing();
             let topology = routing.topology.as_ref();
             let is_urgent = topology.is_some_and(|topology| topology.is_urgent(topology.assignment(partition)));
@@ -59,17 +66,4 @@ pub(crate) fn take_messages(shared: &Shared, peer: &MemberName, max_bytes: usize
         }
     }
     messages
-}
-
-/// Adds a partition's messages to a frame. Returns their bytes.
-fn add(next: Outgoing, partition: Partition, outbox: &Outbox, frame: &mut Vec<Message>) -> usize {
-    if next.more {
-        outbox.schedule(partition);
-    }
-    let mut bytes = 0;
-    for message in next.messages {
-        bytes += message.weight();
-        frame.push(message);
-    }
-    bytes
 }

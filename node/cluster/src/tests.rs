@@ -1,3 +1,4 @@
+mod batches;
 mod budget;
 mod digests;
 mod fairness;
@@ -104,7 +105,10 @@ impl Net {
         let messages = take_all(sender, to, 1 << 20, self.clock);
         let carried = messages.len();
         for message in messages {
-            receiver.receive(name, *generation, message, self.clock, 1, effects);
+            let mut next = Some(message);
+            while let Some(message) = next {
+                next = receiver.receive(name, *generation, message, self.clock, 1, effects);
+            }
         }
         carried
     }

@@ -21,6 +21,7 @@ use mizuya_cluster::{
         failure_detector::{FailureDetector, Output, Setup},
         member::{Generation, MemberName},
     },
+    message::Message as PeerMessage,
     snapshot,
 };
 use mizuya_node::{
@@ -199,6 +200,11 @@ pub fn frames(data: &[u8]) {
     let Ok(frame) = Frame::decode(data) else { return };
     for message in frame.messages {
         if let Ok(Some(message)) = convert::from_wire(message, NOW.now) {
+            match &message {
+                PeerMessage::Appends(appends) => drop(appends.decode(NOW.now)),
+                PeerMessage::Confirms(confirms) => confirms.decode().for_each(drop),
+                _ => {}
+            }
             convert::to_wire(message, NOW.now);
         }
     }

@@ -4,7 +4,11 @@ use std::rc::Rc;
 
 use mlua::{Lua, Table, Value};
 
-use crate::{bits::Items, limits::Watch, values::add_result};
+use crate::{
+    bits::Items,
+    limits::Watch,
+    values::{Digits, add_result, write_number},
+};
 
 const MAX_INTEGER: usize = 32;
 
@@ -166,10 +170,12 @@ fn pack(format: &[u8], values: &Items, watch: &Watch) -> mlua::Result<Vec<u8>> {
             Item::Text | Item::Fixed(_) => {
                 let text = match value {
                     Value::String(text) => text.as_bytes().to_vec(),
-                    _ => crate::values::arguments(&[value.clone()].into_iter().collect())
-                        .and_then(|mut words| words.pop())
-                        .map(|word| word.as_ref().to_vec())
-                        .ok_or_else(|| mlua::Error::runtime("bad argument to 'pack' (string expected)"))?,
+                    Value::Integer(_) | Value::Number(_) => {
+                        let mut digits = Digits::new();
+                        write_number(number()?, &mut digits);
+                        digits.into_vec()
+                    }
+                    _ => return Err(mlua::Error::runtime("bad argument to 'pack' (string expected)")),
                 };
                 match item {
                     Item::Fixed(length) if length > text.len() => {

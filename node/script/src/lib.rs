@@ -7,6 +7,7 @@
 //! | module | what is there |
 //! |---|---|
 //! | `prelude.lua` | the table `redis`, and what keeps scripts apart |
+//! | [`commands`] | `redis.call` |
 //! | [`values`] | replies as Lua values, and back |
 //! | [`json`], [`msgpack`], [`layout`], [`bits`] | the libraries `cjson`, `cmsgpack`, `struct` and `bit` |
 //! | [`patterns`] | `string.find` and its relatives |
@@ -14,6 +15,7 @@
 //! | [`limits`] | what ends a script that takes too long or too much |
 
 mod bits;
+mod commands;
 mod json;
 mod layout;
 mod limits;
@@ -24,22 +26,21 @@ mod suspendable;
 mod tests;
 mod values;
 
-use std::{
-    cell::{Cell, RefCell},
-    rc::Rc,
-    time::Duration,
-};
+use std::{cell::RefCell, rc::Rc, time::Duration};
 
 use hashbrown::HashMap;
 use mizuya_store::{
     commands::Args,
     resp::{Protocol, Reply},
 };
-use mlua::{Function, Lua, LuaOptions, MultiValue, StdLib, Table, Value};
+use mlua::{Function, Lua, LuaOptions, StdLib, Value};
 use sha1::{Digest, Sha1};
-use smallvec::SmallVec;
 
-use self::{limits::Watch, values::Conversion};
+use self::{
+    commands::{Commands, Execute},
+    limits::Watch,
+    values::Conversion,
+};
 pub use self::{
     limits::{Interrupt, InterruptRequest, Limits},
     suspendable::{Progress, Suspendable},
@@ -53,19 +54,16 @@ const MAX_KEPT_BYTES: usize = 4 << 20;
 const MAX_COMPILED: usize = 500;
 /// An interpreter is also replaced after a script that took longer: the script may have filled Lua's string table with collisions.
 const MAX_KEPT_AFTER: Duration = Duration::from_millis(10);
-/// Bytes that an item of a command's reply takes at least while it is converted, in addition to its text.
-const ITEM_BYTES: usize = 24;
 /// Limits for compiling a script without running it.
 const COMPILE_LIMITS: Limits = Limits { time: Duration::from_millis(100), memory: MAX_KEPT_BYTES };
 const PRELUDE: &str = include_str!("prelude.lua");
 
 /// The name by which `EVALSHA` calls a script.
 pub fn sha(text: &[u8]) -> String {
-    Sha1::digest(text)
-        .iter()
-        .flat_map(|byte| [byte >> 4, byte & 15])
-        .filter_map(|digit| char::from_digit(digit.into(), 16))
-        .collect()
+    let mut name = String::with_capacity(40);
+    let digits = Sha1::digest(text).into_iter().flat_map(|byte| [byte >> 4, byte & 15]);
+    name.extend(digits.map(|digit| char::from(b"0123456789abcdef"[usize::from(digit)])));
+    name
 }
 
 /// One call of a script.
@@ -133,7 +131,7 @@ struct Interpreter {
     /// The prelude's function that compiles a script.
     prepare: Function,
     watch: Rc<Watch>,
-    protocol: Rc<Cell<Protocol>>,
+    commands: Rc<Commands>,
     json: Rc<json::Options>,
 }
 
@@ -175,8 +173,9 @@ impl Interpreter {
         let lua = Lua::new_with(libraries, LuaOptions::new().catch_rust_panics(false))?;
         let json = Rc::new(json::Options::default());
         let watch = json.watch.clone();
-        let protocol = Rc::new(Cell::new(Protocol::Resp2));
+        let commands = Rc::new(Commands::new(Conversion::new(&lua, watch.clone())?));
         let host = lua.create_table()?;
+        host.set("execute", commands.function(&lua)?)?;
         host.set("cjson", json::library(&lua, &json)?)?;
         host.set("cmsgpack", msgpack::library(&lua, &watch)?)?;
         host.set("struct", layout::library(&lua, &watch)?)?;
@@ -191,49 +190,29 @@ impl Interpreter {
         host.set("patterns", patterns::library(&lua, &watch)?)?;
         let over = watch.clone();
         host.set("is_over", lua.create_function(move |_, ()| Ok(over.is_over()))?)?;
-        let chosen = protocol.clone();
+        let chosen = commands.clone();
         let set_protocol = move |_: &Lua, version: i64| {
-            chosen.set(if version == 3 { Protocol::Resp3 } else { Protocol::Resp2 });
+            chosen.conversion.protocol.set(if version == 3 { Protocol::Resp3 } else { Protocol::Resp2 });
             Ok(())
         };
         host.set("set_protocol", lua.create_function(set_protocol)?)?;
         let prepare = lua.load(PRELUDE).set_name("=prelude").call((host, lua.globals()))?;
         watch.attach(&lua)?;
-        Ok(Self { lua, compiled: HashMap::new(), compiled_bytes: 0, prepare, watch, protocol, json })
+        Ok(Self { lua, compiled: HashMap::new(), compiled_bytes: 0, prepare, watch, commands, json })
     }
 
-    fn run(
-        &mut self,
-        call: Call<'_>,
-        execute: &mut dyn FnMut(&Args<'_>) -> Result<Reply, Reply>,
-    ) -> mlua::Result<Reply> {
-        let keys = self.list(call.keys)?;
-        let args = self.list(call.args)?;
-        self.protocol.set(Protocol::Resp2);
+    fn run(&mut self, call: Call<'_>, execute: &mut Execute<'_>) -> mlua::Result<Reply> {
+        let keys = self.commands.conversion.strings(&self.lua, call.keys)?;
+        let args = self.commands.conversion.strings(&self.lua, call.args)?;
+        self.commands.conversion.protocol.set(Protocol::Resp2);
         self.json.reset();
         let script = match self.compile(call.text)? {
             Ok(script) => script,
             Err(error) => return Ok(error),
         };
-        let conversion = Conversion { protocol: &self.protocol, watch: &self.watch };
-        self.lua.scope(|scope| {
-            let execute = scope.create_function_mut(|lua, args: MultiValue| {
-                self.watch.check()?;
-                let Some(args) = values::arguments(&args) else {
-                    return conversion
-                        .to_lua(lua, &Reply::error("ERR Lua redis lib command arguments must be strings or integers"));
-                };
-                let args: SmallVec<[&[u8]; 8]> = args.iter().map(AsRef::as_ref).collect();
-                // A few long arguments can be named thousands of times.
-                self.watch.check_output(args.iter().map(|arg| arg.len()).sum::<usize>() / 2)?;
-                let reply = execute(&args).map_err(|reason| self.watch.stop(reason))?;
-                self.watch.check_output(reply.size_hint() + reply.item_count() * ITEM_BYTES)?;
-                self.watch.in_host(lua, || conversion.to_lua(lua, &reply))
-            })?;
-            let result: Value =
-                self.watch.in_script(&self.lua, || script.call((execute, keys, args, call.random as u32)))?;
-            values::to_reply(&result, &self.watch)
-        })
+        let run = || self.watch.in_script(&self.lua, || script.call((keys, args, call.random as u32)));
+        let result: Value = self.commands.serve(execute, run)?;
+        self.commands.conversion.to_reply(&result)
     }
 
     /// Returns the script ready to run, or the reply for its syntax error. From here on the memory limit applies.
@@ -253,15 +232,6 @@ impl Interpreter {
         self.compiled_bytes += text.len();
         self.compiled.insert(text.to_vec(), script.clone());
         Ok(Ok(script))
-    }
-
-    fn list(&self, items: &Args<'_>) -> mlua::Result<Table> {
-        let list = self.lua.create_table_with_capacity(items.len(), 0)?;
-        for (at, item) in items.iter().enumerate() {
-            self.watch.count_value()?;
-            list.raw_set(at + 1, mlua::LuaString::wrap(item))?;
-        }
-        Ok(list)
     }
 }
 

@@ -32,8 +32,8 @@ local redis = {
     REDIS_VERSION_NUM = 0x00070400,
 }
 
--- Of the present run: the host's function for commands, and the seed for `math.random` unless it was used.
-local execute, unused_seed
+-- The present run's seed for `math.random`, unless it was used.
+local unused_seed
 
 -- The last error of `redis.call`, and the script's line that called it.
 local raised, raised_at
@@ -48,13 +48,14 @@ local function host_error_text(err)
     return (gsub(gsub(tostring(err), "\n.*", ""), "^runtime error: ", ""))
 end
 
+local execute = host.execute
 function redis.pcall(...)
-    return execute(...)
+    return (execute(...))
 end
 
 function redis.call(...)
-    local reply = execute(...)
-    if type(reply) == "table" and rawget(reply, "err") then
+    local reply, is_error = execute(...)
+    if is_error then
         raised, raised_at = reply, caller_line()
         error(reply, 0)
     end
@@ -342,8 +343,8 @@ end
 return function(text, sha)
     local script, failure = compile(text, "=user_script")
     if not script then return nil, failure end
-    return function(host_execute, keys, args, random)
-        execute, unused_seed, raised = host_execute, random, nil
+    return function(keys, args, random)
+        unused_seed, raised = random, nil
         visible.KEYS, visible.ARGV = keys, args
         local ok, result = pcall(script)
         if ok then return result end

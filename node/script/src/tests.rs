@@ -4,6 +4,11 @@ use super::*;
 
 const LIMITS: Limits = Limits { time: Duration::from_millis(300), memory: 2 << 20 };
 
+#[expect(clippy::unnecessary_wraps, reason = "stands for the function that executes commands")]
+fn echo(words: &Args<'_>) -> Result<Reply, Reply> {
+    Ok(Reply::Array(words.iter().map(|word| Reply::Bulk(bytes::Bytes::copy_from_slice(word))).collect()))
+}
+
 fn run(text: &str) -> Reply {
     let call = Call { text: text.as_bytes(), keys: &[b"k1", b"k2"], args: &[b"a", b"7"], limits: LIMITS, random: 1 };
     let ran = super::run(call, &Interrupt::default(), |args| {
@@ -11,7 +16,7 @@ fn run(text: &str) -> Reply {
             [b"fail"] => Reply::error("WRONGTYPE it fails"),
             [b"map"] => Reply::Map(vec![(Reply::text("f"), Reply::text("v"))]),
             [b"nil"] => Reply::Nil,
-            words => Reply::Array(words.iter().map(|word| Reply::Bulk(bytes::Bytes::copy_from_slice(word))).collect()),
+            words => echo(words)?,
         })
     });
     ran.result.unwrap_or_else(|reason| reason)
@@ -34,6 +39,70 @@ fn values_become_replies_and_back() {
     assert_eq!(text("return redis.call('map')[2]"), "v");
     assert_eq!(text("redis.setresp(3); return redis.call('map').map.f"), "v");
     assert_eq!(text("return tostring(redis.call('nil'))"), "false");
+}
+
+#[test]
+fn arguments_reach_the_command_as_they_were_given() {
+    let joined = |args: &str| text(&format!("return table.concat(redis.call({args}), '|')"));
+    assert_eq!(joined(r"'x', '', 'a\0b', '1.50', KEYS[1]"), "x||a\0b|1.50|k1");
+    assert_eq!(
+        joined("'x', 0, -0, -7, 'y', 2^53, 2^62, 0.1, -0.001, 9999.125, 1e-9, 1e30, 1/3, 1/0"),
+        "x|0|0|-7|y|9007199254740992|4611686018427387904|0.1|-0.001|9999.125|1e-9|1e+30|0.3333333333333333|inf"
+    );
+    // Redis has lost digits of both (redis/redis#1526, redis/redis#1804).
+    assert_eq!(joined("100000000000000, '12039611435714932082'"), "100000000000000|12039611435714932082");
+    for wrong in ["{}", "nil", "true", "type", "cjson.null"] {
+        assert!(joined(&format!("'x', 1, {wrong}, 'y'")).contains("must be strings or integers"), "{wrong}");
+    }
+    assert_eq!(text("return select('#', redis.pcall('fail')) .. select('#', redis.call('x'))"), "11");
+}
+
+#[test]
+fn lists_with_gaps_are_as_long_as_in_redis() {
+    let script = b"redis.setresp(3) return #redis.call('mget', ARGV[1])";
+    for (found, length) in [("01", 0), ("101", 1), ("011", 0), ("1001", 1), ("1101", 4), ("00001", 0)] {
+        let call = Call { text: script, keys: &[], args: &[found.as_bytes()], limits: LIMITS, random: 1 };
+        let value = |digit: &u8| if *digit == b'1' { Reply::text("x") } else { Reply::Nil };
+        let ran = super::run(call, &Interrupt::default(), |args| Ok(Reply::Array(args[1].iter().map(value).collect())));
+        assert_eq!(ran.result, Ok(Reply::Integer(length)), "{found}");
+    }
+}
+
+/// Each coroutine has its own stack. The arguments are garbage as soon as they are passed, and replies keep the collector running.
+#[test]
+fn long_lists_of_arguments_are_read_from_the_stack_of_any_coroutine() {
+    let script = "local function word(i) return i % 2 == 0 and i + 0.5 or ('k' .. i):rep(i % 5) end
+        local function words(count) local all = {} for i = 1, count do all[i] = word(i) end return unpack(all) end
+        local function echo(count)
+            local reply = redis.call(words(count))
+            for i = 1, count do assert(reply[i] == tostring(word(i))) end
+            return #reply
+        end
+        return echo(9) + coroutine.wrap(echo)(2000) + coroutine.wrap(function() return coroutine.wrap(echo)(30) end)()";
+    let limits = Limits { time: Duration::from_mins(1), ..LIMITS };
+    let call = Call { text: script.as_bytes(), keys: &[], args: &[], limits, random: 1 };
+    assert_eq!(super::run(call, &Interrupt::default(), echo).result, Ok(Reply::Integer(2039)));
+}
+
+/// The function behind `redis.call` outlives a run, but the caller's closure, with its user's permissions, must not.
+#[test]
+fn each_run_gives_its_commands_to_its_own_caller() {
+    let script = b"local _, reply = pcall(redis.call, 'x') return reply";
+    let call = Call { text: script, keys: &[], args: &[], limits: LIMITS, random: 1 };
+    let interrupt = &Interrupt::default();
+    for number in 0..3 {
+        let stopped = super::run(call, interrupt, |_| Err(Reply::error("ERR stopped")));
+        assert_eq!(stopped.result, Err(Reply::error("ERR stopped")));
+        assert_eq!(super::run(call, interrupt, |_| Ok(Reply::Integer(number))).result, Ok(Reply::Integer(number)));
+    }
+    let interpreter = Interpreter::take().unwrap();
+    let execute = interpreter.commands.function(&interpreter.lua).unwrap();
+    interpreter.watch.begin(LIMITS);
+    interpreter.watch.limit_memory(&interpreter.lua);
+    let mut answer = |_: &Args<'_>| Ok(Reply::Integer(7));
+    assert_eq!(interpreter.commands.serve(&mut answer, || execute.call::<i64>("x")).unwrap(), 7);
+    assert!(execute.call::<i64>("x").is_err());
+    assert_eq!(interpreter.watch.end(), Some(Reply::error("ERR no script is running")));
 }
 
 #[test]

@@ -1,10 +1,14 @@
 //! Replies as Lua values, and back, by the rules of Redis.
 
-use std::cell::Cell;
+use std::{cell::Cell, rc::Rc};
 
 use bytes::Bytes;
-use mizuya_store::resp::{Protocol, Reply, decode, double};
-use mlua::{IntoLua, Lua, MultiValue, Table, Value};
+use mizuya_store::{
+    commands::Args,
+    resp::{Protocol, Reply, decode, double},
+};
+use mlua::{IntoLua, Lua, LuaString, Table, Value};
+use smallvec::SmallVec;
 
 use crate::{bits::Items, limits::Watch};
 
@@ -22,26 +26,72 @@ pub(crate) fn add_result(results: &mut Items, value: Value) -> mlua::Result<()> 
     Ok(())
 }
 
-/// How replies look to a script: `redis.setresp` chooses.
-pub(crate) struct Conversion<'a> {
-    pub(crate) protocol: &'a Cell<Protocol>,
-    pub(crate) watch: &'a Watch,
+/// Converts between replies and the values of one interpreter.
+pub(crate) struct Conversion {
+    /// How replies look to a script: `redis.setresp` chooses.
+    pub(crate) protocol: Cell<Protocol>,
+    pub(crate) watch: Rc<Watch>,
+    fields: Fields,
 }
 
-impl Conversion<'_> {
+/// The names that make a table a special kind of reply. Kept, so that Lua need not hash them for each reply.
+struct Fields {
+    ok: LuaString,
+    err: LuaString,
+    double: LuaString,
+    map: LuaString,
+    set: LuaString,
+}
+
+/// Creates a value when `mlua` is about to store it, so that a list is filled in one pass.
+struct Lazy<F>(F);
+
+impl<F: FnOnce(&Lua) -> mlua::Result<Value>> IntoLua for Lazy<F> {
+    fn into_lua(self, lua: &Lua) -> mlua::Result<Value> {
+        self.0(lua)
+    }
+}
+
+impl Conversion {
+    pub(crate) fn new(lua: &Lua, watch: Rc<Watch>) -> mlua::Result<Self> {
+        let fields = Fields {
+            ok: lua.create_string("ok")?,
+            err: lua.create_string("err")?,
+            double: lua.create_string("double")?,
+            map: lua.create_string("map")?,
+            set: lua.create_string("set")?,
+        };
+        Ok(Self { protocol: Cell::new(Protocol::Resp2), watch, fields })
+    }
+
+    /// Creates `KEYS` or `ARGV`.
+    pub(crate) fn strings(&self, lua: &Lua, items: &Args<'_>) -> mlua::Result<Table> {
+        lua.create_sequence_from(items.iter().map(|item| {
+            Lazy(move |lua: &Lua| {
+                self.watch.count_value()?;
+                lua.create_string(item).map(Value::String)
+            })
+        }))
+    }
+
+    /// Converts a script's result for its client.
+    pub(crate) fn to_reply(&self, value: &Value) -> mlua::Result<Reply> {
+        ReplyBuilder { bytes: 0, watch: &self.watch, fields: &self.fields }.reply(value, 0)
+    }
+
     pub(crate) fn to_lua(&self, lua: &Lua, reply: &Reply) -> mlua::Result<Value> {
         self.watch.count_value()?;
         let is_new = self.protocol.get() == Protocol::Resp3;
         match reply {
-            Reply::Simple(text) => field(lua, "ok", *text),
-            Reply::Status(text) => field(lua, "ok", &text[..]),
-            Reply::Error(text) => field(lua, "err", &text[..]),
+            Reply::Simple(text) => field(lua, &self.fields.ok, *text),
+            Reply::Status(text) => field(lua, &self.fields.ok, &text[..]),
+            Reply::Error(text) => field(lua, &self.fields.err, &text[..]),
             Reply::Integer(number) => Ok(Value::Number(*number as f64)),
             Reply::Bulk(value) => lua.create_string(value).map(Value::String),
             Reply::Verbatim(text) => lua.create_string(text).map(Value::String),
             Reply::Nil | Reply::NilArray if is_new => Ok(Value::Nil),
             Reply::Nil | Reply::NilArray | Reply::Written | Reply::Declined(_) => Ok(Value::Boolean(false)),
-            Reply::Double(number) if is_new => field(lua, "double", *number),
+            Reply::Double(number) if is_new => field(lua, &self.fields.double, *number),
             Reply::Double(number) => lua.create_string(double(*number)).map(Value::String),
             Reply::Boolean(value) if is_new => Ok(Value::Boolean(*value)),
             Reply::Boolean(value) => Ok(Value::Number(f64::from(u8::from(*value)))),
@@ -52,7 +102,7 @@ impl Conversion<'_> {
                 for item in items {
                     members.raw_set(self.to_lua(lua, item)?, true)?;
                 }
-                field(lua, "set", members)
+                field(lua, &self.fields.set, members)
             }
             Reply::Array(items) | Reply::NextItems(items) | Reply::Set(items) | Reply::Push(items) => {
                 self.list(lua, items.iter())
@@ -62,7 +112,7 @@ impl Conversion<'_> {
                 for (key, value) in pairs {
                     map.raw_set(self.to_lua(lua, key)?, self.to_lua(lua, value)?)?;
                 }
-                field(lua, "map", map)
+                field(lua, &self.fields.map, map)
             }
             Reply::Pairs(pairs) if is_new => {
                 let list = lua.create_table()?;
@@ -78,6 +128,11 @@ impl Conversion<'_> {
     }
 
     fn list<'r>(&self, lua: &Lua, items: impl Iterator<Item = &'r Reply>) -> mlua::Result<Value> {
+        if self.protocol.get() == Protocol::Resp2 {
+            let items = items.map(|item| Lazy(move |lua: &Lua| self.to_lua(lua, item)));
+            return lua.create_sequence_from(items).map(Value::Table);
+        }
+        // A nil leaves a gap, and the length of a table with gaps depends on how it has grown. In Redis it grows item by item.
         let list = lua.create_table()?;
         for (at, item) in items.enumerate() {
             list.raw_set(at + 1, self.to_lua(lua, item)?)?;
@@ -86,42 +141,29 @@ impl Conversion<'_> {
     }
 }
 
-fn field(lua: &Lua, name: &str, value: impl IntoLua) -> mlua::Result<Value> {
+fn field(lua: &Lua, name: &LuaString, value: impl IntoLua) -> mlua::Result<Value> {
     let table = lua.create_table_with_capacity(0, 1)?;
     table.raw_set(name, value)?;
     Ok(Value::Table(table))
 }
 
-/// A word of a command.
-pub(crate) enum Word {
-    Text(mlua::BorrowedBytes),
-    Number(String),
-}
+/// The texts of numbers, one after the other.
+pub(crate) type Digits = SmallVec<[u8; 64]>;
 
-impl AsRef<[u8]> for Word {
-    fn as_ref(&self) -> &[u8] {
-        match self {
-            Self::Text(text) => text,
-            Self::Number(digits) => digits.as_bytes(),
-        }
+/// Appends a number as Redis 8 turns it into an argument: the fewest digits that give the same number, with an exponent only if it is far
+/// from 1.
+pub(crate) fn write_number(number: f64, out: &mut Digits) {
+    #[expect(clippy::float_cmp, reason = "only a whole number stays exactly the same")]
+    if number.abs() <= 2_f64.powi(62) && (number as i64) as f64 == number {
+        out.extend_from_slice(itoa::Buffer::new().format(number as i64).as_bytes());
+    } else {
+        out.extend_from_slice(float_text(number).as_bytes());
     }
 }
 
-/// None: one of them is neither a string nor a number.
-pub(crate) fn arguments(args: &MultiValue) -> Option<Vec<Word>> {
-    let word = |arg: &Value| match arg {
-        Value::String(text) => Some(Word::Text(text.as_bytes())),
-        Value::Integer(number) => Some(Word::Number(number_text(*number as f64))),
-        Value::Number(number) => Some(Word::Number(number_text(*number))),
-        _ => None,
-    };
-    args.iter().map(word).collect()
-}
-
-/// As Redis 8 turns a number into an argument: the fewest digits that give the same number, with an exponent only if it is far from 1.
-fn number_text(number: f64) -> String {
-    if number.fract() == 0.0 && number.abs() <= 2_f64.powi(62) {
-        return (number as i64).to_string();
+fn float_text(number: f64) -> String {
+    if (1e-3..1e4).contains(&number.abs()) {
+        return number.to_string();
     }
     let scientific = format!("{number:e}");
     let Some((digits, Ok(exponent))) =
@@ -164,13 +206,9 @@ pub(crate) fn shortest_g(number: f64, digits: usize) -> String {
     trimmed(&format!("{number:.*}", (digits as i32 - 1 - exponent).max(0) as usize))
 }
 
-/// What a script's result means to its client.
-pub(crate) fn to_reply(value: &Value, watch: &Watch) -> mlua::Result<Reply> {
-    ReplyBuilder { bytes: 0, watch }.reply(value, 0)
-}
-
 struct ReplyBuilder<'a> {
     watch: &'a Watch,
+    fields: &'a Fields,
     /// Of all that it has made.
     bytes: usize,
 }
@@ -178,12 +216,14 @@ struct ReplyBuilder<'a> {
 impl ReplyBuilder<'_> {
     fn reply(&mut self, value: &Value, depth: usize) -> mlua::Result<Reply> {
         self.bytes += size_of::<Reply>();
-        if let Value::String(text) = value {
-            self.bytes += text.as_bytes().len();
-        }
         self.watch.check_output(self.bytes)?;
         Ok(match value {
-            Value::String(text) => Reply::Bulk(Bytes::copy_from_slice(&text.as_bytes())),
+            Value::String(text) => {
+                let text = text.as_bytes();
+                self.bytes += text.len();
+                self.watch.check_output(self.bytes)?;
+                Reply::Bulk(Bytes::copy_from_slice(&text))
+            }
             Value::Integer(number) => Reply::Integer(*number),
             Value::Number(number) => Reply::Integer(*number as i64),
             Value::Boolean(true) => Reply::Integer(1),
@@ -193,32 +233,32 @@ impl ReplyBuilder<'_> {
         })
     }
 
-    fn text(&mut self, text: &mlua::LuaString) -> mlua::Result<String> {
+    fn text(&mut self, text: &LuaString) -> mlua::Result<String> {
         let text = String::from_utf8_lossy(&text.as_bytes()).into_owned();
         self.bytes += text.len();
         self.watch.check_output(self.bytes).map(|()| text)
     }
 
     fn reply_of_table(&mut self, table: &Table, depth: usize) -> mlua::Result<Reply> {
-        if let Value::String(error) = table.raw_get("err")? {
+        if let Value::String(error) = table.raw_get(&self.fields.err)? {
             return self.text(&error).map(Reply::Error);
         }
-        if let Value::String(status) = table.raw_get("ok")? {
+        if let Value::String(status) = table.raw_get(&self.fields.ok)? {
             return self.text(&status).map(Reply::Status);
         }
-        match table.raw_get("double")? {
+        match table.raw_get(&self.fields.double)? {
             Value::Number(number) => return Ok(Reply::Double(number)),
             Value::Integer(number) => return Ok(Reply::Double(number as f64)),
             _ => {}
         }
-        if let Value::Table(map) = table.raw_get("map")? {
+        if let Value::Table(map) = table.raw_get(&self.fields.map)? {
             let pair = |pair: mlua::Result<(Value, Value)>| {
                 let (key, value) = pair?;
                 Ok((self.reply(&key, depth + 1)?, self.reply(&value, depth + 1)?))
             };
             return map.pairs().map(pair).collect::<mlua::Result<_>>().map(Reply::Map);
         }
-        if let Value::Table(set) = table.raw_get("set")? {
+        if let Value::Table(set) = table.raw_get(&self.fields.set)? {
             let member = |pair: mlua::Result<(Value, Value)>| self.reply(&pair?.0, depth + 1);
             return set.pairs().map(member).collect::<mlua::Result<_>>().map(Reply::Set);
         }

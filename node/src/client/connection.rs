@@ -20,7 +20,6 @@ use std::{
 
 use bytes::{Buf, BufMut, BytesMut};
 use futures::{channel::mpsc, future::OptionFuture};
-use mizuya_cluster::origin::RequestId;
 use mizuya_store::clock::Millis;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::{
@@ -40,7 +39,10 @@ use super::{
     stream::{Reader, Stream, Writer},
 };
 use crate::{
-    engine::{read_clock, reply_router::LateReply},
+    engine::{
+        read_clock,
+        reply_router::{LateReplies, LateReply},
+    },
     memory::{
         client_memory::{InputReservation, SMALL_COMMAND},
         read_throttle::ReadThrottle,
@@ -211,7 +213,7 @@ impl Drop for Registration {
 struct Connection {
     session: Session,
     /// Replies that were not ready at once.
-    late_replies: mpsc::UnboundedReceiver<(RequestId, LateReply)>,
+    late_replies: mpsc::UnboundedReceiver<LateReplies>,
     /// Dropped before the socket: see [`Clients::add`](super::clients::Clients::add).
     registration: Registration,
     reader: Reader,
@@ -350,10 +352,10 @@ impl Connection {
                 written = writer.send(writes.then(|| session.output())), if writes || writer.is_unflushed() => {
                     written?.map_or(Ok(()), |written| self.count_written(written))?;
                 }
-                Ok((request_id, reply)) = late_replies.recv(), if awaits_replies => {
-                    session.receive_reply(request_id, reply);
-                    while let Ok((request_id, reply)) = late_replies.try_recv() {
-                        session.receive_reply(request_id, reply);
+                Ok(replies) = late_replies.recv(), if awaits_replies => {
+                    session.receive_replies(replies);
+                    while let Ok(replies) = late_replies.try_recv() {
+                        session.receive_replies(replies);
                     }
                     if let Some(share) = &mut backpressure.share {
                         share.reset_stall_timer();
@@ -385,7 +387,7 @@ impl Connection {
         };
         let wanted = if intake == Intake::Open { self.wanted_bytes() } else { 0 };
         let throttled = if wanted > 0 { self.throttled(wanted, draining) } else { None };
-        // By a drill. A connection that ends has no time for that.
+        // A connection that ends has no time for a delay.
         let delayed_until = self.session.delayed_until().filter(|_| draining.is_none());
         if delayed_until.is_some() || throttled.is_some() {
             self.reset_stall_timers();
@@ -649,7 +651,11 @@ impl Connection {
                     ended?;
                     *input_end = InputEnd::ByClient;
                 }
-                Ok((_, LateReply::Close)) = late_replies.recv() => return Err(io::ErrorKind::TimedOut.into()),
+                Ok(replies) = late_replies.recv() => {
+                    if replies.iter().any(|(_, reply)| matches!(reply, LateReply::Close)) {
+                        return Err(io::ErrorKind::TimedOut.into());
+                    }
+                }
                 () = sleep_until(deadline) => return Err(io::ErrorKind::TimedOut.into()),
             }
         }

@@ -1,4 +1,8 @@
 //! The task that gives this node's events to its connections. There is only one, so all connections see one order.
+//!
+//! The costly part of a fan-out is the write to each socket. So the dispatcher first fills the mailboxes, and then wakes their connections:
+//! one write carries many messages. It wakes only a few at a time, because a thread runs its tasks in order: a forwarded and replicated
+//! command needs dozens of turns, and in each it would wait for all subscribers that are awake (rule E8, limits of pushes).
 
 use std::sync::Arc;
 
@@ -15,126 +19,236 @@ use tokio::task::yield_now;
 
 use super::{
     port::{ClientPort, PortContext},
-    pushes::{Mailbox, Push},
+    pushes::{Mailbox, Push, Wakeups},
 };
+use crate::threads::Threads;
 
 /// About the nanoseconds that a push into one mailbox takes.
-const PUSH_WORK: usize = 200;
-/// After this much work the connections get their turn, so that their mailboxes stay short.
-const MAX_WORK_AT_ONCE: usize = 100_000;
-
-/// The invalidations of so many events share their pushes.
+const PUSH_WORK: usize = 100;
+/// The same for a step of pattern matching.
+const STEP_WORK: usize = 3;
+/// After this much work other tasks get their turn.
+const MAX_WORK_AT_ONCE: usize = 50_000;
+/// Connections that are woken at once, for each thread.
+const WAKEUPS_AT_ONCE: usize = 8;
+/// Connections are woken after so many bytes of pushes: half of what a mailbox may hold while memory is short.
+const MAX_UNWOKEN_BYTES: usize = 32 << 10;
+/// The same for the invalidations of all connections together, each of which has its own copy.
+const MAX_UNSHARED_BYTES: usize = 512 << 10;
+/// Consecutive messages of a channel become one push, up to this [weight](Event::weight).
+const MAX_MERGED_WEIGHT: usize = 16 << 10;
+/// The invalidations of so many events share a write.
 const CHANGES_AT_ONCE: usize = 128;
 
 /// Never returns.
 pub(crate) async fn run(port: ClientPort) {
-    let port = &*port.context;
+    let ClientPort { threads, context: port } = &port;
     let engine = &port.engine;
+    let mut fan_out = FanOut { port, threads, wakeups: Wakeups::default(), unwoken_bytes: 0, woken: 0, work: 0 };
     loop {
         engine.until_events().await;
         // Read first, so that a gap from before the confirmation is delivered before a connection is woken for it.
         let confirmed = engine.node().events().confirmed();
-        deliver(port, engine.call(|node, clock, _, effects| node.take_events(clock, effects))).await;
+        fan_out.deliver(engine.call(|node, clock, _, effects| node.take_events(clock, effects))).await;
         port.pushes.take_confirmed(confirmed).into_iter().for_each(|connection| engine.replies().wake(connection));
-        yield_now().await;
+        fan_out.end_turn().await;
     }
 }
 
-async fn deliver(port: &PortContext, delivery: Delivery) {
-    if delivery.has_gap {
-        // Closing is the only way to tell a Redis client (rule P5, at most once).
-        let subscribers = port.pushes.all_subscribers();
-        tracing::warn!(
-            subscriptions = subscribers.len(),
-            "events may have been lost; closing subscribers' connections"
-        );
-        for mailbox in &subscribers {
-            mailbox.close();
-        }
-        port.pushes.trackers.update(Tracking::gap);
-    }
-    let mut fan_out = FanOut { port, patterns: port.pushes.patterns(), work: 0 };
-    for events in delivery.events.chunks(CHANGES_AT_ONCE) {
-        if events.iter().any(|event| matches!(event, Event::Changed(_) | Event::PartitionChanged(_))) {
-            let node = port.engine.node();
-            port.pushes
-                .trackers
-                .update(|tracking, out| events.iter().for_each(|event| tracking.receive(event, node, out)));
-            yield_now().await;
-        }
-    }
-    for event in delivery.events {
-        match event {
-            Event::Message(message) => fan_out.publish(&message).await,
-            Event::Monitored(line) => port.pushes.monitors.deliver(&line),
-            Event::Changed(_) | Event::PartitionChanged(_) => continue,
-        }
-        fan_out.count_work(PUSH_WORK).await;
-    }
-}
-
-/// Gives the messages of one delivery to their subscribers.
 struct FanOut<'a> {
     port: &'a PortContext,
-    patterns: Vec<Bytes>,
-    /// Since the last yield.
+    threads: &'a Threads,
+    wakeups: Wakeups,
+    /// Bytes of messages since connections were last woken.
+    unwoken_bytes: usize,
+    /// Connections that were woken and may not have run yet.
+    woken: usize,
+    /// In this turn.
     work: usize,
 }
 
 impl FanOut<'_> {
+    async fn deliver(&mut self, Delivery { has_gap, events }: Delivery) {
+        if has_gap {
+            self.close_subscribers("events", |_| true);
+            self.port.pushes.trackers.update_without_waking(&mut self.wakeups, Tracking::gap);
+        }
+        for events in events.chunks(CHANGES_AT_ONCE) {
+            if events.iter().any(|event| matches!(event, Event::Changed(_) | Event::PartitionChanged(_))) {
+                self.invalidate(events).await;
+            }
+        }
+        let mut patterns = None;
+        let mut events = events.into_iter().peekable();
+        while let Some(event) = events.next() {
+            let mut weight = event.weight();
+            match event {
+                Event::Message(first) => {
+                    let mut messages = vec![first];
+                    while let Some(Event::Message(next)) = events.next_if(|next| {
+                        weight += next.weight();
+                        weight <= MAX_MERGED_WEIGHT && has_same_receivers(&messages[0], next)
+                    }) {
+                        messages.push(next);
+                    }
+                    self.publish(&messages, patterns.get_or_insert_with(|| self.port.pushes.patterns())).await;
+                }
+                Event::Monitored(line) => {
+                    self.port.pushes.monitors.deliver(&line, &mut self.wakeups);
+                    self.count_bytes(weight).await;
+                }
+                Event::KeyspaceEventsLost => {
+                    self.close_subscribers("keyspace events", Interest::may_get_keyspace_events)
+                }
+                Event::Changed(_) | Event::PartitionChanged(_) => continue,
+            }
+            self.count_work(PUSH_WORK).await;
+        }
+        self.wake_all().await;
+    }
+
+    /// Closing is the only way to tell a Redis client of a loss (rule P5, at most once).
+    fn close_subscribers(&self, lost: &str, is_affected: fn(&Interest) -> bool) {
+        let subscribers = self.port.pushes.subscribers_where(is_affected);
+        tracing::warn!(
+            subscriptions = subscribers.len(),
+            "{lost} may have been lost; closing subscribers' connections"
+        );
+        for mailbox in &subscribers {
+            mailbox.close();
+        }
+    }
+
+    async fn invalidate(&mut self, mut events: &[Event]) {
+        let node = self.port.engine.node();
+        while !events.is_empty() {
+            self.port.pushes.trackers.update_without_waking(&mut self.wakeups, |tracking, out| {
+                let mut work = 0;
+                while work <= MAX_WORK_AT_ONCE
+                    && let Some(event) = events.split_off_first()
+                {
+                    tracking.receive(event, node, out);
+                    // With `BCAST`, each change may concern all of these connections.
+                    work += PUSH_WORK * out.0.len();
+                }
+            });
+            let needs_memory = self.wakeups.unshared_bytes() > MAX_UNSHARED_BYTES || self.port.memory.replies.is_full();
+            if events.is_empty() || needs_memory {
+                self.let_connections_write().await;
+            } else {
+                self.end_turn().await;
+            }
+        }
+    }
+
+    /// `messages`: at least one, and all with the same receivers.
+    async fn publish(&mut self, messages: &[Publication], patterns: &[Bytes]) {
+        let first = &messages[0];
+        let mut interests = vec![Interest { kind: first.kind(), name: Bytes::copy_from_slice(&first.channel) }];
+        for pattern in patterns.iter().take_while(|_| !first.is_sharded) {
+            let interest = || Interest { kind: InterestKind::Pattern, name: pattern.clone() };
+            let mut steps = 0;
+            match match_pattern(pattern, &first.channel, &mut steps) {
+                PatternMatch::Yes => interests.push(interest()),
+                PatternMatch::No => {}
+                PatternMatch::TooCostly => {
+                    self.port
+                        .pushes
+                        .subscribers_of(&interest())
+                        .iter()
+                        .map(Arc::as_ref)
+                        .for_each(Mailbox::close_as_slow);
+                }
+            }
+            self.count_work(STEP_WORK * steps).await;
+        }
+        let mut audiences = Vec::new();
+        for interest in interests {
+            let subscribers = self.port.pushes.subscribers_of(&interest);
+            self.count_work(PUSH_WORK * (1 + subscribers.len() / 4)).await;
+            if !subscribers.is_empty() {
+                audiences.push((interest, subscribers));
+            }
+        }
+        // A connection with several of these subscriptions gets a message for each of them before the next message.
+        let merged = match &audiences[..] {
+            // Each message repeats the pattern, which its weight doesn't include.
+            [(interest, _)] => MAX_MERGED_WEIGHT.div_ceil(1 + interest.name.len()),
+            _ => 1,
+        };
+        for messages in messages.chunks(merged) {
+            for (interest, subscribers) in &audiences {
+                let push = Arc::new(self.push_of(interest, messages));
+                self.port.pushes.count_pushed(subscribers.len() * messages.len());
+                for mailbox in subscribers {
+                    mailbox.push_shared(&push, &mut self.wakeups);
+                    self.count_work(PUSH_WORK).await;
+                }
+                self.count_bytes(push.bytes()).await;
+            }
+        }
+    }
+
+    /// Copies the messages, which would otherwise keep the whole frame that they came in.
+    fn push_of(&self, interest: &Interest, messages: &[Publication]) -> Push {
+        let first = &messages[0];
+        let word = |text: &'static str| Reply::Bulk(Bytes::from_static(text.as_bytes()));
+        let name = Reply::Bulk(interest.name.clone());
+        let head: &[Reply] = match interest.kind {
+            InterestKind::Pattern => &[word("pmessage"), name, Reply::Bulk(Bytes::copy_from_slice(&first.channel))],
+            InterestKind::ShardChannel => &[word("smessage"), name],
+            _ => &[word("message"), name],
+        };
+        let reply = |message: &Publication| {
+            Reply::Push(head.iter().cloned().chain([Reply::Bulk(Bytes::copy_from_slice(&message.payload))]).collect())
+        };
+        let mut push = Push::new(Reply::NextItems(messages.iter().map(reply).collect()), &self.port.memory);
+        push.interest = Some(interest.clone());
+        push.key = first.key.as_ref().map(|(database, key)| (*database, Bytes::copy_from_slice(key)));
+        push
+    }
+
+    async fn count_bytes(&mut self, bytes: usize) {
+        self.unwoken_bytes += bytes;
+        if self.unwoken_bytes > MAX_UNWOKEN_BYTES {
+            self.let_connections_write().await;
+        }
+    }
+
+    async fn let_connections_write(&mut self) {
+        self.wake_all().await;
+        if self.port.memory.replies.is_full() {
+            // Mailboxes may hold only little now, and other threads may be behind this one.
+            self.threads.until_woken_tasks_ran().await;
+        }
+        self.end_turn().await;
+    }
+
     async fn count_work(&mut self, work: usize) {
         self.work += work;
         if self.work > MAX_WORK_AT_ONCE {
-            self.work = 0;
-            yield_now().await;
+            self.end_turn().await;
         }
     }
 
-    async fn publish(&mut self, message: &Publication) {
-        self.push(Interest { kind: message.kind(), name: message.channel.clone() }, message).await;
-        let patterns = if message.is_sharded { 0 } else { self.patterns.len() };
-        for index in 0..patterns {
-            let outcome = match_pattern(&self.patterns[index], &message.channel, &mut self.work);
-            if outcome != PatternMatch::No {
-                let interest = Interest { kind: InterestKind::Pattern, name: self.patterns[index].clone() };
-                if outcome == PatternMatch::Yes {
-                    self.push(interest, message).await;
-                } else {
-                    self.port.pushes.subscribers_of(&interest).iter().map(Arc::as_ref).for_each(Mailbox::close_as_slow);
-                }
+    async fn end_turn(&mut self) {
+        self.work = 0;
+        yield_now().await;
+    }
+
+    async fn wake_all(&mut self) {
+        self.unwoken_bytes = 0;
+        while self.wakeups.wake_next() {
+            self.woken += 1;
+            if self.woken >= WAKEUPS_AT_ONCE * self.threads.count() {
+                self.woken = 0;
+                self.threads.until_woken_tasks_ran().await;
             }
-            self.count_work(1).await;
         }
     }
+}
 
-    async fn push(&mut self, interest: Interest, message: &Publication) {
-        let subscribers = self.port.pushes.subscribers_of(&interest);
-        if subscribers.is_empty() {
-            return;
-        }
-        let push = Arc::new(self.message_for(interest, message));
-        self.port.pushes.count_pushed(subscribers.len());
-        // The bytes count as work, so that connections write long messages before many of them pile up.
-        self.count_work(4 * message.payload.len()).await;
-        for mailbox in subscribers {
-            mailbox.push_shared(&push);
-            self.count_work(PUSH_WORK).await;
-        }
-    }
-
-    /// Copies the message, which would otherwise keep the whole frame that it came in.
-    fn message_for(&self, interest: Interest, message: &Publication) -> Push {
-        let word = |text: &'static str| Reply::Bulk(Bytes::from_static(text.as_bytes()));
-        let channel = Bytes::copy_from_slice(&message.channel);
-        let (mut items, name) = match interest.kind {
-            InterestKind::Pattern => (vec![word("pmessage"), Reply::Bulk(interest.name.clone())], interest.name),
-            InterestKind::ShardChannel => (vec![word("smessage")], channel.clone()),
-            _ => (vec![word("message")], channel.clone()),
-        };
-        items.extend([Reply::Bulk(channel), Reply::Bulk(Bytes::copy_from_slice(&message.payload))]);
-        let mut push = Push::new(Reply::Push(items), &self.port.memory);
-        push.interest = Some(Interest { kind: interest.kind, name });
-        push.key = message.key.as_ref().map(|(database, key)| (*database, Bytes::copy_from_slice(key)));
-        push
-    }
+fn has_same_receivers(first: &Publication, next: &Event) -> bool {
+    let Event::Message(next) = next else { return false };
+    next.channel == first.channel && next.is_sharded == first.is_sharded && next.key == first.key
 }

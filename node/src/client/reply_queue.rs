@@ -24,20 +24,40 @@ use crate::engine::reply_router::LateReply;
 const KEPT_CAPACITY: usize = 4;
 /// A command that may take long counts as so many in flight, so that a pipeline of them doesn't hold up the stream to another node.
 pub(super) const SLOW_COMMAND_WEIGHT: u32 = 64;
+/// The capacity that follows [`KEPT_CAPACITY`], so that a pipeline doesn't grow the collections step by step.
+const PIPELINE_CAPACITY: usize = 28;
 const KIB: u64 = 1 << 10;
 
 /// A request that is unanswered, or whose reply waits for earlier ones.
 struct Entry {
     protocol: Protocol,
+    /// Counted until all earlier requests are answered too, because a batch stays in memory until its last reply.
+    request_bytes: u32,
     state: State,
+}
+
+/// A request for one partition whose reply is passed on as it is.
+#[derive(Clone, Copy)]
+pub(super) struct SingleRequest {
+    pub(super) partition: Partition,
+    /// How many requests it counts as in [`ReplyQueue::in_flight`].
+    pub(super) weight: u32,
+    pub(super) bytes: u32,
 }
 
 enum State {
     Ready(Reply),
+    Single(SingleRequest),
     /// At least one part is unanswered.
-    Parts(Parts),
+    Parts(Box<Parts>),
     /// All parts are answered, and other members hold some of the replies.
     Long(Box<LongReply>),
+}
+
+impl State {
+    fn long(replies: impl IntoIterator<Item = PartReply>, merge: Option<&ReplyMerge>) -> Self {
+        LongReply::new(replies, merge).map_or_else(Self::Ready, |long| Self::Long(Box::new(long)))
+    }
 }
 
 /// The parts of a request. A partition with many keys or long values has several.
@@ -70,10 +90,7 @@ impl Parts {
         });
         let replies = replies.into_iter().flatten();
         if is_long {
-            return match LongReply::new(replies, merge.as_ref()) {
-                Ok(long) => State::Long(Box::new(long)),
-                Err(error) => State::Ready(error),
-            };
+            return State::long(replies, merge.as_ref());
         }
         let mut replies =
             replies.filter_map(|reply| if let PartReply::Here(reply) = reply { Some(reply) } else { None });
@@ -100,7 +117,9 @@ pub(super) struct ReplyQueue {
     first: u64,
     /// Parts or values of the unanswered requests, whichever is more for each.
     unanswered: u32,
-    /// Bytes of the unanswered requests.
+    /// Entries at the front that are answered, and only wait for the client to read.
+    answered: u32,
+    /// Bytes of the requests after those.
     request_bytes: u32,
     /// About how many bytes the replies take that wait for earlier ones.
     waiting_bytes: usize,
@@ -114,7 +133,7 @@ impl Entry {
         match &self.state {
             State::Parts(parts) => parts.replies.iter().flatten().map(PartReply::held_bytes).sum(),
             State::Long(long) => long.held_bytes(),
-            State::Ready(_) => 0,
+            State::Ready(_) | State::Single(_) => 0,
         }
     }
 }
@@ -133,7 +152,7 @@ impl ReplyQueue {
         self.waiting_bytes
     }
 
-    /// Bytes of the unanswered requests.
+    /// Bytes of the requests from the first unanswered one on.
     pub(super) fn request_bytes(&self) -> usize {
         self.request_bytes as usize
     }
@@ -173,7 +192,7 @@ impl ReplyQueue {
             self.first += 1;
         } else {
             self.waiting_bytes += reply.size_hint();
-            self.queue.push_back(Entry { protocol, state: State::Ready(reply) });
+            self.push(Entry { protocol, request_bytes: 0, state: State::Ready(reply) });
         }
     }
 
@@ -199,7 +218,7 @@ impl ReplyQueue {
                 stats.count_reply(&reply);
                 self.push_ready(reply, protocol, out);
             }
-            state => self.queue.push_back(Entry { protocol, state }),
+            state => self.push(Entry { protocol, request_bytes: 0, state }),
         }
     }
 
@@ -211,8 +230,30 @@ impl ReplyQueue {
             }
         }
         self.unanswered += parts.weight();
-        self.request_bytes = self.request_bytes.saturating_add(parts.request_bytes);
-        self.queue.push_back(Entry { protocol, state: State::Parts(parts) });
+        self.push(Entry { protocol, request_bytes: parts.request_bytes, state: State::Parts(Box::new(parts)) });
+    }
+
+    /// As [`ReplyQueue::push_pending`], for the most frequent kind of request.
+    pub(super) fn push_single(&mut self, request: SingleRequest, protocol: Protocol, epoch: u64) {
+        self.push(Entry { protocol, request_bytes: request.bytes, state: State::Single(request) });
+        self.awaited.sent(request.partition, epoch);
+        self.unanswered += request.weight;
+    }
+
+    fn push(&mut self, entry: Entry) {
+        if self.queue.len() == KEPT_CAPACITY - 1 {
+            self.queue.reserve(PIPELINE_CAPACITY - self.queue.len());
+            self.awaited.reserve(PIPELINE_CAPACITY - self.queue.len());
+        }
+        self.request_bytes = self.request_bytes.saturating_add(entry.request_bytes);
+        self.queue.push_back(entry);
+    }
+
+    /// Removes the first entry, whose reply is written.
+    fn pop(&mut self) {
+        self.queue.pop_front();
+        self.first += 1;
+        self.answered = self.answered.saturating_sub(1);
     }
 
     /// Stores the reply to a part. One that was received before, or is unknown, is ignored.
@@ -241,6 +282,16 @@ impl ReplyQueue {
         let Some(index) = self.index(request_id.request) else { return Received::Nothing };
         match &mut self.queue[index].state {
             State::Ready(_) => return Received::Nothing,
+            State::Single(request) => {
+                self.awaited.answered(request.partition);
+                self.unanswered -= request.weight;
+                let state = match reply {
+                    PartReply::Here(reply) => State::Ready(reply),
+                    held @ PartReply::Held(_) => State::long([held], None),
+                };
+                self.complete(index, state, out, stats);
+                return Received::Nothing;
+            }
             State::Long(long) => {
                 long.replace(request_id.part as usize, reply);
                 self.count_held_bytes();
@@ -265,7 +316,6 @@ impl ReplyQueue {
                     return Received::Nothing;
                 }
                 self.unanswered -= parts.weight();
-                self.request_bytes = self.request_bytes.saturating_sub(parts.request_bytes);
             }
         }
         self.merge(index, out, stats)
@@ -278,17 +328,32 @@ impl ReplyQueue {
             return Received::Nothing;
         };
         let held: Vec<u64> = parts.replies.iter().flatten().filter_map(PartReply::held_id).collect();
-        entry.state = parts.merged();
-        if let State::Ready(reply) = &entry.state {
-            stats.count_reply(reply);
-            self.waiting_bytes += reply.size_hint();
-            self.flush(out);
-            if !held.is_empty() {
-                self.count_held_bytes();
-                return Received::Forget(held);
-            }
+        let state = parts.merged();
+        let has_failed = matches!(state, State::Ready(_)) && !held.is_empty();
+        self.complete(index, state, out, stats);
+        if has_failed {
+            self.count_held_bytes();
+            return Received::Forget(held);
         }
         Received::Nothing
+    }
+
+    /// Stores the state of a request that is answered completely, and writes the replies whose turn has come.
+    fn complete(&mut self, index: usize, state: State, out: &mut OutputBuffer, stats: &CommandStats) {
+        if let State::Ready(reply) = &state {
+            stats.count_reply(reply);
+            self.waiting_bytes += reply.size_hint();
+        }
+        self.queue[index].state = state;
+        while let Some(Entry { request_bytes, state: State::Ready(_) | State::Long(_), .. }) =
+            self.queue.get(self.answered as usize)
+        {
+            self.request_bytes = self.request_bytes.saturating_sub(*request_bytes);
+            self.answered += 1;
+        }
+        if index == 0 {
+            self.flush(out);
+        }
     }
 
     fn change_long(&mut self, request: u64, change: impl FnOnce(&mut LongReply)) -> Received {
@@ -301,11 +366,10 @@ impl ReplyQueue {
     /// Writes more of the long reply at the front of the queue, until about `window` bytes wait for the client. None: the
     /// reply at the front is no long one, or is not there yet.
     pub(super) fn write_long(&mut self, out: &mut OutputBuffer, window: usize) -> Option<Progress> {
-        let Entry { protocol, state: State::Long(long) } = self.queue.front_mut()? else { return None };
+        let Entry { protocol, state: State::Long(long), .. } = self.queue.front_mut()? else { return None };
         let progress = long.write(*protocol, out, window);
         if progress == Progress::Done {
-            self.queue.pop_front();
-            self.first += 1;
+            self.pop();
             self.count_held_bytes();
             self.flush(out);
         }
@@ -314,11 +378,10 @@ impl ReplyQueue {
 
     /// Writes the replies at the front of the queue.
     fn flush(&mut self, out: &mut OutputBuffer) {
-        while let Some(Entry { protocol, state: State::Ready(reply) }) = self.queue.front() {
+        while let Some(Entry { protocol, state: State::Ready(reply), .. }) = self.queue.front() {
             reply.encode(*protocol, out);
             self.waiting_bytes -= reply.size_hint();
-            self.queue.pop_front();
-            self.first += 1;
+            self.pop();
         }
         if self.queue.is_empty() && self.queue.capacity().max(self.awaited.capacity()) > KEPT_CAPACITY {
             (self.queue, self.awaited) = Default::default();
@@ -351,10 +414,8 @@ mod tests {
         RequestId { connection: 1, request, part }
     }
 
-    fn one(partition: u16) -> Parts {
-        let partitions = smallvec![Partition(partition)];
-        let replies = smallvec![None];
-        Parts { partitions, replies, merge: None, values: 1, request_bytes: 100 }
+    fn one(partition: u16) -> SingleRequest {
+        SingleRequest { partition: Partition(partition), weight: 1, bytes: 100 }
     }
 
     fn written(out: &mut OutputBuffer) -> String {
@@ -368,18 +429,29 @@ mod tests {
         let mut out = OutputBuffer::default();
         queue.push_ready(Reply::Integer(0), Protocol::Resp2, &mut out);
         assert_eq!(written(&mut out), ":0\r\n");
-        queue.push_pending(one(1), Protocol::Resp2, 9);
+        queue.push_single(one(1), Protocol::Resp2, 9);
         queue.push_ready(Reply::Integer(2), Protocol::Resp2, &mut out);
-        queue.push_pending(one(2), Protocol::Resp3, 9);
+        queue.push_single(one(2), Protocol::Resp3, 9);
         queue.push_ready(Reply::Integer(4), Protocol::Resp2, &mut out);
         assert_eq!((queue.in_flight(), queue.next_request()), (4, 5));
         queue.receive(request_id(3, 0), LateReply::Whole(Reply::Nil), &mut out, &STATS);
         assert_eq!(written(&mut out), "");
-        assert!(queue.waiting_bytes() > 0 && queue.request_bytes() == 100);
+        assert!(queue.waiting_bytes() > 0 && queue.request_bytes() == 200);
         queue.receive(request_id(1, 0), LateReply::Whole(Reply::Integer(1)), &mut out, &STATS);
         assert_eq!(written(&mut out), ":1\r\n:2\r\n_\r\n:4\r\n");
         assert!(queue.is_empty() && queue.in_flight() == 0 && queue.waiting_bytes() == 0 && queue.awaited.is_empty());
         assert_eq!(queue.request_bytes(), 0);
+    }
+
+    #[test]
+    fn answered_requests_behind_a_reply_that_the_client_does_not_read_take_no_memory() {
+        let mut queue = ReplyQueue::default();
+        let mut out = OutputBuffer::default();
+        (0..3).for_each(|_| queue.push_single(one(1), Protocol::Resp2, 5));
+        let held = LateReply::Long(effects::LongReply::Held { id: 7, bytes: 9 << 20 });
+        queue.receive(request_id(0, 0), held, &mut out, &STATS);
+        queue.receive(request_id(1, 0), LateReply::Whole(Reply::OK), &mut out, &STATS);
+        assert_eq!((queue.in_flight(), queue.request_bytes()), (3, 100));
     }
 
     #[test]
@@ -426,8 +498,8 @@ mod tests {
     fn a_partition_with_an_unanswered_request_of_another_epoch_must_wait() {
         let mut queue = ReplyQueue::default();
         let mut out = OutputBuffer::default();
-        queue.push_pending(one(1), Protocol::Resp2, 5);
-        queue.push_pending(one(1), Protocol::Resp2, 5);
+        queue.push_single(one(1), Protocol::Resp2, 5);
+        queue.push_single(one(1), Protocol::Resp2, 5);
         assert!(queue.awaited().may_send(Partition(1), 5));
         assert!(!queue.awaited().may_send(Partition(1), 6));
         assert!(queue.awaited().may_send(Partition(2), 6));

@@ -14,6 +14,7 @@ mod monitor;
 mod parsing;
 mod permissions;
 mod pushes;
+mod scripts;
 mod subscriptions;
 mod tasks;
 mod timing;
@@ -21,7 +22,7 @@ mod tracking;
 mod tracking_options;
 mod transactions;
 
-use std::{io, sync::Arc};
+use std::{io, sync::Arc, time::Duration};
 
 use bytes::{Buf, Bytes};
 use mizuya_cluster::{multi::Output, origin::RequestId};
@@ -52,7 +53,10 @@ use super::{
     reply_queue::{Received, ReplyQueue},
 };
 use crate::{
-    engine::{Batch, reply_router::LateReply},
+    engine::{
+        Batch,
+        reply_router::{LateReplies, LateReply},
+    },
     memory::client_memory::MAX_UNREAD_WHEN_FULL,
 };
 
@@ -60,6 +64,9 @@ use crate::{
 pub const MAX_IN_FLIGHT: usize = 1024;
 /// First words of a line that a web browser sends. A page that a user visits could make it send commands in the lines behind.
 const HTTP: [&[u8]; 2] = [b"post", b"host:"];
+
+/// The longest that replies wait for the other replies to the same read. Only a stalled command makes them wait that long.
+const MAX_PIPELINE_DELAY: Duration = Duration::from_millis(10);
 
 /// Bytes of replies that a client may leave unread before it has authenticated.
 const MAX_UNREAD_BEFORE_LOGIN: usize = 16 << 10;
@@ -116,11 +123,17 @@ struct Backlog {
     is_stopped: bool,
     /// The last commands took long, so other clients of this thread go first.
     yields: bool,
-    /// A drill makes the client wait for its replies.
-    delayed_until: Option<Box<Instant>>,
+    write_delay: Option<Box<WriteDelay>>,
     timings: Option<Box<Timings>>,
     loads: Option<Box<PendingLoads>>,
     pushes: Option<Box<PushState>>,
+}
+
+/// Keeps finished replies in the output for a while.
+struct WriteDelay {
+    until: Instant,
+    /// The delay ends early once this many requests are answered. None: it is a drill's.
+    awaited_requests: Option<u64>,
 }
 
 impl Session {
@@ -216,26 +229,49 @@ impl Session {
         self.backlog.waits_for_reader
     }
 
-    /// Whether a drill holds back replies.
+    /// Whether replies are held back, by a drill or for the rest of their pipeline.
     #[inline]
     pub(super) fn is_delayed(&mut self) -> bool {
-        self.backlog.delayed_until.take_if(|until| **until <= Instant::now());
-        self.backlog.delayed_until.is_some()
+        let written = self.replies.written_requests();
+        self.backlog.write_delay.take_if(|delay| {
+            delay.awaited_requests.is_some_and(|awaited| written >= awaited) || delay.until <= Instant::now()
+        });
+        self.backlog.write_delay.is_some()
     }
 
     pub(super) fn delayed_until(&self) -> Option<Instant> {
-        self.backlog.delayed_until.as_deref().copied()
+        self.backlog.write_delay.as_ref().map(|delay| delay.until)
     }
 
+    /// Lets the replies to all commands so far leave in one write, as Redis answers one read with one write. They come from
+    /// several nodes, and a write for each node would cost more than the commands.
+    fn write_replies_together(&mut self) {
+        let awaited_requests = Some(self.replies.next_request());
+        let delay = || Box::new(WriteDelay { until: Instant::now() + MAX_PIPELINE_DELAY, awaited_requests });
+        self.backlog.write_delay.get_or_insert_with(delay);
+    }
+
+    /// Shows a command to drills and monitors.
     #[cold]
+    fn observe(&mut self, batch: &mut Batch, group: &Group<'_>, parsed: &Parsed) {
+        if self.port.engine.node().protection().delays_reads() {
+            self.delay(group, parsed);
+        }
+        if self.port.engine.node().events().has_monitors() {
+            self.report_to_monitors(batch, group, parsed);
+        }
+    }
+
     fn delay(&mut self, group: &Group<'_>, parsed: &Parsed) {
         let (Kind::OneKey(KeyCommand { command, .. }, args) | Kind::Other(command, args)) = &parsed.kind else {
             return;
         };
         let delay = self.port.engine.node().protection().read_delay(command, &group.args[args.clone()]);
-        if !delay.is_zero() {
-            // Not longer because of later commands: they could hold back the first reply for ever.
-            self.backlog.delayed_until.get_or_insert_with(|| Box::new(Instant::now() + delay));
+        // Not longer because of later commands: they could hold back the first reply for ever.
+        let is_drilled = self.backlog.write_delay.as_ref().is_some_and(|delay| delay.awaited_requests.is_none());
+        if !delay.is_zero() && !is_drilled {
+            let until = Instant::now() + delay;
+            self.backlog.write_delay = Some(Box::new(WriteDelay { until, awaited_requests: None }));
         }
     }
 
@@ -306,11 +342,12 @@ impl Session {
             return 0;
         }
         let mut batch = self.port.engine.batch();
+        let was_answered = self.replies.is_empty() && !self.has_output();
         let mut executed = 0;
         let mut last = None;
         let mut taken = 0;
-        let delays_reads = self.port.engine.node().protection().delays_reads();
-        let has_monitors = self.port.engine.node().events().has_monitors();
+        let node = self.port.engine.node();
+        let is_observed = node.protection().delays_reads() || node.events().has_monitors();
         let mut group = Group { commands: SmallVec::new(), args: SmallVec::new(), inline: Vec::new() };
         loop {
             if self.backlog.waits.is_some() {
@@ -323,7 +360,7 @@ impl Session {
             if self.backlog.is_stopped {
                 break;
             }
-            self.parse_group(&input[taken..], &mut group);
+            self.parse_group(&input[taken..], &batch.context, &mut group);
             if group.commands.is_empty() {
                 break;
             }
@@ -334,11 +371,8 @@ impl Session {
                     self.parser.reset();
                     break;
                 }
-                if delays_reads {
-                    self.delay(&group, parsed);
-                }
-                if has_monitors {
-                    self.report_to_monitors(&mut batch, &group, parsed);
+                if is_observed {
+                    self.observe(&mut batch, &group, parsed);
                 }
                 let is_timed = parsed.command().is_some_and(|command| self.port.command_stats.count_call(command));
                 if is_timed {
@@ -354,6 +388,9 @@ impl Session {
                 last = command.or(last);
             }
         }
+        if !self.replies.is_empty() && was_answered && executed > 1 && !self.backlog.is_stopped {
+            self.write_replies_together();
+        }
         if let Some(command) = last {
             self.client.set_last_command(command, batch.context.clock().now);
             self.client.count_commands(executed);
@@ -365,14 +402,14 @@ impl Session {
         self.charge_memory();
         self.finish_timing();
         self.backlog.yields = batch.effects.took_long();
-        self.port.engine.apply(batch.effects);
+        self.port.engine.finish(batch);
         taken
     }
 
     /// Executes a command of a group, or holds it if it must wait. Returns its entry in the command table, if it has one.
     fn execute_parsed(&mut self, batch: &mut Batch, group: &Group<'_>, parsed: &Parsed) -> Option<&'static Command> {
         let is_special =
-            !self.login.may_do_everything() || self.is_in_transaction() || self.has_loads() || self.gets_pushes();
+            !self.login.may_do_everything() || self.is_in_transaction() || batch.has_loads || self.gets_pushes();
         if is_special
             && let Kind::OneKey(KeyCommand { command, .. }, args) | Kind::Other(command, args) = &parsed.kind
             && self.refuses_or_queues(batch, command, &group.args[args.clone()])
@@ -439,8 +476,14 @@ impl Session {
         }
     }
 
+    pub(super) fn receive_replies(&mut self, replies: LateReplies) {
+        for (request_id, reply) in replies {
+            self.receive_reply(request_id, reply);
+        }
+    }
+
     /// A reply that was not ready at once has arrived.
-    pub(super) fn receive_reply(&mut self, request_id: RequestId, reply: LateReply) {
+    fn receive_reply(&mut self, request_id: RequestId, reply: LateReply) {
         if matches!(reply, LateReply::Wake) {
             return;
         }

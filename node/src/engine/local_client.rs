@@ -42,7 +42,8 @@ pub struct LocalClient {
 impl LocalClient {
     /// Must be called in a Tokio runtime.
     pub fn new(engine: Arc<Engine>) -> Self {
-        let (sender, mut replies) = mpsc::unbounded();
+        let (sender, replies) = mpsc::unbounded();
+        let mut replies = replies.flat_map(futures::stream::iter);
         let waiting = Waiting::default();
         let calls = waiting.clone();
         let answering = engine.clone();

@@ -81,12 +81,14 @@ pub(crate) fn reply_room(max_bytes: u64) -> u64 {
     (max_bytes / SHARE).min(MAX_BYTES)
 }
 
-/// Commands that arrived together. The clock and the topology are read once for all of them, and their effects are applied once.
+/// Commands that arrived together. The clock and the topology are read once for all of them, and their effects are applied once,
+/// by [`Engine::finish`].
 pub struct Batch {
     /// The topology and the clock for all of them.
     pub context: BatchContext,
-    /// To be given to [`Engine::apply`] after the last command.
     pub effects: Effects,
+    /// Whether `spec.loads` has a template.
+    pub has_loads: bool,
 }
 
 impl Engine {
@@ -188,7 +190,11 @@ impl Engine {
     /// Begins a batch of commands.
     #[inline]
     pub fn batch(&self) -> Batch {
-        Batch { context: self.node.batch(self.clock(), rand::random()), effects: Effects::default() }
+        Batch {
+            context: self.node.batch(self.clock(), rand::random()),
+            effects: Effects::default(),
+            has_loads: !self.node.protection().rules().loads().is_empty(),
+        }
     }
 
     /// Executes or forwards a command of a batch. None: the [`ReplyRouter`] delivers the reply later. A value may be written
@@ -211,8 +217,15 @@ impl Engine {
     pub fn submit(&self, request_id: RequestId, command: RoutedCommand<'_>) -> Option<Reply> {
         let mut batch = self.batch();
         let reply = self.submit_in(&mut batch, request_id, command, None);
-        self.apply(batch.effects);
+        self.finish(batch);
         reply
+    }
+
+    /// Sends the forwards of a batch, and applies its effects.
+    #[inline]
+    pub fn finish(&self, mut batch: Batch) {
+        self.node.send_forwards(&mut batch.context, &mut batch.effects);
+        self.apply(batch.effects);
     }
 
     /// Asks for so many bytes more of a reply that another member holds.

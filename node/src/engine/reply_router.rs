@@ -1,19 +1,18 @@
 //! Delivers replies that are ready later, because another member or a replica had to answer first, to the connection that
 //! waits for them.
 
-use std::{
-    collections::HashMap,
-    sync::atomic::{AtomicU64, Ordering},
-};
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::BytesMut;
 use futures::channel::mpsc::UnboundedSender;
+use hashbrown::HashMap;
 use mizuya_cluster::{
     effects::{Effects, LongReply},
     origin::RequestId,
 };
 use mizuya_store::resp::Reply;
 use parking_lot::RwLock;
+use smallvec::{SmallVec, smallvec};
 
 use super::Engine;
 
@@ -68,9 +67,12 @@ impl ReplyAssembler {
     }
 }
 
+/// Replies for one connection that became ready together.
+pub type LateReplies = SmallVec<[(RequestId, LateReply); 1]>;
+
 /// Receives the replies of one connection. Unbounded, because a connection has a limit of unanswered requests
 /// (`client::MAX_IN_FLIGHT`); an idle one takes no memory for it.
-pub type ReplySender = UnboundedSender<(RequestId, LateReply)>;
+pub type ReplySender = UnboundedSender<LateReplies>;
 
 /// Bit in the numbers of connections that this process has to itself.
 const INTERNAL: u64 = 1 << 63;
@@ -120,7 +122,7 @@ impl ReplyRouter {
     fn signal(&self, id: u64, signal: LateReply) {
         if let Some(connection) = self.connections.read().get(&id) {
             // Fails if it ends already.
-            let _ = connection.unbounded_send((RequestId { connection: id, request: 0, part: 0 }, signal));
+            let _ = connection.unbounded_send(smallvec![(RequestId { connection: id, request: 0, part: 0 }, signal)]);
         }
     }
 
@@ -135,16 +137,16 @@ impl ReplyRouter {
             return Vec::new();
         }
         let connections = self.connections.read();
-        let send = |request_id: RequestId, reply: LateReply| {
-            // Fails when the connection is closing: then nobody waits for the reply.
-            connections.get(&request_id.connection)?.unbounded_send((request_id, reply)).ok()
-        };
-        for (request_id, reply) in effects.replies.drain(..) {
-            send(request_id, LateReply::Whole(reply));
+        // Fails when the connection is closing: then nobody waits for the replies.
+        let send = |connection: u64, replies: LateReplies| connections.get(&connection)?.unbounded_send(replies).ok();
+        let mut replies = effects.replies.drain(..);
+        while let Some(connection) = replies.as_slice().first().map(|(request_id, _)| request_id.connection) {
+            let count = replies.as_slice().iter().take_while(|(id, _)| id.connection == connection).count();
+            send(connection, replies.by_ref().take(count).map(|(id, reply)| (id, LateReply::Whole(reply))).collect());
         }
         let mut closed = Vec::new();
         for (request_id, reply) in effects.long_replies.drain(..) {
-            if send(request_id, LateReply::Long(reply)).is_none() {
+            if send(request_id.connection, smallvec![(request_id, LateReply::Long(reply))]).is_none() {
                 closed.push(request_id.connection);
             }
         }

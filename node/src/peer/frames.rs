@@ -5,7 +5,7 @@
 
 use std::{io, os::fd::AsFd, time::Duration};
 
-use bytes::BytesMut;
+use bytes::{BufMut, BytesMut};
 use mizuya_wire::peer::{Frame, Opening};
 use prost::Message;
 use socket2::{SockRef, TcpKeepalive};
@@ -98,12 +98,9 @@ impl Encoder<Frame> for FrameCodec {
             let text = format!("a frame of {length} bytes is above the limit of {MAX_FRAME_BYTES}");
             return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
         }
-        let start = buffer.len();
-        // Encoding into a slice is faster: a growable buffer checks its capacity for each field.
-        buffer.resize(start + LENGTH_BYTES + length, 0);
-        let (before, mut after) = buffer[start..].split_at_mut(LENGTH_BYTES);
-        before.copy_from_slice(&(length as u32).to_be_bytes());
-        Ok(frame.encode(&mut after)?)
+        buffer.reserve(LENGTH_BYTES + length);
+        buffer.put_u32(length as u32);
+        Ok(frame.encode(buffer)?)
     }
 }
 

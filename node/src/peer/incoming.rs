@@ -12,6 +12,7 @@ use std::{
 use futures::{SinkExt, StreamExt};
 use mizuya_cluster::{
     effects::Effects,
+    flat::Appends,
     membership::member::{Generation, MemberName},
     message::Message,
 };
@@ -160,13 +161,21 @@ async fn apply_messages(
         }
         has_entries |= next.iter().any(|message| matches!(message, Message::Chunk(_)));
         engine.node().prefetch_for(&next);
-        for message in next {
-            number += 1;
-            engine.node().receive(from, generation, message, clock, random.wrapping_add(number), &mut effects);
-            if effects.took_long() {
-                engine.apply(std::mem::take(&mut effects));
-                yield_now().await;
-                clock = engine.clock();
+        for mut message in next {
+            if let Message::Appends(Appends { sent, .. }) = &mut message {
+                // The time since the frame arrived must not prolong TTLs (rule W9, time left).
+                sent.0 = sent.0.wrapping_add(clock.now.since(received));
+            }
+            let mut rest = Some(message);
+            while let Some(message) = rest {
+                number += 1;
+                rest =
+                    engine.node().receive(from, generation, message, clock, random.wrapping_add(number), &mut effects);
+                if effects.took_long() {
+                    engine.apply(std::mem::take(&mut effects));
+                    yield_now().await;
+                    clock = engine.clock();
+                }
             }
         }
     }

@@ -10,7 +10,7 @@ use crc::{CRC_16_XMODEM, Crc, Table};
 pub const SLOTS: u16 = 16_384;
 
 /// A partition's number, from 0.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Partition(pub u16);
 
 impl Partition {

@@ -98,6 +98,36 @@ async fn a_script_may_do_what_its_user_may() {
     }
 }
 
+/// From its second run on, a script of one partition takes a shorter path.
+#[tokio::test]
+async fn a_script_that_has_run_before_gets_the_rights_and_the_database_of_each_caller() {
+    let dir = tempfile::tempdir().unwrap();
+    let port = port_with_app_user(dir.path(), "~app:* +@all").await;
+    let mut client = port.client().await;
+    let source = "return redis.call(ARGV[1], ARGV[2])";
+    let sha = mizuya_script::sha(source.as_bytes());
+    for (command, reply) in [
+        ("AUTH two".to_owned(), "+OK"),
+        (format!("EVAL \"{source}\" 1 app:{{1}} INCR {{1}}b"), ":1"),
+        (format!("EVALSHA {} 1 app:{{1}} INCR {{1}}b", sha.to_uppercase()), ":2"),
+        (format!("EVALSHA_RO {sha} 1 app:{{1}} INCR {{1}}b"), "-ERR Write commands are not allowed"),
+        (format!("EVALSHA {sha} 9 app:{{1}}"), "-ERR Number of keys can't be greater"),
+        ("SELECT 1".to_owned(), "+OK"),
+        (format!("EVALSHA {sha} 1 app:{{1}} INCR {{1}}b"), ":1"),
+        ("SELECT 0".to_owned(), "+OK"),
+        ("AUTH app one".to_owned(), "+OK"),
+        (format!("EVALSHA {sha} 1 app:{{1}} INCR {{1}}b"), "-NOPERM"),
+        (format!("EVALSHA {sha} 1 app:{{1}} INCR app:{{1}}"), ":1"),
+        ("AUTH two".to_owned(), "+OK"),
+        (format!("EVALSHA {sha} 1 app:{{1}} INCR {{1}}b"), ":3"),
+        ("SCRIPT FLUSH".to_owned(), "+OK"),
+        (format!("EVALSHA {sha} 1 app:{{1}} INCR {{1}}b"), "-NOSCRIPT"),
+    ] {
+        let answer = ask(&mut client, &command).await;
+        assert!(answer.starts_with(reply), "{command}: {answer}");
+    }
+}
+
 /// Redis lists all keys to such a user (redis/redis#8152, valkey-io/valkey#370).
 #[tokio::test]
 async fn commands_that_list_keys_hide_those_that_the_user_may_not_read() {

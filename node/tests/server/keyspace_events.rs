@@ -14,7 +14,7 @@ use crate::{
 /// `a` and `b` are in different partitions, unless they get a common hash tag.
 const COMMANDS: &str = r#"
 SET a 1; SET a 2 EX 1000; SET a 3 KEEPTTL; SET a 4 NX; SETEX b 1000 1; PSETEX b 1000000 1; DEL a b; DEL a; SETNX a 1; GETSET a 2; GETDEL a
-MSET a 1 b 2; UNLINK a b; MSETNX a 1 b 2; MSETEX 2 a 1 b 2; DELEX a IFEQ 1; SET b 1 PXAT 1
+MSET a 1 b 2; UNLINK a b; MSETNX a 1 b 2; MSETEX 2 a 1 b 2; MSETEX 2 a 1 b 2 EX 1000; MSETEX 2 a 1 b 2 KEEPTTL; DELEX a IFEQ 1; SET b 1 PXAT 1
 INCR a; DECR a; INCRBY a 2; DECRBY a 2; INCRBYFLOAT a 1.5; APPEND a x; SETRANGE a 1 y; SETBIT a 99 1; BITFIELD a SET u8 0 7; BITOP NOT b a; BITOP NOT b none
 SET a 1; EXPIRE a 1000; PERSIST a; PEXPIREAT a 99999999999999; GETEX a PERSIST; GETEX a EX 1000; GETEX a; EXPIRE a -1
 SET a 1; RENAME a b; RENAMENX b a; COPY a b; COPY a b REPLACE; RENAME a b; MOVE b 1; SELECT 1; DEL b; SELECT 0
@@ -118,4 +118,29 @@ async fn the_settings_switch_on_events_for_evictions_and_config_set_cannot_switc
     for channel in events_until(&mut subscriber, "evicted", 100).keys() {
         assert_eq!(ask(&mut client, &format!("EXISTS {}", channel.split_once(':').unwrap().1)), ":0");
     }
+}
+
+/// The node has only the test's thread, so nothing is delivered until the `MSET` has made all its events.
+#[tokio::test]
+async fn a_write_with_more_events_than_a_queue_holds_closes_only_subscribers_of_keyspace_events() {
+    let port = Port::with(Settings { mode: Mode::Single, max_memory: Some(256 << 20), ..Settings::default() }).await;
+    let key = |number: u32| format!("{{tag}}{number:08000}");
+    let mut tracker = port.client().await;
+    tracker.expect(&[("HELLO 3", "%"), ("CLIENT TRACKING ON", "+OK"), (&format!("GET {}", key(499)), "_")]).await;
+    let mut unrelated = port.client().await;
+    unrelated.ask("PSUBSCRIBE news*").await;
+    let mut of_keyspace = port.client().await;
+    of_keyspace.ask("SUBSCRIBE __keyevent@0__:set").await;
+    let pairs: Vec<_> = (0..500).map(|number| format!("{} 1", key(number))).collect();
+    let mut writer = port.client().await;
+    writer
+        .expect(&[("CONFIG SET notify-keyspace-events E$", "+OK"), (&format!("MSET {}", pairs.join(" ")), "+OK")])
+        .await;
+
+    let invalidation = format!(">2\r\n$10\r\ninvalidate\r\n*1\r\n$8005\r\n{}\r\n", key(499));
+    assert!(tracker.take(invalidation.len()).await == invalidation.as_bytes());
+    of_keyspace.rest().await;
+    let info = writer.ask_text("INFO stats").await;
+    assert!(info.contains("limit_disconnections:0") && info.contains("mizuya_event_gaps:0"), "{info}");
+    assert_eq!(unrelated.ask_text("PING").await, "*2 $4 pong $0");
 }

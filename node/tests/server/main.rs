@@ -14,6 +14,7 @@ mod connection_balance;
 mod cpu_limit;
 #[path = "../../fuzz/targets/differential/mod.rs"]
 mod differential;
+mod fan_out;
 mod full_cache;
 mod hostile_commands;
 mod http_cache;

@@ -48,6 +48,21 @@ async fn a_scan_whose_client_counts_in_floating_point_finds_every_key() {
     assert_eq!(keys.len(), 5000);
 }
 
+/// The replies to one read are written together, but not at any price.
+#[tokio::test]
+async fn a_reply_is_sent_while_a_later_command_of_its_pipeline_waits() {
+    let port = Port::single().await;
+    let mut filler = port.client().await;
+    filler.ask("FETCH key LEASE 60000").await;
+    let mut client = port.client().await;
+    client.stream.write_all(b"SET before 1\r\nFETCH key WAIT 10000\r\n").await.unwrap();
+    assert_eq!(client.take(5).await, b"+OK\r\n");
+    // Had the first reply waited for the second, the `FETCH` would have ended without this value.
+    filler.ask("SET key filled").await;
+    client.stream.write_all(b"QUIT\r\n").await.unwrap();
+    assert!(String::from_utf8_lossy(&client.rest().await).contains("filled"));
+}
+
 /// A container whose processes may open 400 files, and begin with 64.
 #[tokio::test]
 async fn more_clients_than_open_files_are_refused_and_the_node_stays_healthy() {

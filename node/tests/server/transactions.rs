@@ -171,8 +171,13 @@ async fn a_script_that_passes_a_limit_changes_nothing() {
     for (endless, error) in
         [("while true do end", "took longer"), ("local s = 'x' while true do s = s .. s end", "memory")]
     {
-        let reply = text(&mut client, &format!("EVAL \"redis.call('INCR', KEYS[1]) {endless}\" 1 n")).await;
-        assert!(reply.contains(error), "{reply}");
-        assert_eq!(text(&mut client, "EXISTS n").await, ":0\r\n");
+        let script = format!("EVAL \"if #ARGV == 0 then return end redis.call('INCR', KEYS[1]) {endless}\" 1 n");
+        // As a task, and then directly, as every script that has stayed in its partition.
+        for _ in 0..2 {
+            let reply = text(&mut client, &format!("{script} go")).await;
+            assert!(reply.contains(error), "{reply}");
+            assert_eq!(text(&mut client, "EXISTS n").await, ":0\r\n");
+            assert_eq!(text(&mut client, &script).await, "$-1\r\n");
+        }
     }
 }

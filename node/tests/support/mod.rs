@@ -25,7 +25,7 @@ use mizuya_cluster::{RoutedCommand, origin::RequestId};
 use mizuya_node::{
     engine::{
         Engine,
-        reply_router::{LateReply, ReplyAssembler},
+        reply_router::{LateReplies, ReplyAssembler},
     },
     process::{
         listeners::Listeners,
@@ -179,7 +179,7 @@ pub fn submit(engine: &Engine, request_id: RequestId, partition: Partition, args
 /// A started node and one connection of a client to it.
 pub struct Member {
     pub server: Option<Server>,
-    replies: tokio::sync::Mutex<(mpsc::UnboundedReceiver<(RequestId, LateReply)>, ReplyAssembler)>,
+    replies: tokio::sync::Mutex<(mpsc::UnboundedReceiver<LateReplies>, ReplyAssembler)>,
     connection: u64,
     requests: AtomicU64,
 }
@@ -234,10 +234,11 @@ impl Member {
         }
         loop {
             let (late, assembler) = &mut *replies;
-            let (answered, reply) = timeout(LIMIT, late.recv()).await.expect("a reply in time").unwrap();
-            let reply = assembler.receive(engine, answered, reply);
-            if let Some(reply) = reply.filter(|_| answered == request_id) {
-                return reply;
+            for (answered, reply) in timeout(LIMIT, late.recv()).await.expect("a reply in time").unwrap() {
+                let reply = assembler.receive(engine, answered, reply);
+                if let Some(reply) = reply.filter(|_| answered == request_id) {
+                    return reply;
+                }
             }
         }
     }

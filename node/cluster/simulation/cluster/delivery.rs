@@ -65,7 +65,8 @@ impl Cluster {
             Arrival::Command(id, partition, args) if self.spec.variation == Variation::Pipelines => {
                 self.deliver_in_order(host, (id, partition, args));
             }
-            Arrival::Command(id, partition, args) => self.deliver_command(host, id, partition, &args),
+            Arrival::Command(id, partition, args) => self.deliver_commands(host, vec![(id, partition, args)]),
+            Arrival::Readable(connection) => self.continue_pipeline(host, connection),
             Arrival::TaskTimer(number) => self.advance_task(host, number),
             Arrival::Datagram(bytes) => self.deliver_datagram(host, &bytes),
         }
@@ -83,9 +84,12 @@ impl Cluster {
             if loses_invalidations && matches!(message, Message::MirrorsEnd { .. }) {
                 continue;
             }
-            let is_answer = matches!(message, Message::Forwarded { .. });
+            let is_answer = matches!(message, Message::Forwarded { .. } | Message::Replies(_));
             let replies = effects.replies.len();
-            process.node.receive(self.nodes.name(from), sender, message, clock, random, &mut effects);
+            let mut rest = Some(message);
+            while let Some(message) = rest {
+                rest = process.node.receive(self.nodes.name(from), sender, message, clock, random, &mut effects);
+            }
             if is_answer {
                 forwarded.extend(effects.replies.drain(replies..));
             }
@@ -104,23 +108,33 @@ impl Cluster {
         let Some(process) = self.nodes.process_mut(host) else { return };
         let connection = command.0.connection;
         process.pipelines.connections.entry(connection).or_default().1.push_back(command);
-        self.continue_pipeline(host, connection);
+        // A moment later, so that one read finds several commands (rule F4, batches).
+        let read = Event::Deliver(host, process.generation, Arrival::Readable(connection));
+        self.world.schedule(self.world.now + 1, read);
     }
 
     fn continue_pipeline(&mut self, host: usize, connection: u64) {
         while let Some(process) = self.nodes.process_mut(host) {
             let Pipelines { connections, unanswered } = &mut process.pipelines;
             let Some((awaited, waiting)) = connections.get_mut(&connection) else { return };
-            let Some((_, partition, _)) = waiting.front() else { return };
             let epoch = process.node.epoch();
-            if !awaited.may_send(*partition, epoch) {
-                self.world.statistics.held_commands += 1;
+            let mut batch: Vec<Command> = Vec::new();
+            while let Some((id, partition, args)) = waiting.front() {
+                if !awaited.may_send(*partition, epoch) {
+                    self.world.statistics.held_commands += 1;
+                    break;
+                }
+                if batch.first().is_some_and(|(_, _, first)| may_need_task(first) || may_need_task(args)) {
+                    break;
+                }
+                awaited.sent(*partition, epoch);
+                unanswered.insert(id.request, (connection, *partition));
+                batch.extend(waiting.pop_front());
+            }
+            if batch.is_empty() {
                 return;
             }
-            let Some((id, partition, args)) = waiting.pop_front() else { return };
-            awaited.sent(partition, epoch);
-            unanswered.insert(id.request, (connection, partition));
-            self.deliver_command(host, id, partition, &args);
+            self.deliver_commands(host, batch);
         }
     }
 
@@ -134,22 +148,27 @@ impl Cluster {
         self.continue_pipeline(host, connection);
     }
 
-    fn deliver_command(&mut self, host: usize, id: RequestId, partition: Partition, args: &[Bytes]) {
-        if self.start_task(host, id, args) {
+    /// Submits commands that were read together. A command that may need a task comes alone.
+    pub(crate) fn deliver_commands(&mut self, host: usize, commands: Vec<Command>) {
+        if let [(id, _, args)] = &commands[..]
+            && self.start_task(host, *id, args)
+        {
             return;
         }
         let Some(process) = self.nodes.process(host) else { return };
-        let clock = process.clock.read(self.world.now);
-        let random = self.world.rng.random();
+        let mut batch = process.node.batch(process.clock.read(self.world.now), self.world.rng.random());
         let mut effects = Effects::default();
-        let mirror_hits = process.node.mirror_hits();
-        let reply = submit(&process.node, &mut process.node.batch(clock, random), id, partition, args, &mut effects);
-        let mirror_hits = process.node.mirror_hits() - mirror_hits;
-        self.world.statistics.mirror_reads += mirror_hits;
-        if mirror_hits == 0 && reply.as_ref().is_some_and(|reply| !reply.is_error()) {
-            self.world.report(self.monitor.answered_at_once(process, partition.index()));
+        for (id, partition, args) in commands {
+            let mirror_hits = process.node.mirror_hits();
+            let reply = submit(&process.node, &mut batch, id, partition, &args, &mut effects);
+            let mirror_hits = process.node.mirror_hits() - mirror_hits;
+            self.world.statistics.mirror_reads += mirror_hits;
+            if mirror_hits == 0 && reply.as_ref().is_some_and(|reply| !reply.is_error()) {
+                self.world.report(self.monitor.answered_at_once(process, partition.index()));
+            }
+            effects.replies.extend(reply.map(|reply| (id, reply)));
         }
-        effects.replies.extend(reply.map(|reply| (id, reply)));
+        process.node.send_forwards(&mut batch, &mut effects);
         self.apply_effects(host, effects);
     }
 
@@ -229,6 +248,12 @@ impl Cluster {
             self.answer_client(host, request, &reply, true);
         }
     }
+}
+
+fn may_need_task(args: &[Bytes]) -> bool {
+    let command = command_table::lookup(&borrow_args(args));
+    args[0] == b"MULTI"[..]
+        || command.is_ok_and(|command| command.is_script() || command.is_watch() || command.spans_slots_in_steps())
 }
 
 /// Gives a command to a node as the server's client port does: a value may be written straight into the output buffer.

@@ -4,12 +4,16 @@
 
 use bytes::Bytes;
 use mizuya_cluster::{
+    LocalScript, RoutedCommand,
     effects::{Effects, LongReply},
     multi::{Caller, Output, Progress, Task},
     origin::RequestId,
 };
 use mizuya_store::{
-    commands::{Route, borrow_args, command_table, route, transaction::CommandQueue},
+    commands::{
+        Args, Database, Route, borrow_args, command_table, route,
+        transaction::{CommandQueue, only_partition},
+    },
     resp::Reply,
 };
 use rand::RngExt;
@@ -27,8 +31,11 @@ fn is_of_task(id: RequestId) -> bool {
 impl Cluster {
     /// Starts a task for a client's request. False: the command needs none.
     pub(crate) fn start_task(&mut self, host: usize, client: RequestId, args: &[Bytes]) -> bool {
-        let Some(process) = self.nodes.process_mut(host) else { return false };
         let args = &borrow_args(args)[..];
+        if self.try_local_script(host, client, args) {
+            return true;
+        }
+        let Some(process) = self.nodes.process_mut(host) else { return false };
         let number = OF_TASK | (process.tasks.started + 1);
         let mut context =
             || process.node.task_context(RequestId { request: number, ..client }, self.world.rng.random());
@@ -49,6 +56,25 @@ impl Cluster {
         process.tasks.running.insert(number, (task, client.request));
         self.advance_task(host, number);
         true
+    }
+
+    /// Runs a script without a task, as the server does where it can.
+    fn try_local_script(&mut self, host: usize, client: RequestId, args: &Args<'_>) -> bool {
+        let Some(command) = command_table::lookup(args).ok().filter(|command| command.is_script()) else {
+            return false;
+        };
+        let Some(partition) = only_partition(command, args, self.spec.partitions) else { return false };
+        let Some(process) = self.nodes.process(host) else { return false };
+        let database = Database::default();
+        let routed = RoutedCommand { command, partition, database, args, hint: None, may_use_mirror: false };
+        let mut batch = process.node.batch(process.clock.read(self.world.now), self.world.rng.random());
+        let mut effects = Effects::default();
+        let result = process.node.try_local_script(&mut batch, client, routed, None, &mut effects);
+        self.apply_effects(host, effects);
+        if let LocalScript::Answered(reply) = &result {
+            self.answer_client(host, client.request, reply, true);
+        }
+        result != LocalScript::NeedsTask
     }
 
     /// Gives a reply to its task, or returns it if it is for a client.

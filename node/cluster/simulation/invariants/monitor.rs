@@ -7,11 +7,15 @@ use std::{
 };
 
 use mizuya_cluster::{
+    forward_batch::BatchedCommand,
     membership::member::{Generation, State},
     message::{Forwarded, Message},
     topology::{Epoch, SyncState, Topology},
 };
-use mizuya_store::{commands::Access, version::PartitionEpoch};
+use mizuya_store::{
+    commands::{Access, command_table},
+    version::PartitionEpoch,
+};
 
 use super::{
     former_primary_is_silent::AnsweredEpochs,
@@ -91,17 +95,19 @@ impl Monitor {
         statistics: &mut Statistics,
     ) -> Option<Violation> {
         match message {
-            Message::Append(append) if !append.records.is_empty() => {
+            Message::Appends(appends) => {
                 let routing = process.node.routing();
-                return self.acts_as_primary(
-                    process,
-                    routing.topology.as_ref()?,
-                    append.partition.index(),
-                    append.epoch,
-                );
+                let topology = routing.topology.as_ref()?;
+                let appends = appends.decode(appends.sent).expect("a node's own message");
+                return appends.iter().filter(|(append, _)| append.records > 0).find_map(|(append, _)| {
+                    self.acts_as_primary(process, topology, append.partition.index(), append.epoch)
+                });
             }
             Message::Chunk(chunk) => statistics.resyncs += u64::from(chunk.from == 0),
-            Message::Confirm(confirm) => statistics.replays += u64::from(confirm.gap && confirm.needs_from.is_none()),
+            Message::Confirms(confirms) => {
+                let replays = confirms.decode().flatten().filter(|confirm| confirm.gap && confirm.needs_from.is_none());
+                statistics.replays += replays.count() as u64;
+            }
             Message::Promise { asked: epoch, promised, .. } | Message::Accepted { epoch, promised, .. } => {
                 statistics.refused_old_epochs += u64::from(promised > epoch);
             }
@@ -110,18 +116,36 @@ impl Monitor {
                 let writes = forward.body.access() == Access::Write;
                 self.forwards.insert((from, forward.id), (forward.partition.index(), writes, forward.room));
             }
-            Message::Forwarded { id, outcome: Forwarded::Reply { bytes, .. } }
-                if !matches!(bytes.first(), Some(b'-' | b'!')) =>
-            {
-                let (partition, writes, room) = self.forwards.remove(&(to, *id))?;
-                if bytes.len() > room as usize {
-                    return Some(memory_and_queues_are_bounded::reply_without_room(bytes.len(), room));
+            Message::ForwardBatch(batch) => {
+                let mut input = &batch.commands[..];
+                let commands = std::iter::from_fn(|| BatchedCommand::read(&mut input));
+                for (BatchedCommand { partition, args, .. }, id) in commands.zip(batch.first_id..) {
+                    let command = command_table::lookup(&args).expect("a known command");
+                    let room = if command.has_plain_reply() { batch.room } else { u32::MAX };
+                    self.forwards.insert((from, id), (partition.index(), command.access == Access::Write, room));
+                    statistics.batched_commands += u64::from(id != batch.first_id);
                 }
-                return writes.then(|| self.write_acknowledged(process, partition)).flatten();
+            }
+            Message::Forwarded { id, outcome: Forwarded::Reply { bytes, .. } } => {
+                return self.reply_sent(process, to, *id, bytes);
+            }
+            Message::Replies(batch) => {
+                return batch.replies().find_map(|(id, bytes)| self.reply_sent(process, to, id, bytes));
             }
             _ => {}
         }
         None
+    }
+
+    fn reply_sent(&mut self, process: &Process, to: usize, id: u64, reply: &[u8]) -> Option<Violation> {
+        if matches!(reply.first(), Some(b'-' | b'!')) {
+            return None;
+        }
+        let (partition, writes, room) = self.forwards.remove(&(to, id))?;
+        if reply.len() > room as usize {
+            return Some(memory_and_queues_are_bounded::reply_without_room(reply.len(), room));
+        }
+        writes.then(|| self.write_acknowledged(process, partition)).flatten()
     }
 
     fn topology_proposed(&mut self, epoch: Epoch, statistics: &mut Statistics) {

@@ -116,6 +116,23 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "script_is_repeated_after_its_primary_died",
         "scenarios::transactions::a_script_is_not_repeated_after_its_primary_has_died",
     ),
+    // F4: batches
+    mutant(
+        "half_executed_batch_is_unbatched_as_a_whole",
+        "scenarios::batches::a_batch_that_meets_a_moving_partition_executes_each_command_once_and_in_order",
+    ),
+    mutant(
+        "read_is_repeated_after_a_write_of_its_batch",
+        "scenarios::batches::a_batch_whose_stream_breaks_repeats_only_reads_that_no_write_has_followed",
+    ),
+    mutant(
+        "batch_overtakes_waiting_commands",
+        "scenarios::batches::a_batch_waits_for_an_earlier_command_that_is_being_relayed",
+    ),
+    mutant(
+        "batched_command_overtakes_the_primarys_queue",
+        "scenarios::isolation::a_command_that_waits_for_a_lock_holds_up_its_own_connection_only",
+    ),
     // M4: growth
     mutant(
         "large_values_are_written_without_waiting",

@@ -23,7 +23,7 @@ const INCREMENT_ALL: &str =
     "for\t_,k\tin\tipairs(ARGV)do\tredis.call('SET',k,(redis.call('GET',k)or\t0)+1)end\treturn\t1";
 
 /// A healthy cluster of three nodes, and for each host a key whose primary is there.
-fn cluster_with_keys(seed: u64) -> (Cluster, [String; 3]) {
+pub(super) fn cluster_with_keys(seed: u64) -> (Cluster, [String; 3]) {
     let mut cluster = Cluster::healthy(ClusterSpec::THREE_NODES, seed);
     cluster.run_for(1000);
     let primary = |key: &String| hosts_of(&cluster, partition_of(key.as_bytes(), PARTITIONS).index()).0;
@@ -36,7 +36,7 @@ impl Cluster {
         self.nodes.processes().map(|process| process.node.executor().report.expired_leases()).sum()
     }
 
-    fn run_until_answers(&mut self, count: usize) -> Vec<Reply> {
+    pub(super) fn run_until_answers(&mut self, count: usize) -> Vec<Reply> {
         self.wait_until("all answers", |c| c.answers.len() >= count);
         std::mem::take(&mut self.answers)
     }
@@ -117,6 +117,41 @@ fn a_command_that_waits_for_a_lock_holds_up_its_own_connection_only() {
         cluster.ask(1, &format!("MGET {b} {{{b}}}ready")),
         Reply::Array(vec![Reply::text("data"), Reply::text("1")])
     );
+}
+
+/// Its `ARGV` say which other keys it increments.
+const INCREMENT_KEY: &str =
+    "local\tn=redis.call('INCR',KEYS[1])for\t_,k\tin\tipairs(ARGV)do\tredis.call('INCR',k)end\treturn\tn";
+
+#[test]
+fn a_known_script_needs_no_task_on_its_primary_until_it_needs_another_partition() {
+    let (mut cluster, [a, b, _]) = cluster_with_keys(921);
+    let tasks = |cluster: &Cluster| cluster.nodes.process(0).unwrap().tasks.started;
+    let local = format!("EVAL {INCREMENT_KEY} 1 {a}");
+    assert_eq!(cluster.ask(0, &local), Reply::Integer(1));
+    let before = tasks(&cluster);
+    cluster.begin(0, &words(&local));
+    assert!(cluster.answers.is_empty(), "answered before the replica has the write");
+    assert_eq!(cluster.run_until_answers(1), [Reply::Integer(2)]);
+    assert_eq!(tasks(&cluster), before);
+    assert_eq!(cluster.ask(0, &format!("EVAL {INCREMENT_KEY} 1 {b}")), Reply::Integer(1));
+    assert_eq!(cluster.ask(0, &format!("{local} {b}")), Reply::Integer(3));
+    assert_eq!(cluster.ask(0, &local), Reply::Integer(4));
+    assert_eq!(tasks(&cluster), before + 3);
+    assert_eq!(cluster.ask(0, &format!("GET {b}")), Reply::text("2"));
+}
+
+#[test]
+fn a_known_script_waits_for_a_locked_key_and_counts_once() {
+    let (mut cluster, [_, b, _]) = cluster_with_keys(922);
+    let script = format!("EVAL {INCREMENT_KEY} 1 {b}");
+    assert_eq!(cluster.ask(1, &script), Reply::Integer(1));
+    cluster.begin_and_pause(&format!("redis.call('SET','{{{b}}}locked',10)"), 300);
+    cluster.begin(1, &words(&format!("{script} {{{b}}}locked")));
+    cluster.run_for(50);
+    assert!(cluster.answers.is_empty(), "{:?}", cluster.answers);
+    assert!(cluster.run_until_answers(2).contains(&Reply::Integer(2)));
+    assert_eq!(cluster.ask(1, &format!("GET {{{b}}}locked")), Reply::text("11"));
 }
 
 /// As after a pipelined script that needs other partitions for the first time.

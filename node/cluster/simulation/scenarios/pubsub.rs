@@ -92,6 +92,8 @@ fn a_roll_makes_no_gap_for_the_subscribers_of_other_nodes() {
             cluster.begin_leave(host, Intent::Restart);
             cluster.wait_until_handed_over(host);
             cluster.leave_topology(host);
+            // A crash loses frames that are on their way. The kernel still delivers those of a process that exits.
+            cluster.run_for(300);
             cluster.crash(host);
             cluster.wait_until_healthy();
             cluster.run_for(500);

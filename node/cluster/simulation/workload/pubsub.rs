@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use mizuya_cluster::{event::Ticket, membership::member::Generation};
+use mizuya_cluster::{event::InterestTicket, membership::member::Generation};
 use mizuya_store::{
     partition::{Partition, partition_of},
     version::PartitionEpoch,
@@ -34,7 +34,7 @@ pub(crate) struct Published {
 pub(crate) struct Subscriber {
     pub(crate) host: usize,
     pub(crate) generation: Generation,
-    pub(crate) ticket: Ticket,
+    pub(crate) ticket: InterestTicket,
     /// When `SUBSCRIBE` was answered.
     pub(crate) confirmed: Option<u64>,
     /// By a gap.

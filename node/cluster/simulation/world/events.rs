@@ -24,6 +24,8 @@ pub(crate) enum Arrival {
     },
     Datagram(Bytes),
     Command(RequestId, Partition, Vec<Bytes>),
+    /// The node reads the commands that have arrived on this connection.
+    Readable(u64),
     /// The task with this number has slept long enough.
     TaskTimer(u64),
     /// The simulated failure detector says that a generation of a host is up, or down.

@@ -7,10 +7,7 @@ use mizuya_cluster::{
     membership::member::Generation,
     message::{Lane, Message},
 };
-use mizuya_store::{
-    clock::Millis,
-    entries::{Op, Record},
-};
+use mizuya_store::{clock::Millis, entries::Op};
 use rand::{RngExt, rngs::StdRng};
 
 /// Machines in the simulated world. Each runs at most one process at a time, `node-0` to `node-7`, and has a disk.
@@ -239,15 +236,11 @@ impl Network {
     }
 }
 
-/// Applies `convert` to the deadlines in a message. Clocks differ, so deadlines travel as time left, as the server's peer
-/// protocol sends them (rule W9, time left).
+/// Applies `convert` to the deadlines in a chunk. Clocks differ, so they travel as time left, as the server's peer protocol sends
+/// them. Appends carry their sender's clock instead (rule W9, time left).
 pub(crate) fn convert_deadlines(message: &mut Message, convert: impl Fn(Millis) -> Millis) {
-    let records: &mut [Record] = match message {
-        Message::Append(append) => &mut append.records,
-        Message::Chunk(chunk) => &mut chunk.entries,
-        _ => return,
-    };
-    for record in records {
+    let Message::Chunk(chunk) = message else { return };
+    for record in &mut chunk.entries {
         if let Some(expires) = record.op.expires_mut() {
             *expires = convert(*expires);
         }

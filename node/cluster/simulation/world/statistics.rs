@@ -18,6 +18,7 @@ pub(crate) struct Statistics {
     pub(crate) mirror_reads: u64,
     pub(crate) fetched_replies: u64,
     pub(crate) held_commands: u64,
+    pub(crate) batched_commands: u64,
     pub(crate) emptied_partitions: u64,
     pub(crate) operations: u64,
     pub(crate) acknowledged: u64,
@@ -46,6 +47,7 @@ impl Statistics {
         self.mirror_reads += other.mirror_reads;
         self.fetched_replies += other.fetched_replies;
         self.held_commands += other.held_commands;
+        self.batched_commands += other.batched_commands;
         self.emptied_partitions += other.emptied_partitions;
         self.operations += other.operations;
         self.acknowledged += other.acknowledged;
@@ -63,7 +65,7 @@ impl Statistics {
     }
 
     /// What a run of many histories must have seen at least once: otherwise it has not tested these cases.
-    pub(crate) fn required(&self) -> [(&'static str, u64); 12] {
+    pub(crate) fn required(&self) -> [(&'static str, u64); 13] {
         [
             ("promotions", self.promotions),
             ("promotions of eligible copies", self.eligible_promotions),
@@ -77,6 +79,7 @@ impl Statistics {
             ("reads answered by a mirror", self.mirror_reads),
             ("replies that another node held", self.fetched_replies),
             ("commands that waited for earlier ones", self.held_commands),
+            ("commands that shared a batch with an earlier one", self.batched_commands),
         ]
     }
 }

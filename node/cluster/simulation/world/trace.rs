@@ -80,9 +80,20 @@ impl Trace {
                     format!("commit {}.{:x} {handed_over:?}", epoch.counter, epoch.proposer)
                 }
                 Message::Request(change) => format!("request {change:?}"),
-                Message::Append(append) if Some(append.partition) == partition => format!("{append:?}"),
+                Message::Appends(appends) => {
+                    let mut appends = appends.decode(appends.sent).into_iter().flatten();
+                    let Some(append) = appends.find(|(append, _)| Some(append.partition) == partition) else {
+                        continue;
+                    };
+                    format!("{append:?}")
+                }
                 Message::Chunk(chunk) if Some(chunk.partition) == partition => format!("{chunk:?}"),
-                Message::Confirm(confirm) if Some(confirm.partition) == partition => format!("{confirm:?}"),
+                Message::Confirms(confirms) => {
+                    let mut confirms = confirms.decode().flatten();
+                    let Some(confirm) = confirms.find(|confirm| Some(confirm.partition) == partition) else { continue };
+                    format!("{confirm:?}")
+                }
+                Message::ForwardBatch(batch) if partition.is_some() => format!("{batch:?}"),
                 Message::Forward(forward) if Some(forward.partition) == partition => format!("{forward:?}"),
                 _ => continue,
             };

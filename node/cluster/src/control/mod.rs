@@ -186,11 +186,13 @@ impl Control {
             Message::TopologyWanted => self.send_topology(from.name, cx),
             Message::Request(change) => self.requested(from.name, change, cx),
             // Data: see `Node::receive`.
-            Message::Append(_)
+            Message::Appends(_)
             | Message::Chunk(_)
             | Message::Digests(_)
             | Message::Usage { .. }
-            | Message::Confirm(_)
+            | Message::Confirms(_)
+            | Message::ForwardBatch(_)
+            | Message::Replies(_)
             | Message::Forward(_)
             | Message::Forwarded { .. }
             | Message::Fetch { .. }

@@ -1,13 +1,17 @@
 //! The events on their way to one member, which may be this one (rule E5, queues of events).
+//!
+//! Publishers can be slowed down, but writes are not, and one command can change more keys than a feed holds. So a long backlog replaces the
+//! events of writes by a [`Summary`], before it overflows and closes all subscribers of the member.
 
 use std::{
-    collections::VecDeque,
+    collections::{BTreeSet, VecDeque},
     sync::{
         Arc,
         atomic::{AtomicUsize, Ordering},
     },
 };
 
+use mizuya_store::partition::Partition;
 use parking_lot::Mutex;
 use smallvec::SmallVec;
 
@@ -15,6 +19,26 @@ use crate::{effects::Effects, event::Event, membership::member::MemberName};
 
 /// With more undelivered bytes than this, events are dropped, and the member has a gap.
 const MAX_UNDELIVERED: u64 = 8 << 20;
+/// With more undelivered bytes than this, all events of writes are summarized.
+const MAX_UNSUMMARIZED: u64 = 7 << 20;
+/// Undelivered names of changed keys beyond which further ones are summarized. Well below the backlog at which `PUBLISH` is refused.
+const MAX_CHANGED_BYTES: u64 = 2 << 20;
+
+/// An event that stands for many others. While it is queued, it also covers later changes, because the member handles it after them.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Summary {
+    PartitionChanged(Partition),
+    KeyspaceEventsLost,
+}
+
+impl From<Summary> for Event {
+    fn from(summary: Summary) -> Self {
+        match summary {
+            Summary::PartitionChanged(partition) => Self::PartitionChanged(partition),
+            Summary::KeyspaceEventsLost => Self::KeyspaceEventsLost,
+        }
+    }
+}
 
 pub(super) struct Feed {
     /// None: this member.
@@ -35,6 +59,10 @@ struct Queue {
     delivered: u64,
     /// Events were dropped, and the member was not told yet.
     has_dropped: bool,
+    /// At least the undelivered bytes of [`Event::Changed`].
+    changed_bytes: u64,
+    /// Summaries that were queued since events were last taken.
+    summaries: BTreeSet<Summary>,
 }
 
 /// The next events of a feed.
@@ -45,12 +73,41 @@ pub(super) struct Taken {
 }
 
 impl Queue {
+    fn push(&mut self, event: &Event, partition: Option<Partition>) {
+        let undelivered = self.end - self.delivered;
+        if undelivered > MAX_UNDELIVERED {
+            return self.drop_all();
+        }
+        self.changed_bytes = self.changed_bytes.min(undelivered);
+        let is_nearly_full = undelivered > MAX_UNSUMMARIZED;
+        let summary = match (event, partition) {
+            (Event::Changed(_), Some(partition)) if is_nearly_full || self.changed_bytes > MAX_CHANGED_BYTES => {
+                Summary::PartitionChanged(partition)
+            }
+            (Event::Message(message), _) if is_nearly_full && message.key.is_some() => Summary::KeyspaceEventsLost,
+            _ => return self.append(event.clone()),
+        };
+        if self.summaries.insert(summary) {
+            self.append(summary.into());
+        }
+    }
+
+    fn append(&mut self, event: Event) {
+        let weight = event.weight() as u64;
+        if matches!(event, Event::Changed(_)) {
+            self.changed_bytes += weight;
+        }
+        self.end += weight;
+        self.events.push_back(event);
+    }
+
     /// The position jumps, which tells the member of the gap.
     fn drop_all(&mut self) {
         self.events = VecDeque::new();
         self.end += 1;
         self.start = self.end;
         self.has_dropped = true;
+        self.summaries.clear();
     }
 }
 
@@ -63,6 +120,10 @@ impl Feed {
     pub(super) fn backlog(&self) -> usize {
         let queue = self.queue.lock();
         (queue.end - queue.delivered) as usize + self.reserved.load(Ordering::Relaxed)
+    }
+
+    fn delivered(&self) -> u64 {
+        self.queue.lock().delivered
     }
 
     pub(super) fn has_news(&self) -> bool {
@@ -82,17 +143,9 @@ impl Feed {
         }
     }
 
-    fn push(&self, event: Event) {
-        let mut queue = self.queue.lock();
-        if queue.end - queue.delivered > MAX_UNDELIVERED {
-            return queue.drop_all();
-        }
-        queue.end += event.weight() as u64;
-        queue.events.push_back(event);
-    }
-
     pub(super) fn take(&self, max_bytes: u64) -> Taken {
         let mut queue = self.queue.lock();
+        queue.summaries.clear();
         let position = queue.start;
         let mut events = Vec::new();
         while queue.start - position < max_bytes
@@ -125,6 +178,29 @@ impl Recipients {
     pub(crate) fn backlog(&self) -> usize {
         self.0.iter().map(|feed| feed.backlog()).max().unwrap_or(0)
     }
+
+    /// Starts to wait until no member has more than `max_backlog` bytes of its present backlog left.
+    pub(crate) fn catch_up(self, max_backlog: usize) -> CatchUp {
+        let with_target = |feed: Arc<Feed>| {
+            let target = feed.delivered() + feed.backlog().saturating_sub(max_backlog) as u64;
+            (feed, target)
+        };
+        CatchUp { targets: self.0.into_iter().map(with_target).collect(), max_backlog }
+    }
+}
+
+/// A publisher's wait for its recipients. Later events of others don't prolong it.
+pub(crate) struct CatchUp {
+    /// Each feed with the position that its member has to deliver.
+    targets: SmallVec<[(Arc<Feed>, u64); 2]>,
+    max_backlog: usize,
+}
+
+impl CatchUp {
+    pub(super) fn is_done(&self) -> bool {
+        // A target is never reached if reserved events were undone.
+        self.targets.iter().all(|(feed, target)| feed.delivered() >= *target || feed.backlog() <= self.max_backlog)
+    }
 }
 
 /// An event with its recipients, in whose backlogs it counts from now on. Dropping it makes no gap: the event never happened.
@@ -145,9 +221,10 @@ impl AddressedEvent {
         self.event.weight()
     }
 
-    pub(crate) fn send(self, effects: &mut Effects) {
+    /// `partition`: where the event happened.
+    pub(crate) fn send(self, partition: Option<Partition>, effects: &mut Effects) {
         for feed in &self.recipients.0 {
-            feed.push(self.event.clone());
+            feed.queue.lock().push(&self.event, partition);
             feed.wake(effects);
         }
     }
@@ -165,5 +242,79 @@ impl Drop for AddressedEvent {
         for feed in &self.recipients.0 {
             feed.reserved.fetch_sub(self.event.weight(), Ordering::Release);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use mizuya_store::commands::Database;
+
+    use super::*;
+    use crate::event::{KeyChange, Publication};
+
+    const KEY: Bytes = Bytes::from_static(&[b'k'; 200]);
+
+    fn changed() -> Event {
+        Event::Changed(KeyChange { key: KEY, database: None, writer: 0 })
+    }
+
+    fn message(key: Option<Bytes>) -> Event {
+        let key = key.map(|key| (Database::default(), key));
+        Event::Message(Publication { channel: KEY, payload: KEY, is_sharded: false, key })
+    }
+
+    fn recipients(feed: &Arc<Feed>) -> Recipients {
+        Recipients([feed.clone()].into_iter().collect())
+    }
+
+    fn send(feed: &Arc<Feed>, event: &Event, times: u32) {
+        for number in 0..times {
+            let partition = Partition((number % 4) as u16);
+            AddressedEvent::new(event.clone(), recipients(feed)).send(Some(partition), &mut Effects::default());
+        }
+    }
+
+    #[test]
+    fn a_flood_of_changes_becomes_one_event_for_each_partition() {
+        let feed = Feed::new(None);
+        send(&feed, &changed(), 100_000);
+        assert!(feed.backlog() < crate::events::MAX_PUBLISH_BACKLOG);
+        let taken = feed.take(u64::MAX);
+        assert!(!taken.follows_loss);
+        assert_eq!(taken.events.iter().filter(|event| matches!(event, Event::PartitionChanged(_))).count(), 4);
+        send(&feed, &changed(), 1);
+        assert_eq!(feed.take(u64::MAX).events, [changed()]);
+    }
+
+    #[test]
+    fn a_summary_that_was_sent_does_not_cover_later_changes() {
+        let feed = Feed::new(Some(MemberName::from("slow")));
+        send(&feed, &changed(), 10_000);
+        feed.take(u64::MAX);
+        send(&feed, &changed(), 1);
+        assert_eq!(feed.take(u64::MAX).events, [Event::PartitionChanged(Partition(0))]);
+    }
+
+    #[test]
+    fn a_flood_of_keyspace_events_loses_no_other_message() {
+        let feed = Feed::new(None);
+        send(&feed, &message(Some(KEY)), 100_000);
+        send(&feed, &message(None), 1);
+        let taken = feed.take(u64::MAX);
+        assert!(!taken.follows_loss && taken.events.ends_with(&[Event::KeyspaceEventsLost, message(None)]));
+    }
+
+    #[test]
+    fn a_publisher_waits_for_earlier_events_and_not_for_later_ones() {
+        let feed = Feed::new(None);
+        let weight = message(None).weight();
+        send(&feed, &message(None), 10);
+        let wait = recipients(&feed).catch_up(2 * weight);
+        send(&feed, &message(None), 10);
+        feed.take(7 * weight as u64);
+        assert!(!wait.is_done());
+        feed.take(weight as u64);
+        assert!(wait.is_done());
     }
 }

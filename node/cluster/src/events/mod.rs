@@ -26,14 +26,15 @@ use bytes::Bytes;
 use mizuya_store::{clock::Millis, partition::Partition, resp::Reply};
 use parking_lot::{Mutex, RwLock};
 
-pub(crate) use self::feed::{AddressedEvent, Recipients};
+pub(crate) use self::feed::{AddressedEvent, CatchUp, Recipients};
 use self::{
     peer::Continuity,
     state::{State, Stream},
+    table::MAX_MATCHING_WORK,
 };
 use crate::{
     effects::Effects,
-    event::{Delivery, Event, EventBatch, Interest, InterestKind, InterestUpdate, KeyspaceSetting, Ticket},
+    event::{Delivery, Event, EventBatch, Interest, InterestKind, InterestTicket, InterestUpdate, KeyspaceSetting},
     membership::member::{Generation, MemberName},
     message::Message,
     origin::Origin,
@@ -60,7 +61,7 @@ const MONITORS: u8 = 4;
 struct PacedReply {
     origin: Origin,
     reply: Reply,
-    recipients: Recipients,
+    catch_up: CatchUp,
     until: Millis,
 }
 
@@ -140,8 +141,8 @@ impl Events {
     }
 
     /// Every live member has the interests of this ticket and of all lower ones.
-    pub fn confirmed(&self) -> Ticket {
-        Ticket(self.state.read().promised)
+    pub fn confirmed(&self) -> InterestTicket {
+        InterestTicket(self.state.read().promised)
     }
 
     /// Gaps since the start, while this member had interests.
@@ -157,6 +158,12 @@ impl Events {
     /// The names of all members' interests of one kind.
     pub fn names(&self, kind: InterestKind) -> BTreeSet<Bytes> {
         self.state.read().members().flat_map(|(table, _)| table.of(kind).keys().cloned()).collect()
+    }
+
+    /// Estimates the steps that a primary needs to match a message with all members' patterns.
+    pub fn matching_work(&self, channel: &[u8]) -> usize {
+        let work: usize = self.state.read().members().map(|(table, _)| table.matching_work(channel)).sum();
+        work.min(MAX_MATCHING_WORK)
     }
 
     fn is_used(&self) -> bool {
@@ -182,7 +189,12 @@ impl Events {
     // ---- this member's interests
 
     /// Adds all of the interests, or none. `max_bytes`: this member's `max_memory`, divided by the number of members.
-    pub(crate) fn add(&self, interests: &[Interest], max_bytes: u64, effects: &mut Effects) -> Result<Ticket, Reply> {
+    pub(crate) fn add(
+        &self,
+        interests: &[Interest],
+        max_bytes: u64,
+        effects: &mut Effects,
+    ) -> Result<InterestTicket, Reply> {
         let max_bytes = (max_bytes / INTERESTS_SHARE).clamp(INTEREST_BYTES.0, INTEREST_BYTES.1) as usize;
         let mut state = self.state.write();
         let table = &mut state.interests;
@@ -207,7 +219,7 @@ impl Events {
         Ok(self.announce(&mut state, interests, effects))
     }
 
-    pub(crate) fn remove(&self, interests: &[Interest], effects: &mut Effects) -> Ticket {
+    pub(crate) fn remove(&self, interests: &[Interest], effects: &mut Effects) -> InterestTicket {
         let mut state = self.state.write();
         for interest in interests {
             state.interests.decrement(interest);
@@ -216,16 +228,16 @@ impl Events {
     }
 
     /// The counter is at least the wall time, so that it wins even on a member that has not heard of the present value.
-    pub(crate) fn set_keyspace_flags(&self, flags: u32, wall: u64, effects: &mut Effects) -> Ticket {
+    pub(crate) fn set_keyspace_flags(&self, flags: u32, wall: u64, effects: &mut Effects) -> InterestTicket {
         let mut state = self.state.write();
         state.keyspace = KeyspaceSetting { counter: wall.max(state.keyspace.counter.saturating_add(1)), flags };
         self.announce(&mut state, &[], effects)
     }
 
-    fn announce(&self, state: &mut State, changed: &[Interest], effects: &mut Effects) -> Ticket {
+    fn announce(&self, state: &mut State, changed: &[Interest], effects: &mut Effects) -> InterestTicket {
         state.announce(changed, effects);
         self.summarize(state);
-        Ticket(state.version)
+        InterestTicket(state.version)
     }
 
     /// Raises [`Events::confirmed`] as far as the members allow (rule E2, confirmed interests).
@@ -272,12 +284,12 @@ impl Events {
     }
 
     /// Keeps a reply until the recipients have caught up. A connection has a limit of unanswered commands, so this slows it down.
-    pub(crate) fn pace(&self, origin: Origin, reply: Reply, recipients: Recipients, now: Millis) {
-        self.paced.lock().push(PacedReply { origin, reply, recipients, until: now + MAX_PACING });
+    pub(crate) fn pace(&self, origin: Origin, reply: Reply, catch_up: CatchUp, now: Millis) {
+        self.paced.lock().push(PacedReply { origin, reply, catch_up, until: now + MAX_PACING });
     }
 
     pub(crate) fn due_replies(&self, now: Millis) -> Vec<(Origin, Reply)> {
-        let is_due = |paced: &mut PacedReply| now >= paced.until || paced.recipients.backlog() <= PACED_BACKLOG;
+        let is_due = |paced: &mut PacedReply| now >= paced.until || paced.catch_up.is_done();
         self.paced.lock().extract_if(.., is_due).map(|paced| (paced.origin, paced.reply)).collect()
     }
 

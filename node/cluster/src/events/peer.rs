@@ -10,7 +10,7 @@ use crate::{
     membership::member::{Generation, MemberName, State},
 };
 
-/// The peer learns of delivered events after so many bytes.
+/// The peer learns of delivered events after so many bytes, or else at the next tick.
 const REPORT_EVERY: u64 = 32 << 10;
 /// The whole table is sent again to a member that has confirmed nothing new for this long.
 const RESEND: Duration = Duration::from_secs(1);
@@ -59,6 +59,8 @@ pub(super) struct Peer {
     /// The position after `received`.
     expected: u64,
     delivered: u64,
+    /// The value of `delivered` in the last batch.
+    reported: u64,
     /// Counter of a topology in which the process was a member.
     pub(super) member_at: Option<u64>,
     created: Millis,
@@ -85,6 +87,7 @@ impl Peer {
             received: Vec::new(),
             expected: 0,
             delivered: 0,
+            reported: 0,
             member_at: None,
             created: now,
             last_heard: now,
@@ -168,10 +171,15 @@ impl Peer {
 
     pub(super) fn deliver(&mut self, events: &mut Vec<Event>) {
         events.append(&mut std::mem::take(&mut self.received));
-        if self.expected - self.delivered >= REPORT_EVERY {
-            self.delivered = self.expected;
-            self.owes_batch = true;
-        }
+        self.delivered = self.expected;
+        self.owes_batch |= self.delivered - self.reported >= REPORT_EVERY;
+    }
+
+    /// Returns whether a batch has become due. Publishers of costly messages wait for fewer bytes than [`REPORT_EVERY`].
+    pub(super) fn report_delivered(&mut self) -> bool {
+        let is_due = self.delivered > self.reported;
+        self.owes_batch |= is_due;
+        is_due
     }
 
     pub(super) fn next_batch(&mut self, to: Generation, max_bytes: u64) -> Option<EventBatch> {
@@ -179,6 +187,7 @@ impl Peer {
             return None;
         }
         let taken = self.feed.take(max_bytes);
+        self.reported = self.delivered;
         Some(EventBatch {
             to,
             position: taken.position,

@@ -152,7 +152,7 @@ impl State {
         for member in topology.live().filter(|member| Some(member.id) != routing.me) {
             let peer = self.peer((member.name.clone(), member.generation), now);
             peer.member_at = Some(routing.epoch);
-            if peer.keep_alive(patience, now) {
+            if peer.keep_alive(patience, now) || peer.report_delivered() {
                 effects.wake_peer(&member.name);
             }
             let needs_resend = peer.needs_resend(version, now);

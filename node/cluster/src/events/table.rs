@@ -10,13 +10,20 @@ use crate::event::{Event, Interest, InterestKind};
 /// Memory of an interest beside its name.
 const OVERHEAD: usize = 64;
 /// After so many steps for one event, further patterns are left to the members that have them.
-const MAX_MATCHING_WORK: usize = 500_000;
+pub(super) const MAX_MATCHING_WORK: usize = 500_000;
 
 #[derive(Default)]
 pub(super) struct Table {
     /// For each kind, the connections by name.
     counts: [BTreeMap<Bytes, u32>; InterestKind::ALL.len()],
     bytes: usize,
+    pattern_bytes: usize,
+    /// The bytes of patterns after their first `*`, which are compared again for each byte of a channel.
+    backtracked_bytes: usize,
+}
+
+fn backtracked_bytes(pattern: &[u8]) -> usize {
+    pattern.iter().skip_while(|byte| **byte != b'*').skip(1).count()
 }
 
 impl Table {
@@ -38,11 +45,15 @@ impl Table {
 
     pub(super) fn set(&mut self, interest: &Interest, count: u32) {
         let counts = &mut self.counts[interest.kind as usize];
-        let bytes = interest.name.len() + OVERHEAD;
-        if count == 0 {
-            self.bytes -= counts.remove(&interest.name).map_or(0, |_| bytes);
-        } else if counts.insert(interest.name.clone(), count).is_none() {
-            self.bytes += bytes;
+        let change: fn(usize, usize) -> usize = match count {
+            0 if counts.remove(&interest.name).is_some() => usize::saturating_sub,
+            1.. if counts.insert(interest.name.clone(), count).is_none() => usize::saturating_add,
+            _ => return,
+        };
+        self.bytes = change(self.bytes, interest.name.len() + OVERHEAD);
+        if interest.kind == InterestKind::Pattern {
+            self.pattern_bytes = change(self.pattern_bytes, interest.name.len());
+            self.backtracked_bytes = change(self.backtracked_bytes, backtracked_bytes(&interest.name));
         }
     }
 
@@ -56,6 +67,11 @@ impl Table {
         InterestKind::ALL.into_iter().flat_map(of_kind).collect()
     }
 
+    /// Estimates the steps that matching all patterns may take, without matching them.
+    pub(super) fn matching_work(&self, channel: &[u8]) -> usize {
+        self.pattern_bytes + self.backtracked_bytes * channel.len()
+    }
+
     /// Returns the number of subscriptions that match a message. None: the member doesn't need the event.
     pub(super) fn receivers(&self, event: &Event, work: &mut usize) -> Option<u64> {
         let prefixes = self.of(InterestKind::Prefix);
@@ -63,6 +79,7 @@ impl Table {
             Event::Message(message) => message,
             Event::Changed(change) => return prefixes.keys().any(|prefix| change.key.starts_with(prefix)).then_some(0),
             Event::PartitionChanged(_) => return (!prefixes.is_empty()).then_some(0),
+            Event::KeyspaceEventsLost => return None,
             Event::Monitored(_) => return (!self.of(InterestKind::Monitor).is_empty()).then_some(0),
         };
         let mut receivers = u64::from(self.count(message.kind(), &message.channel));
@@ -78,5 +95,30 @@ impl Table {
             }
         }
         (receivers > 0 || is_undecided).then_some(receivers)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_estimate_of_matching_is_close_to_the_counted_steps() {
+        let channel = b"user:500:changed";
+        for form in ["user:N:*".to_owned(), format!("*[{}]N", "b".repeat(50))] {
+            let name = |number: u32| form.replace('N', &number.to_string());
+            let patterns: Vec<_> =
+                (0..1000).map(|number| Interest::new(InterestKind::Pattern, name(number).as_bytes())).collect();
+            let mut table = Table::default();
+            let mut steps = 0;
+            for pattern in &patterns {
+                table.set(pattern, 2);
+                table.decrement(pattern);
+                match_pattern(&pattern.name, channel, &mut steps);
+            }
+            assert!((steps / 2..steps * 2).contains(&table.matching_work(channel)), "{form}: {steps}");
+            patterns.iter().for_each(|pattern| table.decrement(pattern));
+            assert!(table.is_empty() && table.matching_work(channel) == 0);
+        }
     }
 }

@@ -13,6 +13,7 @@ use std::{
 
 use bytes::Bytes;
 use mizuya_script::sha;
+use mizuya_store::commands::{Args, command_table::Command};
 use parking_lot::Mutex;
 
 /// Beyond this many bytes, all scripts are forgotten.
@@ -64,8 +65,14 @@ impl KnownScripts {
         by_sha.entry(sha.clone()).or_insert_with(new).clone()
     }
 
-    pub(crate) fn find(&self, sha: &[u8]) -> Option<Arc<KnownScript>> {
-        self.0.lock().by_sha.get(&sha.to_ascii_lowercase()[..]).cloned()
+    /// Finds the script of `EVAL` or a relative.
+    pub(crate) fn called_by(&self, command: &Command, args: &Args<'_>) -> Option<Arc<KnownScript>> {
+        let find = |sha: &[u8]| self.0.lock().by_sha.get(sha).cloned();
+        if command.names_script() {
+            find(args[1]).or_else(|| find(&args[1].to_ascii_lowercase()))
+        } else {
+            find(sha(args[1]).as_bytes())
+        }
     }
 
     pub(crate) fn forget_all(&self) {

@@ -48,7 +48,7 @@ pub struct ProtocolRange {
 impl ProtocolRange {
     /// Of this program. A release that changes a message raises `newest`, and sends the new form only once
     /// [`Topology::protocols`](crate::topology::Topology::protocols) has it.
-    pub const SUPPORTED: Self = Self { oldest: 1, newest: 1 };
+    pub const SUPPORTED: Self = Self { oldest: 2, newest: 2 };
 
     /// The versions that both have.
     #[must_use]

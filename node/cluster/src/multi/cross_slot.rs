@@ -98,7 +98,9 @@ impl Steps<'_> {
                 return Ok(Reply::Integer(0));
             }
         }
-        self.call_all(pairs.iter().map(|pair| [&[&b"set"[..]], &pair[..], &expiry].concat()).collect()).await?;
+        // With a TTL, `SET` publishes its keyspace events in another order.
+        let set: &[&[u8]] = if expiry.is_empty() { &[b"set"] } else { &[b"msetex", b"1"] };
+        self.call_all(pairs.iter().map(|pair| [set, &pair[..], &expiry].concat()).collect()).await?;
         Ok(Reply::Integer(1))
     }
 

@@ -3,14 +3,14 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use mizuya_script::{Limits, Progress, Suspendable, sha};
+use mizuya_script::{Limits, Progress, Suspendable};
 use mizuya_store::{
     commands::{
         Access, Args, Database, borrow_args,
         command_table::Command,
         copy_args,
         request::Script,
-        script::{Arguments, Calls, declared_access, no_script},
+        script::{Arguments, Calls, access_of, declared_access, no_script},
     },
     resp::{Declined, Reply},
 };
@@ -22,7 +22,7 @@ use super::{
 };
 use crate::{
     effects::MAX_WORK_AT_ONCE,
-    executor::{Executor, MAX_ATOMIC_SCRIPT_TIME, known_scripts::KnownScript, running_scripts::SlowScript},
+    executor::{MAX_ATOMIC_SCRIPT_TIME, known_scripts::KnownScript, running_scripts::SlowScript},
 };
 
 /// CPU time of a script that is too large for isolation.
@@ -42,15 +42,9 @@ pub struct Caller {
     pub permissions: Option<Bytes>,
 }
 
-/// The script that `EVAL` or a relative names, if this node knows it.
-pub(super) fn known(executor: &Executor, command: &Command, args: &Args<'_>) -> Option<Arc<KnownScript>> {
-    let scripts = &executor.known_scripts;
-    if command.names_script() { scripts.find(args[1]) } else { scripts.find(sha(args[1]).as_bytes()) }
-}
-
-/// As [`known`], with the help of the hidden map. A new script is stored there, so that `EVALSHA` works through every node.
+/// Finds the script of `EVAL` or a relative, on this node or in the hidden map. A new script is stored there, so that `EVALSHA` works through every node.
 pub(super) async fn find(router: &mut Router, command: &Command, args: &Args<'_>) -> Result<Arc<KnownScript>, Reply> {
-    if let Some(script) = known(&router.executor, command, args) {
+    if let Some(script) = router.executor.known_scripts.called_by(command, args) {
         return Ok(script);
     }
     if command.names_script() {
@@ -74,15 +68,11 @@ pub(super) fn call_of(
     caller: &Caller,
 ) -> Result<Script, Reply> {
     let Arguments { keys, args } = Arguments::parse(args)?;
-    let declared = declared_access(&known.source)?;
-    if command.access == Access::Read && declared == Some(Access::Write) {
-        return Err(Reply::error("ERR Can not execute a script with write flag using *_ro command."));
-    }
     Ok(Script {
         source: known.source.clone(),
         keys: copy_args(keys),
         args: copy_args(args),
-        access: declared.unwrap_or(command.access),
+        access: access_of(&known.source, command)?,
         permissions: caller.permissions.clone(),
     })
 }
@@ -103,8 +93,9 @@ pub(super) async fn run(router: &mut Router, database: Database, script: &Script
         return Err(Reply::error("OVERLOADED not executed: too many long scripts are running; try again later"));
     };
     let slow = (!is_isolated).then(|| scripts.add_slow());
-    let mut calls =
-        Calls::new(script, database, executor.authorize(), &executor.default_map, || executor.time_in_micros(started));
+    let mut calls = Calls::new(script.into(), database, executor.authorize(), &executor.default_map, || {
+        executor.time_in_micros(started)
+    });
     let mut lua = Suspendable::new(script.clone(), Limits::new(max_time, executor.max_value()), router.random())?;
     let deadline = router.clock() + MAX_TOTAL_TIME;
     let mut input = Ok(Reply::OK);

@@ -28,7 +28,7 @@ use super::{
     mailbox::{Intent, Job, Mailbox, Outgoing, Output},
     olric_lock,
     router::{CommandResult, Router, TaskContext},
-    script::{self, Caller},
+    script::Caller,
     transaction::{self, Watched},
 };
 use crate::{call::CallContext, effects::LongReply, executor::Executor, origin::RequestId, requests::Requests};
@@ -115,7 +115,7 @@ impl Task {
         }
         match route {
             Route::Script => {
-                let known = script::known(&context.executor, command, args);
+                let known = context.executor.known_scripts.called_by(command, args);
                 let stays = known.as_ref().is_some_and(|known| known.stays_in_its_partition());
                 let pipelined_to = only_partition(command, args, context.executor.partitions).filter(|_| stays);
                 let eval = async move |mut router| {

@@ -17,10 +17,12 @@ use mizuya_store::{
     resp::{OutputBuffer, Reply},
 };
 use parking_lot::RwLock;
+use smallvec::SmallVec;
 
 use self::outbox::Outbox;
 use crate::{
     effects::Effects,
+    forward_batch::{FULL_BATCH_BYTES, ReplyBatchWriter},
     membership::member::MemberName,
     message::{Forwarded, Lane, Message},
     origin::Origin,
@@ -31,17 +33,21 @@ use crate::{
 const MAX_WHOLE_REPLY: usize = MAX_VALUE_BYTES + MAX_PROCESSED_BYTES + (64 << 10);
 
 /// The outboxes of all other members.
-#[derive(Default)]
 pub(crate) struct Outboxes {
+    partitions: u16,
     by_peer: RwLock<BTreeMap<MemberName, Arc<Outbox>>>,
 }
 
 impl Outboxes {
+    pub(crate) fn new(partitions: u16) -> Self {
+        Self { partitions, by_peer: RwLock::default() }
+    }
+
     pub(crate) fn outbox(&self, peer: &MemberName) -> Arc<Outbox> {
         if let Some(outbox) = self.by_peer.read().get(peer) {
             return outbox.clone();
         }
-        self.by_peer.write().entry(peer.clone()).or_default().clone()
+        self.by_peer.write().entry(peer.clone()).or_insert_with(|| Arc::new(Outbox::new(self.partitions))).clone()
     }
 
     /// Everybody who ever had a stream.
@@ -62,16 +68,14 @@ impl Outboxes {
 
     /// The partition has news for a peer.
     pub(crate) fn schedule_send(&self, to: &MemberName, partition: Partition, effects: &mut Effects) {
-        if self.outbox(to).schedule(partition) {
+        if self.outbox(to).send_queue().add(partition) {
             effects.wake_peer(to);
         }
     }
 
     /// This primary has news for all of its copies, and perhaps for mirrors and subscribers.
     pub(crate) fn schedule_replication(&self, replica: &mut Replica, now: Millis, effects: &mut Effects) {
-        for name in replica.followers() {
-            self.schedule_send(name, replica.partition(), effects);
-        }
+        replica.schedule_appends(|name| self.outbox(name).send_queue().clone(), effects);
         if !replica.mirror_grants.is_empty() {
             self.end_mirrors(replica, now, effects);
         }
@@ -86,8 +90,33 @@ impl Outboxes {
     }
 
     pub(crate) fn reply_all(&self, due: Vec<ReadyReply>, effects: &mut Effects) {
+        // Each outbox is locked once.
+        let mut batches: SmallVec<[(MemberName, ReplyBatchWriter); 4]> = SmallVec::new();
         for (origin, reply) in due {
+            if let Origin::Peer { name, id, room, .. } = &origin {
+                let index = batches.iter().position(|(peer, _)| peer == name).unwrap_or_else(|| {
+                    batches.push((name.clone(), ReplyBatchWriter::default()));
+                    batches.len() - 1
+                });
+                let replies = &mut batches[index].1;
+                if replies.len() >= FULL_BATCH_BYTES {
+                    self.send_replies(name, std::mem::take(replies), effects);
+                }
+                if replies.push(*id, &reply, *room) {
+                    continue;
+                }
+            }
             self.reply(origin, reply, 0, effects);
+        }
+        for (peer, replies) in batches {
+            self.send_replies(&peer, replies, effects);
+        }
+    }
+
+    /// Drops the replies if no stream to the peer is open.
+    pub(crate) fn send_replies(&self, to: &MemberName, replies: ReplyBatchWriter, effects: &mut Effects) {
+        if !replies.is_empty() && self.outbox(to).push_replies(replies) {
+            effects.wake_peer(to);
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
-    ops::Bound,
+    sync::Arc,
 };
 
 use bytes::{Buf, Bytes};
@@ -10,7 +10,11 @@ use mizuya_store::{clock::Millis, partition::Partition, resp::OutputBuffer};
 use parking_lot::Mutex;
 
 use super::pacing::{Frame, Pace};
-use crate::message::{Forwarded, Lane, Message};
+use crate::forward_batch::{FULL_BATCH_BYTES, ReplyBatchWriter};
+use crate::{
+    message::{Forwarded, Lane, Message},
+    send_queue::SendQueue,
+};
 
 /// Most messages that wait. Changes of partitions don't count: those wait in the partitions' logs.
 pub(crate) const MAX_WAITING: usize = 65_536;
@@ -19,9 +23,9 @@ const TAKEN: usize = 1024;
 /// Most bytes of a held reply in one message.
 const PIECE_BYTES: usize = 128 << 10;
 
-#[derive(Default)]
 pub(crate) struct Outbox {
     inner: Mutex<Inner>,
+    send_queue: Arc<SendQueue>,
 }
 
 struct Held {
@@ -35,12 +39,11 @@ struct Inner {
     /// The peer has a stream to this member too: it has sent something since this member's own stream last broke.
     heard: bool,
     messages: VecDeque<Message>,
+    /// Short replies, which share one message until it is full or taken. They need no order with other messages.
+    replies: ReplyBatchWriter,
     control_messages: VecDeque<Message>,
     /// Replies for which the peer had no room, by the id of its forward.
     held: BTreeMap<u64, Held>,
-    marked: BTreeSet<Partition>,
-    /// The partition that was taken last from `marked`.
-    last: Option<Partition>,
     /// Changes go first into the next frame, because there was no room for them in this one.
     changes_first: bool,
     /// Partitions whose entries the peer still needs.
@@ -48,13 +51,27 @@ struct Inner {
     pace: Pace,
 }
 
+impl Inner {
+    fn seal_replies(&mut self) {
+        if !self.replies.is_empty() {
+            self.messages.push_back(Message::Replies(std::mem::take(&mut self.replies).finish()));
+        }
+    }
+}
+
 impl Outbox {
+    pub(crate) fn new(partitions: u16) -> Self {
+        Self { inner: Mutex::default(), send_queue: Arc::new(SendQueue::new(partitions)) }
+    }
+
     pub(crate) fn open(&self) {
         let mut inner = self.inner.lock();
         inner.messages.clear();
+        inner.replies = ReplyBatchWriter::default();
         inner.control_messages.clear();
         inner.held.clear();
         inner.open = true;
+        self.send_queue.open();
     }
 
     pub(crate) fn close(&self) {
@@ -62,9 +79,10 @@ impl Outbox {
         inner.open = false;
         inner.heard = false;
         inner.messages.clear();
+        inner.replies = ReplyBatchWriter::default();
         inner.control_messages.clear();
         inner.held.clear();
-        inner.marked.clear();
+        self.send_queue.close();
         inner.building.clear();
         inner.pace = Pace::default();
     }
@@ -96,6 +114,29 @@ impl Outbox {
         let fits = *open && waiting.len() < MAX_WAITING;
         if fits {
             waiting.push_back(message);
+        }
+        fits
+    }
+
+    /// As [`Outbox::push`], for a request. Also returns false if the reply could not come back.
+    pub(crate) fn push_request(&self, message: Message) -> bool {
+        let mut inner = self.inner.lock();
+        let fits = inner.open && inner.heard && inner.messages.len() < MAX_WAITING;
+        if fits {
+            inner.messages.push_back(message);
+        }
+        fits
+    }
+
+    /// As [`Outbox::push`].
+    pub(crate) fn push_replies(&self, replies: ReplyBatchWriter) -> bool {
+        let mut inner = self.inner.lock();
+        let fits = inner.open && inner.messages.len() < MAX_WAITING;
+        if fits {
+            inner.replies.append(replies);
+            if inner.replies.len() >= FULL_BATCH_BYTES {
+                inner.seal_replies();
+            }
         }
         fits
     }
@@ -143,22 +184,8 @@ impl Outbox {
         messages.len() > before
     }
 
-    pub(crate) fn schedule(&self, partition: Partition) -> bool {
-        let mut inner = self.inner.lock();
-        inner.open && {
-            inner.marked.insert(partition);
-            true
-        }
-    }
-
-    /// Partitions take turns, so that one with long values doesn't hold back the others.
-    pub(crate) fn next_marked(&self) -> Option<Partition> {
-        let mut inner = self.inner.lock();
-        let after = (inner.last.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
-        let next = inner.marked.range(after).next().or_else(|| inner.marked.first()).copied()?;
-        inner.marked.remove(&next);
-        inner.last = mutant!("busy_partition_goes_first", Some(next), None);
-        Some(next)
+    pub(crate) fn send_queue(&self) -> &Arc<SendQueue> {
+        &self.send_queue
     }
 
     /// Whether changes go before messages in this frame.
@@ -202,6 +229,7 @@ impl Outbox {
 
     pub(crate) fn take(&self, max_bytes: usize) -> (Vec<Message>, usize) {
         let mut inner = self.inner.lock();
+        inner.seal_replies();
         let mut messages = Vec::with_capacity(inner.messages.len().min(TAKEN));
         let mut bytes = 0;
         while bytes < max_bytes {

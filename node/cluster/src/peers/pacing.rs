@@ -115,6 +115,10 @@ impl Pace {
         self.under_way.insert(partition, (bytes, now));
     }
 
+    pub(crate) fn has_chunks_under_way(&self) -> bool {
+        !self.under_way.is_empty()
+    }
+
     pub(crate) fn answered(&mut self, partition: Partition, now: Millis) {
         let Some((_, sent)) = self.under_way.remove(&partition) else { return };
         self.arrived = Some(now);

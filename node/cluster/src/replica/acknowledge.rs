@@ -9,7 +9,7 @@
 use bytes::Bytes;
 use mizuya_store::{
     clock::Millis,
-    entries::{Cause, Change, Evicted, NewValue, Op, Policy, Record, Store},
+    entries::{Cause, Change, Evicted, Policy, Record, Store},
     resp::Reply,
     version::Version,
 };
@@ -84,10 +84,10 @@ impl Replica {
     /// Whether the log has room for another change. Copies that are being built never take that room: they start again. If those
     /// that writes wait for are behind, the next write waits until they have confirmed more.
     pub fn has_log_room(&mut self, limit: usize) -> bool {
-        if self.log_bytes > limit {
+        if self.log.bytes() > limit {
             self.trim(limit);
         }
-        self.log_bytes <= limit
+        self.log.bytes() <= limit
     }
 
     /// How many changes the copies lack that writes wait for.
@@ -99,7 +99,7 @@ impl Replica {
     /// Whether a copy has asked for room since the last call, and what may go for it.
     pub fn take_wanted_room(&mut self) -> Option<Victims> {
         let Role::Primary(primary) = &mut self.role else { return None };
-        primary.copies.values_mut().filter_map(|copy| copy.wanted_room.take()).max()
+        primary.copies.iter_mut().filter_map(|copy| copy.wanted_room.take()).max()
     }
 
     /// Why no write can be executed now: too few copies, or copies that take long to be built.
@@ -148,21 +148,12 @@ impl Replica {
                 self.observe(&change);
             }
             if followed {
-                let op = change.to_op(&mut self.map);
-                if let Change::Put { value, .. } = &mut change
-                    && let Op::Put { value: own, .. } = &op
-                {
-                    *value = NewValue::Owned(own.clone());
-                }
-                self.store.change(&change, self.last);
-                self.push(Record { version: self.last, op });
-            } else {
-                self.store.change(&change, self.last);
-                self.base = self.last;
+                self.log.push(self.last, &mut change);
             }
+            self.store.change(&change, self.last);
         }
         if !followed {
-            self.clear_log();
+            self.log.restart(self.last);
         }
         self.last.sequence
     }
@@ -182,27 +173,26 @@ impl Replica {
         let epoch = primary.epoch;
         let followed = !primary.copies.is_empty();
         let mut last = self.last;
-        let mut records = Vec::new();
         let is_observed = self.is_observed();
+        let mut observed = Vec::new();
         let mut removed = |map: &Bytes, key: &[u8]| {
             last = Version { epoch, sequence: last.sequence + 1 };
-            if followed || is_observed {
-                let op = Op::Remove { map: map.clone(), key: Bytes::copy_from_slice(key), cause: Cause::Evicted };
-                records.push(Record { version: last, op });
+            let mut removal = Change::Remove { map, key: key.into(), cause: Cause::Evicted };
+            if followed {
+                self.log.push(last, &mut removal);
+            }
+            if is_observed {
+                observed.push(Record { version: last, op: removal.to_op(&mut map.clone()) });
             }
         };
         let count = evict(&mut self.store, &mut removed);
-        for record in records {
+        for record in observed {
             self.last = record.version;
-            if is_observed {
-                self.observe(&record.op.change());
-            }
-            if followed {
-                self.push(record);
-            }
+            self.observe(&record.op.change());
         }
+        self.last = last;
         if !followed {
-            self.restart_log(last);
+            self.log.restart(last);
         }
         count
     }
@@ -258,8 +248,10 @@ impl Replica {
     /// Adds the replies that no longer have to wait.
     pub fn release_replies(&mut self, due: &mut Vec<ReadyReply>) {
         let Role::Primary(primary) = &mut self.role else { return };
+        // Mostly a confirmation covers all waiting writes, and then one check is enough.
+        let has_all = primary.writes.back().is_some_and(|last| primary.can_acknowledge(last.sequence));
         while let Some(write) = primary.writes.front() {
-            if !primary.can_acknowledge(write.sequence) {
+            if !has_all && !primary.can_acknowledge(write.sequence) {
                 break;
             }
             primary.acknowledged = primary.acknowledged.max(write.sequence);
@@ -270,7 +262,7 @@ impl Replica {
         while let Some(read) = primary.reads.front() {
             let confirmed = primary
                 .copies
-                .values()
+                .iter()
                 .filter(|copy| copy.state.in_sync() && copy.flow.read_barrier_confirmed >= read.read_barrier)
                 .count();
             // What was read must not be lost with this primary.

@@ -1,5 +1,7 @@
 //! How far one copy is, as its primary knows it: what it was sent, and what it has confirmed.
 
+use std::sync::Arc;
+
 use mizuya_store::clock::Millis;
 
 use super::{
@@ -7,8 +9,9 @@ use super::{
     copy_state::{Build, CatchUp, ChunkState, CopyState},
 };
 use crate::{
-    membership::member::MemberName,
-    message::Confirm,
+    flat::Confirm,
+    membership::member::{MemberId, MemberName},
+    send_queue::SendQueue,
     topology::{
         Copy,
         copy_report::{CopyId, Demotion},
@@ -27,6 +30,8 @@ pub(super) struct CopyProgress {
     pub(super) compared: Millis,
     /// Its member is over its memory budget and has asked for room here, and nothing was evicted for that yet.
     pub(super) wanted_room: Option<Victims>,
+    /// Of its member. The first write looks it up, so that later ones take no node-wide lock.
+    pub(super) send_queue: Option<Arc<SendQueue>>,
 }
 
 /// Flow control: what is on its way to a copy, whatever its state is.
@@ -92,7 +97,12 @@ impl CopyProgress {
             has_entries: false,
             compared: now,
             wanted_room: None,
+            send_queue: None,
         }
+    }
+
+    pub(super) fn is_on(&self, member: MemberId) -> bool {
+        self.copy_id.member == member
     }
 
     pub(super) fn wants_more(&self, last: u64, read_barrier: u64) -> bool {

@@ -15,7 +15,7 @@
 use mizuya_store::clock::Millis;
 
 use crate::{
-    message::Confirm,
+    flat::Confirm,
     topology::{SyncState, copy_report::Demotion},
 };
 
@@ -176,8 +176,8 @@ impl Build {
     /// The copy has answered, and needs entries from a position on.
     pub(super) fn on_confirm(&mut self, needs_from: u64, confirm: &Confirm) {
         let is_different = confirm.differs && self.step == Step::Compare;
-        let has_piece = self.next_piece.unwrap_or(0) != confirm.needs_piece.unwrap_or(0);
-        self.next_piece = confirm.needs_piece;
+        let has_piece = self.next_piece.unwrap_or(0) != confirm.needs_piece;
+        self.next_piece = Some(confirm.needs_piece);
         if self.next == needs_from && !has_piece && !confirm.gap && !is_different {
             return;
         }

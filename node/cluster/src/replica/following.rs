@@ -6,15 +6,17 @@
 
 use std::collections::BTreeSet;
 
+use bytes::Bytes;
 use mizuya_store::{
-    entries::{Applied, Cause, LargeEntry, Op, Piece, Record},
+    entries::{Applied, Cause, Change, LargeEntry, Op, Piece, Record},
     version::{PartitionEpoch, Version},
 };
 
 use super::{MAX_LOG_BYTES, Replica, Role, Victims};
 use crate::{
+    flat::{Append, Confirm, VersionedChange},
     membership::member::MemberName,
-    message::{Append, Chunk, Confirm, Digests, Message},
+    message::{Chunk, Digests, Message},
     topology::SyncState,
 };
 
@@ -134,7 +136,7 @@ impl Following {
 }
 
 impl Replica {
-    pub(super) fn confirm_for(&mut self, to: &MemberName) -> Option<Message> {
+    pub(super) fn confirm_for(&mut self, to: &MemberName) -> Option<Confirm> {
         let partition = self.partition;
         let version = self.last;
         let Role::Follower(following) = &mut self.role else { return None };
@@ -145,20 +147,19 @@ impl Replica {
         next.is_due = false;
         let gap = std::mem::take(&mut next.gap);
         let wanted_room = next.wanted_room.take();
-        Some(Message::Confirm(Confirm {
+        Some(Confirm {
             partition,
             epoch: following.epoch,
             since: following.since,
             version,
             gap,
-            refused: false,
             needs_from: following.needs_from(),
-            needs_piece: Some(following.needs_piece()),
+            needs_piece: following.needs_piece(),
             has_entries: following.has_entries,
             differs: following.missing.is_some_and(|missing| missing.differs),
             read_barrier: following.confirmation.read_barrier,
             wanted_room,
-        }))
+        })
     }
 
     /// The next page of usage for the member that has taken over from this one (rule W13, usage follows the primary).
@@ -189,36 +190,49 @@ impl Replica {
         matches!(&self.role, Role::Follower(following) if following.epoch == epoch) && epoch >= self.min_epoch
     }
 
-    pub fn append(&mut self, append: Append) -> AppendOutcome {
+    /// Applies the changes of one append. They are mutable so that log and store can share a long value.
+    pub fn append(&mut self, append: &Append, changes: &mut [VersionedChange<'_>]) -> AppendOutcome {
         if !self.accepts(append.epoch) {
             return AppendOutcome::default();
         }
         let starts = append.previous;
-        let ends = append.records.last().map_or(starts, |record| record.version);
+        let ends = changes.last().map_or(starts, |change| change.version);
         if starts.sequence > self.last.sequence && mutant!("gap_in_the_log_is_ignored") {
             self.restart_log(starts);
         }
-        let follows = starts == self.last || (starts.sequence < self.last.sequence && self.overlaps(&append));
+        // A batch that starts before this replica's last change must contain that very change.
+        let follows = starts == self.last
+            || starts.sequence < self.last.sequence && changes.iter().any(|change| change.version == self.last);
         // A copy that is being built gets the whole collection later.
         let is_complete = matches!(&self.role, Role::Follower(following) if following.missing.is_none());
         let mut lacks_base = false;
         if follows {
-            for record in append.records {
-                if record.version.sequence == self.last.sequence + 1 {
-                    if !is_left_out(&record.op) {
-                        let applied = self.store.apply(&record.op, record.version);
-                        lacks_base |= is_complete && applied == Applied::NotForThisCopy;
-                    }
-                    if let Role::Follower(Following { incomplete: Some(incomplete), .. }) = &mut self.role {
-                        incomplete.entry.apply(&record);
-                    }
-                    self.last = record.version;
-                    self.push(record);
+            self.log.forget_to(append.high_watermark);
+            let before = self.last.sequence;
+            for VersionedChange { version, change } in changes {
+                if version.sequence != self.last.sequence + 1 {
+                    continue;
+                }
+                self.last = *version;
+                if version.sequence > append.high_watermark {
+                    self.log.push(*version, change);
+                } else {
+                    self.log.restart(*version);
+                }
+                if !is_left_out(change) {
+                    let applied = self.store.change(change, *version);
+                    lacks_base |= is_complete && applied == Applied::NotForThisCopy;
+                }
+                if let Role::Follower(Following { incomplete: Some(incomplete), .. }) = &mut self.role
+                    && matches!(change, Change::Edit { .. })
+                {
+                    incomplete.entry.apply(&Record { version: *version, op: change.to_op(&mut Bytes::new()) });
                 }
             }
-            self.forget_to(append.high_watermark.min(self.last.sequence));
-            if self.log_bytes > MAX_LOG_BYTES {
-                self.forget_to(self.last.sequence);
+            // Records don't say which of them belong together. After a promotion, this member must not split them.
+            self.log.mark_atomic_since(before.max(self.log.base().sequence));
+            if self.log.bytes() > MAX_LOG_BYTES {
+                self.log.restart(self.last);
             }
         }
         let same = !lacks_base && append.digest.is_none_or(|digest| self.last != ends || self.store.digest() == digest);
@@ -235,11 +249,6 @@ impl Replica {
         }
         next.is_due = true;
         AppendOutcome { answers: true, differs }
-    }
-
-    /// Whether a batch that starts before this copy's last change contains that very change.
-    fn overlaps(&self, append: &Append) -> bool {
-        append.records.iter().any(|record| record.version == self.last)
     }
 
     /// Returns whether the primary is to be answered.
@@ -377,10 +386,10 @@ impl Replica {
 }
 
 /// Whether a copy doesn't apply a change: only in mutants.
-fn is_left_out(op: &Op) -> bool {
-    match op {
-        Op::Remove { .. } => mutant!("removals_are_not_replicated"),
-        Op::Clear { .. } => mutant!("copies_keep_the_entries_of_a_map_that_was_emptied"),
-        Op::Put { .. } | Op::Edit { .. } | Op::Patch { .. } => false,
+fn is_left_out(change: &Change<'_>) -> bool {
+    match change {
+        Change::Remove { .. } => mutant!("removals_are_not_replicated"),
+        Change::Clear { .. } => mutant!("copies_keep_the_entries_of_a_map_that_was_emptied"),
+        Change::Put { .. } | Change::Edit { .. } | Change::Patch { .. } => false,
     }
 }

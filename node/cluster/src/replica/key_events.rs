@@ -49,7 +49,7 @@ impl Replica {
         }
     }
 
-    /// Looks at a command's changes before they are made. Returns its keyspace events, for [`Replica::queue_messages`] afterwards.
+    /// Looks at a command's changes before they are made. Keeps its keyspace events for [`Replica::queue_command_messages`].
     #[cold]
     pub(crate) fn announce_command(
         &mut self,
@@ -57,7 +57,7 @@ impl Replica {
         args: &Args<'_>,
         changes: &Changes<'_>,
         context: &Context<'_>,
-    ) -> Vec<Publication> {
+    ) {
         // A row may have been served without an entry, or be known to be absent (rule I4, ends without changes).
         if matches!(command.name, "invalidate" | "del" | "unlink") {
             let entries = changes.iter().filter_map(Change::entry);
@@ -74,7 +74,14 @@ impl Replica {
                 self.add_messages(change, events, &mut messages);
             }
         }
-        messages
+        self.pending_events.of_command = messages;
+    }
+
+    /// To be called when the changes of [`Replica::announce_command`] are made.
+    #[cold]
+    pub(crate) fn queue_command_messages(&mut self) {
+        let messages = std::mem::take(&mut self.pending_events.of_command);
+        self.queue_messages(messages);
     }
 
     fn add_messages(
@@ -100,8 +107,7 @@ impl Replica {
         }
     }
 
-    #[cold]
-    pub(crate) fn queue_messages(&mut self, messages: Vec<Publication>) {
+    fn queue_messages(&mut self, messages: Vec<Publication>) {
         for message in messages {
             self.queue_event(Event::Message(message));
         }

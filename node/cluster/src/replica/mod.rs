@@ -14,6 +14,7 @@
 //! | [`copy_state`] | the states of a copy: building, eligible, in sync |
 //! | [`primary`], [`copy_progress`] | what a primary knows: the requests that wait, and how far each copy is |
 //! | [`acknowledge`] | executes changes on the primary, and decides when a write or read is answered |
+//! | [`log`], [`outgoing`] | the encoded changes, and the messages that they are copied into |
 //! | [`stream`] | the primary's side of replication: what each copy is sent next, and what it has confirmed |
 //! | [`following`] | the copy's side: applies changes, chunks and digests |
 //! | [`role_change`] | a topology makes this member primary, copy or neither |
@@ -29,8 +30,10 @@ pub(crate) mod errors;
 mod following;
 mod key_events;
 pub(crate) mod locks;
+mod log;
 pub(crate) mod mirror_grants;
 mod observe;
+mod outgoing;
 mod primary;
 mod recovered;
 mod role_change;
@@ -39,14 +42,14 @@ mod stream;
 mod tests;
 mod undo;
 
-use std::{collections::VecDeque, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 pub use mizuya_store::entries::Victims;
 use mizuya_store::{
     clock::Millis,
     commands::{Outcome, request::KeySet},
-    entries::{Record, Store},
+    entries::Store,
     partition::Partition,
     resp::Reply,
     version::{PartitionEpoch, Version},
@@ -55,19 +58,20 @@ use mizuya_store::{
 pub use self::{
     acknowledge::ServingState,
     following::AppendOutcome,
+    outgoing::Outgoing,
     recovered::{PartitionSnapshot, Recovered},
     role_change::RoleChange,
-    stream::{CopyReports, Outgoing},
+    stream::{CopyReports, Limit, Unsent},
 };
 use self::{
-    following::Following, locks::Locks, mirror_grants::MirrorGrants, observe::PendingEvents, primary::Primary,
-    undo::Undo,
+    following::Following, locks::Locks, log::Log, mirror_grants::MirrorGrants, observe::PendingEvents,
+    primary::Primary, undo::Undo,
 };
 pub use crate::replica::{
     errors::{not_begun, outcome_unknown},
     primary::ServeFrom,
 };
-use crate::{events::Events, membership::member::MemberName, origin::Origin};
+use crate::{events::Events, origin::Origin};
 
 /// Bytes of changes that a primary keeps for copies which have not confirmed them. With more, writes wait.
 pub const MAX_LOG_BYTES: usize = 8 << 20;
@@ -92,10 +96,6 @@ pub const COMPARE_EVERY: Duration = Duration::from_secs(30);
 pub const CHUNK_BYTES: usize = 16 << 10;
 /// Bytes of entries in a range that is compared, and sent as a whole if it differs.
 pub const RANGE_BYTES: usize = 16 << 10;
-/// The log of a partition keeps its memory for this many changes.
-const SPARE_RECORDS: usize = 32;
-/// Most bytes of changes that are kept together.
-const MAX_ATOMIC_BYTES: usize = 8 << 20;
 /// Ranges compared by one message.
 pub const RANGES: usize = 64;
 
@@ -109,14 +109,7 @@ pub struct Replica {
     pub store: Store,
     /// Version of the last change in `store`.
     last: Version,
-    log: VecDeque<Record>,
-    log_bytes: usize,
-    /// The first and last sequence of changes in `log` that a copy gets together or not at all.
-    atomic_ranges: VecDeque<(u64, u64)>,
-    /// Map of the last change in `log`, whose name the next one can share.
-    map: Bytes,
-    /// Version of the change before the first one in `log`.
-    base: Version,
+    log: Log,
     /// Messages of lower epochs are refused.
     min_epoch: PartitionEpoch,
     role: Role,
@@ -175,11 +168,7 @@ impl Replica {
             partition,
             store: Store::new(seed),
             last: Version::default(),
-            log: VecDeque::new(),
-            log_bytes: 0,
-            atomic_ranges: VecDeque::new(),
-            map: Bytes::new(),
-            base: Version::default(),
+            log: Log::default(),
             min_epoch: PartitionEpoch::default(),
             role: Role::None,
             undo: None,
@@ -236,15 +225,12 @@ impl Replica {
 
     /// Bytes of the changes that are kept for copies.
     pub fn log_bytes(&self) -> usize {
-        self.log_bytes
+        self.log.bytes()
     }
 
-    /// Returns the memory that the log no longer needs. Else a burst, such as the eviction of many small entries, would leave room for
-    /// itself in every partition.
+    /// Returns the memory that the log no longer needs.
     pub fn shrink_log(&mut self) {
-        if self.log.capacity() > SPARE_RECORDS && self.log.len() < self.log.capacity() / 4 {
-            self.log.shrink_to((2 * self.log.len()).max(SPARE_RECORDS));
-        }
+        self.log.shrink();
     }
 
     /// Requests that wait for copies, and changes that are kept for them.
@@ -253,12 +239,6 @@ impl Replica {
             Role::Primary(primary) => (primary.writes.len() + primary.reads.len(), self.log.len()),
             _ => (0, 0),
         }
-    }
-
-    /// On the primary: members with the other copies.
-    pub fn followers(&self) -> impl Iterator<Item = &MemberName> {
-        let primary = if let Role::Primary(primary) = &self.role { Some(primary) } else { None };
-        primary.into_iter().flat_map(|primary| primary.copies.values()).map(|copy| &copy.name)
     }
 
     fn knows(&self, epoch: PartitionEpoch) -> bool {
@@ -276,48 +256,12 @@ impl Replica {
 
     fn restart_log(&mut self, version: Version) {
         self.last = version;
-        self.base = version;
-        self.clear_log();
-    }
-
-    fn clear_log(&mut self) {
-        self.log.clear();
-        self.log_bytes = 0;
-        self.atomic_ranges.clear();
-    }
-
-    fn push(&mut self, record: Record) {
-        let before = self.log.back().map_or(self.base, |last| last.version);
-        debug_assert_eq!(record.version.sequence, before.sequence + 1, "the log has a gap");
-        self.log_bytes += record_bytes(&record);
-        self.log.push_back(record);
-    }
-
-    fn forget_to(&mut self, sequence: u64) {
-        while self.log.front().is_some_and(|record| record.version.sequence <= sequence) {
-            if let Some(record) = self.log.pop_front() {
-                self.log_bytes -= record_bytes(&record);
-                self.base = record.version;
-            }
-        }
-        while self.atomic_ranges.front().is_some_and(|(_, last)| *last <= sequence) {
-            self.atomic_ranges.pop_front();
-        }
-        debug_assert!(!self.log.is_empty() || self.log_bytes == 0, "an empty log has {} bytes", self.log_bytes);
+        self.log.restart(version);
     }
 
     /// Changes after this one belong together: a copy that takes over has all of them or none. Very long ones are not kept together,
     /// because they travel in one message.
     pub fn mark_atomic_since(&mut self, sequence: u64) {
-        let new = self.log.iter().rev().take_while(|record| record.version.sequence > sequence);
-        let (changes, bytes) = new.fold((0, 0), |(count, bytes), record| (count + 1, bytes + record_bytes(record)));
-        if changes > 1 && bytes <= MAX_ATOMIC_BYTES {
-            self.atomic_ranges.push_back((sequence + 1, self.last.sequence));
-        }
+        self.log.mark_atomic_since(sequence);
     }
-}
-
-fn record_bytes(record: &Record) -> usize {
-    const OVERHEAD: usize = 64;
-    OVERHEAD + record.op.size()
 }

@@ -5,7 +5,11 @@ use std::collections::VecDeque;
 use mizuya_store::entries::Change;
 
 use super::{Replica, Role};
-use crate::{effects::Effects, event::Event, events::AddressedEvent};
+use crate::{
+    effects::Effects,
+    event::{Event, Publication},
+    events::AddressedEvent,
+};
 
 /// Events that wait until the changes before them are acknowledged.
 #[derive(Default)]
@@ -14,6 +18,8 @@ pub(super) struct PendingEvents {
     queue: VecDeque<(u64, AddressedEvent)>,
     /// Pattern matching that no call has reported yet.
     work: usize,
+    /// The keyspace events of the running command. As a local variable they would also cost the commands that have none.
+    pub(super) of_command: Vec<Publication>,
 }
 
 impl PendingEvents {
@@ -88,14 +94,14 @@ impl Replica {
     #[cold]
     fn release_acknowledged(&mut self, effects: &mut Effects) {
         const KEPT_CAPACITY: usize = 4;
-        let PendingEvents { queue, work } = &mut self.pending_events;
+        let PendingEvents { queue, work, .. } = &mut self.pending_events;
         effects.work += std::mem::take(work);
         let Role::Primary(primary) = &self.role else { return };
         let is_due = |sequence| primary.can_acknowledge(sequence) || mutant!("event_overtakes_its_change");
         while queue.front().is_some_and(|(sequence, _)| is_due(*sequence))
             && let Some((_, event)) = queue.pop_front()
         {
-            event.send(effects);
+            event.send(Some(self.partition), effects);
         }
         if queue.is_empty() {
             queue.shrink_to(KEPT_CAPACITY);

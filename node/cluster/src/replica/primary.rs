@@ -1,6 +1,6 @@
 //! The primary's state: its copies, and the requests that wait for them.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use mizuya_store::{
     clock::Millis,
@@ -9,14 +9,15 @@ use mizuya_store::{
 };
 
 use super::{copy_progress::CopyProgress, copy_state::CopyState, locks::Locks};
-use crate::{membership::member::MemberId, origin::Origin};
+use crate::origin::Origin;
 
 pub(super) struct Primary {
     pub(super) epoch: PartitionEpoch,
     pub(super) serve_from: ServeFrom,
     pub(super) write_quorum: usize,
     pub(super) read_quorum: usize,
-    pub(super) copies: BTreeMap<MemberId, CopyProgress>,
+    /// In the order of their members' numbers. A list, because each write and confirmation walks through it several times.
+    pub(super) copies: Vec<CopyProgress>,
     pub(super) writes: VecDeque<PendingWrite>,
     /// Since when writes wait for copies that are being built.
     pub(super) building_since: Option<Millis>,
@@ -47,13 +48,13 @@ pub(super) struct PendingRead {
 impl Primary {
     /// Number of in-sync copies, its own included.
     pub(super) fn in_sync(&self) -> usize {
-        1 + self.copies.values().filter(|copy| copy.state.in_sync()).count()
+        1 + self.copies.iter().filter(|copy| copy.state.in_sync()).count()
     }
 
     /// Whether writes have to wait for copies that are being built.
     pub(super) fn waits_for_builds(&self) -> bool {
         self.in_sync() < self.write_quorum
-            && self.copies.values().any(|copy| matches!(copy.state, CopyState::Building(_)))
+            && self.copies.iter().any(|copy| matches!(copy.state, CopyState::Building(_)))
     }
 
     /// Whether a change can be acknowledged: enough in-sync copies have it, and every copy that may be promoted (rule
@@ -61,18 +62,18 @@ impl Primary {
     pub(super) fn can_acknowledge(&self, sequence: u64) -> bool {
         let counts =
             |copy: &&CopyProgress| copy.state.in_sync() || mutant!("incomplete_copies_count_for_the_write_quorum");
-        let holders = 1 + self.copies.values().filter(counts).filter(|copy| copy.flow.has_confirmed(sequence)).count();
+        let holders = 1 + self.copies.iter().filter(counts).filter(|copy| copy.flow.has_confirmed(sequence)).count();
         holders >= self.write_quorum && (self.successors_have(sequence) || mutant!("silent_copies_are_not_waited_for"))
     }
 
     /// Whether every copy that may be promoted has a change.
     pub(super) fn successors_have(&self, sequence: u64) -> bool {
-        self.copies.values().filter(|copy| copy.state.may_be_promoted()).all(|copy| copy.last_known() >= Some(sequence))
+        self.copies.iter().filter(|copy| copy.state.may_be_promoted()).all(|copy| copy.last_known() >= Some(sequence))
     }
 
     /// The highest sequence that all in-sync and caught-up copies have confirmed.
     pub(super) fn high_watermark(&self, last: u64) -> u64 {
-        let awaited = self.copies.values().filter(|copy| copy.state.holds_high_watermark());
+        let awaited = self.copies.iter().filter(|copy| copy.state.holds_high_watermark());
         let confirmed = awaited.map(|copy| copy.flow.confirmed().unwrap_or(0));
         let high_watermark = confirmed.min().unwrap_or(last);
         debug_assert!(high_watermark <= last, "copies have confirmed {high_watermark}, the last change is {last}");

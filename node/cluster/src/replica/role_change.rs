@@ -7,7 +7,7 @@
 //! | nothing | copy | received from the primary |
 //! | any | none | dropped |
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use mizuya_store::{
     clock::Millis,
@@ -171,7 +171,7 @@ impl Replica {
                 serve_from: if self.last.epoch == assignment.epoch { ServeFrom::Now } else { change.serve_from },
                 write_quorum: 1,
                 read_quorum: 1,
-                copies: BTreeMap::new(),
+                copies: Vec::new(),
                 writes: VecDeque::new(),
                 building_since: None,
                 reads: VecDeque::new(),
@@ -192,7 +192,7 @@ impl Replica {
         let mut former = std::mem::take(&mut primary.copies);
         for copy in assignment.copies.iter().skip(1) {
             let Some(name) = (change.names)(copy.member) else { continue };
-            let known = former.remove(&copy.member);
+            let known = former.extract_if(.., |known| known.is_on(copy.member)).next();
             if known.as_ref().is_none_or(|known| !known.is_marked(copy)) {
                 let state = copy.sync_state;
                 tracing::debug!(partition = partition.0, epoch = primary.epoch.0, member = %name, ?state, "a copy has a new state");
@@ -202,8 +202,9 @@ impl Replica {
             let copy_id = CopyId { partition, epoch: primary.epoch, member: copy.member, since: copy.since };
             let mut progress = goes_on.unwrap_or_else(|| CopyProgress::new(name, copy_id, now));
             progress.state.mark(copy.sync_state, last_known);
-            primary.copies.insert(copy.member, progress);
+            primary.copies.push(progress);
         }
+        primary.copies.sort_unstable_by_key(|copy| copy.copy_id.member);
         if !primary.waits_for_builds() {
             primary.building_since = None;
         }

@@ -4,23 +4,26 @@
 //! Nothing is pushed. The sender of a peer's stream asks for the next messages ([`Replica::messages_for`]), so everything that
 //! happened meanwhile goes into one message.
 
-use std::{collections::VecDeque, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use mizuya_store::{
-    clock::{Clock, Millis},
+    clock::Millis,
     entries::{Piece, Record, Store},
-    version::Version,
 };
 
 use super::{
     CHUNK_TIMEOUT, COMPARE_EVERY, MAX_LOG_BYTES, RANGE_BYTES, RANGES, RESEND, ReadyReply, Replica, Role,
     copy_progress::CopyProgress,
     copy_state::{Build, ChunkState, CopyState, Step},
-    record_bytes,
+    log::{RECORD_OVERHEAD, Span},
+    outgoing::Outgoing,
 };
 use crate::{
+    effects::Effects,
+    flat::{Append, Confirm},
     membership::member::{MemberId, MemberName},
-    message::{Append, Chunk, Confirm, Digests, Message},
+    message::{Chunk, Digests, Message},
+    send_queue::SendQueue,
     topology::copy_report::{CopyId, Demotion},
 };
 
@@ -35,42 +38,66 @@ pub struct CopyReports {
     pub wake: Vec<MemberName>,
 }
 
-/// What one member sends another about a partition.
-#[derive(Debug, Default)]
-pub struct Outgoing {
-    pub messages: Vec<Message>,
-    /// More changes are waiting.
-    pub more: bool,
-    /// The copy needs existing entries. They are among the messages if a chunk was allowed.
-    pub builds: bool,
+/// How much a partition may add to a frame.
+#[derive(Clone, Copy, Debug)]
+pub struct Limit {
+    /// About this many bytes of live changes.
+    pub bytes: usize,
+    /// About this many bytes of existing entries. None: no chunk is allowed.
+    pub chunk: Option<usize>,
+}
+
+/// What a partition still has for a peer.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Unsent {
+    /// More changes or usage are waiting.
+    pub changes: bool,
+    /// The replica needs existing entries. Some of them were added if a chunk was allowed.
+    pub entries: bool,
 }
 
 impl Replica {
-    /// The next messages for a peer: live changes of about `max_bytes`, and existing entries of about `chunk` bytes if they are
-    /// allowed.
-    pub fn messages_for(&mut self, to: &MemberName, max_bytes: usize, chunk: Option<usize>, clock: Clock) -> Outgoing {
-        match &mut self.role {
-            Role::None => Outgoing::default(),
-            Role::Follower(_) => {
-                let usage = self.usage_for(to);
-                let more = usage.is_some();
-                Outgoing { messages: self.confirm_for(to).into_iter().chain(usage).collect(), more, builds: false }
+    /// Adds this partition to the send queue of each replica's member. `queue_of` is called once for each replica.
+    #[inline]
+    pub(crate) fn schedule_appends(&mut self, queue_of: impl Fn(&MemberName) -> Arc<SendQueue>, effects: &mut Effects) {
+        let Role::Primary(primary) = &mut self.role else { return };
+        for copy in &mut primary.copies {
+            if copy.send_queue.get_or_insert_with(|| queue_of(&copy.name)).add(self.partition) {
+                effects.wake_peer(&copy.name);
             }
-            Role::Primary(_) => self.stream_for(to, max_bytes, chunk, clock.now).unwrap_or_default(),
         }
     }
 
-    fn stream_for(&mut self, to: &MemberName, max_bytes: usize, chunk: Option<usize>, now: Millis) -> Option<Outgoing> {
+    /// Adds the next messages for a peer to `outgoing`.
+    pub fn messages_for(&mut self, to: &MemberName, limit: Limit, now: Millis, outgoing: &mut Outgoing) -> Unsent {
+        match &mut self.role {
+            Role::None => Unsent::default(),
+            Role::Follower(_) => {
+                if let Some(confirm) = self.confirm_for(to) {
+                    outgoing.confirm(&confirm);
+                }
+                let Some(usage) = self.usage_for(to) else { return Unsent::default() };
+                outgoing.push(usage);
+                Unsent { changes: true, entries: false }
+            }
+            Role::Primary(_) => self.stream_for(to, limit, now, outgoing).unwrap_or_default(),
+        }
+    }
+
+    fn stream_for(&mut self, to: &MemberName, limit: Limit, now: Millis, outgoing: &mut Outgoing) -> Option<Unsent> {
         let partition = self.partition;
         let last = self.last;
-        let base = self.base;
         let Role::Primary(primary) = &mut self.role else { return None };
         let epoch = primary.epoch;
-        let high_watermark = primary.high_watermark(last.sequence);
+        // A replica keeps a log for the other replicas, which it serves if it is promoted. The only replica needs none.
+        let high_watermark =
+            if primary.copies.len() == 1 { last.sequence } else { primary.high_watermark(last.sequence) };
         let read_barrier = primary.read_barrier;
-        let copy = primary.copies.values_mut().find(|copy| copy.name == *to)?;
-        let append = |previous: Version, records: Vec<Record>, digest: Option<u64>| {
-            Message::Append(Append { partition, epoch, previous, records, high_watermark, read_barrier, digest })
+        let copy = primary.copies.iter_mut().find(|copy| copy.name == *to)?;
+        let mut append = |span: Span, digest: Option<u64>| {
+            let Span { previous, records, .. } = span;
+            let append = Append { partition, epoch, previous, records, high_watermark, read_barrier, digest };
+            outgoing.append(&append, &self.log, span);
         };
         let flow = &mut copy.flow;
         let Some(position) = &mut flow.position else {
@@ -79,32 +106,17 @@ impl Replica {
                 return None;
             }
             flow.asked = Some(now);
-            return Some(Outgoing { messages: vec![append(last, Vec::new(), None)], ..Outgoing::default() });
+            append(Span::empty(last), None);
+            return None;
         };
-        let mut outgoing = Outgoing::default();
         if copy.state.build().is_some_and(Build::restarts) {
             // The first chunk takes the copy to the present version.
             position.sent = last.sequence;
         }
         let has_new_barrier = flow.read_barrier_sent < read_barrier;
         if position.sent < last.sequence || has_new_barrier || copy.state.is_comparison_due() {
-            let skip = position.sent.saturating_sub(base.sequence) as usize;
-            let previous = if skip == 0 { base } else { self.log[skip - 1].version };
-            let mut bytes = 0;
-            let records: Vec<Record> = self
-                .log
-                .iter()
-                .skip(skip)
-                .take_while(|record| {
-                    let fits = bytes == 0
-                        || bytes < max_bytes
-                        || continues_atomic_range(&self.atomic_ranges, record.version.sequence);
-                    bytes += record_bytes(record);
-                    fits
-                })
-                .cloned()
-                .collect();
-            position.sent += records.len() as u64;
+            let span = self.log.span_after(position.sent, limit.bytes);
+            position.sent += span.records as u64;
             // A read that asks its copies also compares them, so that a copy which differs doesn't count for it.
             let mut digest = None;
             if let CopyState::InSync { is_comparison_due, .. } = &mut copy.state
@@ -117,12 +129,12 @@ impl Replica {
             }
             flow.read_barrier_sent = read_barrier;
             flow.asked = Some(now);
-            outgoing.messages.push(append(previous, records, digest));
+            append(span, digest);
         }
-        outgoing.more = position.sent < last.sequence;
-        let build = copy.state.build_mut().filter(|build| !outgoing.more && !build.awaits_answer());
-        outgoing.builds = build.is_some();
-        if let Some((build, max_bytes)) = build.zip(chunk) {
+        let has_more = position.sent < last.sequence;
+        let build = copy.state.build_mut().filter(|build| !has_more && !build.awaits_answer());
+        let unsent = Unsent { changes: has_more, entries: build.is_some() };
+        if let Some((build, max_bytes)) = build.zip(limit.chunk) {
             build.chunk = ChunkState::Sent(now);
             flow.asked = Some(now);
             let at = last;
@@ -130,8 +142,8 @@ impl Replica {
             let max_bytes = match build.step {
                 Step::Compare => {
                     let ranges = self.store.range_digests(from, RANGE_BYTES, RANGES);
-                    outgoing.messages.push(Message::Digests(Digests { partition, epoch, at, from, ranges }));
-                    return Some(outgoing);
+                    outgoing.push(Message::Digests(Digests { partition, epoch, at, from, ranges }));
+                    return Some(unsent);
                 }
                 Step::Range => RANGE_BYTES,
                 Step::Chunk => max_bytes,
@@ -140,29 +152,34 @@ impl Replica {
             if piece.is_none_or(|piece| piece.next.is_none()) {
                 self.moved.0 += entries.len() as u64;
             }
-            self.moved.1 += entries.iter().map(|record| record_bytes(record) as u64).sum::<u64>();
+            self.moved.1 += entries.iter().map(|record| (RECORD_OVERHEAD + record.op.size()) as u64).sum::<u64>();
             let window_start = self.store.window_start();
             let chunk = Chunk { partition, epoch, at, window_start, from, next, entries, piece };
-            outgoing.messages.push(Message::Chunk(chunk));
+            outgoing.push(Message::Chunk(chunk));
         }
-        Some(outgoing)
+        Some(unsent)
     }
 
     /// Whether a chunk to this copy has no answer yet.
     pub fn awaits_chunk(&self, copy: MemberId) -> bool {
         let Role::Primary(primary) = &self.role else { return false };
-        primary.copies.get(&copy).and_then(|copy| copy.state.build()).is_some_and(Build::awaits_answer)
+        primary
+            .copies
+            .iter()
+            .find(|progress| progress.is_on(copy))
+            .and_then(|copy| copy.state.build())
+            .is_some_and(Build::awaits_answer)
     }
 
     /// A copy confirms how far it is. Adds the replies that this allows, and returns whether the copy is to be sent more.
     pub fn on_confirm(&mut self, from: MemberId, confirm: &Confirm, now: Millis, due: &mut Vec<ReadyReply>) -> bool {
-        let known = self.in_lineage(confirm.version);
+        let known = self.log.is_in_lineage(confirm.version);
         let last = self.last;
         let Role::Primary(primary) = &mut self.role else { return false };
-        if confirm.epoch != primary.epoch && !mutant!("primary_ignores_the_epoch_of_confirmations") || confirm.refused {
+        if confirm.epoch != primary.epoch && !mutant!("primary_ignores_the_epoch_of_confirmations") {
             return false;
         }
-        let Some(copy) = primary.copies.get_mut(&from) else { return false };
+        let Some(copy) = primary.copies.iter_mut().find(|copy| copy.is_on(from)) else { return false };
         if (1..copy.copy_id.since).contains(&confirm.since) && !mutant!("confirmation_of_a_removed_copy_counts") {
             // A late message about a former copy on this member, which was emptied since.
             return false;
@@ -194,34 +211,25 @@ impl Replica {
         copy.flow.asked = copy.awaits_answer().then_some(now);
         self.release_replies(due);
         self.trim(MAX_LOG_BYTES);
-        matches!(&self.role, Role::Primary(primary) if primary.copies.get(&from).is_some_and(|copy| copy.wants_more(last.sequence, primary.read_barrier)))
-    }
-
-    /// Whether `version` is in the log, or just before it.
-    fn in_lineage(&self, version: Version) -> bool {
-        if version == self.base {
-            return true;
-        }
-        let Some(at) = version.sequence.checked_sub(self.base.sequence + 1) else { return false };
-        self.log.get(at as usize).is_some_and(|record| record.version == version)
+        matches!(&self.role, Role::Primary(primary) if primary.copies.iter().any(|copy| copy.is_on(from) && copy.wants_more(last.sequence, primary.read_barrier)))
     }
 
     /// Forgets changes that no copy needs any more. Above `limit`, only those that writes wait for.
     pub(super) fn trim(&mut self, limit: usize) {
         let Role::Primary(primary) = &self.role else { return };
         // A copy that was sent nothing yet will start at whatever the version is then.
-        let begun = primary.copies.values().filter(|copy| !copy.waits_to_begin());
-        let everyone = begun.map(|copy| copy.flow.confirmed().unwrap_or(self.base.sequence)).min();
+        let begun = primary.copies.iter().filter(|copy| !copy.waits_to_begin());
+        let everyone = begun.map(|copy| copy.flow.confirmed().unwrap_or(self.log.base().sequence)).min();
         let mut keep_after = everyone.unwrap_or(self.last.sequence);
-        if self.log_bytes > limit && !mutant!("writes_wait_for_copies_that_are_built") {
+        if self.log.bytes() > limit && !mutant!("writes_wait_for_copies_that_are_built") {
             // Copies that are being built are started again rather than waited for.
             keep_after = keep_after.max(primary.high_watermark(self.last.sequence));
         }
-        self.forget_to(mutant!("log_is_never_trimmed", keep_after, 0));
-        let base = self.base.sequence;
+        self.log.forget_to(mutant!("log_is_never_trimmed", keep_after, 0));
+        let base = self.log.base().sequence;
         let Role::Primary(primary) = &mut self.role else { return };
         let is_behind = |copy: &&mut CopyProgress| copy.flow.confirmed().is_some_and(|confirmed| confirmed < base);
-        for copy in primary.copies.values_mut().filter(|copy| !copy.state.holds_high_watermark()).filter(is_behind) {
+        for copy in primary.copies.iter_mut().filter(|copy| !copy.state.holds_high_watermark()).filter(is_behind) {
             copy.rebuild(self.last.sequence);
         }
     }
@@ -237,7 +245,7 @@ impl Replica {
         let last = self.last;
         let mut reports = CopyReports::default();
         let Role::Primary(primary) = &mut self.role else { return reports };
-        for copy in primary.copies.values_mut() {
+        for copy in &mut primary.copies {
             if copy.flow.asked.is_some_and(|asked| now >= asked + RESEND) {
                 copy.flow.send_again();
             }
@@ -273,7 +281,7 @@ impl Replica {
     /// Copies that are not in sync and have been silent for `time`.
     pub fn stalled(&self, time: Duration, now: Millis) -> impl Iterator<Item = &MemberName> {
         let copies = match &self.role {
-            Role::Primary(primary) => Some(primary.copies.values()),
+            Role::Primary(primary) => Some(primary.copies.iter()),
             _ => None,
         };
         let silent = move |copy: &&CopyProgress| !copy.state.in_sync() && copy.flow.heard + time <= now;
@@ -283,7 +291,7 @@ impl Replica {
     /// What this member was sent may not have arrived.
     pub fn stream_broke(&mut self, name: &MemberName) {
         if let Role::Primary(primary) = &mut self.role {
-            for copy in primary.copies.values_mut().filter(|copy| copy.name == *name) {
+            for copy in primary.copies.iter_mut().filter(|copy| copy.name == *name) {
                 copy.flow.send_again();
                 copy.give_up_chunk(Millis(u64::MAX));
             }
@@ -306,10 +314,4 @@ fn read_chunk(
     }
     let (entries, next) = store.read_from(from, max_bytes);
     (entries, next, None)
-}
-
-/// Whether a change belongs to the one before it.
-fn continues_atomic_range(atomic_ranges: &VecDeque<(u64, u64)>, sequence: u64) -> bool {
-    let later = atomic_ranges.partition_point(|(first, _)| *first < sequence);
-    later > 0 && sequence <= atomic_ranges[later - 1].1 && !mutant!("copy_gets_a_part_of_a_transaction")
 }

@@ -4,7 +4,7 @@
 use mizuya_store::{
     clock::{Clock, Millis},
     entries::{
-        Cause, CollectionEdit, Op, Tags, Value,
+        Cause, CollectionEdit, Op, Record, Tags, Value,
         collection::{Edit, Element, Kind, pack, push},
     },
     resp::Reply,
@@ -13,18 +13,20 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::{
+    flat::{Append, Confirm, VersionedChange},
     membership::member::{MemberId, MemberName},
-    message::{Append, Chunk, Confirm, Digests, Message},
+    message::{Chunk, Digests, Message},
     origin::{Origin, RequestId},
     topology::{Assignment, Copy, SyncState, copy_report::Demotion},
 };
 
 const A: MemberId = MemberId(1);
 const B: MemberId = MemberId(2);
+const C: MemberId = MemberId(3);
 const CLOCK: Clock = Clock { now: Millis(1000), wall: 1_700_000_000_000 };
 
 fn name(id: MemberId) -> MemberName {
-    MemberName::from(if id == A { "a" } else { "b" })
+    MemberName::from(["a", "b", "c"][id.0 as usize - 1])
 }
 
 /// The topology before the one that takes the primary's role from this member arrives last.
@@ -50,6 +52,20 @@ fn what_was_handed_over_stays_at_rest() {
         replica.change_role(&change, CLOCK.now, &mut Vec::new());
         assert_eq!(matches!(replica.serving_state(CLOCK.now), ServingState::NotPrimary), hands_over);
     }
+}
+
+/// The replica may be promoted, and then replays its log to the third copy (rule W11, batches).
+#[test]
+fn a_replica_keeps_the_changes_of_one_append_together() {
+    let copies = [A, B, C].map(|member| Copy { member, sync_state: SyncState::InSync, since: 1 }).into();
+    let epoch = PartitionEpoch(1);
+    let mut replica = Replica::new(Partition(0), 7);
+    change_role(&mut replica, B, &Assignment { epoch, empty_since: 1, copies, former_primary: None }, 1);
+    let ops = [put(1, b"one"), put(2, b"two")];
+    let versioned = |(op, sequence)| VersionedChange { version: Version { epoch, sequence }, change: Op::change(op) };
+    let mut changes: Vec<_> = ops.iter().zip(1..).map(versioned).collect();
+    replica.append(&Append { epoch, previous: replica.last(), records: 2, ..Append::default() }, &mut changes);
+    assert_eq!(replica.log.span_after(0, 1).records, 2);
 }
 
 /// Carries out a topology with this assignment.
@@ -124,18 +140,8 @@ fn follow(primary: &mut Replica, copy: &mut Replica, mut live: Vec<Op>) {
         if let Some(op) = live.pop() {
             commit(primary, vec![op]);
         }
-        for message in
-            primary.messages_for(&MemberName::from("b"), 1 << 20, Some(CHUNK_BYTES), Clock { now, ..CLOCK }).messages
-        {
-            match message {
-                Message::Append(append) => copy.append(append).answers,
-                Message::Chunk(chunk) => copy.apply_chunk(&chunk),
-                Message::Digests(digests) => copy.compare_digests(&digests),
-                other => panic!("{other:?}"),
-            };
-        }
-        for message in copy.messages_for(&MemberName::from("a"), 1 << 20, Some(CHUNK_BYTES), CLOCK).messages {
-            let Message::Confirm(confirm) = message else { panic!("{message:?}") };
+        receive(copy, &messages_for(primary, B, Some(CHUNK_BYTES), now), now);
+        for confirm in confirms_of(copy, A) {
             primary.on_confirm(B, &confirm, now, &mut Vec::new());
         }
     }
@@ -172,10 +178,39 @@ fn first_chunk(primary: &Replica) -> Chunk {
     }
 }
 
+fn messages_for(replica: &mut Replica, to: MemberId, chunk: Option<usize>, now: Millis) -> Vec<Message> {
+    let mut outgoing = Outgoing::default();
+    replica.messages_for(&name(to), Limit { bytes: 1 << 20, chunk }, now, &mut outgoing);
+    outgoing.into_messages(now).collect()
+}
+
+/// Returns whether the primary is to be answered.
+fn receive(copy: &mut Replica, messages: &[Message], now: Millis) -> bool {
+    let mut answers = false;
+    for message in messages {
+        answers |= match message {
+            Message::Appends(appends) => {
+                let (append, mut changes) = appends.decode(now).unwrap().remove(0);
+                copy.append(&append, &mut changes).answers
+            }
+            Message::Chunk(chunk) => copy.apply_chunk(chunk),
+            Message::Digests(digests) => copy.compare_digests(digests),
+            other => panic!("{other:?}"),
+        };
+    }
+    answers
+}
+
+fn confirms_of(copy: &mut Replica, primary: MemberId) -> Vec<Confirm> {
+    match &messages_for(copy, primary, None, CLOCK.now)[..] {
+        [] => Vec::new(),
+        [Message::Confirms(confirms)] => confirms.decode().map(Result::unwrap).collect(),
+        others => panic!("{others:?}"),
+    }
+}
+
 fn said(copy: &mut Replica) -> Confirm {
-    let said = copy.messages_for(&name(A), 1 << 20, Some(CHUNK_BYTES), CLOCK).messages;
-    let [Message::Confirm(confirm)] = &said[..] else { panic!("{said:?}") };
-    confirm.clone()
+    confirms_of(copy, A).remove(0)
 }
 
 #[test]
@@ -229,12 +264,12 @@ fn a_late_word_of_a_copy_that_was_removed_says_nothing_of_the_one_that_was_added
         partition: Partition(0),
         epoch: PartitionEpoch(1),
         previous: primary.last(),
-        records: Vec::new(),
+        records: 0,
         high_watermark: 0,
         read_barrier: 0,
         digest: None,
     };
-    assert!(copy.append(append.clone()).answers);
+    assert!(copy.append(&append, &mut []).answers);
     let late = said(&mut copy);
     for replica in [(&mut primary, A), (&mut copy, B)] {
         change_role(replica.0, replica.1, &with(&[first]), 3);
@@ -251,7 +286,7 @@ fn a_late_word_of_a_copy_that_was_removed_says_nothing_of_the_one_that_was_added
     assert!(claims(&mut primary).is_empty());
     // The same word of the new copy would do.
     append.previous = Version::default();
-    assert!(copy.append(append).answers);
+    assert!(copy.append(&append, &mut []).answers);
     let now = Confirm { version: late.version, since: said(&mut copy).since, ..late };
     primary.on_confirm(B, &now, CLOCK.now, &mut Vec::new());
     assert_eq!(claims(&mut primary).len(), 1);
@@ -266,9 +301,7 @@ fn a_silent_copy_keeps_what_it_confirmed_and_one_that_was_never_heard_since_it_b
         change_role(&mut primary, A, &assignment, 1);
         let mut copy = Replica::new(Partition(0), 7);
         change_role(&mut copy, B, &assignment, 1);
-        let said = primary.messages_for(&name(B), 1 << 20, None, CLOCK).messages;
-        let [Message::Append(append)] = &said[..] else { panic!("{said:?}") };
-        assert!(copy.append(append.clone()).answers);
+        assert!(receive(&mut copy, &messages_for(&mut primary, B, None, CLOCK.now), CLOCK.now));
         if heard {
             primary.on_confirm(B, &self::said(&mut copy), CLOCK.now, &mut Vec::new());
         }
@@ -473,11 +506,9 @@ fn a_copy_that_is_being_built_does_not_hold_up_writes() {
     change_role(&mut primary, A, &assignment, 2);
     change_role(&mut copy, B, &assignment, 2);
     // It says where it is, gets its first entries, and is silent from then on.
-    let asked = primary.messages_for(&name(B), 1 << 20, None, CLOCK).messages;
-    let [Message::Append(append)] = &asked[..] else { panic!("{asked:?}") };
-    copy.append(append.clone());
+    assert!(receive(&mut copy, &messages_for(&mut primary, B, None, CLOCK.now), CLOCK.now));
     primary.on_confirm(B, &said(&mut copy), CLOCK.now, &mut Vec::new());
-    let first = primary.messages_for(&name(B), 1 << 20, Some(CHUNK_BYTES), CLOCK).messages;
+    let first = messages_for(&mut primary, B, Some(CHUNK_BYTES), CLOCK.now);
     assert!(matches!(&first[..], [Message::Chunk(_)]), "{first:?}");
     let value = vec![2; 64 << 10];
     for _ in 0..2 * MAX_LOG_BYTES / value.len() {
@@ -549,4 +580,38 @@ fn a_list_that_grows_faster_than_its_pieces_travel_is_copied() {
     follow(&mut primary, &mut copy, (1..100).rev().map(|round| push(round, 50)).collect());
     assert_eq!(copy.store.read_from(0, usize::MAX), primary.store.read_from(0, usize::MAX));
     assert!(primary.moved.1 < primary.store.bytes() / 4, "the pieces went on as long as the list grew");
+}
+
+/// The three clocks have nothing in common (rule W9, time left).
+#[test]
+fn a_promoted_replica_sends_its_log_to_a_slower_one_with_the_right_time_left() {
+    let assignment = |epoch, members: &[MemberId]| Assignment {
+        epoch: PartitionEpoch(epoch),
+        empty_since: 1,
+        copies: members.iter().map(|&member| Copy { member, sync_state: SyncState::InSync, since: 1 }).collect(),
+        former_primary: None,
+    };
+    let [mut first, mut promoted, mut slow] = [A, B, C].map(|member| {
+        let mut replica = Replica::new(Partition(0), 7);
+        change_role(&mut replica, member, &assignment(1, &[A, B, C]), 1);
+        replica
+    });
+    receive(&mut promoted, &messages_for(&mut first, B, None, Millis(1_000)), Millis(50_000));
+    first.on_confirm(B, &said(&mut promoted), Millis(1_000), &mut Vec::new());
+    let expiring = |deadline| {
+        let name = Bytes::from_static(b"name");
+        let expires = Some(Millis(deadline));
+        Op::Put { map: name.clone(), key: name.clone(), value: name, expires, tags: Tags::default() }
+    };
+    commit(&mut first, [expiring(6_000)]);
+    receive(&mut promoted, &messages_for(&mut first, B, None, Millis(1_000)), Millis(50_000));
+
+    change_role(&mut promoted, B, &assignment(2, &[B, C]), 2);
+    change_role(&mut slow, C, &assignment(2, &[B, C]), 2);
+    // The first round asks for its position.
+    for _ in 0..2 {
+        receive(&mut slow, &messages_for(&mut promoted, C, None, Millis(51_000)), Millis(7));
+        promoted.on_confirm(C, &confirms_of(&mut slow, B)[0], Millis(51_000), &mut Vec::new());
+    }
+    assert_eq!(slow.store.read_from(0, usize::MAX).0, [Record { version: first.last(), op: expiring(4_007) }]);
 }

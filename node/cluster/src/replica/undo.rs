@@ -10,12 +10,11 @@ use mizuya_store::{
     version::Version,
 };
 
-use super::{Replica, locks::Attempt, record_bytes};
+use super::{Replica, locks::Attempt};
 
 /// The entries before the first change of each.
 pub(super) struct Undo {
     last: Version,
-    base: Version,
     /// By map and key.
     entries: BTreeMap<(Bytes, Bytes), Option<SavedEntry>>,
     /// The changes themselves, if an attempt commits them later.
@@ -39,7 +38,7 @@ impl Replica {
     /// From now on, changes can be undone.
     pub fn begin_undoable(&mut self) {
         let events = self.pending_events.len();
-        self.undo = Some(Undo { last: self.last, base: self.base, entries: BTreeMap::new(), private: None, events });
+        self.undo = Some(Undo { last: self.last, entries: BTreeMap::new(), private: None, events });
     }
 
     /// Whether changes can be undone. Then nothing may be evicted here.
@@ -73,16 +72,11 @@ impl Replica {
         for ((map, key), saved) in undo.entries {
             self.store.restore(&map, &key, saved);
         }
-        while self.log.back().is_some_and(|record| record.version.sequence > undo.last.sequence) {
-            if let Some(record) = self.log.pop_back() {
-                self.log_bytes -= record_bytes(&record);
-            }
-        }
+        self.log.truncate(undo.last);
         if !mutant!("undone_script_keeps_its_events") {
             self.pending_events.split_off(undo.events).for_each(drop);
         }
         self.last = undo.last;
-        self.base = undo.base;
     }
 
     /// Until [`Replica::end_private`], the store is as this attempt sees it.
@@ -94,7 +88,7 @@ impl Replica {
             entries.insert((map, key), stored);
         }
         let events = self.pending_events.len();
-        self.undo = Some(Undo { last: self.last, base: self.base, entries, private: Some(Vec::new()), events });
+        self.undo = Some(Undo { last: self.last, entries, private: Some(Vec::new()), events });
     }
 
     /// Moves the changes since [`Replica::begin_private`] from the store to the attempt.

@@ -41,6 +41,11 @@ impl AwaitedPartitions {
         self.partitions.capacity()
     }
 
+    /// Makes space for this many more partitions.
+    pub fn reserve(&mut self, additional: usize) {
+        self.partitions.reserve(additional);
+    }
+
     /// A request was sent under the topology of this epoch.
     pub fn sent(&mut self, partition: Partition, epoch: u64) {
         let entry = self.partitions.entry(partition).or_default();

@@ -39,6 +39,10 @@ impl Patience {
         let wait = routed.command.is_fetch().then(|| fetch_patience(routed.args)).flatten();
         wait.map_or_else(Self::default, |time| Self { until: now + time.min(LONGEST_WAIT), pause: PAUSES.0 })
     }
+
+    pub(super) fn waits(self) -> bool {
+        self.pause > 0
+    }
 }
 
 #[derive(Default)]

@@ -377,10 +377,10 @@ impl Requests {
         replica.served.count(&done);
         protection.count(&rules, &done);
         cx.effects.work += done.work;
-        let mut keyspace_events = None;
-        if partitions.events.watches_changes() {
+        let is_watched = partitions.events.watches_changes();
+        if is_watched {
             replica.writer = origin.connection(cx.shared.config.identity.generation);
-            keyspace_events = Some(replica.announce_command(command, args, &done.changes, &context));
+            replica.announce_command(command, args, &done.changes, &context);
         }
         if done.changes.is_empty() {
             return Done::unchanged(reply);
@@ -392,8 +392,8 @@ impl Requests {
         }
         let changes = done.changes.len();
         let sequence = partitions.apply_within_budget(replica, done.changes, random);
-        if let Some(messages) = keyspace_events {
-            replica.queue_messages(messages);
+        if is_watched {
+            replica.queue_command_messages();
         }
         if command.writes_all_keys() {
             replica.observe_all_keys();

@@ -4,22 +4,20 @@
 //! none overtakes another when the primary changes, or when its stream comes back. Through a third member they go one by one: it
 //! may give one back and pass the next one on.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use mizuya_store::{
-    clock::Millis,
     commands::{Access, request::Request},
     partition::Partition,
-    resp::Reply,
+    resp::{DecodeError, Reply},
     version::PartitionEpoch,
 };
 
 use super::{
     Envelope, NOT_NOW, Requests, command_in,
-    later_writes::LaterWrites,
-    long_replies::{HeldReplies, HeldReply, Room},
-    mirror::ForwardedRead,
+    forward_table::{Forwards, Open},
+    long_replies::HeldReply,
     overloaded,
     queue::{OpenForwards, Queued},
 };
@@ -39,34 +37,9 @@ use crate::{
 /// A command may travel this often: to a member that isn't the primary, and from there to the primary.
 const MAX_HOPS: u8 = 2;
 /// Most forwards that wait for an answer.
-const MAX_FORWARDS: usize = 65_536;
+pub(super) const MAX_FORWARDS: usize = 65_536;
 /// How long a forward may stay without an answer.
-const FORWARD_TIMEOUT: Duration = Duration::from_secs(6);
-
-pub(super) struct Forwards {
-    first: u64,
-    next: u64,
-    pub(super) open: BTreeMap<u64, Open>,
-    /// Replies that other members hold for this one.
-    pub(super) held: HeldReplies,
-    later_writes: LaterWrites,
-    pub(super) room: Room,
-}
-
-pub(super) struct Open {
-    pub(super) request: Envelope,
-    /// The primary, or a third member.
-    via: MemberName,
-    /// The partition's epoch when it was sent.
-    since: PartitionEpoch,
-    deadline: Millis,
-    /// How long the request may wait here if a third member gives it back.
-    may_wait_until: Millis,
-    /// Set for a read whose answer may become a mirror.
-    read: Option<ForwardedRead>,
-    /// Bytes that are reserved for the reply.
-    room: u32,
-}
+pub(super) const FORWARD_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Whose a partition is, as far as this member knows.
 pub(super) struct Owner {
@@ -77,39 +50,8 @@ pub(super) struct Owner {
     pub(super) epoch: u64,
 }
 
-impl Forwards {
-    /// Ids of different generations must differ: an answer to a former one may still be on its way.
-    pub(super) fn new(generation: u64, room: u64) -> Self {
-        Self {
-            first: generation,
-            next: generation,
-            open: BTreeMap::new(),
-            held: HeldReplies::default(),
-            later_writes: LaterWrites::default(),
-            room: Room::new(room),
-        }
-    }
-
-    fn remove(&mut self, id: u64) -> Option<Open> {
-        let open = self.open.remove(&id)?;
-        self.room.release(open.room);
-        Some(open)
-    }
-
-    fn forget_later_writes(&mut self) {
-        let open = self.open.first_key_value().map(|(id, _)| *id);
-        let oldest = open.into_iter().chain(self.held.oldest()).min();
-        self.later_writes.forget_before(oldest.unwrap_or(u64::MAX));
-    }
-
-    /// How many were sent since the start.
-    pub(super) fn sent(&self) -> u64 {
-        self.next.wrapping_sub(self.first)
-    }
-
-    pub(super) fn count(&self) -> usize {
-        self.open.len() + self.held.len()
-    }
+pub(super) fn unreadable_reply(error: DecodeError) -> Reply {
+    Reply::Error(format!("OUTCOMEUNKNOWN the primary sent a reply that cannot be read: {error}"))
 }
 
 impl Requests {
@@ -127,7 +69,7 @@ impl Requests {
         }
         let keeps_order = queued.request.keeps_order();
         let mut forwards = self.forwards.lock();
-        if forwards.open.len() >= MAX_FORWARDS && keeps_order {
+        if forwards.unanswered() >= MAX_FORWARDS && keeps_order {
             drop(forwards);
             cx.reply(queued.request.origin, overloaded());
             return Ok(());
@@ -142,13 +84,12 @@ impl Requests {
             return Err(queued);
         };
         queued.request.detoured |= via != primary;
-        let id = forwards.next.wrapping_add(1);
-        let id = mutant!("numbers_of_forwards_are_reused", id, id % 4);
+        let id = forwards.next_id();
         let number = forwards.sent() + 1;
         let read = self.mirrors.forwarded(&queued.request, number, since, cx.now());
-        let Envelope { partition, database, body, hot, origin, .. } = &queued.request;
+        let Envelope { partition, database, body, hot, origin, takes_pieces, .. } = &queued.request;
         let mirrors = *hot && via == primary;
-        let room = forwards.room.reserve(&queued.request);
+        let room = if *takes_pieces { forwards.room.reserve(1) } else { u32::MAX };
         let request = queued.request.origin.request(cx.shared.config.identity.generation);
         let request = mutant!("repeated_read_counts_as_another_reader", request, id);
         let forward = Forward {
@@ -169,23 +110,24 @@ impl Requests {
             forwards.room.release(room);
             return Err(queued);
         }
-        forwards.next = id;
-        if self.queues.has_forwards(*partition) || forwards.held.len() > 0 {
-            forwards.later_writes.forwarded(id, &queued.request);
+        forwards.last_id = id;
+        if queued.request.access() == Access::Write && self.may_follow_a_read(*partition, &forwards) {
+            forwards.later_writes.add(id, origin.sender(), *partition);
         }
         cx.effects.wake_peer(&via);
-        let open = if via == primary || mutant!("later_request_overtakes_a_detour") {
-            OpenForwards::To(via.clone())
-        } else {
-            OpenForwards::Detour
-        };
         if keeps_order {
-            self.queues.forwarded(*partition, open);
+            let is_direct = via == primary || mutant!("later_request_overtakes_a_detour");
+            self.queues.forwarded(*partition, is_direct.then_some(&via));
         }
         let Queued { request, deadline: may_wait_until, .. } = queued;
         let deadline = cx.now() + FORWARD_TIMEOUT;
         forwards.open.insert(id, Open { request, via, since, deadline, may_wait_until, read, room });
         Ok(())
+    }
+
+    /// Whether a read of this partition may be unanswered, which a write that is forwarded now would make unrepeatable.
+    pub(super) fn may_follow_a_read(&self, partition: Partition, forwards: &Forwards) -> bool {
+        self.queues.has_forwards(partition) || forwards.held.len() > 0
     }
 
     /// The primary; or a third member, once, if the primary can't be reached (rule F3, detours). None: nobody now.
@@ -262,8 +204,14 @@ impl Requests {
             Forwarded::Reply { bytes, mirror } => self.receive_reply(id, &bytes, mirror, cx),
             Forwarded::NotExecuted(epoch) => self.queue_again(id, epoch, cx),
         };
-        let Some(partition) = answered else { return };
         // Last, so that no later request overtakes one that was queued again.
+        if let Some(partition) = answered {
+            self.forward_ended(partition, cx);
+        }
+    }
+
+    /// Serves the requests that have waited for the partition's last forward.
+    pub(super) fn forward_ended(&self, partition: Partition, cx: &mut CallContext<'_>) {
         if self.queues.forward_ended(partition) && !self.queues.is_empty(partition) {
             self.serve_queue(partition, cx);
         }
@@ -275,9 +223,7 @@ impl Requests {
         let open = forwards.remove(id);
         let held = forwards.held.remove(id);
         drop(forwards);
-        let reply = Reply::from_resp3(bytes).unwrap_or_else(|error| {
-            Reply::Error(format!("OUTCOMEUNKNOWN the primary sent a reply that cannot be read: {error}"))
-        });
+        let reply = Reply::from_resp3(bytes).unwrap_or_else(unreadable_reply);
         if let Some(held) = held {
             // Whoever held the reply had no memory for it any more.
             let partition = held.request.partition;
@@ -329,6 +275,7 @@ impl Requests {
     /// The stream to a peer broke. Of a write nobody knows whether it was executed. Reads are sent again if they may be.
     pub(crate) fn stream_broke(&self, peer: &MemberName, cx: &mut CallContext<'_>) {
         let mut forwards = self.forwards.lock();
+        forwards.unbatch_sent_to(peer);
         let Forwards { open, held, later_writes, room, .. } = &mut *forwards;
         let mut lost = held.lose(peer, later_writes, cx);
         let mut partitions = Vec::new();
@@ -354,15 +301,7 @@ impl Requests {
     }
 
     pub(super) fn give_up_late_forwards(&self, cx: &mut CallContext<'_>) {
-        let mut late = Vec::new();
-        let mut forwards = self.forwards.lock();
-        while let Some(id) =
-            forwards.open.first_key_value().filter(|(_, open)| cx.now() >= open.deadline).map(|(id, _)| *id)
-        {
-            late.extend(forwards.remove(id));
-        }
-        forwards.forget_later_writes();
-        drop(forwards);
+        let late = self.forwards.lock().remove_late(cx.now());
         for Open { request, .. } in late {
             if request.keeps_order() {
                 self.queues.forward_ended(request.partition);

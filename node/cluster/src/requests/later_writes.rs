@@ -22,15 +22,13 @@ pub(super) struct LaterWrites {
 }
 
 impl LaterWrites {
-    /// A request was forwarded with this id.
-    pub(super) fn forwarded(&mut self, id: u64, request: &Envelope) {
-        if request.access() == Access::Write {
-            if self.last.len() >= MAX_WRITES {
-                self.last.clear();
-                self.forgotten = id;
-            }
-            self.last.insert((request.origin.sender(), request.partition), id);
+    /// Records a write that was forwarded with this id.
+    pub(super) fn add(&mut self, id: u64, sender: Sender, partition: Partition) {
+        if self.last.len() >= MAX_WRITES {
+            self.last.clear();
+            self.forgotten = id;
         }
+        self.last.insert((sender, partition), id);
     }
 
     /// Whether a request that was forwarded with this id changes nothing, would find what it found the first time, and can't be why its

@@ -44,17 +44,15 @@ impl Room {
         Self { capacity: i64::try_from(bytes).unwrap_or(i64::MAX), reserved: 0 }
     }
 
-    pub(super) fn reserve(&mut self, request: &Envelope) -> u32 {
-        // Another member waits for the reply, and has said what it has room for. Or this one needs the reply as a whole.
-        if !request.takes_pieces {
-            return u32::MAX;
-        }
+    /// Reserves the same number of bytes for each of `replies`, and returns that number.
+    pub(super) fn reserve(&mut self, replies: usize) -> u32 {
         let least = self.capacity.min(*ROOM.start());
         let room = ((self.capacity - self.reserved) / SHARE).clamp(least, *ROOM.end());
-        self.reserved += room;
+        self.reserved += room * replies as i64;
         room as u32
     }
 
+    /// `u32::MAX` stands for a reply that is needed whole, for which nothing was reserved.
     pub(super) fn release(&mut self, room: u32) {
         if room < u32::MAX {
             self.reserved -= i64::from(room);

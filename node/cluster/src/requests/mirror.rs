@@ -29,7 +29,7 @@ use std::{
 use bytes::Bytes;
 use mizuya_store::{
     clock::Millis,
-    commands::Access,
+    commands::{Access, command_table::Command},
     loaded_keys::Template,
     partition::Partition,
     resp::{Reply, ReplyWriter},
@@ -71,9 +71,9 @@ pub(super) enum Seen {
 /// A `GET` that was forwarded.
 pub(crate) struct ForwardedRead {
     /// Its place among all forwards of this member.
-    number: u64,
-    at: Millis,
-    epoch: PartitionEpoch,
+    pub(super) number: u64,
+    pub(super) at: Millis,
+    pub(super) epoch: PartitionEpoch,
 }
 
 pub(crate) struct Mirrors {
@@ -215,13 +215,22 @@ impl Mirrors {
             }
             return None;
         };
+        self.command_forwarded(command, request.partition, request.args(), ForwardedRead { number, at, epoch })
+    }
+
+    /// As [`Mirrors::forwarded`], for a command. Returns `sent` if the command is a `GET`.
+    pub(super) fn command_forwarded(
+        &self,
+        command: &Command,
+        partition: Partition,
+        args: &[impl AsRef<[u8]>],
+        sent: ForwardedRead,
+    ) -> Option<ForwardedRead> {
         if command.is_get() {
-            return Some(ForwardedRead { number, at, epoch });
+            return Some(sent);
         }
-        for key in
-            command.affected_keys(request.args()).filter(|_| !mutant!("mirror_survives_a_write_through_its_node"))
-        {
-            self.end(request.partition, key.map(|key| &key[..]), number);
+        for key in command.affected_keys(args).filter(|_| !mutant!("mirror_survives_a_write_through_its_node")) {
+            self.end(partition, key.map(AsRef::as_ref), sent.number);
         }
         None
     }
@@ -256,7 +265,7 @@ impl Mirrors {
     }
 
     /// The value becomes a mirror if the primary allowed one and nothing newer is known of the key.
-    fn answered(&self, key: &[u8], sent: &ForwardedRead, allowed: Option<(&Bytes, u64)>) {
+    pub(super) fn answered(&self, key: &[u8], sent: &ForwardedRead, allowed: Option<(&Bytes, u64)>) {
         let mirror = allowed.filter(|(value, _)| value.len() <= MAX_VALUE).map(|(value, millis)| Mirror {
             key: Bytes::copy_from_slice(key),
             // A copy, so that it doesn't keep the whole frame that it came in.

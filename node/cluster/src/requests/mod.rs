@@ -3,7 +3,7 @@
 //! ```text
 //! submit ── primary here? ── yes ─ execute ──────────── reply now, or when enough copies have confirmed
 //!                          └ no ── mirror of a hot key? ── reply now
-//!                                └ forward ───────────── reply when the primary has answered
+//!                                └ forward, in a batch ─ reply when the primary has answered
 //! neither is possible ──── queue ─ tried again at every tick and with every new topology
 //! a key is locked ──────── queue ─ tried again when a lock ends
 //! another client renews the value ── delayed, if this one wants to wait
@@ -16,14 +16,17 @@ pub mod awaited;
 mod calls;
 mod delayed;
 mod execute;
+mod execute_batch;
 mod forward;
+mod forward_table;
 mod later_writes;
 mod long_replies;
 pub mod mirror;
 mod no_touch;
 mod publish;
 mod queue;
-mod scripts;
+pub mod scripts;
+mod send_batch;
 mod transactions;
 
 use std::sync::{
@@ -50,10 +53,12 @@ use self::{
     calls::RoutedCall,
     delayed::{Delayed, Patience},
     execute::{Execution, known_command},
-    forward::{Forwards, Owner},
+    forward::Owner,
+    forward_table::Forwards,
     mirror::{Mirrors, Seen},
     no_touch::NoTouch,
     queue::{NotServed, Queued, Queues, Waiters},
+    send_batch::UnsentBatch,
 };
 use crate::{
     call::{CallContext, Shared},
@@ -107,6 +112,21 @@ struct Envelope {
 }
 
 impl Envelope {
+    fn new(origin: Origin, partition: Partition, command: Option<&'static Command>, body: Request, order: u64) -> Self {
+        Self {
+            origin,
+            partition,
+            database: Database::default(),
+            command,
+            body,
+            takes_pieces: false,
+            order,
+            detoured: false,
+            hot: false,
+            patience: Patience::default(),
+        }
+    }
+
     fn access(&self) -> Access {
         self.command.map_or_else(|| self.body.access(), |command| command.access)
     }
@@ -156,16 +176,19 @@ pub enum ListPart {
     Items,
 }
 
-/// What the commands of one batch share: one look at the topology and the clock.
+/// State of the commands that were read together: one topology, one reading of the clock, and the forwards that are not sent
+/// yet. Must be given to [`Node::send_forwards`](crate::Node::send_forwards) after the last command.
 pub struct BatchContext {
     routing: Guard<Arc<Routing>>,
     clock: Clock,
     random: u64,
+    /// At most one for each primary.
+    unsent: Vec<UnsentBatch>,
 }
 
 impl BatchContext {
     pub(crate) fn new(shared: &Shared, clock: Clock, random: u64) -> Self {
-        Self { routing: shared.view.routing(), clock, random }
+        Self { routing: shared.view.routing(), clock, random, unsent: Vec::new() }
     }
 
     /// Counter of the topology that this batch uses; 0 without one.
@@ -176,6 +199,17 @@ impl BatchContext {
     /// When the batch was read.
     pub fn clock(&self) -> Clock {
         self.clock
+    }
+
+    /// Whether this member is the partition's primary in the topology of this batch.
+    #[inline]
+    pub fn is_primary_of(&self, partition: Partition) -> bool {
+        self.routing.is_primary_of(partition)
+    }
+
+    /// The context for the next command.
+    fn call<'a>(&mut self, shared: &'a Shared, effects: &'a mut Effects) -> CallContext<'a> {
+        CallContext { shared, clock: self.clock, random: self.next_random(), effects }
     }
 
     /// A random number for the next command. Weyl's sequence is even enough for choosing samples.
@@ -255,8 +289,12 @@ impl Requests {
                     return Some(mirror::reply(value, writer));
                 }
                 Seen::Hot => hot = true,
+                Seen::Cold if !patience.waits() && self.collect(batch, request_id, routed, shared, effects) => {
+                    return None;
+                }
                 Seen::Cold => {}
             }
+            self.send_forwards(batch, shared, effects);
         }
         let queued = Queued { request: kept(hot), deadline, epoch: 0 };
         let mut cx = CallContext { shared, clock, random, effects };
@@ -306,7 +344,9 @@ impl Requests {
                     hint: None,
                     may_use_mirror: true,
                 };
-                self.submit(&mut batch, request_id, routed, None, shared, effects)
+                let reply = self.submit(&mut batch, request_id, routed, None, shared, effects);
+                self.send_forwards(&mut batch, shared, effects);
+                reply
             }
             Err(error) => Some(error),
         }
@@ -314,9 +354,7 @@ impl Requests {
 
     /// Whether a command for the partition can be executed here, as far as the topology tells, with none before it.
     fn is_here(&self, routing: &Routing, partition: Partition) -> bool {
-        routing.topology.as_ref().is_some_and(|topology| topology.assignment(partition).primary() == routing.me)
-            && self.queues.is_empty(partition)
-            && !self.queues.has_forwards(partition)
+        routing.is_primary_of(partition) && self.queues.is_empty(partition) && !self.queues.has_forwards(partition)
     }
 
     /// Executes a request or passes it on, if either is possible now; otherwise gives it back. `waiters` came before it.
@@ -371,19 +409,7 @@ impl Requests {
         command: Option<&'static Command>,
         body: Request,
     ) -> Envelope {
-        let order = self.next.fetch_add(1, Ordering::Relaxed);
-        Envelope {
-            origin,
-            partition,
-            database: Database::default(),
-            command,
-            body,
-            takes_pieces: false,
-            order,
-            detoured: false,
-            hot: false,
-            patience: Patience::default(),
-        }
+        Envelope::new(origin, partition, command, body, self.next.fetch_add(1, Ordering::Relaxed))
     }
 
     pub(crate) fn tick(&self, cx: &mut CallContext<'_>) {

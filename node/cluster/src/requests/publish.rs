@@ -21,12 +21,18 @@ use crate::{
 
 /// About the nanoseconds that one message takes, without its patterns and bytes.
 const MESSAGE_WORK: usize = 1000;
+/// About the nanoseconds that delivering a message takes for each subscriber.
+const SUBSCRIBER_WORK: usize = 100;
+/// A publisher may be ahead of the delivery by about so many nanoseconds of work (rule P4, limits of pub/sub).
+const PACED_WORK: usize = 20_000_000;
 
 /// A message that waits in its partition.
 pub(super) struct Published {
     /// The number of subscribers.
     pub(super) reply: Reply,
     recipients: Recipients,
+    /// With a longer backlog than this, the reply is delayed.
+    paced_backlog: usize,
 }
 
 impl Requests {
@@ -43,13 +49,13 @@ impl Requests {
             Ok(replica) => replica,
             Err(execution) => return execution,
         };
-        let Published { reply, recipients } = match publish(&mut replica, routed, cx) {
+        let Published { reply, recipients, paced_backlog } = match publish(&mut replica, routed, cx) {
             Ok(published) => published,
             Err(error) => return Execution::Answered(error, 0),
         };
         let sequence = replica.last().sequence;
-        let reply = if recipients.backlog() > PACED_BACKLOG {
-            replica.events.pace(origin.clone(), reply, recipients, cx.now());
+        let reply = if recipients.backlog() > paced_backlog {
+            replica.events.pace(origin.clone(), reply, recipients.catch_up(paced_backlog), cx.now());
             None
         } else {
             replica.answer_write(origin, reply, sequence, cx.now())
@@ -85,8 +91,11 @@ pub(super) fn publish(
         ));
     }
     replica.served.commands += 1;
+    let mut paced_backlog = PACED_BACKLOG;
     if let Some(event) = addressing.event {
+        let work = MESSAGE_WORK + addressing.work + SUBSCRIBER_WORK * addressing.receivers as usize;
+        paced_backlog = paced_backlog.min(event.weight() * PACED_WORK.div_ceil(work));
         replica.queue_addressed(event);
     }
-    Ok(Published { reply, recipients })
+    Ok(Published { reply, recipients, paced_backlog })
 }

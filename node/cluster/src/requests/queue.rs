@@ -172,12 +172,25 @@ impl Queues {
         self.by_partition[partition.index()].open_forwards.lock().clone()
     }
 
-    /// A request was forwarded. To be called while the forwards are locked.
-    pub(super) fn forwarded(&self, partition: Partition, to: OpenForwards) {
+    /// Whether a request may be sent directly to `primary` now without overtaking another one. To be called while the forwards
+    /// are locked.
+    pub(super) fn is_clear_for(&self, partition: Partition, primary: &MemberName) -> bool {
+        // In this order: a returned request is queued before its forward ends.
+        let takes_same_way = !self.has_forwards(partition)
+            || match &*self.by_partition[partition.index()].open_forwards.lock() {
+                OpenForwards::None => true,
+                OpenForwards::To(member) => member == primary,
+                OpenForwards::Detour => false,
+            };
+        takes_same_way && self.is_empty(partition)
+    }
+
+    /// Counts a forward to `primary`, or with none to a third member. To be called while the forwards are locked.
+    pub(super) fn forwarded(&self, partition: Partition, primary: Option<&MemberName>) {
         let queue = &self.by_partition[partition.index()];
         let mut open = queue.open_forwards.lock();
         if queue.forwards.fetch_add(1, Ordering::AcqRel) == 0 {
-            *open = to;
+            *open = primary.cloned().map_or(OpenForwards::Detour, OpenForwards::To);
         }
     }
 
@@ -367,10 +380,10 @@ fn is_from_peer(queued: &Queued) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use mizuya_store::commands::{Database, request::Request};
+    use mizuya_store::commands::request::Request;
 
     use super::*;
-    use crate::{origin::RequestId, requests::delayed::Patience};
+    use crate::origin::RequestId;
 
     fn queued(order: u64, from_peer: bool) -> Queued {
         let peer = Origin::Peer {
@@ -385,19 +398,7 @@ mod tests {
         };
         let client = Origin::Client(RequestId { connection: 1, request: order, part: 0 });
         let origin = if from_peer { peer } else { client };
-        let partition = Partition(0);
-        let request = Envelope {
-            origin,
-            partition,
-            database: Database::default(),
-            command: None,
-            body: Request::KillScripts,
-            takes_pieces: false,
-            order,
-            detoured: false,
-            hot: false,
-            patience: Patience::default(),
-        };
+        let request = Envelope::new(origin, Partition(0), None, Request::KillScripts, order);
         Queued { request, deadline: Millis(0), epoch: 0 }
     }
 

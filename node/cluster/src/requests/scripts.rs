@@ -2,27 +2,99 @@
 //!
 //! The script can't wait meanwhile. If it needs another partition, a locked key or more than its limits, it is stopped, and the caller
 //! undoes its changes.
+//!
+//! Most scripts are locks and rate limiters with one key. On the key's primary they run straight from the client's buffer, like any
+//! other command. All others need a [task](crate::multi).
 
 use mizuya_script::{Call, Limits};
 use mizuya_store::{
     commands::{
-        borrow_args,
-        request::{KeySet, Script},
-        script::Calls,
+        borrow_args, partition_of_only_key,
+        request::{KeySet, Script, size_of_args},
+        script::{Arguments, Calls, Rights, access_of},
         transaction::only_partition,
     },
     entries::mix,
     resp::{Declined, Reply},
 };
+use smallvec::SmallVec;
 
 use super::{
-    Requests, RoutedCommand,
+    BatchContext, Requests, RoutedCommand,
+    execute::{Execution, Needs},
     transactions::{Allowance, Halt, Scope},
 };
-use crate::{call::CallContext, executor::MAX_ATOMIC_SCRIPT_TIME, replica::Replica};
+use crate::{
+    call::{CallContext, Shared},
+    effects::Effects,
+    executor::MAX_ATOMIC_SCRIPT_TIME,
+    origin::{Origin, RequestId},
+    replica::{MAX_QUEUE_WAIT, Replica},
+};
+
+/// The result of [`Node::try_local_script`](crate::Node::try_local_script).
+#[derive(Debug, PartialEq)]
+pub enum LocalScript {
+    Answered(Reply),
+    /// The script has run. Its reply comes later, as an effect.
+    AwaitsReplicas,
+    /// The script has had no effect, and must run as a task.
+    NeedsTask,
+}
+
+/// One call of a script, borrowed from a client's buffer or from a [`Script`].
+#[derive(Clone, Copy)]
+struct Invocation<'a> {
+    source: &'a [u8],
+    arguments: Arguments<'a>,
+    rights: Rights<'a>,
+}
 
 impl Requests {
-    pub(super) fn run_script(
+    /// Runs `EVAL` or a relative if this member is the primary of its keys, and the script has never needed another partition.
+    pub(crate) fn try_local_script(
+        &self,
+        batch: &mut BatchContext,
+        request_id: RequestId,
+        routed: RoutedCommand<'_>,
+        permissions: Option<&[u8]>,
+        shared: &Shared,
+        effects: &mut Effects,
+    ) -> LocalScript {
+        let RoutedCommand { command, partition, database, args, .. } = routed;
+        if shared.executor.keeps_nothing || !self.is_here(&batch.routing, partition) {
+            return LocalScript::NeedsTask;
+        }
+        let known = shared.executor.known_scripts.called_by(command, args);
+        let Some(known) = known.filter(|known| known.stays_in_its_partition()) else { return LocalScript::NeedsTask };
+        // The task answers invalid calls.
+        let (Ok(arguments), Ok(access)) = (Arguments::parse(args), access_of(&known.source, command)) else {
+            return LocalScript::NeedsTask;
+        };
+        let invocation = Invocation { source: &known.source, arguments, rights: Rights { access, permissions } };
+        let mut words = SmallVec::<[&[u8]; 8]>::from_slice(&[invocation.source]);
+        words.extend_from_slice(arguments.keys);
+        words.extend_from_slice(arguments.args);
+        let needs = Needs { access, may_grow: true, words: &words };
+        let scope = Scope { origin: &Origin::Client(request_id), partition, database };
+        let cx = &mut CallContext { shared, clock: batch.clock, random: batch.next_random(), effects };
+        let execution = Self::execute_atomically(scope, needs, cx.clock + MAX_QUEUE_WAIT, cx, |replica, cx| {
+            replica.begin_undoable();
+            self.run_script(replica, scope, invocation, &mut Allowance::new(size_of_args(&words), cx), cx)
+        });
+        match execution {
+            Execution::Answered(Reply::Declined(Declined::NeedsOtherPartitions), _) => {
+                known.record_run(false);
+                LocalScript::NeedsTask
+            }
+            Execution::Answered(reply, _) => LocalScript::Answered(reply),
+            Execution::AwaitsCopies => LocalScript::AwaitsReplicas,
+            Execution::RetryUntil(_) | Execution::Locked(_) => LocalScript::NeedsTask,
+        }
+    }
+
+    /// Runs a script that a task or another member has sent.
+    pub(super) fn run_sent_script(
         &self,
         replica: &mut Replica,
         scope: Scope<'_>,
@@ -30,25 +102,39 @@ impl Requests {
         allowance: &mut Allowance,
         cx: &mut CallContext<'_>,
     ) -> Result<Reply, Halt> {
+        let arguments = Arguments { keys: &borrow_args(&script.keys), args: &borrow_args(&script.args) };
+        let invocation = Invocation { source: &script.source, arguments, rights: script.into() };
+        self.run_script(replica, scope, invocation, allowance, cx)
+    }
+
+    fn run_script(
+        &self,
+        replica: &mut Replica,
+        scope: Scope<'_>,
+        invocation: Invocation<'_>,
+        allowance: &mut Allowance,
+        cx: &mut CallContext<'_>,
+    ) -> Result<Reply, Halt> {
         let Scope { origin, partition, database } = scope;
+        let Invocation { source, arguments: Arguments { keys, args }, rights } = invocation;
         let executor = &cx.shared.executor;
         let clock = cx.clock;
-        let mut calls = Calls::new(script, database, executor.authorize(), &executor.default_map, || {
+        let mut calls = Calls::new(rights, database, executor.authorize(), &executor.default_map, || {
             executor.time_in_micros(clock)
         });
-        let keys = borrow_args(&script.keys);
-        let args = borrow_args(&script.args);
         let limits = Limits::new(MAX_ATOMIC_SCRIPT_TIME, executor.max_value());
         cx.random = mix(cx.random);
-        let call = Call { text: &script.source, keys: &keys, args: &args, limits, random: cx.random };
+        let call = Call { text: source, keys, args, limits, random: cx.random };
         let mut locked = None;
         let ran = mizuya_script::run(call, &executor.interrupt, |args| {
             let command = match calls.resolve(args) {
                 Ok(command) => command,
                 Err(reply) => return Ok(reply),
             };
+            let needed = partition_of_only_key(command, args, executor.partitions)
+                .or_else(|| only_partition(command, args, executor.partitions));
             // A message is published from the script's partition, so that the script stays atomic (rule P2, order after writes).
-            if !command.is_publish() && only_partition(command, args, executor.partitions) != Some(partition) {
+            if !command.is_publish() && needed != Some(partition) {
                 return Err(Reply::Declined(Declined::NeedsOtherPartitions));
             }
             if replica.has_locks() && !mutant!("script_of_one_partition_ignores_locks") {

@@ -2,6 +2,7 @@
 //! keys; rule C6, scripts).
 
 use mizuya_store::{
+    clock::Millis,
     commands::{
         Access, Database, MAX_WORK, borrow_args,
         command_table::{self, Cost},
@@ -44,7 +45,7 @@ pub(super) struct Allowance {
 }
 
 impl Allowance {
-    fn new(request_bytes: usize, cx: &CallContext<'_>) -> Self {
+    pub(super) fn new(request_bytes: usize, cx: &CallContext<'_>) -> Self {
         Self { reply_bytes: 0, written_bytes: 0, request_bytes, work_before: cx.effects.work }
     }
 
@@ -67,32 +68,43 @@ impl Requests {
     pub(super) fn execute_together(&self, queued: &Queued, cx: &mut CallContext<'_>) -> Execution {
         let Envelope { origin, partition, database, body, .. } = &queued.request;
         let words = body.words();
-        let access = body.access();
-        let needs = Needs { access, may_grow: body.cost() == Cost::Large, words: &words };
-        let mut replica = match Self::admit(*partition, needs, queued.deadline, cx) {
-            Ok(replica) => replica,
-            Err(execution) => return execution,
-        };
-        let before = replica.last().sequence;
-        let result = match body {
+        let needs = Needs { access: body.access(), may_grow: body.cost() == Cost::Large, words: &words };
+        let scope = Scope { origin, partition: *partition, database: *database };
+        Self::execute_atomically(scope, needs, queued.deadline, cx, |replica, cx| match body {
             Request::Script(script) => {
                 replica.begin_undoable();
-                let scope = Scope { origin, partition: *partition, database: *database };
-                self.run_script(&mut replica, scope, script, &mut Allowance::new(size_of_args(&words), cx), cx)
+                self.run_sent_script(replica, scope, script, &mut Allowance::new(size_of_args(&words), cx), cx)
             }
             Request::Transaction(transaction) => {
                 if let Some(keys) = replica.has_locks().then(|| transaction.keys())
                     && replica.is_locked(&keys, cx.now())
                 {
-                    return Execution::Locked(keys);
+                    return Err(Halt::Locked(keys));
                 }
                 if transaction.at_limit == AtLimit::Undo {
                     replica.begin_undoable();
                 }
-                self.execute_steps(&mut replica, origin, *partition, transaction, cx)
+                self.execute_steps(replica, origin, *partition, transaction, cx)
             }
             _ => Err(Halt::TOO_LARGE),
+        })
+    }
+
+    /// Calls `run` under the partition's lock. Its changes are replicated together, or undone if it halts.
+    pub(super) fn execute_atomically(
+        scope: Scope<'_>,
+        needs: Needs<'_>,
+        deadline: Millis,
+        cx: &mut CallContext<'_>,
+        run: impl FnOnce(&mut Replica, &mut CallContext<'_>) -> Result<Reply, Halt>,
+    ) -> Execution {
+        let Scope { origin, partition, .. } = scope;
+        let mut replica = match Self::admit(partition, needs, deadline, cx) {
+            Ok(replica) => replica,
+            Err(execution) => return execution,
         };
+        let before = replica.last().sequence;
+        let result = run(&mut replica, cx);
         if result.is_err() && !mutant!("stopped_script_keeps_its_changes") {
             cx.shared.partitions.accounted(&mut replica, Replica::undo_changes);
         }
@@ -100,7 +112,7 @@ impl Requests {
         match result {
             Err(Halt::Locked(keys)) => Execution::Locked(keys),
             Err(Halt::Failed(reply)) => Execution::Answered(reply, 0),
-            Ok(reply) if access == Access::Read && replica.last().sequence == before => {
+            Ok(reply) if needs.access == Access::Read && replica.last().sequence == before => {
                 let reply = replica.answer_read(origin, reply, cx.now());
                 if reply.is_none() {
                     cx.schedule_replication(&mut replica);
@@ -146,7 +158,7 @@ impl Requests {
                 Step::Script(..) if stops || allowance.is_used_up(cx) => Err(Halt::TOO_LARGE),
                 Step::Script(database, script) => {
                     let scope = Scope { origin, partition, database: *database };
-                    let result = self.run_script(replica, scope, script, &mut allowance, cx);
+                    let result = self.run_sent_script(replica, scope, script, &mut allowance, cx);
                     result.inspect(|reply| allowance.reply_bytes += reply.size_hint())
                 }
             };

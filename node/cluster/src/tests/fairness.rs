@@ -19,7 +19,14 @@ fn frames_until_sent(net: &Net, busy: Partition, other: Partition) -> usize {
     for number in 1..100 {
         set(busy, long(), number);
         let frame = node.take_messages(&net.nodes[1].1, FRAME, net.clock);
-        let is_other = |message: &Message| matches!(message, Message::Append(append) if append.partition == other && !append.records.is_empty());
+        let is_other = |message: &Message| {
+            let Message::Appends(appends) = message else { return false };
+            appends
+                .decode(net.clock.now)
+                .unwrap()
+                .iter()
+                .any(|(append, _)| append.partition == other && append.records > 0)
+        };
         if frame.iter().any(is_other) {
             return number;
         }
@@ -50,4 +57,26 @@ fn forwarded_commands_with_long_values_do_not_hold_back_changes() {
     let net = Net::new(2, MemberQuorum::Fixed(1));
     let frames = frames_until_sent(&net, led_by(&net, 1)[0], led_by(&net, 0)[0]);
     assert!(frames <= 2, "after {frames} frames");
+}
+
+/// Rule W14, flat batches.
+#[test]
+fn writes_to_all_partitions_take_one_message_and_are_answered_by_one_confirmation() {
+    let mut net = Net::new(2, MemberQuorum::Fixed(1));
+    net.step();
+    let own = led_by(&net, 0);
+    let mut effects = Effects::default();
+    for (request, partition) in (0..).zip(&own) {
+        let args = ["SET", "key", "value"].map(Bytes::from);
+        let request_id = RequestId { connection: 1, request, part: 0 };
+        assert_eq!(net.nodes[0].0.submit(request_id, *partition, &args, net.clock, 1, &mut effects), None);
+    }
+    for (from, to) in [(&net.nodes[0], &net.nodes[1]), (&net.nodes[1], &net.nodes[0])] {
+        assert!(effects.replies.is_empty());
+        let mut frame = from.0.take_messages(&to.1, 1 << 20, net.clock);
+        assert_eq!(frame.len(), 1, "{frame:?}");
+        to.0.receive(&from.1, from.2, frame.remove(0), net.clock, 1, &mut effects);
+    }
+    assert!(own.len() > 1);
+    assert_eq!(effects.replies.len(), own.len());
 }

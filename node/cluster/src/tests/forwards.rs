@@ -3,15 +3,16 @@
 use mizuya_store::{
     commands::Database,
     commands::request::Request,
-    entries::{Op, Record, Tags},
+    entries::{Op, Tags},
     version::{PartitionEpoch, Version},
 };
 
 use super::*;
 use crate::{
     effects::LongReply,
+    flat::{Append, Appends, AppendsWriter, Confirms, write_record},
     membership::member::Intent,
-    message::{Append, Forward, Forwarded, Message},
+    message::{Forward, Forwarded, Message},
     origin::RequestId,
     requests::MIN_PREFETCH_BATCH,
 };
@@ -86,7 +87,7 @@ fn commands_are_forwarded_while_a_stream_can_bring_the_reply() {
         }
         net.submit(0, partition, u64::from(has_another), &["GET", "key"], &mut effects);
         let messages = take_all(&net.nodes[0].0, peer, 1 << 20, net.clock);
-        let is_forwarded = messages.iter().any(|message| matches!(message, Message::Forward(_)));
+        let is_forwarded = messages.iter().any(|message| matches!(message, Message::ForwardBatch(_)));
         assert_eq!(is_forwarded, has_another, "{messages:?}");
     }
 }
@@ -263,16 +264,12 @@ fn messages_for_partitions_that_are_not_there_change_nothing() {
     let key = Bytes::from_static(b"key");
     let map = node.shared.partitions.default_map.clone();
     let op = Op::Put { map, key: key.clone(), value: key.clone(), expires: None, tags: Tags::default() };
-    let record = Record { version: Version::default(), op };
-    let append = Append {
-        partition,
-        epoch: PartitionEpoch(1),
-        previous: Version::default(),
-        records: vec![record],
-        high_watermark: 0,
-        read_barrier: 0,
-        digest: None,
-    };
+    let mut record = Vec::new();
+    write_record(&mut record, Version::default(), Version::default(), &mut op.change());
+    let mut appends = AppendsWriter::default();
+    for _ in 0..MIN_PREFETCH_BATCH {
+        appends.push(&Append { partition, epoch: PartitionEpoch(1), records: 1, ..Append::default() }, &record, []);
+    }
     let args = vec![Bytes::from_static(b"GET"), key];
     let forward = Forward {
         id: 1,
@@ -287,7 +284,7 @@ fn messages_for_partitions_that_are_not_there_change_nothing() {
         room: u32::MAX,
         request: 1,
     };
-    let both = [Message::Append(append), Message::Forward(forward)];
+    let both = [Message::Appends(appends.finish(net.clock.now).unwrap()), Message::Forward(forward)];
     let messages: Vec<Message> = std::iter::repeat_n(both, MIN_PREFETCH_BATCH).flatten().collect();
     node.prefetch_for(&messages);
     let bytes = node.bytes();
@@ -295,4 +292,18 @@ fn messages_for_partitions_that_are_not_there_change_nothing() {
         node.receive(name, generation, message, net.clock, 1, &mut Effects::default());
     }
     assert_eq!(node.bytes(), bytes);
+}
+
+#[test]
+fn malformed_appends_and_confirmations_are_dropped_and_logged_once() {
+    let mut net = Net::new(2, MemberQuorum::Auto);
+    let noise = Bytes::from_static(&[0, 0, 0x80]);
+    let mut effects = Effects::default();
+    let appends = Appends { flat: noise.clone(), ..Appends::default() };
+    for message in [Message::Confirms(Confirms(noise)), Message::Appends(appends)] {
+        net.nodes[0].0.receive(&net.nodes[1].1, net.nodes[1].2, message, net.clock, 1, &mut effects);
+    }
+    let [notice] = &effects.notices[..] else { panic!("{:?}", effects.notices) };
+    assert!(notice.text.contains("malformed replication message"), "{}", notice.text);
+    assert_eq!(net.call(0, Partition(0), &["SET", "key", "value"]), Reply::OK);
 }

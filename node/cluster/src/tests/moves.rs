@@ -75,7 +75,7 @@ fn a_peer_that_answers_nothing_is_sent_a_bounded_number_of_bytes() {
             // From the first chunk on nothing reaches the new member, so it answers none.
             sent += frame.iter().filter(|message| is_chunk(message)).map(Message::weight).sum::<usize>();
             ticks += usize::from(sent > 0 && frame.is_empty());
-            frame.retain(|message| sent == 0 || !matches!(message, Message::Append(_) | Message::Chunk(Chunk { .. })));
+            frame.retain(|message| sent == 0 || !matches!(message, Message::Appends(_) | Message::Chunk(Chunk { .. })));
             let said = frame.len();
             for message in frame {
                 net.nodes[1].0.receive(&a, generation, message, net.clock, 1, &mut effects);

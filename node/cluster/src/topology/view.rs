@@ -23,6 +23,11 @@ pub struct Routing {
 }
 
 impl Routing {
+    #[inline]
+    pub(crate) fn is_primary_of(&self, partition: Partition) -> bool {
+        self.topology.as_ref().is_some_and(|topology| topology.assignment(partition).primary() == self.me)
+    }
+
     /// The member that answers for a partition.
     pub fn primary(&self, partition: Partition) -> Option<&MemberName> {
         let topology = self.topology.as_ref()?;

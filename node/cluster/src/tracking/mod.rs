@@ -19,7 +19,7 @@ use mizuya_store::{
 use self::table::Table;
 use crate::{
     Node,
-    event::{Event, KeyChange, Ticket},
+    event::{Event, InterestTicket, KeyChange},
     origin::{Origin, RequestId},
     topology::ClusterId,
 };
@@ -105,7 +105,7 @@ pub struct Tracking {
     broadcasts: BTreeMap<Bytes, Vec<u64>>,
     table: Table,
     /// No connection has read a key before this ticket was confirmed.
-    first_ticket: Ticket,
+    first_ticket: InterestTicket,
     /// At the last check.
     followed: FollowedPartitions,
     /// The templates of `loads` whose rows could not be used at the last check.
@@ -114,7 +114,7 @@ pub struct Tracking {
 
 impl Tracking {
     /// Starts tracking for a connection, or changes its mode. It must not read before `ticket` is confirmed (rule E2, confirmed interests).
-    pub fn enable(&mut self, connection: u64, listener: Listener, ticket: Ticket, node: &Node, now: Millis) {
+    pub fn enable(&mut self, connection: u64, listener: Listener, ticket: InterestTicket, node: &Node, now: Millis) {
         if self.listeners.is_empty() {
             self.first_ticket = ticket;
             self.followed = followed_partitions(node, |_| true);
@@ -181,15 +181,14 @@ impl Tracking {
 
     fn key_changed(&mut self, KeyChange { key, database, writer }: &KeyChange, node: &Node, out: &mut Invalidations) {
         let generation = node.config().identity.generation;
-        let is_told = |connection: u64| {
-            let is_writer =
-                || Origin::Client(RequestId { connection, request: 0, part: 0 }).connection(generation) == *writer;
-            self.listeners.get(&connection).map(|listener| !listener.ignores_own_writes || !is_writer())
+        let ignores_change = |connection: u64| {
+            self.listeners.get(&connection).is_some_and(|listener| listener.ignores_own_writes)
+                && Origin::Client(RequestId { connection, request: 0, part: 0 }).connection(generation) == *writer
         };
         // The writer stays a reader, because it keeps the value that it wrote.
         let readers =
-            self.table.take(partition_of(key, node.config().partitions), key, |reader| is_told(reader) != Some(false));
-        for reader in readers.into_iter().filter(|reader| is_told(*reader).is_some()) {
+            self.table.take(partition_of(key, node.config().partitions), key, |reader| !ignores_change(reader));
+        for reader in readers.into_iter().filter(|reader| self.listeners.contains_key(reader)) {
             out.add(reader, InvalidatedKey { key: key.clone(), broadcast_in: None });
         }
         if database.is_none() || self.broadcasts.is_empty() {
@@ -197,7 +196,7 @@ impl Tracking {
         }
         let prefixes = (0..=key.len().min(MAX_PREFIX_BYTES)).map(|length| &key[..length]);
         for connection in prefixes.filter_map(|prefix| self.broadcasts.get(prefix)).flatten() {
-            if is_told(*connection) == Some(true) {
+            if !ignores_change(*connection) {
                 out.add(*connection, InvalidatedKey { key: key.clone(), broadcast_in: *database });
             }
         }

@@ -22,7 +22,7 @@ pub(in crate::client) struct Addresses {
 
 /// The two ends of a client's connection, and the name of the node at the local end.
 #[derive(Clone, Copy)]
-pub(in crate::client) struct Origin<'a> {
+pub(in crate::client) struct ConnectionEnds<'a> {
     pub(in crate::client) peer: IpAddr,
     pub(in crate::client) local: SocketAddr,
     pub(in crate::client) node_name: &'a str,
@@ -58,18 +58,18 @@ impl Addresses {
     }
 
     /// Returns the one address for a cluster-aware client, or none if the client can reach every node by its name.
-    pub(in crate::client) fn single_endpoint(&self, origin: Origin<'_>) -> Option<Endpoint> {
-        if self.reaches_every_node(origin) {
+    pub(in crate::client) fn single_endpoint(&self, ends: ConnectionEnds<'_>) -> Option<Endpoint> {
+        if self.reaches_every_node(ends) {
             return None;
         }
         self.announce.as_deref().and_then(Endpoint::parse).or_else(|| {
             let service = self.service.as_deref().and_then(Endpoint::parse);
-            Some(Endpoint { host: String::new(), port: service.map_or(origin.local.port(), |service| service.port) })
+            Some(Endpoint { host: String::new(), port: service.map_or(ends.local.port(), |service| service.port) })
         })
     }
 
-    fn reaches_every_node(&self, origin: Origin<'_>) -> bool {
-        let Origin { peer, local, node_name } = origin;
+    fn reaches_every_node(&self, ends: ConnectionEnds<'_>) -> bool {
+        let ConnectionEnds { peer, local, node_name } = ends;
         if let Some(networks) = &self.pod_networks {
             return networks.iter().any(|network| network.contains(&peer));
         }
@@ -108,9 +108,9 @@ mod tests {
         for (case, peer, local, networks, expected) in cases {
             let pod_networks = networks.map(|list| list.iter().map(|network| network.parse().unwrap()).collect());
             let addresses = Addresses { pod_networks, ..Addresses::default() };
-            let origin =
-                Origin { peer: peer.parse().unwrap(), local: local.parse().unwrap(), node_name: "x-0.x-peers" };
-            assert_eq!(addresses.single_endpoint(origin).is_none(), expected, "{case}");
+            let ends =
+                ConnectionEnds { peer: peer.parse().unwrap(), local: local.parse().unwrap(), node_name: "x-0.x-peers" };
+            assert_eq!(addresses.single_endpoint(ends).is_none(), expected, "{case}");
         }
     }
 }

@@ -16,7 +16,7 @@ use mizuya_wire::settings::Mode;
 
 use super::{CommandContext, help, subcommand};
 use crate::{
-    client::access::addresses::{Endpoint, Origin},
+    client::access::addresses::{ConnectionEnds, Endpoint},
     engine::Engine,
 };
 
@@ -68,8 +68,8 @@ impl View {
     fn new(context: &CommandContext<'_>, topology: Option<Arc<Topology>>) -> Self {
         let own = &context.engine.identity().name;
         let client = context.client;
-        let origin = Origin { peer: client.peer().ip(), local: client.local_address(), node_name: own.as_str() };
-        let Some(endpoint) = context.access.connections.addresses().single_endpoint(origin) else {
+        let ends = ConnectionEnds { peer: client.peer().ip(), local: client.local_address(), node_name: own.as_str() };
+        let Some(endpoint) = context.access.connections.addresses().single_endpoint(ends) else {
             return Self { topology, own: own.clone() };
         };
         let topology = topology.and_then(|topology| single_node(&topology, &endpoint)).map(Arc::new);

@@ -3,21 +3,26 @@
 use std::{
     collections::VecDeque,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicU64, Ordering},
     },
 };
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use mizuya_cluster::event::Interest;
-use mizuya_store::{commands::Database, resp::Reply};
+use mizuya_store::{
+    commands::Database,
+    resp::{Protocol, Reply},
+};
 use parking_lot::Mutex;
 
 use crate::{engine::Engine, memory::client_memory::ClientMemory};
 
-/// Memory of a push beside its encoded bytes, and of its place in one mailbox.
+/// Memory of a message or other push beside its encoded bytes, and of its place in one mailbox.
 const PUSH_OVERHEAD: usize = 256;
 const SLOT_BYTES: usize = 16;
+/// A larger push is not encoded in advance: connections share its long values instead of copying them.
+const MAX_ENCODED_BYTES: usize = 16 << 10;
 
 /// Decides what the session checks before it writes a push.
 #[derive(Clone, Copy)]
@@ -33,27 +38,53 @@ pub(in crate::client) enum PushKind {
 
 /// A push that many mailboxes may share. Its memory is charged once.
 pub(in crate::client) struct Push {
+    /// [`Reply::NextItems`] for several messages of one subscription.
     pub(in crate::client) reply: Reply,
     pub(in crate::client) kind: PushKind,
     /// The subscription that a message is for.
     pub(in crate::client) interest: Option<Interest>,
     /// The key of a keyspace event.
     pub(in crate::client) key: Option<(Database, Bytes)>,
+    /// By protocol, made by the first connection that needs it.
+    encoded: [OnceLock<BytesMut>; 2],
     bytes: usize,
     memory: Arc<ClientMemory>,
 }
 
 impl Push {
     pub(in crate::client) fn new(reply: Reply, memory: &Arc<ClientMemory>) -> Self {
-        let bytes = reply.size_hint() + PUSH_OVERHEAD;
+        let count = if let Reply::NextItems(messages) = &reply { messages.len() } else { 1 };
+        let bytes = reply.size_hint() + count * PUSH_OVERHEAD;
         memory.replies.add(bytes);
-        Self { reply, kind: PushKind::Message, interest: None, key: None, bytes, memory: memory.clone() }
+        let encoded = Default::default();
+        Self { reply, kind: PushKind::Message, interest: None, key: None, encoded, bytes, memory: memory.clone() }
+    }
+
+    pub(in crate::client) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns the bytes for the socket, unless the push is large.
+    pub(in crate::client) fn encoded(&self, protocol: Protocol) -> Option<&[u8]> {
+        let cell = &self.encoded[usize::from(protocol == Protocol::Resp3)];
+        if let Some(encoded) = cell.get() {
+            return Some(encoded);
+        }
+        let size = self.reply.size_hint();
+        let encode = || {
+            let mut encoded = BytesMut::with_capacity(size);
+            self.reply.encode(protocol, &mut encoded);
+            self.memory.replies.add(encoded.len());
+            encoded
+        };
+        (size <= MAX_ENCODED_BYTES).then(|| &cell.get_or_init(encode)[..])
     }
 }
 
 impl Drop for Push {
     fn drop(&mut self) {
-        self.memory.replies.subtract(self.bytes);
+        let encoded: usize = self.encoded.iter().filter_map(OnceLock::get).map(BytesMut::len).sum();
+        self.memory.replies.subtract(self.bytes + encoded);
     }
 }
 
@@ -83,14 +114,16 @@ impl Mailbox {
         Self { connection, queue: Mutex::default(), engine, memory, closed_slow }
     }
 
-    /// Never waits. A connection whose client is too far behind is closed instead.
-    pub(in crate::client) fn push(&self, reply: Reply, kind: PushKind) {
+    /// As [`Mailbox::push_shared`], for a push that only this connection gets.
+    pub(in crate::client) fn push(self: &Arc<Self>, reply: Reply, kind: PushKind, wakeups: &mut Wakeups) {
         let mut push = Push::new(reply, &self.memory);
         push.kind = kind;
-        self.push_shared(&Arc::new(push));
+        wakeups.unshared_bytes += push.bytes;
+        self.push_shared(&Arc::new(push), wakeups);
     }
 
-    pub(in crate::client) fn push_shared(&self, push: &Arc<Push>) {
+    /// Never waits. A connection whose client is too far behind is closed instead.
+    pub(in crate::client) fn push_shared(self: &Arc<Self>, push: &Arc<Push>, wakeups: &mut Wakeups) {
         let mut queue = self.queue.lock();
         if queue.is_closed {
             return;
@@ -102,10 +135,8 @@ impl Mailbox {
         self.memory.replies.add(SLOT_BYTES);
         queue.bytes += push.bytes;
         queue.pushes.push_back(push.clone());
-        let is_first = queue.pushes.len() == 1;
-        drop(queue);
-        if is_first {
-            self.engine.replies().wake(self.connection);
+        if queue.pushes.len() == 1 {
+            wakeups.mailboxes.push_back(self.clone());
         }
     }
 
@@ -141,5 +172,31 @@ impl Mailbox {
     pub(in crate::client) fn close_as_slow(&self) {
         self.closed_slow.fetch_add((!self.is_closed()).into(), Ordering::Relaxed);
         self.close();
+    }
+}
+
+/// The mailboxes that have got their first push, and whose connections don't know yet. Dropping it wakes them all.
+#[derive(Default)]
+pub(in crate::client) struct Wakeups {
+    mailboxes: VecDeque<Arc<Mailbox>>,
+    unshared_bytes: usize,
+}
+
+impl Wakeups {
+    /// The memory of the pushes for single connections since the last wakeup.
+    pub(in crate::client) fn unshared_bytes(&self) -> usize {
+        self.unshared_bytes
+    }
+
+    /// Returns false if no connection is left.
+    pub(in crate::client) fn wake_next(&mut self) -> bool {
+        self.unshared_bytes = 0;
+        self.mailboxes.pop_front().inspect(|mailbox| mailbox.engine.replies().wake(mailbox.connection)).is_some()
+    }
+}
+
+impl Drop for Wakeups {
+    fn drop(&mut self) {
+        while self.wake_next() {}
     }
 }

@@ -16,11 +16,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use mizuya_cluster::event::{Interest, InterestKind, Ticket};
+use mizuya_cluster::event::{Interest, InterestKind, InterestTicket};
 use mizuya_store::resp::Reply;
 use parking_lot::Mutex;
 
-pub(super) use self::mailbox::{Mailbox, Push, PushKind};
+pub(super) use self::mailbox::{Mailbox, Push, PushKind, Wakeups};
 use self::{monitors::Monitors, trackers::Trackers};
 
 /// Memory of a subscription beside its name.
@@ -34,7 +34,7 @@ const SUBSCRIPTION_BYTES: (u64, u64) = (4 << 20, 64 << 20);
 pub(super) struct Pushes {
     subscriptions: Mutex<Subscriptions>,
     /// By connection.
-    unconfirmed: Mutex<BTreeMap<u64, Ticket>>,
+    unconfirmed: Mutex<BTreeMap<u64, InterestTicket>>,
     /// Connections with at least one subscription.
     pub(super) subscribers: AtomicU64,
     pub(super) pushed_messages: AtomicU64,
@@ -107,24 +107,26 @@ impl Pushes {
         self.subscriptions.lock().patterns.keys().cloned().collect()
     }
 
-    /// Has each connection once for each of its subscriptions.
-    pub(super) fn all_subscribers(&self) -> Vec<Arc<Mailbox>> {
-        self.subscriptions.lock().mailboxes.values().cloned().collect()
+    /// Returns each connection once for each of its selected subscriptions.
+    pub(super) fn subscribers_where(&self, is_selected: impl Fn(&Interest) -> bool) -> Vec<Arc<Mailbox>> {
+        let subscriptions = self.subscriptions.lock();
+        let selected = subscriptions.mailboxes.iter().filter(|((interest, _), _)| is_selected(interest));
+        selected.map(|(_, mailbox)| mailbox.clone()).collect()
     }
 
     /// The connection is woken when the ticket is confirmed.
-    pub(super) fn await_confirmation(&self, connection: u64, ticket: Ticket) {
+    pub(super) fn await_confirmation(&self, connection: u64, ticket: InterestTicket) {
         self.unconfirmed.lock().insert(connection, ticket);
     }
 
-    pub(super) fn cancel_confirmation(&self, connection: u64, ticket: Ticket) {
+    pub(super) fn cancel_confirmation(&self, connection: u64, ticket: InterestTicket) {
         let mut unconfirmed = self.unconfirmed.lock();
         if unconfirmed.get(&connection) == Some(&ticket) {
             unconfirmed.remove(&connection);
         }
     }
 
-    pub(super) fn take_confirmed(&self, confirmed: Ticket) -> Vec<u64> {
+    pub(super) fn take_confirmed(&self, confirmed: InterestTicket) -> Vec<u64> {
         let mut unconfirmed = self.unconfirmed.lock();
         unconfirmed.extract_if(.., |_, ticket| *ticket <= confirmed).map(|(connection, _)| connection).collect()
     }

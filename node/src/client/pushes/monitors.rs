@@ -11,7 +11,7 @@ use mizuya_store::{
 use mizuya_wire::activity::printable;
 use parking_lot::Mutex;
 
-use super::mailbox::{Mailbox, PushKind};
+use super::mailbox::{Mailbox, PushKind, Wakeups};
 use crate::engine::unix_micros;
 
 /// Lines that one node sends in a second. Further commands are skipped.
@@ -68,10 +68,10 @@ impl Monitors {
     }
 
     /// Gives a line of any node to this node's monitors.
-    pub(in crate::client) fn deliver(&self, line: &Bytes) {
+    pub(in crate::client) fn deliver(&self, line: &Bytes, wakeups: &mut Wakeups) {
         let line = String::from_utf8_lossy(line).into_owned();
         let reply = if line.starts_with(OVERLOADED) { Reply::Error(line) } else { Reply::Status(line) };
-        self.mailboxes.lock().values().for_each(|mailbox| mailbox.push(reply.clone(), PushKind::MonitorLine));
+        self.mailboxes.lock().values().for_each(|mailbox| mailbox.push(reply.clone(), PushKind::MonitorLine, wakeups));
     }
 }
 

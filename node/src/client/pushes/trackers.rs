@@ -4,7 +4,7 @@ use std::{collections::HashMap, sync::Arc};
 
 use bytes::Bytes;
 use mizuya_cluster::{
-    event::Ticket,
+    event::InterestTicket,
     tracking::{CHECK_INTERVAL, InvalidatedKey, Invalidation, Invalidations, Listener, Tracking},
 };
 use mizuya_store::resp::Reply;
@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::mailbox::{Mailbox, PushKind};
+use super::mailbox::{Mailbox, PushKind, Wakeups};
 use crate::engine::Engine;
 
 #[derive(Default)]
@@ -32,7 +32,7 @@ impl Trackers {
         self: &Arc<Self>,
         mailbox: Arc<Mailbox>,
         listener: Listener,
-        ticket: Ticket,
+        ticket: InterestTicket,
         engine: &Arc<Engine>,
     ) {
         let mut registry = self.0.lock();
@@ -60,6 +60,14 @@ impl Trackers {
 
     /// Calls the tracking table, and pushes the invalidations that result.
     pub(in crate::client) fn update(&self, call: impl FnOnce(&mut Tracking, &mut Invalidations)) {
+        self.update_without_waking(&mut Wakeups::default(), call);
+    }
+
+    pub(in crate::client) fn update_without_waking(
+        &self,
+        wakeups: &mut Wakeups,
+        call: impl FnOnce(&mut Tracking, &mut Invalidations),
+    ) {
         let mut invalidations = Invalidations::default();
         let mut registry = self.0.lock();
         call(&mut registry.tracking, &mut invalidations);
@@ -68,7 +76,7 @@ impl Trackers {
         let pushes: Vec<_> = invalidations.0.into_iter().filter_map(with_mailbox).collect();
         drop(registry);
         for (mailbox, invalidation) in pushes {
-            push(&mailbox, invalidation);
+            push(&mailbox, invalidation, wakeups);
         }
     }
 
@@ -88,12 +96,12 @@ impl Trackers {
     }
 }
 
-fn push(mailbox: &Mailbox, invalidation: Invalidation) {
+fn push(mailbox: &Arc<Mailbox>, invalidation: Invalidation, wakeups: &mut Wakeups) {
     let Invalidation::Keys { keys, .. } = invalidation else {
-        return mailbox.push(invalidate(Reply::Nil), PushKind::Invalidation { broadcast_in: None });
+        return mailbox.push(invalidate(Reply::Nil), PushKind::Invalidation { broadcast_in: None }, wakeups);
     };
     for keys in keys.chunk_by(|one, next| one.broadcast_in == next.broadcast_in) {
-        mailbox.push(invalidate(names(keys)), PushKind::Invalidation { broadcast_in: keys[0].broadcast_in });
+        mailbox.push(invalidate(names(keys)), PushKind::Invalidation { broadcast_in: keys[0].broadcast_in }, wakeups);
     }
 }
 

@@ -25,7 +25,7 @@ use crate::{
     client::{
         commands::{self as connection_commands, Answer, CommandContext, Query, may_ask_all_nodes},
         long_reply::PartReply,
-        reply_queue::{Parts, SLOW_COMMAND_WEIGHT},
+        reply_queue::{Parts, SLOW_COMMAND_WEIGHT, SingleRequest},
     },
     engine::{Batch, reply_router::LateReply},
 };
@@ -43,7 +43,7 @@ impl Session {
         if command.is_mget() && self.read_all(batch, args, ListPart::Whole) {
             return Outcome::Accepted;
         }
-        if command.is_mget() && self.has_loads() {
+        if command.is_mget() && batch.has_loads {
             return self.execute_list(batch, args, ReplyMerge::InOrder).unwrap_or_else(|error| {
                 self.answer(error);
                 Outcome::Accepted
@@ -101,6 +101,7 @@ impl Session {
                 let all: Vec<_> = (0..self.port.engine.partitions()).map(Partition).collect();
                 return self.execute_in_parts(batch, command, &all, merge, |_| args);
             }
+            Ok(Route::Script) if self.try_local_script(batch, command, args) => {}
             Ok(route) => {
                 let (context, caller) = self.task_context();
                 self.start(batch, Task::command(context, caller, command, args, route));
@@ -213,21 +214,40 @@ impl Session {
         if let Some(reply) = reply.take_if(|reply| !is_not_loaded(reply)) {
             self.answer(reply);
         } else {
-            self.expect_miss(command, 0, args);
-            // Another member may hold a list. Then it has to be known as one.
-            let values = command.values_in_reply(args.len());
-            let merge = values.map(|values| ReplyMerge::InOrder(vec![(0..values).collect()]));
-            let partitions = smallvec![partition];
-            let replies = smallvec![None];
-            let values = if command.may_take_long() { SLOW_COMMAND_WEIGHT } else { values.unwrap_or(1) as u32 };
-            let request_bytes = size_of_args(args) as u32;
-            let parts = Parts { partitions, replies, merge, values, request_bytes };
-            self.replies.push_pending(parts, self.protocol, batch.context.epoch());
+            if batch.has_loads {
+                self.expect_miss(command, 0, args);
+            }
+            self.await_reply(command, partition, args, batch.context.epoch());
             if let Some(miss) = reply {
                 self.receive_reply(request_id, LateReply::Whole(miss));
             }
         }
         Outcome::Accepted
+    }
+
+    /// Reserves the place of the newest command in the reply queue.
+    fn await_reply(&mut self, command: &Command, partition: Partition, args: &Args<'_>, epoch: u64) {
+        let values = command.values_in_reply(args.len());
+        let weight = if command.is_publish() {
+            self.publish_weight(command, args)
+        } else if command.may_take_long() {
+            SLOW_COMMAND_WEIGHT
+        } else {
+            values.unwrap_or(1) as u32
+        };
+        let bytes = size_of_args(args) as u32;
+        let Some(values) = values else {
+            return self.replies.push_single(SingleRequest { partition, weight, bytes }, self.protocol, epoch);
+        };
+        // Another member may hold the list. Then it has to be known as one.
+        let parts = Parts {
+            partitions: smallvec![partition],
+            replies: smallvec![None],
+            merge: Some(ReplyMerge::InOrder(vec![(0..values).collect()])),
+            values: weight,
+            request_bytes: bytes,
+        };
+        self.replies.push_pending(parts, self.protocol, epoch);
     }
 
     /// Sends one part of a command to each of the partitions. `args`: those of a part, by its number.
@@ -257,7 +277,7 @@ impl Session {
         let mut misses = Vec::new();
         for (part, reply) in replies.iter_mut().enumerate() {
             misses.extend(reply.take_if(|reply| is_not_loaded(reply)).map(|miss| (self.request_id(part as u32), miss)));
-            if reply.is_none() {
+            if reply.is_none() && batch.has_loads {
                 self.expect_miss(command, part as u32, args(part));
             }
         }

@@ -42,11 +42,6 @@ struct MissedPart {
 }
 
 impl Session {
-    #[inline]
-    pub(super) fn has_loads(&self) -> bool {
-        !self.port.engine.node().protection().rules().loads().is_empty()
-    }
-
     pub(super) fn is_loaded(&self, key: &[u8]) -> bool {
         self.database.is_default() && self.port.engine.node().protection().rules().loads().contains(key)
     }

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use mizuya_cluster::MIN_PREFETCH_BATCH;
+use mizuya_cluster::{BatchContext, MIN_PREFETCH_BATCH};
 use mizuya_store::{
     commands::{
         self, Args,
@@ -84,12 +84,12 @@ pub(super) enum Kind {
 pub(super) struct KeyCommand {
     pub(super) command: &'static Command,
     pub(super) partition: Partition,
-    /// Where the key is in its partition; only for keys of the default map.
+    /// Where the key is in its partition; only for keys of the default map whose primary is this node.
     pub(super) hint: Option<LookupHint>,
 }
 
 impl Session {
-    pub(super) fn parse_group<'a>(&mut self, buffer: &'a [u8], group: &mut Group<'a>) {
+    pub(super) fn parse_group<'a>(&mut self, buffer: &'a [u8], batch: &BatchContext, group: &mut Group<'a>) {
         group.commands.clear();
         group.args.clear();
         let mut at = 0;
@@ -110,7 +110,7 @@ impl Session {
                 }
                 Ok(Some((Request::Multibulk, length))) => {
                     let range = first..group.args.len();
-                    (self.look_up(&group.args[first..], range), length)
+                    (self.look_up(&group.args[first..], range, batch), length)
                 }
                 Err(error) => (Kind::ProtocolError(error), 0),
             };
@@ -124,14 +124,15 @@ impl Session {
     }
 
     #[inline]
-    fn look_up(&self, args: &Args<'_>, range: Range<usize>) -> Kind {
+    fn look_up(&self, args: &Args<'_>, range: Range<usize>, batch: &BatchContext) -> Kind {
         let command = match command_table::lookup(args) {
             Ok(command) => command,
             Err(error) => return invalid(error, args),
         };
         match commands::partition_of_only_key(command, args, self.port.engine.partitions()) {
             Some(partition) => {
-                let hint = command.key_of_default_map(args).map(|key| self.port.engine.node().hint(key));
+                let key = command.key_of_default_map(args).filter(|_| batch.is_primary_of(partition));
+                let hint = key.map(|key| self.port.engine.node().hint(key));
                 Kind::OneKey(KeyCommand { command, partition, hint }, range)
             }
             None => Kind::Other(command, range),

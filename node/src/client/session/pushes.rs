@@ -5,8 +5,11 @@ use std::{
     time::Duration,
 };
 
-use mizuya_cluster::{event::Ticket, multi::Output};
-use mizuya_store::{clock::Millis, resp::Reply};
+use mizuya_cluster::{event::InterestTicket, multi::Output};
+use mizuya_store::{
+    clock::Millis,
+    resp::{Reply, Sink},
+};
 
 use super::{End, Session, subscriptions::Subscriptions, tracking_options::TrackingOptions};
 use crate::client::{
@@ -27,11 +30,11 @@ pub(super) struct PushState {
     pub(super) is_monitor: bool,
 }
 
-/// The wait for a [`Ticket`].
+/// The wait for a [`InterestTicket`].
 pub(super) struct Confirmation {
     port: Arc<PortContext>,
     connection: u64,
-    ticket: Ticket,
+    ticket: InterestTicket,
     pub(super) until: Millis,
 }
 
@@ -78,7 +81,7 @@ impl Session {
     }
 
     /// The reply and all later commands wait until every member has confirmed the ticket.
-    pub(super) fn answer_when_confirmed(&mut self, reply: Reply, ticket: Ticket) {
+    pub(super) fn answer_when_confirmed(&mut self, reply: Reply, ticket: InterestTicket) {
         self.hold(Output::Reply(reply));
         let connection = self.client.id;
         self.port.pushes.await_confirmation(connection, ticket);
@@ -117,11 +120,18 @@ impl Session {
             && let Some(push) = self.backlog.pushes.as_ref().and_then(|state| state.mailbox.pop())
         {
             match push.kind {
-                PushKind::Message if self.accepts_push(&push) => self.write_push(&push.reply),
+                PushKind::Message if self.accepts_push(&push) => self.write_message(&push),
                 PushKind::Message => {}
                 PushKind::Invalidation { broadcast_in } => self.write_invalidation(&push.reply, broadcast_in),
                 PushKind::MonitorLine => self.write_monitor_line(&push.reply),
             }
+        }
+    }
+
+    fn write_message(&mut self, push: &Push) {
+        match push.encoded(self.protocol) {
+            Some(encoded) if self.replies.is_empty() => self.output.put(encoded),
+            _ => self.write_push(&push.reply),
         }
     }
 

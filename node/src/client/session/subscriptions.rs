@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::atomic::Ordering};
 
 use bytes::Bytes;
-use mizuya_cluster::event::{Interest, InterestKind, Ticket};
+use mizuya_cluster::event::{Interest, InterestKind, InterestTicket};
 use mizuya_store::{
     commands::{Args, command_table::Command, pubsub::check_name},
     resp::{Protocol, Reply},
@@ -14,6 +14,8 @@ use crate::engine::Batch;
 
 /// Each name gets a reply of its own.
 const MAX_NAMES: usize = 1 << 16;
+/// A `PUBLISH` counts as one more request in flight for so many steps of pattern matching.
+const STEPS_PER_REQUEST: usize = 500;
 const KINDS: [InterestKind; 3] = [InterestKind::Channel, InterestKind::Pattern, InterestKind::ShardChannel];
 
 /// One connection's names of each of [`KINDS`].
@@ -52,6 +54,16 @@ fn kind_of(command: &Command) -> InterestKind {
 impl Session {
     pub(super) fn is_subscribed(&self) -> bool {
         self.backlog.pushes.as_ref().is_some_and(|state| !state.subscriptions.is_empty())
+    }
+
+    /// Returns the number of requests in flight that a `PUBLISH` counts as. The primary executes a member's forwards in order, so
+    /// a long pipeline of costly ones would delay those of other clients (rule P4, limits of pub/sub).
+    #[cold]
+    pub(super) fn publish_weight(&self, command: &Command, args: &Args<'_>) -> u32 {
+        if command.name == "spublish" {
+            return 1;
+        }
+        1 + (self.port.engine.node().events().matching_work(args[1]) / STEPS_PER_REQUEST) as u32
     }
 
     /// Answers `SUBSCRIBE` within `MULTI`, and the commands that mean something else or nothing to a subscriber with RESP2.
@@ -118,7 +130,7 @@ impl Session {
         batch: &mut Batch,
         command: &'static Command,
         interests: Vec<Interest>,
-    ) -> Result<(Vec<Reply>, Ticket), Reply> {
+    ) -> Result<(Vec<Reply>, InterestTicket), Reply> {
         let port = self.port.clone();
         let node = port.engine.node();
         let state = self.push_state();
@@ -141,7 +153,7 @@ impl Session {
         batch: &mut Batch,
         command: &'static Command,
         mut interests: Vec<Interest>,
-    ) -> (Vec<Reply>, Ticket) {
+    ) -> (Vec<Reply>, InterestTicket) {
         let subscriptions = &mut self.push_state().subscriptions;
         if interests.is_empty() {
             interests.extend(subscriptions.of(kind_of(command)));
@@ -157,7 +169,7 @@ impl Session {
             replies.push(subscriptions.acknowledge(command, Reply::Nil));
         }
         if ended.is_empty() {
-            return (replies, Ticket::default());
+            return (replies, InterestTicket::default());
         }
         self.port.pushes.unsubscribe(self.client.id, &ended);
         (replies, self.port.engine.node().remove_interests(&ended, batch.context.clock(), &mut batch.effects))

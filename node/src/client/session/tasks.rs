@@ -13,9 +13,9 @@ use mizuya_cluster::{
 use mizuya_store::{
     clock::Millis,
     commands::{Args, borrow_args, command_table, request::size_of_args},
+    partition::Partition,
     resp::Reply,
 };
-use smallvec::smallvec;
 use tokio::{
     task::{JoinHandle, spawn_blocking},
     time::Instant,
@@ -24,7 +24,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::{End, Outcome, Session, pushes::Confirmation};
 use crate::{
-    client::reply_queue::{Parts, SLOW_COMMAND_WEIGHT},
+    client::reply_queue::{SLOW_COMMAND_WEIGHT, SingleRequest},
     engine::{Batch, reply_router::LateReply},
 };
 
@@ -154,17 +154,20 @@ impl Session {
         let Some(partition) = task.pipelined_to.filter(|partition| self.may_send(&[*partition])) else {
             return self.waits().stack.push(Wait::Begin(task));
         };
-        let request_bytes = task.request_bytes as u32;
+        let request_bytes = task.request_bytes;
         match self.advance(batch, task) {
             Ok(reply) => self.answer(reply),
             Err((wait, _)) => {
-                let partitions = smallvec![partition];
-                let replies = smallvec![None];
-                let parts = Parts { partitions, replies, merge: None, values: SLOW_COMMAND_WEIGHT, request_bytes };
-                self.replies.push_pending(parts, self.protocol, batch.context.epoch());
+                self.await_slow_reply(batch, partition, request_bytes);
                 self.waits().pipelined.push(wait);
             }
         }
+    }
+
+    /// Keeps a place in the reply queue for the newest command: a script or transaction of one partition.
+    pub(super) fn await_slow_reply(&mut self, batch: &Batch, partition: Partition, request_bytes: usize) {
+        let request = SingleRequest { partition, weight: SLOW_COMMAND_WEIGHT, bytes: request_bytes as u32 };
+        self.replies.push_single(request, self.protocol, batch.context.epoch());
     }
 
     /// Continues whatever need not wait any longer.
@@ -240,6 +243,8 @@ impl Session {
     #[expect(clippy::result_large_err, reason = "the task is given back, which a box would make slower")]
     fn advance(&self, batch: &mut Batch, mut task: Task) -> Result<Reply, (Wait, Option<Output>)> {
         let engine = &self.port.engine;
+        // The task's requests must not overtake the connection's earlier commands.
+        engine.node().send_forwards(&mut batch.context, &mut batch.effects);
         Err(match engine.node().advance(&mut task, batch.context.clock(), &mut batch.effects) {
             Progress::Done(reply) => return Ok(reply),
             Progress::Wait(until) => (Wait::Replies(task, until), None),

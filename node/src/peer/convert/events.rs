@@ -58,6 +58,7 @@ fn event_out(event: Event) -> wire::Event {
         }
         Event::PartitionChanged(partition) => Kind::PartitionChanged(partition.0.into()),
         Event::Monitored(line) => Kind::Monitored(line),
+        Event::KeyspaceEventsLost => Kind::KeyspaceEventsLost(true),
     };
     wire::Event { kind: Some(kind) }
 }
@@ -72,5 +73,6 @@ fn event_in(event: wire::Event) -> Result<Event, Malformed> {
         }
         Kind::PartitionChanged(partition) => Event::PartitionChanged(partition_in(partition)?),
         Kind::Monitored(line) => Event::Monitored(line),
+        Kind::KeyspaceEventsLost(_) => Event::KeyspaceEventsLost,
     })
 }

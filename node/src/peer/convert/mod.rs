@@ -1,7 +1,8 @@
 //! Converts messages between members to protobuf and back.
 //!
 //! A malformed message is an error, and a kind that only newer versions know is `None`. Values are not copied: both forms
-//! share the bytes. Deadlines travel as time left, because members' clocks differ (rule W9, time left).
+//! share the bytes. Deadlines travel as time left, because members' clocks differ (rule W9, time left). Appends and
+//! confirmations are encoded already: see [`mizuya_cluster::flat`].
 
 mod events;
 mod records;
@@ -11,6 +12,8 @@ mod topology;
 use std::sync::Arc;
 
 use mizuya_cluster::{
+    flat::{Appends, Confirms},
+    forward_batch::{MAX_REPLY_BATCH_BYTES, ReplyBatch},
     membership::member::{Generation, MemberId, MemberName},
     message::{Hello, MemberReport, Message, Refusal},
     topology::Epoch,
@@ -76,11 +79,15 @@ pub fn to_wire(message: Message, now: Millis) -> wire::Message {
         }
         Message::TopologyWanted => Kind::TopologyWanted(wire::TopologyWanted {}),
         Message::Request(change) => Kind::Request(topology::change_out(change)),
-        Message::Append(append) => Kind::Append(records::append_out(append, now)),
+        Message::Appends(Appends { sent, flat, long_data }) => {
+            Kind::Appends(wire::Appends { sent: sent.0, flat, long_data })
+        }
         Message::Chunk(chunk) => Kind::Chunk(records::chunk_out(chunk, now)),
         Message::Digests(digests) => Kind::Digests(records::digests_out(digests)),
         Message::Usage { partition, buckets } => Kind::Usage(records::usage_out(partition, buckets)),
-        Message::Confirm(confirm) => Kind::Confirm(records::confirm_out(&confirm)),
+        Message::Confirms(Confirms(flat)) => Kind::Confirms(flat),
+        Message::ForwardBatch(batch) => Kind::ForwardBatch(requests::batch_out(batch)),
+        Message::Replies(ReplyBatch(bytes)) => Kind::Replies(bytes),
         Message::Forward(forward) => Kind::Forward(requests::forward_out(forward)),
         Message::Forwarded { id, outcome } => Kind::Forwarded(records::forwarded_out(id, outcome)),
         Message::Interests(update) => Kind::Interests(events::interests_out(update)),
@@ -134,11 +141,18 @@ pub fn from_wire(message: wire::Message, now: Millis) -> Result<Option<Message>,
             Some(change) => Message::Request(change),
             None => return Ok(None),
         },
-        Kind::Append(append) => Message::Append(records::append_in(append, now)?),
+        Kind::Appends(wire::Appends { sent, flat, long_data }) => {
+            Message::Appends(Appends { sent: Millis(sent), flat, long_data })
+        }
         Kind::Chunk(chunk) => Message::Chunk(records::chunk_in(chunk, now)?),
         Kind::Digests(digests) => Message::Digests(records::digests_in(digests)?),
         Kind::Usage(usage) => records::usage_in(usage)?,
-        Kind::Confirm(confirm) => Message::Confirm(records::confirm_in(confirm)?),
+        Kind::Confirms(flat) => Message::Confirms(Confirms(flat)),
+        Kind::ForwardBatch(batch) => Message::ForwardBatch(requests::batch_in(batch)?),
+        Kind::Replies(bytes) if bytes.len() > MAX_REPLY_BATCH_BYTES => {
+            return Err(Malformed::Range("replies", bytes.len() as u64));
+        }
+        Kind::Replies(bytes) => Message::Replies(ReplyBatch(bytes)),
         Kind::Forward(forward) => Message::Forward(requests::forward_in(forward)?),
         Kind::Forwarded(forwarded) => match records::forwarded_in(forwarded) {
             Some((id, outcome)) => Message::Forwarded { id, outcome },

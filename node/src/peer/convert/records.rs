@@ -1,14 +1,14 @@
-//! Changes of partitions, and the outcomes of forwarded requests.
+//! Chunks and digests of partitions, and the outcomes of forwarded requests.
 
 use std::time::Duration;
 
 use bytes::Bytes;
-use mizuya_cluster::message::{Append, Chunk, Confirm, Digests, Forwarded, Message};
+use mizuya_cluster::message::{Chunk, Digests, Forwarded, Message};
 use mizuya_store::{
     clock::Millis,
     commands::MAX_VALUE_BYTES,
     entries::{
-        BucketUsage, Cause, CollectionEdit, Op, Piece, RangeDigest, Record, StringPatch, Tags, Victims,
+        BucketUsage, Cause, CollectionEdit, Op, Piece, RangeDigest, Record, StringPatch, Tags,
         collection::Kind as CollectionKind,
     },
     partition::Partition,
@@ -113,30 +113,6 @@ fn records_in(records: Vec<wire::Record>, now: Millis) -> Result<Vec<Record>, Ma
     records.into_iter().map(record).collect()
 }
 
-pub(super) fn append_out(append: Append, now: Millis) -> wire::Append {
-    wire::Append {
-        partition: u32::from(append.partition.0),
-        epoch: append.epoch.0,
-        previous: Some(version_out(append.previous)),
-        records: records_out(append.records, now),
-        high_watermark: append.high_watermark,
-        read_barrier: append.read_barrier,
-        digest: append.digest,
-    }
-}
-
-pub(super) fn append_in(append: wire::Append, now: Millis) -> Result<Append, Malformed> {
-    Ok(Append {
-        partition: partition_in(append.partition)?,
-        epoch: PartitionEpoch(append.epoch),
-        previous: version_in(need(append.previous, "previous")?),
-        records: records_in(append.records, now)?,
-        high_watermark: append.high_watermark,
-        read_barrier: append.read_barrier,
-        digest: append.digest,
-    })
-}
-
 pub(super) fn chunk_out(chunk: Chunk, now: Millis) -> wire::Chunk {
     wire::Chunk {
         partition: u32::from(chunk.partition.0),
@@ -203,51 +179,6 @@ pub(super) fn usage_in(usage: wire::Usage) -> Result<Message, Malformed> {
     };
     let partition = partition_in(usage.partition)?;
     Ok(Message::Usage { partition, buckets: usage.buckets.into_iter().map(bucket).collect() })
-}
-
-pub(super) fn confirm_out(confirm: &Confirm) -> wire::Confirm {
-    wire::Confirm {
-        partition: u32::from(confirm.partition.0),
-        epoch: confirm.epoch.0,
-        version: Some(version_out(confirm.version)),
-        gap: confirm.gap,
-        refused: confirm.refused,
-        needs_from: confirm.needs_from,
-        needs_piece: confirm.needs_piece,
-        read_barrier: confirm.read_barrier,
-        wanted_room: match confirm.wanted_room {
-            None => wire::Victims::None,
-            Some(Victims::Old) => wire::Victims::Old,
-            Some(Victims::Unprotected) => wire::Victims::Unprotected,
-            Some(Victims::Any) => wire::Victims::Any,
-        }
-        .into(),
-        has_entries: confirm.has_entries,
-        differs: confirm.differs,
-        since: confirm.since,
-    }
-}
-
-pub(super) fn confirm_in(confirm: wire::Confirm) -> Result<Confirm, Malformed> {
-    Ok(Confirm {
-        partition: partition_in(confirm.partition)?,
-        epoch: PartitionEpoch(confirm.epoch),
-        since: confirm.since,
-        version: version_in(need(confirm.version, "version")?),
-        gap: confirm.gap,
-        refused: confirm.refused,
-        needs_from: confirm.needs_from,
-        needs_piece: confirm.needs_piece,
-        read_barrier: confirm.read_barrier,
-        wanted_room: match confirm.wanted_room() {
-            wire::Victims::None => None,
-            wire::Victims::Old => Some(Victims::Old),
-            wire::Victims::Unprotected => Some(Victims::Unprotected),
-            wire::Victims::Any => Some(Victims::Any),
-        },
-        has_entries: confirm.has_entries,
-        differs: confirm.differs,
-    })
 }
 
 pub(super) fn forwarded_out(id: u64, outcome: Forwarded) -> wire::Forwarded {

@@ -1,7 +1,7 @@
 //! Requests that are forwarded to the primary of a partition.
 
 use bytes::Bytes;
-use mizuya_cluster::message::Forward;
+use mizuya_cluster::{forward_batch::ForwardBatch, message::Forward};
 use mizuya_store::commands::{
     Access, Database,
     request::{AtLimit, AttemptId, Call, CallAction, KeySet, LockMode, Request, Script, Step, Transaction, WatchedKey},
@@ -9,6 +9,16 @@ use mizuya_store::commands::{
 use mizuya_wire::peer::{self as wire, call::Action, forward::Body};
 
 use super::{Malformed, need, partition_in};
+
+pub(super) fn batch_out(batch: ForwardBatch) -> wire::ForwardBatch {
+    let ForwardBatch { first_id, epoch, database, room, connection, no_touch, commands } = batch;
+    wire::ForwardBatch { first_id, epoch, database: database.number().into(), room, connection, no_touch, commands }
+}
+
+pub(super) fn batch_in(batch: wire::ForwardBatch) -> Result<ForwardBatch, Malformed> {
+    let wire::ForwardBatch { first_id, epoch, database, room, connection, no_touch, commands } = batch;
+    Ok(ForwardBatch { first_id, epoch, database: database_in(database)?, room, connection, no_touch, commands })
+}
 
 pub(super) fn forward_out(forward: Forward) -> wire::Forward {
     let mut args = Vec::new();

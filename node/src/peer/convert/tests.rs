@@ -1,8 +1,9 @@
 use bytes::Bytes;
 use mizuya_cluster::{
     event::{Event, EventBatch, Interest, InterestKind, InterestUpdate, KeyChange, KeyspaceSetting, Publication},
+    forward_batch::ForwardBatch,
     membership::member::{Intent, Member, MemberId, ProtocolRange, State},
-    message::{Append, Change, Chunk, Confirm, Digests, Forward, Forwarded},
+    message::{Change, Chunk, Digests, Forward, Forwarded},
     topology::{
         Assignment, ClusterId, Copy, LiveSettings, SyncState, Topology,
         copy_report::{CopyId, Demotion},
@@ -17,7 +18,7 @@ use mizuya_store::{
             AtLimit, AttemptId, Call, CallAction, KeySet, LockMode, Request, Script, Step, Transaction, WatchedKey,
         },
     },
-    entries::{BucketUsage, Cause, Op, Piece, RangeDigest, Record, Tags, Victims, miniatures::Counts},
+    entries::{BucketUsage, Cause, Op, Piece, RangeDigest, Record, Tags, miniatures::Counts},
 };
 use mizuya_wire::{admin::Totals, quorum::MemberQuorum};
 use proptest::{collection::vec, option, prelude::*};
@@ -269,11 +270,11 @@ fn data() -> impl Strategy<Value = Message> {
         bytes().prop_map(Forwarded::Piece),
     ];
     prop_oneof![
-        (numbers(), records(), any::<(u64, u64, Option<u64>)>()).prop_map(
-            |((partition, epoch, previous), records, (high_watermark, read_barrier, digest))| {
-                Message::Append(Append { partition, epoch, previous, records, high_watermark, read_barrier, digest })
-            }
-        ),
+        (any::<u64>(), bytes(), vec(bytes(), 0..3)).prop_map(|(sent, flat, long_data)| Message::Appends(Appends {
+            sent: Millis(sent),
+            flat,
+            long_data
+        })),
         (numbers(), records(), any::<(u64, Option<u64>)>()).prop_map(
             |((partition, epoch, at), entries, (from, next))| {
                 let piece = next.map(|next| Piece { from: next, next: from.checked_sub(next), length: from });
@@ -289,23 +290,7 @@ fn data() -> impl Strategy<Value = Message> {
         (partition(), any::<(u64, u64, Vec<u8>, Vec<u8>)>()).prop_map(|(partition, (start, end, entries, ghosts))| {
             Message::Usage { partition, buckets: vec![BucketUsage { hashes: start..end, entries, ghosts }] }
         }),
-        (numbers(), any::<([bool; 6], u64, u64, Option<u64>)>()).prop_map(|((partition, epoch, version), rest)| {
-            let ([gap, refused, pressure, urgent, has_entries, differs], since, read_barrier, needs_from) = rest;
-            Message::Confirm(Confirm {
-                needs_piece: needs_from.map(|from| from / 2),
-                partition,
-                epoch,
-                since,
-                version,
-                gap,
-                refused,
-                needs_from,
-                has_entries,
-                differs,
-                read_barrier,
-                wanted_room: pressure.then_some(Victims::ALL[usize::from(urgent) + usize::from(gap)]),
-            })
-        }),
+        bytes().prop_map(|flat| Message::Confirms(Confirms(flat))),
         (any::<(u64, u64, u8, bool, u32)>(), partition(), request()).prop_map(|(numbers, partition, body)| {
             let (id, epoch, hops, mirrors, room) = numbers;
             let database = Database::of_member((id % 16) as u8).unwrap_or_default();
@@ -323,6 +308,12 @@ fn data() -> impl Strategy<Value = Message> {
                 no_touch: !mirrors,
             })
         }),
+        (any::<(u64, u64, u32, bool)>(), bytes()).prop_map(|((first_id, epoch, room, no_touch), commands)| {
+            let database = Database::of_member((first_id % 16) as u8).unwrap_or_default();
+            let connection = !first_id;
+            Message::ForwardBatch(ForwardBatch { first_id, epoch, database, room, connection, no_touch, commands })
+        }),
+        bytes().prop_map(|bytes| Message::Replies(ReplyBatch(bytes))),
         any::<(u64, u64)>().prop_map(|(id, bytes)| Message::Fetch { id, bytes }),
         (any::<u64>(), outcome).prop_map(|(id, outcome)| Message::Forwarded { id, outcome }),
         (partition(), option::of(bytes())).prop_map(|(partition, key)| Message::MirrorsEnd { partition, key }),
@@ -342,6 +333,7 @@ fn events() -> impl Strategy<Value = Message> {
                 .prop_map(|(key, database, writer)| Event::Changed(KeyChange { key, database, writer })),
             partition().prop_map(Event::PartitionChanged),
             bytes().prop_map(Event::Monitored),
+            Just(Event::KeyspaceEventsLost),
         ];
     prop_oneof![
         (any::<[u64; 4]>(), vec((interest, any::<u32>()), 0..3), any::<u32>()).prop_map(
@@ -424,11 +416,7 @@ fn a_deadline_travels_as_time_left_between_different_clocks() {
 fn a_kind_from_a_newer_version_is_ignored_and_a_malformed_message_is_an_error() {
     let newer = wire::Message::decode(&[0xfa, 0x07, 0x02, 0x08, 0x01][..]).unwrap();
     assert_eq!(from_wire(newer, NOW), Ok(None));
-    let wide = Kind::Confirm(wire::Confirm {
-        partition: 70_000,
-        version: Some(wire::Version::default()),
-        ..Default::default()
-    });
+    let wide = Kind::MirrorsEnd(wire::MirrorsEnd { partition: 70_000, key: None });
     assert_eq!(from_wire(wire::Message { kind: Some(wide) }, NOW), Err(Malformed::Range("partition", 70_000)));
     let empty = wire::Message { kind: Some(Kind::Heartbeat(Box::default())) };
     assert_eq!(from_wire(empty, NOW), Err(Malformed::Missing("accepted")));

@@ -4,8 +4,6 @@
 //! partition, and commands without a key run on all partitions. Redis Cluster documents this as the command tip
 //! `request_policy`; unlike there, the node does it, so that plain clients need to know nothing about slots.
 
-use std::collections::BTreeMap;
-
 use super::{
     Args, MAX_VALUE_BYTES,
     command_table::{Command, CrossSlot, RequestPolicy},
@@ -115,45 +113,35 @@ fn split<'a>(command: &Command, policy: ResponsePolicy, args: &Args<'a>, partiti
     if !groups.remainder().is_empty() {
         return Err(errors::arity(command.name));
     }
-    let mut partition_of_group: Vec<Partition> = Vec::with_capacity(groups.len());
-    for group in groups.clone() {
-        partition_of_group.push(partition(group[0], partitions)?);
+    let mut placed: Vec<(Partition, usize)> = Vec::with_capacity(groups.len());
+    for (position, group) in groups.enumerate() {
+        placed.push((partition(group[0], partitions)?, position));
     }
-    let first = partition_of_group[0];
-    let is_one_part = groups.len() <= MAX_KEYS_AT_ONCE && size_of_args(keyed) <= MAX_BYTES_AT_ONCE;
-    if is_one_part && partition_of_group.iter().all(|partition| *partition == first) {
+    let first = placed[0].0;
+    let is_one_part = placed.len() <= MAX_KEYS_AT_ONCE && size_of_args(keyed) <= MAX_BYTES_AT_ONCE;
+    if is_one_part && placed.iter().all(|(partition, _)| *partition == first) {
         return Ok(Route::Partition(first));
     }
-    let mut positions_in: BTreeMap<Partition, Vec<usize>> = BTreeMap::new();
-    for (position, partition) in partition_of_group.into_iter().enumerate() {
-        positions_in.entry(partition).or_default().push(position);
-    }
-    let mut requests = Vec::with_capacity(positions_in.len());
-    let mut positions = Vec::with_capacity(positions_in.len());
-    let group = |position: usize| &keyed[position * command.keys.step..][..command.keys.step];
-    for (partition, of_partition) in positions_in {
-        for of_part in parts(&of_partition, |position| size_of_args(group(position))) {
-            let groups = of_part.iter().flat_map(|position| group(*position));
-            requests.push((partition, common.iter().chain(groups).copied().collect()));
-            positions.push(of_part);
+    placed.sort_unstable();
+    let most = placed.len().min(partitions.into());
+    let mut requests: Vec<(Partition, Vec<&[u8]>)> = Vec::with_capacity(most);
+    let mut positions: Vec<Vec<usize>> = Vec::with_capacity(most);
+    let mut bytes = 0;
+    for (partition, position) in placed {
+        let group = &keyed[position * command.keys.step..][..command.keys.step];
+        bytes += size_of_args(group);
+        if let Some(((last, request), of_part)) = requests.last_mut().zip(positions.last_mut())
+            && *last == partition
+            && of_part.len() < MAX_KEYS_AT_ONCE
+            && bytes <= MAX_BYTES_AT_ONCE
+        {
+            request.extend(group);
+            of_part.push(position);
+        } else {
+            requests.push((partition, [common, group].concat()));
+            positions.push(vec![position]);
+            bytes = size_of_args(group);
         }
     }
     Ok(Route::Split(requests, policy.merge(positions)))
-}
-
-/// Cuts the keys of a partition into parts that are short enough.
-fn parts(positions: &[usize], bytes_of: impl Fn(usize) -> usize) -> Vec<Vec<usize>> {
-    let mut parts: Vec<Vec<usize>> = Vec::new();
-    let mut bytes = 0;
-    for position in positions {
-        bytes += bytes_of(*position);
-        match parts.last_mut() {
-            Some(part) if part.len() < MAX_KEYS_AT_ONCE && bytes <= MAX_BYTES_AT_ONCE => part.push(*position),
-            _ => {
-                parts.push(vec![*position]);
-                bytes = bytes_of(*position);
-            }
-        }
-    }
-    parts
 }

@@ -59,6 +59,29 @@ pub fn declared_access(source: &[u8]) -> Result<Option<Access>, Reply> {
     Ok(Some(access))
 }
 
+/// Returns whether a script may write when `command` calls it.
+pub fn access_of(source: &[u8], command: &Command) -> Result<Access, Reply> {
+    let declared = declared_access(source)?;
+    if command.access == Access::Read && declared == Some(Access::Write) {
+        return Err(Reply::error("ERR Can not execute a script with write flag using *_ro command."));
+    }
+    Ok(declared.unwrap_or(command.access))
+}
+
+/// Restricts the commands of one run of a script.
+#[derive(Clone, Copy, Debug)]
+pub struct Rights<'a> {
+    pub access: Access,
+    /// The caller's ACL rules. None: everything is allowed.
+    pub permissions: Option<&'a [u8]>,
+}
+
+impl<'a> From<&'a Script> for Rights<'a> {
+    fn from(script: &'a Script) -> Self {
+        Self { access: script.access, permissions: script.permissions.as_deref() }
+    }
+}
+
 /// Checks a command against ACL rules. Returns the error for the client if the command is not allowed.
 pub type Authorize =
     fn(permissions: &[u8], command: &Command, args: &Args<'_>, database: Database, default_map: &[u8]) -> Option<Reply>;
@@ -69,7 +92,7 @@ pub fn no_script() -> Reply {
 
 /// Resolves and authorizes each `redis.call` of one run of a script.
 pub struct Calls<'a, C> {
-    script: &'a Script,
+    rights: Rights<'a>,
     /// None: a script with restricted permissions may do nothing.
     authorize: Option<Authorize>,
     default_map: &'a [u8],
@@ -83,13 +106,13 @@ pub struct Calls<'a, C> {
 
 impl<'a, C: Fn() -> u64> Calls<'a, C> {
     pub fn new(
-        script: &'a Script,
+        rights: Rights<'a>,
         database: Database,
         authorize: Option<Authorize>,
         default_map: &'a [u8],
         clock: C,
     ) -> Self {
-        Self { script, authorize, default_map, clock, time: None, database }
+        Self { rights, authorize, default_map, clock, time: None, database }
     }
 
     /// Returns the command that has to be executed on entries.
@@ -107,10 +130,10 @@ impl<'a, C: Fn() -> u64> Calls<'a, C> {
         if !command.is_for_scripts() && !needs_no_entries {
             return Err(Reply::error("ERR This Redis command is not allowed from script"));
         }
-        if self.script.access == Access::Read && command.access == Access::Write {
+        if self.rights.access == Access::Read && command.access == Access::Write {
             return Err(Reply::error("ERR Write commands are not allowed from read-only scripts."));
         }
-        if let Some(permissions) = &self.script.permissions {
+        if let Some(permissions) = self.rights.permissions {
             let authorize = self.authorize.ok_or_else(|| Reply::error("NOPERM this user can't run scripts here"))?;
             authorize(permissions, command, args, self.database, self.default_map).map_or(Ok(()), Err)?;
         }

@@ -1,8 +1,8 @@
 //! Changes of a partition's entries: what commands return, the primary's log stores, and replicas apply.
 //!
 //! There are two forms of the same change. A [`Change`] borrows key and value, mostly from the buffer that a client's
-//! request was read into, so a `SET` is applied without allocating them first. An [`Op`] owns them, to be stored in the
-//! log or sent to a replica. A [`Record`] is an `Op` with its version.
+//! request was read into, so a `SET` is applied without allocating them first. An [`Op`] owns them, for snapshots, new
+//! replicas and uncommitted transactions. A [`Record`] is an `Op` with its version.
 
 use std::ops::Deref;
 
@@ -192,8 +192,21 @@ pub enum Change<'a> {
     },
 }
 
-impl Change<'_> {
+impl<'a> Change<'a> {
+    /// As [`Change::entry`], to give the key a lookup hint.
+    #[inline]
+    pub fn entry_mut(&mut self) -> Option<(&'a [u8], &mut Key<'a>)> {
+        match self {
+            Self::Put { map, key, .. }
+            | Self::Edit { map, key, .. }
+            | Self::Patch { map, key, .. }
+            | Self::Remove { map, key, .. } => Some((map, key)),
+            Self::Clear { .. } => None,
+        }
+    }
+
     /// Map and key of the entry that it changes. None: it concerns many.
+    #[inline]
     pub fn entry(&self) -> Option<(&[u8], &[u8])> {
         match self {
             Self::Put { map, key, .. }

@@ -52,6 +52,12 @@ impl<'a> Key<'a> {
     pub fn at(bytes: &'a [u8], hint: impl Into<Option<LookupHint>>) -> Self {
         Self { bytes, hint: hint.into() }
     }
+
+    /// For prefetching. As in [`Key::at`], a hint must be for this key in its map.
+    #[inline]
+    pub fn hint_mut(&mut self) -> &mut Option<LookupHint> {
+        &mut self.hint
+    }
 }
 
 impl<'a> From<&'a [u8]> for Key<'a> {

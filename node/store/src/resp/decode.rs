@@ -1,15 +1,17 @@
 //! Decodes replies from other nodes: the reverse of [`Reply::to_resp3`].
 //!
 //! A node that receives a request for another node's partition forwards it, and gets the reply in RESP3. It decodes the
-//! reply and encodes it again in its client's protocol version. The input isn't trusted: nothing is allocated for
+//! reply and encodes it again in its client's protocol version. The input isn't trusted: little is allocated for
 //! lengths that it only announces, and nesting is limited.
 
-use bytes::{Buf, Bytes};
+use bytes::Bytes;
 
 use super::{Declined, Reply, integer};
 
 /// Deepest nesting that is accepted. Replies of commands have up to three levels.
 pub const MAX_DEPTH: usize = 16;
+/// The most items for which space is reserved because of an announced length.
+const RESERVED_ITEMS: usize = 64;
 
 /// Why bytes from another node aren't exactly one reply.
 #[derive(Clone, Copy, Debug, thiserror::Error, PartialEq, Eq)]
@@ -28,12 +30,26 @@ pub enum DecodeError {
 impl Reply {
     /// Decodes exactly one reply. Values share memory with `bytes`.
     pub fn from_resp3(bytes: &Bytes) -> Result<Self, DecodeError> {
+        Self::from_resp3_in(bytes, bytes)
+    }
+
+    /// As [`Reply::from_resp3`], for a slice of `buffer`.
+    ///
+    /// # Panics
+    /// If `bytes` is no part of `buffer`.
+    #[inline]
+    pub fn from_resp3_in(buffer: &Bytes, bytes: &[u8]) -> Result<Self, DecodeError> {
         if let Some(value) = single_value(bytes) {
-            return Ok(Self::Bulk(value));
+            return Ok(Self::Bulk(buffer.slice_ref(value)));
         }
-        let mut rest = bytes.clone();
-        let reply = read(&mut rest, MAX_DEPTH)?;
-        if rest.is_empty() { Ok(reply) } else { Err(DecodeError::Malformed) }
+        match bytes {
+            b"+OK\r\n" => return Ok(Self::OK),
+            b"_\r\n" => return Ok(Self::Nil),
+            _ => {}
+        }
+        let mut decoder = Decoder { buffer, rest: bytes };
+        let reply = decoder.reply(MAX_DEPTH)?;
+        if decoder.rest.is_empty() { Ok(reply) } else { Err(DecodeError::Malformed) }
     }
 }
 
@@ -49,47 +65,83 @@ pub fn count_replies(mut bytes: &[u8]) -> usize {
 }
 
 /// The fast path for the most frequent reply, a single bulk string.
-fn single_value(bytes: &Bytes) -> Option<Bytes> {
+fn single_value(bytes: &[u8]) -> Option<&[u8]> {
     let rest = bytes.strip_prefix(b"$")?;
     let digits = rest.iter().position(|byte| *byte == b'\r')?;
     let length = length(&rest[..digits]).ok()?;
     let start = 1 + digits + 2;
     let whole = bytes.len().checked_sub(start + 2)? == length;
-    (whole && bytes[..start].ends_with(b"\r\n") && bytes.ends_with(b"\r\n")).then(|| bytes.slice(start..start + length))
+    (whole && bytes[..start].ends_with(b"\r\n") && bytes.ends_with(b"\r\n")).then(|| &bytes[start..start + length])
 }
 
-fn read(rest: &mut Bytes, depth: usize) -> Result<Reply, DecodeError> {
-    let kind = *rest.first().ok_or(DecodeError::CutOff)?;
-    rest.advance(1);
-    let line = line(rest)?;
-    match kind {
-        b'+' => Ok(status(&text(&line)?)),
-        b'-' => Ok(Reply::Error(text(&line)?)),
-        b':' => Ok(Reply::Integer(number(&line)?)),
-        b'!' => Declined::from_number(number(&line)?).map(Reply::Declined).ok_or(DecodeError::Malformed),
-        b'$' => Ok(Reply::Bulk(block(rest, &line)?)),
-        b'=' => Ok(Reply::Verbatim(text(block(rest, &line)?.strip_prefix(b"txt:").ok_or(DecodeError::Malformed)?)?)),
-        b'_' if line.is_empty() => Ok(Reply::Nil),
-        b',' => text(&line)?.parse().map(Reply::Double).map_err(|_| DecodeError::Malformed),
-        b'#' if &line[..] == b"t" => Ok(Reply::Boolean(true)),
-        b'#' if &line[..] == b"f" => Ok(Reply::Boolean(false)),
-        b'*' if &line[..] == b"-1" => Ok(Reply::NilArray),
-        b'*' => list(rest, &line, depth).map(Reply::Array),
-        b'~' => list(rest, &line, depth).map(Reply::Set),
-        b'%' => pairs(rest, &line, depth).map(Reply::Map),
-        b'>' => pairs(rest, &line, depth).map(Reply::Pairs),
-        _ => Err(DecodeError::Malformed),
-    }
+struct Decoder<'a> {
+    /// Values share its memory.
+    buffer: &'a Bytes,
+    /// The part of `buffer` that is not decoded yet.
+    rest: &'a [u8],
 }
 
-fn line(rest: &mut Bytes) -> Result<Bytes, DecodeError> {
-    let end = memchr::memchr(b'\n', rest).ok_or(DecodeError::CutOff)?;
-    let mut line = rest.split_to(end + 1);
-    if !line.ends_with(b"\r\n") {
-        return Err(DecodeError::Malformed);
+impl<'a> Decoder<'a> {
+    fn reply(&mut self, depth: usize) -> Result<Reply, DecodeError> {
+        let kind = *self.rest.split_off_first().ok_or(DecodeError::CutOff)?;
+        let line = self.line()?;
+        match kind {
+            b'+' => Ok(status(&text(line)?)),
+            b'-' => Ok(Reply::Error(text(line)?)),
+            b':' => Ok(Reply::Integer(number(line)?)),
+            b'!' => Declined::from_number(number(line)?).map(Reply::Declined).ok_or(DecodeError::Malformed),
+            b'$' => Ok(Reply::Bulk(self.buffer.slice_ref(self.block(line)?))),
+            b'=' => Ok(Reply::Verbatim(text(self.block(line)?.strip_prefix(b"txt:").ok_or(DecodeError::Malformed)?)?)),
+            b'_' if line.is_empty() => Ok(Reply::Nil),
+            b',' => text(line)?.parse().map(Reply::Double).map_err(|_| DecodeError::Malformed),
+            b'#' if line == b"t" => Ok(Reply::Boolean(true)),
+            b'#' if line == b"f" => Ok(Reply::Boolean(false)),
+            b'*' if line == b"-1" => Ok(Reply::NilArray),
+            b'*' => self.items(line, depth, Self::reply).map(Reply::Array),
+            b'~' => self.items(line, depth, Self::reply).map(Reply::Set),
+            b'%' => self.items(line, depth, Self::pair).map(Reply::Map),
+            b'>' => self.items(line, depth, Self::pair).map(Reply::Pairs),
+            _ => Err(DecodeError::Malformed),
+        }
     }
-    line.truncate(end - 1);
-    Ok(line)
+
+    fn line(&mut self) -> Result<&'a [u8], DecodeError> {
+        let end = self.rest.iter().position(|byte| *byte == b'\n').ok_or(DecodeError::CutOff)?;
+        self.take_with_line_end(end + 1)
+    }
+
+    fn block(&mut self, line: &[u8]) -> Result<&'a [u8], DecodeError> {
+        self.take_with_line_end(length(line)?.saturating_add(2))
+    }
+
+    /// Removes `count` bytes that end with CRLF, and returns them without it.
+    fn take_with_line_end(&mut self, count: usize) -> Result<&'a [u8], DecodeError> {
+        let taken = self.rest.split_off(..count).ok_or(DecodeError::CutOff)?;
+        taken.strip_suffix(b"\r\n").ok_or(DecodeError::Malformed)
+    }
+
+    fn pair(&mut self, depth: usize) -> Result<(Reply, Reply), DecodeError> {
+        Ok((self.reply(depth)?, self.reply(depth)?))
+    }
+
+    fn items<T>(
+        &mut self,
+        line: &[u8],
+        depth: usize,
+        item: impl Fn(&mut Self, usize) -> Result<T, DecodeError>,
+    ) -> Result<Vec<T>, DecodeError> {
+        let length = length(line)?;
+        // An item has at least three bytes.
+        if length > self.rest.len() / 3 {
+            return Err(DecodeError::CutOff);
+        }
+        let depth = depth.checked_sub(1).ok_or(DecodeError::TooDeep)?;
+        let mut items = Vec::with_capacity(length.min(RESERVED_ITEMS));
+        for _ in 0..length {
+            items.push(item(self, depth)?);
+        }
+        Ok(items)
+    }
 }
 
 fn text(bytes: &[u8]) -> Result<String, DecodeError> {
@@ -102,38 +154,6 @@ fn number(line: &[u8]) -> Result<i64, DecodeError> {
 
 fn length(line: &[u8]) -> Result<usize, DecodeError> {
     usize::try_from(number(line)?).map_err(|_| DecodeError::Malformed)
-}
-
-fn block(rest: &mut Bytes, line: &[u8]) -> Result<Bytes, DecodeError> {
-    let length = length(line)?;
-    if rest.len().saturating_sub(2) < length {
-        return Err(DecodeError::CutOff);
-    }
-    let block = rest.split_to(length);
-    if !rest.starts_with(b"\r\n") {
-        return Err(DecodeError::Malformed);
-    }
-    rest.advance(2);
-    Ok(block)
-}
-
-/// An item has at least three bytes, which bounds what a false length can allocate.
-fn list(rest: &mut Bytes, line: &[u8], depth: usize) -> Result<Vec<Reply>, DecodeError> {
-    let length = length(line)?;
-    if length > rest.len() / 3 {
-        return Err(DecodeError::CutOff);
-    }
-    let depth = depth.checked_sub(1).ok_or(DecodeError::TooDeep)?;
-    (0..length).map(|_| read(rest, depth)).collect()
-}
-
-fn pairs(rest: &mut Bytes, line: &[u8], depth: usize) -> Result<Vec<(Reply, Reply)>, DecodeError> {
-    let length = length(line)?;
-    if length > rest.len() / 6 {
-        return Err(DecodeError::CutOff);
-    }
-    let depth = depth.checked_sub(1).ok_or(DecodeError::TooDeep)?;
-    (0..length).map(|_| Ok((read(rest, depth)?, read(rest, depth)?))).collect()
 }
 
 /// Status lines of commands become constants, so that they equal the original reply.

@@ -9,6 +9,7 @@ use super::{
     Reply,
     listing::{Listing, Shape},
 };
+use crate::entries::MIN_SHARED_VALUE;
 
 /// Longest line with a number, such as `$5\r\n`: the type, a sign, 19 digits and the line's end, rounded up.
 const LONGEST_HEADER: usize = 24;
@@ -247,6 +248,7 @@ fn write(reply: &Reply, dialect: Dialect, out: &mut (impl Sink + ?Sized)) {
         Reply::Status(text) => line(b'+', text, out),
         Reply::Error(text) => line(b'-', text, out),
         Reply::Integer(n) => header(b':', *n, out),
+        Reply::Bulk(value) if value.len() < MIN_SHARED_VALUE => out.put_string(value),
         Reply::Bulk(value) => {
             header(b'$', value.len() as i64, out);
             out.put_value(value);

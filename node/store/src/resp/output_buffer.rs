@@ -106,6 +106,16 @@ impl OutputBuffer {
         self.encode_front();
     }
 
+    /// Appends all bytes to `target`. Unlike [`Buf::advance`], it keeps the capacity for the next reply.
+    #[inline]
+    pub fn move_to(&mut self, target: &mut Vec<u8>) {
+        while !self.queue.is_empty() {
+            target.extend_from_slice(&self.take_chunk(usize::MAX));
+        }
+        target.extend_from_slice(&self.tail);
+        self.tail.clear();
+    }
+
     /// All bytes in one piece.
     pub fn into_bytes(mut self) -> Bytes {
         if self.queue.is_empty() { self.tail.freeze() } else { self.copy_to_bytes(self.remaining()) }

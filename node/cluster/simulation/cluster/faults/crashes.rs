@@ -18,10 +18,15 @@ const CRASH_MESSAGES: [(&str, IsMessage); 9] = [
     ("taken", |message| matches!(message, Message::Accepted { .. })),
     ("committed", |message| matches!(message, Message::Committed { .. } | Message::Commit { .. })),
     ("chunk", |message| matches!(message, Message::Chunk(_))),
-    ("append", |message| matches!(message, Message::Append(append) if !append.records.is_empty())),
-    ("confirm", |message| matches!(message, Message::Confirm(_))),
-    ("forwarded", |message| matches!(message, Message::Forwarded { .. })),
+    ("append", has_changes),
+    ("confirm", |message| matches!(message, Message::Confirms(_))),
+    ("forwarded", |message| matches!(message, Message::Forwarded { .. } | Message::Replies(_))),
 ];
+
+fn has_changes(message: &Message) -> bool {
+    let Message::Appends(appends) = message else { return false };
+    appends.decode(appends.sent).expect("a node's own message").iter().any(|(append, _)| append.records > 0)
+}
 
 /// A process crashes when it has sent some kind of message for the n-th time.
 pub(super) struct CrashPoint {
@@ -43,7 +48,6 @@ impl CrashPoint {
 impl Cluster {
     /// Lets a process crash as soon as it has sent changes to a copy.
     pub(crate) fn crash_after_next_changes(&mut self, host: usize) {
-        let has_changes: IsMessage = |message| matches!(message, Message::Append(append) if !append.records.is_empty());
         self.faults.crash_point = Some(CrashPoint { host, is_message: has_changes, remaining: 1 });
     }
 

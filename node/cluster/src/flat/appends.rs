@@ -1,0 +1,156 @@
+//! Live changes of many partitions, from their primary to a replica.
+
+use bytes::Bytes;
+use mizuya_store::{
+    clock::Millis,
+    partition::Partition,
+    version::{PartitionEpoch, Version},
+};
+
+use super::{
+    record::{RecordReader, VersionedChange},
+    varint::{Malformed, Reader, flag, put_number},
+};
+
+const HAS_DIGEST: u8 = 1;
+/// Limits the memory of a decoded append. The longest transaction that is kept together has half as many records.
+const MAX_RECORDS: usize = 1 << 18;
+
+/// Precedes the live changes of one partition (rule W3, replication streams).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Append {
+    pub partition: Partition,
+    /// A replica that knows a higher epoch ignores the changes.
+    pub epoch: PartitionEpoch,
+    /// Version of the change before the first record.
+    pub previous: Version,
+    /// The number of records that follow, without a gap.
+    pub records: usize,
+    /// Like Kafka's high watermark: all other in-sync copies have the changes up to here, so the replica need not log them.
+    pub high_watermark: u64,
+    /// To be confirmed, for reads that need more than one copy (rule Q1, confirmed reads); 0: none.
+    pub read_barrier: u64,
+    /// Digest of the primary's entries after these changes. An in-sync replica with another digest is rebuilt.
+    pub digest: Option<u64>,
+}
+
+/// Encoded appends, each followed by its records.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Appends {
+    /// The sender's monotonic clock, by which the records have their deadlines (rule W9, time left).
+    pub sent: Millis,
+    pub flat: Bytes,
+    /// In the order of their records.
+    pub long_data: Vec<Bytes>,
+}
+
+impl Appends {
+    /// Begins to decode. Deadlines are converted to the clock that shows `now`.
+    pub fn reader(&self, now: Millis) -> AppendsReader<'_> {
+        let records = RecordReader {
+            input: Reader(&self.flat),
+            flat: &self.flat,
+            long_data: self.long_data.iter(),
+            sent: self.sent,
+            received: now,
+        };
+        AppendsReader { records, epoch: 0 }
+    }
+
+    /// Decodes the whole message at once, with an allocation for each append. For tests and traces.
+    pub fn decode(&self, now: Millis) -> Result<Vec<(Append, Vec<VersionedChange<'_>>)>, Malformed> {
+        let mut reader = self.reader(now);
+        let mut appends = Vec::new();
+        while !reader.is_at_end() {
+            let mut changes = Vec::new();
+            appends.push((reader.read(&mut changes)?, changes));
+        }
+        Ok(appends)
+    }
+}
+
+#[derive(Debug, Default)]
+pub struct AppendsWriter {
+    flat: Vec<u8>,
+    long_data: Vec<Bytes>,
+    /// Of the last append.
+    epoch: u64,
+    expected_bytes: usize,
+}
+
+impl AppendsWriter {
+    /// The first append allocates this many bytes.
+    pub fn expecting(expected_bytes: usize) -> Self {
+        Self { expected_bytes, ..Self::default() }
+    }
+
+    /// Adds an append with its encoded records and their long data.
+    #[inline]
+    pub fn push(&mut self, append: &Append, records: &[u8], long_data: impl IntoIterator<Item = Bytes>) {
+        if self.flat.is_empty() {
+            self.flat.reserve(self.expected_bytes);
+        }
+        let out = &mut self.flat;
+        out.push(flag(HAS_DIGEST, append.digest.is_some()));
+        put_number(out, append.partition.0.into());
+        put_number(out, append.epoch.0 ^ self.epoch);
+        put_number(out, append.previous.epoch.0 ^ append.epoch.0);
+        put_number(out, append.previous.sequence);
+        put_number(out, append.high_watermark ^ append.previous.sequence);
+        put_number(out, append.read_barrier);
+        if let Some(digest) = append.digest {
+            put_number(out, digest);
+        }
+        put_number(out, append.records as u64);
+        out.extend_from_slice(records);
+        self.long_data.extend(long_data);
+        self.epoch = append.epoch.0;
+    }
+
+    /// None: no append was added.
+    pub fn finish(self, now: Millis) -> Option<Appends> {
+        (!self.flat.is_empty()).then(|| Appends { sent: now, flat: self.flat.into(), long_data: self.long_data })
+    }
+}
+
+pub struct AppendsReader<'a> {
+    records: RecordReader<'a>,
+    /// Of the last append.
+    epoch: u64,
+}
+
+impl<'a> AppendsReader<'a> {
+    #[inline]
+    pub fn is_at_end(&self) -> bool {
+        self.records.input.is_empty()
+    }
+
+    /// Reads the next append, and adds its changes to `changes`. After an error the rest of the message is useless.
+    #[inline]
+    pub fn read(&mut self, changes: &mut Vec<VersionedChange<'a>>) -> Result<Append, Malformed> {
+        let input = &mut self.records.input;
+        let flags = input.flags(HAS_DIGEST)?;
+        let partition = input.partition()?;
+        self.epoch ^= input.number()?;
+        let previous = Version { epoch: PartitionEpoch(self.epoch ^ input.number()?), sequence: input.number()? };
+        let append = Append {
+            partition,
+            epoch: PartitionEpoch(self.epoch),
+            previous,
+            high_watermark: previous.sequence ^ input.number()?,
+            read_barrier: input.number()?,
+            digest: input.number_if(flags & HAS_DIGEST != 0)?,
+            records: usize::try_from(input.number()?).unwrap_or(usize::MAX),
+        };
+        if append.records > MAX_RECORDS {
+            return Err(Malformed::Range("records"));
+        }
+        let mut version = previous;
+        for _ in 0..append.records {
+            let change = self.records.read(version)?;
+            version = change.version;
+            changes.push(change);
+        }
+        Ok(append)
+    }
+}

@@ -1,0 +1,293 @@
+//! The changes of a partition that replicas may still need, encoded as they are sent (rule W14, flat batches).
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use mizuya_store::{entries::Change, version::Version};
+
+use crate::flat::{Append, AppendsWriter, LONG_DATA, write_record};
+
+/// Accounted bytes of a record beside its encoded bytes and its long data.
+pub(super) const RECORD_OVERHEAD: usize = 64;
+/// Most bytes of changes that are kept together.
+const MAX_ATOMIC_BYTES: usize = 8 << 20;
+/// An idle log keeps its memory for this many records, and this many encoded bytes.
+const SPARE_RECORDS: usize = 32;
+const SPARE_BYTES: usize = 3 << 10;
+/// More than a record has beside its names, tags and data.
+const MAX_FIXED_BYTES: usize = 96;
+
+#[derive(Default)]
+pub(super) struct Log {
+    /// Version of the change before the first record.
+    base: Version,
+    slots: VecDeque<Slot>,
+    /// The encoded records, after those that are forgotten and not yet overwritten.
+    flat: Vec<u8>,
+    /// The offset of `flat[0]`. Offsets count on when records move to the front, so that slots stay as they are.
+    flat_offset: usize,
+    /// Accounted bytes of all records.
+    bytes: usize,
+    /// The first and last sequence of changes that a replica gets together or not at all.
+    atomic_ranges: VecDeque<(u64, u64)>,
+}
+
+struct Slot {
+    version: Version,
+    /// Of the encoded record.
+    offset: usize,
+    length: usize,
+    long_data: Option<Bytes>,
+}
+
+impl Slot {
+    fn bytes(&self) -> usize {
+        RECORD_OVERHEAD + self.length + self.long_data.as_ref().map_or(0, Bytes::len)
+    }
+}
+
+/// Consecutive records, for one append.
+#[derive(Clone, Copy)]
+pub(super) struct Span {
+    first: usize,
+    /// Version of the change before them.
+    pub(super) previous: Version,
+    pub(super) records: usize,
+    /// Accounted bytes.
+    pub(super) bytes: usize,
+}
+
+impl Span {
+    pub(super) fn empty(previous: Version) -> Self {
+        Self { first: 0, previous, records: 0, bytes: 0 }
+    }
+}
+
+impl Log {
+    pub(super) fn base(&self) -> Version {
+        self.base
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.slots.len()
+    }
+
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Whether `version` is in the log, or just before it.
+    pub(super) fn is_in_lineage(&self, version: Version) -> bool {
+        let index = version.sequence.checked_sub(self.base.sequence + 1);
+        let slot = index.and_then(|index| self.slots.get(index as usize));
+        version == slot.map_or(self.base, |slot| slot.version)
+    }
+
+    /// Forgets all records. The next one follows `base`.
+    #[inline]
+    pub(super) fn restart(&mut self, base: Version) {
+        self.base = base;
+        self.slots.clear();
+        self.flat.clear();
+        self.bytes = 0;
+        self.atomic_ranges.clear();
+    }
+
+    /// Encodes the next change. See [`write_record`] for what happens to a long value.
+    pub(super) fn push(&mut self, version: Version, change: &mut Change<'_>) {
+        let previous = self.slots.back().map_or(self.base, |last| last.version);
+        debug_assert_eq!(version.sequence, previous.sequence + 1, "the log has a gap");
+        let names = change.entry().map_or(0, |(map, key)| map.len() + key.len());
+        let tags = if let Change::Put { tags, .. } = change { tags.as_bytes().len() } else { 0 };
+        let needed = MAX_FIXED_BYTES + names + tags + change.value_len().min(LONG_DATA);
+        if self.flat.capacity() - self.flat.len() < needed {
+            self.reserve(needed);
+        }
+        let start = self.flat.len();
+        let long_data = write_record(&mut self.flat, previous, version, change);
+        let slot = Slot { version, offset: self.flat_offset + start, length: self.flat.len() - start, long_data };
+        self.bytes += slot.bytes();
+        self.slots.push_back(slot);
+    }
+
+    /// Grows by a quarter only, so that the log takes little more memory than is accounted.
+    #[cold]
+    fn reserve(&mut self, needed: usize) {
+        self.compact();
+        self.flat.reserve_exact(needed + (self.flat.len() / 4).max(SPARE_BYTES / 4));
+    }
+
+    /// Moves the records to the front of their buffer.
+    fn compact(&mut self) {
+        if let Some(first) = self.slots.front() {
+            self.flat.drain(..first.offset - self.flat_offset);
+            self.flat_offset = first.offset;
+        }
+    }
+
+    /// Returns the memory that the log no longer needs. Otherwise a burst, such as the eviction of many small entries, would leave
+    /// room for itself in every partition.
+    pub(super) fn shrink(&mut self) {
+        if self.slots.capacity() > SPARE_RECORDS && self.slots.len() < self.slots.capacity() / 4 {
+            self.slots.shrink_to((2 * self.slots.len()).max(SPARE_RECORDS));
+        }
+        if self.flat.capacity() > SPARE_BYTES {
+            let used = self.slots.front().map_or(0, |first| self.flat_offset + self.flat.len() - first.offset);
+            if used < self.flat.capacity() / 2 {
+                self.compact();
+                self.flat.shrink_to((used + used / 4).max(SPARE_BYTES));
+            }
+        }
+    }
+
+    /// Forgets the records up to this sequence.
+    #[inline]
+    pub(super) fn forget_to(&mut self, sequence: u64) {
+        while let Some(slot) = self.slots.front().filter(|slot| slot.version.sequence <= sequence) {
+            self.bytes -= slot.bytes();
+            self.base = slot.version;
+            self.slots.pop_front();
+        }
+        while self.atomic_ranges.front().is_some_and(|(_, last)| *last <= sequence) {
+            self.atomic_ranges.pop_front();
+        }
+        if self.slots.is_empty() {
+            debug_assert_eq!(self.bytes, 0, "an empty log has bytes");
+            self.flat.clear();
+        }
+    }
+
+    /// Takes back the changes after `last`, which no replica was sent.
+    pub(super) fn truncate(&mut self, last: Version) {
+        while let Some(slot) = self.slots.back().filter(|slot| slot.version.sequence > last.sequence) {
+            self.bytes -= slot.bytes();
+            self.flat.truncate(slot.offset - self.flat_offset);
+            self.slots.pop_back();
+        }
+        if self.slots.is_empty() {
+            self.restart(last);
+        }
+    }
+
+    /// Keeps the changes after this sequence together, unless they are too long for one message.
+    pub(super) fn mark_atomic_since(&mut self, sequence: u64) {
+        let new = self.slots.iter().rev().take_while(|slot| slot.version.sequence > sequence);
+        let (changes, bytes) = new.fold((0, 0), |(count, bytes), slot| (count + 1, bytes + slot.bytes()));
+        if changes > 1 && bytes <= MAX_ATOMIC_BYTES {
+            self.atomic_ranges.push_back((sequence + 1, self.base.sequence + self.slots.len() as u64));
+        }
+    }
+
+    /// Selects the records after this sequence: about `max_bytes` of them, at least one, and no part of an atomic range.
+    #[inline]
+    pub(super) fn span_after(&self, sequence: u64, max_bytes: usize) -> Span {
+        let first = sequence.saturating_sub(self.base.sequence) as usize;
+        let previous = if first == 0 { self.base } else { self.slots[first - 1].version };
+        let mut span = Span { first, ..Span::empty(previous) };
+        while let Some(slot) = self.slots.get(first + span.records)
+            && (span.records == 0 || span.bytes < max_bytes || self.continues_atomic_range(slot.version.sequence))
+        {
+            span.records += 1;
+            span.bytes += slot.bytes();
+        }
+        span
+    }
+
+    /// Whether a change belongs to the one before it.
+    fn continues_atomic_range(&self, sequence: u64) -> bool {
+        let later = self.atomic_ranges.partition_point(|(first, _)| *first < sequence);
+        later > 0 && sequence <= self.atomic_ranges[later - 1].1 && !mutant!("copy_gets_a_part_of_a_transaction")
+    }
+
+    /// Copies an append and the encoded records of its span into a message.
+    #[inline]
+    pub(super) fn write(&self, append: &Append, span: Span, message: &mut AppendsWriter) {
+        if span.records == 0 {
+            return message.push(append, &[], []);
+        }
+        let end = span.first + span.records;
+        let last = &self.slots[end - 1];
+        let start = self.slots[span.first].offset - self.flat_offset;
+        let records = &self.flat[start..last.offset + last.length - self.flat_offset];
+        if span.bytes == records.len() + span.records * RECORD_OVERHEAD {
+            message.push(append, records, []);
+        } else {
+            message.push(append, records, self.slots.range(span.first..end).filter_map(|slot| slot.long_data.clone()));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use mizuya_store::{
+        clock::Millis,
+        entries::{NewValue, Tags},
+        version::PartitionEpoch,
+    };
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::flat::VersionedChange;
+
+    fn put(value: &[u8]) -> Change<'_> {
+        Change::Put {
+            map: b"m",
+            key: b"k".into(),
+            value: NewValue::Borrowed(value),
+            expires: None,
+            tags: Tags::default(),
+        }
+    }
+
+    fn version(sequence: u64) -> Version {
+        Version { epoch: PartitionEpoch(sequence / 5), sequence }
+    }
+
+    proptest! {
+        #[test]
+        fn a_replica_is_sent_the_changes_that_were_pushed_and_neither_forgotten_nor_undone(
+            steps in prop::collection::vec((0..8_u8, 0..LONG_DATA + 200), 1..120),
+        ) {
+            let mut log = Log::default();
+            // The value of the change with each sequence from 1 on.
+            let mut values: Vec<Vec<u8>> = Vec::new();
+            for (step, number) in steps {
+                let sequence = log.base.sequence + (number % (log.len() + 1)) as u64;
+                match step {
+                    0 => log.forget_to(sequence),
+                    1 => log.shrink(),
+                    2 => {
+                        values.truncate(sequence as usize);
+                        log.truncate(version(sequence));
+                    }
+                    _ => {
+                        values.push(vec![number as u8; number]);
+                        log.push(version(values.len() as u64), &mut put(&values[values.len() - 1]));
+                    }
+                }
+                let span = log.span_after(sequence, usize::MAX);
+                prop_assert_eq!(span.previous, version(sequence));
+                let mut message = AppendsWriter::default();
+                log.write(&Append { previous: span.previous, records: span.records, ..Append::default() }, span, &mut message);
+                let message = message.finish(Millis(0)).unwrap();
+                let expected = (1..).zip(&values).skip(sequence as usize);
+                let expected: Vec<_> =
+                    expected.map(|(sequence, value)| VersionedChange { version: version(sequence), change: put(value) }).collect();
+                prop_assert_eq!(&message.decode(Millis(0)).unwrap()[0].1, &expected);
+            }
+        }
+    }
+
+    #[test]
+    fn the_buffer_stays_near_the_accounted_bytes_and_is_returned_after_a_burst() {
+        let mut log = Log::default();
+        for sequence in 1..=5_000 {
+            log.push(version(sequence), &mut put(&[7; LONG_DATA - 1]));
+            log.forget_to(sequence.saturating_sub(1_000));
+            assert!(log.flat.capacity() <= SPARE_BYTES + log.bytes() * 5 / 4, "{} at {sequence}", log.flat.capacity());
+        }
+        log.forget_to(4_999);
+        log.shrink();
+        assert!(log.flat.capacity() <= SPARE_BYTES && log.slots.capacity() <= SPARE_RECORDS);
+    }
+}

@@ -1,0 +1,58 @@
+//! Collects what partitions have for one peer. All appends go into one message, and all confirmations into another.
+
+use mizuya_store::clock::Millis;
+
+use super::log::{Log, Span};
+use crate::{
+    flat::{Append, AppendsWriter, Confirm, ConfirmsWriter},
+    message::Message,
+};
+
+/// The weight of an append without records, or of a confirmation. It is above their bytes, because each takes work to apply.
+const HEADER_WEIGHT: usize = 48;
+/// Enough for a dozen small changes.
+const BYTES_PER_PARTITION: usize = 2 << 10;
+
+#[derive(Debug, Default)]
+pub struct Outgoing {
+    appends: AppendsWriter,
+    confirms: ConfirmsWriter,
+    /// Chunks, digests and usage.
+    others: Vec<Message>,
+    weight: usize,
+}
+
+impl Outgoing {
+    /// Sizes the message of appends for this many partitions, so that it is rarely copied to grow.
+    pub fn for_partitions(partitions: usize, max_bytes: usize) -> Self {
+        Self { appends: AppendsWriter::expecting(max_bytes.min(partitions * BYTES_PER_PARTITION)), ..Self::default() }
+    }
+
+    /// The bytes that count for the limit of a frame.
+    pub fn weight(&self) -> usize {
+        self.weight
+    }
+
+    /// Appends come first, because a chunk continues at their last version.
+    pub fn into_messages(self, now: Millis) -> impl Iterator<Item = Message> {
+        let appends = self.appends.finish(now).map(Message::Appends);
+        appends.into_iter().chain(self.confirms.finish().map(Message::Confirms)).chain(self.others)
+    }
+
+    #[inline]
+    pub(super) fn append(&mut self, append: &Append, log: &Log, span: Span) {
+        log.write(append, span, &mut self.appends);
+        self.weight += HEADER_WEIGHT + span.bytes;
+    }
+
+    #[inline]
+    pub(super) fn confirm(&mut self, confirm: &Confirm) {
+        self.confirms.push(confirm);
+        self.weight += HEADER_WEIGHT;
+    }
+
+    pub(super) fn push(&mut self, message: Message) {
+        self.weight += message.weight();
+        self.others.push(message);
+    }
+}

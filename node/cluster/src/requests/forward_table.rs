@@ -1,0 +1,264 @@
+//! The forwards of this member that have no reply yet.
+//!
+//! A batch has one entry for all of its commands. When anything unusual happens to one of them, the command is *unbatched*: it
+//! becomes an [`Open`] forward like any other. So only ordinary replies need code that knows about batches.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use mizuya_store::{
+    clock::Millis,
+    commands::{Database, command_table::Command, copy_request, request::Request},
+    partition::Partition,
+    version::PartitionEpoch,
+};
+
+use super::{
+    Envelope,
+    later_writes::LaterWrites,
+    long_replies::{HeldReplies, Room},
+    mirror::ForwardedRead,
+};
+use crate::{
+    forward_batch::BatchedCommand,
+    membership::member::MemberName,
+    origin::{Origin, RequestId},
+};
+
+pub(super) struct Forwards {
+    first_id: u64,
+    pub(super) last_id: u64,
+    pub(super) open: BTreeMap<u64, Open>,
+    /// By the id of their first command.
+    batches: BTreeMap<u64, OpenBatch>,
+    /// Unanswered commands in `batches`.
+    batched: usize,
+    /// Replies that other members hold for this one.
+    pub(super) held: HeldReplies,
+    pub(super) later_writes: LaterWrites,
+    pub(super) room: Room,
+}
+
+pub(super) struct Open {
+    pub(super) request: Envelope,
+    /// The primary, or a third member.
+    pub(super) via: MemberName,
+    /// The partition's epoch when it was sent.
+    pub(super) since: PartitionEpoch,
+    pub(super) deadline: Millis,
+    /// How long the request may wait here if a third member gives it back.
+    pub(super) may_wait_until: Millis,
+    /// Set for a read whose answer may become a mirror.
+    pub(super) read: Option<ForwardedRead>,
+    /// Bytes that are reserved for the reply.
+    pub(super) room: u32,
+}
+
+/// Commands of one connection for one primary.
+pub(super) struct Commands {
+    pub(super) primary: MemberName,
+    pub(super) database: Database,
+    /// As in [`ForwardBatch::commands`](crate::forward_batch::ForwardBatch::commands).
+    pub(super) encoded: Bytes,
+    pub(super) entries: Vec<CommandEntry>,
+    /// [`Envelope::order`] of the first command.
+    pub(super) first_order: u64,
+}
+
+/// What the sender needs to know about a command of a batch without decoding it.
+pub(super) struct CommandEntry {
+    pub(super) request_id: RequestId,
+    pub(super) command: &'static Command,
+    pub(super) partition: Partition,
+    /// The partition's epoch in the topology that chose the primary.
+    pub(super) since: PartitionEpoch,
+    /// Where the command begins in [`Commands::encoded`].
+    pub(super) offset: u32,
+    pub(super) is_answered: bool,
+}
+
+pub(super) struct OpenBatch {
+    pub(super) commands: Commands,
+    /// The place of its first command among all forwards of this member. None: the near cache is off.
+    pub(super) first_number: Option<u64>,
+    pub(super) sent: Millis,
+    pub(super) deadline: Millis,
+    /// Bytes that are reserved for each reply that can be taken in pieces.
+    pub(super) room: u32,
+    pub(super) unanswered: usize,
+}
+
+/// The bytes that a command of a batch may have for its reply, if the batch has reserved `room` for each.
+pub(super) fn room_for(command: &Command, room: u32) -> u32 {
+    if command.has_plain_reply() { room } else { u32::MAX }
+}
+
+impl Commands {
+    #[expect(clippy::expect_used, reason = "the batch was encoded here, with a command at this offset")]
+    pub(super) fn decode(&self, index: usize) -> BatchedCommand<'_> {
+        BatchedCommand::read(&mut &self.encoded[self.entries[index].offset as usize..]).expect("a whole command")
+    }
+
+    /// Copies a command out of the batch.
+    pub(super) fn envelope(&self, index: usize) -> Envelope {
+        let CommandEntry { request_id, command, partition, .. } = &self.entries[index];
+        let body = Request::Command(copy_request(command, &self.decode(index).args));
+        let order = self.first_order + index as u64;
+        let envelope = Envelope::new(Origin::Client(*request_id), *partition, Some(command), body, order);
+        Envelope { database: self.database, takes_pieces: command.has_plain_reply(), ..envelope }
+    }
+}
+
+impl OpenBatch {
+    /// Describes a command for the near cache, if that is on.
+    pub(super) fn for_near_cache(&self, index: usize) -> Option<ForwardedRead> {
+        let number = self.first_number? + index as u64;
+        Some(ForwardedRead { number, at: self.sent, epoch: self.commands.entries[index].since })
+    }
+
+    /// Marks a command as answered. Returns false if it was so before, or if the batch has no such command.
+    fn mark_answered(&mut self, index: usize) -> bool {
+        let Some(entry) = self.commands.entries.get_mut(index).filter(|entry| !entry.is_answered) else { return false };
+        entry.is_answered = true;
+        self.unanswered -= 1;
+        true
+    }
+
+    fn unbatch(&mut self, index: usize) -> Option<Open> {
+        let entry = self.mark_answered(index).then(|| &self.commands.entries[index])?;
+        Some(Open {
+            since: entry.since,
+            read: self.for_near_cache(index).filter(|_| entry.command.is_get()),
+            room: room_for(entry.command, self.room),
+            request: self.commands.envelope(index),
+            via: self.commands.primary.clone(),
+            deadline: self.deadline,
+            // Only a relayed request needs it.
+            may_wait_until: self.deadline,
+        })
+    }
+}
+
+impl Forwards {
+    /// Ids of different generations must differ: an answer to a former one may still be on its way.
+    pub(super) fn new(generation: u64, room: u64) -> Self {
+        Self {
+            first_id: generation,
+            last_id: generation,
+            open: BTreeMap::new(),
+            batches: BTreeMap::new(),
+            batched: 0,
+            held: HeldReplies::default(),
+            later_writes: LaterWrites::default(),
+            room: Room::new(room),
+        }
+    }
+
+    pub(super) fn next_id(&self) -> u64 {
+        let id = self.last_id.wrapping_add(1);
+        mutant!("numbers_of_forwards_are_reused", id, id % 4)
+    }
+
+    /// The number of commands that were sent since the start.
+    pub(super) fn sent(&self) -> u64 {
+        self.last_id.wrapping_sub(self.first_id)
+    }
+
+    /// The number of commands of which nothing was heard yet.
+    pub(super) fn unanswered(&self) -> usize {
+        self.open.len() + self.batched
+    }
+
+    /// Includes the commands whose replies other members hold.
+    pub(super) fn count(&self) -> usize {
+        self.unanswered() + self.held.len()
+    }
+
+    pub(super) fn add_batch(&mut self, first_id: u64, batch: OpenBatch) {
+        self.last_id = first_id.wrapping_add(batch.unanswered as u64 - 1);
+        self.batched += batch.unanswered;
+        self.batches.insert(first_id, batch);
+    }
+
+    /// Removes a forward, whether it is in a batch or not, and releases the room for its reply.
+    pub(super) fn remove(&mut self, id: u64) -> Option<Open> {
+        let open = self.open.remove(&id).or_else(|| self.unbatch(id))?;
+        self.room.release(open.room);
+        Some(open)
+    }
+
+    fn unbatch(&mut self, id: u64) -> Option<Open> {
+        let (&first_id, batch) = self.batches.range_mut(..=id).next_back()?;
+        let open = batch.unbatch(usize::try_from(id - first_id).ok()?)?;
+        self.batched -= 1;
+        if batch.unanswered == 0 {
+            self.batches.remove(&first_id);
+        }
+        Some(open)
+    }
+
+    /// Removes the batched commands with these ids. Calls `each` once for every id, in their order: with the batch and the
+    /// command's index, or with none if the id belongs to no unanswered command of a batch.
+    pub(super) fn remove_batched(
+        &mut self,
+        ids: impl Iterator<Item = u64>,
+        mut each: impl FnMut(Option<(&OpenBatch, usize)>),
+    ) {
+        let mut ids = ids.peekable();
+        while let Some(&id) = ids.peek() {
+            let found = self.batches.range_mut(..=id).next_back();
+            let found = found.filter(|(first_id, batch)| id - **first_id < batch.commands.entries.len() as u64);
+            let Some((&first_id, batch)) = found else {
+                ids.next();
+                each(None);
+                continue;
+            };
+            // Replies to one batch mostly follow each other, and then need one lookup.
+            let length = batch.commands.entries.len() as u64;
+            while let Some(id) = ids.next_if(|id| id.wrapping_sub(first_id) < length) {
+                let index = id.wrapping_sub(first_id) as usize;
+                let is_new = batch.mark_answered(index);
+                if is_new {
+                    self.batched -= 1;
+                    self.room.release(room_for(batch.commands.entries[index].command, batch.room));
+                }
+                each(is_new.then_some((batch, index)));
+            }
+            if batch.unanswered == 0 {
+                self.batches.remove(&first_id);
+            }
+        }
+    }
+
+    /// Unbatches the unanswered commands that were sent to this member.
+    pub(super) fn unbatch_sent_to(&mut self, peer: &MemberName) {
+        let batches: Vec<_> = self.batches.extract_if(.., |_, batch| batch.commands.primary == *peer).collect();
+        for (first_id, batch) in batches {
+            self.unbatch_all(first_id, batch);
+        }
+    }
+
+    /// Removes the forwards whose deadline has passed.
+    pub(super) fn remove_late(&mut self, now: Millis) -> Vec<Open> {
+        while let Some(oldest) = self.batches.first_entry().filter(|oldest| now >= oldest.get().deadline) {
+            let (first_id, batch) = oldest.remove_entry();
+            self.unbatch_all(first_id, batch);
+        }
+        let mut late = Vec::new();
+        while let Some((&id, _)) = self.open.first_key_value().filter(|(_, open)| now >= open.deadline) {
+            late.extend(self.remove(id));
+        }
+        let oldest = [self.open.keys().next().copied(), self.batches.keys().next().copied(), self.held.oldest()];
+        self.later_writes.forget_before(oldest.into_iter().flatten().min().unwrap_or(u64::MAX));
+        late
+    }
+
+    fn unbatch_all(&mut self, first_id: u64, mut batch: OpenBatch) {
+        self.batched -= batch.unanswered;
+        for index in 0..batch.commands.entries.len() {
+            if let Some(open) = batch.unbatch(index) {
+                self.open.insert(first_id.wrapping_add(index as u64), open);
+            }
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! How commands are grouped into messages (rule F4, batches). The simulation tests batches under faults.
+
+use mizuya_store::commands::{Database, command_table};
+
+use super::*;
+use crate::{
+    RoutedCommand,
+    effects::LongReply,
+    forward_batch::{BatchedCommand, MAX_ITEM_BYTES},
+};
+
+impl Net {
+    /// The first node reads these commands at once. Their requests are numbered from 0.
+    fn submit_together(&self, commands: &[(Partition, &str)], effects: &mut Effects) {
+        let node = &self.nodes[0].0;
+        let mut batch = node.batch(self.clock, 1);
+        for ((partition, text), request) in commands.iter().zip(0..) {
+            let args: Vec<&[u8]> = text.split(' ').map(str::as_bytes).collect();
+            let routed = RoutedCommand {
+                command: command_table::lookup(&args).unwrap(),
+                partition: *partition,
+                database: Database::default(),
+                args: &args,
+                hint: None,
+                may_use_mirror: false,
+            };
+            let request_id = RequestId { connection: 1, request, part: 0 };
+            assert_eq!(node.submit_in(&mut batch, request_id, routed, None, effects), None);
+        }
+        node.send_forwards(&mut batch, effects);
+    }
+
+    /// Takes the messages of the first node for another one, and returns the number of commands in each.
+    fn commands_by_message(&self, to: usize) -> Vec<usize> {
+        let count = |message| match message {
+            Message::ForwardBatch(batch) => {
+                let mut input = &batch.commands[..];
+                Some(std::iter::from_fn(|| BatchedCommand::read(&mut input)).count())
+            }
+            Message::Forward(_) => Some(1),
+            _ => None,
+        };
+        take_all(&self.nodes[0].0, &self.nodes[to].1, 1 << 20, self.clock).into_iter().filter_map(count).collect()
+    }
+
+    /// Carries all messages, and returns the replies in the order of their requests.
+    fn replies_in_order(&self, mut effects: Effects) -> Vec<Reply> {
+        while self.carry(&mut effects) > 0 {}
+        effects.replies.sort_by_key(|(request_id, _)| request_id.request);
+        effects.replies.into_iter().map(|(_, reply)| reply).collect()
+    }
+}
+
+#[test]
+fn commands_that_are_read_together_take_one_message_to_each_primary() {
+    let net = Net::new(3, MemberQuorum::Auto);
+    let partitions = [net.held_by(1, 0), net.held_by(2, 0), net.held_by(1, 2)];
+    let commands = partitions.map(|partition| (partition, "GET key")).repeat(5);
+    net.submit_together(&commands, &mut Effects::default());
+    assert_eq!([net.commands_by_message(1), net.commands_by_message(2)], [[10], [5]]);
+}
+
+#[test]
+fn a_long_command_goes_alone_and_keeps_its_place() {
+    let long = format!("SET key {}", "x".repeat(MAX_ITEM_BYTES));
+    let submit = |effects: &mut Effects| {
+        let net = Net::new(2, MemberQuorum::Auto);
+        let partition = net.held_by(1, 0);
+        let commands = ["SET key a", "STRLEN key", &long, "STRLEN key"].map(|text| (partition, text));
+        net.submit_together(&commands, effects);
+        net
+    };
+    assert_eq!(submit(&mut Effects::default()).commands_by_message(1), [2, 1, 1]);
+    let mut effects = Effects::default();
+    let net = submit(&mut effects);
+    let expected = [Reply::OK, Reply::Integer(1), Reply::OK, Reply::Integer(MAX_ITEM_BYTES as i64)];
+    assert_eq!(net.replies_in_order(effects), expected);
+    assert_eq!(net.nodes[0].0.backlog().requests, 0);
+}
+
+#[test]
+fn a_long_reply_in_a_batch_is_held_and_its_command_runs_once() {
+    let mut net = Net::new(2, MemberQuorum::Auto);
+    let partition = net.held_by(1, 0);
+    assert_eq!(net.call(1, partition, &["SET", "key", &"x".repeat(100_000)]), Reply::OK);
+    let mut effects = Effects::default();
+    net.submit_together(&["GET key", "GETSET key a", "GET key"].map(|text| (partition, text)), &mut effects);
+    while net.carry(&mut effects) > 0 {}
+    let held = effects.long_replies.iter().map(|(request_id, reply)| match reply {
+        LongReply::Held { bytes, .. } if *bytes > 100_000 => request_id.request,
+        other => panic!("{other:?}"),
+    });
+    assert_eq!(held.collect::<Vec<_>>(), [0, 1]);
+    assert_eq!(net.replies_in_order(effects), [Reply::text("a")]);
+}
+
+#[test]
+fn a_batch_that_takes_long_is_executed_in_several_calls() {
+    let mut net = Net::new(2, MemberQuorum::Auto);
+    let partition = net.held_by(1, 0);
+    assert_eq!(net.call(1, partition, &["SET", "key", &"x".repeat(500_000)]), Reply::OK);
+    net.submit_together(&[(partition, "BITCOUNT key"); 200], &mut Effects::default());
+    let (sender, name, generation) = &net.nodes[0];
+    let mut calls = 0;
+    for message in take_all(sender, &net.nodes[1].1, 1 << 20, net.clock) {
+        let mut rest = Some(message);
+        while let Some(message) = rest {
+            rest = net.nodes[1].0.receive(name, *generation, message, net.clock, 1, &mut Effects::default());
+            calls += 1;
+        }
+    }
+    assert!(calls > 2, "{calls}");
+    assert_eq!(net.replies_in_order(Effects::default()), vec![Reply::Integer(2_000_000); 200]);
+}
+
+#[test]
+fn each_command_of_an_unanswered_batch_times_out_with_its_own_error() {
+    let mut net = Net::new(2, MemberQuorum::Auto);
+    let partition = net.held_by(1, 0);
+    net.submit_together(&["GET key", "SET key a"].map(|text| (partition, text)), &mut Effects::default());
+    assert_eq!(net.commands_by_message(1), [2]);
+    let replies: Vec<_> = (0..400).flat_map(|_| net.step().replies).map(|(_, reply)| reply).collect();
+    assert!(matches!(&replies[..], [read, write] if read.promises_no_effect() && write.starts_with("OUTCOMEUNKNOWN")));
+    assert_eq!(net.nodes[0].0.backlog().requests, 0);
+    assert_eq!(net.set(0, partition), Reply::OK);
+}
