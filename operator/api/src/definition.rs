@@ -1,8 +1,8 @@
-//! The `CustomResourceDefinition`: the schema that is derived from the Rust types, with limits and validation rules
-//! added.
+//! Builds the `CustomResourceDefinition`: the schema derived from the Rust types, plus size limits and validation
+//! rules.
 //!
-//! The API server estimates how much each validation rule can cost, and refuses the CRD if that is too much. The
-//! estimate depends on how long strings and lists may be, so everything gets a limit (rule O17, schema limits).
+//! The API server estimates the cost of each CEL rule and rejects the CRD if the cost is too high. The estimate depends
+//! on the maximum size of strings and lists, so every field gets a limit (rule O17, schema limits).
 
 use std::fmt::Write;
 
@@ -15,26 +15,30 @@ use super::{
     validation_rules::{KEY_RULE, RULES, Rule},
 };
 
-/// Size limit of the CRD as JSON. `kubectl apply` stores a copy of it in an annotation, which may not be larger.
+/// Maximum size of the CRD as JSON: the size limit of the annotation in which `kubectl apply` stores a copy.
 pub const MAX_CRD_BYTES: usize = 262_144;
 
-/// Limits of fields that have no limit of their own.
+/// Default limits for fields that declare none.
 const MAX_ITEMS: u64 = 32;
 const MAX_PROPERTIES: u64 = 64;
 const MAX_LENGTH: u64 = 1024;
 
-/// Why the CRD cannot be built. Only a mistake in this crate can cause it.
+/// A failure to build the CRD. Always a bug in this crate.
 #[derive(Debug, thiserror::Error)]
 pub enum SchemaError {
     /// The derived CRD is not JSON of the expected form.
     #[error("the derived schema is not JSON of the expected form: {0}")]
     Json(#[from] serde_json::Error),
-    /// A validation rule is about a field that does not exist.
+    /// A validation rule refers to a field that does not exist.
     #[error("the schema has no field '{0}'; correct validation_rules.rs")]
     NoSuchField(String),
 }
 
-/// The complete CRD, as in `crds/`.
+/// Builds the complete CRD, as published in `crds/`.
+///
+/// # Errors
+///
+/// Returns [`SchemaError`] if the derived schema is malformed, or if a validation rule names an unknown field.
 pub fn crd() -> Result<CustomResourceDefinition, SchemaError> {
     let mut crd = serde_json::to_value(CacheCluster::crd())?;
     let root = crd
@@ -44,10 +48,10 @@ pub fn crd() -> Result<CustomResourceDefinition, SchemaError> {
     remove_defaults_of_items(root, Position::Field);
     let spec = field_at(root, "spec")?;
     describe_defaults(spec);
-    // A name is enough: the API server fills in an absent spec.
+    // Default the whole spec, so that a manifest needs only a name.
     spec["default"] = serde_json::to_value(CacheClusterSpec::default())?;
     root["required"] = json!([]);
-    // Flux and Helm take an object without a status for healthy. This one says that the operator has not seen it yet.
+    // Flux and Helm treat an object without a status as healthy. This default marks it as not yet reconciled.
     field_at(root, "status")?["default"] = json!({ "observedGeneration": -1 });
     for rule in RULES {
         add_rule(root, rule)?;
@@ -83,7 +87,7 @@ fn add_rule(root: &mut Value, rule: &Rule) -> Result<(), SchemaError> {
     Ok(())
 }
 
-/// Several clients can then apply one condition each without overwriting the others.
+/// Makes `conditions` a map keyed by type, so that several field managers can each apply their own condition.
 fn merge_conditions_by_type(root: &mut Value) -> Result<(), SchemaError> {
     let conditions = field_at(root, "status.conditions")?;
     conditions["x-kubernetes-list-type"] = json!("map");
@@ -123,7 +127,8 @@ enum Position {
     InList,
 }
 
-/// GitOps tools compare a list as a whole, so an item that the API server has added a default to would differ for ever.
+/// Removes defaults inside list items. GitOps tools compare a list as a whole, so a default that the API server adds to
+/// an item would show as permanent drift.
 fn remove_defaults_of_items(schema: &mut Value, position: Position) {
     let Some(object) = schema.as_object_mut() else { return };
     if position == Position::InList {
@@ -137,7 +142,7 @@ fn remove_defaults_of_items(schema: &mut Value, position: Position) {
     }
 }
 
-/// `kubectl explain` doesn't show defaults, so they become a part of the descriptions.
+/// Appends each default to the field's description, because `kubectl explain` does not show defaults.
 fn describe_defaults(schema: &mut Value) {
     for field in schema.get_mut("properties").and_then(Value::as_object_mut).into_iter().flat_map(Map::values_mut) {
         describe_defaults(field);

@@ -2,7 +2,7 @@
 
 use schemars::{Schema, SchemaGenerator, json_schema};
 
-/// As in the API server's own parser.
+/// The pattern that the API server's own quantity parser uses.
 const QUANTITY: &str = r"^(\+|-)?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))(([KMGTPE]i)|[numkMGTPE]|([eE](\+|-)?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))))?$";
 
 /// `auto` or a number.
@@ -10,17 +10,17 @@ pub(super) fn member_quorum(_: &mut SchemaGenerator) -> Schema {
     json_schema!({ "x-kubernetes-int-or-string": true })
 }
 
-/// The operator checks what is in it.
+/// A free-form object. The operator validates the content.
 pub(super) fn any_object(_: &mut SchemaGenerator) -> Schema {
     json_schema!({ "type": "object", "x-kubernetes-preserve-unknown-fields": true })
 }
 
-/// Short, so that the API server accepts rules about many of them.
+/// A duration string. The low length limit keeps the CEL rules on durations within the API server's cost budget.
 pub(super) fn duration(_: &mut SchemaGenerator) -> Schema {
     json_schema!({ "type": "string", "maxLength": 16 })
 }
 
-/// Enough for the whole list of a company's authorities.
+/// A PEM bundle, large enough for all CA certificates of a company.
 pub(super) fn certificates(_: &mut SchemaGenerator) -> Schema {
     json_schema!({ "type": "string", "maxLength": 65_536 })
 }
@@ -34,7 +34,7 @@ pub(super) fn header_names(_: &mut SchemaGenerator) -> Schema {
     })
 }
 
-/// Numbers from 1 on, by name.
+/// A map from names to positive integers.
 pub(super) fn rates(_: &mut SchemaGenerator) -> Schema {
     json_schema!({
         "type": "object",

@@ -1,5 +1,5 @@
-//! The custom resource CacheCluster: what users write ([`CacheClusterSpec`]), which values the API server refuses
-//! ([`validation_rules`]), and what the operator reports ([`CacheClusterStatus`]).
+//! The CacheCluster custom resource: its spec ([`CacheClusterSpec`]), its status ([`CacheClusterStatus`]), and the CEL
+//! rules that the API server enforces ([`validation_rules`]).
 //!
 //! The doc comments of these types are the descriptions that `kubectl explain cc.spec` shows.
 

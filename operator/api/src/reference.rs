@@ -1,4 +1,4 @@
-//! `docs/reference.md`: every field of a CacheCluster, from the descriptions in the CRD.
+//! Generates `docs/reference.md` from the field descriptions in the CRD.
 
 use std::fmt::Write;
 
@@ -21,11 +21,11 @@ These words are the `reason` of conditions, the `code` in `status.problems`, and
 | reason | meaning |
 |---|---|
 ";
-/// Their fields are those of a pod.
+/// Fields of Kubernetes' own types, whose subfields the reference omits.
 const FROM_KUBERNETES: [&str; 5] =
     ["affinity", "conditions", "imagePullSecrets", "tolerations", "topologySpreadConstraints"];
 
-/// One table each for `spec`, `status` and the reasons.
+/// Renders the reference as Markdown, with one table each for `spec`, `status` and the reasons.
 pub fn markdown(crd: &Value) -> String {
     let schema = &crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"];
     let mut text = HEADER.to_owned();

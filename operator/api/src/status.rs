@@ -6,7 +6,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// State of the cluster when the operator last looked.
+/// Observed state of the cache at the last reconcile.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct CacheClusterStatus {
@@ -15,9 +15,10 @@ pub struct CacheClusterStatus {
     pub observed_generation: Option<i64>,
     /// Number of pods that exist. Autoscalers read it.
     pub replicas: i32,
-    /// Who set `spec.replicas`: a user in the `spec`, an autoscaler through `scale`, or nobody (`default`).
+    /// Source of `spec.replicas`: the manifest (`spec`), the scale subresource (`scale`), or nobody (`default`).
     pub replicas_from: ReplicasFrom,
-    /// The size that the operator wrote to `spec.replicas` because nobody had set it. Absent once somebody does.
+    /// The size that the operator wrote to `spec.replicas` because the field had no owner. Absent once a user or
+    /// autoscaler sets it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub corrected_replicas: Option<i32>,
     /// Label selector of the pods. Autoscalers read it.
@@ -33,27 +34,28 @@ pub struct CacheClusterStatus {
     /// Image of the nodes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
-    /// Image with which all nodes were last ready. They return to it if `spec.image` is removed and no node runs with that image.
+    /// Image with which all nodes were last ready. The cache rolls back to it if `spec.image` is removed and no node
+    /// runs with the current image.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_ready_image: Option<String>,
-    /// Bytes of entries, without their copies, that the cache could hold when it was last ready. A change that leaves
-    /// at least this capacity is never blocked for lack of memory.
+    /// Capacity in bytes, not counting replicas, when the cache was last ready. A change that keeps at least this
+    /// capacity is never blocked for lack of memory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub last_ready_capacity: Option<i64>,
-    /// Size that each volume was asked for, such as `12Gi`. Absent without `spec.storage`.
+    /// Requested size of each volume, such as `12Gi`. Absent without `spec.storage`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub volume_size: Option<String>,
     /// Address for clients inside the Kubernetes cluster, such as `quickstart.default.svc:3320`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub endpoint: Option<String>,
-    /// URL of each of `spec.origins` by its name, such as `http://web-http.default.svc:8090`. These URLs also work while the
-    /// cache has no quorum.
+    /// URL of each of `spec.origins` by name, such as `http://web-http.default.svc:8090`. These URLs also work while
+    /// the cache has no quorum.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub origins: BTreeMap<String, String>,
     /// Ports that firewalls must allow.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<FirewallPort>,
-    /// ID of the running cache. A new ID means that the cache started again without its data.
+    /// ID of the running cluster. A new ID means that the cache restarted without its data.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<String>,
     /// Effective quorums.
@@ -62,10 +64,10 @@ pub struct CacheClusterStatus {
     /// Keys, memory and hit ratio. Updated after a change of 5 %, at most once a minute.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub statistics: Option<Statistics>,
-    /// Whether the cache has the right size, and why. Absent unless the mode is `ha`.
+    /// Recommended number of nodes, and the autoscaler's state. Only in mode `ha`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sizing: Option<SizingStatus>,
-    /// Limits of the connections that nodes open to the database. Absent without `spec.loads`.
+    /// Effective limits on database connections. Absent without `spec.loads`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub loads: Option<LoadsStatus>,
     /// Prefixes of rules in `spec.rules` and `spec.maps` that have matched no key on any node.
@@ -75,10 +77,10 @@ pub struct CacheClusterStatus {
     /// when there is nothing to do.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub progress: Option<String>,
-    /// While `spec.paused` is set: what will happen when it is removed. Absent if nothing will.
+    /// While `spec.paused` is set: a preview of the changes that unpausing will apply. Absent if there are none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub plan: Vec<PlannedChange>,
-    /// The certificates by which nodes and operator recognize each other.
+    /// Expiry and rotation of the certificates for mutual TLS between the nodes and the operator.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub certificates: Option<CertificateStatus>,
     /// The operator that manages this cache.
@@ -87,16 +89,16 @@ pub struct CacheClusterStatus {
     /// The node that is being drained. Absent when there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drain: Option<DrainStatus>,
-    /// The pod that a roll has taken away. The roll goes on when this pod is ready again.
+    /// The pod that a rolling restart is replacing. The rolling restart continues when this pod is ready again.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restarting_pod: Option<String>,
     /// When a scale-down was last cancelled. The next one starts `scaleDown.stabilization` later.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub scale_down_cancelled_at: Option<Time>,
-    /// Problems that nodes report, each with how to fix it.
+    /// Problems that nodes report, each with its fix.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<ProblemStatus>,
-    /// Connections that nodes refused on their peer port, because the caller had no certificate of this cluster.
+    /// Number of connections rejected on the peer port because the caller had no certificate of this cache.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rejected_callers: Option<i64>,
     /// `Available`, `Ready`, `Reconciling`, `Stalled` and others. `kubectl describe` shows them with reasons.
@@ -104,15 +106,15 @@ pub struct CacheClusterStatus {
     pub conditions: Vec<Condition>,
 }
 
-/// Who set `spec.replicas` (rule O4, number of nodes).
+/// The source of `spec.replicas` (rule O4, number of nodes).
 ///
-/// It is in the status because `managedFields` alone cannot tell: if nobody owned the field before, the API server
-/// records no owner for a value that comes through `/scale`.
+/// It is stored in the status because `managedFields` is not enough: if the field had no owner before, the API server
+/// records none for a value written through `/scale`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum ReplicasFrom {
-    /// Nobody: it is the schema's default, or the size that the operator wrote in its place. An existing cluster
-    /// keeps its size.
+    /// No owner: the value is the schema's default, or the size that the operator wrote in its place. An existing
+    /// cluster keeps its size.
     #[default]
     Default,
     /// A user or a tool that owns the field.
@@ -121,39 +123,39 @@ pub enum ReplicasFrom {
     Scale,
 }
 
-/// The recommended size, and all that the autoscaler remembers.
+/// The recommended size, and the autoscaler's entire state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct SizingStatus {
-    /// The number of nodes that `spec.autoscaling` follows. Without it, this is advice.
+    /// Recommended number of nodes. With `spec.autoscaling` the cache follows it; otherwise it is only advice.
     pub recommended_replicas: i32,
-    /// Why, in one word.
+    /// Machine-readable reason for the recommendation.
     pub reason: SizingReason,
-    /// Why, in one sentence.
+    /// Human-readable explanation of the recommendation.
     pub message: String,
-    /// Which size would give 80 % hits, and from which size on more nodes would not help.
+    /// The size that would reach an 80 % hit ratio, and the size above which more nodes would not help.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub advice: String,
-    /// When the message was written.
+    /// When `message` was last updated.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub at: Option<Time>,
-    /// The number of nodes for which this was decided.
+    /// Number of nodes when the recommendation was made.
     pub observed_replicas: i32,
-    /// The number of nodes that the cache needs when it is full. It has fewer while they would stay empty.
+    /// Number of nodes that the cache needs when it is full. It runs fewer while the memory would stay unused.
     pub needed_replicas: i32,
-    /// Since when fewer nodes would have sufficed.
+    /// Start of the period in which fewer nodes would have met the miss target.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub oversized_since: Option<Time>,
-    /// The fewest nodes that would have sufficed during all of that time.
+    /// Smallest number of nodes that would have met the miss target ever since `oversizedSince`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub sufficient_replicas: Option<i32>,
-    /// Since when the entries would fit easily into one node less.
+    /// Start of the period in which the entries would have fit comfortably with one node fewer.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub underused_since: Option<Time>,
-    /// When the cache last lost a node. For a while after that, it takes more misses to make it grow.
+    /// Time of the last scale-down. While the cache refills after it, the threshold for growing is higher.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shrunk_at: Option<Time>,
-    /// Bytes of entries, without their copies, down to which the cache may shrink by `scaleDown.extraMisses`.
+    /// Smallest capacity in bytes, not counting replicas, that `scaleDown.extraMisses` allows.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub acceptable_capacity: Option<i64>,
 }
@@ -161,28 +163,28 @@ pub struct SizingStatus {
 /// Why a size is recommended.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum SizingReason {
-    /// The cache is read too little to judge.
+    /// There are too few reads for an estimate.
     #[default]
     TooFewReads,
     /// More nodes would hardly help, and fewer would cost too many misses.
     RightSized,
-    /// More nodes would help once the present ones are full.
+    /// More nodes would help once the current nodes are full.
     WarmingUp,
     /// Some nodes are full and others are not, so more nodes would not help.
     Uneven,
-    /// More nodes would spare the database many queries.
+    /// More nodes would avoid many misses.
     TooManyMisses,
-    /// Entries with `evictLast` need more nodes, or nodes that were empty are needed again.
+    /// Entries with `evictLast` need more nodes, or memory is filling up again after unused nodes were removed.
     MemoryFilling,
     /// The nodes use more than 70 % of the CPU in `resources`.
     CpuBusy,
     /// More nodes than `maxReplicas` would help.
     AtMaximum,
-    /// Fewer nodes would suffice, but have not for `shrinkAfter` yet.
+    /// Fewer nodes would suffice, but `shrinkAfter` has not elapsed yet.
     ShrinkPending,
     /// Fewer nodes have sufficed for `shrinkAfter`.
     Oversized,
-    /// A node would stay empty.
+    /// The entries would fit comfortably with one node fewer.
     Underused,
 }
 
@@ -217,13 +219,13 @@ pub enum ChangeKind {
     Misses,
 }
 
-/// The nodes' own certificates. They are renewed 30 days before they expire.
+/// The certificates for mutual TLS inside the cache. They are renewed 30 days before they expire.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CertificateStatus {
     /// When the nodes' certificate expires.
     pub expires_at: Time,
-    /// When the CA expires. It is rotated a year before.
+    /// When the CA expires. It is rotated one year earlier.
     pub ca_expires_at: Time,
     /// The value of the annotation `cache.mizuya.dev/rotatedAt` for which the last rotation was completed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -234,11 +236,11 @@ pub struct CertificateStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct OperatorStatus {
-    /// The namespace of its pod.
+    /// Namespace that the operator runs in.
     pub namespace: String,
-    /// Its default image for nodes.
+    /// The operator's default node image.
     pub node_image: String,
-    /// Whether it may read Kubernetes nodes, for their zones and sizes.
+    /// Whether the operator may read Kubernetes nodes, to learn their zones and sizes.
     pub reads_nodes: bool,
 }
 
@@ -250,7 +252,7 @@ pub struct FirewallPort {
     pub port: i32,
     /// `TCP` or `UDP`.
     pub protocol: String,
-    /// Who connects to it.
+    /// The traffic that uses the port.
     pub purpose: String,
 }
 
@@ -258,17 +260,19 @@ pub struct FirewallPort {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct QuorumStatus {
-    /// Nodes that must reach each other for reads and writes.
+    /// Number of nodes that must reach each other to serve requests.
     pub members: i32,
     /// Copies of each key: `replication.factor`, or the number of nodes if that is lower.
     pub copies: i32,
-    /// What reads return. `linearizable`: every command takes effect at one moment. `read-after-write`: a read sees every
-    /// acknowledged write. `bounded-staleness`: except that hot keys may be `hotKeys.nearCacheTtl` old. `best-effort`: except
-    /// that both sides of a network split go on.
+    /// Consistency guarantee. `linearizable`: every command takes effect atomically between request and reply.
+    /// `read-after-write`: a read sees every acknowledged write. `bounded-staleness`: read-after-write, but hot keys
+    /// may be stale by `hotKeys.nearCacheTtl`. `best-effort`: read-after-write, but both sides of a network split keep
+    /// serving.
     pub consistency: String,
 }
 
-/// Limits of the connections for `spec.loads`. The pod of `spec.invalidation` has two more, as its own database user.
+/// Effective connection limits for `spec.loads`. The `spec.invalidation` pod opens two more connections, as its own
+/// database user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct LoadsStatus {
@@ -282,23 +286,23 @@ pub struct LoadsStatus {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Statistics {
-    /// Number of keys. Copies do not count.
+    /// Number of keys, not counting replicas.
     pub keys: i64,
-    /// Memory of all entries and their copies, in bytes.
+    /// Memory used by all entries, including replicas, in bytes.
     pub bytes: i64,
-    /// Memory that entries and copies may use, in bytes.
+    /// Memory available for entries, including replicas, in bytes.
     pub max_bytes: i64,
-    /// Both in readable units, such as `12Mi of 480Mi`.
+    /// `bytes` and `maxBytes` in readable units, such as `12Mi of 480Mi`.
     pub memory: String,
-    /// Percentage of reads that hit in the last five minutes. Absent if there were none.
+    /// Hit ratio of the last five minutes, in percent. Absent if there were no reads.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hit_percent: Option<i32>,
-    /// Entries that were evicted since the nodes started.
+    /// Number of entries evicted since the nodes started.
     pub evictions: i64,
-    /// How many cached values match the database or HTTP service. Absent without `compareOneIn`.
+    /// Results of comparing cached values with the database or origin. Absent without `compareOneIn`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub accuracy: Option<Accuracy>,
-    /// Time of these statistics.
+    /// When these statistics were collected.
     pub at: Time,
 }
 
@@ -306,11 +310,11 @@ pub struct Statistics {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Accuracy {
-    /// Cached values that were compared.
+    /// Number of cached values that were compared.
     pub compared: i64,
-    /// Those of them that differed.
+    /// Number of compared values that differed from their source.
     pub differing: i64,
-    /// At least this percentage of the values that clients read match, with a confidence of 95 %. Such as `99.998`.
+    /// Lower bound, at 95 % confidence, on the percentage of reads that match the source, such as `99.998`.
     pub at_least_percent: String,
 }
 
@@ -324,7 +328,7 @@ pub struct DrainStatus {
     pub intent: String,
     /// When the drain started.
     pub since: Time,
-    /// Partitions that had to move when the drain started.
+    /// Number of partitions to move when the drain started.
     pub partitions: i32,
 }
 
@@ -332,7 +336,7 @@ pub struct DrainStatus {
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ProblemStatus {
-    /// One of the reasons in the reference, such as `EnvironmentMismatch`.
+    /// Machine-readable reason, such as `EnvironmentMismatch`.
     pub code: String,
     /// Node or address that has the problem.
     #[serde(skip_serializing_if = "String::is_empty", default)]

@@ -1,4 +1,4 @@
-//! Specs that the API server refuses, as one table of CEL rules. Every message says how to fix the spec.
+//! The CEL validation rules of the CRD, as one table. Every message says how to fix the spec.
 //!
 //! The API server fills in defaults before it evaluates the rules, so a rule can read any field that has a default. A
 //! rule with `oldSelf` is only evaluated when an existing object changes.
@@ -20,10 +20,10 @@ const fn rule(path: &'static str, field: &'static str, rule: &'static str, messa
     Rule { path, rule, message, field }
 }
 
-/// The path of rules that hold for each item of `spec.rules` and of `spec.maps[].rules`.
+/// The path of rules that apply to each item of both `spec.rules` and `spec.maps[].rules`.
 pub const KEY_RULE: &str = "spec.rules[]";
 
-/// A rule and its message for a field that running nodes or their volumes depend on.
+/// Builds the rule for a field that is immutable while the cache runs or has volumes.
 macro_rules! fixed_while_running {
     ($field:literal, $is_unchanged:literal, $what:literal) => {
         rule(
@@ -39,7 +39,7 @@ macro_rules! fixed_while_running {
     };
 }
 
-/// In the order of the spec's fields.
+/// All validation rules, in the order of the spec's fields.
 pub const RULES: &[Rule] = &[
     rule("", "", "self.metadata.name.size() <= 40", "metadata.name may have at most 40 characters: shorten it"),
     rule(
@@ -61,7 +61,7 @@ pub const RULES: &[Rule] = &[
         "self.partitions >= self.replicas && self.partitions <= 16384",
         "partitions must be between replicas and 16384; leave it out for 256",
     ),
-    // 3 is the default, which looks the same as a 3 that somebody wrote.
+    // 3 is allowed because the default cannot be told apart from an explicit 3.
     rule(
         "spec",
         ".replicas",
@@ -199,7 +199,7 @@ pub const RULES: &[Rule] = &[
         "!self.placement.perNode || self.mode == 'single' && !has(self.storage)",
         "placement.perNode runs independent caches without volumes: set mode to single, and leave storage out",
     ),
-    // 2 is the default, which looks the same as a 2 that somebody wrote.
+    // 2 is allowed because the default cannot be told apart from an explicit 2.
     rule(
         "spec",
         ".replication.factor",
@@ -294,7 +294,7 @@ pub const RULES: &[Rule] = &[
         "!has(self.size) || !has(oldSelf.size) || !isQuantity(self.size) || !quantity(self.size).isLessThan(quantity(oldSelf.size))",
         "storage.size cannot be lowered, because Kubernetes shrinks no volume: remove storage, wait until the cache is Ready, delete any retained claims, and set storage again. The keys stay in memory meanwhile",
     ),
-    // Without a former size, only the status knows what the operator has chosen.
+    // If the old spec had no size, only the status records the size that the operator chose.
     rule(
         "",
         ".spec.storage.size",
@@ -507,7 +507,7 @@ pub const RULES: &[Rule] = &[
          (!has(self.loads.warmCachesSecretName) || self.loads.warmCachesSecretName != self.invalidation.postgres.secretName)",
         "nodes must not get the Secret of invalidation, whose user can read every change in the database: for loads, use a Secret with a user who may only SELECT",
     ),
-    // Five members vote in a larger cluster, and `auto` is 1 for two members.
+    // A cluster has at most five voters, so 3 is always a majority. `auto` resolves to 1 for two members.
     rule(
         "spec",
         ".loads.maxAge",

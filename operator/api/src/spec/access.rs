@@ -7,20 +7,20 @@ use serde::{Deserialize, Serialize};
 
 use crate::field_schemas;
 
-/// Users of the cache.
+/// Client authentication and ACLs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Auth {
-    /// Secret with the passwords: each key is the name of a user, and its value the password. A second line is a second
-    /// valid password, for the time in which clients change from one to the other. Clients that send only a password are
-    /// the user `default`. A Secret with the keys `username` and `password` has one user.
+    /// Name of the Secret with the passwords: each key is a user name, and its value is the password. A second line is
+    /// a second valid password, for rotation. Clients that send only a password log in as the user `default`. A Secret
+    /// with the keys `username` and `password` defines a single user.
     pub secret_name: String,
-    /// Accept clients without a password, as the user `default`. Use it while your clients get their passwords.
+    /// Accepts clients without a password, as the user `default`. Use it while you roll out passwords.
     #[serde(default)]
     pub allow_anonymous: bool,
-    /// What users may do, by name, as ACL rules of Redis: `~app:* +@read +set` allows reading and `SET` for keys that begin
-    /// with `app:`. Pub/sub needs a rule for its channels, such as `&app:*`. Once one user has rules, those without may do nothing.
-    /// If it is unset, all may do everything.
+    /// Redis ACL rules by user name. `~app:* +@read +set` allows reads and `SET` on keys with the prefix `app:`.
+    /// Pub/sub needs a channel rule, such as `&app:*`. If unset, every user has all permissions; otherwise users
+    /// without an entry have none.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub permissions: BTreeMap<String, String>,
 }
@@ -29,14 +29,14 @@ pub struct Auth {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Tls {
-    /// Secret with `tls.crt` and `tls.key`, such as cert-manager creates. The certificate has to be valid for the name that
-    /// clients connect to: NAME.NAMESPACE.svc, and with `origins` also NAME-http.NAMESPACE.svc.
+    /// Name of the Secret with `tls.crt` and `tls.key`, as cert-manager creates it. The certificate must be valid for
+    /// the name that clients connect to: NAME.NAMESPACE.svc, and with `origins` also NAME-http.NAMESPACE.svc.
     pub secret_name: String,
-    /// `required`: only clients with TLS can connect. `optional`: others can, too. Use that while you change your clients.
+    /// `required` rejects plaintext connections. `optional` accepts both, for migrating clients to TLS.
     #[serde(default)]
     pub mode: TlsMode,
-    /// Accept only clients with a certificate that an authority in the Secret's `ca.crt` has signed. With `mode: optional`,
-    /// clients without TLS still need none.
+    /// Requires mutual TLS: clients must present a certificate signed by a CA in the Secret's `ca.crt`. With
+    /// `mode: optional`, plaintext clients are still accepted.
     #[serde(default)]
     pub require_client_certificate: bool,
 }
@@ -45,25 +45,25 @@ pub struct Tls {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum TlsMode {
-    /// They have to.
+    /// Plaintext connections are rejected.
     #[default]
     Required,
-    /// They may.
+    /// Both TLS and plaintext connections are accepted.
     Optional,
 }
 
-/// What clients may use of each node.
+/// Per-node limits for clients.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ClientLimits {
-    /// Connections at a time. A node refuses more.
+    /// Maximum number of client connections per node. Further connections are rejected.
     pub max_connections: i32,
-    /// Close connections that have sent nothing for this long, such as `10m`. If it is unset, they stay open. A change counts for
-    /// a connection from its next command on.
+    /// Closes connections that have sent nothing for this long, such as `10m`. If unset, idle connections stay open. A
+    /// change applies to an open connection from its next command.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub idle_timeout: Option<String>,
-    /// Commands a second, by the name of the user; `default` if you have not set `auth`. All connections of a user share
-    /// them. Clients that send more are slowed, not refused.
+    /// Rate limit in commands per second and node, by user name (`default` without `auth`). All connections of a user
+    /// share the limit. Clients above it are throttled, not rejected.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(schema_with = "field_schemas::rates")]
     pub commands_per_second: BTreeMap<String, i32>,

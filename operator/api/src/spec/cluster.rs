@@ -6,16 +6,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::field_schemas;
 
-/// What the nodes form together.
+/// The topology of a cache.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Mode {
-    /// A local cache of one node.
+    /// A single node.
     Single,
-    /// Nodes form one cluster.
+    /// A replicated cluster.
     #[default]
     Ha,
-    /// Nothing is stored, and every key is absent.
+    /// Nothing is stored, and every read misses.
     Disabled,
 }
 
@@ -52,18 +52,19 @@ impl From<Environment> for settings::Environment {
     }
 }
 
-/// Number of copies, and quorums. Changes take effect without a restart.
+/// Replication factor and quorums. Changes take effect without a restart.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Replication {
-    /// Copies of each key. A node has at most one of them. Leave it out with `placement.perNode`, which keeps one copy.
+    /// Number of copies of each key, including the primary, from 1 to 16. Each copy is on a different node. Omit it
+    /// with `placement.perNode`, which keeps one copy.
     pub factor: i32,
-    /// Copies that must confirm a read.
+    /// Number of copies that must confirm a read, from 1 to `factor`.
     pub read_quorum: i32,
-    /// Copies that must have a write before it is acknowledged.
+    /// Number of copies that must have a write before it is acknowledged, from 1 to `factor`.
     pub write_quorum: i32,
-    /// Nodes that must reach each other for reads and writes: a number, or `auto` for a majority (1 if there are fewer
-    /// than three nodes). With more than five nodes, five vote for all, and `auto` means a majority of those five.
+    /// Number of nodes that must reach each other to serve requests, or `auto` for a majority (1 with fewer than three
+    /// nodes). A cluster has at most five voters, and `auto` is a majority of the voters.
     #[schemars(schema_with = "field_schemas::member_quorum")]
     pub member_count_quorum: MemberQuorum,
 }
@@ -74,25 +75,25 @@ impl Default for Replication {
     }
 }
 
-/// Optimization for keys that are read much more often than others.
+/// Near caching of hot keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct HotKeys {
-    /// How long a node may cache the value of a hot key that another node owns, at most `100ms`. A `GET` can then
-    /// return a value that is this old, but never one older than what the client wrote or read through the same node.
-    /// It has no effect if `readQuorum` is above 1. If it is unset, nodes do not cache such values.
+    /// How long a node may serve a hot key that another node owns from its near cache, from `1ms` to `100ms`. A `GET`
+    /// can then return a value that is this stale, but never older than what the client wrote or read through the same
+    /// node. Ignored if `readQuorum` is above 1. If unset, there is no near cache.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub near_cache_ttl: Option<String>,
 }
 
-/// Which commands with keys in several partitions are isolated.
+/// Selects which cross-partition commands are atomic.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Isolation {
-    /// All that fit the limits, except a `MULTI` that is only a batch.
+    /// Commands within the size limits are atomic, except for `MULTI` without `WATCH`.
     #[default]
     Auto,
-    /// All. Those beyond the limits are refused.
+    /// All commands are atomic. Commands above the size limits are rejected.
     Strict,
 }
 

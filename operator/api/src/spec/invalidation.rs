@@ -7,23 +7,23 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Invalidation {
-    /// A PostgreSQL database. A separate pod reads committed changes from a replication slot.
+    /// Streams committed changes from a PostgreSQL logical replication slot, in a separate pod.
     pub postgres: PostgresInvalidation,
 }
 
-/// How to read changes from PostgreSQL.
+/// The PostgreSQL connection and the tables to watch.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PostgresInvalidation {
-    /// Secret with the database's address in `uri`, such as `postgresql://user:password@host:5432/database`. The user must have
-    /// the attribute REPLICATION. If the Secret also has the certificate of the database's authority in `ca.crt`, the server is
-    /// verified.
+    /// Name of the Secret with the database URI in the key `uri`, such as
+    /// `postgresql://user:password@host:5432/database`. The user needs the REPLICATION attribute. If the Secret has a
+    /// CA certificate in `ca.crt`, the server's certificate is verified.
     pub secret_name: String,
-    /// Name of the publication in the database, and beginning of the replication slot's name. By default each CacheCluster has
-    /// its own.
+    /// Name of the publication, and prefix of the replication slot's name: up to 50 lower-case letters, digits or `_`.
+    /// The default is unique to this CacheCluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub slot_name: Option<String>,
-    /// Tables to watch. Those in `spec.loads` are watched without being listed here.
+    /// Tables to watch. Tables in `spec.loads` are watched without being listed here.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tables: Vec<InvalidatedTable>,
 }
@@ -32,14 +32,14 @@ pub struct PostgresInvalidation {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct InvalidatedTable {
-    /// Its name, with the schema if that is not in the user's search path, such as `public.users`.
+    /// Table name, with the schema unless that is in the user's search path, such as `public.users`.
     pub name: String,
-    /// Keys to invalidate when a row changes, with columns in braces: `user:{id}`. A `*` at the end stands for all keys that begin
-    /// so, which costs more: use it for tables that change rarely.
+    /// Keys to invalidate when a row changes, with column names in braces: `user:{id}`. A trailing `*` invalidates a
+    /// whole prefix, which is more expensive: use it for tables that rarely change.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub keys: Vec<String>,
-    /// Invalidates all keys that have this tag when a row changes, such as `category:{id}`. Clients write the tags of a key with its value:
-    /// `SET key value TAGS category:7`. It costs as much as a key with `*`.
+    /// Tags to invalidate when a row changes, such as `category:{id}`. Clients tag a key when they write it:
+    /// `SET key value TAGS category:7`. As expensive as a key with `*`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tags: Vec<String>,
 }

@@ -1,29 +1,29 @@
-//! The nodes' logs.
+//! Log settings of the nodes.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// What the nodes write to their logs.
+/// Log settings of the nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Logging {
-    /// How much detail the nodes log: `error`, `warn`, `info`, `debug` or `trace`, each with all before it. `debug` shows how nodes
-    /// agree on members and copies.
+    /// Minimum severity that is logged: `error`, `warn`, `info`, `debug` or `trace`. `debug` shows membership and
+    /// replication decisions.
     pub level: LogLevel,
 }
 
-/// How important a message must be to be logged.
+/// The minimum severity that is logged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum LogLevel {
-    /// Something failed.
+    /// Failures.
     Error,
-    /// Something may need attention.
+    /// Conditions that may need attention.
     Warn,
-    /// What happens in the cluster, such as nodes that join.
+    /// Cluster events, such as a node joining.
     #[default]
     Info,
-    /// How the nodes decide.
+    /// Membership and replication decisions.
     Debug,
     /// Everything.
     Trace,

@@ -4,18 +4,17 @@ use mizuya_wire::settings;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Memory limits of the cache.
+/// Memory limit and eviction policy of each node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Memory {
-    /// Memory that the entries of one node may use, such as `180Mi`. The default is 70 % of the memory
-    /// limit, or the limit less 96Mi if that is lower. A larger value is never stored. In mode `single`, this is the `max_cost` of
-    /// cc-relay and Ristretto.
+    /// Memory for the entries of each node, such as `180Mi`; must be below the container's memory limit. The default is
+    /// 70 % of that limit, or the limit minus 96Mi if that is lower. A value larger than this is never stored. In mode
+    /// `single`, this is the `max_cost` of cc-relay and Ristretto.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_memory: Option<String>,
-    /// Which entries a node evicts when its memory is full: `lru` the least recently used, `lfu` the least frequently
-    /// used, `auto` whichever currently has the better hit ratio. `volatile-lru` is `lru`, but keys without a time to
-    /// live go last. A change restarts the nodes one by one.
+    /// Eviction policy: `lru` (least recently used), `lfu` (least frequently used), or `auto` for whichever currently
+    /// has the better hit ratio. `volatile-lru` is `lru`, but evicts keys without a TTL last.
     pub eviction: Eviction,
 }
 
@@ -30,7 +29,7 @@ pub enum Eviction {
     Lru,
     /// Least frequently used.
     Lfu,
-    /// Least recently used, and keys without a time to live last.
+    /// Least recently used, with keys that have no TTL evicted last.
     #[serde(rename = "volatile-lru")]
     VolatileLru,
 }

@@ -1,4 +1,4 @@
-//! The spec of a CacheCluster: what users write. The types of its fields are in one file for each topic.
+//! The spec of a CacheCluster. The types of its fields are in one file per topic.
 
 mod access;
 mod cluster;
@@ -113,123 +113,129 @@ pub use storage::{Keep, Restore, Retention, Storage};
 )]
 #[serde(rename_all = "camelCase", default)]
 pub struct CacheClusterSpec {
-    /// Number of nodes. When it is lowered, the data of the removed nodes moves to the others first. If it is unset, an
-    /// existing cluster keeps its size, and the operator writes that size here for autoscalers to read. `0` stops the
-    /// cache: with `storage` its keys return when it starts again, and without they are lost.
+    /// Number of cache nodes (pods), at most 256. A scale-down first moves the data off the removed nodes. If unset, an
+    /// existing cache keeps its size, and the operator writes that size here for autoscalers. `0` stops the cache; its
+    /// keys survive only with `storage`.
     pub replicas: i32,
-    /// Lets the cache choose its number of nodes: the size at which more memory would spare the database little.
-    /// If `resources` has a CPU request or limit, it also keeps the mean usage below 70 % of that. `replicas` is then
+    /// Enables the built-in autoscaler, which picks the size at which more memory would avoid few further misses. If
+    /// `resources` sets a CPU request or limit, it also keeps mean CPU usage below 70 % of that. `replicas` is then
     /// ignored, unless it is `0`. Only in mode `ha`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub autoscaling: Option<Autoscaling>,
-    /// The goal for `autoscaling`, and for the advice in `status.sizing`.
+    /// The target for `autoscaling` and for the recommendation in `status.sizing`.
     pub sizing: Sizing,
-    /// `ha`: the nodes form one cluster. `single`: a local cache of one node. `disabled`: nothing is stored, and every
-    /// key is absent. A change between `single` and `ha` keeps the keys; to `single` it is a scale-down.
+    /// `ha`: a replicated cluster. `single`: one node. `disabled`: nothing is stored, and every read misses. Switching
+    /// between `single` and `ha` keeps the keys (to `single` it is a scale-down). To switch to or from `disabled`, the
+    /// cache must be stopped and have no volumes.
     pub mode: Mode,
-    /// Image of the nodes. If it is unset, a new cluster gets the operator's default image, and an existing one keeps
-    /// its image; see `update`.
+    /// Container image of the nodes. If unset, a new cache gets the operator's default image, and an existing cache
+    /// keeps its image; see `update`. A change causes a rolling restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
-    /// Secrets with passwords of registries, as in a pod.
+    /// Secrets with registry credentials, as in a pod. A change causes a rolling restart.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub image_pull_secrets: Vec<LocalObjectReference>,
-    /// How far apart the nodes are: `local` on one host, `lan` in one data center, `wan` in several. It sets the
-    /// timeouts of the failure detector. A change replaces each pod twice, one by one.
+    /// Network distance between the nodes, which selects the failure detector's timeouts: `local` (one host), `lan`
+    /// (one data center) or `wan` (several). A change causes two rolling restarts.
     pub environment: Environment,
-    /// Ports of the nodes. To give clients another port, use `service.port`: these can only change while the cache is
-    /// stopped and has no volumes.
+    /// Ports that the nodes listen on. Can only change while the cache is stopped and has no volumes. To give clients
+    /// another port, use `service.port`.
     pub ports: Ports,
     /// The Service that clients connect to. A change takes effect without a restart.
     pub service: Service,
-    /// Memory of each node.
+    /// Memory for entries, and the eviction policy. A change causes a rolling restart.
     pub memory: Memory,
-    /// Number of copies, and quorums.
+    /// Replication factor and quorums. A change takes effect without a restart.
     pub replication: Replication,
-    /// Optimization for keys that are read much more often than others.
+    /// Near caching of keys that are read far more often than others. A change causes a rolling restart.
     pub hot_keys: HotKeys,
-    /// Which commands with keys in several partitions take effect at one moment, as in Redis. `auto`: scripts, `MULTI` with
-    /// `WATCH`, and commands such as `RENAME`; one with more than 1,024 keys, 7 MiB or 100 ms of CPU time runs without isolation,
-    /// and is reported. `strict`: also every other `MULTI`, which is much slower on popular keys; a command that is too large is
-    /// refused. A change restarts the nodes one by one.
+    /// Which commands with keys in several partitions are atomic, as in Redis. `auto`: scripts, `MULTI` with `WATCH`,
+    /// and commands such as `RENAME`; a command above 1,024 keys, 7 MiB or 100 ms of CPU time runs without isolation
+    /// and is reported. `strict`: also every other `MULTI`, which is much slower on hot keys; a command above the
+    /// limits is rejected. A change causes a rolling restart.
     pub isolation: Isolation,
-    /// Users with passwords and permissions. If it is unset, everybody who can connect may do everything. Adding or
-    /// removing it restarts the nodes one by one; other changes take effect within a minute, without a restart.
+    /// Passwords and ACLs. If unset, anyone who can connect has all permissions. Adding or removing it causes a rolling
+    /// restart; other changes take effect within a minute, without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub auth: Option<Auth>,
-    /// TLS for clients. If it is unset, clients connect without TLS. Adding or removing it restarts the nodes one by one;
-    /// other changes take effect within a minute, without a restart.
+    /// TLS for clients. If unset, clients connect in plaintext. Adding or removing it causes a rolling restart; other
+    /// changes take effect within a minute, without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<Tls>,
     /// The NetworkPolicy of the cache. A change takes effect without a restart.
     pub network: Network,
-    /// What clients may use of each node. A change takes effect within seconds, without a restart.
+    /// Per-node limits for clients. A change takes effect within seconds, without a restart.
     pub client_limits: ClientLimits,
-    /// Keyspace events that are published, in the letters of Redis' `notify-keyspace-events`: `K` or `E`, and event classes. `Egx`
-    /// publishes deletions and expirations to `__keyevent@0__:del` and `:expired`. Clients can add more with `CONFIG SET`. A change takes
-    /// effect without a restart.
+    /// Keyspace notifications to publish, in the syntax of Redis' `notify-keyspace-events`: `K` or `E`, plus event
+    /// classes. `Egx` publishes deletions and expirations to `__keyevent@0__:del` and `:expired`. Clients can add more
+    /// with `CONFIG SET`. A change takes effect without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(regex(pattern = r"^[Ag$lshzxetdn]*[KE][Ag$lshzxetdnKE]*$"), length(max = 32))]
     pub keyspace_events: Option<String>,
-    /// Policies for the keys of Redis clients, by prefix: eviction, TTLs and stampede protection. If several rules match
-    /// a key, only the one with the longest prefix applies. A change takes effect within seconds, without a restart.
+    /// Per-prefix policies for the keys of Redis clients: eviction, TTLs and stampede protection. If several rules
+    /// match a key, only the rule with the longest prefix applies. A change takes effect within seconds, without a
+    /// restart.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 128))]
     pub rules: Vec<KeyRule>,
-    /// TTL of keys that Redis clients write without one, such as `1h`. If it is unset, they stay until they are evicted.
+    /// TTL of keys that Redis clients write without one, such as `1h`. If unset, such keys never expire. A change takes
+    /// effect without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "field_schemas::duration")]
     pub default_ttl: Option<String>,
-    /// How many clients may refill values at once, such as 20: set it to what your database can answer. Above that, `GET`
-    /// returns stale values as long as `serveStale` allows, and `FETCH` makes clients wait. A miss of `GET` is never delayed.
+    /// Maximum number of concurrent fills (clients that read the database to refresh a key) in the whole cache, from 1
+    /// to 10000. Above it, `GET` returns stale values as long as `serveStale` allows, and `FETCH` makes clients wait. A
+    /// `GET` miss is never delayed. If unset, there is no limit. A change takes effect without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_concurrent_fills: Option<i32>,
-    /// Policies for the named maps of Olric clients. A change takes effect within seconds, without a restart.
+    /// Policies for the named maps (DMaps) of Olric clients. A change takes effect within seconds, without a restart.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub maps: Vec<NamedMap>,
     /// Invalidates keys when the rows that they depend on change in PostgreSQL. Only in mode `ha`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub invalidation: Option<Invalidation>,
-    /// Reads a row from PostgreSQL when its key misses, once for the whole cache. Needs `invalidation`, which keeps the rows
-    /// up to date. Adding or removing it, or naming another Secret, restarts the nodes one by one; other changes need no restart.
+    /// Read-through caching: on a miss, the cache loads the row from PostgreSQL, with single-flight across all nodes.
+    /// Needs `invalidation`, which keeps the rows current. Adding or removing it, or naming another Secret, causes a
+    /// rolling restart; other changes need no restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub loads: Option<Loads>,
-    /// HTTP services whose responses are cached. Each has a port on the cache's Service, and on the Service NAME-http, which
-    /// also works while the cache has no quorum. A change takes effect within seconds, without a restart.
+    /// HTTP services for which the cache is a caching reverse proxy. Each gets a port on the cache's Service and on the
+    /// Service NAME-http, which also works while the cache has no quorum. A change takes effect within seconds, without
+    /// a restart.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub origins: Vec<Origin>,
-    /// Name of the map that Redis commands read and write. Only Olric commands need it. The default is `cc-relay`. Can only
-    /// change while the cache is stopped and has no volumes.
+    /// Name of the Olric map that Redis commands read and write. Only relevant to Olric clients. The default is
+    /// `cc-relay`. Can only change while the cache is stopped and has no volumes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub default_map: Option<String>,
-    /// Number of partitions that the keys are distributed over. Can only change while the cache is stopped and has no
-    /// volumes.
+    /// Number of partitions, the unit of placement and replication: at least `replicas`, at most 16384. Can only change
+    /// while the cache is stopped and has no volumes.
     pub partitions: i32,
-    /// How long a node may take to hand over its data when it is stopped, such as `5s`.
+    /// Timeout for a stopping node to hand over its partitions, at most `4m`. A change causes a rolling restart.
     pub leave_timeout: String,
-    /// How nodes are removed when `replicas` is lowered.
+    /// Safety limits for removing nodes or memory. A change restarts no pod.
     pub scale_down: ScaleDown,
-    /// Whether an update of the operator also updates the nodes.
+    /// Whether an operator upgrade also updates the nodes' image.
     pub update: Update,
-    /// CPU and memory of each node. What you leave out has these defaults: a memory limit of 256Mi, a memory request that
-    /// equals the limit, a CPU request of 50m, and no CPU limit. A change is applied without a restart where Kubernetes
-    /// can resize pods in place; otherwise the nodes restart one by one.
+    /// CPU and memory of each pod. Defaults: a memory limit of 256Mi, a memory request equal to the limit, a CPU
+    /// request of 50m, and no CPU limit. A change is applied in place where Kubernetes can resize pods, and otherwise
+    /// by a rolling restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resources: Option<Resources>,
-    /// A volume for each node, from which the cache is restored after all nodes were down. If it is unset, data is only
-    /// in memory. `{}` asks for volumes that are large enough for the memory limit. Adding or removing it replaces the
-    /// pods one by one, and keeps the keys.
+    /// A persistent volume per pod for snapshots, which restore the cache after all nodes were down. If unset, data is
+    /// only in memory. `{}` sizes the volumes from the memory limit. Adding or removing it causes a rolling restart,
+    /// which keeps the keys.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub storage: Option<Storage>,
-    /// Which Kubernetes nodes the pods may run on.
+    /// Scheduling of the pods, and zone-aware placement of copies. Changing the scheduling causes a rolling restart.
     pub placement: Placement,
-    /// What to add to the pods: labels, annotations, sidecars and more. A change restarts the nodes one by one.
+    /// Additions to the pods: labels, annotations, sidecars and more. A change causes a rolling restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod_template: Option<PodTemplate>,
-    /// What the nodes write to their logs. A change takes effect within seconds, without a restart.
+    /// Log settings of the nodes. A change takes effect within seconds, without a restart.
     pub logging: Logging,
-    /// While true, the operator changes nothing except the disruption budget and expiring certificates.
-    /// `status.plan` says what the changes that wait will do.
+    /// Suspends reconciliation: the operator only maintains the disruption budget and renews expiring certificates.
+    /// `status.plan` previews the pending changes.
     pub paused: bool,
 }
 
@@ -277,12 +283,13 @@ impl Default for CacheClusterSpec {
 }
 
 impl CacheClusterSpec {
-    /// Whether the nodes form one cluster. A `single` cache does, so that its node can hand over its keys to another pod.
+    /// Whether the nodes run as a cluster. This includes mode `single`, whose node hands its keys over to a replacement
+    /// pod.
     pub fn is_clustered(&self) -> bool {
         self.mode != Mode::Disabled && !self.placement.per_node
     }
 
-    /// `replication` as it takes effect: quorums are for mode `ha`, and copies need a cluster.
+    /// Returns `replication` as it takes effect: quorums apply only in mode `ha`, and replicas only in a cluster.
     pub fn effective_replication(&self) -> Replication {
         match self.mode {
             Mode::Ha => self.replication.clone(),

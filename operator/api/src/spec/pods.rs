@@ -12,16 +12,16 @@ use serde_json::Value;
 
 use crate::field_schemas;
 
-/// What to add to the pods.
+/// Additions to the operator's pod template.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PodTemplate {
-    /// Labels and annotations. The pod of `invalidation` gets them too.
+    /// Additional labels and annotations. They also apply to the `invalidation` pod.
     #[serde(default, skip_serializing_if = "PodMetadata::is_empty")]
     pub metadata: PodMetadata,
-    /// As the `spec` of a pod, with these fields: `containers`, `dnsConfig`, `dnsPolicy`, `hostAliases`, `imagePullSecrets`,
-    /// `initContainers`, `runtimeClassName`, `schedulerName`, `securityContext` and `volumes`. The container `node` is the cache: it can get
-    /// `env`, `securityContext` and `volumeMounts`.
+    /// A partial pod spec, limited to `containers`, `dnsConfig`, `dnsPolicy`, `hostAliases`, `imagePullSecrets`,
+    /// `initContainers`, `runtimeClassName`, `schedulerName`, `securityContext` and `volumes`. The cache's own
+    /// container is named `node` and accepts `env`, `securityContext` and `volumeMounts`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "field_schemas::any_object")]
     pub spec: Option<Value>,
@@ -31,10 +31,10 @@ pub struct PodTemplate {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PodMetadata {
-    /// Labels, such as one that a policy demands.
+    /// Additional pod labels.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub labels: BTreeMap<String, String>,
-    /// Annotations, such as those of a service mesh.
+    /// Additional pod annotations, such as those of a service mesh.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub annotations: BTreeMap<String, String>,
 }
@@ -45,11 +45,11 @@ impl PodMetadata {
     }
 }
 
-/// How nodes are updated.
+/// The update policy for the nodes' image.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Update {
-    /// Update the nodes whenever the operator is updated. It has no effect if `image` is set.
+    /// Rolls the nodes to the operator's default image whenever the operator is upgraded. Ignored if `image` is set.
     pub automatic: bool,
 }
 
@@ -57,11 +57,11 @@ pub struct Update {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Resources {
-    /// What a node may use at most. The memory limit determines how much it can cache.
+    /// Resource limits, as in a container. The memory limit, at least 64Mi, determines how much a node can cache.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(schema_with = "field_schemas::quantities")]
     pub limits: BTreeMap<String, Quantity>,
-    /// What Kubernetes reserves for a node.
+    /// Resource requests, as in a container.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(schema_with = "field_schemas::quantities")]
     pub requests: BTreeMap<String, Quantity>,
@@ -71,25 +71,25 @@ pub struct Resources {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Zones {
-    /// If the zones are known.
+    /// Copies are spread over zones if the zones are known.
     #[default]
     Auto,
     /// Zones are ignored.
     Off,
 }
 
-/// Which Kubernetes nodes the pods may run on.
+/// Scheduling of the pods, and zone-aware placement of copies.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Placement {
-    /// Runs an independent cache on each Kubernetes node, as a DaemonSet. The Service leads each client to the cache on
-    /// its own Kubernetes node. Only in mode `single`, and without `storage` or `replication`. Can only change while the
-    /// cache is stopped.
+    /// Runs an independent cache on each Kubernetes node, as a DaemonSet. The Service routes each client to the pod on
+    /// its own Kubernetes node. Only in mode `single`, and without `storage` or `replication`. Can only change while
+    /// the cache is stopped.
     pub per_node: bool,
     /// Labels that a Kubernetes node must have, as in a pod.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub node_selector: BTreeMap<String, String>,
-    /// Additional tolerations, as in a pod. Pods always tolerate the taints of a lost Kubernetes node for 30 s.
+    /// Additional tolerations, as in a pod. Pods always tolerate an unreachable or not-ready Kubernetes node for 30 s.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub tolerations: Vec<Toleration>,
     /// Affinity rules, as in a pod.
@@ -101,16 +101,16 @@ pub struct Placement {
     /// `auto`: copies of a key are kept in different zones if there are enough zones. `off`: zones are ignored. The
     /// zone is the label `topology.kubernetes.io/zone` of the Kubernetes node.
     pub zones: Zones,
-    /// Label of the pods that has their zone. It is only needed if the operator is installed for one namespace, because
-    /// it cannot read Kubernetes nodes then. Newer versions of Kubernetes set `topology.kubernetes.io/zone` on pods. Otherwise set a
-    /// label yourself, for all pods in `podTemplate`. A pod without it starts 30 s later.
+    /// Name of a pod label that holds the pod's zone. Only needed with a namespace-scoped operator, which cannot read
+    /// Kubernetes nodes. Recent Kubernetes versions set `topology.kubernetes.io/zone` on pods; otherwise set a label in
+    /// `podTemplate`. A pod without the label starts 30 s later.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub zone_label: Option<String>,
     /// Priority class, as in a pod.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub priority_class_name: Option<String>,
-    /// Try `resources` that exceed every present Kubernetes node, instead of reporting `Stalled`. Set it if a node
-    /// autoscaler adds larger nodes on demand. The roll then waits at its first pod until that pod runs. An
-    /// operator for one namespace needs it to move a pod that has outgrown its Kubernetes node.
+    /// Applies `resources` that fit no existing Kubernetes node, instead of reporting `Stalled`. Set it if a cluster
+    /// autoscaler adds larger Kubernetes nodes on demand; the rolling restart then waits until its first pod runs. A
+    /// namespace-scoped operator needs it to move a pod that has outgrown its Kubernetes node.
     pub skip_node_size_check: bool,
 }

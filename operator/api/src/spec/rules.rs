@@ -13,7 +13,7 @@ pub struct NamedMap {
     /// Name of the map.
     #[schemars(length(max = 256))]
     pub name: String,
-    /// TTL of keys that are written without one, such as `1h`. If it is unset, they stay until they are evicted.
+    /// TTL of keys that are written without one, such as `1h`. If unset, such keys never expire.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "field_schemas::duration")]
     pub default_ttl: Option<String>,
@@ -22,77 +22,78 @@ pub struct NamedMap {
     pub rules: Vec<KeyRule>,
 }
 
-/// The policy for keys that begin with a prefix.
+/// The policy for all keys with a prefix.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct KeyRule {
-    /// Beginning of the keys, such as `user:` or `user:*`. If it is empty, the rule is for all keys.
+    /// Key prefix, such as `user:` or `user:*`. An empty prefix matches all keys.
     pub prefix: String,
-    /// Restricts the rule to one Redis database, from 0 to 15. It wins over a rule with the same prefix for all databases.
+    /// Restricts the rule to one Redis database, from 0 to 15. Takes precedence over a rule with the same prefix and no
+    /// database.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub database: Option<i32>,
-    /// How long an expired value may still be returned, such as `30s`. The first `GET` after the expiry misses, so that its
-    /// client reads the database and writes the new value. Until then, all others get the old value. Do not use it for locks,
-    /// counters and sessions.
+    /// Stale-while-revalidate: how long an expired value may still be served, such as `30s`. The first `GET` after
+    /// expiry misses, so that one client refills the key; all other clients get the stale value meanwhile. Do not use
+    /// it for locks, counters or sessions.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "field_schemas::duration")]
     pub serve_stale: Option<String>,
-    /// Shortens each TTL by a random amount of up to this percentage, so that keys that were written together do not
+    /// Shortens each TTL by a random amount of up to this percentage (0 to 90), so that keys written together do not
     /// expire together.
     pub jitter_percent: i32,
-    /// Longest time to live of an empty value or `null`, by which applications remember that the database has no such
-    /// row. Such as `5s`.
+    /// Maximum TTL of negative entries, such as `5s`: empty or `null` values by which applications cache "no such row".
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "field_schemas::duration")]
     pub negative_ttl: Option<String>,
-    /// Keeps old values from coming back after a deletion. With `5s`, a value that is written within 5 seconds after its key was
+    /// Limits stale writes that race with a deletion. With `5s`, a value written within 5 seconds after its key was
     /// deleted expires when those 5 seconds end, because its client may have read the database before the change.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "field_schemas::duration")]
     pub fill_window: Option<String>,
-    /// How long a client may take to load a missing or stale key before another client takes over, such as `45s`; at most `1h`.
-    /// A later `FILL` stores nothing. Default: 5 seconds. `FETCH … LEASE` overrides it.
+    /// Duration of the fill lease: how long a client may take to fill a key before another client takes over, at most
+    /// `1h`. A later `FILL` stores nothing. `FETCH … LEASE` overrides it. Default: `5s`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "field_schemas::duration")]
     pub fill_timeout: Option<String>,
-    /// Memory that entries with this prefix may take on each node, such as `64Mi`. Above it, some of them are evicted, so that they
-    /// can't push out other entries.
+    /// Per-node memory quota for entries with this prefix, such as `64Mi`. Above it, entries with this prefix are
+    /// evicted instead of others.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "field_schemas::duration")]
     pub max_memory: Option<String>,
-    /// Evicts these entries only when their node has no other. For what your application can't load again, such as sessions.
+    /// Evicts these entries only when their node has no others. Use it for data that cannot be reloaded, such as
+    /// sessions.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub evict_last: bool,
-    /// Caches only this percentage of the keys, such as 10. Reads of other keys miss, so clients ask the database. Raise it
-    /// step by step to introduce a cache.
+    /// Caches only this percentage of the keys (0 to 100); reads of the other keys miss. Raise it step by step to
+    /// introduce a cache. If unset, all keys are cached.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub enabled_percent: Option<i32>,
-    /// Stores values, but `GET`, `MGET` and `FETCH` miss. The metrics show how many reads would have been hits.
+    /// Shadow mode: values are stored, but `GET`, `MGET` and `FETCH` miss. Metrics show how many reads would have hit.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub shadow: bool,
-    /// Measures how accurate the cache is. With 1000, one in 1,000 clients that `FETCH` a value also reads the database.
-    /// `status.statistics.accuracy` counts the values that differ.
+    /// Measures cache accuracy: for one in this many `FETCH` hits, the client also reads the database.
+    /// `status.statistics.accuracy` counts the mismatches.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub compare_one_in: Option<i32>,
-    /// Rehearses a failure: for a while, reads of some keys miss or are slow, so that you see what your database and
-    /// applications do.
+    /// Fault injection: for a limited time, reads of some keys miss or are delayed, to test your database and
+    /// applications.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drill: Option<Drill>,
 }
 
-/// A period in which reads of some keys miss or are delayed. The values stay.
+/// A period in which reads of some keys miss or are delayed. No values are deleted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Drill {
-    /// Percentage of the keys, from 1 to 100.
+    /// Percentage of the keys that are affected, from 1 to 100.
     pub percent: i32,
     /// When the drill ends, such as `2027-01-31T15:30:00Z`.
     pub until: Time,
-    /// Aborts the drill if it causes more than this many misses per second. The limit is for all nodes together, and each
-    /// node allows its share.
+    /// Aborts the drill if it causes more than this many misses per second. The limit is for the whole cache; each node
+    /// enforces its share.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_reads_per_second: Option<i32>,
-    /// Instead of hiding the keys, delays replies by up to this time, such as `200ms`. At most `10s`.
+    /// Delays replies by up to this time instead of causing misses, such as `200ms`. At most `10s`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "field_schemas::duration")]
     pub delay: Option<String>,

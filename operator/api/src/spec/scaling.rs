@@ -9,10 +9,10 @@ use crate::DEFAULT_REPLICAS;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Autoscaling {
-    /// Fewest nodes. At least `replication.factor`.
+    /// Minimum number of nodes. At least `replication.factor`.
     #[serde(default = "default_replicas")]
     pub min_replicas: i32,
-    /// Most nodes.
+    /// Maximum number of nodes. At most 256, and at most `partitions`.
     pub max_replicas: i32,
 }
 
@@ -20,15 +20,15 @@ fn default_replicas() -> i32 {
     DEFAULT_REPLICAS
 }
 
-/// Which size counts as large enough.
+/// The target of the autoscaler and of the sizing recommendation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Sizing {
-    /// Percentage by which misses may exceed those with `autoscaling.maxReplicas` nodes, or with four times the present
-    /// nodes if that is less.
+    /// Tolerated extra misses in percent (1 to 1000), relative to the misses with `autoscaling.maxReplicas` nodes, or
+    /// with four times the current nodes if that is fewer.
     pub extra_misses: i32,
-    /// How long a smaller size must have sufficed before nodes are removed, such as `72h` to outlast a weekend. All
-    /// other times scale with it: with `24h`, the cache grows after two windows of 5 minutes.
+    /// How long a smaller size must have been sufficient before nodes are removed, such as `72h` to outlast a weekend.
+    /// All other autoscaler periods scale with it: with `24h`, the cache grows after two 5-minute windows.
     pub shrink_after: String,
 }
 
@@ -38,20 +38,20 @@ impl Default for Sizing {
     }
 }
 
-/// When nodes may be removed.
+/// Safety limits for removing nodes or memory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ScaleDown {
-    /// How long to wait after a cancelled scale-down before the next one starts, such as `5m`.
+    /// Cooldown after a cancelled scale-down before the next one starts.
     pub stabilization: String,
-    /// A full cache may lose nodes or memory if its entries with `evictLast` still fit, and misses would rise by at
-    /// most this percentage, judged by the last hour.
+    /// Allows a full cache to lose nodes or memory if misses would rise by at most this percentage (0 to 1000),
+    /// estimated from the last hour, and its `evictLast` entries still fit.
     pub extra_misses: i32,
-    /// Allow changes that leave too little memory, however many misses they cause: fewer nodes, less memory for each
-    /// node, or a roll while a pod is lost.
+    /// Allows changes that evict entries, however many misses that causes: fewer nodes, less memory per node, or a
+    /// rolling restart while a pod is lost.
     pub allow_eviction: bool,
-    /// Report a drain as stalled if it takes longer, such as `30m`. The drain continues. If it is unset, there is no
-    /// limit.
+    /// Reports `Stalled` if draining a node takes longer than this, such as `30m`. The drain continues. If unset, there
+    /// is no timeout.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drain_timeout: Option<String>,
 }

@@ -8,26 +8,28 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Storage {
-    /// Size of each volume, such as `12Gi`. If it is unset, a new cache gets three times the memory limit of a node, and at least
-    /// `1Gi`: two snapshots must fit. A larger value enlarges the volumes without a restart, if their storage class allows
-    /// it, and a value below `status.volumeSize` is refused. The volumes keep their size when you change the memory; the condition
-    /// `VolumesLargeEnough` says if that is too small.
+    /// Size of each volume, such as `12Gi`. If unset, a new cache gets three times the memory limit and at least `1Gi`,
+    /// because two snapshots must fit. Raising it expands the volumes without a restart, if the storage class allows
+    /// that; a value below `status.volumeSize` is rejected. Volumes do not grow with the memory limit: see the
+    /// condition `VolumesLargeEnough`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub size: Option<String>,
-    /// Storage class of the volumes. The default is that of the Kubernetes cluster. To change it, remove `storage`
-    /// and add it again.
+    /// Storage class of the volumes. If unset, the default class is used. To change it, remove `storage` and add it
+    /// again.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub storage_class_name: Option<String>,
-    /// Time between two snapshots, such as `5m`. With `0s` a node writes a snapshot only when it stops.
+    /// Interval between snapshots. With `0s`, a node writes a snapshot only at shutdown. A change causes a rolling
+    /// restart.
     pub snapshot_interval: String,
-    /// What is restored after all nodes were down. `strict`: only snapshots that nodes wrote when they stopped.
-    /// `lossy`: if there is none, the newest periodic snapshot, which lacks later writes and has keys that were deleted
-    /// later.
+    /// Which snapshots are restored after all nodes were down. `strict`: only snapshots written at shutdown. `lossy`:
+    /// falls back to the newest periodic snapshot, which loses later writes and brings back keys deleted since. A
+    /// change causes a rolling restart.
     pub restore: Restore,
     /// Whether volumes are deleted when they are no longer used.
     pub retention: Retention,
-    /// Secret whose key `key` encrypts the snapshots: a random text of at least 16 characters. To change it, write the new text
-    /// above the old one. If it is unset, they are not encrypted. It can be added, but not changed or removed.
+    /// Name of the Secret whose entry `key` encrypts snapshots: a random string of at least 16 characters. To rotate
+    /// it, put the new string on a line above the old one. If unset, snapshots are not encrypted. The field can be
+    /// added, but not changed or removed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub encryption_secret_name: Option<String>,
 }
@@ -49,10 +51,10 @@ impl Default for Storage {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Restore {
-    /// Only those that a node wrote when it stopped.
+    /// Only snapshots written at shutdown.
     #[default]
     Strict,
-    /// If there is none, the newest periodic one.
+    /// Falls back to the newest periodic snapshot.
     Lossy,
 }
 
@@ -69,19 +71,19 @@ impl From<Restore> for settings::Restore {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Retention {
-    /// `Delete` or `Retain` the volumes of removed nodes. Their data has been moved to other nodes. `replicas: 0`
-    /// always keeps the volumes.
+    /// `Delete` or `Retain` the volumes of nodes removed by a scale-down, whose data has moved to other nodes.
+    /// `replicas: 0` always keeps the volumes.
     pub when_scaled: Keep,
     /// `Delete` or `Retain` the volumes of a deleted CacheCluster.
     pub when_deleted: Keep,
 }
 
-/// What happens to an unused volume.
+/// The retention policy for an unused volume.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum Keep {
-    /// It is deleted.
+    /// The volume is deleted.
     #[default]
     Delete,
-    /// It is kept, and a later node of the same name uses it again.
+    /// The volume is kept, and a later pod of the same name reuses it.
     Retain,
 }
