@@ -1,4 +1,4 @@
-//! Merges what the nodes report about commands, keys and clients into the figures of the whole cache.
+//! Merges the nodes' reports on commands, keys and clients into statistics for the whole cache.
 
 use std::{cmp::Reverse, collections::BTreeMap, fmt::Write};
 
@@ -12,8 +12,8 @@ pub const LISTED_KEYS: usize = 32;
 /// The length of the slow log, as in Redis by default.
 pub const SLOW_LOG_LENGTH: usize = 128;
 
-/// Bytes from a client as text that is safe for a terminal. Control characters and invalid UTF-8 become `\xNN`, and
-/// what is beyond `max_bytes` becomes `...`.
+/// Escapes client-supplied bytes for a terminal. Control characters and invalid UTF-8 become `\xNN`, and input beyond
+/// `max_bytes` becomes `...`.
 pub fn printable(bytes: &[u8], max_bytes: usize) -> String {
     let mut text = String::new();
     let escape = |text: &mut String, bytes: &[u8]| bytes.iter().for_each(|byte| _ = write!(text, "\\x{byte:02x}"));
@@ -57,7 +57,7 @@ impl CacheActivity {
         Self { nodes, unreachable, keys: Some(keys), slow_log, clients }
     }
 
-    /// The sum over all nodes that have answered.
+    /// Sums the client traffic of all nodes that answered.
     pub fn traffic(&self) -> ClientTraffic {
         let mut sum = ClientTraffic::default();
         for traffic in self.nodes.iter().filter_map(|node| node.traffic.as_ref()) {
@@ -85,8 +85,8 @@ impl CacheActivity {
 }
 
 impl KeyActivity {
-    /// Adds up the reports of several nodes, sorts the lists, and shortens those of keys to [`LISTED_KEYS`]. The
-    /// hot keys are followed by as many more with the most bytes.
+    /// Merges the reports of several nodes, sorts the lists, and truncates the key lists to [`LISTED_KEYS`]. The
+    /// hottest keys by commands are followed by up to as many more by bandwidth.
     pub fn merged(reports: impl IntoIterator<Item = Self>) -> Self {
         let mut all = Self::default();
         for report in reports {
@@ -114,7 +114,7 @@ impl KeyActivity {
 }
 
 impl DatabaseSize {
-    /// Adds up the sizes of the same database. Returns them in the order of their numbers.
+    /// Sums the sizes per database, ordered by database number.
     pub fn merged(sizes: impl IntoIterator<Item = Self>) -> Vec<Self> {
         let add = |sum: &mut Self, other: Self| {
             sum.keys += other.keys;

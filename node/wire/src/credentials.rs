@@ -1,5 +1,5 @@
-//! What operator and nodes must read alike in the Secrets of users (rule O25, secrets of users): the newest version of
-//! passwords and certificates, and the keys of snapshots.
+//! Parses user-provided Secrets identically in the operator and the nodes (rule O25, secrets of users): logins,
+//! snapshot keys, and the fingerprint that shows whether a node has the current version.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +11,8 @@ pub type Files = BTreeMap<String, Vec<u8>>;
 /// The user of clients that give only a password.
 pub const DEFAULT_USER: &str = "default";
 
-/// Equal for equal files. Nodes and operator tell it only to each other, because passwords could be guessed with it. Empty if
-/// there are no folders.
+/// Hashes the files of all folders. Empty if there are no files. Only nodes and the operator may see the result,
+/// because it allows offline password guessing.
 pub fn fingerprint<'a>(folders: impl IntoIterator<Item = Option<&'a Files>>) -> Vec<u8> {
     let mut hash = Sha256::new();
     let mut has_files = false;
@@ -31,27 +31,27 @@ pub fn fingerprint<'a>(folders: impl IntoIterator<Item = Option<&'a Files>>) -> 
     hash.finalize().to_vec()
 }
 
-/// Keys of Secrets that have one login instead of users, with what else is needed to connect. Other tools read the password from them.
-/// These and the following are compared in the form that [`plain`] gives.
+/// Keys that hold the password in a single-login Secret, as other tools write them. This list and the next two are
+/// matched after normalization by [`plain`].
 const PASSWORDS: [&str; 6] = ["password", "redispassword", "valkeypassword", "pass", "passwd", "pwd"];
-/// Keys with the name of that login, which is `default` if there is none.
+/// Keys that hold the user name in a single-login Secret. Without one, the user is `default`.
 const NAMES: [&str; 6] = ["username", "user", "redisusername", "redisuser", "valkeyusername", "valkeyuser"];
-/// Keys with other parts of a login. As users, most would have a password that is easy to guess.
+/// Keys that hold other connection details. Read as user names, most would get a guessable password.
 const CONNECTION: [&str; 8] = ["endpoint", "host", "hostname", "port", "secret", "token", "uri", "url"];
-/// Configuration of Redis, whose lines would become valid passwords.
+/// A Redis ACL file. Read as a user, each of its lines would become a valid password.
 const ACL_FILE: &str = "users.acl";
-/// So would the lines of these files.
+/// Extensions of other configuration files whose lines must not become passwords.
 const FILE_ENDINGS: [&str; 10] =
     [".acl", ".conf", ".crt", ".env", ".json", ".key", ".pem", ".properties", ".yaml", ".yml"];
-/// Certificates and private keys have a line that begins so.
+/// Marks a PEM certificate or private key.
 const PEM: &[u8] = b"-----BEGIN ";
 
-/// `REDIS_PASSWORD`, `redis-password` and `redisPassword` mean the same.
+/// Normalizes a key, so that `REDIS_PASSWORD`, `redis-password` and `redisPassword` are equal.
 fn plain(key: &str) -> String {
     key.replace(['-', '_', '.'], "").to_ascii_lowercase()
 }
 
-/// Each file is a user, unless one of them shows that the Secret was made for something else.
+/// Reads each file as one user. Fails if a file shows that the Secret has another purpose.
 fn users(files: &Files) -> Result<BTreeMap<&str, &[u8]>, String> {
     const FIX: &str =
         "write the name of each user as a key and its password as the value, or use the keys username and password";
@@ -73,9 +73,9 @@ fn users(files: &Files) -> Result<BTreeMap<&str, &[u8]>, String> {
     Ok(files.iter().map(|(name, passwords)| (name.as_str(), passwords.as_slice())).collect())
 }
 
-/// The passwords of each user, one on each line. Usually each file has a user's name. But a Secret of the type `kubernetes.io/basic-auth`,
-/// or one that was made for Redis, has a single login: a user called `username` would have a password that everybody knows. The error
-/// continues a sentence that begins with the name of the Secret or folder.
+/// Returns each user's passwords, one per line. Usually each file is named after a user. A `kubernetes.io/basic-auth`
+/// Secret, or one made for Redis, holds a single login instead; reading it file by file would create a user `username`
+/// with a well-known password. The error message is meant to follow the name of the Secret or folder.
 pub fn logins(files: &Files) -> Result<BTreeMap<&str, &[u8]>, String> {
     if files.contains_key(ACL_FILE) {
         return Err(format!(
@@ -92,7 +92,7 @@ pub fn logins(files: &Files) -> Result<BTreeMap<&str, &[u8]>, String> {
     }
 }
 
-/// The hash of a password in the form that `ACL LIST` shows: `#` and 64 digits.
+/// Parses a password hash as `ACL LIST` shows it: `#` and 64 hex digits.
 pub fn hash_in_acl(text: &[u8]) -> Option<[u8; 32]> {
     let digits = text.strip_prefix(b"#").filter(|digits| digits.len() == 64)?;
     let digit = |byte: u8| match byte {
@@ -107,10 +107,10 @@ pub fn hash_in_acl(text: &[u8]) -> Option<[u8; 32]> {
     Some(hash)
 }
 
-/// Bytes of a key for snapshots.
+/// Minimum length of a snapshot encryption key, in bytes.
 pub const SHORTEST_KEY: usize = 16;
 
-/// The keys for snapshots, one on each line, the newest first. None if there is none, or one is too short.
+/// Parses the snapshot keys, one per line and newest first. Returns `None` if there is no key, or a key is too short.
 pub fn snapshot_keys(text: &[u8]) -> Option<Vec<&[u8]>> {
     let lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii).filter(|line| !line.is_empty());
     let keys: Vec<&[u8]> = lines.collect();
@@ -137,10 +137,10 @@ mod tests {
     fn a_secret_with_one_login_has_one_user() {
         for (files, expected) in [
             (&[("default", "a"), ("shop", "b")][..], Ok(&[("default", "a"), ("shop", "b")][..])),
-            // Of the type kubernetes.io/basic-auth, and with the address of a database's operator or of a service binding.
+            // A kubernetes.io/basic-auth Secret, and the layout of database operators and service bindings.
             (&[("username", "shop\n"), ("password", "b")], Ok(&[("shop", "b")])),
             (&[("host", "a"), ("password", "b"), ("uri", "c"), ("user", "shop")], Ok(&[("shop", "b")])),
-            // As the charts and operators of Redis read them.
+            // The layouts of Redis charts and operators.
             (&[("password", "b")], Ok(&[("default", "b")])),
             (&[("redis-password", "b")], Ok(&[("default", "b")])),
             (&[("user", "b"), ("shop", "c")], Ok(&[("shop", "c"), ("user", "b")])),

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-/// Validity of a token if neither `FETCH … LEASE` nor a rule sets it.
+/// Duration of a fill lease if neither `FETCH … LEASE` nor a rule sets it.
 pub const DEFAULT_LEASE: Duration = Duration::from_secs(5);
-/// Longest lease that `FETCH … LEASE`, `FILLRENEW` or a rule may ask for. A filler that dies blocks its key for this long.
+/// Longest lease that `FETCH … LEASE`, `FILLRENEW` or a rule may ask for. A filler that dies blocks its key for this
+/// long.
 pub const MAX_LEASE: Duration = Duration::from_hours(1);
 
 /// The decoded reply of `FETCH`.
@@ -28,7 +29,8 @@ pub enum Fetched {
 }
 
 impl Fetched {
-    /// Decodes state, role, token and value, each `None` if it is nil. Returns `None` for anything but a reply of `FETCH`.
+    /// Decodes state, role, token and value, each `None` if it is nil. Returns `None` for anything but a reply of
+    /// `FETCH`.
     pub fn decode(parts: [Option<Bytes>; 4]) -> Option<Self> {
         let [state, role, token, value] = parts;
         Some(match (state.as_deref()?, role.as_deref()?, value) {

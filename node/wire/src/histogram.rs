@@ -2,7 +2,7 @@
 
 use crate::admin::{ClientTraffic, CommandStatistics, Histogram};
 
-/// The last bucket also takes all larger values.
+/// Number of buckets. The last bucket also counts all larger values.
 pub const BUCKETS: usize = 25;
 
 impl Histogram {
@@ -36,8 +36,8 @@ impl Histogram {
         Self { counts, sum: self.sum.saturating_sub(earlier.sum) }
     }
 
-    /// The value below which `share` (0 to 1) of the observations are, interpolated within its bucket as Prometheus
-    /// does. None without observations.
+    /// Estimates the quantile `share` (0 to 1) by interpolating within its bucket, as Prometheus does. Returns `None`
+    /// if there are no observations.
     pub fn quantile(&self, share: f64) -> Option<f64> {
         let mut rank = share * self.count() as f64;
         for (bucket, count) in self.counts.iter().take(BUCKETS).enumerate().filter(|(_, count)| **count > 0) {
@@ -61,19 +61,19 @@ impl<'a> FromIterator<&'a Self> for Histogram {
 }
 
 impl CommandStatistics {
-    /// Of local and forwarded calls together, in microseconds.
+    /// Returns the latency of local and forwarded calls together, in microseconds.
     pub fn latency(&self) -> Histogram {
         self.local.iter().chain(&self.forwarded).collect()
     }
 }
 
 impl ClientTraffic {
-    /// The calls of all commands.
+    /// Sums the calls of all commands.
     pub fn calls(&self) -> u64 {
         self.commands.iter().map(|command| command.calls).sum()
     }
 
-    /// Of all commands that concern keys, in microseconds.
+    /// Returns the latency of all commands that access keys, in microseconds.
     pub fn latency(&self) -> Histogram {
         let on_keys = self.commands.iter().filter(|command| command.group != "other");
         on_keys.flat_map(|command| command.local.iter().chain(&command.forwarded)).collect()

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 pub const FORMAT_VERSION: u32 = 3;
 /// Longest prefix that nodes invalidate.
 pub const MAX_PREFIX: usize = 1 << 10;
-/// Every key with tags has this one, too.
+/// The implicit tag of every tagged key, which allows invalidating all of them.
 pub const EVERY_TAG: &[u8] = b"";
 
 /// The contents of the file.
@@ -16,21 +16,23 @@ pub const EVERY_TAG: &[u8] = b"";
 pub struct Settings {
     /// Version of the file's format, at most [`FORMAT_VERSION`].
     pub version: u32,
-    /// DNS name of all nodes.
+    /// DNS name that resolves to all nodes.
     pub nodes: String,
-    /// Their port for peers.
+    /// The nodes' peer port.
     pub peer_port: u16,
     /// Folder with `ca.crt`, `tls.crt` and `tls.key` of the cache.
     pub security_dir: String,
-    /// Folder with the database's address in the file `uri`, and maybe its authority in `ca.crt`.
+    /// Folder with the database URI in the file `uri`, and optionally its CA certificate in `ca.crt`.
     pub database_dir: String,
     /// Name of the replication slot and of the publication.
     pub slot: String,
     pub tables: Vec<Table>,
-    /// Tables whose rows the nodes load. Their keys are invalidated like those of `tables`. Since version 3 of the format.
+    /// Tables whose rows the nodes load. Their keys are invalidated like those of `tables`. Since version 3 of the
+    /// format.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub loads: Vec<LoadedTable>,
-    /// Tells the nodes how far the change stream has come (rule G11, maximum age). Since version 3 of the format.
+    /// Whether to send the nodes watermarks of the change stream's progress (rule G11, maximum age). Since version 3 of
+    /// the format.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub marks: bool,
 }
@@ -69,7 +71,7 @@ pub fn quoted_table(name: &str) -> String {
 /// A table, and the keys that depend on its rows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Table {
-    /// With its schema, unless the user's search path has that.
+    /// Schema-qualified, unless the schema is in the user's search path.
     pub name: String,
     pub keys: Vec<KeyTemplate>,
     /// Tags of keys. Since version 2 of the format.
@@ -77,12 +79,12 @@ pub struct Table {
     pub tags: Vec<KeyTemplate>,
 }
 
-/// A key with columns in it, such as `user:{id}`. With `*` at its end it stands for all keys that begin so.
+/// A key with column placeholders, such as `user:{id}`. A trailing `*` makes it a prefix.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct KeyTemplate {
     parts: Vec<Part>,
-    /// It stands for all keys that begin so.
+    /// Whether the template ends with `*`.
     pub is_prefix: bool,
 }
 
@@ -93,7 +95,7 @@ enum Part {
 }
 
 impl KeyTemplate {
-    /// What every key of the template begins with. Never empty.
+    /// Returns the literal text before the first column. Never empty.
     pub fn prefix(&self) -> &str {
         match self.parts.first() {
             Some(Part::Text(text)) => text,
@@ -101,7 +103,7 @@ impl KeyTemplate {
         }
     }
 
-    /// The columns in it.
+    /// Returns the names of the columns in the template.
     pub fn columns(&self) -> impl Iterator<Item = &str> {
         self.parts.iter().filter_map(|part| match part {
             Part::Column(name) => Some(name.as_str()),
@@ -109,7 +111,7 @@ impl KeyTemplate {
         })
     }
 
-    /// The key for a row. None if a column has no value.
+    /// Builds the key for a row. Returns `None` if a column has no value.
     pub fn key<'v>(&self, value_of: impl Fn(&str) -> Option<&'v [u8]>) -> Option<Vec<u8>> {
         let mut key = Vec::new();
         for part in &self.parts {

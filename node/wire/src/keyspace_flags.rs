@@ -6,7 +6,8 @@ use std::{fmt, ops::BitOr, str::FromStr};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeyspaceFlags(pub u32);
 
-/// The letter of each bit, in the order in which Redis prints them. Streams (`t`) and modules (`d`) don't exist here, but are part of `A`.
+/// The letter of each bit, in the order in which Redis prints them. Streams (`t`) and modules (`d`) don't exist here,
+/// but are part of `A`.
 const LETTERS: &str = "g$lshzxetdnKE";
 
 impl KeyspaceFlags {
@@ -54,7 +55,7 @@ impl BitOr for KeyspaceFlags {
     }
 }
 
-/// A letter that can't be used.
+/// An invalid letter in `notify-keyspace-events`.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum FlagError {
     /// Redis has this class, and this cache doesn't.

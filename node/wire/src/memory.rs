@@ -1,8 +1,9 @@
-//! How much of a container's memory the entries get. Nodes apply this, and the operator predicts it.
+//! Computes the share of a container's memory that is available for entries. Nodes apply the result, and the operator
+//! predicts it.
 
 /// Share of the memory limit that entries may take by default.
 pub const ENTRIES_PERCENT: u64 = 70;
-/// The rest is at least this much, unless that leaves entries less than a third of the limit.
+/// Minimum memory reserved for everything but entries, unless that leaves entries less than a third of the limit.
 const MIN_REST: u64 = 96 << 20;
 /// A configured `max_memory` is capped at this share of the limit, less [`IDLE_NODE`]. The process can't hold more.
 const MAX_ENTRIES_PERCENT: u64 = 85;

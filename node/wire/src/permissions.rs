@@ -1,8 +1,9 @@
-//! What a user may do, as Redis' ACL rules: `~app:* +@read +set -dbsize`.
+//! Parses Redis ACL rules, such as `~app:* +@read +set -dbsize`.
 //!
-//! The rules apply in their order, and a user starts with nothing. Nodes evaluate them. The operator checks that they are rules, and
-//! writes them so that older nodes understand them too ([`to_text`]). Lines of `ACL LIST` can be copied from Redis and Valkey: what
-//! this cache doesn't have, such as a command, has no effect, and what would mean something else here is refused.
+//! Rules apply in order, and a user starts with no permissions. Nodes evaluate the rules. The operator validates them,
+//! and normalizes them so that older nodes understand them too ([`to_text`]). Lines of `ACL LIST` can be copied from
+//! Redis and Valkey: rules about features that this cache lacks have no effect, and rules whose meaning would differ
+//! here are rejected.
 
 use std::fmt;
 
@@ -33,9 +34,9 @@ pub const CATEGORIES: &[&str] = &[
     "scripting",
 ];
 
-/// Those of modules, which have no command here.
+/// Categories of Redis modules, which have no commands here.
 const MODULE_CATEGORIES: &[&str] = &["bloom", "cms", "cuckoo", "json", "search", "tdigest", "timeseries", "topk"];
-/// As many as Redis has by default.
+/// The number of databases, as in Redis by default.
 const DATABASES: u8 = 16;
 /// Rules of a user that may do nothing.
 pub const NOTHING: &str = "-@all";
@@ -45,18 +46,18 @@ pub const NOTHING: &str = "-@all";
 pub enum Rule {
     /// `+get`, `-@dangerous`, `allcommands`: allows or forbids commands.
     Commands {
-        /// `+` and not `-`.
+        /// True for `+`, false for `-`.
         allows: bool,
-        /// Which ones.
+        /// The commands that the rule applies to.
         which: Commands,
     },
     /// `~app:*`: allows the keys that match this pattern.
     Keys {
-        /// As in `SCAN … MATCH`.
+        /// A glob pattern, as in `SCAN … MATCH`.
         pattern: String,
-        /// For reading; false for `%W~…`.
+        /// Allows reads; false for `%W~…`.
         reads: bool,
-        /// For writing; false for `%R~…`.
+        /// Allows writes; false for `%R~…`.
         writes: bool,
     },
     /// `resetkeys`: forbids all keys.
@@ -65,7 +66,7 @@ pub enum Rule {
     Channels(String),
     /// `resetchannels`: forbids all channels.
     ResetChannels,
-    /// `db=0,1`, `resetdbs`: allows only the databases with these numbers. `alldbs`, which is none, allows all.
+    /// `db=0,1`, `resetdbs`: allows only the listed databases. `None` stands for `alldbs`.
     Databases(Option<Vec<u8>>),
 }
 
@@ -80,16 +81,17 @@ pub enum Commands {
     Command(String, Option<String>),
 }
 
-/// What one word says.
+/// One parsed word of an ACL line.
 enum Word {
     Rule(Rule),
-    /// `on`, `off`: whether the user may do anything at all. The last one decides.
+    /// `on`, `off`: enables or disables the user. The last occurrence wins.
     Enables(bool),
     /// The rule concerns a feature that this cache doesn't have, such as modules.
     WithoutEffect,
 }
 
-/// Parses the rules of one user. They may begin with `user` and its name, as in `ACL LIST`. The error says what to write instead.
+/// Parses the rules of one user. They may begin with `user` and its name, as in `ACL LIST`. The error says what to
+/// write instead.
 pub fn parse(user: &str, rules: &str) -> Result<Vec<Rule>, String> {
     let mut words = rules.split_whitespace().peekable();
     if words.next_if(|word| word.eq_ignore_ascii_case("user")).is_some() {
@@ -110,7 +112,7 @@ pub fn parse(user: &str, rules: &str) -> Result<Vec<Rule>, String> {
     Ok(if is_enabled { parsed } else { Vec::new() })
 }
 
-/// The rules in words that every version of the nodes knows.
+/// Formats rules in the syntax that every node version understands.
 pub fn to_text(rules: &[Rule]) -> String {
     if rules.is_empty() {
         return NOTHING.to_owned();
@@ -190,7 +192,7 @@ fn parse_word(word: &str) -> Result<Word, String> {
             Some(category) if MODULE_CATEGORIES.contains(&category) => Ok(Word::WithoutEffect),
             _ => commands(*sign == b'+', parse_commands(&lower[1..], word)?),
         },
-        // The hash of a password. Those that are valid are in the Secret or file of the user.
+        // Ignore password hashes: passwords come only from the user's Secret or file.
         Some(b'#') if hash_in_acl(word.as_bytes()).is_some() => Ok(Word::WithoutEffect),
         Some(b'>' | b'<' | b'#' | b'!') => {
             Err("passwords belong in the Secret or file of the user, not in its rules".to_owned())
@@ -202,13 +204,13 @@ fn parse_word(word: &str) -> Result<Word, String> {
     }
 }
 
-/// Rules from Redis may name commands that this cache doesn't have, so unknown names are accepted. But not those that are one typo away from
-/// a command that people forbid.
+/// Returns the commonly forbidden command that `name` is one typo away from. Other unknown names are accepted, because
+/// rules from Redis may name commands that this cache lacks.
 fn mistyped(name: &str) -> Option<&'static str> {
     const OFTEN_FORBIDDEN: [&str; 9] =
         ["client", "config", "eval", "evalsha", "flushall", "flushdb", "keys", "restore", "script"];
     let is_close = |known: &&str| strsim::osa_distance(name, known) == 1;
-    // The only real command that is so close to one of them.
+    // `hkeys` is the only real command within one edit of the list.
     OFTEN_FORBIDDEN.into_iter().find(is_close).filter(|_| name != "hkeys")
 }
 

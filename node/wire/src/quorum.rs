@@ -1,7 +1,7 @@
 //! Quorum rules: how many members must agree, and what a combination of quorums guarantees.
 //!
-//! There are two kinds. The member quorum decides whether a part of a divided cluster may continue: it counts voters,
-//! as in Raft (rule T3, quorum changes). Read and write quorums R and W count the copies of one key, as in Cassandra
+//! There are two kinds. The member quorum decides which side of a network split may continue: it counts voters, as in
+//! Raft (rule T3, quorum changes). Read and write quorums R and W count the copies of one key, as in Cassandra
 //! (rules Q1 to Q3, reads and quorums; rule W2, acknowledged writes). For example, 3 copies with R = W = 2 overlap in
 //! at least one copy, so a read sees every acknowledged write.
 
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-/// In a larger cluster, this many members vote for all.
+/// Maximum number of voters. Further members of a larger cluster don't vote.
 pub const MAX_VOTERS: u32 = 5;
 
 /// How many voters must reach each other for any of them to serve reads and writes (`member_count_quorum`).
@@ -88,7 +88,7 @@ pub enum Consistency {
     ReadAfterWrite,
     /// As `ReadAfterWrite`, but a hot key may be as old as the near cache's TTL.
     BoundedStaleness,
-    /// As `ReadAfterWrite` until the network splits: then both sides go on, and the writes of one are discarded.
+    /// As `ReadAfterWrite`, except in a network split: both sides keep serving, and one side's writes are discarded.
     BestEffort,
 }
 

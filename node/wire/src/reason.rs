@@ -4,8 +4,9 @@ use strum::{Display, EnumIter, EnumMessage, EnumString, IntoEnumIterator, IntoSt
 
 use crate::admin::Problem;
 
-/// A stable word for programs: in conditions, `status.problems`, events, and the label `code` of `mizuya_problems`.
-/// The doc comments are the table in `docs/reference.md`.
+/// A stable, machine-readable code, used in conditions, `status.problems`, events, and the label `code` of
+/// `mizuya_problems`. The variants' doc comments become table rows in `docs/reference.md`, so each must fit on one
+/// line.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Display, EnumIter, EnumMessage, EnumString, IntoStaticStr,
 )]
@@ -19,7 +20,7 @@ pub enum Reason {
     Stopped,
     /// The objects of a new cache are being created.
     Creating,
-    /// The objects of a deleted or restored CacheCluster are being taken over.
+    /// The objects of a deleted or restored CacheCluster are being adopted.
     Adopting,
     /// Kubernetes is deleting the cache.
     Deleting,
@@ -33,7 +34,7 @@ pub enum Reason {
     ScalingUp,
     /// Nodes are being drained and removed.
     ScalingDown,
-    /// Pods are being replaced.
+    /// A rolling restart is replacing the pods.
     RollingOut,
     /// Pods are being resized in place.
     Resizing,
@@ -47,7 +48,7 @@ pub enum Reason {
     WaitingForNodes,
     /// Some partitions have too few copies, which are being rebuilt.
     CopiesMissing,
-    /// `spec.paused` holds back a change.
+    /// A change is pending because `spec.paused` is set.
     Paused,
     /// A call to Kubernetes or a node failed, and is retried.
     StepFailed,
@@ -57,15 +58,15 @@ pub enum Reason {
     ConfigRefused,
     /// An object of another owner has a name that the cache needs.
     NameTaken,
-    /// Fewer nodes or less memory would cost too many misses, or the quorum.
+    /// Fewer nodes or less memory would cause too many misses, or lose the quorum.
     ScaleInBlocked,
     /// No Kubernetes node can hold a pod with the new resources.
     ResizeInfeasible,
     /// A drain takes longer than `scaleDown.drainTimeout`.
     DrainTimeout,
-    /// A quota, policy or role forbids a write.
+    /// A quota, an admission policy or RBAC forbids a write.
     Forbidden,
-    /// A PodDisruptionBudget of yours blocks a roll.
+    /// One of your PodDisruptionBudgets blocks a rolling restart.
     EvictionRefused,
     /// The API server keeps answering a write with 404, 409 or 429.
     WriteRefused,
@@ -95,7 +96,7 @@ pub enum Reason {
     Serving,
     /// No node is ready.
     NoNodeReady,
-    /// Too few nodes run for a quorum.
+    /// Too few nodes are running to form a quorum.
     WaitingForQuorum,
     /// Some partitions have no primary.
     PartitionsUnavailable,
@@ -105,7 +106,7 @@ pub enum Reason {
     // Other conditions
     /// The operator has no work.
     NothingToDo,
-    /// Nothing waits for a person.
+    /// No user action is needed.
     NotStalled,
     /// The spec is valid.
     Accepted,
@@ -119,7 +120,7 @@ pub enum Reason {
     NotPaused,
     /// The operator has a newer image for the nodes.
     NewerImage,
-    /// The nodes run the image that they should.
+    /// No newer node image is available.
     UpToDate,
     /// `spec.autoscaling` sets the size.
     Autoscaled,
@@ -133,7 +134,7 @@ pub enum Reason {
     SetByScale,
     /// In this mode no key has a second copy.
     SingleNode,
-    /// No key is lost with one pod or one Kubernetes node.
+    /// Losing one pod or one Kubernetes node loses no keys.
     SurvivesNodeLoss,
     /// The quorums or the number of copies survive fewer failures than one would expect.
     QuorumWarning,
@@ -163,7 +164,7 @@ pub enum Reason {
     InSync,
     /// The users in the spec and in the Secret match.
     AllKnown,
-    /// A user has no permissions, or a name in the spec is no user.
+    /// A user has no ACL rules, or the spec names a user that is not in the Secret.
     UsersDiffer,
     /// Two snapshots fit on each volume.
     LargeEnough,
@@ -171,7 +172,7 @@ pub enum Reason {
     TooSmall,
     /// Changes in the database invalidate keys.
     Reading,
-    /// The pod that reads changes from the database is not ready.
+    /// The invalidation pod is not ready.
     NotReading,
     /// The Secret with the database's address does not exist.
     SecretMissing,
@@ -179,25 +180,25 @@ pub enum Reason {
     LoadingRows,
 
     // Problems
-    /// The certificate for clients has expired.
+    /// The client port's TLS certificate has expired.
     CertificateExpired,
-    /// A node reaches too few others for a quorum.
+    /// A node can reach too few members to form a quorum.
     TooFewMembers,
-    /// A member has been down for long, and still counts for the quorum.
+    /// A member has been down for a long time, but still counts toward the quorum.
     MemberLost,
-    /// Two clusters of one name have met, and one has dropped its keys.
+    /// Two clusters with the same name have merged, and one of them has dropped its keys.
     ClustersMerged,
-    /// A partition had one copy, which was lost.
+    /// The only copy of a partition was lost.
     SingleCopyLost,
-    /// Copies are not catching up.
+    /// Replicas are not catching up.
     CopiesStalled,
-    /// Entries with `evictLast` alone fill a node.
+    /// Entries with `evictLast` were evicted, because they alone fill a node.
     ProtectedEntriesEvicted,
-    /// A drill caused more misses than `maxReadsPerSecond`.
+    /// A drill was aborted because it caused more misses than `maxReadsPerSecond`.
     DrillStopped,
-    /// A command on several slots was too large to be atomic.
+    /// A cross-slot command was too large to run atomically.
     NotIsolated,
-    /// A command on several slots waited too long for its locks.
+    /// A cross-slot command waited too long for its locks.
     LockContention,
     /// A volume can't be written.
     VolumeFailed,
@@ -205,7 +206,7 @@ pub enum Reason {
     VolumeUnreadable,
     /// The name of another node does not resolve.
     PeerUnresolved,
-    /// A node calls itself by another name than its peers use.
+    /// A node's own name differs from the name that its peers use for it.
     PeerNameDiffers,
     /// The peer port of another node is blocked.
     PeerPortUnreachable,
@@ -219,19 +220,19 @@ pub enum Reason {
     PeerPortDiffers,
     /// TLS to another node fails.
     PeerHandshakeFailed,
-    /// A node is too old or too new for the others.
+    /// A node's protocol version is too old or too new for its peers.
     ProtocolMismatch,
-    /// A node has another `cluster_name`.
+    /// A node has a different `cluster_name`.
     ClusterNameMismatch,
-    /// A node has another `environment`.
+    /// A node has a different `environment`.
     EnvironmentMismatch,
-    /// A node has another `dmap_name`.
+    /// A node has a different `dmap_name`.
     DefaultMapMismatch,
-    /// A node has other ports.
+    /// A node has different ports.
     PortMismatch,
-    /// A node has another number of partitions.
+    /// A node has a different number of partitions.
     PartitionsMismatch,
-    /// A node of a new cluster has another `replica_count`.
+    /// A node of a new cluster has a different `replica_count`.
     FactorMismatch,
     /// Changes in the database are not being read.
     InvalidationStopped,

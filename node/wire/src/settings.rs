@@ -1,8 +1,9 @@
-//! The settings file, which a node reads once at its start (rule O1, live settings).
+//! The node's settings file. Most settings are read once at startup; some are reloaded (rule O1, live settings).
 //!
-//! The names are those of cc-relay's cache settings (requirements A10 to A17), whose nested layout is read too. In a file that a person wrote, an
-//! unknown setting is an error, because it is probably a typo. A file from the operator has `generated_by`; there an
-//! unknown setting only causes a warning, so that an older node starts under a newer operator (rule O2, images).
+//! The names are those of cc-relay's cache settings (requirements A10 to A17), whose nested layout is accepted too. In
+//! a handwritten file, an unknown setting is an error, because it is probably a typo. A file from the operator has
+//! `generated_by`; there an unknown setting only causes a warning, so that an older node starts under a newer operator
+//! (rule O2, images).
 
 mod cc_relay;
 mod environment;
@@ -44,18 +45,18 @@ pub const GOSSIP_PORT_OFFSET: u16 = 2;
 pub const DEFAULT_CLIENT_PORT: u16 = 3320;
 /// Default port for health, metrics and statistics.
 pub const DEFAULT_HTTP_PORT: u16 = 8080;
-/// Highest value of [`Settings::near_cache_ttl`] (rule C4, mirrors).
+/// Maximum of [`Settings::near_cache_ttl`] (rule C4, near cache).
 pub const MAX_NEAR_CACHE_TTL: Duration = Duration::from_millis(100);
-/// Most entries of [`Settings::peers`].
+/// Maximum length of [`Settings::peers`].
 pub const MAX_PEERS: usize = 1024;
-/// Most unknown settings that are ignored in a file of the operator. The file is parsed again for each.
+/// Maximum number of unknown settings to ignore in a generated file. Each costs another parse of the file.
 const MAX_UNKNOWN: usize = 1024;
 
 /// How a node runs.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Mode {
-    /// On its own, without a cluster, and with an admission policy.
+    /// Standalone, with an admission policy.
     Single,
     /// As a member of a cluster.
     #[default]
@@ -68,19 +69,20 @@ pub enum Mode {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Restore {
-    /// Only snapshots that have every acknowledged write. A member writes one when it shuts down in order.
+    /// Only snapshots that have every acknowledged write, which a member writes during a graceful shutdown.
     #[default]
     Strict,
-    /// Otherwise the newest older snapshot. Later writes are lost, and keys that were deleted later exist again. A
-    /// metric counts such partitions.
+    /// Falls back to the newest periodic snapshot. Later writes are lost, and keys deleted since reappear. A metric
+    /// counts such partitions.
     Lossy,
 }
 
-/// Which commands with keys in several partitions take effect at one moment (rule X10, limits of isolation).
+/// Selects which cross-partition commands are atomic (rule X10, limits of isolation).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Isolation {
-    /// Scripts, `MULTI` with `WATCH`, and commands such as `RENAME`. One that is too large runs without isolation, and is reported.
+    /// Scripts, `MULTI` with `WATCH`, and commands such as `RENAME`. An oversized command runs without isolation, and
+    /// is reported.
     #[default]
     Auto,
     /// Also every other `MULTI`. A command that is too large is refused.
@@ -91,14 +93,14 @@ pub enum Isolation {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Eviction {
-    /// Whichever of the next two causes fewer misses at present.
+    /// LRU or LFU, whichever currently causes fewer misses.
     #[default]
     Auto,
     /// The least recently used.
     Lru,
     /// The least frequently used.
     Lfu,
-    /// The least recently used of those with a time to live. Others only if none of those is left on the node.
+    /// The least recently used entry with a TTL. Entries without a TTL are evicted only when the node has no others.
     #[serde(rename = "volatile-lru")]
     VolatileLru,
 }
@@ -130,23 +132,23 @@ pub struct Settings {
     /// `redis://user:password@host:port`, instead of becoming a member. `rediss://` uses TLS.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub addresses: Vec<String>,
-    /// With `addresses`: bytes of a near cache in the program's memory, such as `64Mi`. The cluster invalidates its entries
-    /// (`CLIENT TRACKING`). Default: every read goes to the cluster.
+    /// With `addresses`: bytes of a near cache in the program's memory, such as `64Mi`. The cluster invalidates its
+    /// entries (`CLIENT TRACKING`). Default: every read goes to the cluster.
     #[serde(skip_serializing_if = "Option::is_none", with = "opt_bytes")]
     pub near_cache_size: Option<u64>,
     /// The map that Redis commands use; `DM.*` commands name theirs.
     pub dmap_name: String,
-    /// The preset of the failure detector's times.
+    /// The preset for the failure detector's timeouts.
     pub environment: Environment,
-    /// A second preset whose members may be in the cluster. To change `environment`, first restart the members one by
-    /// one with the new value here, and then once more with the new `environment` alone.
+    /// A second preset that other members may use. To change `environment`, do one rolling restart with the new value
+    /// here, and a second with the new `environment` alone.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub compatible_environment: Option<Environment>,
-    /// Decides the order of entries. All members need the same, and clients must not know it. Default: derived from
-    /// `hash.seed` in `security.dir`.
+    /// Seed of the key hash, which determines the order of entries. It must be equal on all members and secret from
+    /// clients. Default: derived from `hash.seed` in `security.dir`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hash_seed: Option<u64>,
-    /// Copies of each key, the primary's included.
+    /// Number of copies of each key, including the primary.
     pub replica_count: u32,
     /// Copies that confirm a read.
     pub read_quorum: u32,
@@ -156,15 +158,14 @@ pub struct Settings {
     pub member_count_quorum: MemberQuorum,
     /// The CacheCluster's `metadata.generation` when the operator wrote this file (rule O1, live settings).
     pub settings_generation: u64,
-    /// Changes with every setting that takes effect without a restart. The node reports which one it uses (rule O1,
-    /// live settings).
+    /// Hash of the hot-reloaded settings. The node reports the revision that it has applied (rule O1, live settings).
     #[serde(skip_serializing_if = "String::is_empty")]
     pub revision: String,
     /// How long a node may take to hand over its primaries after SIGTERM, in seconds or as `5s`, `500ms`, `2m`.
     #[serde(with = "duration")]
     pub leave_timeout: Duration,
-    /// How long nodes wait for configured peers that are silent before a new cluster starts without them (rule V3, a
-    /// start without all).
+    /// How long a new cluster waits for unreachable configured peers before it starts without them (rule V3, a start
+    /// without all).
     #[serde(with = "duration")]
     pub bootstrap_timeout: Duration,
     /// How long the cluster waits for a member that restarts, before it rebuilds that member's copies elsewhere (rule
@@ -187,8 +188,8 @@ pub struct Settings {
     /// Default: nothing is stored.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub data_dir: Option<String>,
-    /// File with the key that encrypts snapshots: any random text. Further lines are former keys. Default: snapshots are not
-    /// encrypted.
+    /// File with the key that encrypts snapshots: any random text. Further lines are former keys. Default: snapshots
+    /// are not encrypted.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub data_key: Option<String>,
     /// Time between two snapshots. 0: only one at shutdown.
@@ -196,13 +197,13 @@ pub struct Settings {
     pub snapshot_interval: Duration,
     /// Which snapshots are loaded after all members were down at once.
     pub restore: Restore,
-    /// How long a node may reuse the value of a hot key whose primary is on another node; at most [`MAX_NEAR_CACHE_TTL`].
-    /// Replies to `GET` may be that old. 0 turns it off (rule C4, mirrors).
+    /// TTL of the near cache for hot keys whose primary is another node; at most [`MAX_NEAR_CACHE_TTL`]. `GET` replies
+    /// may be this stale. 0 disables the near cache (rule C4, near cache).
     #[serde(with = "duration")]
     pub near_cache_ttl: Duration,
     /// The miss-ratio curve. A change takes effect without a restart.
     pub sizing: Sizing,
-    /// Which commands with keys in several partitions take effect at one moment.
+    /// Selects which cross-partition commands are atomic.
     pub isolation: Isolation,
     /// Certificates and keys for the connections between members.
     pub security: Security,
@@ -212,10 +213,10 @@ pub struct Settings {
     /// TLS of the client port.
     #[serde(skip_serializing_if = "is_default")]
     pub tls: Tls,
-    /// What clients may use of the node.
+    /// Limits for the clients of this node.
     #[serde(skip_serializing_if = "is_default")]
     pub clients: ClientLimits,
-    /// What maps do with their keys beyond what commands say. A change takes effect without a restart.
+    /// Per-map policies: default TTL, eviction and stampede protection. A change takes effect without a restart.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub maps: Vec<MapSettings>,
     /// HTTP services whose responses are cached. A change takes effect without a restart.
@@ -227,8 +228,8 @@ pub struct Settings {
     /// Settings of mode `single`.
     #[serde(skip_serializing_if = "is_default")]
     pub single: Single,
-    /// Which messages are logged: a `tracing` filter such as `info` or `info,mizuya=debug`. A change takes effect without a
-    /// restart.
+    /// Which messages are logged: a `tracing` filter such as `info` or `info,mizuya=debug`. A change takes effect
+    /// without a restart.
     pub log: String,
 }
 
@@ -253,26 +254,26 @@ impl Default for Sizing {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Security {
-    /// Folder with `ca.crt`, `tls.crt`, `tls.key` and `gossip.key` (32 bytes in base64) and `hash.seed`.
-    /// A running node follows changes of the first four.
+    /// Folder with `ca.crt`, `tls.crt`, `tls.key`, `gossip.key` (32 bytes in base64) and `hash.seed`. A running node
+    /// reloads the first four.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dir: Option<String>,
     /// Run without certificates and keys. Anyone who can connect to the peer port can then join the cluster.
     pub insecure: bool,
 }
 
-/// Who may use the client port. A change of these settings, or of the files, takes effect without a restart.
+/// Authentication on the client port. A change of these settings, or of the files, takes effect without a restart.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Auth {
-    /// Folder with one file for each user: its name is the user's name, and each of its lines a valid password. A folder with the
-    /// files `username` and `password` has one user. Default: clients need no password.
+    /// Folder with one file for each user: its name is the user's name, and each of its lines a valid password. A
+    /// folder with the files `username` and `password` has one user. Default: clients need no password.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dir: Option<String>,
-    /// Clients that give no password are the user `default`. For the time in which clients get their passwords.
+    /// Accept clients without a password, as the user `default`. For use while passwords are rolled out.
     pub anonymous: bool,
-    /// What users may do, as ACL rules of Redis, such as `~app:* +@read +set`. If there are any, a user without an entry may do
-    /// nothing. Otherwise all users may do everything.
+    /// Redis ACL rules by user name, such as `~app:* +@read +set`. If empty, every user has all permissions; otherwise
+    /// users without an entry have none.
     pub permissions: BTreeMap<String, String>,
 }
 
@@ -285,33 +286,35 @@ pub struct Tls {
     pub dir: Option<String>,
     /// Accept clients without TLS, too.
     pub optional: bool,
-    /// Accept only clients with a certificate that an authority in `ca.crt` has signed.
+    /// Require a client certificate signed by a CA in `ca.crt`.
     pub client_certificates: bool,
 }
 
-/// What clients may use of each node. A change takes effect without a restart.
+/// Per-node limits for clients. A change takes effect without a restart.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ClientLimits {
-    /// Most connections at a time.
+    /// Maximum number of concurrent connections.
     pub max_connections: u32,
     /// Close connections that have sent nothing for this long. 0: never.
     #[serde(with = "duration")]
     pub idle_timeout: Duration,
-    /// Commands a second, by the name of the user. All connections of a user share them. Clients that send more are slowed.
+    /// Rate limit by user name, shared by all connections of that user. Clients above it are throttled.
     pub commands_per_second: BTreeMap<String, u32>,
-    /// Keyspace events that are always published, in the letters of Redis' `notify-keyspace-events`, such as `Egx`. `CONFIG SET` can
-    /// add more.
+    /// Keyspace events that are always published, in the letters of Redis' `notify-keyspace-events`, such as `Egx`.
+    /// `CONFIG SET` can add more.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub keyspace_events: String,
-    /// The `host:port` that clients outside of `pod_networks` and Olric's clients are told to use. Default: the address at which a client
-    /// has reached this node, which is wrong behind NAT, such as a published port of Docker.
+    /// The `host:port` announced to Olric clients and to clients outside `pod_networks`. Default: the address at which
+    /// the client reached this node, which is wrong behind NAT, such as a port published by Docker.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub announce: Option<String>,
-    /// The `host:port` of the Kubernetes Service. Without `announce`, Olric's clients are told this address, and other clients its port.
+    /// The `host:port` of the Kubernetes Service. Without `announce`, Olric's clients are told this address, and other
+    /// clients its port.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub service: Option<String>,
-    /// Cluster-aware clients in these networks are told the name of every node. Default: the /16 (IPv6: /56) of this node's address.
+    /// Cluster-aware clients in these networks are told the name of every node. Default: the /16 (IPv6: /56) of this
+    /// node's address.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub pod_networks: Option<Vec<IpNet>>,
 }
@@ -370,8 +373,8 @@ fn is_host_and_port(address: &str) -> bool {
     port.parse::<u16>().is_ok_and(|port| port > 0) && (is_name(host) || address.parse::<SocketAddr>().is_ok())
 }
 
-/// Where a program in a pod listens for `0.0.0.0`, in the order in which to try it. A pod may have addresses of both families or only of
-/// IPv6. A socket for `::` accepts both, but some machines have no IPv6 at all.
+/// Expands `0.0.0.0` to the listen addresses to try in order. A pod may be dual-stack or IPv6-only. A socket on `::`
+/// serves both cases, but some machines have no IPv6 at all.
 pub fn both_families(address: SocketAddr) -> Vec<SocketAddr> {
     let all = SocketAddr::from((Ipv6Addr::UNSPECIFIED, address.port()));
     if address.ip() == Ipv4Addr::UNSPECIFIED { vec![all, address] } else { vec![address] }
@@ -388,8 +391,8 @@ pub struct Single {
     /// Without effect; accepted for compatibility.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub num_counters: Option<u64>,
-    /// Most bytes of all values together; a node also counts keys and overhead. A larger value is never stored. Default:
-    /// `max_memory` for a node, 100 MiB in the library.
+    /// Maximum total size of all values in bytes; a node also counts keys and overhead. A larger value is never stored.
+    /// Default: `max_memory` for a node, 100 MiB in the library.
     #[serde(skip_serializing_if = "Option::is_none", with = "opt_bytes")]
     pub max_cost: Option<u64>,
     /// Without effect; accepted for compatibility.
@@ -463,7 +466,7 @@ pub enum SettingsError {
     /// Not YAML, or a value of the wrong type.
     #[error("the settings are not valid YAML of this format: {0}")]
     Yaml(String),
-    /// The path of a setting that doesn't exist, and what may be meant.
+    /// An unknown setting. Holds its path and a suggestion.
     #[error("unknown setting '{0}'; {1}")]
     Unknown(String, String),
     /// A newer format than this program reads.
@@ -511,7 +514,7 @@ impl Settings {
         Ok(Loaded { settings, warnings })
     }
 
-    /// The text of a file with these settings.
+    /// Serializes the settings as YAML.
     pub fn to_yaml(&self) -> Result<String, SettingsError> {
         serde_yaml_ng::to_string(self).map_err(|e| SettingsError::Yaml(e.to_string()))
     }
@@ -617,7 +620,7 @@ impl Settings {
         Ok(warnings)
     }
 
-    /// Whether the operator has written them, so that advice must not ask for an edit of this file.
+    /// Whether the operator generated these settings, in which case messages must not advise editing the file.
     pub fn is_from_operator(&self) -> bool {
         self.generated_by.is_some()
     }
@@ -628,7 +631,8 @@ impl Settings {
         self.mode == Mode::Ha || (self.mode == Mode::Single && self.generated_by.is_some() && !self.peers.is_empty())
     }
 
-    /// Returns the configured memory for a node's entries: `max_memory`, or in mode `single` also `max_cost` if that is lower.
+    /// Returns the configured memory for a node's entries: `max_memory`, or in mode `single` also `max_cost` if that is
+    /// lower.
     pub fn entries_limit(&self) -> Option<u64> {
         // Older operators write the default `max_cost` into every file.
         let max_cost = self.single.max_cost.filter(|_| self.mode == Mode::Single && !self.is_from_operator());
@@ -639,8 +643,8 @@ impl Settings {
         Environments::new(self.environment, self.compatible_environment)
     }
 
-    /// Fails in a pod that was restored into another namespace with the original's settings and certificates: it would
-    /// join the original.
+    /// Fails in a pod that was restored into another namespace with the original's settings and certificates, because
+    /// it would join the original cluster.
     pub fn check_namespace(&self) -> Result<(), SettingsError> {
         let peer = self.peers.first().and_then(|peer| peer.rsplit_once(':')).filter(|_| self.generated_by.is_some());
         match peer.zip(self.name.as_deref()) {
@@ -652,9 +656,9 @@ impl Settings {
         }
     }
 
-    /// Where to listen for an address of these settings, in the order in which to try it.
+    /// Returns the addresses to try, in order, when binding `address`.
     pub fn listen_at(&self, address: SocketAddr) -> Vec<SocketAddr> {
-        // In a file that somebody wrote by hand, `0.0.0.0` may be meant to exclude IPv6.
+        // In a handwritten file, `0.0.0.0` may be meant to exclude IPv6.
         if self.generated_by.is_some() { both_families(address) } else { vec![address] }
     }
 
@@ -677,7 +681,7 @@ impl Settings {
     }
 }
 
-/// The part of a host's name after its first label. All members of a CacheCluster have the same.
+/// Returns a host name without its first label. All members of a CacheCluster share this domain.
 pub fn domain_of(host: &str) -> Option<&str> {
     host.split_once('.').map(|(_, domain)| domain)
 }

@@ -10,7 +10,7 @@ pub const DEFAULT_WINDOW: Duration = Duration::from_mins(5);
 pub const KEPT_WINDOWS: usize = 12;
 
 impl SizingWindow {
-    /// One window for several that follow each other, as one node reports them. None if there are none.
+    /// Merges consecutive windows of one node. Returns `None` if there are none.
     pub fn merged(windows: &[Self]) -> Option<Self> {
         let (last, earlier) = windows.split_last()?;
         let mut sum = last.clone();
@@ -26,7 +26,7 @@ impl SizingWindow {
         Some(sum)
     }
 
-    /// The curve at a size, linear between the simulated sizes. None outside of them.
+    /// Interpolates the curve linearly between the simulated sizes. Returns `None` outside their range.
     pub fn at(&self, nodes: u32) -> Option<CurvePoint> {
         let above = self.curve.iter().find(|point| point.nodes >= nodes)?;
         let below = self.curve.iter().rfind(|point| point.nodes <= nodes)?;
@@ -39,7 +39,7 @@ impl SizingWindow {
         })
     }
 
-    /// The share of reads that would have missed with this many nodes, from 0 to 1. None as for [`Self::at`].
+    /// Estimates the miss ratio with this many nodes. Returns `None` outside the simulated sizes.
     pub fn miss_ratio(&self, nodes: u32) -> Option<f64> {
         Some(self.at(nodes)?.misses as f64 / self.reads.max(1) as f64)
     }

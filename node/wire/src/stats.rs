@@ -17,12 +17,12 @@ pub struct Stats {
     pub environment: String,
     pub ready: bool,
     pub not_ready_because: String,
-    /// Of this node.
+    /// This node's totals.
     #[serde(flatten)]
     pub totals: Totals,
-    /// The share of this node's reads that hit. Null before the first read.
+    /// This node's hit ratio. Null before the first read.
     pub hit_ratio: Option<f64>,
-    /// Of the clients that are connected to this node.
+    /// Traffic of the clients that are connected to this node.
     pub traffic: ClientTraffic,
     pub cluster_id: String,
     pub epoch: u64,
@@ -64,7 +64,7 @@ pub struct Member {
 pub struct Topology {
     /// Rises with each change.
     pub epoch: u64,
-    /// In the order of their numbers.
+    /// Ordered by partition number.
     pub partitions: Vec<Owners>,
 }
 
@@ -72,9 +72,9 @@ pub struct Topology {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Owners {
-    /// From 0.
+    /// The partition number, starting at 0.
     pub partition: u32,
-    /// The primary first.
+    /// Members with an in-sync copy, the primary first.
     pub in_sync: Vec<String>,
     /// Members that are still receiving their copy.
     pub syncing: Vec<String>,
@@ -145,7 +145,7 @@ pub fn state_name(state: i32) -> String {
     name.trim_start_matches("MEMBER_STATE_").to_lowercase()
 }
 
-/// The share of reads that hit. None before the first read.
+/// Computes the hit ratio. Returns `None` before the first read.
 pub fn hit_ratio(hits: u64, misses: u64) -> Option<f64> {
     let reads = hits + misses;
     (reads > 0).then(|| hits as f64 / reads as f64)

@@ -1,4 +1,4 @@
-//! Texts that people read.
+//! Helpers for human-readable messages.
 
 /// A number with its noun, such as `1 pod` and `3 pods`.
 pub fn counted(number: impl Into<u64>, noun: &str) -> String {

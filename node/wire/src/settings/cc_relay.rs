@@ -6,7 +6,8 @@
 //!   olric: { embedded: true, replica_count: 2 }
 //! ```
 //!
-//! becomes `{ mode: ha, replica_count: 2 }` before the file is parsed. Other settings, such as `name`, may stand beside `cache`.
+//! becomes `{ mode: ha, replica_count: 2 }` before the file is parsed. Other settings, such as `name`, may stand beside
+//! `cache`.
 
 use serde::Deserialize;
 use serde_yaml_ng::{Mapping, Value};
@@ -68,7 +69,7 @@ pub(super) fn flatten(yaml: &mut Value) -> Result<(), SettingsError> {
                 "logging.level: '{level}' is unknown; use debug, info, warn or error"
             )));
         }
-        // The details of libraries would bury those of the cache.
+        // Debug logs of dependencies would drown out the cache's own.
         let filter = if level == "debug" { "info,mizuya=debug".to_owned() } else { level };
         nested.push(("log", filter.into()));
     }

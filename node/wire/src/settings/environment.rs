@@ -1,11 +1,12 @@
-//! The presets of the failure detector's times, and the way from one to another (rule T14, changing the environment).
+//! Presets for the failure detector's timeouts, and transitions between presets (rule T14, changing the environment).
 
 use std::{fmt, time::Duration};
 
 use serde::{Deserialize, Serialize};
 use strum::{Display, EnumString};
 
-/// A preset of the failure detector's times, by the distance between members. [`Environment::timing`] has the numbers.
+/// A preset for the failure detector's timeouts, named after the network distance between members.
+/// [`Environment::timing`] has the values.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, Display, EnumString)]
 #[serde(rename_all = "lowercase")]
 #[strum(serialize_all = "lowercase")]
@@ -19,7 +20,7 @@ pub enum Environment {
     Wan,
 }
 
-/// Times of the failure detector, and others that must fit them.
+/// The failure detector's intervals and timeouts, and the lease durations that depend on them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
     /// Time between two rounds of gossip.
@@ -62,8 +63,7 @@ impl Environment {
     }
 }
 
-/// The presets whose members a node can share a cluster with: one, or two while the cluster changes from one to the
-/// other. It displays as `lan` or `lan+wan`.
+/// The presets that a node is compatible with: one normally, two during a transition. Displays as `lan` or `lan+wan`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Environments {
     pub nearest: Environment,
@@ -76,19 +76,19 @@ impl Environments {
         Self { nearest: one.min(other), farthest: one.max(other) }
     }
 
-    /// Acts as often as the faster preset and holds its short leases, but waits as long as the slower one.
+    /// Combines the intervals and lease of the faster preset with the timeouts of the slower preset.
     pub fn timing(self) -> Timing {
         let Timing { gossip_interval, lease, heartbeat, .. } = self.nearest.timing();
         Timing { gossip_interval, lease, heartbeat, ..self.farthest.timing() }
     }
 
-    /// Reads the slower preset from the displayed form. None if that has only one.
+    /// Parses the slower preset from the displayed form. Returns `None` if that names only one preset.
     pub fn farthest_of_two(displayed: &str) -> Option<Environment> {
         let (_, farthest) = displayed.split_once('+')?;
         [Environment::Lan, Environment::Wan].into_iter().find(|preset| preset.to_string() == farthest)
     }
 
-    /// Whether two nodes, each with the displayed form of its presets, have one in common.
+    /// Whether two displayed forms have a preset in common.
     pub fn can_mix(one: &str, other: &str) -> bool {
         one.split('+').any(|preset| other.split('+').any(|theirs| theirs == preset))
     }

@@ -4,11 +4,11 @@ use serde_yaml_ng::Value;
 
 use super::{MapSettings, Mode, Settings};
 
-/// The settings of a cluster's members.
+/// Settings that only affect members of a cluster.
 const OF_MEMBERS: [&str; 7] =
     ["peers", "environment", "replica_count", "read_quorum", "write_quorum", "member_count_quorum", "near_cache_ttl"];
 
-/// Who reads the settings.
+/// The kind of program that reads the settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Host {
     /// `mizuya-node`.

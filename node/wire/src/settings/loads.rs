@@ -7,11 +7,11 @@ use serde::{Deserialize, Serialize};
 use super::{SettingsError, duration, is_default};
 use crate::invalidation::KeyTemplate;
 
-/// Most entries of [`Loads::rows`]: each `GET` is compared with all of them.
+/// Maximum length of [`Loads::rows`]. Each `GET` is matched against all entries.
 pub const MAX_ROW_KEYS: usize = 32;
-/// Most entries of [`Rows::columns`].
+/// Maximum length of [`Rows::columns`].
 pub const MAX_COLUMNS: usize = 256;
-/// Lowest [`Loads::max_age`]. Marks are committed four times a second.
+/// Minimum of [`Loads::max_age`]. Watermarks are committed four times a second.
 pub const MIN_MAX_AGE: Duration = Duration::from_secs(1);
 /// Default of [`Loads::max_connections`].
 pub const DEFAULT_CONNECTIONS: u32 = 12;
@@ -22,11 +22,12 @@ const MAX_TTL: Duration = Duration::from_hours(24 * 366);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Loads {
-    /// Folder with the database's address in the file `uri`, and optionally its CA in `ca.crt`. Read for each new connection.
+    /// Folder with the database's address in the file `uri`, and optionally its CA in `ca.crt`. Read for each new
+    /// connection.
     pub database_dir: String,
-    /// Connections of all nodes together. Each node may open at least one (rule G2, connections).
+    /// Maximum number of connections of all nodes together. Each node may open at least one (rule G2, connections).
     pub max_connections: u32,
-    /// No reply misses a change that was committed longer ago than this (rule G11, maximum age). 0: no such promise.
+    /// Upper bound on the staleness of a reply (rule G11, maximum age). 0: unbounded.
     #[serde(with = "duration", skip_serializing_if = "is_default")]
     pub max_age: Duration,
     /// Allows loads although clients need no password (rule G6, permissions).

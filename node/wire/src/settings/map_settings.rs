@@ -1,4 +1,4 @@
-//! What a map does with its keys beyond what commands say.
+//! Per-map and per-prefix policies: TTLs, eviction and stampede protection.
 
 use std::time::Duration;
 
@@ -7,34 +7,34 @@ use serde::{Deserialize, Deserializer, Serialize};
 use super::{SettingsError, bytes, duration, is_default};
 use crate::fill::MAX_LEASE;
 
-/// Most rules of all maps together: each write looks through them.
+/// Maximum number of rules in all maps together. Each write scans the rules.
 const MAX_RULES: usize = 256;
-/// Highest `max_concurrent_fills`.
+/// Maximum of `max_concurrent_fills`.
 const MAX_FILLS: u32 = 10_000;
-/// Longest time in a rule.
+/// Maximum of any duration in a rule.
 const LONGEST: Duration = Duration::from_hours(24 * 366);
-/// Longest `delay` of a drill.
+/// Maximum `delay` of a drill.
 const LONGEST_DELAY: Duration = Duration::from_secs(10);
 
-/// What holds for the keys of one map.
+/// The policies for the keys of one map.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct MapSettings {
-    /// None: the map of Redis commands.
+    /// `None` for the default map, which Redis commands use.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// Time to live of keys that are written without one. 0: they have none.
+    /// TTL of keys that are written without one. 0: such keys never expire.
     #[serde(with = "duration", skip_serializing_if = "is_default")]
     pub default_ttl: Duration,
-    /// How many clients may renew values at once (rule R4, limited fills). 0: any number.
+    /// Maximum number of concurrent fills (rule R4, limited fills). 0: unlimited.
     #[serde(skip_serializing_if = "is_default")]
     pub max_concurrent_fills: u32,
-    /// The rule with the longest prefix of a key holds for it.
+    /// Of the rules that match a key, the rule with the longest prefix applies.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub rules: Vec<KeyRule>,
 }
 
-/// What holds for keys that begin with a prefix.
+/// The policy for all keys with a prefix.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct KeyRule {
@@ -45,43 +45,45 @@ pub struct KeyRule {
     /// prefix for all databases.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub database: Option<u8>,
-    /// How long after its end a value is served to everybody but the one client that renews it (rule R1, refills).
+    /// How long an expired value is still served while one client refills it (rule R1, refills).
     #[serde(with = "duration", skip_serializing_if = "is_default")]
     pub serve_stale: Duration,
-    /// Times to live become shorter by up to so many percent, at random.
+    /// Shortens each TTL by a random amount of up to this percentage.
     #[serde(skip_serializing_if = "is_default")]
     pub jitter: u32,
-    /// Longest time to live of an empty value or `null`. 0: as long as others.
+    /// Maximum TTL of an empty or `null` value. 0: no special limit.
     #[serde(with = "duration", skip_serializing_if = "is_default")]
     pub negative_ttl: Duration,
-    /// What is written so soon after the key was deleted lives no longer than this (rule R2, writes after deletions).
+    /// A value written within this time after its key was deleted expires when the window ends (rule R2, writes after
+    /// deletions).
     #[serde(with = "duration", skip_serializing_if = "is_default")]
     pub fill_window: Duration,
     /// How long a client may take to fill a key before another one takes over (rule R1, refills). 0: 5 seconds.
     #[serde(with = "duration", skip_serializing_if = "is_default")]
     pub fill_timeout: Duration,
-    /// So many percent of the keys are cached, and the others are never there. None: all.
+    /// Percentage of the keys that are cached; reads of the others miss. `None`: all keys.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub enabled_percent: Option<u32>,
-    /// Values are stored, but reads find nothing.
+    /// Shadow mode: values are stored, but reads miss.
     #[serde(skip_serializing_if = "is_default")]
     pub shadow: bool,
-    /// One of so many clients that `FETCH` a fresh value reads the database as well (rule R5, samples). 0: nobody.
+    /// For one in this many `FETCH` hits, the client also reads the database for comparison (rule R5, samples). 0:
+    /// never.
     #[serde(skip_serializing_if = "is_default")]
     pub compare_one_in: u32,
-    /// Memory that the entries may take on each node: above it, some of them are evicted. 0: as much as all others.
+    /// Per-node memory quota for these entries, enforced by evicting them. 0: no quota.
     #[serde(with = "bytes", skip_serializing_if = "is_default")]
     pub max_memory: u64,
-    /// Others are evicted first.
+    /// Evicts these entries only when the node has no others.
     #[serde(skip_serializing_if = "is_default")]
     pub evict_last: bool,
-    /// Readers don't find a part of the keys for a while, or wait for them.
+    /// Temporarily makes reads of some keys miss or wait.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub drill: Option<Drill>,
 }
 
 impl KeyRule {
-    /// The prefix that a user means: `session:*` is `session:`.
+    /// Strips a trailing `*`, so that `session:*` means `session:`.
     pub fn normalized_prefix(written: &str) -> String {
         written.trim_end_matches('*').to_owned()
     }
@@ -91,18 +93,18 @@ fn deserialize_prefix<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Stri
     String::deserialize(deserializer).map(|written| KeyRule::normalized_prefix(&written))
 }
 
-/// Shows what the database and its applications do when the cache lacks a part of its keys, or is slow.
+/// Fault injection: tests how the database and applications cope with extra misses or a slow cache.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Drill {
-    /// Of the keys.
+    /// Percentage of the keys that are affected.
     pub percent: u32,
-    /// Unix time in seconds at which it ends.
+    /// End of the drill, as Unix time in seconds.
     pub until: u64,
-    /// It ends early if more reads find nothing because of it, on all nodes together. 0: any number.
+    /// Aborts the drill if it causes more misses per second than this, on all nodes together. 0: unlimited.
     #[serde(skip_serializing_if = "is_default")]
     pub max_reads_per_second: u32,
-    /// Readers find the keys, but only after this time. 0: they don't find them.
+    /// Delays reads by up to this time instead of making them miss. 0: reads miss.
     #[serde(with = "duration", skip_serializing_if = "is_default")]
     pub delay: Duration,
 }

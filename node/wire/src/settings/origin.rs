@@ -55,7 +55,7 @@ impl Origin {
     /// Short enough that the second retry of a typical SDK reaches the service.
     pub const DEFAULT_ERROR_TTL: Duration = Duration::from_secs(1);
 
-    /// The error names the setting and the fix.
+    /// Validates the caching options. The error names the setting and the fix.
     fn check_caching(&self) -> Result<(), String> {
         // HTTP counts lifetimes in seconds.
         let lifetimes = [("default_ttl", self.default_ttl), ("error_ttl", self.error_ttl)];

@@ -4,7 +4,7 @@ use serde::de::DeserializeOwned;
 use serde_path_to_error::{Path, Segment};
 use serde_yaml_ng::Value;
 
-/// A name is suggested if it is at least this similar, from 0 to 1.
+/// Minimum similarity, from 0 to 1, for suggesting a known name.
 const SIMILAR: f64 = 0.8;
 
 pub(super) enum ParseError {
