@@ -22,23 +22,23 @@ CRD := crds/cache.mizuya.dev_cacheclusters.yaml
 help: ## List all targets.
 	@sed -nE 's/^([a-z-]+):.*## (.*)/\1\t\2/p' $(MAKEFILE_LIST) | awk -F'\t' '{ printf "%-14s %s\n", $$1, $$2 }'
 
-demo: images ## Show Mizuya on a Kubernetes: install it, create a cache, scale it under load.
+demo: images ## Install Mizuya in a Kubernetes cluster, create a cache, and scale it under load.
 	@$(BIN)/demo show
 
-demo-down: build ## Remove everything that the demo created, and the cluster unless it is your own.
+demo-down: build ## Delete the Kubernetes cluster of the demo. With CLUSTER=current, delete only what the demo created.
 	@if [ "$(CLUSTER)" = current ]; then $(BIN)/demo remove; else $(BIN)/local-kubernetes down; fi
 
 build: ## Build every program.
 	@.ci/tools >&2
 	@$(BUILD)
 
-test: ## Run every test. Uses a running local cluster and keeps it.
+test: ## Run the lints, unit tests, simulation and Kubernetes scenarios. Suites with their own target are left out or sampled. ONLY="lint unit" selects stages.
 	@.ci/test
 
-sim: ## Simulate 10,000 random histories of clusters. HISTORIES=n; SEED=n repeats one with a trace, KEY=k of that key only.
+sim: ## Simulate random cluster histories. HISTORIES=n (10000); SEED=n replays one with a trace; KEY=k limits the trace to one key.
 	@cargo test --quiet $(CI_PROFILE) --workspace --test simulation -- --nocapture histories::
 
-sim-porcupine: ## Check simulated histories with the linearizability checker porcupine. HISTORIES=n (3,000).
+sim-porcupine: ## Check simulated histories for linearizability with Porcupine. HISTORIES=n (3000).
 	@rm -f target/histories.jsonl
 	@HISTORIES=$(or $(HISTORIES),3000) MIZUYA_RECORD=$(CURDIR)/target/histories.jsonl $(MAKE) --no-print-directory sim
 	@cd node/cluster/simulation/porcupine && go run . < $(CURDIR)/target/histories.jsonl
@@ -49,10 +49,10 @@ sim-mutants: ## Check that the simulation finds deliberate bugs in the logic. ON
 	@RUSTFLAGS="--cfg mutants -C debug-assertions=off" CARGO_TARGET_DIR="$${CARGO_TARGET_DIR:-target}/mutants" \
 		cargo test --quiet $(CI_PROFILE) --package mizuya-cluster --test simulation -- --nocapture mutants::
 
-cluster-up: build ## Start the cluster.
+cluster-up: build ## Start the Kubernetes cluster. CLUSTER=local (needs root), kind or current.
 	@$(BIN)/local-kubernetes up
 
-cluster-down: build ## Remove the cluster.
+cluster-down: build ## Delete the Kubernetes cluster, unless CLUSTER=current.
 	@$(BIN)/local-kubernetes down
 
 kubeconfig: build ## Print the path of the cluster's kubeconfig.
@@ -75,27 +75,27 @@ generate: build ## Regenerate the CRD, the manifests, the Helm chart and the ref
 	@$(BIN)/mizuya-operator reference > docs/reference.md.new && mv docs/reference.md.new docs/reference.md
 	@GENERATE=1 cargo test --quiet $(CI_PROFILE) --workspace --test command_reference >/dev/null
 
-picture: images ## Run the demo, and write what it prints as a picture to docs/demo.svg.
-	@$(BIN)/demo show | .ci/picture docs/demo.svg
+picture: images ## Run the demo, and render its output to docs/demo.svg.
+	@$(BIN)/demo show | scripts/picture docs/demo.svg
 
-picture-top: install ## Plant faults in a cache, and write what `kubectl mizuya top` shows as a picture to docs/top.svg.
+picture-top: install ## Inject faults into a cache, and render `kubectl mizuya top` to docs/top.svg.
 	@.ci/tools tmux >&2
 	@TOP_SCREEN=$(CURDIR)/target/top.txt cargo test $(CI_PROFILE) --workspace --test scenarios plugin::
-	@.ci/picture docs/top.svg "kubectl mizuya top" < target/top.txt
+	@scripts/picture docs/top.svg "kubectl mizuya top" < target/top.txt
 
-release: ## Build images (amd64 and arm64), Helm chart and manifests of a release. REGISTRY=host/path, VERSION=x.
-	@.ci/release
+release: ## Build the images and the kubectl plugin (Linux, amd64 and arm64), the Helm chart and the install manifest. REGISTRY=host/path, VERSION=x.
+	@scripts/release
 
-push: ## Put that release into its registry.
-	@.ci/push
+push: ## Push the images and the chart that `make release` built.
+	@scripts/push
 
-compose: ## Run the container examples of standalone nodes with Docker and the images of that release.
-	@.ci/compose
+compose: ## Test the Docker Compose examples with the image that `make release` built.
+	@scripts/compose
 
-gitops: install ## Test caches that Flux applies, and their health as Flux and Argo CD see it. Builds Flux first.
+gitops: install ## Test deployment with Flux, and the health checks for Flux and Argo CD. Builds Flux first.
 	@cargo test $(CI_PROFILE) --workspace --test gitops -- --test-threads=1 --nocapture --skip keda
 
-keda: install ## Test that KEDA scales a cache by its recommendation, through Prometheus. Builds KEDA first.
+keda: install ## Test that KEDA scales a cache to its recommended size. Builds KEDA first.
 	@.ci/tools prometheus >&2
 	@cargo test $(CI_PROFILE) --workspace --test gitops -- --nocapture keda
 
@@ -103,14 +103,14 @@ monitoring: install ## Test alerts and dashboard with Prometheus, the status pag
 	@.ci/tools prometheus curl initdb=postgresql chromium chromedriver=chromium-driver $(if $(PICTURES),pngquant /usr/share/doc/fonts-inter=fonts-inter) >&2
 	@cargo test $(CI_PROFILE) --workspace --test monitoring -- --test-threads=1 --nocapture $(ONLY)
 
-update: images ## Update an earlier version and its cache to this source tree under load. FROM=tag or commit (the last release).
-	@.ci/update
+update: images ## Test compatibility with an earlier version, and the upgrade from it under load. FROM=tag or commit (the last release).
+	@scripts/update
 
 demo-db: install ## Show what a cache does for a slow PostgreSQL: without one, with one, with rules and with loads. SECONDS=n (20), CHANGES=n a second (50), STALE=time (1m), OUTAGE=n (15), ONLY=part of a name, PLOT=FILE.svg.
 	@.ci/tools initdb=postgresql >&2
 	@$(BIN)/demo-db --seconds $(or $(SECONDS),20) --changes $(or $(CHANGES),50) --serve-stale $(or $(STALE),1m) --outage $(or $(OUTAGE),15) $(if $(ONLY),--only "$(ONLY)") $(if $(PLOT),--plot "$(PLOT)")
 
-loads: install ## Check maxAge and the connections of spec.loads under faults. CHANGES=n a second (1000), READERS=n (200), NODES=n (9), MAX_AGE=seconds (1; 0 for none), PHASE=seconds (20), ONLY=part of a fault's name.
+loads: install ## Test that spec.loads respects maxAge and its connection limit during faults. CHANGES=n a second (1000), READERS=n (200), NODES=n (9), MAX_AGE=seconds (1; 0 for none), PHASE=seconds (20), ONLY=part of a fault's name.
 	@.ci/tools initdb=postgresql >&2
 	@cargo test $(CI_PROFILE) --workspace --test loads -- --nocapture
 
@@ -128,19 +128,19 @@ frameworks: install ## Test the caches, sessions, locks and rate limits of real 
 chaos: install ## Inject faults into a cache for MINUTES (10) and check its data. SEED=n repeats a run, ONLY=part of a fault's name.
 	@$(BIN)/chaos --minutes $(or $(MINUTES),10) $(if $(SEED),--seed $(SEED)) $(if $(ONLY),--only "$(ONLY)")
 
-attack: install ## Send a cache what hostile clients send, and check its data. MEMORY=limit of the pods (256Mi), ONLY=part of a name.
+attack: install ## Attack a cache with hostile clients, and verify its data. MEMORY=limit of the pods (256Mi), ONLY=part of a name.
 	@ulimit -n 20000; $(BIN)/attack --memory $(or $(MEMORY),256Mi) $(if $(ONLY),--only "$(ONLY)")
 
 # What measures or is measured needs optimized dependencies, which the profile `ci` has only on the path of a command.
 scale bench bench-pods: export CARGO_PROFILE_CI_OPT_LEVEL = 2
 
-scale: install ## Measure the operator with CACHES (1000) that wait for a quota, over MINUTES (10) at rest. Fails above 128 MB. ONLY=create, measure or remove.
+scale: install ## Measure the idle operator for MINUTES (10) with CACHES (1000) whose pods a quota blocks. Fails above 128 MB. ONLY=create, measure or remove.
 	@$(BIN)/scale --caches $(or $(CACHES),1000) --minutes $(or $(MINUTES),10) $(if $(ONLY),--only $(ONLY))
 
-fuzz: ## Send random input to every decoder that strangers reach, each for MINUTES (1). ONLY=part of a name.
-	@.ci/fuzz
+fuzz: ## Fuzz the parsers of untrusted input, each for MINUTES (1). ONLY=part of a name.
+	@scripts/fuzz
 
-kind-check: build ## Check that the demo works on kind: build kind and its nodes, run the demo there, clean up.
+kind-check: build ## Test the demo on kind without Docker: builds kind and its node image, and cleans up afterwards.
 	@$(BIN)/local-kubernetes kind-check
 
 bench: ## Compare Mizuya with Redis and memcached. ROUNDS=n (7), ONLY=part of a row's name, JSON=1, PLOT=FILE.svg.
@@ -154,11 +154,21 @@ bench: ## Compare Mizuya with Redis and memcached. ROUNDS=n (7), ONLY=part of a 
 bench-pods: install ## Compare the latencies of three pods with Redis at a fixed rate. ROUNDS=n (7), ONLY=part of a row's name.
 	@$(BIN)/bench --pods --rounds $(or $(ROUNDS),7) $(if $(ONLY),--only "$(ONLY)")
 
+.PHONY: docs audit
+
+docs: ## Build the documentation site into target/docs/site, and check its links. Needs micromamba, or mdbook, mdbook-mermaid and lychee.
+	@scripts/with-tools mdbook mdbook-mermaid lychee -- scripts/docs
+
+audit: ## Check spelling, shell scripts, workflows and dependencies, including security advisories. Needs micromamba, or the tools.
+	@scripts/with-tools typos shellcheck actionlint cargo-deny -- scripts/audit
+
 fmt: ## Format the code.
 	@cargo fmt --all
 
-lint: ## Check format and lints.
+lint: ## Check formatting and clippy, and also spelling and dependencies if typos and cargo-deny are installed.
 	@cargo fmt --all --check
+	@if command -v typos >/dev/null; then typos; else echo "skipped: typos is not installed"; fi
+	@if command -v cargo-deny >/dev/null; then cargo deny check licenses bans sources; else echo "skipped: cargo-deny is not installed"; fi
 	@cargo clippy $(CI_PROFILE) --workspace --all-targets -- --deny warnings
 	@# `--all-targets` leaves these out, because they need a cluster.
 	@cargo clippy $(CI_PROFILE) --workspace --test scenarios --test disruptions --test release --test gitops --test monitoring --test clients --test frameworks --test loads --test update -- --deny warnings

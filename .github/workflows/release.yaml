@@ -1,32 +1,73 @@
-# Publishes a release for each tag such as v1.2.3. The repository's settings have the variable REGISTRY, with the registry
-# and path of the images, and the secrets REGISTRY_USER and REGISTRY_PASSWORD.
+# Tests, builds, signs and publishes a release for each tag such as v1.2.3. The jobs that compile and run code from
+# dependencies have no secrets and can't write. docs/internals/releases.md lists the repository settings that this needs.
 name: release
 on:
   push:
     tags: ["v*"]
 permissions:
-  contents: write
+  contents: read
+env:
+  REGISTRY: ${{ vars.REGISTRY }}
 jobs:
-  release:
+  test:
     runs-on: ubuntu-24.04
-    env:
-      REGISTRY: ${{ vars.REGISTRY }}
+    timeout-minutes: 150
     steps:
-      - uses: actions/checkout@v4
-      - run: echo "VERSION=${GITHUB_REF_NAME#v}" >> "$GITHUB_ENV"
-      - run: sudo --preserve-env=PATH,HOME .ci/tools skopeo
-      - run: make release
-      - name: log in
+      - uses: actions/checkout@v6
+        # The upgrade test needs the tag of the last release.
+        with: { persist-credentials: false, fetch-depth: 0 }
+      - uses: ./.github/actions/setup
+      - run: make audit
+      - run: .ci/as-root make test
+
+  macos-plugin:
+    runs-on: macos-15
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v6
+        with: { persist-credentials: false }
+      - run: rustup default "$(.ci/rust)"
+      - run: scripts/macos-plugin
+      - uses: actions/upload-artifact@v6
+        with: { name: macos-plugins, path: target/macos-plugins, if-no-files-found: error }
+
+  build:
+    needs: macos-plugin
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v6
+        with: { persist-credentials: false }
+      - uses: ./.github/actions/setup
+      - uses: actions/download-artifact@v7
+        with: { name: macos-plugins, path: target/macos-plugins }
+      - run: VERSION=${GITHUB_REF_NAME#v} .ci/as-root make release
         env:
-          USER_NAME: ${{ secrets.REGISTRY_USER }}
-          PASSWORD: ${{ secrets.REGISTRY_PASSWORD }}
-        run: |
-          skopeo login --username "$USER_NAME" --password-stdin "${REGISTRY%%/*}" <<< "$PASSWORD"
-          helm registry login --username "$USER_NAME" --password-stdin "${REGISTRY%%/*}" <<< "$PASSWORD"
-      - run: make push
-      - name: create the release page
+          MACOS_PLUGINS: target/macos-plugins
+          DOWNLOAD_URL: ${{ github.server_url }}/${{ github.repository }}/releases/download/${{ github.ref_name }}
+      - uses: actions/upload-artifact@v6
+        # With a wildcard, the artifact keeps the name of the folder.
+        with: { name: release, path: target/release-*, if-no-files-found: error }
+
+  publish:
+    needs: [test, build]
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    environment: release
+    permissions:
+      contents: write # to create the release page
+      id-token: write # to sign without a key
+    steps:
+      - uses: actions/checkout@v6
+        with: { persist-credentials: false }
+      - uses: sigstore/cosign-installer@v4.1.2
+      - uses: actions/download-artifact@v7
+        with: { name: release, path: target }
+      # The runner's image has skopeo, Helm and gh.
+      - run: VERSION=${GITHUB_REF_NAME#v} .ci/publish
+        env:
+          REGISTRY_USER: ${{ secrets.REGISTRY_USER }}
+          REGISTRY_PASSWORD: ${{ secrets.REGISTRY_PASSWORD }}
+      - run: VERSION=${GITHUB_REF_NAME#v} .ci/release-page
         env:
           GH_TOKEN: ${{ github.token }}
-        run: |
-          cd "target/release-$VERSION"
-          gh release create "$GITHUB_REF_NAME" install.yaml mizuya-*.tgz *.spdx.json SHA256SUMS --generate-notes

@@ -20,7 +20,7 @@ const LASTS: Duration = Duration::from_secs(10);
 static PANICS: AtomicUsize = AtomicUsize::new(0);
 const LONGEST: usize = 4 << 10;
 
-/// As `.ci/fuzz` packs them.
+/// As `scripts/fuzz` packs them.
 fn kept(target: &str) -> Vec<Vec<u8>> {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus").join(target);
     let packed = fs::read(file).unwrap();

@@ -48,7 +48,7 @@ impl Registry {
 /// `make release` and `make push`, for this machine's architecture and with the programs that the tests use.
 pub(crate) async fn publish(registry: &Registry, version: &str) -> Result<()> {
     for script in ["release", "push"] {
-        let mut command = Command::new(source_tree().join(".ci").join(script));
+        let mut command = Command::new(source_tree().join("scripts").join(script));
         command.env("VERSION", version).env("REGISTRY", format!("{}/mizuya", registry.address));
         command.env("PROFILE", "ci").env("ARCHITECTURES", "amd64").env("HELM", test_program("helm")?);
         // Libraries are built again if these variables of `cargo test` reach their build scripts.

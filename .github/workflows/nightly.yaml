@@ -1,0 +1,69 @@
+# The suites that are too long for a pull request. See docs/internals/releases.md.
+name: nightly
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+permissions:
+  contents: read
+jobs:
+  suite:
+    name: ${{ matrix.target }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 150
+    strategy:
+      fail-fast: false
+      matrix:
+        target:
+          - test
+          - audit
+          - sim
+          - sim-porcupine
+          - sim-mutants
+          - fuzz
+          - chaos
+          - attack
+          - loads
+          - clients
+          - frameworks
+          - gitops
+          - keda
+          - monitoring
+          - scale
+    steps:
+      - uses: actions/checkout@v6
+        # The upgrade test needs the tag of the last release.
+        with: { persist-credentials: false, fetch-depth: 0 }
+      - uses: ./.github/actions/setup
+      - run: .ci/as-root make "$SUITE"
+        env:
+          SUITE: ${{ matrix.target }}
+      - if: failure()
+        uses: actions/upload-artifact@v6
+        with:
+          name: logs-${{ matrix.target }}
+          path: |
+            target/e2e
+            node/fuzz/artifacts
+          if-no-files-found: ignore
+
+  # `make test` alone runs only half of these tests, chosen by the commit.
+  disruptions:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v6
+        with: { persist-credentials: false }
+      - uses: ./.github/actions/setup
+      - run: .ci/as-root make test
+        env:
+          ONLY: tools build cluster images install disruptions
+
+  macos-plugin:
+    runs-on: macos-15
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v6
+        with: { persist-credentials: false }
+      - run: rustup default "$(.ci/rust)"
+      - run: scripts/macos-plugin

@@ -1,0 +1,44 @@
+# The checks for every pull request and every push to main. See docs/internals/releases.md.
+name: pull request
+on:
+  pull_request:
+  push:
+    branches: [main]
+permissions:
+  contents: read
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+jobs:
+  audit:
+    name: audit and docs
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v6
+        with: { persist-credentials: false }
+      - uses: ./.github/actions/setup
+      - run: make --keep-going audit docs
+
+  unit:
+    name: lint, unit tests and simulation
+    runs-on: ubuntu-24.04
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v6
+        with: { persist-credentials: false }
+      - uses: ./.github/actions/setup
+      - run: .ci/as-root make test
+        env:
+          ONLY: tools build lint compile unit
+
+  demo:
+    name: demo on kind
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@v6
+        with: { persist-credentials: false }
+      - uses: ./.github/actions/setup
+      # The runner's image has Docker, kind and kubectl.
+      - run: .ci/as-root make demo CLUSTER=kind
