@@ -1,16 +1,16 @@
-//! A timeout that follows the p99.99 of recent calls, so that nobody has to tune it.
+//! A timeout that tracks the p99.99 of recent calls, so that it needs no tuning.
 //!
-//! A fixed timeout is either so short that many reads go to the database, or so long that it does nothing for the tail latency.
-//! Latencies are counted in buckets that end at powers of two, and all counts are halved now and then, so old calls fade out.
+//! A fixed timeout is either so short that many reads go to the database, or so long that it does nothing for the tail
+//! latency. Latencies are counted in power-of-two buckets, and all counts are halved periodically, so old calls decay.
 
 use std::time::{Duration, Instant};
 
 use mizuya_wire::admin::Histogram;
 
 const QUANTILE: f64 = 0.9999;
-/// Below this, timers and scheduling decide which calls are slow.
+/// Minimum timeout. Below it, timer resolution and scheduling dominate the latency.
 const FLOOR: Duration = Duration::from_millis(5);
-/// With fewer samples there is no timeout: too many healthy calls would be slower than all of them.
+/// With fewer samples there is no timeout, because too many healthy calls would exceed the observed maximum.
 const MIN_SAMPLES: u64 = 200;
 /// The counts are halved at this many samples, or after [`HALF_LIFE`].
 const MAX_SAMPLES: u64 = 100_000;

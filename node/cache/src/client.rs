@@ -1,4 +1,4 @@
-//! Mode `ha` with `addresses`: the entries are in a cluster elsewhere, and this process is its client.
+//! Mode `ha` with `addresses`: this process is a client of a remote cluster.
 
 use std::{
     fmt,
@@ -27,9 +27,10 @@ use crate::{
     near_cache::Ticket,
 };
 
-/// Longest TTL in the local cache, which never learns what other processes change.
+/// Maximum TTL in the fallback cache, which never sees the writes of other processes.
 const LOCAL_TTL: Duration = Duration::from_secs(10);
-/// Most unanswered reads that went to the loader. Further reads wait, so a node that stalls doesn't send all of them to the database.
+/// Maximum number of timed-out reads still in flight. Further reads wait instead of bypassing the cache, so that a
+/// stalled node doesn't send all traffic to the database.
 const MAX_ABANDONED: usize = 32;
 
 pub(crate) struct Client {
@@ -75,7 +76,7 @@ impl Client {
         Ok(Self { connection, fetcher, keeper, abandoned: Mutex::default() })
     }
 
-    /// Finishes a slow `FETCH` in the background. Returns the call if too many are abandoned already.
+    /// Moves a slow `FETCH` to a background task. Hands the call back if too many are abandoned already.
     fn abandon(&self, key: &str, call: Outcome<'static, Fetched>) -> Option<Outcome<'static, Fetched>> {
         let mut abandoned = self.abandoned.lock();
         while abandoned.try_join_next().is_some() {}
@@ -85,8 +86,9 @@ impl Client {
         let fetcher = self.fetcher.clone();
         let key = key.to_owned();
         abandoned.spawn(async move {
-            // The loader may have read the database before this token was issued, so its value must not be stored with it. Giving
-            // up would remove a stale value, whose readers don't wait anyway.
+            // The loader may have read the database before this token was issued, so release the lease instead of
+            // filling. Keep it if there is a stale value: releasing would remove that value, and its readers don't
+            // wait.
             if let Ok(Fetched::Refresh { token: Some(token), old: None }) = call.await {
                 let _ = fetcher.give_up(&key, &token).await;
             }
@@ -121,7 +123,7 @@ impl Fetcher {
         self.connection.near.as_ref()?.get(key).inspect(|_| self.count(1, 1))
     }
 
-    /// Call it before the read whose value [`Fetcher::keep`] gets.
+    /// Takes a near cache ticket. Call this before sending the read whose value goes to [`Fetcher::keep`].
     fn ticket(&self, key: &str) -> Option<Ticket> {
         self.connection.near.as_ref().map(|near| near.ticket(key))
     }
@@ -280,7 +282,7 @@ impl Cache for Client {
 
     fn renew<'a>(&'a self, key: &'a str, token: &'a Bytes, lease: Duration) -> Outcome<'a, bool> {
         async move {
-            // With the short timeouts of a read, the retry comes before the lease ends.
+            // Send it with the shorter read timeouts, so that a retry happens before the lease expires.
             match self.connection.read(&to_redis(&FillCommand::renew(key, token, lease))).await? {
                 Some(reply) => Ok(reply == Value::Int(1)),
                 None => self.connection.local.renew(key, token, lease).await,
@@ -303,7 +305,7 @@ impl Cache for Client {
         self.fetcher.give_up(key, token).boxed()
     }
 
-    /// While no node answers, the sizes are those of the local cache.
+    /// While the cluster is unreachable, the sizes are those of the fallback cache.
     fn stats(&self) -> Outcome<'_, Stats> {
         async move {
             let local = self.connection.local.stats().await?;
@@ -328,7 +330,7 @@ impl Cache for Client {
     fn ping(&self) -> Outcome<'_, ()> {
         async move {
             match self.connection.read(cmd("EXISTS").arg("mizuya")).await {
-                // An answer, although this user may not read the key.
+                // The node answered, although this user may not read the probe key.
                 Err(CacheError::Other(reply)) if reply.starts_with("NOPERM") => Ok(()),
                 Ok(Some(_)) => Ok(()),
                 Err(error) => Err(error),

@@ -1,7 +1,8 @@
-//! A client's connection to a cluster: retries, reconnects, and the switch to a local cache and back.
+//! A client's connection to a cluster: retries, reconnects, and falling back to a local cache.
 //!
-//! One node that answers is enough. When none does, a small cache in this process takes over, so that the database is not asked for
-//! everything. A task connects again. Before the cluster is used again, it deletes the keys that this process has changed meanwhile.
+//! One reachable node is enough. When there is none, a small in-process cache takes over to protect the database, and a
+//! background task reconnects. Before the cluster is used again, that task deletes the keys that this process wrote
+//! during the outage.
 
 use std::{collections::BTreeSet, convert::Infallible, io, sync::Arc, time::Duration};
 
@@ -21,35 +22,37 @@ use tokio::{
 
 use crate::{interface::CacheError, near_cache::NearCache, single::Single};
 
-/// Longer than a node holds a command while it fails over.
+/// Longer than a node delays a command during a failover.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
-/// After this time without an answer, the local cache takes over.
+/// How long the cluster may be unreachable before the fallback cache takes over.
 const FALL_BACK_AFTER: Duration = Duration::from_secs(3);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long each attempt of a read waits before the client reconnects. A node that hangs is soon noticed, and a large value still
-/// arrives over a slow network in the end.
+/// Timeout of each read attempt, after which the client reconnects. The timeouts grow, so that a hung node is noticed
+/// quickly but a large value can still arrive over a slow network.
 const READ_TIMEOUTS: [Duration; 3] = [CONNECT_TIMEOUT, Duration::from_secs(6), RESPONSE_TIMEOUT];
-/// A write may wait for a slow replica.
+/// Writes get the full timeout, because they may wait for a slow replica.
 const WRITE_TIMEOUTS: [Duration; 3] = [RESPONSE_TIMEOUT; 3];
-/// The kernel ends a connection whose other side confirms nothing for this long.
+/// `TCP_USER_TIMEOUT`: the kernel closes a connection whose data stays unacknowledged for this long.
 const SILENCE: Duration = Duration::from_secs(3);
-/// Between two checks that the node can still send invalidations. Hits of the near cache would not notice that it hangs.
+/// Interval between pings while a near cache is in use. Near cache hits would not notice a hung node that no longer
+/// sends invalidations.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Between two attempts to connect.
+/// Pause between connection attempts.
 const PAUSE: Duration = Duration::from_millis(200);
-/// Keys that the cluster has to forget when it is back, in bytes. If there are more, it forgets all keys.
+/// Maximum total size of the keys written during an outage, in bytes. Above it, all keys in the cluster are invalidated
+/// on reconnect.
 const MAX_CHANGED: usize = 16 << 20;
 const KEYS_IN_ONE_DELETION: usize = 1000;
 
-/// Connections to the nodes. Every method that sends a command returns `None` while no node answers.
+/// The connection to the cluster. Every method that sends a command returns `None` while no node is reachable.
 pub(crate) struct Connection {
     clients: Vec<Client>,
     state: watch::Sender<State>,
     broken: Notify,
-    /// Takes over while no node answers.
+    /// The fallback cache, used while no node is reachable.
     pub(crate) local: Single,
     pub(crate) near: Option<Arc<NearCache>>,
-    /// Keys that were written while no node answered.
+    /// Keys that were written while no node was reachable.
     changed: Mutex<ChangedKeys>,
 }
 
@@ -60,7 +63,7 @@ enum State {
         number: u64,
         connection: MultiplexedConnection,
     },
-    /// No node answers.
+    /// No node is reachable, and the fallback cache is in use.
     Away,
     Closed,
 }
@@ -73,13 +76,14 @@ struct ChangedKeys {
 
 impl ChangedKeys {
     fn add(&mut self, key: &str) {
-        // Longer ones are in no cluster.
+        // A longer key can't exist in the cluster.
         if key.len() <= MAX_KEY_BYTES && self.bytes <= MAX_CHANGED && self.keys.insert(key.to_owned()) {
             self.bytes += key.len();
         }
     }
 
-    /// Deletes them in the cluster. What the user may not delete, it could not write either.
+    /// Deletes the keys in the cluster. `NOPERM` is ignored: a user who may not delete a key could not have written it
+    /// either.
     async fn delete(&self, connection: &mut MultiplexedConnection) -> RedisResult<()> {
         let refused = |deleted: RedisResult<()>| match deleted {
             Err(error) if !is_forbidden(&error) => Err(error),
@@ -101,7 +105,7 @@ impl ChangedKeys {
 }
 
 impl Connection {
-    /// Checks the addresses. [`Connection::stay_connected`] connects.
+    /// Validates the addresses without connecting. [`Connection::stay_connected`] connects.
     pub(crate) fn new(settings: &Settings) -> RedisResult<Self> {
         // `redis` uses the process's default provider. This fails if the program has installed one, which is fine.
         let _ = ring::default_provider().install_default();
@@ -134,8 +138,8 @@ impl Connection {
         self.send(command, command, WRITE_TIMEOUTS).await
     }
 
-    /// Sends a command that changes a key. A value that was sent again could replace a newer one, so a retry deletes the key
-    /// instead: a miss is never wrong.
+    /// Sends a command that modifies a key. A resent value could overwrite a newer one, so a retry deletes the key
+    /// instead: a miss is always safe.
     pub(crate) async fn change(&self, command: &Cmd, key: &str) -> Result<Option<Value>, CacheError> {
         loop {
             if let Some(reply) = self.send(command, cmd("DEL").arg(key), WRITE_TIMEOUTS).await? {
@@ -154,7 +158,7 @@ impl Connection {
         self.near.iter().for_each(|near| near.clear());
     }
 
-    /// Makes one attempt for each timeout. All but the first send `retry`.
+    /// Makes one attempt per timeout. The first attempt sends `first`, later attempts send `retry`.
     async fn send(&self, first: &Cmd, retry: &Cmd, timeouts: [Duration; 3]) -> Result<Option<Value>, CacheError> {
         let mut command = first;
         let mut failure = CacheError::Closed;
@@ -180,11 +184,11 @@ impl Connection {
         Err(failure)
     }
 
-    /// Waits until the state is known.
+    /// Returns the state, waiting while it is `Connecting`.
     async fn state(&self) -> State {
         let mut state = self.state.subscribe();
         let known = state.wait_for(|state| !matches!(state, State::Connecting)).await;
-        // The sender lives as long as this.
+        // This can't fail, because `self` owns the sender.
         known.map_or(State::Closed, |state| state.clone())
     }
 
@@ -202,7 +206,7 @@ impl Connection {
         }
     }
 
-    /// Returns whether no node answered until now. A closed cache stays closed.
+    /// Switches to `next`, unless the cache is closed. Returns whether the previous state was `Away`.
     fn enter(&self, next: State) -> bool {
         let mut was_away = false;
         self.state.send_if_modified(|state| {
@@ -283,18 +287,18 @@ impl Connection {
         Ok(select_ok(self.clients.iter().map(connect)).await?.0)
     }
 
-    /// Uses a cluster (again) that has forgotten what this process has changed.
+    /// Deletes the keys that were written during the outage, then switches to the new connection.
     async fn return_to(&self, mut connection: MultiplexedConnection, number: u64) -> RedisResult<()> {
         loop {
             let changed = std::mem::take(&mut *self.changed.lock());
             if let Err(error) = changed.delete(&mut connection).await {
-                // Next time.
+                // Keep the keys for the next connection.
                 let mut later = self.changed.lock();
                 changed.keys.iter().for_each(|key| later.add(key));
                 return Err(error);
             }
             let changed = self.changed.lock();
-            // The lock makes concurrent writers wait until these keys are deleted, too.
+            // Leaving `Away` under the lock makes concurrent writers wait until the remaining keys are deleted too.
             if self.enter(State::Connecting) {
                 tracing::info!("the cache answers again");
             }
@@ -307,7 +311,7 @@ impl Connection {
     }
 }
 
-/// An error if the node can't serve keys now. A user who may not read this one is answered, too.
+/// Checks that the node can serve keys. `NOPERM` for the probe key counts as success.
 async fn answers(connection: &mut MultiplexedConnection) -> RedisResult<()> {
     match cmd("EXISTS").arg("mizuya").exec_async(connection).await {
         Err(error) if is_forbidden(&error) => Ok(()),
@@ -319,7 +323,7 @@ fn is_forbidden(error: &RedisError) -> bool {
     error.code() == Some("NOPERM")
 }
 
-/// Another node may do better.
+/// Whether the error is specific to this node, so that another node may succeed.
 fn is_unavailable(reply: &str) -> bool {
     ["CLUSTERQUORUM", "LOADING", "UNAVAILABLE"].iter().any(|code| reply.starts_with(code))
 }

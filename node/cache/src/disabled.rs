@@ -1,4 +1,4 @@
-//! Mode `disabled`: keeps nothing, so every get is a miss. For tests, and to switch caching off.
+//! Mode `disabled`: stores nothing, so every read misses. For tests, and to switch caching off.
 
 use std::{
     sync::atomic::{AtomicBool, AtomicU64, Ordering},

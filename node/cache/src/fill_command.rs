@@ -1,4 +1,4 @@
-//! Builds the commands of single-flight, which all modes share.
+//! Builds the single-flight commands (`FETCH`, `FILLRENEW`, `FILL`) that all modes share.
 
 use std::{iter, time::Duration};
 
@@ -11,7 +11,7 @@ const FILL: usize = position("fill");
 const FILL_RENEW: usize = position("fillrenew");
 
 pub(crate) struct FillCommand<'a> {
-    /// In the command table.
+    /// Position in the command table.
     pub(crate) position: usize,
     key: &'a str,
     after_key: Vec<Bytes>,
@@ -36,7 +36,7 @@ impl<'a> FillCommand<'a> {
         Self { position: FILL, key, after_key }
     }
 
-    /// Ends a lease with a negative result that has expired already.
+    /// Releases a lease by filling the key with an already expired negative entry.
     pub(crate) fn release(key: &'a str, token: &Bytes) -> Self {
         let after_key = vec![token.clone(), Bytes::new(), "ABSENT".into(), "PXAT".into(), "1".into()];
         Self { position: FILL, key, after_key }

@@ -14,10 +14,10 @@ pub type Outcome<'a, T> = BoxFuture<'a, Result<T, CacheError>>;
 /// A key with its value.
 pub type Item = (String, Bytes);
 
-/// Why a call had no result.
+/// The error of a cache call. A miss is reported as [`CacheError::NotFound`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CacheError {
-    /// The key is not there: a miss.
+    /// A miss: the key does not exist.
     #[error("not found")]
     NotFound,
     /// The cache was closed.
@@ -32,7 +32,7 @@ pub enum CacheError {
     /// Too little free memory; nothing was changed.
     #[error("{0}")]
     Full(String),
-    /// The change may or may not have been made.
+    /// The outcome is unknown: the write may or may not have been applied.
     #[error("{0}")]
     Unknown(String),
     /// Any other error, such as a missing permission.
@@ -57,16 +57,17 @@ impl CacheError {
     }
 }
 
-/// Statistics of a cache. In mode `ha` they are those of the whole cluster, but a client counts its own hits and misses.
+/// Statistics of a cache. In mode `ha` they are those of the whole cluster, but a client counts its own hits and
+/// misses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stats {
     /// Reads that found a value.
     pub hits: u64,
-    /// Reads that found none.
+    /// Reads that found no value.
     pub misses: u64,
-    /// Keys that exist now, without their replicas.
+    /// Current number of keys, not counting replicas.
     pub key_count: u64,
-    /// Bytes that the values take now; in mode `ha` also keys, overhead and replicas.
+    /// Current size of all values in bytes; in mode `ha` also of keys, overhead and replicas.
     pub bytes_used: u64,
     /// Entries removed or rejected for lack of memory. If this grows steadily, give the cache more memory.
     pub evictions: u64,
@@ -89,7 +90,7 @@ impl Stats {
     }
 }
 
-/// The calls that all modes have. All need a Tokio runtime.
+/// The cache interface, implemented by every mode. All calls need a Tokio runtime.
 pub trait Cache: fmt::Debug + Send + Sync {
     /// Returns the value of a key.
     ///
@@ -112,12 +113,13 @@ pub trait Cache: fmt::Debug + Send + Sync {
     /// ```
     fn get<'a>(&'a self, key: &'a str) -> Outcome<'a, Bytes>;
 
-    /// Stores a value without a TTL. Mode `single` may reject the value without an error, and always rejects one above `max_cost`.
+    /// Stores a value without a TTL. Mode `single` may reject the value without an error, and always rejects one above
+    /// `max_cost`.
     ///
     /// # Errors
     ///
-    /// The errors of [`exists`](Cache::exists). [`CacheError::Full`] if the memory is short, and [`CacheError::Unknown`] if the write
-    /// may or may not have been made.
+    /// The errors of [`exists`](Cache::exists). [`CacheError::Full`] if memory is exhausted, and
+    /// [`CacheError::Unknown`] if the write may or may not have been made.
     ///
     /// # Example
     ///
@@ -170,8 +172,8 @@ pub trait Cache: fmt::Debug + Send + Sync {
     ///
     /// # Errors
     ///
-    /// [`CacheError::Closed`] after [`close`](Cache::close). [`CacheError::Quorum`] or [`CacheError::Unavailable`] if the cluster
-    /// cannot answer.
+    /// [`CacheError::Closed`] after [`close`](Cache::close). [`CacheError::Quorum`] or [`CacheError::Unavailable`] if
+    /// the cluster cannot answer.
     ///
     /// # Example
     ///
@@ -226,12 +228,13 @@ pub trait Cache: fmt::Debug + Send + Sync {
         .boxed()
     }
 
-    /// Returns the value of a key. On a miss, one caller gets a token that is valid for `lease`, and the others are told to wait.
-    /// Most programs call [`get_or_fill`](trait@Cache#method.get_or_fill) instead.
+    /// Returns the value of a key. On a miss, one caller gets a token that is valid for `lease`, and the others are
+    /// told to wait. Most programs call [`get_or_fill`](trait@Cache#method.get_or_fill) instead.
     ///
     /// # Errors
     ///
-    /// [`CacheError::Other`] unless `lease` is between a millisecond and an hour, and those of [`exists`](Cache::exists).
+    /// [`CacheError::Other`] unless `lease` is between a millisecond and an hour, and those of
+    /// [`exists`](Cache::exists).
     ///
     /// # Example
     ///
@@ -248,8 +251,9 @@ pub trait Cache: fmt::Debug + Send + Sync {
     /// ```
     fn fetch<'a>(&'a self, key: &'a str, lease: Duration) -> Outcome<'a, Fetched>;
 
-    /// Calls [`fetch`](Cache::fetch) with an adaptive timeout. If a cluster answers its client more slowly than about the p99.99
-    /// of recent calls, the result is [`Fetched::Refresh`] without a token: the caller reads the database and stores nothing.
+    /// Calls [`fetch`](Cache::fetch) with an adaptive timeout. If a cluster answers its client more slowly than about
+    /// the p99.99 of recent calls, the result is [`Fetched::Refresh`] without a token: the caller reads the database
+    /// and stores nothing.
     ///
     /// # Errors
     ///
@@ -271,7 +275,7 @@ pub trait Cache: fmt::Debug + Send + Sync {
         self.fetch(key, lease)
     }
 
-    /// Makes a token valid for `lease` from now on. Returns false if the token has ended.
+    /// Extends a fill lease to `lease` from now. Returns false if the lease has already ended.
     ///
     /// # Errors
     ///
@@ -292,8 +296,9 @@ pub trait Cache: fmt::Debug + Send + Sync {
     /// ```
     fn renew<'a>(&'a self, key: &'a str, token: &'a Bytes, lease: Duration) -> Outcome<'a, bool>;
 
-    /// Stores the value that a caller has loaded after [`Fetched::Refresh`]. `None` caches a negative result for a few seconds.
-    /// Returns false, and stores nothing, if the lease is over or the key has changed since: the value may be outdated.
+    /// Stores the value that a caller has loaded after [`Fetched::Refresh`]. `None` caches a negative result for a few
+    /// seconds. Returns false, and stores nothing, if the lease is over or the key has changed since: the value may be
+    /// outdated.
     ///
     /// # Errors
     ///
@@ -312,7 +317,7 @@ pub trait Cache: fmt::Debug + Send + Sync {
     /// ```
     fn fill<'a>(&'a self, key: &'a str, token: &'a Bytes, value: Option<Bytes>, ttl: Duration) -> Outcome<'a, bool>;
 
-    /// Ends a lease without a value, so that another caller may fill the key at once.
+    /// Releases a fill lease without storing a value, so that another caller can fill the key immediately.
     ///
     /// # Errors
     ///
@@ -334,7 +339,8 @@ pub trait Cache: fmt::Debug + Send + Sync {
     ///
     /// # Errors
     ///
-    /// In a client, those of [`exists`](Cache::exists), and [`CacheError::Other`] if its user lacks the permission `+info`.
+    /// In a client, those of [`exists`](Cache::exists), and [`CacheError::Other`] if its user lacks the permission
+    /// `+info`.
     ///
     /// # Example
     ///
@@ -365,7 +371,8 @@ pub trait Cache: fmt::Debug + Send + Sync {
     /// ```
     fn ping(&self) -> Outcome<'_, ()>;
 
-    /// Blocks until admission, eviction and [`stats`](Cache::stats) reflect all earlier writes. Only mode `single` defers them.
+    /// Blocks until admission, eviction and [`stats`](Cache::stats) reflect all earlier writes. Only mode `single`
+    /// defers them.
     ///
     /// # Example
     ///
@@ -380,11 +387,12 @@ pub trait Cache: fmt::Debug + Send + Sync {
     /// ```
     fn wait(&self) {}
 
-    /// Closes the cache. A member of a cluster hands over its partitions first. Later calls fail with [`CacheError::Closed`].
+    /// Closes the cache. A member of a cluster hands over its partitions first. Later calls fail with
+    /// [`CacheError::Closed`].
     ///
     /// # Errors
     ///
-    /// None of the modes fails here, not even if it is closed twice.
+    /// No mode currently fails. Closing twice is allowed.
     ///
     /// # Example
     ///

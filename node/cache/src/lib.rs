@@ -7,8 +7,8 @@
 //! | `mode: ha` with `addresses` | `client` | in a cluster elsewhere; in this process while no node answers |
 //! | `mode: disabled` | `disabled` | nowhere |
 //!
-//! [`get_or_fill`](trait@Cache#method.get_or_fill) reads through the cache with single-flight. In every mode, the commands `FETCH`,
-//! `FILLRENEW` and `FILL` of `mizuya_store` decide who loads a key.
+//! [`get_or_fill`](trait@Cache#method.get_or_fill) reads through the cache with single-flight. In every mode, the
+//! commands `FETCH`, `FILLRENEW` and `FILL` of `mizuya_store` decide who loads a key.
 
 #![warn(missing_docs, clippy::missing_errors_doc)]
 
@@ -35,28 +35,29 @@ pub use mizuya_wire::{
 
 pub use self::interface::{Cache, CacheError, Item, Outcome, Stats};
 
-/// Why a cache cannot be opened.
+/// The error of [`open`].
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     /// A setting has an invalid value.
     #[error(transparent)]
     Settings(#[from] SettingsError),
-    /// One of the `addresses` is not an address.
+    /// An item of `addresses` is malformed.
     #[error("addresses: {0}; write host:port, or redis://user:password@host:port")]
     Addresses(String),
-    /// The member cannot start.
+    /// The embedded cluster member failed to start.
     #[error(transparent)]
     Start(#[from] StartError),
 }
 
 /// Opens a cache, and logs a warning for each setting that has no effect or is probably not intended.
 ///
-/// A member opens its client and peer ports. Neither a member nor a client waits for the cluster: use [`Cache::ping`] for that.
+/// A member opens its client and peer ports. Neither a member nor a client waits for the cluster: use [`Cache::ping`]
+/// for that.
 ///
 /// # Errors
 ///
-/// [`OpenError::Settings`] and [`OpenError::Addresses`] for invalid settings. [`OpenError::Start`] if a member's ports are in
-/// use, or if it has neither `security.dir` nor `security.insecure`.
+/// [`OpenError::Settings`] and [`OpenError::Addresses`] for invalid settings. [`OpenError::Start`] if a member's ports
+/// are in use, or if it has neither `security.dir` nor `security.insecure`.
 ///
 /// # Example
 ///

@@ -1,4 +1,5 @@
-//! The fill leases and negative results of a cache in this process: a store that runs the nodes' own commands, but has no values.
+//! Fill leases and negative entries of an in-process cache. They live in a store that runs the nodes' own commands, but
+//! holds no values.
 
 use std::time::Instant;
 
@@ -19,7 +20,7 @@ use crate::interface::CacheError;
 
 /// Above this size, negative results are no longer cached.
 const MAX_BYTES: u64 = 16 << 20;
-/// Expired entries that one command removes. More than a command adds, so that they don't pile up.
+/// Number of expired entries that each command removes. More than a command can add, so that they don't accumulate.
 const EXPIRED_AT_ONCE: usize = 8;
 /// The store's clocks start here, because `PXAT 1` has to lie in the past.
 const START: u64 = 1000;
@@ -31,7 +32,7 @@ pub(crate) struct LocalLeases {
     rules: Rules,
     fills: FillBudget,
     samples: Samples,
-    /// Numbers the commands, each of which is a reader of its own, and their changes.
+    /// Command counter, used as both the reader ID and the version of a command's changes.
     sequence: u64,
     opened: Instant,
 }
@@ -54,7 +55,7 @@ impl LocalLeases {
         self.store.bytes() > MAX_BYTES
     }
 
-    /// Ends the lease or the negative result of a key that is written or deleted.
+    /// Removes the lease or negative entry of a key that is being written or deleted.
     pub(crate) fn end(&mut self, key: &str) {
         if !self.store.is_empty() {
             // Fails only for a key that is too long to have a lease.
@@ -99,7 +100,7 @@ impl LocalLeases {
     }
 }
 
-/// Refuses a key that no store can hold. The client port checks this for other callers.
+/// Rejects a key that is too long for the store. For remote clients, the client port does this check.
 pub(crate) fn check_key(key: &[u8]) -> Result<(), CacheError> {
     if key.len() > MAX_KEY_BYTES {
         return Err(CacheError::Other(format!("a key has at most {MAX_KEY_BYTES} bytes; use a hash of a longer one")));

@@ -1,7 +1,7 @@
 //! Mode `ha`: this process is a member of a cluster.
 //!
 //! Each call becomes a command whose entry in the command table is known at compile time, and whose arguments are the
-//! caller's bytes. Only a time to live becomes text, because the command may travel to another member.
+//! caller's bytes. Only a TTL is formatted as text, because the command may be forwarded to another member.
 
 use std::{fmt, sync::Arc, time::Duration};
 

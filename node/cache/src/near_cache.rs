@@ -1,7 +1,8 @@
-//! Values in this process' memory, which the cluster invalidates through `CLIENT TRACKING`.
+//! An in-process near cache, which the cluster invalidates through `CLIENT TRACKING`.
 //!
-//! The connection's task handles an invalidation as soon as it arrives, which may be before the reader of the reply in front of it has
-//! run. So a reader takes a [`Ticket`] before it sends its command, and the value is only stored if no invalidation came in between.
+//! The connection's task applies an invalidation as soon as it arrives, possibly before the caller has processed the
+//! preceding reply. So a reader takes a [`Ticket`] before it sends its command, and stores the value only if no
+//! invalidation happened in between.
 
 use std::{
     hash::{BuildHasher, RandomState},
@@ -14,18 +15,18 @@ use moka::sync::Cache as Moka;
 use parking_lot::Mutex;
 use redis::{PushInfo, PushKind, Value};
 
-/// Hits don't reach the cluster, which would take a hot key for unused and evict it. So each key is read again after this time.
+/// TTL of near cache entries. Hits don't reach the cluster, which would otherwise evict a hot key as unused.
 const MAX_AGE: Duration = Duration::from_mins(1);
-/// Keys share this many counters of invalidations.
+/// Number of invalidation counters that the keys are hashed to.
 const STRIPES: usize = 1024;
-/// Bytes of an entry beside its key and value.
+/// Estimated bytes per entry in addition to its key and value.
 const ENTRY_OVERHEAD: usize = 200;
 
 pub(crate) struct NearCache {
     entries: Moka<Box<str>, Entry>,
-    /// Counts how often everything was invalidated.
+    /// Incremented whenever the whole near cache is invalidated.
     generation: AtomicU64,
-    /// Locked while an entry of the stripe is stored or invalidated. Hits take no lock.
+    /// One invalidation counter per stripe, locked while an entry is stored or invalidated. Hits take no lock.
     invalidations: Box<[Mutex<u64>]>,
     hasher: RandomState,
 }
@@ -36,7 +37,7 @@ struct Entry {
     generation: u64,
 }
 
-/// The counters of a key before a read.
+/// A snapshot of a key's invalidation counters, taken before a read.
 #[derive(Clone, Copy)]
 pub(crate) struct Ticket {
     generation: u64,

@@ -11,13 +11,13 @@ use crate::interface::{Cache, CacheError, Item};
 
 /// A caller that dies or is cancelled blocks its keys for at most this long.
 const LEASE: Duration = DEFAULT_LEASE;
-/// A lease survives a few renewals that fail, as during a failover.
+/// Short enough that a lease survives a few failed renewals, as during a failover.
 const RENEW_EVERY: Duration = Duration::from_secs(1);
-/// A loader that takes longer loses its lease, so that one that hangs doesn't block its key for ever.
+/// Renewals stop after this time, so that a hung loader doesn't block its key forever.
 const MAX_LOAD: Duration = MAX_LEASE;
 /// Long enough for a waiter to take over from a loader that hangs.
 const MAX_WAIT: Duration = MAX_LOAD.saturating_mul(2);
-/// A waiter's pause doubles from the first to the longest.
+/// Bounds of a waiter's exponential backoff.
 const FIRST_PAUSE: Duration = Duration::from_millis(5);
 const LONGEST_PAUSE: Duration = Duration::from_millis(100);
 
@@ -28,16 +28,16 @@ struct Claim {
     token: Option<Bytes>,
 }
 
-/// The keys of a call that were no hits.
+/// The keys of a call that missed.
 #[derive(Default)]
 struct Misses {
     claimed: Vec<Claim>,
-    /// Other callers load these.
+    /// Keys that other callers are loading.
     awaited: Vec<String>,
 }
 
 impl Misses {
-    /// Notes the keys without a value, and returns the hits.
+    /// Records the misses, and returns the hits.
     fn sort(&mut self, keys: Vec<String>, replies: Vec<Result<Fetched, CacheError>>) -> Result<Vec<Item>, CacheError> {
         let mut hits = Vec::new();
         for (key, reply) in keys.into_iter().zip(replies) {
@@ -52,7 +52,7 @@ impl Misses {
     }
 }
 
-/// Spaces the attempts of a caller that waits for another one's value.
+/// Exponential backoff for a caller that waits for another caller's fill.
 struct Backoff {
     deadline: Instant,
     pause: Duration,
@@ -75,18 +75,18 @@ impl Backoff {
 }
 
 impl dyn Cache + '_ {
-    /// Returns the value of a key. On a miss, one caller in the whole cluster runs `load`, while the others wait for its value or
-    /// get the stale one. The value is cached for `ttl`; zero means no TTL. `None` says that the database has no value, which is
-    /// cached for a few seconds.
+    /// Returns the value of a key. On a miss, one caller in the whole cluster runs `load`, while the others wait for
+    /// its value or get the stale one. The value is cached for `ttl`; zero means no TTL. `None` says that the database
+    /// has no value, which is cached for a few seconds.
     ///
-    /// `load` may take up to an hour, but must not block its thread: this future renews the lease. If the future is dropped or
-    /// its process dies, a waiter takes over within 5 seconds. A client of a cluster also runs `load` if the cache exceeds the
-    /// [adaptive timeout](Cache::fetch_or_bypass).
+    /// `load` may take up to an hour, but must not block its thread: this future renews the lease. If the future is
+    /// dropped or its process dies, a waiter takes over within 5 seconds. A client of a cluster also runs `load` if the
+    /// cache exceeds the [adaptive timeout](Cache::fetch_or_bypass).
     ///
     /// # Errors
     ///
-    /// The error of `load`, unless there is a stale value to return instead; a waiter then runs its own `load`. Those of
-    /// [`fetch`](Cache::fetch). A value that cannot be stored is returned all the same.
+    /// The error of `load`, unless there is a stale value to return instead; a waiter then runs its own `load`. Those
+    /// of [`fetch`](Cache::fetch). A value that cannot be stored is returned all the same.
     ///
     /// # Example
     ///
@@ -121,15 +121,16 @@ impl dyn Cache + '_ {
         Ok(self.load_and_fill(vec![claim], ttl, loading).await?.pop().map(|(_, value)| value))
     }
 
-    /// Returns the hits among `keys` at once, and a future that brings the other values. The future calls `load` for all missing
-    /// keys that no other caller loads, as [`get_or_fill`](trait@Cache#method.get_or_fill) does for one. Keys that `load` leaves
-    /// out have no value in the database.
+    /// Returns the hits among `keys` at once, and a future that brings the other values. The future calls `load` for
+    /// all missing keys that no other caller loads, as [`get_or_fill`](trait@Cache#method.get_or_fill) does for one.
+    /// Keys that `load` leaves out have no value in the database.
     ///
     /// Await the future within 5 seconds: it renews the leases, and other callers take over when they end.
     ///
     /// # Errors
     ///
-    /// The errors of [`fetch`](Cache::fetch). The future also fails with the error of `load`, unless all its keys have stale values.
+    /// The errors of [`fetch`](Cache::fetch). The future also fails with the error of `load`, unless all its keys have
+    /// stale values.
     ///
     /// # Example
     ///
@@ -174,7 +175,8 @@ impl dyn Cache + '_ {
         Ok((hits, rest))
     }
 
-    /// Runs a loader, and stores its result. Errors of the cache are ignored: they only make the next reader load again.
+    /// Runs a loader, and stores its result. Errors of the cache are ignored: they only make the next reader load
+    /// again.
     async fn load_and_fill<E>(
         &self,
         claims: Vec<Claim>,
@@ -191,12 +193,12 @@ impl dyn Cache + '_ {
                 join_all(claims.iter().map(|claim| self.store(claim, values.get(&claim.key).copied(), ttl))).await;
                 Ok(items)
             }
-            // The leases run out, so a database that is down gets one query for each key and lease.
+            // Let the leases expire, so that a failing database gets only one query per key and lease period.
             Err(_) if claims.iter().all(|claim| claim.old.is_some()) => {
                 Ok(claims.into_iter().filter_map(|claim| Some((claim.key, claim.old?))).collect())
             }
             Err(error) => {
-                // Giving up would also remove a stale value.
+                // Keep the leases of stale values, because releasing a lease also removes the value.
                 let without_value = claims.iter().filter(|claim| claim.old.is_none());
                 join_all(without_value.filter_map(|claim| Some(self.give_up(&claim.key, claim.token.as_ref()?)))).await;
                 Err(error)
@@ -206,7 +208,8 @@ impl dyn Cache + '_ {
 
     async fn store(&self, Claim { key, token, old }: &Claim, value: Option<&Bytes>, ttl: Duration) {
         let Some(token) = token else { return };
-        // A value that is refused, for example for its size, must not keep the other readers waiting for the lease.
+        // If the value is rejected, for example for its size, release the lease so that other readers don't wait for
+        // it.
         if self.fill(key, token, value.cloned(), ttl).await.is_err() && old.is_none() {
             let _ = self.give_up(key, token).await;
         }

@@ -1,4 +1,5 @@
-//! Mode `single`: a cache in this process, without a cluster. The crate `moka` decides which entries it keeps (`TinyLFU`).
+//! Mode `single`: a cache in this process, without a cluster. The crate `moka` decides which entries it keeps
+//! (`TinyLFU`).
 
 use std::{
     fmt,
@@ -30,7 +31,7 @@ struct Entry {
     ttl: Option<Duration>,
 }
 
-/// A value that replaces another one also replaces its time to live.
+/// Per-entry expiry: overwriting a value also resets its TTL.
 struct PerEntry;
 
 impl Expiry<Box<str>, Entry> for PerEntry {
@@ -43,7 +44,7 @@ impl Expiry<Box<str>, Entry> for PerEntry {
     }
 }
 
-/// The cost of an entry is the length of its value.
+/// The in-process cache. The cost of an entry is the length of its value.
 pub(crate) struct Single {
     entries: Moka<Box<str>, Entry>,
     max_cost: u64,
@@ -51,7 +52,8 @@ pub(crate) struct Single {
     hits: AtomicU64,
     misses: AtomicU64,
     evictions: Arc<AtomicU64>,
-    /// Also locked while `entries` is changed, so that no write comes between the check of a token and its fill. Hits take no lock.
+    /// Also locked while `entries` is changed, so that no write comes between the check of a token and its fill. Hits
+    /// take no lock.
     leases: Mutex<LocalLeases>,
 }
 
@@ -134,7 +136,7 @@ impl Single {
     fn fill_now(&self, key: &str, token: &Bytes, value: Option<Bytes>, ttl: Duration) -> Result<bool, CacheError> {
         self.open()?;
         let mut leases = self.leases.lock();
-        // Values are kept in `entries`, so their leases only have to end.
+        // Values are kept in `entries`, so the lease store only has to release the lease.
         let is_negative = value.is_none() && !leases.is_full();
         let command =
             if is_negative { FillCommand::fill(key, token, None, ttl) } else { FillCommand::release(key, token) };
