@@ -66,7 +66,7 @@ pub enum Reason {
     DrainTimeout,
     /// A quota, an admission policy or RBAC forbids a write.
     Forbidden,
-    /// One of your PodDisruptionBudgets blocks a rolling restart.
+    /// A user-defined PodDisruptionBudget blocks a rolling restart.
     EvictionRefused,
     /// The API server keeps answering a write with 404, 409 or 429.
     WriteRefused,

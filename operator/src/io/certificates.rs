@@ -1,5 +1,5 @@
-//! Computes the content of a cluster's two Secrets (rule O20, certificates). It needs random numbers for keys, and
-//! nothing else from outside.
+//! Computes the content of a cluster's two Secrets (rule O20, certificates). Its only side effect is drawing random
+//! numbers for keys.
 
 use mizuya_pki::{
     Authority, CA_CERTIFICATE, CA_KEY, CERTIFICATE, Certificate, Error, Files, GOSSIP_KEY, KEY, NODE_FILES, file,
@@ -12,14 +12,14 @@ use crate::logic::{
     plan::step::SecretChange,
 };
 
-/// The present content of both Secrets. That of a missing one is empty.
+/// The current content of both Secrets. A missing Secret is empty.
 #[derive(Clone, Debug, Default)]
 pub struct Contents {
     pub operator: Files,
     pub nodes: Files,
 }
 
-/// Returns the new content of [`SecretChange::target`]. `now` is in seconds since 1970.
+/// Returns the new content of [`SecretChange::target`]. `now` is Unix time in seconds.
 pub fn changed(change: SecretChange, present: &Contents, id: &Identity, now: i64) -> Result<Files, Error> {
     let operator = &present.operator;
     let with_new_certificate = |mut files: Files| {
@@ -74,7 +74,7 @@ pub fn changed(change: SecretChange, present: &Contents, id: &Identity, now: i64
     }
 }
 
-/// What nodes accept. The first of each is the one that they use, and a new one is added at the end.
+/// The CAs and gossip keys that nodes trust. Nodes use the first of each; a rotation appends the new one.
 struct Trust {
     authorities: Vec<Certificate>,
     keys: Vec<gossip::Key>,

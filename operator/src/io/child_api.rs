@@ -4,12 +4,12 @@ use kube::{Api, Client, api::DynamicObject, core::GroupVersionKind, discovery::A
 
 use crate::logic::names::Child;
 
-/// Children are handled as JSON, so that one function writes all kinds.
+/// Returns an untyped API for a child, so that one function can write all kinds.
 pub fn child_api(client: &Client, child: Child, namespace: &str) -> Api<DynamicObject> {
     Api::namespaced_with(client.clone(), namespace, &child_resource(child))
 }
 
-/// How the client addresses a kind of child.
+/// Returns the group, version and kind of a child.
 pub fn child_resource(child: Child) -> ApiResource {
     let kind = child.api_kind();
     let kind_of_object = GroupVersionKind::gvk(kind.group, kind.version, kind.kind);

@@ -60,7 +60,7 @@ enum Command {
         #[arg(long, default_value = "mizuya-system")]
         namespace: String,
     },
-    /// Update the table of alerts in a Markdown page.
+    /// Update the table of alerts in a Markdown file.
     AlertTable { page: PathBuf },
     /// Write the generated files of the Helm chart into the folder of the chart.
     Chart { folder: PathBuf },
@@ -71,17 +71,18 @@ struct Run {
     /// Manage only the CacheClusters in this namespace. Default: all namespaces.
     #[arg(long, env = "WATCH_NAMESPACE")]
     namespace: Option<String>,
-    /// Namespace that the operator runs in. Its Lease is there, and nodes accept its connections from there.
+    /// Namespace that the operator runs in. It holds the leader election Lease, and caches admit the operator's
+    /// connections from it.
     #[arg(long, env = "POD_NAMESPACE", default_value = "mizuya-system")]
     own_namespace: String,
     /// Name of this process in the Lease and in events. Default: a random name.
     #[arg(long, env = "POD_NAME")]
     identity: Option<String>,
-    /// Image of the nodes of new clusters that do not set spec.image. Default: the one next to the operator's own image,
-    /// with the same tag.
+    /// Default node image for CacheClusters without spec.image. Default: the operator's own image with `operator`
+    /// replaced by `node`.
     #[arg(long, env = "MIZUYA_NODE_IMAGE")]
     node_image: Option<String>,
-    /// Address that serves health and metrics.
+    /// Listen address for health checks and metrics.
     #[arg(long, env = "MIZUYA_HTTP_ADDR", default_value = "0.0.0.0:8080")]
     http_addr: SocketAddr,
     /// Log filter, such as `info` or `mizuya_operator=debug`.
@@ -100,8 +101,7 @@ struct Manifests {
     /// Image of the operator.
     #[arg(long, default_value = "localhost/mizuya/operator:dev")]
     image: String,
-    /// Image of the nodes of new clusters that do not set spec.image. Default: the one next to the operator's image, with
-    /// the same tag.
+    /// Default node image for CacheClusters without spec.image. Default: --image with `operator` replaced by `node`.
     #[arg(long)]
     node_image: Option<String>,
     /// Install for this namespace only, with a Role instead of a ClusterRole.
@@ -162,7 +162,7 @@ pub fn main(arguments: Arguments) -> anyhow::Result<()> {
 }
 
 fn run(mut arguments: Run) -> anyhow::Result<()> {
-    // The Helm chart always sets these variables.
+    // The Helm chart always sets these variables, so treat an empty value as unset.
     for option in [&mut arguments.namespace, &mut arguments.node_image] {
         *option = option.take().filter(|value| !value.is_empty());
     }
@@ -173,7 +173,7 @@ fn run(mut arguments: Run) -> anyhow::Result<()> {
     } else {
         log.init();
     }
-    // Connections to Kubernetes and to the nodes use it. It only fails if it is already installed.
+    // TLS to Kubernetes and to the nodes needs a crypto provider. This fails only if one is already installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
     tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(operate(arguments))
 }
@@ -214,12 +214,13 @@ async fn operate(arguments: Run) -> anyhow::Result<()> {
     let (caches, changes) = watches::watch(&client, arguments.namespace.as_deref(), events.clone(), &health.watches);
     let reconciler = Reconciler::new(&client, caches, operator, health.metrics, events);
     let mut held = election.clone();
-    // In a task of its own: a busy controller must not delay it.
+    // Renew the Lease in its own task, so that a busy controller cannot delay it.
     let mut holding = tokio::spawn(async move { held.hold().await });
     tokio::select! {
         () = controller::run(changes, &reconciler, stopped) => holding.abort(),
         _ = &mut holding => {
-            // Another process may be the leader now, so reconciles that are running must not continue (rule O7, leader and live reads).
+            // Another process may be the leader now, so reconciles that are running must not continue (rule O7, leader
+            // and live reads).
             error!("lost the lease, exiting");
             std::process::exit(1);
         }
@@ -229,11 +230,11 @@ async fn operate(arguments: Run) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Counts its requests.
+/// Creates a Kubernetes client whose requests are counted in the metrics.
 async fn client(metrics: Arc<Metrics>) -> anyhow::Result<Client> {
     let mut config = Config::infer().await?;
-    // The library would repeat a refused call for minutes. What was right to do then may be wrong now, so the next reconcile
-    // decides again.
+    // kube would retry a rejected call for minutes, by which time the decision may be stale. Let the next reconcile
+    // decide again instead.
     config.default_retry = false;
     let count = MapRequestLayer::new(move |request: Request<Body>| {
         metrics.request_sent(request.method());
@@ -242,7 +243,7 @@ async fn client(metrics: Arc<Metrics>) -> anyhow::Result<Client> {
     Ok(ClientBuilder::try_from(config)?.with_layer(&count).build())
 }
 
-/// Derived from the image of the operator's own pod (rule O26, image names).
+/// Derives the default node image from the image of the operator's own pod (rule O26, image names).
 async fn node_image(client: &Client, arguments: &Run) -> anyhow::Result<String> {
     let pod = arguments.identity.as_ref().context("set --node-image, because the operator does not run in a pod")?;
     let pods: Api<Pod> = Api::namespaced(client.clone(), &arguments.own_namespace);
@@ -253,7 +254,7 @@ async fn node_image(client: &Client, arguments: &Run) -> anyhow::Result<String> 
     operator_facts::node_image_of(&image).map_err(anyhow::Error::msg)
 }
 
-/// SIGTERM or SIGINT.
+/// Returns a future that resolves on SIGTERM or SIGINT.
 fn stopped() -> std::io::Result<impl Future<Output = ()> + Send + Sync + 'static> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;

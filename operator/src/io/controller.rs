@@ -1,11 +1,11 @@
-//! Runs a reconcile whenever a watched object changes or a timer ends. [`crate::logic::queue`] chooses the cluster. Each one takes the same
-//! steps:
+//! Runs a reconcile whenever a watched object changes or a resync timer fires. [`crate::logic::queue`] picks the next
+//! cluster. Every reconcile takes the same steps:
 //!
 //! observe → plan → apply → report → write the status
 //!
-//! Example: a user lowers `replicas` from 3 to 2. The watch starts a reconcile. It observes 3 pods and asks their
-//! nodes, plans to cordon the last one, calls the nodes to do so, and writes the progress to the status. Some
-//! reconciles later the pod is drained and removed.
+//! Example: a user lowers `replicas` from 3 to 2. The watch triggers a reconcile, which observes 3 pods, polls their
+//! nodes, plans to cordon the last node, sends that call, and writes the progress to the status. Some reconciles later
+//! the node is drained and its pod is removed.
 
 use std::{
     collections::BTreeSet,
@@ -41,11 +41,11 @@ use crate::{
     },
 };
 
-/// After this time a node is told again that another one has ended.
+/// Interval after which a `ReportEnded` call is repeated to the same node.
 const REPORT_MAX_AGE: Duration = Duration::from_mins(10);
-/// A cluster that can't be observed for longer says why, if somebody has to do something about it.
+/// How long an observation error that needs user action, such as a 403, may last before the status reports it.
 const TOLERATED_REFUSAL: Duration = Duration::from_secs(10);
-/// The same for errors that usually end by themselves.
+/// How long a usually transient observation error may last before the status reports it.
 const TOLERATED_FAILURE: Duration = Duration::from_mins(1);
 /// A write that gets the same 404, 409 or 429 for this long stalls the cluster.
 const TOLERATED_CONFLICT: Duration = Duration::from_secs(30);
@@ -54,26 +54,26 @@ const FAILURE_MAX_AGE: Duration = Duration::from_hours(1);
 /// Why a reconcile ended early.
 #[derive(Debug, thiserror::Error)]
 pub enum ReconcileError {
-    /// Nothing was done.
+    /// Observation failed, so no step ran.
     #[error(transparent)]
     Observe(#[from] ObserveError),
-    /// The remaining steps were not carried out.
+    /// A step failed, and the remaining steps were skipped.
     #[error(transparent)]
     Step(#[from] StepError),
-    /// The steps were carried out, but the status does not show it.
+    /// The steps ran, but the status write failed.
     #[error(transparent)]
     Status(#[from] KubernetesError),
 }
 
-/// Reconciles clusters. What it holds are only caches: a new process can continue at once.
+/// Reconciles clusters. Its state is only caches, so a new operator process can take over at any time.
 pub struct Reconciler {
     observer: Observer,
     applier: Applier,
     status_writer: StatusWriter,
     written: Arc<WrittenVersions>,
-    /// Clusters that can't be observed.
+    /// When observation began to fail, per cluster.
     failing_since: ExpiringCache<(), Instant>,
-    /// The conflict with which the last reconcile of a cluster has ended, and since when it does.
+    /// The conflict that ended each cluster's last reconcile, and when it first occurred.
     conflicts: ExpiringCache<(), (String, Instant)>,
     metrics: Arc<Metrics>,
 }
@@ -110,7 +110,7 @@ impl Reconciler {
         }
     }
 
-    /// None if the cluster no longer exists.
+    /// Reconciles one cluster. Returns `None` if the cluster no longer exists.
     async fn reconcile(&self, name: &ClusterName) -> Option<Findings> {
         let Some(cluster) = self.observer.caches.cluster(name) else {
             self.written.forget(name);
@@ -121,7 +121,7 @@ impl Reconciler {
         let result = Box::pin(self.reconcile_steps(&cluster)).await;
         self.metrics.reconciled(started.elapsed(), result.is_ok());
         if let (Err(_), Some(status)) = (&result, &cluster.status) {
-            // A reconcile that keeps failing writes `Stalled` without a report.
+            // A failing reconcile produces no report, but may have written `Stalled`: export the stored status.
             self.metrics.set_cache(name, &CacheGauges::new(&cluster.spec, status));
         }
         let failure = if let Err(ReconcileError::Observe(error)) = &result { Some(error) } else { None };
@@ -154,13 +154,14 @@ impl Reconciler {
         self.status_writer.write(&observed, &report).await?;
         let gauges = CacheGauges::new(&observed.kubernetes.cluster.spec, &report.status);
         self.metrics.set_cache(&observed.id().cluster(), &gauges);
-        // Numbers always change. They are no reason to look again soon.
+        // Statistics always change, and must not reset the resync backoff.
         let status = CacheClusterStatus { statistics: None, ..report.status };
         let text = serde_json::to_string(&status).unwrap_or_default();
         Ok(Findings { outlook: plan.outlook(&observed), ..unfinished(&text) })
     }
 
-    /// A conflict usually ends with the next observation. One that stays, as a webhook can cause it, is a failure.
+    /// Turns a conflict into a failure once it has persisted, as a webhook can cause. Normal conflicts end with the
+    /// next observation.
     async fn lasting_conflict(&self, uid: &str, message: String) -> Option<Failure> {
         let known = self.conflicts.get(uid, ()).await.filter(|(known, _)| *known == message);
         let since = known.map_or_else(Instant::now, |(_, since)| since);
@@ -168,7 +169,8 @@ impl Reconciler {
         (since.elapsed() >= TOLERATED_CONFLICT).then_some(Failure { message, kind: FailureKind::Lasting })
     }
 
-    /// The stores of the watches are enough to decide that there is nothing to do. None if the cluster no longer exists.
+    /// Observes and plans from the watch caches. If the plan would change or remove anything, repeats both with live
+    /// reads. Returns `None` if the cluster no longer exists.
     async fn decide(&self, cluster: &CacheCluster) -> Result<Option<(Observed, Plan)>, ObserveError> {
         let Some(observed) = Box::pin(self.observer.observe(cluster, Source::Stores)).await? else { return Ok(None) };
         let first = plan(&observed);
@@ -183,7 +185,8 @@ impl Reconciler {
         }))
     }
 
-    /// An API server that has just started may refuse what it allows a moment later. So only a failure that stays is reported.
+    /// Writes an observation error to the status once it has persisted. An API server that has just started may briefly
+    /// reject valid requests.
     async fn report_failure(&self, cluster: &CacheCluster, error: Option<&ObserveError>) {
         let id = Identity::of(cluster);
         let Some(error) = error else {
@@ -198,14 +201,14 @@ impl Reconciler {
     }
 }
 
-/// The next round is due soon, unless this one found the same as the one before.
+/// Builds a result that requeues the cluster soon, with backoff while `found` stays the same.
 fn unfinished(found: &impl ToString) -> Findings {
     let mut hasher = DefaultHasher::new();
     found.to_string().hash(&mut hasher);
     Findings { fingerprint: hasher.finish(), outlook: Outlook::Unfinished }
 }
 
-/// Runs until `stop` resolves. Reconciles that have begun are finished first.
+/// Runs the controller until `stop` resolves, then finishes the running reconciles.
 pub async fn run(mut changes: Changes, reconciler: &Reconciler, stop: impl Future<Output = ()>) {
     let mut stop = std::pin::pin!(stop);
     let start = Instant::now();
@@ -239,7 +242,8 @@ pub async fn run(mut changes: Changes, reconciler: &Reconciler, stop: impl Futur
     while running.next().await.is_some() {}
 }
 
-/// Changes before the first round need no other one.
+/// Drives the watches until their stores are complete. Changes are discarded, because every cluster is reconciled
+/// afterwards.
 async fn fill_stores(changes: &mut Changes, caches: &WatchCaches) {
     tokio::select! {
         () = caches.wait_until_complete() => {}
@@ -247,7 +251,7 @@ async fn fill_stores(changes: &mut Changes, caches: &WatchCaches) {
     }
 }
 
-/// Whoever was created or changed while no operator ran goes first.
+/// Prioritizes clusters that were created or changed while no operator was running.
 fn at_start(cluster: &CacheCluster) -> Cause {
     let reconciled = cluster.status.as_ref().and_then(|status| status.observed_generation);
     if reconciled == cluster.metadata.generation { Cause::Timer } else { Cause::Spec }

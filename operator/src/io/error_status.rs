@@ -1,4 +1,5 @@
-//! Writes an error to the status of a CacheCluster that can't be observed. Otherwise the last status would stay, as if all was well.
+//! Writes an error to the status of a CacheCluster that can't be observed. Otherwise the last status would remain and
+//! look healthy.
 
 use k8s_openapi::jiff::Timestamp;
 use kube::{
@@ -15,7 +16,7 @@ use crate::{
     logic::{names::MANAGER, report::unreadable::with_error},
 };
 
-/// Nothing depends on it, so a failure is only logged.
+/// Writes `error` to the status. Best effort: a failure is only logged.
 pub async fn write_error(client: &Client, namespace: &str, name: &str, error: &str) {
     if let Err(failure) = try_write(client, namespace, name, error).await {
         warn!(cluster = name, namespace, error = %failure, "cannot report an error in the status");
@@ -23,7 +24,7 @@ pub async fn write_error(client: &Client, namespace: &str, name: &str, error: &s
 }
 
 async fn try_write(client: &Client, namespace: &str, name: &str, error: &str) -> Result<(), KubernetesError> {
-    // As plain JSON, because it may be this object that can't be parsed.
+    // Read the object untyped, because it may be the one that fails to parse.
     let api: Api<DynamicObject> =
         Api::namespaced_with(client.clone(), namespace, &ApiResource::erase::<CacheCluster>(&()));
     let reading = KubernetesError::during(format!("read CacheCluster {name}"));

@@ -1,7 +1,7 @@
-//! What was learned about a cluster in the last minutes: its Secrets, and what the API server made of our manifests.
+//! A TTL cache for per-cluster data that is not watched, such as Secrets and the stored form of applied manifests.
 //!
-//! The operator does not watch Secrets: it would see those of everybody else. Without this cache, a cluster at rest
-//! would cost several reads in each reconcile.
+//! The operator does not watch Secrets, because it would receive every Secret in the Kubernetes cluster. Without this
+//! cache, each reconcile of an idle cluster would cost several API reads.
 
 use std::{
     collections::HashMap,
@@ -11,31 +11,30 @@ use std::{
 
 use tokio::sync::Mutex;
 
-/// By the UID of the CacheCluster, and a key within it.
+/// A TTL cache keyed by the UID of a CacheCluster and a key of type `K`.
 pub struct ExpiringCache<K, V> {
     max_age: Duration,
     entries: Mutex<HashMap<(String, K), (Instant, V)>>,
 }
 
 impl<K: Eq + Hash, V: Clone> ExpiringCache<K, V> {
-    /// An empty cache that forgets a value after this time.
+    /// Creates an empty cache whose entries expire after `max_age`.
     pub fn new(max_age: Duration) -> Self {
         Self { max_age, entries: Mutex::default() }
     }
 
-    /// None if it was not inserted lately.
+    /// Returns the value, unless it is missing or expired.
     pub async fn get(&self, cluster_uid: &str, key: K) -> Option<V> {
         let entries = self.entries.lock().await;
         let entry = entries.get(&(cluster_uid.to_owned(), key));
         entry.filter(|(since, _)| since.elapsed() < self.max_age).map(|(_, value)| value.clone())
     }
 
-    /// Forgets a value.
     pub async fn remove(&self, cluster_uid: &str, key: K) {
         self.entries.lock().await.remove(&(cluster_uid.to_owned(), key));
     }
 
-    /// Stores a value that was just read, and drops old ones.
+    /// Stores a value, and drops all expired entries.
     pub async fn insert(&self, cluster_uid: &str, key: K, value: V) {
         let mut entries = self.entries.lock().await;
         let now = Instant::now();

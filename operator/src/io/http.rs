@@ -16,23 +16,22 @@ use tokio_util::sync::CancellationToken;
 
 use super::{metrics::Metrics, watch_health::WatchHealth};
 
-/// What the pages show.
+/// The state behind the health and metrics endpoints.
 #[derive(Clone, Default)]
 pub struct Health {
-    /// Shared with everything that counts.
     pub metrics: Arc<Metrics>,
     pub watches: Arc<WatchHealth>,
     is_ready: Arc<AtomicBool>,
 }
 
 impl Health {
-    /// The process has found Kubernetes. It is ready whether it is the leader or waits to become it.
+    /// Marks the process as connected to Kubernetes. A standby process is ready too.
     pub fn set_ready(&self) {
         self.is_ready.store(true, Ordering::Relaxed);
     }
 }
 
-/// Returns only if the server fails.
+/// Serves the endpoints. Returns only if the server fails.
 pub async fn serve(address: SocketAddr, health: Health) -> std::io::Result<()> {
     let routes = Router::new()
         .route("/healthz", get(|| async { "ok\n" }))

@@ -1,8 +1,8 @@
-//! A call to the API server that failed, with what it was for.
+//! The error type for API server calls.
 
 use kube::core::response::StatusCause;
 
-/// Says which call failed, because the API server's own message often does not.
+/// A failed API server call together with its purpose, which the API server's own message often omits.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {action}: {}", explain(source))]
 pub struct KubernetesError {
@@ -11,39 +11,39 @@ pub struct KubernetesError {
 }
 
 impl KubernetesError {
-    /// For `map_err`. `action` completes "cannot …", such as `evict pod quickstart-2`.
+    /// Returns a closure for `map_err`. `action` completes "cannot …", such as `evict pod quickstart-2`.
     pub fn during(action: impl Into<String>) -> impl FnOnce(kube::Error) -> Self {
         let action = action.into();
         move |error| Self { action, source: Box::new(error) }
     }
 
-    /// The object has changed since it was observed, or the API server is busy. Nothing is wrong: the next reconcile observes
-    /// again.
+    /// Whether the object has changed since it was observed, or the API server is throttling. This is harmless: the
+    /// next reconcile observes again.
     pub fn is_conflict(&self) -> bool {
         self.has_code(&[404, 409, 429])
     }
 
-    /// An eviction was refused: which disruption budget refused it, and why.
+    /// Returns which disruption budget blocked an eviction, and why.
     pub fn refusing_budget(&self) -> Option<&str> {
         self.causes().iter().find(|cause| cause.reason == "DisruptionBudget").map(|cause| cause.message.as_str())
     }
 
-    /// The API server found the object invalid: trying again does not help.
+    /// Whether the API server rejected the object as invalid. Retrying does not help.
     pub fn is_invalid(&self) -> bool {
         self.has_code(&[400, 422])
     }
 
-    /// The API server does not have this subresource, or the object is gone.
+    /// Whether the API server lacks this subresource, or the object is gone.
     pub fn is_unsupported(&self) -> bool {
         self.has_code(&[404, 405])
     }
 
-    /// The operator lacks a right, or a quota or policy says no: trying again does not help.
+    /// Whether RBAC, a quota or an admission policy denied the request. Retrying does not help.
     pub fn is_forbidden(&self) -> bool {
         self.has_code(&[401, 403]) && !self.is_namespace_terminating()
     }
 
-    /// The namespace is being deleted with everything in it, so there is nothing left to do.
+    /// Whether the namespace is being deleted, which leaves nothing to reconcile.
     pub fn is_namespace_terminating(&self) -> bool {
         self.causes().iter().any(|cause| cause.reason == "NamespaceTerminating")
     }
@@ -58,7 +58,7 @@ impl KubernetesError {
     }
 }
 
-/// What the API server says, without the codes around it.
+/// Extracts the API server's message, without the status codes.
 fn explain(error: &kube::Error) -> String {
     match error {
         kube::Error::Api(status) if !status.message.is_empty() => status.message.clone(),

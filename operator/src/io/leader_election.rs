@@ -1,5 +1,5 @@
-//! Reads and renews the Lease, so that only one of several operator processes is active (rule O7, leader and live reads).
-//! [`crate::logic::leader_election`] decides who that is.
+//! Reads and renews the Lease, so that only one operator process is active (rule O7, leader and live reads). The
+//! decisions are in [`crate::logic::leader_election`].
 
 use std::time::{Duration, Instant};
 
@@ -17,23 +17,23 @@ use crate::logic::leader_election::{DURATION, Decision, READ_EVERY, RENEW_EVERY,
 /// Timeout of one call. It is short, so that a leader notices in time that it cannot renew.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// One process that wants to be the leader.
+/// One candidate in the leader election.
 #[derive(Clone)]
 pub struct Election {
     api: Api<Lease>,
     name: String,
     identity: String,
-    /// The last state of the Lease, and since when this process has seen it unchanged.
+    /// The last observed state of the Lease, and when this process first saw that state.
     seen: Option<(Record, Instant)>,
 }
 
 impl Election {
-    /// `identity` must differ between processes.
+    /// Creates a candidate. `identity` must be unique among operator processes.
     pub fn new(api: Api<Lease>, name: &str, identity: String) -> Self {
         Self { api, name: name.to_owned(), identity, seen: None }
     }
 
-    /// Returns when this process is the leader.
+    /// Waits until this process is the leader.
     pub async fn win(&mut self) {
         info!(lease = %self.name, identity = %self.identity, "waiting for the lease");
         loop {
@@ -94,7 +94,7 @@ impl Election {
         };
         match written.map_err(|_| "timed out".to_owned())? {
             Ok(_) => Ok(true),
-            // Another process was faster.
+            // Another process acquired the Lease first.
             Err(kube::Error::Api(status)) if status.code == 409 && decision == Decision::Acquire => Ok(false),
             Err(error) => Err(error.to_string()),
         }

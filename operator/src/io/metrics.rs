@@ -27,7 +27,7 @@ pub struct Metrics {
     caches: [Family<CacheLabels, Gauge>; CACHE_GAUGES.len()],
 }
 
-/// What the operator reports about one cache. None removes the series, so the default is a deleted cache.
+/// The gauges for one cache. `None` removes a series, so the default value represents a deleted cache.
 #[derive(Debug, Default)]
 pub struct CacheGauges {
     available: Option<i32>,
@@ -63,7 +63,7 @@ impl CacheGauges {
     pub fn new(spec: &CacheClusterSpec, status: &CacheClusterStatus) -> Self {
         let condition = |kind: &str| status.conditions.iter().find(|condition| condition.type_ == kind);
         let is_true = |kind: &str| condition(kind).map(|condition| i32::from(condition.status == "True"));
-        // A cache that is new or stopped on purpose has no outage.
+        // A new or deliberately stopped cache must not look like an outage.
         let should_serve = status.last_ready_image.is_some() && spec.replicas != 0;
         let autoscaling = spec.autoscaling.filter(|_| should_serve);
         Self {
@@ -76,7 +76,7 @@ impl CacheGauges {
     }
 }
 
-/// Prometheus gives the label `namespace` to the operator's own.
+/// Uses `cache_namespace`, because Prometheus sets the label `namespace` to the operator's own namespace.
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct CacheLabels {
     cache_namespace: String,
@@ -155,12 +155,12 @@ impl Metrics {
         self.requests.get_or_create(&MethodLabel { method: method.to_string() }).inc();
     }
 
-    /// From now on this process is the leader. It exits when it no longer is.
+    /// Sets the leader gauge. It is never reset, because a process that loses the Lease exits.
     pub fn became_leader(&self) {
         self.leader.set(1);
     }
 
-    /// In the `OpenMetrics` text format.
+    /// Renders all metrics in the `OpenMetrics` text format.
     pub fn render(&self) -> Result<String, std::fmt::Error> {
         let mut text = String::new();
         encode(&mut text, &self.registry)?;

@@ -1,5 +1,5 @@
-//! Connections to the admin service of the cache nodes: mutual TLS to the address of the pod, under the member's own
-//! name. Each call has its own connection, so that the operator holds none at rest (rule O23, polls at rest).
+//! Connects to the admin service of cache nodes: mutual TLS to the pod's IP, verified against the member's name. Each
+//! call opens its own connection, so that an idle operator holds none (rule O23, polls at rest).
 
 use std::{io, time::Duration};
 
@@ -25,10 +25,10 @@ pub enum NodeError {
     /// The client certificate is missing or incomplete.
     #[error("the operator has no usable certificate for this cluster: {0}")]
     Certificate(String),
-    /// Address and cause.
+    /// The connection failed. Holds the address and the cause.
     #[error("cannot connect to {0}: {1}")]
     Connect(String, String),
-    /// Member, and its reply or "timed out".
+    /// The call failed. Holds the member, and its error or "timed out".
     #[error("{0}: {1}")]
     Refused(String, String),
     /// No pod of the cluster runs.
@@ -44,12 +44,12 @@ pub struct NodeAddress {
     namespace: String,
     pod: String,
     port: u16,
-    /// Of the operator's Secret. Empty if that is missing.
+    /// The client certificate from the operator's Secret. Empty if that Secret is missing.
     files: ClientFiles,
 }
 
 impl NodeAddress {
-    /// None if the pod has no IP address yet.
+    /// Returns the address of a node, or `None` if its pod has no IP yet.
     pub fn of(kubernetes: &KubernetesState, ordinal: u32) -> Option<Self> {
         let id = kubernetes.id();
         let pod = kubernetes.pods.get(&ordinal)?;
@@ -68,7 +68,7 @@ impl NodeAddress {
         })
     }
 
-    /// The error for a status that this node replied.
+    /// Converts a gRPC error status from this node.
     pub fn refused(&self, status: &tonic::Status) -> NodeError {
         NodeError::Refused(self.member.clone(), format!("{:?}: {}", status.code(), status.message()))
     }
@@ -77,14 +77,14 @@ impl NodeAddress {
 /// How nodes are reached.
 #[derive(Clone)]
 pub enum NodeClient {
-    /// At the address of their pod.
+    /// Directly, at the pod's IP.
     Direct,
-    /// Through the API server, for a program outside of the Kubernetes cluster.
+    /// By port forwarding through the API server, for programs outside the Kubernetes cluster.
     PortForward(Client),
 }
 
 impl NodeClient {
-    /// `timeout` is for one call.
+    /// Connects to a node. `timeout` applies to each call.
     pub async fn connect(&self, node: &NodeAddress, timeout: Duration) -> Result<AdminClient<Channel>, NodeError> {
         let failed = |error: &dyn std::error::Error| NodeError::Connect(node.uri.clone(), with_causes(error));
         let tls = tls::admin_client(&node.files.0, &node.member)
@@ -114,7 +114,7 @@ async fn forward(pods: Api<Pod>, pod: String, port: u16) -> io::Result<TokioIo<D
     forwarder.take_stream(port).map(TokioIo::new).ok_or_else(|| io::Error::other("the port was not forwarded"))
 }
 
-/// An error with its causes: the outermost message of a transport error is only "transport error".
+/// Formats an error with its chain of causes, because tonic's outermost message is only "transport error".
 fn with_causes(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

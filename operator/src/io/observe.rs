@@ -1,7 +1,8 @@
-//! Builds [`Observed`]: reads the objects of a CacheCluster from Kubernetes, then asks its nodes for their status.
+//! Builds [`Observed`]: reads the objects of a CacheCluster from Kubernetes, then polls its nodes for their status.
 //!
-//! The objects come from the stores that the watches fill, which costs the API server nothing. But a store can be behind. So before
-//! anything is changed or removed, the objects that this depends on are read from the API server itself (rule O7, leader and live reads).
+//! The objects normally come from the watch caches, which costs no API requests but may be stale. So before anything is
+//! changed or removed, the objects that the decision depends on are read from the API server (rule O7, leader and live
+//! reads).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -52,22 +53,22 @@ use crate::{
     },
 };
 
-/// Every look at a cluster at rest reads its own Secrets again, so that it notices their deletion.
+/// TTL of a cluster's own Secrets. Short enough that every resync rereads them and notices a deletion.
 const SECRET_MAX_AGE: Duration = Duration::from_secs(10);
-/// A change of a user's Secret is noticed after this time.
+/// TTL of user-provided Secrets, which bounds how long a change goes unnoticed.
 const NAMED_SECRET_MAX_AGE: Duration = Duration::from_secs(30);
-/// After this time an object that a webhook changed is applied again, because the webhook may be gone.
+/// Interval after which an object that a webhook mutated is applied again, in case the webhook is gone.
 const STORED_MAX_AGE: Duration = Duration::from_mins(10);
-/// A lost Kubernetes node is noticed after this time.
+/// TTL of a Kubernetes node's readiness, which bounds how long its loss goes unnoticed.
 const LOST_NODES_MAX_AGE: Duration = Duration::from_secs(15);
-/// A revision of a pod template never changes.
+/// TTL of pod template revisions. They are immutable, so this only frees memory.
 const REVISION_MAX_AGE: Duration = Duration::from_mins(10);
-/// A larger Kubernetes node is noticed after this time.
+/// TTL of Kubernetes node sizes, which bounds how long a new, larger Kubernetes node goes unnoticed.
 const NODE_SIZES_MAX_AGE: Duration = Duration::from_mins(1);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
-/// Kubernetes nodes are large objects, so few are read at a time.
+/// Page size for listing Kubernetes nodes, which are large objects.
 const NODES_PER_PAGE: u32 = 50;
-/// Instead of a cluster's UID, for what is the same for all.
+/// Replaces the cluster UID in cache keys for data that all clusters share.
 const ANY_CLUSTER: &str = "";
 
 /// Why nothing could be observed.
@@ -76,13 +77,13 @@ pub enum ObserveError {
     /// The API server refused, or did not reply.
     #[error(transparent)]
     Kubernetes(#[from] KubernetesError),
-    /// An object does not have the fields of its kind.
+    /// An object does not match the schema of its kind.
     #[error("cannot parse the objects of the cluster: {0}")]
     Parse(#[from] serde_json::Error),
 }
 
 impl ObserveError {
-    /// Whether somebody has to do something. Else it is usually a matter of time.
+    /// Whether the error needs user action. Other errors are usually transient.
     pub fn needs_a_person(&self) -> bool {
         match self {
             Self::Kubernetes(error) => error.is_forbidden() || error.is_invalid(),
@@ -96,12 +97,12 @@ type Result<T> = std::result::Result<T, ObserveError>;
 /// Where the objects come from.
 #[derive(Clone, Copy, Debug)]
 pub enum Source<'a> {
-    /// The stores of the watches.
+    /// The watch caches.
     Stores,
-    /// The API server, as far as safety depends on them: the CacheCluster, the `StatefulSet`, the disruption budget and the pods, and
-    /// these children.
+    /// Live reads for the objects that safety depends on (CacheCluster, `StatefulSet`, disruption budget and pods) and
+    /// for the listed children.
     ApiServer(&'a BTreeSet<Child>),
-    /// The API server for everything but the CacheCluster, which is a proposal. For programs that watch nothing.
+    /// Live reads for everything except the CacheCluster, which is a proposed version. For programs without watches.
     Proposal,
 }
 
@@ -115,27 +116,24 @@ struct Objects {
 }
 
 pub struct Observer {
-    /// For objects that the caches do not have, or not in their newest version.
+    /// For live reads, and for objects that are not watched.
     pub client: Client,
-    /// Kept up to date by the watches.
     pub caches: WatchCaches,
-    /// Each cluster's own two. Writes remove them from here.
+    /// Each cluster's own two Secrets. A write invalidates the entry.
     pub secrets: Arc<ExpiringCache<Child, OwnSecret>>,
-    /// Those that users name, by name.
+    /// User-provided Secrets, by name.
     pub named_secrets: ExpiringCache<String, NamedSecret>,
-    /// Children that webhooks changed as they were applied, as JSON text.
+    /// The stored form (JSON text) of children that a mutating webhook changed when they were applied.
     pub stored: Arc<ExpiringCache<Child, Arc<str>>>,
-    /// Since when Kubernetes nodes are not ready, by name.
+    /// When each Kubernetes node stopped being ready, by name.
     pub lost_nodes: ExpiringCache<String, Option<Timestamp>>,
     /// Revisions of pod templates, by name.
     pub revisions: ExpiringCache<String, Revision>,
     /// Sizes of Kubernetes nodes, by label selector.
     pub node_sizes: ExpiringCache<String, BTreeSet<Size>>,
-    /// To ask the cache nodes.
     pub nodes: NodeClient,
-    /// Shows whether the cached CacheCluster lacks the status that was written last.
+    /// Detects a cached CacheCluster that is older than the last status write.
     pub written: Arc<WrittenVersions>,
-    /// Becomes a part of [`Observed`].
     pub operator: OperatorFacts,
 }
 
@@ -156,7 +154,7 @@ impl Observer {
         }
     }
 
-    /// None if the CacheCluster no longer exists.
+    /// Observes a cluster. Returns `None` if the CacheCluster no longer exists.
     pub async fn observe(&self, cluster: &CacheCluster, source: Source<'_>) -> Result<Option<Observed>> {
         let now = Timestamp::now();
         let random = rand::random();
@@ -177,7 +175,8 @@ impl Observer {
         Ok(Some(Observed { kubernetes, nodes, ended, diagnosis, credentials, operator, now, random }))
     }
 
-    /// The pods of silent members are read after the nodes have named them, and by name: somebody may have removed their labels.
+    /// Finds silent members whose process has certainly exited. Pods are read after the nodes have reported the
+    /// silence, and by name, because their labels may have been removed.
     async fn ended_runs(&self, kubernetes: &KubernetesState, nodes: &NodeReplies) -> Result<BTreeSet<Run>> {
         let id = kubernetes.id();
         let pods: Api<Pod> = Api::namespaced(self.client.clone(), &id.namespace);
@@ -187,7 +186,7 @@ impl Observer {
                 continue;
             }
             let name = id.pod(run.member);
-            // The operator has the right to list pods, not to get one.
+            // The operator's role allows `list` on pods, but not `get`.
             let found = pods.list(&ListParams::default().fields(&format!("metadata.name={name}"))).await;
             let found = found.map_err(KubernetesError::during(format!("read pod {name}")))?;
             if ended_runs::runs_nothing(found.items.first().map(PodState::of).as_ref()) {
@@ -197,7 +196,8 @@ impl Observer {
         Ok(ended)
     }
 
-    /// What can't be read, for example because the operator's role is older than its image, is left out.
+    /// Collects explanations for pods that don't run. Data that can't be read, for example because the operator's role
+    /// is older than its image, is omitted.
     async fn diagnosis(&self, kubernetes: &KubernetesState, now: Timestamp, source: Source<'_>) -> Diagnosis {
         let mut found = Diagnosis::default();
         for name in diagnosis::suspected_nodes(kubernetes).into_iter().filter(|_| self.operator.reads_nodes) {
@@ -221,7 +221,8 @@ impl Observer {
         found
     }
 
-    /// A failure ends the reconcile: going on without the sizes would apply resources that were refused before.
+    /// Reads the sizes of the eligible Kubernetes nodes. A failure ends the reconcile: continuing without the sizes
+    /// would apply resources that were rejected before.
     async fn node_sizes(&self, kubernetes: &KubernetesState) -> Result<BTreeSet<Size>> {
         let mut sizes = BTreeSet::new();
         if !self.operator.reads_nodes || !node_sizes::are_needed(kubernetes) {
@@ -246,7 +247,8 @@ impl Observer {
         Ok(sizes)
     }
 
-    /// Only its metadata is read: the operator has no use for the database's password.
+    /// Returns the name of the database Secret if it is missing. Reads only metadata, because the operator does not
+    /// need the password.
     async fn missing_database_secret(&self, kubernetes: &KubernetesState) -> Option<String> {
         let invalidation = kubernetes.cluster.spec.invalidation.as_ref();
         let name = &invalidation.filter(|_| kubernetes.reads_changes() == Some(false))?.postgres.secret_name;
@@ -255,8 +257,8 @@ impl Observer {
         is_missing.then(|| name.clone())
     }
 
-    /// Since when a Kubernetes node is not ready. It is not watched, because its status is large and changes all the time. Many pods that
-    /// don't start are on few nodes.
+    /// Returns when a Kubernetes node stopped being ready. The status of Kubernetes nodes is large and changes
+    /// constantly, so it is read on demand and cached instead of watched.
     async fn lost_since(&self, node: &str, source: Source<'_>) -> Option<Timestamp> {
         if matches!(source, Source::Stores)
             && let Some(known) = self.lost_nodes.get(ANY_CLUSTER, node.to_owned()).await
@@ -285,7 +287,7 @@ impl Observer {
             .with_loads(loads, LoadSecrets { database: database.as_ref(), warm_caches: warm_caches.as_ref() }))
     }
 
-    /// A Secret that the user names. None if the spec names none, or it does not exist.
+    /// Reads a user-provided Secret. Returns `None` if the spec names none or it does not exist.
     async fn named_secret(&self, id: &Identity, name: Option<&String>) -> Result<Option<NamedSecret>> {
         let Some(name) = name.filter(|name| is_secret_name(name)) else { return Ok(None) };
         if let Some(found) = self.named_secrets.get(&id.uid, name.to_owned()).await {
@@ -301,7 +303,7 @@ impl Observer {
         Ok(Some(found))
     }
 
-    /// None if the CacheCluster no longer exists.
+    /// Reads a cluster's objects from `source`. Returns `None` if the CacheCluster no longer exists.
     async fn objects(&self, cluster: &CacheCluster, source: Source<'_>) -> Result<Option<Objects>> {
         let id = Identity::of(cluster);
         let mut objects = self.cached(cluster, &id)?;
@@ -357,7 +359,8 @@ impl Observer {
         Ok(state)
     }
 
-    /// A revision that is missing or forbidden is left out, so that its pods are replaced instead of resized.
+    /// Reads pod template revisions. A missing or forbidden revision is omitted, so its pods are replaced instead of
+    /// resized.
     async fn revisions(&self, kubernetes: &KubernetesState) -> Result<BTreeMap<String, Revision>> {
         let id = kubernetes.id();
         let api: Api<ControllerRevision> = Api::namespaced(self.client.clone(), &id.namespace);
@@ -390,8 +393,8 @@ impl Observer {
         Ok(Objects { cluster: cluster.clone(), children, pods: self.caches.pods(id), claims, secrets: BTreeMap::new() })
     }
 
-    /// Replaces the objects that safety depends on, and those that are about to be changed, by their newest version. False if the
-    /// CacheCluster no longer exists.
+    /// Refreshes the objects that safety depends on, and the children in `changing`, with live reads. Returns false if
+    /// the CacheCluster no longer exists.
     async fn read_again(&self, id: &Identity, changing: &BTreeSet<Child>, objects: &mut Objects) -> Result<bool> {
         let name = &id.name;
         let namespace = &id.namespace;
@@ -415,10 +418,10 @@ impl Observer {
             }
         }
         for child in changing.iter().filter(|child| !matches!(child, Child::StatefulSet | Child::DisruptionBudget)) {
-            // If it is missing, it is read with all others that are.
+            // Removing the child makes `read_missing` fetch it.
             objects.children.remove(child);
         }
-        // The pods are read after the budget: so a pod that was evicted under an earlier budget is seen to stop.
+        // Read the pods after the budget, so that a pod evicted under an earlier budget is seen as terminating.
         self.read_pods_and_claims(id, objects).await?;
         Ok(true)
     }
@@ -443,7 +446,8 @@ impl Observer {
         Ok(found.map_err(reading)?.map(serde_json::to_value).transpose()?)
     }
 
-    /// Secrets are not watched, because the operator would then see those of everybody else.
+    /// Reads one of the cluster's own Secrets. Secrets are not watched, because the operator would receive all others
+    /// too.
     async fn read_secret(&self, id: &Identity, child: Child) -> Result<Option<(ObjectMeta, OwnSecret)>> {
         if let Some(known) = self.secrets.get(&id.uid, child).await {
             return Ok(Some((id.metadata(child), known)));
@@ -461,7 +465,7 @@ impl Observer {
         Ok(Some((metadata, secret)))
     }
 
-    /// Asks these nodes at the same time.
+    /// Polls the given nodes concurrently.
     async fn ask(&self, kubernetes: &KubernetesState, ordinals: &BTreeSet<u32>) -> BTreeMap<u32, NodeReply> {
         let addresses = ordinals.iter().filter_map(|ordinal| Some((*ordinal, NodeAddress::of(kubernetes, *ordinal)?)));
         let calls = addresses.map(|(ordinal, node)| async move {
@@ -478,7 +482,8 @@ impl Observer {
     }
 }
 
-/// What this spec doesn't need may have the name of another cache's object.
+/// Whether a found object matters to this cluster. The name of a child that the spec doesn't need may belong to another
+/// cache's object.
 fn is_relevant(cluster: &CacheCluster, child: Child, found: &Value) -> bool {
     let is_ours = |metadata| Identity::of(cluster).controls(&metadata);
     child.is_part_of(&cluster.spec) || ObjectMeta::deserialize(&found["metadata"]).is_ok_and(is_ours)

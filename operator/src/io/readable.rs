@@ -1,5 +1,5 @@
-//! Keeps a CacheCluster that this operator can't read, such as one with a number that is out of range or a value of a newer
-//! version, from stopping the watch of all others. It is named in its status, in a warning event and in the log.
+//! Keeps one CacheCluster that fails to deserialize, for example with an out-of-range number or a value from a newer
+//! version, from breaking the watch for all others. The error goes to its status, a warning event and the log.
 
 use kube::{
     Client, Resource,
@@ -16,7 +16,8 @@ use crate::crd::{CacheCluster, CacheClusterSpec};
 
 type Guarded = DeserializeGuard<CacheCluster>;
 
-/// The event, unless it is about an object that can't be read. That is reported, and keeps its last readable version.
+/// Passes a watch event on, unless its object fails to deserialize. Such an object is reported, and the store keeps its
+/// last valid version.
 pub async fn readable(event: Event<Guarded>, client: &Client, events: &Recorder) -> Option<Event<CacheCluster>> {
     match split(event) {
         Ok(event) => Some(event),
@@ -31,7 +32,7 @@ fn split(event: Event<Guarded>) -> Result<Event<CacheCluster>, Box<InvalidObject
     Ok(match event {
         Event::Apply(object) => Event::Apply(object.0.map_err(Box::new)?),
         Event::InitApply(object) => Event::InitApply(object.0.map_err(Box::new)?),
-        // Its name is enough to forget it.
+        // The name is enough to remove the object from the store.
         Event::Delete(object) => Event::Delete(object.0.unwrap_or_else(|invalid| placeholder(&invalid))),
         Event::Init => Event::Init,
         Event::InitDone => Event::InitDone,

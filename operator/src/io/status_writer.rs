@@ -22,9 +22,9 @@ use crate::{
     },
 };
 
-/// Versions of the statuses that this process wrote last.
+/// Resource versions of the statuses that this process wrote last.
 ///
-/// A watch cache may be behind our own write. A reconcile that read the older status would, for example, publish the
+/// A watch cache may lag behind our own write. A reconcile that read the older status would, for example, publish the
 /// same event again.
 #[derive(Default)]
 pub struct WrittenVersions(Mutex<HashMap<ClusterName, u64>>);
@@ -37,16 +37,16 @@ impl WrittenVersions {
         matches!((version, written), (Some(version), Some(written)) if version < written)
     }
 
-    /// The cluster no longer exists.
+    /// Drops the entry of a deleted cluster.
     pub fn forget(&self, cluster: &ClusterName) {
         self.0.lock().remove(cluster);
     }
 }
 
-/// Reports to users.
+/// Writes statuses and publishes events.
 pub struct StatusWriter {
     pub client: Client,
-    /// For events. It combines repeated ones.
+    /// Publishes events, and deduplicates repeated ones.
     pub events: Recorder,
     /// Shared with the observer.
     pub written: Arc<WrittenVersions>,
@@ -80,13 +80,14 @@ impl StatusWriter {
         Ok(())
     }
 
-    /// An event that cannot be published is only logged: nothing depends on events.
+    /// Publishes an event. Best effort: a failure is only logged.
     async fn publish(&self, cluster: &CacheCluster, event: &Event) {
         let event = KubernetesEvent {
             type_: if event.is_warning { EventType::Warning } else { EventType::Normal },
             reason: event.reason.clone(),
             note: Some(event.message.clone()).filter(|message| !message.is_empty()),
-            // The recorder combines events that differ only in their text, and keeps the first text. So each has its own action.
+            // The recorder deduplicates events that differ only in their message, and keeps the first. A distinct
+            // action per message prevents that.
             action: format!("Reconcile-{}", hash(&json!(event.message))),
             secondary: None,
         };

@@ -1,5 +1,5 @@
-//! Notices a watch that fails again and again, such as one without the right to list its objects. The operator would do nothing
-//! then, or act on an old view, so `/readyz` names it.
+//! Detects a watch that keeps failing, for example without RBAC permission to list its objects. The operator would then
+//! be idle or act on stale data, so `/readyz` reports the watch.
 
 use std::{
     collections::BTreeMap,
@@ -8,9 +8,9 @@ use std::{
 
 use parking_lot::Mutex;
 
-/// A failing watch is repeated within this time, or it works.
+/// Upper bound on a watch's retry backoff. A watch without an error for this long has recovered.
 const LONGEST_BACKOFF: Duration = Duration::from_mins(2);
-/// Errors that end within this time, such as those of an API server that restarts, are not reported.
+/// Errors that end within this time, such as during an API server restart, are not reported.
 const TOLERATED: Duration = Duration::from_mins(1);
 
 struct Failure {
@@ -24,7 +24,7 @@ struct Failure {
 pub struct WatchHealth(Mutex<BTreeMap<&'static str, Failure>>);
 
 impl WatchHealth {
-    /// To be called with each event and error of a watch. Returns whether it has begun to fail.
+    /// Records an event or error of a watch. Returns whether this error starts a new run of failures.
     pub fn seen(&self, kind: &'static str, error: Option<String>, now: Instant) -> bool {
         let mut failures = self.0.lock();
         match error {
@@ -33,7 +33,7 @@ impl WatchHealth {
                 false
             }
             Some(error) => {
-                // A watch that works again may have nothing to say, so only errors in a row count.
+                // A recovered watch may deliver no events, so only closely spaced errors count as one run.
                 let previous = failures.get(kind).filter(|known| now < known.last + LONGEST_BACKOFF);
                 let is_new = previous.is_none();
                 let since = previous.map_or(now, |known| known.since);
@@ -43,7 +43,7 @@ impl WatchHealth {
         }
     }
 
-    /// What does not work, and why.
+    /// Describes the first watch that keeps failing, if any.
     pub fn problem(&self, now: Instant) -> Option<String> {
         let failures = self.0.lock();
         let mut stuck = failures

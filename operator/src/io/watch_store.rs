@@ -1,7 +1,7 @@
-//! The objects of one watch, and which clusters must know of an event.
+//! The store of one watch, which also maps each event to the clusters to reconcile.
 //!
-//! A watch that was interrupted for long lists all objects again. The store keeps the old ones until that list is complete. So nobody is
-//! woken before that: a round would not find a new cluster, and forget it.
+//! After a long interruption, a watch relists all objects, and the store keeps the old state until the list is
+//! complete. No reconcile is triggered before that: it would not find a new cluster, and would drop it from the queue.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -20,19 +20,19 @@ use crate::logic::names::ClusterName;
 /// Names of the objects of each cluster.
 type Index = Arc<Mutex<HashMap<ClusterName, BTreeSet<String>>>>;
 
-/// For reading.
+/// The read side of a store.
 pub struct WatchStore<K: Watched> {
     pub objects: Store<K>,
     index: Index,
 }
 
-/// Fills a [`WatchStore`].
+/// The write side of a [`WatchStore`].
 pub struct StoreWriter<K: Watched> {
     objects: Writer<K>,
     index: Index,
 }
 
-/// An empty store.
+/// Creates an empty store.
 pub fn watch_store<K: Watched>() -> (WatchStore<K>, StoreWriter<K>) {
     let (objects, writer) = reflector::store();
     let index = Index::default();
@@ -40,7 +40,8 @@ pub fn watch_store<K: Watched>() -> (WatchStore<K>, StoreWriter<K>) {
 }
 
 impl<K: Watched> WatchStore<K> {
-    /// Only for kinds with [`Watched::IS_INDEXED`]. It takes no longer if there are many other clusters.
+    /// Looks up a cluster's objects in the index, without scanning other clusters. Only for kinds with
+    /// [`Watched::IS_INDEXED`].
     pub fn of_cluster(&self, cluster: &ClusterName) -> Vec<Arc<K>> {
         let index = self.index.lock();
         let names = index.get(cluster).into_iter().flatten();
@@ -49,7 +50,7 @@ impl<K: Watched> WatchStore<K> {
 }
 
 impl<K: Watched> StoreWriter<K> {
-    /// Returns the clusters for which the store now shows something else.
+    /// Applies a watch event, and returns the clusters whose objects have changed in a relevant way.
     pub fn apply(&mut self, event: &Event<K>) -> BTreeSet<ClusterName> {
         let store = self.objects.as_reader();
         let shown = || match event {
@@ -71,7 +72,7 @@ impl<K: Watched> StoreWriter<K> {
         changed
     }
 
-    /// Returns its cluster.
+    /// Indexes an object, and returns the cluster that it belongs to.
     fn add_to_index(&self, object: &K) -> Option<ClusterName> {
         let cluster = object.cluster()?;
         if K::IS_INDEXED {
@@ -80,7 +81,7 @@ impl<K: Watched> StoreWriter<K> {
         Some(cluster)
     }
 
-    /// Returns its cluster.
+    /// Removes an object from the index, and returns the cluster that it belonged to.
     fn remove_from_index(&self, object: &K) -> Option<ClusterName> {
         let cluster = object.cluster()?;
         let mut index = self.index.lock();

@@ -1,4 +1,4 @@
-//! Objects as the stores of the watches keep them, and when a change of one matters.
+//! The form in which watch caches store objects, and the predicates that filter their changes.
 
 use std::{borrow::Cow, sync::Arc};
 
@@ -20,16 +20,16 @@ use crate::{
     logic::{kept_fields, names::ClusterName, queue::Cause, volumes::Claim},
 };
 
-/// What a change of an object starts.
+/// A watched kind: which cluster an object belongs to, and which of its changes trigger a reconcile.
 pub trait Watched: Lookup<DynamicType = ()> + Clone + Send + Sync + 'static {
     const CAUSE: Cause = Cause::Objects;
-    /// Whether they are looked up by their cluster, because it doesn't know their names.
+    /// Whether objects are indexed by cluster, because their names can't be derived from the cluster's name.
     const IS_INDEXED: bool = false;
 
-    /// None if no cluster has to know.
+    /// Returns the cluster to reconcile when this object changes, if any.
     fn cluster(&self) -> Option<ClusterName>;
 
-    /// Whether the next round could decide otherwise than with `before`.
+    /// Whether the difference from `before` could change the result of a reconcile.
     fn differs_from(&self, before: &Self) -> bool;
 }
 
@@ -48,7 +48,7 @@ pub struct StoredChild {
 impl StoredChild {
     pub fn new(mut object: DynamicObject, kind: &ApiResource) -> Self {
         object.metadata.managed_fields = None;
-        // Objects in lists lack it.
+        // Items of a list response lack `apiVersion` and `kind`.
         object.types = Some(TypeMeta { api_version: kind.api_version.clone(), kind: kind.kind.clone() });
         let owner = object.owner_references().iter().find(|owner| owner.controller == Some(true) && owner.kind == KIND);
         let cluster = owner.and_then(|owner| ClusterName::new(object.metadata.namespace.as_deref(), &owner.name));
@@ -118,7 +118,7 @@ impl Watched for CacheCluster {
         ClusterName::new(self.metadata.namespace.as_deref(), self.metadata.name.as_deref()?)
     }
 
-    /// The status that the operator writes is no reason.
+    /// Ignores the status, which the operator writes itself.
     fn differs_from(&self, before: &Self) -> bool {
         let now = &self.metadata;
         let before = &before.metadata;
@@ -157,20 +157,20 @@ impl Watched for PersistentVolumeClaim {
 impl Watched for Event {
     const IS_INDEXED: bool = true;
 
-    /// Only those about `StatefulSet`s are watched, which have the name of their cluster.
+    /// Only events about `StatefulSet`s are watched, and a `StatefulSet` has the name of its cluster.
     fn cluster(&self) -> Option<ClusterName> {
         let about = self.regarding.as_ref()?;
         ClusterName::new(about.namespace.as_deref(), about.name.as_deref()?)
     }
 
-    /// Each attempt to create a pod repeats the event.
+    /// Ignores repeats: each attempt to create a pod emits the same event.
     fn differs_from(&self, before: &Self) -> bool {
         self.note != before.note
     }
 }
 
 impl Watched for NodeMetadata {
-    /// A change of a Kubernetes node starts no round. Changes of the pods on it do.
+    /// A change of a Kubernetes node triggers no reconcile; changes of its pods do.
     fn cluster(&self) -> Option<ClusterName> {
         None
     }

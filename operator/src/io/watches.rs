@@ -1,5 +1,5 @@
-//! Watches every CacheCluster, its children and its pods. Rounds read the objects from the stores that the watches fill, and a change of
-//! any of them starts a round.
+//! Watches every CacheCluster, its children and its pods. Reconciles read from the watch caches, and a change of any
+//! object triggers a reconcile.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -51,11 +51,11 @@ use crate::{
     },
 };
 
-/// Objects that the API server sends at once when a watch begins. All of them are in memory twice until they are stored.
+/// Page size of a watch's initial list. Each page is in memory twice until it is stored.
 const PAGE: u32 = 100;
-/// How long the first round waits for objects that only explain something. An older role may not allow to watch them.
+/// How long startup waits for the watches that only serve diagnostics. An older role may not allow them.
 const EXPLANATIONS_LIMIT: Duration = Duration::from_secs(10);
-/// A kind of child is watched once. These children have all kinds but Secrets: the operator would see those of everybody else.
+/// One child per watched kind. Secrets are not watched, because the operator would receive all others too.
 const KINDS: [Child; 8] = [
     Child::DaemonSet,
     Child::StatefulSet,
@@ -74,19 +74,19 @@ pub struct WatchCaches {
     children: BTreeMap<&'static str, Store<StoredChild>>,
     pods: WatchStore<Pod>,
     claims: WatchStore<PersistentVolumeClaim>,
-    /// Warnings about `StatefulSet`s. Only they say why a pod can't be created.
+    /// Warning events about `StatefulSet`s, the only place that says why a pod can't be created.
     warnings: WatchStore<KubernetesEvent>,
-    /// None if the operator has no right to read Kubernetes nodes.
+    /// `None` if the operator may not read Kubernetes nodes.
     kubernetes_nodes: Option<Store<NodeMetadata>>,
 }
 
-/// A change of clusters or of their objects, which the stores show already.
+/// A change of clusters or their objects, already visible in the stores.
 pub struct Change {
     pub clusters: BTreeSet<ClusterName>,
     pub cause: Cause,
 }
 
-/// From all watches. They only fill the stores while this is polled.
+/// The merged changes of all watches. The stores are only updated while this stream is polled.
 pub type Changes = SelectAll<BoxStream<'static, Change>>;
 
 impl WatchCaches {
@@ -112,14 +112,14 @@ impl WatchCaches {
         self.clusters.get(&ObjectRef::new(&cluster.name).within(&cluster.namespace))
     }
 
-    /// None if the child does not exist or lacks our labels. Secrets are not watched.
+    /// Returns a cached child, or `None` if it does not exist or lacks our labels. Secrets are never cached here.
     pub fn child(&self, child: Child, id: &Identity) -> Result<Option<Value>, serde_json::Error> {
         let Some(store) = self.children.get(child.api_kind().plural) else { return Ok(None) };
         let found = store.get(&ObjectRef::new(&child.name(&id.name)).within(&id.namespace));
         found.map(|child| child.parse()).transpose()
     }
 
-    /// Pods that have the name of a cluster in their labels.
+    /// Returns the pods that are labeled with the cluster's name.
     pub fn pods(&self, id: &Identity) -> Vec<Arc<Pod>> {
         self.pods.of_cluster(&id.cluster())
     }
@@ -135,7 +135,7 @@ impl WatchCaches {
         Warning::newest(found.into_iter().map(|event| KubernetesEvent::clone(&event)))
     }
 
-    /// Zone of a Kubernetes node, or [`NO_ZONE`] if it has none. None if the node is unknown.
+    /// Returns the zone of a Kubernetes node, [`NO_ZONE`] if it has none, or `None` if the Kubernetes node is unknown.
     pub fn zone(&self, kubernetes_node: &str) -> Option<String> {
         let node = self.kubernetes_nodes.as_ref()?.get(&ObjectRef::new(kubernetes_node))?;
         let zone = node.labels().get(ZONE_LABEL).filter(|zone| !zone.is_empty());
@@ -143,7 +143,7 @@ impl WatchCaches {
     }
 }
 
-/// Starts all watches. `events` reports a CacheCluster that can't be read, `health` a watch that fails.
+/// Starts all watches. A CacheCluster that fails to deserialize is reported to `events`, a failing watch to `health`.
 pub fn watch(
     client: &Client,
     namespace: Option<&str>,
@@ -184,7 +184,7 @@ pub fn watch(
     (WatchCaches { clusters, children: children.into(), pods, claims, warnings, kubernetes_nodes }, changes)
 }
 
-/// All namespaces, or only one.
+/// Returns an API for one namespace, or for all.
 fn scoped<K>(client: &Client, namespace: Option<&str>) -> Api<K>
 where
     K: Resource<DynamicType = (), Scope = NamespaceResourceScope>,
@@ -199,12 +199,12 @@ fn pages() -> Config {
     Config::default().page_size(PAGE)
 }
 
-/// Only objects that have our label.
+/// Selects only objects with the operator's label.
 fn ours() -> Config {
     pages().labels(&format!("app.kubernetes.io/managed-by={MANAGER}"))
 }
 
-/// A watch that fails begins again, after longer and longer pauses.
+/// Restarts a failed watch with exponential backoff.
 fn working<K: Send + 'static>(
     events: impl Stream<Item = watcher::Result<Event<K>>> + Send + 'static,
 ) -> impl Stream<Item = Event<K>> + Send + 'static {
@@ -219,7 +219,7 @@ fn reported_to<K: Send + 'static>(
 ) -> impl Stream<Item = Event<K>> + Send + 'static {
     let health = health.clone();
     working(events.inspect(move |event| match event {
-        // It comes before each attempt.
+        // `Init` precedes every attempt, so it does not prove that the watch works.
         Ok(Event::Init) => {}
         Ok(_) => drop(health.seen(kind, None, Instant::now())),
         Err(error) => {
@@ -240,14 +240,14 @@ fn convert<K, L>(event: Event<K>, object: impl FnOnce(K) -> L) -> Event<L> {
     }
 }
 
-/// The rest of a Kubernetes node's metadata is large and changes all the time.
+/// Strips annotations and managed fields, which are large and change constantly.
 fn only_labels(mut node: NodeMetadata) -> NodeMetadata {
     node.metadata.managed_fields = None;
     node.metadata.annotations = None;
     node
 }
 
-/// Fills a store. Changes that matter are added to `changes`.
+/// Feeds a watch into a new store, and adds its relevant changes to `changes`.
 fn follow<K: Watched>(events: impl Stream<Item = Event<K>> + Send + 'static, changes: &mut Changes) -> WatchStore<K> {
     let (store, mut writer) = watch_store();
     let all = events.map(move |event| Change { clusters: writer.apply(&event), cause: K::CAUSE });

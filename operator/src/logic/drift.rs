@@ -1,14 +1,14 @@
-//! Finds manual changes of children: does a live object differ from the manifest that the operator rendered (rule O14, only differences)?
+//! Drift detection: compares a live child with the manifest that the operator rendered (rule O14, only differences).
 //!
-//! Only rendered fields count, because the API server and other controllers fill in more. Values are compared by
-//! meaning, as the API server writes some in another way: `0.5` CPUs as `500m`, `1024Mi` as `1Gi`.
+//! Only rendered fields count, because the API server and other controllers add more. Values are compared semantically,
+//! because the API server normalizes some: `0.5` CPUs to `500m`, `1024Mi` to `1Gi`.
 //!
-//! A field that the operator no longer renders would go unnoticed. So each manifest has an annotation with a hash of
-//! all that was rendered. Example: the spec drops its `nodeSelector`. Every field that is still rendered equals the
-//! live one, but the hash differs, so the object is applied again, and server-side apply removes the selector.
+//! A field that the operator no longer renders would go unnoticed, so each manifest has an annotation with a hash of
+//! all rendered fields. Example: the spec drops its `nodeSelector`. Every field that is still rendered equals the live
+//! one, but the hash differs, so the object is applied again, and server-side apply removes the selector.
 //!
-//! A mutating webhook may change what the operator applies, such as the registry of an image. Applying it again would
-//! change nothing, for ever. So the API server's answer is remembered, and a live object that equals it is left alone.
+//! A mutating webhook may change an applied object, such as the registry of an image, which would look like permanent
+//! drift. So the API server's response is remembered, and a live object that equals it is left alone.
 
 use serde_json::{Map, Value};
 use sha2::{Digest, Sha256};
@@ -67,7 +67,7 @@ fn hash_value(value: &Value, hasher: &mut Sha256) {
 
 /// Path of the first rendered field that is missing or different in the live object, such as `.spec.ports[redis].port`.
 pub fn first_difference(rendered: &Value, live: &Value) -> Option<String> {
-    // Nearly always nothing differs, and that is known without a copy of the manifest.
+    // Fast path: usually nothing differs, and checking that needs no copy of the manifest.
     compare(rendered, live, "")?;
     let rendered_hash =
         |value: &Value| value.get("metadata")?.get("annotations")?.get(RENDERED_HASH_ANNOTATION).cloned();
@@ -78,14 +78,14 @@ pub fn first_difference(rendered: &Value, live: &Value) -> Option<String> {
         }
         value
     };
-    // The hash differs whenever any field does, so it is named only where nothing else differs.
+    // The hash differs whenever any field does, so report it only if nothing else differs.
     compare(&without_hash(rendered), live, "").or_else(|| {
         (rendered_hash(rendered) != rendered_hash(live))
             .then(|| format!(".metadata.annotations.{RENDERED_HASH_ANNOTATION}"))
     })
 }
 
-/// Whether the API server has stored something else than it was sent, because of a webhook.
+/// Whether a mutating webhook changed the object between request and storage.
 pub fn was_changed(mut sent: Value, stored: &Value) -> bool {
     if let Some(metadata) = sent.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.remove("resourceVersion");
@@ -100,7 +100,7 @@ pub fn is_as_stored(rendered: &Value, stored: &Value, live: &Value) -> bool {
         && first_difference(&with_values_of(stored, rendered), live).is_none()
 }
 
-/// The fields of a manifest with the values that were stored for them.
+/// Projects `stored` onto the fields that are present in `rendered`.
 fn with_values_of(stored: &Value, rendered: &Value) -> Value {
     match (rendered, stored) {
         (Value::Object(fields), Value::Object(stored)) => fields

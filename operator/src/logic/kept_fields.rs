@@ -1,5 +1,5 @@
-//! What the operator keeps in memory of the objects that it watches. The rest is most of their size: a thousand caches have ten thousand
-//! objects.
+//! Strips watched objects down to the fields that the operator needs. The rest is most of their size, and a thousand
+//! caches have ten thousand objects.
 
 use k8s_openapi::{
     api::{
@@ -16,7 +16,8 @@ use super::{
 };
 use crate::crd::{CacheCluster, GROUP};
 
-/// Who owns which fields is kept (rule O4, number of nodes), but not who owns what is in them.
+/// Keeps the ownership of the spec's top-level fields (rule O4, number of nodes), and drops the rest of
+/// `managedFields`.
 pub fn of_cluster(mut cluster: CacheCluster) -> CacheCluster {
     let mut owners = cluster.metadata.managed_fields.take().unwrap_or_default();
     owners.retain(|owner| owner.subresource.as_deref() != Some("status"));
@@ -33,7 +34,7 @@ fn of_owner(owner: ManagedFieldsEntry) -> ManagedFieldsEntry {
     ManagedFieldsEntry { fields_v1: Some(FieldsV1(Value::Object(kept))), ..owner }
 }
 
-/// Everything that [`PodState`] needs, and all annotations that the operator writes.
+/// Keeps the fields that [`PodState`] needs, and the operator's annotations.
 pub fn of_pod(pod: Pod) -> Pod {
     let volumes = data_volume(&pod).map(|volume| vec![volume.clone()]);
     let status = pod.status.unwrap_or_default();
@@ -71,7 +72,7 @@ pub fn of_pod(pod: Pod) -> Pod {
     }
 }
 
-/// Whether a cluster's next round could decide otherwise. The status of a pod also changes with each attempt to pull its image.
+/// Whether a pod's change could affect a reconcile. Filters out noise, such as each attempt to pull an image.
 pub fn pod_has_changed(before: &Pod, now: &Pod) -> bool {
     let state = |pod: &Pod| PodState { resource_version: String::new(), ..PodState::of(pod) };
     let old = &before.metadata;
@@ -79,14 +80,14 @@ pub fn pod_has_changed(before: &Pod, now: &Pod) -> bool {
     old.labels != new.labels || old.owner_references != new.owner_references || state(before) != state(now)
 }
 
-/// Only the bulk of its metadata is dropped.
+/// Drops `managedFields` and annotations.
 pub fn of_claim(mut claim: PersistentVolumeClaim) -> PersistentVolumeClaim {
     claim.metadata.managed_fields = None;
     claim.metadata.annotations = None;
     claim
 }
 
-/// What it is about, its text, and when it was last repeated.
+/// Keeps the event's subject, message and last timestamp.
 pub fn of_event(event: Event) -> Event {
     Event {
         metadata: ObjectMeta {

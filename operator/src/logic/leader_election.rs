@@ -1,9 +1,9 @@
-//! Decides which one of several operator processes is the leader (rule O7, leader and live reads).
+//! Leader election decisions (rule O7, leader and live reads).
 //!
-//! The leader renews a Lease every few seconds. Another process takes it over when it has seen no renewal for the whole
-//! duration of the Lease, by its own clock: clocks of different machines are never compared. Example with 15 s: the
-//! leader dies at 12:00:00, right after a renewal. Another process notices the last renewal at 12:00:02, and takes over
-//! at 12:00:17. A leader that cannot renew for 10 s has stopped by then.
+//! The leader renews a Lease every few seconds. Another process takes over when it has seen no renewal for the Lease's
+//! whole duration, by its own clock: clocks of different machines are never compared. Example with 15 s: the leader
+//! dies at 12:00:00, right after a renewal. Another process sees that renewal at 12:00:02, and takes over at 12:00:17.
+//! A leader that cannot renew for 10 s has stopped by then.
 
 use std::time::Duration;
 

@@ -9,7 +9,8 @@
 //!
 //! [`preview`] says what the plan for another spec would do.
 //!
-//! [`queue`] chooses the cluster that is reconciled next, and [`kept_fields`] what is kept in memory of each watched object.
+//! [`queue`] chooses the cluster that is reconciled next, and [`kept_fields`] what is kept in memory of each watched
+//! object.
 
 pub mod autoscale;
 pub mod children;

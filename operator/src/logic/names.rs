@@ -11,13 +11,13 @@ use crate::crd::{API_VERSION, CacheCluster, CacheClusterSpec, KIND};
 
 /// Value of `app.kubernetes.io/managed-by`, and the field manager of every write.
 pub const MANAGER: &str = "mizuya-operator";
-/// Label of a pod whose node was drained. The disruption budget ignores such a pod, so that it can be evicted while the
-/// budget protects all others (see [`super::plan::rolling_restart`]).
+/// Label of a pod whose node has been drained. The disruption budget ignores such a pod, so it can be evicted while all
+/// others stay protected (see [`super::plan::rolling_restart`]).
 pub const HANDED_OVER_LABEL: &str = "cache.mizuya.dev/handed-over";
 /// Annotation on a CacheCluster: a new value restarts the nodes.
 pub const RESTARTED_AT_ANNOTATION: &str = "cache.mizuya.dev/restartedAt";
-/// Annotation on a CacheCluster: a new value replaces the nodes' CA, certificates and gossip key. The operator's Secret
-/// has the value for which it did that last.
+/// Annotation on a CacheCluster: a new value rotates the CA, the certificates and the gossip key. The operator's Secret
+/// records the last value that was acted on.
 pub const ROTATED_AT_ANNOTATION: &str = "cache.mizuya.dev/rotatedAt";
 /// Annotation on the `StatefulSet`: `spec.mode` when it was last written.
 pub const MODE_ANNOTATION: &str = "cache.mizuya.dev/mode";
@@ -27,9 +27,9 @@ pub const TEMPLATE_ANNOTATION: &str = "cache.mizuya.dev/template";
 pub const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 /// Annotation on a pod: the zone of its Kubernetes node, or [`NO_ZONE`] (rule O13, zones).
 pub const ZONE_ANNOTATION: &str = "cache.mizuya.dev/zone";
-/// Value of [`ZONE_ANNOTATION`] where the Kubernetes node has no zone. No label can have this value.
+/// Value of [`ZONE_ANNOTATION`] if the Kubernetes node has no zone. It is not a valid label value, so it can't collide.
 pub const NO_ZONE: &str = "-";
-/// Annotation on a pod: for which settings and Secrets its kubelet was made to update the mounted files.
+/// Annotation on a pod, changed to make the kubelet refresh the mounted settings and Secrets.
 pub const REFRESHED_ANNOTATION: &str = "cache.mizuya.dev/refreshed";
 /// Annotation on the pod template: hash of the settings that need a restart.
 pub const SETTINGS_HASH_ANNOTATION: &str = "cache.mizuya.dev/settings";
@@ -37,21 +37,21 @@ pub const SETTINGS_HASH_ANNOTATION: &str = "cache.mizuya.dev/settings";
 pub const TEMPLATE_VERSION_ANNOTATION: &str = "cache.mizuya.dev/template-version";
 /// Kubernetes sets this label on each pod of a `StatefulSet`: the revision of the template that the pod matches.
 pub const REVISION_LABEL: &str = "controller-revision-hash";
-/// Annotation of a pod that is being resized in place: `REVISION/START`, with the start in seconds since 1970.
+/// Annotation on a pod that is being resized in place: `REVISION/START`, with the start as Unix time in seconds.
 pub const RESIZING_ANNOTATION: &str = "cache.mizuya.dev/resizing";
 /// Annotation of the `StatefulSet` of a stopped cache: how many pods it had (rule O32, stopping).
 pub const STOPPED_REPLICAS_ANNOTATION: &str = "cache.mizuya.dev/stopped-replicas";
-/// On the pod that reads changes, while `loads.maxAge` is set.
+/// Annotation on the invalidation pod while `loads.maxAge` is set.
 pub const MARKS_ANNOTATION: &str = "cache.mizuya.dev/marks";
 /// Name of the cache node's container, and value of `app.kubernetes.io/component`.
 pub const CONTAINER: &str = "node";
-/// The same for the pod that reads changes from a database.
+/// Container name and `app.kubernetes.io/component` of the invalidation pod.
 pub const INVALIDATION: &str = "invalidation";
 
 /// One Kubernetes object that a CacheCluster owns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub enum Child {
-    /// Identity of the pods, without any rights.
+    /// Identity of the pods, without any permissions.
     ServiceAccount,
     /// CA and client certificate of the operator.
     OperatorSecret,
@@ -65,23 +65,23 @@ pub enum Child {
     ClientService,
     /// Service for the ports of `spec.origins` that includes pods that are not ready.
     OriginsService,
-    /// Limits who can reach the nodes, and allows all that they need.
+    /// Restricts who can reach the nodes, and allows the traffic that they need.
     NetworkPolicy,
     /// Limits how many pods `kubectl drain` and others may evict.
     DisruptionBudget,
     /// Runs the pods.
     StatefulSet,
-    /// Runs the pods instead, with `placement.perNode`.
+    /// Runs the pods with `placement.perNode`.
     DaemonSet,
-    /// `NetworkPolicy` of the pod that reads changes from a database.
+    /// `NetworkPolicy` of the invalidation pod.
     InvalidationPolicy,
-    /// Identity of the pod that reads changes from a database, without any rights.
+    /// Identity of the invalidation pod, without any permissions.
     InvalidationAccount,
-    /// `Deployment` that runs this pod.
+    /// `Deployment` of the invalidation pod.
     Invalidation,
 }
 
-/// How the API server addresses a kind of object.
+/// The API group, version and names of a kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ApiKind {
     /// API group, empty for the core group.
@@ -95,7 +95,7 @@ pub struct ApiKind {
 }
 
 impl Child {
-    /// In the order in which they are created: what pods need comes before the pods.
+    /// All children in creation order: dependencies of the pods come first.
     pub const ALL: [Self; 14] = [
         Self::ServiceAccount,
         Self::OperatorSecret,
@@ -128,7 +128,6 @@ impl Child {
         }
     }
 
-    /// Where the API server keeps it.
     pub fn api_kind(self) -> ApiKind {
         let (group, version, kind, plural) = match self {
             Self::ServiceAccount | Self::InvalidationAccount => ("", "v1", "ServiceAccount", "serviceaccounts"),
@@ -151,7 +150,7 @@ impl Child {
         format!("{} {}", self.api_kind().kind, self.name(cluster))
     }
 
-    /// Whether a CacheCluster with this spec has it. The disruption budget counts as one that it always has.
+    /// Whether this spec needs the child. Always true for the disruption budget.
     pub fn is_part_of(self, spec: &CacheClusterSpec) -> bool {
         match self {
             Self::InvalidationAccount | Self::Invalidation => spec.invalidation.is_some(),
@@ -164,18 +163,18 @@ impl Child {
         }
     }
 
-    /// Whether it runs the nodes' pods.
+    /// Whether the child runs the nodes' pods.
     pub fn is_workload(self) -> bool {
         matches!(self, Self::StatefulSet | Self::DaemonSet)
     }
 
-    /// Secrets are not rendered from the spec: see [`super::plan::rotation`].
+    /// Whether the child is a Secret. Secrets are not rendered from the spec: see [`super::plan::rotation`].
     pub fn is_secret(self) -> bool {
         matches!(self, Self::OperatorSecret | Self::SecuritySecret)
     }
 }
 
-/// Where a CacheCluster is, whether it exists or not.
+/// The namespace and name of a CacheCluster, which may no longer exist.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterName {
     pub namespace: String,
@@ -183,32 +182,28 @@ pub struct ClusterName {
 }
 
 impl ClusterName {
-    /// None without a namespace.
+    /// Returns `None` if there is no namespace.
     pub fn new(namespace: Option<&str>, name: &str) -> Option<Self> {
         Some(Self { namespace: namespace?.to_owned(), name: name.to_owned() })
     }
 }
 
-/// What identifies a CacheCluster, and the names that follow from it.
+/// The identity of a CacheCluster, from which all other names are derived.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// `metadata.name`.
     pub name: String,
-    /// `metadata.namespace`.
     pub namespace: String,
-    /// `metadata.uid`: differs from that of a deleted CacheCluster of the same name.
+    /// Distinguishes this CacheCluster from a deleted one of the same name.
     pub uid: String,
 }
 
 impl Identity {
-    /// Reads it from the object's metadata.
     pub fn of(cluster: &CacheCluster) -> Self {
         let part = |value: &Option<String>| value.clone().unwrap_or_default();
         let meta = &cluster.metadata;
         Self { name: part(&meta.name), namespace: part(&meta.namespace), uid: part(&meta.uid) }
     }
 
-    /// Where it is.
     pub fn cluster(&self) -> ClusterName {
         ClusterName { namespace: self.namespace.clone(), name: self.name.clone() }
     }
@@ -241,17 +236,17 @@ impl Identity {
         spec.origins.iter().map(|origin| (origin.name.clone(), format!("{scheme}://{host}:{}", origin.port))).collect()
     }
 
-    /// As the nodes' setting `cluster_name`.
+    /// Returns the value of the nodes' setting `cluster_name`.
     pub fn cluster_name(&self) -> String {
         format!("{}/{}", self.namespace, self.name)
     }
 
-    /// None if the pod belongs to something else.
+    /// Parses a pod's ordinal. Returns `None` if the pod is not from this cluster.
     pub fn ordinal_of_pod(&self, pod: &str) -> Option<u32> {
         pod.strip_prefix(&self.name)?.strip_prefix('-')?.parse().ok()
     }
 
-    /// None if the member's name is not one of this cluster.
+    /// Parses a member's ordinal. Returns `None` if the member is not from this cluster.
     pub fn ordinal_of_member(&self, member: &str) -> Option<u32> {
         let (pod, domain) = member.split_once('.')?;
         (domain == self.peers_domain()).then(|| self.ordinal_of_pod(pod)).flatten()
@@ -262,7 +257,7 @@ impl Identity {
         self.labels_of(CONTAINER)
     }
 
-    /// Labels of the pods that are this part of the cluster.
+    /// Returns the labels for one component of the cluster.
     pub fn labels_of(&self, component: &str) -> BTreeMap<String, String> {
         let label = |key: &str, value: &str| (format!("app.kubernetes.io/{key}"), value.to_owned());
         BTreeMap::from([
@@ -279,7 +274,7 @@ impl Identity {
         labels.join(",")
     }
 
-    /// Metadata of a child, with the CacheCluster as its controller: Kubernetes deletes the child with it.
+    /// Builds a child's metadata. The owner reference makes Kubernetes delete the child with the CacheCluster.
     pub fn metadata(&self, child: Child) -> ObjectMeta {
         ObjectMeta {
             name: Some(child.name(&self.name)),
@@ -295,7 +290,7 @@ impl Identity {
         controller_uid(metadata) == Some(&self.uid)
     }
 
-    /// For the metadata of a child.
+    /// Builds the controller reference for a child.
     pub fn owner(&self) -> OwnerReference {
         OwnerReference {
             api_version: API_VERSION.to_owned(),
@@ -308,7 +303,7 @@ impl Identity {
     }
 }
 
-/// UID of the object that controls this one.
+/// Returns the UID of the object's controlling owner.
 pub(crate) fn controller_uid(metadata: &ObjectMeta) -> Option<&str> {
     let owners = metadata.owner_references.as_ref()?;
     owners.iter().find(|owner| owner.controller == Some(true)).map(|owner| owner.uid.as_str())

@@ -1,21 +1,21 @@
 //! How this operator was installed, and on which Kubernetes, as far as decisions depend on it.
 
-/// Oldest minor version of Kubernetes 1 that works: the first with validating admission policies switched on.
+/// Oldest supported minor version of Kubernetes 1: the first with validating admission policies enabled by default.
 pub const OLDEST_KUBERNETES: u32 = 30;
 
-/// Constant while the process runs.
+/// Facts about the installation, constant while the process runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OperatorFacts {
     /// Image for nodes of clusters that name none (rule O26, image names).
     pub node_image: String,
     /// Namespace that the operator's own pod runs in. The `NetworkPolicy` lets it reach the nodes from there.
     pub namespace: String,
-    /// Only an operator for all namespaces has the right to read Kubernetes nodes, and with them their zones.
+    /// Whether the operator may read Kubernetes nodes and their zones. Only a cluster-wide operator may.
     pub reads_nodes: bool,
 }
 
-/// Image of the nodes that was released together with an operator's image: both are in one folder of one registry and
-/// have the same tag (rule O26, image names). The error says how to fix it.
+/// Derives the node image from the operator's image: same registry, path and tag (rule O26, image names). The error
+/// names the fix.
 pub fn node_image_of(operator: &str) -> Result<String, String> {
     let (folder, name) = operator.rsplit_once('/').map_or(("", operator), |(folder, name)| (folder, name));
     let explain = |why: &str| {
@@ -32,7 +32,8 @@ pub fn node_image_of(operator: &str) -> Result<String, String> {
     Ok(format!("{folder}{slash}{prefix}node{tag}"))
 }
 
-/// Whether the operator works on this version of Kubernetes, as the API server reports it: `1` and `34`, or `30+`.
+/// Checks that the Kubernetes version is supported. The arguments are as the API server reports them: `1` and `34`, or
+/// `30+`.
 pub fn check_kubernetes(major: &str, minor: &str) -> Result<(), String> {
     let digits = minor.trim_end_matches(|c: char| !c.is_ascii_digit());
     match (major, digits.parse::<u32>()) {

@@ -1,7 +1,7 @@
-//! Says what a change of the spec will do, before it is applied (rule O36, previews).
+//! Previews the effects of a spec change before it is applied (rule O36, previews).
 //!
-//! `status.plan` and `kubectl mizuya plan` both show this. It describes the first reconcile of the real planner, and
-//! looks ahead with the planner's own checks.
+//! `status.plan` and `kubectl mizuya plan` both show the result. It describes the first reconcile of the real planner,
+//! and predicts later steps with the planner's own checks.
 
 use mizuya_wire::{settings::Environments, wording::counted};
 use serde_json::Value;
@@ -26,7 +26,7 @@ use super::{
 };
 use crate::crd::{ChangeKind, PlannedChange};
 
-/// The effects of the observed spec once it is not paused. Empty if the cache matches it.
+/// Returns the effects that the observed spec would have if it were not paused. Empty if the cache matches it.
 pub fn preview(observed: &Observed) -> Vec<PlannedChange> {
     let mut observed = observed.clone();
     let kubernetes = &mut observed.kubernetes;
@@ -56,7 +56,7 @@ struct Preview<'a> {
 }
 
 impl Preview<'_> {
-    /// The nodes now, and after the change.
+    /// Returns the layouts before and after the change.
     fn layouts(&self) -> Option<(Layout, Layout)> {
         let kubernetes = &self.observed.kubernetes;
         let before = Layout { nodes: kubernetes.current_replicas(), budget: kubernetes.template_budget()? };
@@ -68,7 +68,7 @@ impl Preview<'_> {
         if let Progress::Blocked { reason, message } = &self.plan.progress {
             return Some(change(ChangeKind::Blocked, format!("{reason}: {message}")));
         }
-        // The planner checks a scale-down only after a new template.
+        // The planner would only check the scale-down after the new template is applied, so check it here.
         let (_, after) = self.layouts().filter(|(before, after)| after.nodes < before.nodes)?;
         let shortfall = capacity::check(self.observed, after).err()?;
         let fix = "Raise the memory, raise replicas, or allow evictions with scaleDown.allowEviction";
@@ -182,7 +182,7 @@ impl Preview<'_> {
         if before.nodes == after.nodes && copies == new_copies {
             return None;
         }
-        // Each node that stays has this share of the entries before, and needs that share after. New nodes have none.
+        // Estimate the share of the entries that the remaining nodes already have and keep. Everything else moves.
         let share = |copies: u32, layout: Layout| f64::from(copies) / f64::from(layout.nodes);
         let kept = f64::from(before.nodes.min(after.nodes)) * share(copies, before).min(share(new_copies, after));
         let moved = self.bytes() as f64 / f64::from(copies) * (f64::from(new_copies) - kept);

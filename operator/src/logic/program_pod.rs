@@ -1,11 +1,11 @@
-//! The pod of a program that needs no rights on its machine: the operator itself, or the reader of a database's changes.
+//! The unprivileged pod spec that the operator and the invalidation pod share.
 
 use serde_json::{Value, json};
 
 /// User and group that the process runs as.
 pub const USER: i64 = 65_532;
 
-/// Its spec. Callers add what only their program needs.
+/// Builds the base pod spec, which callers extend.
 pub fn spec(name: &str, image: &str, service_account: &str, http_port: i32) -> Value {
     let probe =
         |path: &str| json!({ "httpGet": { "path": path, "port": "http" }, "periodSeconds": 5, "timeoutSeconds": 5 });

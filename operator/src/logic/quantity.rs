@@ -3,7 +3,7 @@
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde_json::Value;
 
-/// A quantity in a manifest, in thousandths.
+/// Parses a quantity in a manifest, in thousandths.
 pub fn thousandths(value: &Value) -> Option<i128> {
     match value {
         Value::String(text) => parse(text),

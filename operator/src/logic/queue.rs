@@ -1,11 +1,12 @@
-//! Which cluster is reconciled next, and when (rule O29, queue order).
+//! The work queue: which cluster is reconciled next, and when (rule O29, queue order).
 //!
-//! A change that a watch shows starts a round of its cluster. What no watch shows, such as the progress of a drain, is found by *looks*:
-//! rounds that only a timer starts. A round that finds something new is followed by a look after a second. While looks find the same, each
-//! waits twice as long as the one before, up to a minute, or longer if there are many clusters.
+//! A watch event triggers a reconcile of its cluster. Changes that no watch shows, such as the progress of a drain, are
+//! found by timer-driven resyncs. A reconcile with a new result is followed by a resync after one second. While the
+//! result stays the same, the interval doubles up to a minute, or more if there are many clusters.
 //!
-//! Example: a quota keeps the pods of 1,000 clusters from being created. They are looked at in turn, five a second, and less often once
-//! they are stalled. A user creates another cluster. It goes first, and there is a free place for it even if each look takes seconds.
+//! Example: a quota keeps the pods of 1,000 clusters from being created. They are resynced in turn, five per second,
+//! and less often once they are stalled. A user then creates another cluster. It has priority, and finds a free slot
+//! even if each resync takes seconds.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -13,33 +14,33 @@ use std::{
     time::Duration,
 };
 
-/// The first look after a round that found something new.
+/// Resync delay after a reconcile with a new result.
 const FIRST_WAIT: Duration = Duration::from_secs(1);
-/// Between two looks at a cluster that stays as it is, unless there are many.
+/// Maximum resync interval of an unchanged cluster, unless there are many clusters.
 const LONGEST_WAIT: Duration = Duration::from_mins(1);
-/// Between two looks at a stalled cluster that has no node to ask. They only find changed Secrets and events of pods.
+/// Resync interval of a stalled cluster without running nodes. Such resyncs only detect changed Secrets and pod events.
 const WAIT_WITHOUT_NODES: Duration = Duration::from_mins(10);
-/// Between two looks at any clusters that stay as they are. So a large fleet needs no more CPU than one of 300.
+/// Average spacing between resyncs of unchanged clusters. It caps the CPU use of a large fleet at that of 300 clusters.
 const SPACING: Duration = Duration::from_millis(200);
-/// Changes of objects come in groups, such as all that a round has written. One round is enough for them.
+/// Debounce for object changes, which arrive in bursts, such as all writes of one reconcile.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// What starts a round. The first goes before the others.
+/// The trigger of a reconcile, in descending priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cause {
     /// A user has created, changed or deleted the CacheCluster.
     Spec,
-    /// Kubernetes or somebody else has changed one of its objects.
+    /// A child or pod has changed.
     Objects,
-    /// It is time to look.
+    /// The resync timer has fired.
     Timer,
 }
 
 impl Cause {
     const ALL: [Self; 3] = [Self::Spec, Self::Objects, Self::Timer];
 
-    /// A round begins only if fewer than this many run. The remaining places are for those that go before it: a round takes seconds if
-    /// nodes don't answer.
+    /// Returns the concurrency limit for this priority. The remaining slots are reserved for higher priorities, because
+    /// a reconcile takes seconds if nodes don't answer.
     const fn places(self) -> usize {
         match self {
             Self::Spec => 32,
@@ -48,44 +49,44 @@ impl Cause {
         }
     }
 
-    /// From when a round may begin that something starts now.
+    /// Returns the earliest start of a reconcile that is triggered at `now`.
     fn earliest(self, now: Duration) -> Duration {
         if self == Self::Objects { now + PAUSE } else { now }
     }
 }
 
-/// What a round has found.
+/// The result of a reconcile, for scheduling the next one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Findings {
-    /// Differs if the status or the error does.
+    /// Hash of the status or the error, to detect a changed result.
     pub fingerprint: u64,
     pub outlook: Outlook,
 }
 
-/// What the next look may find.
+/// The requeue policy after a reconcile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outlook {
-    /// Something is under way.
+    /// A change is in progress.
     Unfinished,
     /// The cluster matches its spec.
     AtRest,
-    /// No node runs, and the status says why. Only a pod can change that, which a watch shows.
+    /// No node runs, and the status says why. Only a pod change can end that, and a watch will report it.
     StalledWithoutNodes,
 }
 
-/// All clusters. Times are counted from the start of the process.
+/// The queue of all clusters. Times are measured from the start of the process.
 pub struct Queue<C> {
     clusters: HashMap<C, Entry>,
-    /// Those that wait, by their cause, with the time from which they may run.
+    /// Waiting clusters by cause, ordered by the time from which they may run.
     waiting: [BTreeSet<(Duration, C)>; Cause::ALL.len()],
     running: usize,
 }
 
 struct Entry {
     state: State,
-    /// None before the first round.
+    /// The last result. `None` before the first reconcile.
     found: Option<Findings>,
-    /// Between the last round and the next look.
+    /// The current resync interval.
     wait: Duration,
 }
 
@@ -102,7 +103,7 @@ impl<C> Default for Queue<C> {
 }
 
 impl<C: Clone + Eq + Hash + Ord> Queue<C> {
-    /// The cluster needs a round. If one runs, another follows.
+    /// Schedules a reconcile. If one is running for this cluster, another follows it.
     pub fn wake(&mut self, cluster: C, cause: Cause, now: Duration) {
         let until = cause.earliest(now);
         match self.clusters.get_mut(&cluster) {
@@ -125,7 +126,7 @@ impl<C: Clone + Eq + Hash + Ord> Queue<C> {
         self.waiting[cause as usize].insert((until, cluster));
     }
 
-    /// The cluster whose round begins now. None if nobody's turn has come, or too many run.
+    /// Starts the next due reconcile. Returns `None` if none is due, or the concurrency limit is reached.
     pub fn next(&mut self, now: Duration) -> Option<C> {
         let open = Cause::ALL.into_iter().filter(|cause| self.running < cause.places());
         let is_due = |cause: &Cause| self.waiting[*cause as usize].first().is_some_and(|(until, _)| *until <= now);
@@ -138,13 +139,13 @@ impl<C: Clone + Eq + Hash + Ord> Queue<C> {
         Some(cluster)
     }
 
-    /// When [`Self::next`] may return a cluster if nothing happens before.
+    /// Returns the earliest time at which [`Self::next`] can return a cluster, barring new events.
     pub fn next_at(&self) -> Option<Duration> {
         let open = Cause::ALL.into_iter().filter(|cause| self.running < cause.places());
         open.filter_map(|cause| self.waiting[cause as usize].first().map(|(until, _)| *until)).min()
     }
 
-    /// A round has ended. `random` spreads the looks at many clusters over time.
+    /// Records the result of a reconcile, and schedules the next one. `random` adds jitter.
     pub fn ended(&mut self, cluster: C, found: Findings, now: Duration, random: u32) {
         self.running -= 1;
         let longest = LONGEST_WAIT.max(SPACING * self.clusters.len() as u32);
@@ -152,7 +153,7 @@ impl<C: Clone + Eq + Hash + Ord> Queue<C> {
         entry.wait = match entry.found {
             _ if found.outlook == Outlook::StalledWithoutNodes => WAIT_WITHOUT_NODES.max(longest),
             Some(before) if before == found => (entry.wait * 2).min(longest),
-            // It was at rest before this process started.
+            // The cluster was already in steady state before this process started.
             None if found.outlook == Outlook::AtRest => longest,
             _ => FIRST_WAIT,
         };
@@ -165,7 +166,7 @@ impl<C: Clone + Eq + Hash + Ord> Queue<C> {
         self.waiting[cause as usize].insert((until, cluster));
     }
 
-    /// A round has found that the cluster no longer exists.
+    /// Ends a reconcile that found the cluster deleted.
     pub fn gone(&mut self, cluster: C, now: Duration) {
         self.running -= 1;
         let entry = self.clusters.remove(&cluster);
@@ -175,7 +176,7 @@ impl<C: Clone + Eq + Hash + Ord> Queue<C> {
     }
 }
 
-/// Up to a fifth shorter or longer.
+/// Adds up to 20 % of jitter in either direction.
 fn spread(wait: Duration, random: u32) -> Duration {
     let millis = wait.as_millis() as u64;
     Duration::from_millis(millis - millis / 5 + u64::from(random) % (millis * 2 / 5))
@@ -191,7 +192,7 @@ mod tests {
         Duration::from_secs(seconds)
     }
 
-    /// 1,000 clusters that wait for something, each looked at a few times.
+    /// A queue of 1,000 clusters that are due for a resync.
     fn fleet() -> Queue<u32> {
         let mut queue = Queue::default();
         for cluster in 0..1000 {
@@ -269,7 +270,7 @@ mod tests {
         assert!(queue.clusters.is_empty() && queue.next_at().is_none());
     }
 
-    /// Nobody is forgotten, and a fleet that waits costs five rounds a second.
+    /// No cluster starves, and a waiting fleet costs five reconciles per second.
     #[test]
     fn a_fleet_that_waits_is_looked_at_in_turn() {
         let mut queue = fleet();

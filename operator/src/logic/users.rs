@@ -1,16 +1,16 @@
-//! Whether the users that the spec names are those who can be clients. A name that was mistyped must not go unnoticed.
+//! Cross-checks the user names in the spec with the users in the Secret, to catch typos.
 
 use std::collections::BTreeSet;
 
 use crate::crd::{Auth, CacheClusterSpec};
 
-/// Users that may do nothing, because the spec has permissions, but none for them.
+/// Returns the users that are locked out, because the spec has ACL rules but none for them.
 pub fn without_permissions<'a>(auth: &Auth, users: &'a BTreeSet<String>) -> Vec<&'a String> {
     let has_rules = |user: &&String| auth.permissions.is_empty() || auth.permissions.contains_key(*user);
     users.iter().filter(|user| !has_rules(user)).collect()
 }
 
-/// What differs, and how to fix it. None if the spec names no users.
+/// Describes each mismatch with its fix. Returns `None` if the spec names no users.
 pub fn differences(spec: &CacheClusterSpec, users: &BTreeSet<String>) -> Option<Vec<String>> {
     let permissions = spec.auth.iter().flat_map(|auth| auth.permissions.keys());
     let limits = spec.client_limits.commands_per_second.keys();

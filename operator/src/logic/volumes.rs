@@ -1,8 +1,8 @@
-//! How large the nodes' volumes are, and how large they have to be (rule O16, volume sizes).
+//! Computes the actual and the required size of the nodes' volumes (rule O16, volume sizes).
 //!
-//! A node writes each snapshot beside the one before, so two of them must fit. A snapshot has at most the entries that fit into the
-//! node's memory. So the volumes of a new cache follow from its memory limit. From then on only `storage.size` enlarges
-//! them: a change of the memory should not ask for new volumes by itself.
+//! A node writes each snapshot next to the previous one, so two must fit. A snapshot is at most as large as the node's
+//! memory for entries, so the volumes of a new cache are sized from its memory limit. After that only `storage.size`
+//! expands them: changing the memory should not provision storage as a side effect.
 
 use k8s_openapi::{api::core::v1::PersistentVolumeClaim, apimachinery::pkg::api::resource::Quantity};
 use mizuya_wire::settings::parse_bytes;
@@ -14,14 +14,14 @@ use super::{
 };
 use crate::crd::CacheClusterSpec;
 
-/// Volumes of a new cache have so many times the memory limit of a node. That is enough for two snapshots, and for a damaged one that
-/// was set aside.
+/// Default volume size as a multiple of the memory limit: enough for two snapshots, plus a corrupt one that was set
+/// aside.
 const TIMES_MEMORY: u64 = 3;
-/// Smallest size that is chosen.
+/// Minimum default volume size.
 const MIN_GIB: u64 = 1;
-/// Entries take at most this share of the memory limit unless `memory.maxMemory` says another size.
+/// Default share of the memory limit for entries, used if `memory.maxMemory` is unset.
 const ENTRIES_PERCENT: u64 = 70;
-/// For the topology and the file system.
+/// Space reserved for the topology file and file system overhead.
 const RESERVE: u64 = 64 << 20;
 
 /// The volume claim of one pod.
@@ -31,27 +31,26 @@ pub struct Claim {
     pub uid: String,
     /// UIDs of its owners.
     pub owners: Vec<String>,
-    /// It was deleted, and goes when no pod uses it.
+    /// The claim was deleted, and disappears once no pod uses it.
     pub terminating: bool,
-    /// What was asked for.
+    /// The requested size.
     pub requested: Option<Quantity>,
-    /// What it has. Less than requested while it is being enlarged.
+    /// The actual size. Less than requested during an expansion, and `None` until the claim is bound.
     pub capacity: Option<Quantity>,
 }
 
 /// Volumes that are smaller than `storage.size`, or that two snapshots of a full node do not fit into.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TooSmall {
-    /// Bytes that the smallest one has.
+    /// Size of the smallest volume, in bytes.
     pub has: u64,
-    /// Bytes that each needs.
+    /// Required size of each volume, in bytes.
     pub needs: u64,
-    /// What to ask for instead.
+    /// The suggested `storage.size`.
     pub enough: Quantity,
 }
 
 impl Claim {
-    /// Reads it from the object.
     pub fn of(claim: &PersistentVolumeClaim) -> Self {
         let requests = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.requests.as_ref());
         let capacity = claim.status.as_ref().and_then(|status| status.capacity.as_ref());
@@ -65,7 +64,7 @@ impl Claim {
         }
     }
 
-    /// The ordinal of the pod that it is for.
+    /// Returns the ordinal of the claim's pod.
     pub fn ordinal(&self, id: &Identity) -> Option<u32> {
         id.ordinal_of_pod(self.name.strip_prefix(DATA_VOLUME)?.strip_prefix('-')?)
     }
@@ -75,15 +74,15 @@ impl Claim {
     }
 }
 
-/// Size of the claims in a new `StatefulSet`. If there are claims of an earlier one, new pods get volumes like those: somebody may have
-/// enlarged them since the spec was written.
+/// Returns the claim size for a new `StatefulSet`. Existing claims count too, because they may have been expanded since
+/// the spec was written.
 pub fn size_of_new_claims(spec: &CacheClusterSpec, existing: &[Claim]) -> Quantity {
     let given = spec.storage.as_ref().and_then(|storage| storage.size.clone()).map(Quantity);
     let known = existing.iter().filter_map(|claim| claim.requested.clone()).chain(given);
     known.max_by_key(quantity::bytes).unwrap_or_else(|| size_for_memory(spec))
 }
 
-/// In whole GiB.
+/// Returns the default volume size for the spec's memory limit, in whole GiB.
 pub fn size_for_memory(spec: &CacheClusterSpec) -> Quantity {
     let memory = quantity::bytes(&memory_limit(spec)).unwrap_or_default();
     let size = memory.saturating_mul(TIMES_MEMORY).div_ceil(1 << 30).max(MIN_GIB);
@@ -144,7 +143,7 @@ mod tests {
         assert_eq!(needs("1Gi", &[]), None, "there are no volumes yet");
         let larger = too_small(&spec(None, Some("4Gi")), &[claim("1Gi", None)]);
         assert_eq!(larger.map(|found| found.needs), Some(4 << 30), "storage.size was added later");
-        // What is chosen for a memory is always enough for it.
+        // The default size is always large enough for its memory limit.
         for memory in ["64Mi", "256Mi", "700Mi", "4Gi", "100Gi"] {
             let size = size_for_memory(&spec(Some(memory), None)).0;
             assert_eq!(needs(memory, &[claim(&size, None)]), None, "{memory}");

@@ -188,7 +188,7 @@ pub struct CacheClusterSpec {
     /// `GET` miss is never delayed. If unset, there is no limit. A change takes effect without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_concurrent_fills: Option<i32>,
-    /// Policies for the named maps (DMaps) of Olric clients. A change takes effect within seconds, without a restart.
+    /// Policies for the named maps of Olric clients. A change takes effect within seconds, without a restart.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub maps: Vec<NamedMap>,
     /// Invalidates keys when the rows that they depend on change in PostgreSQL. Only in mode `ha`.

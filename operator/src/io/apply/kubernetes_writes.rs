@@ -1,4 +1,4 @@
-//! Carries out the steps that write to Kubernetes.
+//! Executes the plan steps that write to Kubernetes.
 
 use std::sync::Arc;
 
@@ -39,7 +39,7 @@ use crate::{
     },
 };
 
-/// The object that a manifest is applied to.
+/// Whether a manifest creates its object or updates an existing one.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Target {
     New,
@@ -50,14 +50,14 @@ enum Target {
 pub struct KubernetesWriter {
     /// All writes have [`MANAGER`] as their field manager.
     pub client: Client,
-    /// Children that webhooks changed as they were applied, as JSON text.
+    /// The stored form (JSON text) of children that a mutating webhook changed when they were applied.
     pub stored: Arc<ExpiringCache<Child, Arc<str>>>,
-    /// Shared with the observer.
+    /// The cache of each cluster's own Secrets, shared with the observer.
     pub secrets: Arc<ExpiringCache<Child, OwnSecret>>,
 }
 
 impl KubernetesWriter {
-    /// Carries out one step.
+    /// Executes one write step.
     pub async fn write(&self, observed: &Observed, write: &KubernetesWrite) -> Result<(), StepError> {
         let id = observed.id();
         let cluster = &id.name;
@@ -133,12 +133,13 @@ impl KubernetesWriter {
         }
     }
 
-    /// The rendered fields of an existing child are taken over from whoever changed them (`force`). A new child is not
-    /// forced: if another owner created an object of this name a moment ago, the API server reports a conflict.
+    /// Applies a child with server-side apply. An existing child is forced, which takes the rendered fields back from
+    /// other field managers. A new child is not, so that the API server reports a conflict if another owner has just
+    /// created an object of this name.
     ///
     /// Server-side apply can fail after a manual change of a port: the API server keeps the changed port as an item of
-    /// the other manager, adds ours, and finds two ports of the same name. In this case the rendered lists replace the
-    /// live ones.
+    /// the other manager, adds ours, and finds two ports of the same name. A merge patch then replaces the live lists
+    /// with the rendered ones.
     async fn apply(&self, id: &Identity, child: Child, manifest: &Value, target: Target) -> Result<(), StepError> {
         let exists = target == Target::Existing;
         let name = child.name(&id.name);
@@ -161,8 +162,8 @@ impl KubernetesWriter {
         Ok(())
     }
 
-    /// A removed pod cannot be brought back with its data. So the spec is read once more: a user may have cancelled the
-    /// scale-down while the nodes were asked.
+    /// Fails if the spec has changed since it was observed. Removing a pod is irreversible, and a user may have
+    /// cancelled the scale-down while the nodes were polled.
     async fn require_unchanged_spec(&self, observed: &Observed) -> Result<(), StepError> {
         let id = observed.id();
         let api: Api<CacheCluster> = Api::namespaced(self.client.clone(), &id.namespace);
@@ -174,8 +175,8 @@ impl KubernetesWriter {
         Err(StepError::SpecChanged(id.name))
     }
 
-    /// Names the resource version, so that it overwrites no value that somebody has just set. It is a merge patch,
-    /// because server-side apply on `/scale` fails with 500 if the field has no owner.
+    /// Writes `replicas` through `/scale`, conditional on the resource version so that no concurrent write is lost.
+    /// Uses a merge patch, because server-side apply on `/scale` fails with 500 if the field has no owner.
     async fn correct_scale(&self, observed: &Observed, replicas: u32) -> Result<(), StepError> {
         let id = observed.id();
         let version = &observed.kubernetes.cluster.metadata.resource_version;
@@ -219,8 +220,9 @@ impl KubernetesWriter {
         })
     }
 
-    /// Succeeds also if Kubernetes can't resize this pod: the next reconcile finds its spec unchanged and replaces it.
-    /// A quota that forbids the resize is a failure, because it would forbid the replacement too.
+    /// Resizes a pod in place. Also succeeds if Kubernetes can't resize it: the next reconcile finds the pod's spec
+    /// unchanged and replaces the pod. A quota that forbids the resize is an error, because it would forbid the
+    /// replacement too.
     async fn resize(
         &self,
         namespace: &str,
@@ -251,7 +253,7 @@ impl KubernetesWriter {
         Api::namespaced(self.client.clone(), namespace)
     }
 
-    /// Fails with a conflict if the Secret is not in the version that was observed.
+    /// Writes one of the cluster's own Secrets. Fails with a conflict if the Secret has changed since it was observed.
     async fn write_secret(
         &self,
         observed: &Observed,
@@ -289,7 +291,8 @@ impl KubernetesWriter {
         Ok(written.map(drop).map_err(KubernetesError::during(format!("write {}", child.describe(&id.name))))?)
     }
 
-    /// Empty if it does not exist. The next observation reads it again, because it is about to change.
+    /// Reads a Secret's files, which are empty if it does not exist. Also drops the cached Secret, which is about to
+    /// change.
     async fn read_secret(&self, id: &Identity, child: Child) -> Result<Files, StepError> {
         self.secrets.remove(&id.uid, child).await;
         let api: Api<Secret> = Api::namespaced(self.client.clone(), &id.namespace);
@@ -299,12 +302,12 @@ impl KubernetesWriter {
     }
 }
 
-/// Deletes no other object of the same name than the one with this UID.
+/// Adds a UID precondition, so that a newer object of the same name is not deleted.
 fn only(uid: &str, params: DeleteParams) -> DeleteParams {
     params.preconditions(Preconditions { uid: Some(uid.to_owned()), resource_version: None })
 }
 
-/// For patches other than server-side apply.
+/// Returns the parameters for patches other than server-side apply.
 fn as_manager() -> PatchParams {
     PatchParams { field_manager: Some(MANAGER.to_owned()), ..PatchParams::default() }
 }

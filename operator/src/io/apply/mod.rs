@@ -1,4 +1,4 @@
-//! Carries out the steps of a plan in their order: [`kubernetes_writes`] and [`node_calls`].
+//! Executes the steps of a plan in order, through [`kubernetes_writes`] and [`node_calls`].
 
 pub mod kubernetes_writes;
 pub mod node_calls;
@@ -25,14 +25,15 @@ pub enum StepError {
     /// The API server refused, or did not reply.
     #[error(transparent)]
     Kubernetes(#[from] KubernetesError),
-    /// Only a user's budget can: the operator excludes the pod from its own one.
+    /// A user's disruption budget blocked an eviction. The operator's own budget never does, because the pod is
+    /// excluded from it first.
     #[error(
         "a PodDisruptionBudget of yours keeps pod {pod} from being restarted: {reason}; let it allow one pod, or delete it"
     )]
     EvictionRefused {
         /// Name of the pod.
         pod: String,
-        /// Name of the budget, and what it needs.
+        /// The API server's explanation, which names the budget.
         reason: String,
     },
     /// The nodes refused the call, or did not reply.
@@ -47,12 +48,12 @@ pub enum StepError {
 }
 
 impl StepError {
-    /// The observation is out of date. Nothing is wrong: the next reconcile observes again.
+    /// Whether the step failed because the observation was stale. This is harmless: the next reconcile observes again.
     pub fn is_conflict(&self) -> bool {
         matches!(self, Self::SpecChanged(_)) || self.kubernetes().is_some_and(KubernetesError::is_conflict)
     }
 
-    /// There is nothing left to do.
+    /// Whether the namespace is being deleted, which leaves nothing to reconcile.
     pub fn is_namespace_terminating(&self) -> bool {
         self.kubernetes().is_some_and(KubernetesError::is_namespace_terminating)
     }
@@ -73,17 +74,14 @@ impl StepError {
 
 /// Applies plans.
 pub struct Applier {
-    /// For the steps that write to Kubernetes.
     pub kubernetes: KubernetesWriter,
-    /// For the steps that call cache nodes.
     pub nodes: NodeCaller,
-    /// Counts the steps.
     pub metrics: Arc<Metrics>,
 }
 
 impl Applier {
-    /// After a step has failed, only children are still written: they do not depend on each other, and one that is
-    /// invalid must not keep the others from being corrected. A conflict ends the reconcile at once.
+    /// Executes a plan. After a failed step, only child writes continue: they are independent, and one invalid child
+    /// must not block the others. A conflict ends the reconcile immediately.
     pub async fn apply(&self, observed: &Observed, plan: &Plan) -> Result<Outcome, StepError> {
         let id = observed.id();
         let cluster = &id.name;

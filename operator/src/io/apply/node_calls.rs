@@ -1,4 +1,4 @@
-//! Carries out the steps that call cache nodes.
+//! Executes the plan steps that call cache nodes.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -20,20 +20,21 @@ use crate::{
     },
 };
 
-/// A node replies when the change is in a committed topology, which may need the election of a coordinator first.
+/// Timeout of a call. A node replies once the change is in a committed topology, which may first need a coordinator
+/// election.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// Number of nodes that are tried.
+/// Maximum number of nodes to try for one call.
 const MAX_TRIES: usize = 3;
 
 /// Calls the admin service.
 pub struct NodeCaller {
-    /// Opens the connections.
     pub client: NodeClient,
-    /// Which run of a node was told lately that another run has ended. A node that restarts has forgotten it, and is another run.
+    /// Recently delivered `ReportEnded` calls, to avoid repeating them. Keyed by the recipient's incarnation, because a
+    /// restarted node has forgotten the report.
     pub told: ExpiringCache<Told, ()>,
 }
 
-/// A report that arrived.
+/// A delivered report: `node` knows that the process `ended` has exited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Told {
     node: Run,
@@ -41,9 +42,9 @@ pub struct Told {
 }
 
 impl NodeCaller {
-    /// Any member accepts a call about any other, so nodes are tried until one accepts. If nodes replied when they were
-    /// asked for their status, only those are tried. The member that the call is about comes last: it may be the one
-    /// with a problem.
+    /// Sends a call to the cluster. Any member accepts a call about any other, so nodes are tried until one accepts. If
+    /// some nodes answered the status poll, only those are tried. The call's subject is tried last, because it may be
+    /// the faulty node.
     pub async fn call(&self, observed: &Observed, call: &NodeCall) -> Result<(), NodeError> {
         let id = observed.id();
         if let NodeCall::ReportEnded(ended) = call {
@@ -66,7 +67,8 @@ impl NodeCaller {
         Err(last_error)
     }
 
-    /// Nobody knows which of the nodes will have to decide. Older ones don't know this call.
+    /// Reports an exited process to every node, since any of them may become the coordinator. Failures are only logged:
+    /// older nodes don't implement this call.
     async fn tell_everybody(&self, observed: &Observed, call: &NodeCall, ended: Run) {
         let id = observed.id();
         let calls = observed.nodes.successful().map(async |(member, reply)| {

@@ -1,15 +1,15 @@
-//! Questions to one window of the miss-ratio curve (rule Z3, the goal).
+//! Queries on the miss-ratio curve of one window (rule Z3, the goal).
 
 use mizuya_wire::admin::SizingWindow;
 
-/// Misses that never count, as a share of the reads. Without it, a cache that almost never misses would chase noise.
+/// Miss ratio that is always tolerated. Without it, a cache that rarely misses would scale on noise.
 const TOLERANCE: f64 = 0.001;
 
 #[derive(Clone, Debug)]
 pub struct Curve(SizingWindow);
 
 impl Curve {
-    /// The sum of consecutive windows. None if there is none, or it has no reads.
+    /// Merges consecutive windows. Returns `None` if there are no windows or no reads.
     pub fn of(windows: &[SizingWindow]) -> Option<Self> {
         SizingWindow::merged(windows).filter(|sum| sum.reads > 0 && sum.at(sum.nodes).is_some()).map(Self)
     }
@@ -22,12 +22,12 @@ impl Curve {
         self.0.curve.last().map_or(self.nodes(), |point| point.nodes)
     }
 
-    /// The share of reads that would miss. Outside of the simulated sizes, all would.
+    /// Estimates the miss ratio with this many nodes. Returns 1 outside the simulated sizes.
     pub fn miss_ratio(&self, nodes: u32) -> f64 {
         self.0.miss_ratio(nodes).unwrap_or(1.0)
     }
 
-    /// As [`Self::miss_ratio`], for the memory of a fraction of nodes. None outside of the simulated sizes.
+    /// Interpolates [`Self::miss_ratio`] for a fractional number of nodes. Returns `None` outside the simulated sizes.
     pub fn miss_ratio_at(&self, nodes: f64) -> Option<f64> {
         let below = self.0.miss_ratio(nodes.floor() as u32)?;
         Some(below + (self.0.miss_ratio(nodes.ceil() as u32)? - below) * nodes.fract())
@@ -37,29 +37,30 @@ impl Curve {
         self.miss_ratio(self.nodes())
     }
 
-    /// The size up to `max` that misses least; of equal ones the smallest. The present size always counts.
+    /// Returns the size with the lowest miss ratio from the current size up to `max`, preferring the smallest on a tie.
     pub fn best_size(&self, max: u32) -> u32 {
         let sizes = self.nodes()..=max.min(self.largest_size()).max(self.nodes());
         sizes.min_by(|a, b| self.miss_ratio(*a).total_cmp(&self.miss_ratio(*b))).unwrap_or(self.nodes())
     }
 
-    /// The share of reads by which a size may miss more than `reference`.
+    /// Returns by how much a miss ratio may exceed the miss ratio with `reference` nodes.
     pub fn allowance(&self, reference: u32, extra_percent: u32) -> f64 {
         self.miss_ratio(reference) * f64::from(extra_percent) / 100.0 + TOLERANCE
     }
 
-    /// The share of reads that the present size misses more than `other`, less twice its standard deviation.
+    /// Returns a lower confidence bound (two standard deviations) on how far the current miss ratio exceeds the miss
+    /// ratio with `other` nodes.
     pub fn certain_excess(&self, other: u32) -> f64 {
         let deviation = self.0.at(other).map_or(0.0, |point| (point.variance as f64).sqrt()) / self.0.reads as f64;
         self.present_miss_ratio() - self.miss_ratio(other) - 2.0 * deviation
     }
 
-    /// The fewest nodes from `min` on that miss at most `limit`, as a share of the reads.
+    /// Returns the smallest size from `min` upward whose miss ratio is at most `limit`.
     pub fn smallest_size_within(&self, min: u32, limit: f64) -> Option<u32> {
         (min..=self.largest_size()).find(|nodes| self.0.miss_ratio(*nodes).is_some_and(|ratio| ratio <= limit))
     }
 
-    /// How far the memory may fall, in present nodes, until misses rise by more than `extra_percent`.
+    /// Returns the smallest fractional number of nodes at which misses rise by at most `extra_percent`.
     pub fn acceptable_nodes(&self, extra_percent: u32) -> f64 {
         let limit = self.present_miss_ratio() + self.allowance(self.nodes(), extra_percent);
         let mut nodes = self.nodes();
@@ -75,7 +76,7 @@ impl Curve {
     }
 }
 
-/// A share as a percentage with two significant digits, such as `18 %` or `0.25 %`.
+/// Formats a ratio as a percentage with two significant digits, such as `18 %` or `0.25 %`.
 pub fn percent(share: f64) -> String {
     let percent = 100.0 * share;
     let decimals = match percent {

@@ -1,9 +1,9 @@
 //! Recommends a number of nodes from the miss-ratio curve (rules Z3 to Z6).
 //!
-//! A cache is always full, so its memory says little. The goal is that the database gets at most `extraMisses` % more
-//! queries than it would with `maxReplicas`. [`decide`] is a pure function whose only memory is the previous result,
-//! which the operator keeps in `status.sizing`. With `spec.autoscaling` the next reconcile follows that status, so a
-//! decision is stored before it takes effect, and a new operator process decides the same.
+//! A cache is normally full, so memory usage is a poor signal. The target is instead that the database gets at most
+//! `extraMisses` % more queries than with `maxReplicas` nodes. [`decide`] is a pure function whose only state is its
+//! previous result, stored in `status.sizing`. With `spec.autoscaling` the next reconcile follows that status, so a
+//! decision is persisted before it takes effect and survives an operator restart.
 
 pub mod curve;
 
@@ -15,31 +15,31 @@ use mizuya_wire::{admin::SizingWindow, sizing::KEPT_WINDOWS, wording::counted};
 use self::curve::{Curve, percent};
 use crate::crd::{SizingReason, SizingStatus};
 
-/// Shares of the capacity: from here on a cache counts as full, nodes come back, and the rest has room for a node's
-/// entries.
+/// Memory utilization thresholds: a cache counts as full from `FULL`, removed nodes return from `FILLING`, and
+/// `COMFORTABLE` is the target after scaling.
 const FULL: f64 = 0.9;
 const FILLING: f64 = 0.8;
 const COMFORTABLE: f64 = 0.65;
-/// `shrinkAfter` in the units of the rules, which are named after their length at the default of 24 hours.
+/// Divisors of `shrinkAfter` that give the rules' other periods, named after their length at the default of 24 hours.
 const WINDOWS: u32 = 288;
 const HALF_HOURS: u32 = 48;
 const HOURS: u32 = 24;
-/// Windows in a row that must ask for growth.
+/// Number of consecutive windows that must call for growth.
 const GROWTH_WINDOWS: usize = 2;
-/// While a cache refills after a removal, growth takes at least this multiple of the allowed misses.
+/// Multiplies the miss allowance while a cache refills after a scale-down.
 const CAUTION: f64 = 3.0;
-/// Shares of the CPU that the user has given each node: more than this adds nodes, and a removal may lead to this.
+/// CPU utilization thresholds: nodes are added above `BUSY`, and a scale-down must not exceed `RELAXED`.
 const BUSY: f64 = 0.7;
 const RELAXED: f64 = 0.5;
-/// The share of misses from which on the advice names a size with fewer: 80 % hits.
+/// Miss ratio above which the advice names the size that reaches 80 % hits.
 const POOR_MISS_RATIO: f64 = 0.2;
 
-/// The length of the nodes' windows.
+/// Returns the length of the window over which nodes estimate the curve.
 pub fn window(shrink_after: Duration) -> Duration {
     Duration::from_millis((shrink_after / WINDOWS).as_millis() as u64).max(Duration::from_secs(1))
 }
 
-/// What the user has asked for.
+/// The sizing targets from the spec.
 #[derive(Clone, Copy, Debug)]
 pub struct Goal {
     pub min: u32,
@@ -50,34 +50,34 @@ pub struct Goal {
     pub shrink_after: Duration,
 }
 
-/// A cache whose nodes all run. Bytes count each entry once, without its copies.
+/// Measurements of a cache whose nodes all run. Byte counts exclude replicas.
 #[derive(Clone, Debug)]
 pub struct Usage<'a> {
     pub nodes: u32,
-    /// Bytes that each node adds.
+    /// Capacity that each node adds, in bytes.
     pub node_capacity: u64,
     pub bytes: u64,
-    /// Of entries with `evictLast`.
+    /// Bytes of entries with `evictLast`.
     pub protected_bytes: u64,
-    /// Nodes whose own memory is full.
+    /// Number of nodes whose own memory is full.
     pub full_nodes: u32,
-    /// The oldest first.
+    /// Oldest first.
     pub windows: &'a [SizingWindow],
     /// None unless the user has set a CPU request or limit.
     pub cpu: Option<CpuUsage>,
 }
 
-/// In millicores.
+/// CPU figures, in millicores.
 #[derive(Clone, Copy, Debug)]
 pub struct CpuUsage {
     /// The request of each node, or else its limit.
     pub per_node: u64,
-    /// The mean of all nodes together. None shortly after a change of the topology.
+    /// Mean usage, summed over all nodes. `None` shortly after a topology change.
     pub used: Option<u64>,
 }
 
 impl CpuUsage {
-    /// The fewest nodes that would use at most this share of their CPU.
+    /// Returns the smallest number of nodes whose CPU utilization would be at most `share`.
     fn nodes_for(self, share: f64) -> Option<u32> {
         Some((self.used? as f64 / (self.per_node as f64 * share)).ceil() as u32)
     }
@@ -88,12 +88,12 @@ impl Usage<'_> {
         bytes as f64 / (self.node_capacity as f64 * f64::from(nodes)).max(1.0)
     }
 
-    /// The fewest nodes that these bytes fill comfortably.
+    /// Returns the smallest number of nodes that `bytes` would fill to at most `COMFORTABLE`.
     fn nodes_for(&self, bytes: u64) -> u32 {
         (self.fill(bytes, 1) / COMFORTABLE).ceil() as u32
     }
 
-    /// The fewest nodes that CPU usage allows a removal to leave.
+    /// Returns the lower bound that CPU usage puts on a scale-down.
     fn fewest_for_cpu(&self) -> u32 {
         self.cpu.map_or(0, |cpu| cpu.nodes_for(RELAXED).unwrap_or(self.nodes))
     }
@@ -105,18 +105,18 @@ struct Verdict {
     message: String,
 }
 
-/// One decision.
+/// The working state of one sizing decision.
 struct Decider<'a> {
     goal: Goal,
     usage: &'a Usage<'a>,
-    /// All windows together: the last hour, or less after a change of the topology.
+    /// All windows merged: the last hour, or less after a topology change.
     hour: Option<Curve>,
     now: Timestamp,
-    /// The timers, which the steps update.
+    /// The status being built, including the timers.
     next: SizingStatus,
 }
 
-/// Decides about a cache whose size is not changing.
+/// Computes the next `status.sizing` for a cache that is not currently scaling.
 pub fn decide(previous: Option<&SizingStatus>, goal: Goal, usage: &Usage<'_>, now: Timestamp) -> SizingStatus {
     let nodes = usage.nodes as i32;
     let mut next = previous.cloned().unwrap_or_default();
@@ -125,14 +125,14 @@ pub fn decide(previous: Option<&SizingStatus>, goal: Goal, usage: &Usage<'_>, no
         next.sufficient_replicas = None;
         next.underused_since = None;
         next.shrunk_at = (nodes < next.observed_replicas).then_some(Time(now));
-        // A size that somebody else has chosen says nothing about what the cache needs.
+        // If the autoscaler did not choose this size, its earlier estimate of the needed size no longer applies.
         if next.recommended_replicas != nodes {
             next.needed_replicas = nodes;
         }
         next.observed_replicas = nodes;
     }
     next.needed_replicas = next.needed_replicas.max(nodes);
-    // An idle cache closes no windows, and its old ones say nothing about now.
+    // An idle cache closes no windows, so its last windows may be too old to use.
     let max_age = (goal.shrink_after / HOURS).max(window(goal.shrink_after) * KEPT_WINDOWS as u32);
     let is_recent = usage.windows.last().is_some_and(|last| Duration::from_millis(last.age_ms) <= max_age);
     let usage = &Usage { windows: if is_recent { usage.windows } else { &[] }, ..usage.clone() };
@@ -149,7 +149,8 @@ impl Decider<'_> {
     }
 
     fn verdict(&mut self) -> Verdict {
-        // Of equal sizes the last one counts. Memory asks for every size that another reason has asked for before.
+        // On a tie the last reason wins. Memory comes first, because it also asks for sizes that another reason chose
+        // earlier.
         let growth = [self.grow_for_memory(), self.grow_for_cpu(), self.grow_for_misses()];
         if let Some(verdict) = growth.into_iter().flatten().max_by_key(|verdict| verdict.replicas) {
             self.next.oversized_since = None;
@@ -157,14 +158,15 @@ impl Decider<'_> {
             self.next.underused_since = None;
             return verdict;
         }
-        // Both keep their timers running.
+        // Evaluate both, because each updates its own timer.
         let oversized = self.shrink_for_misses();
         let underused = self.shrink_for_memory();
         oversized.or(underused).unwrap_or_else(|| self.stay())
     }
 
-    /// Whether a removal may still cause misses. It evicts up to one node's share of the entries, and each of them misses
-    /// once, which the curve can't tell from a lack of memory. Refilling takes reads, so windows count as well as time.
+    /// Whether a recent scale-down may still cause misses. It evicts up to one node's share of the entries, each of
+    /// which misses once, and the curve can't tell that from a lack of memory. Refilling needs reads, so both elapsed
+    /// time and closed windows count.
     fn is_refilling(&self) -> bool {
         let is_recent = |at| !self.has_passed(at, HOURS) || self.usage.windows.len() < KEPT_WINDOWS;
         self.next.shrunk_at.as_ref().is_some_and(is_recent)
@@ -196,7 +198,8 @@ impl Decider<'_> {
         Some(Verdict { replicas, reason: SizingReason::TooManyMisses, message })
     }
 
-    /// Rule Z6, memory: protected entries get nodes without waiting for a miss, and empty nodes come back.
+    /// Rule Z6, memory: adds nodes for protected entries without waiting for misses, and brings back nodes that were
+    /// removed as unused.
     fn grow_for_memory(&self) -> Option<Verdict> {
         let usage = self.usage;
         let nodes = usage.nodes;
@@ -224,7 +227,8 @@ impl Decider<'_> {
         (replicas > nodes).then_some(Verdict { replicas, reason: SizingReason::CpuBusy, message })
     }
 
-    /// The fewest nodes that would have met the goal easily in the last hour, if those are fewer than now.
+    /// Returns the smallest size that would have met the target with a margin in the last hour, if it is below the
+    /// current size.
     fn sufficient_size(&self) -> Option<u32> {
         let windows = self.usage.windows;
         let duration: Duration = windows.iter().map(|window| Duration::from_millis(window.duration_ms)).sum();
@@ -253,7 +257,7 @@ impl Decider<'_> {
         Some(Verdict { replicas, reason: SizingReason::Oversized, message })
     }
 
-    /// Rule Z6, memory: a node that would stay empty doesn't run.
+    /// Rule Z6, memory: removes a node whose memory is not needed.
     fn shrink_for_memory(&mut self) -> Option<Verdict> {
         let Usage { nodes, bytes, full_nodes, .. } = *self.usage;
         let replicas = nodes.saturating_sub(1);
@@ -315,7 +319,7 @@ impl Decider<'_> {
         }
     }
 
-    /// Rule Z7, scale-down of a full cache. Small changes are not worth a write of the status.
+    /// Rule Z7, scale-down of a full cache. Ignores small changes, to avoid status writes.
     fn update_acceptable_capacity(&mut self) {
         let Some(hour) = &self.hour else {
             self.next.acceptable_capacity = None;
@@ -328,7 +332,7 @@ impl Decider<'_> {
         self.next.acceptable_capacity = self.next.acceptable_capacity.filter(is_close).or(Some(capacity));
     }
 
-    /// Keeps the former message, whose numbers are a little different each time, for up to an hour.
+    /// Builds the status. Keeps the previous message for up to an hour if only its numbers would change.
     fn finish(mut self, verdict: Verdict) -> SizingStatus {
         let replicas = verdict.replicas.clamp(self.goal.min, self.goal.max.max(self.goal.min)) as i32;
         let is_recent = self.next.at.as_ref().is_some_and(|at| !self.has_passed(at, HOURS));
@@ -346,7 +350,8 @@ impl Decider<'_> {
     }
 }
 
-/// Says which size gives 80 % hits if the present one does not, and from which size on more memory is of no use.
+/// Describes the size that reaches 80 % hits, if the current size does not, and the size above which more memory does
+/// not help.
 fn advice(curve: &Curve) -> String {
     let largest = curve.largest_size();
     let best = curve.best_size(largest);

@@ -37,11 +37,11 @@ pub const FOLDER: &str = "/etc/mizuya";
 pub const DATA_FOLDER: &str = "/var/lib/mizuya";
 /// Folder of the key for snapshots in the container, and the name of its file.
 pub const DATA_KEY: (&str, &str) = ("/etc/mizuya-storage", "key");
-/// Folder of certificates and keys in the container.
+/// Folder of the peer certificates and the gossip key in the container.
 pub const SECURITY_FOLDER: &str = "/etc/mizuya/security";
 /// Folder of the users' passwords in the container.
 pub const USERS_FOLDER: &str = "/etc/mizuya-users";
-/// Folder of the certificate for clients in the container.
+/// Folder of the client port's certificate in the container.
 pub const TLS_FOLDER: &str = "/etc/mizuya-tls";
 
 pub fn render(desired: &DesiredState<'_>) -> Result<ConfigMap, RenderError> {
@@ -54,7 +54,7 @@ pub fn render(desired: &DesiredState<'_>) -> Result<ConfigMap, RenderError> {
     Ok(ConfigMap { metadata: desired.id.metadata(Child::Settings), data: Some(files), ..ConfigMap::default() })
 }
 
-/// The settings file's content, checked with the rules that the nodes apply when they read it.
+/// Builds the nodes' settings, and validates them as a node would.
 pub fn settings(desired: &DesiredState<'_>) -> Result<Settings, RenderError> {
     let spec = &desired.cluster.spec;
     let id = &desired.id;
@@ -128,14 +128,14 @@ pub fn settings(desired: &DesiredState<'_>) -> Result<Settings, RenderError> {
     Ok(settings)
 }
 
-/// Hash of the settings that nodes read again while they run. They report it when they use them.
+/// Hashes the hot-reloaded settings. Nodes report this hash once they have applied them.
 fn revision(settings: &Settings) -> Result<String, RenderError> {
     let Settings { auth, tls, clients, maps, origins, loads, log, sizing, memory_limit, .. } = settings;
     let json = serde_json::to_value((auth, tls, clients, maps, origins, loads, log, sizing, memory_limit));
     json.map(|json| drift::hash(&json)).map_err(|e| RenderError::Json("settings", e.to_string()))
 }
 
-/// Details are only of interest from Mizuya's own crates, whose names all begin with `mizuya`.
+/// Raises verbosity only for Mizuya's own crates, whose names begin with `mizuya`.
 fn log_filter(level: LogLevel) -> &'static str {
     match level {
         LogLevel::Error => "error",
@@ -153,7 +153,7 @@ fn auth(spec: Option<&crd::Auth>, users: &BTreeSet<String>) -> Result<Auth, Rend
         Err(error) => Err(RenderError::Settings(format!("auth.permissions: {user}: {error}"))),
     };
     let mut permissions = spec.permissions.iter().map(rules).collect::<Result<BTreeMap<_, _>, _>>()?;
-    // Older nodes would let these users do everything.
+    // Deny explicitly: older nodes give all permissions to users without an entry.
     for user in users::without_permissions(spec, users) {
         permissions.insert(user.clone(), permissions::NOTHING.to_owned());
     }
@@ -168,7 +168,7 @@ fn tls(spec: Option<&crd::Tls>) -> Tls {
     })
 }
 
-/// The settings refuse 0 where it means nothing, and say why.
+/// Converts a spec number. A negative number becomes 0, which the settings' validation rejects where it is invalid.
 fn number(number: i32) -> u32 {
     u32::try_from(number).unwrap_or_default()
 }
@@ -207,7 +207,7 @@ fn origin(spec: &crd::Origin) -> Result<Origin, RenderError> {
     let optional = |field: &str, text: &Option<String>| text.as_ref().map(|text| duration(field, text)).transpose();
     Ok(Origin {
         name: spec.name.clone(),
-        // The settings refuse 0, and say why.
+        // An out-of-range port becomes 0, which the settings' validation rejects.
         port: u16::try_from(spec.port).unwrap_or_default(),
         url: spec.url.clone(),
         max_concurrent_requests: spec.max_concurrent_requests.map(number),
@@ -222,7 +222,7 @@ fn origin(spec: &crd::Origin) -> Result<Origin, RenderError> {
     })
 }
 
-/// The first entry is for the keys of Redis clients, if the spec says anything about them.
+/// Converts the key policies. The first entry is the default map of Redis clients, if the spec configures it.
 fn maps(spec: &CacheClusterSpec) -> Result<Vec<MapSettings>, RenderError> {
     let redis = MapSettings {
         max_concurrent_fills: spec.max_concurrent_fills.map_or(0, number),
@@ -274,8 +274,8 @@ fn map_settings(
     })
 }
 
-/// Hash of the settings that need a restart (see the table above). Settings at their default are left out: a release
-/// that adds a setting must not restart anything (feature F8).
+/// Hashes the settings that need a restart (see the table above). Settings at their default are omitted, so that a
+/// release that adds a setting restarts nothing (feature F8).
 pub fn restart_hash(desired: &DesiredState<'_>) -> Result<String, RenderError> {
     let constant = Settings::default();
     let current = settings(desired)?;
@@ -319,7 +319,7 @@ fn max_memory(cluster: &CacheCluster) -> Result<Option<u64>, RenderError> {
     cluster.spec.memory.max_memory.as_ref().map(parse).transpose()
 }
 
-/// All addresses of the pod, on this port.
+/// Returns the wildcard listen address for `port`.
 fn address<T: std::str::FromStr>(port: i32) -> Result<T, RenderError> {
     let text = format!("0.0.0.0:{port}");
     text.parse().map_err(|_| RenderError::Settings(format!("ports: {port} is not a valid port; use 1024 to 65533")))

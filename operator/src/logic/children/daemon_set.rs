@@ -1,4 +1,5 @@
-//! The `DaemonSet` of a cache with `placement.perNode`. Its nodes share no keys, so Kubernetes rolls them by itself.
+//! The `DaemonSet` of a cache with `placement.perNode`. Its nodes share no keys, so Kubernetes' own rolling update is
+//! safe.
 
 use k8s_openapi::{
     api::apps::v1::{DaemonSet, DaemonSetSpec},

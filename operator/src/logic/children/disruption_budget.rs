@@ -13,18 +13,19 @@ use k8s_openapi::{
 use super::DesiredState;
 use crate::logic::names::{Child, HANDED_OVER_LABEL, Identity};
 
-/// Tells whoever finds a drain blocked how to go on.
+/// Explains to anyone whose `kubectl drain` is blocked how to proceed.
 const HELP_ANNOTATION: &str = "cache.mizuya.dev/if-the-operator-is-down";
 
-/// How many pods others may evict.
+/// The variable part of the disruption budget.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Budget {
     pub max_unavailable: i32,
-    /// Pods that are not ready count too. Otherwise they can always be evicted.
+    /// Whether the budget also covers unready pods. Otherwise they can always be evicted.
     pub protects_unready_pods: bool,
 }
 
-/// The selector leaves out pods whose node was drained: the operator can evict them while all others are protected.
+/// Renders the budget. Its selector excludes drained pods, so the operator can evict them while all others stay
+/// protected.
 pub fn render(desired: &DesiredState<'_>, budget: Budget) -> PodDisruptionBudget {
     let Identity { name, namespace, .. } = &desired.id;
     let help = format!(

@@ -1,7 +1,7 @@
-//! The pod that reads changes from a database (`spec.invalidation`), as a `Deployment`, and its settings.
+//! The `Deployment` and settings of the invalidation pod, which streams changes from a database (`spec.invalidation`).
 //!
-//! Its `ServiceAccount` has no rights. It is deleted together with the CacheCluster or with `spec.invalidation`, and by that the pod
-//! learns that the database need not keep changes for it any more (rule O19, deletion).
+//! The pod's `ServiceAccount` has no permissions. It is deleted with the CacheCluster or with `spec.invalidation`,
+//! which signals the pod to drop its replication slot (rule O19, deletion).
 
 use std::collections::BTreeMap;
 
@@ -22,15 +22,15 @@ use crate::{
     },
 };
 
-/// Key of its settings in the `ConfigMap`.
+/// Key of the pod's settings in the `ConfigMap`.
 pub const FILE: &str = "invalidation.yaml";
-/// Folder of its settings and certificates in the container.
+/// Folder of the pod's settings and certificates in the container.
 const FOLDER: &str = "/etc/mizuya";
 /// Folder of the Secret with the database's address.
 const DATABASE_FOLDER: &str = "/etc/mizuya-database";
-/// How long values stay that were written just after a change, unless a rule says it (rule R2, writes after deletions).
+/// Default `fillWindow` of invalidated keys (rule R2, writes after deletions).
 const FILL_WINDOW: std::time::Duration = std::time::Duration::from_secs(5);
-/// Names in PostgreSQL have at most 63 bytes, and the pod adds 13 to that of a slot.
+/// PostgreSQL identifiers have at most 63 bytes, and the pod appends 13 bytes to the slot name.
 const MAX_NAME: usize = 30;
 
 pub fn account(desired: &DesiredState<'_>) -> ServiceAccount {
@@ -41,7 +41,7 @@ pub fn account(desired: &DesiredState<'_>) -> ServiceAccount {
     }
 }
 
-/// The file for `mizuya-node invalidate`.
+/// Renders the settings file for `mizuya-node invalidate`.
 pub fn settings(desired: &DesiredState<'_>, invalidation: &Invalidation) -> Result<String, RenderError> {
     let PostgresInvalidation { slot_name, tables, .. } = &invalidation.postgres;
     let has_tags = tables.iter().any(|table| !table.tags.is_empty());
@@ -55,7 +55,7 @@ pub fn settings(desired: &DesiredState<'_>, invalidation: &Invalidation) -> Resu
     let loads = loads::settings(&desired.cluster.spec)?.unwrap_or_default();
     let loaded: Vec<LoadedTable> = loads.rows.into_iter().map(loaded_table).collect();
     let settings = Settings {
-        // The lowest version that has all fields, so that earlier images can read the file.
+        // Use the lowest format version that has all needed fields, so that older images can read the file.
         version: if loaded.is_empty() { 1 + u32::from(has_tags) } else { FORMAT_VERSION },
         nodes: desired.id.peers_domain(),
         peer_port: desired.cluster.spec.ports.gossip_port() as u16,
@@ -77,15 +77,15 @@ fn template(text: &str) -> Result<KeyTemplate, RenderError> {
     text.parse().map_err(|error| RenderError::Settings(format!("invalidation.postgres.tables: {error}")))
 }
 
-/// Differs from that of every other CacheCluster, also of other Kubernetes clusters: two can't read from one slot.
+/// Derives a slot name that is unique even across Kubernetes clusters, because a slot allows only one reader.
 fn default_slot(id: &Identity) -> String {
     let hash = drift::hash(&json!(id.uid));
     let name: String = id.name.replace('-', "_").chars().take(MAX_NAME).collect();
     format!("mizuya_{name}_{}", &hash[..hash.len().min(8)])
 }
 
-/// A response that was on its way when its tag ended is stored after that, with a new value for the tag. So this value doesn't stay, and
-/// neither do the responses that have it.
+/// Gives HTTP tag keys a fill window. A response that is in flight while its tag is invalidated is stored afterwards,
+/// under a new tag value. The fill window expires that value, and with it those responses.
 pub fn add_tag_rule(maps: &mut Vec<MapSettings>, default_map: &str) {
     let rules = rules_of(maps, default_map);
     let of_all = rules.iter().find(|rule| rule.prefix.is_empty()).map(|rule| rule.fill_window).unwrap_or_default();
@@ -98,7 +98,7 @@ pub fn add_tag_rule(maps: &mut Vec<MapSettings>, default_map: &str) {
     }
 }
 
-/// The rules for the keys of Redis clients.
+/// Returns the rules of the default map, creating its entry if necessary.
 fn rules_of<'a>(maps: &'a mut Vec<MapSettings>, default_map: &str) -> &'a mut Vec<KeyRule> {
     let is_default = |map: &MapSettings| map.name.as_ref().is_none_or(|name| name == default_map);
     let position = maps.iter().position(is_default).unwrap_or_else(|| {
@@ -108,8 +108,8 @@ fn rules_of<'a>(maps: &'a mut Vec<MapSettings>, default_map: &str) -> &'a mut Ve
     &mut maps[position].rules
 }
 
-/// Clients may have read a row before its change, and write it after the invalidation. So what they write to these keys just then
-/// doesn't stay.
+/// Gives invalidated keys a fill window. A client may read a row before it changes and write it to the cache after the
+/// invalidation; the window expires such stale writes.
 pub fn add_fill_windows(
     maps: &mut Vec<MapSettings>,
     default_map: &str,
@@ -120,7 +120,7 @@ pub fn add_fill_windows(
         let key = template(key)?;
         let prefix = key.prefix();
         if !rules.iter().any(|rule| rule.prefix == prefix && rule.database.is_none()) {
-            // What held for these keys until now still does.
+            // The new rule shadows the rule that matched these keys so far, so it inherits that rule's settings.
             let shorter = rules.iter().filter(|rule| prefix.starts_with(&rule.prefix) && rule.database.is_none());
             let present = shorter.max_by_key(|rule| rule.prefix.len()).cloned().unwrap_or_default();
             rules.push(KeyRule { prefix: prefix.to_owned(), ..present });
@@ -142,13 +142,14 @@ pub fn deployment(desired: &DesiredState<'_>, invalidation: &Invalidation) -> Va
     if !additions.metadata.annotations.is_empty() {
         metadata["annotations"] = json!(additions.metadata.annotations);
     }
-    // Nodes use no cached row until the pod commits marks. A new pod does so in seconds; a mounted file takes a minute to change.
+    // Nodes serve no cached row until the pod commits marks. The annotation restarts the pod, which takes seconds;
+    // updating a mounted file takes a minute.
     if spec.loads.as_ref().is_some_and(|loads| loads.max_age.is_some()) {
         metadata["annotations"][MARKS_ANNOTATION] = json!("true");
     }
     let file = |name: &str| json!({ "key": name, "path": format!("security/{name}") });
     let files = [mizuya_pki::CA_CERTIFICATE, mizuya_pki::CERTIFICATE, mizuya_pki::KEY].map(file);
-    // By its token the pod learns that the account is gone.
+    // The pod detects the deletion of its account when its token is rejected.
     let account = Child::InvalidationAccount.name(&id.name);
     let mut pod = program_pod::spec(INVALIDATION, &desired.image, &account, spec.ports.http);
     pod["terminationGracePeriodSeconds"] = json!(60);
@@ -195,7 +196,7 @@ pub fn deployment(desired: &DesiredState<'_>, invalidation: &Invalidation) -> Va
         "metadata": id.metadata(Child::Invalidation),
         "spec": {
             "replicas": 1,
-            // The new pod can only read when the old one has stopped.
+            // Allow unavailability: the new pod can only use the slot after the old pod has stopped.
             "strategy": { "type": "RollingUpdate", "rollingUpdate": { "maxSurge": 1, "maxUnavailable": 1 } },
             "selector": { "matchLabels": labels },
             "template": { "metadata": metadata, "spec": pod },

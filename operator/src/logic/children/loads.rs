@@ -1,4 +1,4 @@
-//! The settings for `spec.loads`, which the nodes and the pod that reads changes both get.
+//! Converts `spec.loads` to the settings that the nodes and the invalidation pod share.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ pub const DATABASE_FOLDER: &str = "/etc/mizuya-loads";
 /// Folder of the Secret with the addresses of other caches.
 pub const WARM_CACHES_FOLDER: &str = "/etc/mizuya-warm-caches";
 
-/// Converts `spec.loads`. The checks of the nodes' settings refuse values that can't work.
+/// Converts `spec.loads`. Invalid values are rejected later, by the settings' validation.
 pub fn settings(spec: &CacheClusterSpec) -> Result<Option<Loads>, RenderError> {
     let Some(loads) = &spec.loads else { return Ok(None) };
     Ok(Some(Loads {

@@ -1,4 +1,4 @@
-//! The Kubernetes objects that a CacheCluster owns, as they should be: one file for each kind.
+//! Renders the desired state of the objects that a CacheCluster owns (its children), with one file per kind.
 
 pub mod config_map;
 pub mod daemon_set;
@@ -30,9 +30,8 @@ use crate::crd::CacheCluster;
 /// Everything that the children are rendered from.
 #[derive(Clone, Debug)]
 pub struct DesiredState<'a> {
-    /// The CacheCluster with its spec.
     pub cluster: &'a CacheCluster,
-    /// Names that follow from it.
+    /// Names and labels derived from the CacheCluster.
     pub id: Identity,
     /// `spec.replicas` of the `StatefulSet`. Higher than the user asked for while a scale-down is in progress.
     pub replicas: i32,
@@ -44,17 +43,17 @@ pub struct DesiredState<'a> {
     pub image: String,
     /// At most [`pod_template::NEWEST_VERSION`].
     pub template_version: u32,
-    /// None: there is no disruption budget.
+    /// `None` if the cache has no disruption budget.
     pub budget: Option<Budget>,
-    /// `spec.environment`, and the former one while the nodes change over.
+    /// `spec.environment`, plus the previous value during a transition.
     pub environments: Environments,
-    /// See the setting of this name.
+    /// The `hash_seed` of the nodes' settings.
     pub hash_seed: u64,
-    /// The lower memory limit that running nodes must reach before their pods get it (rule O12).
+    /// A reduced memory limit that running nodes must get under before their pods are resized (rule O12).
     pub memory_limit: Option<u64>,
     /// Size of each volume, if the spec asks for volumes.
     pub volume_size: Quantity,
-    /// Names of everybody who can be a client.
+    /// Names of all users that can log in.
     pub users: &'a BTreeSet<String>,
     /// `host:port` of the database and of the other caches that `spec.loads` connects to.
     pub load_servers: &'a BTreeSet<String>,
@@ -68,7 +67,7 @@ pub enum RenderError {
     /// The nodes would refuse these settings. The text names the field and how to fix it.
     #[error("{0}")]
     Settings(String),
-    /// Not JSON, which only a mistake in this crate can cause.
+    /// Serialization failed. Always a bug in this crate.
     #[error("cannot render {0}: {1}")]
     Json(&'static str, String),
 }
@@ -115,7 +114,7 @@ impl DesiredState<'_> {
     }
 }
 
-/// Changes with everything but the amounts of the node's resources, which pods can get in place.
+/// Hashes a pod template without the node container's resource amounts, which can be resized in place.
 fn template_hash(mut template: Value) -> String {
     let resources = template["spec"]["containers"][0]["resources"].as_object_mut().into_iter().flatten();
     for (_, amount) in resources.filter_map(|(_, amounts)| amounts.as_object_mut()).flatten() {

@@ -1,5 +1,5 @@
-//! The `NetworkPolicy` of the nodes, and that of the pod that reads changes from a database (rule O33, network
-//! policies). Together they allow everything that a cache needs in a namespace that denies all by default.
+//! The NetworkPolicies of the nodes and of the invalidation pod (rule O33, network policies). Together they allow all
+//! traffic that a cache needs in a default-deny namespace.
 
 use serde_json::{Value, json};
 
@@ -21,7 +21,7 @@ pub fn render(desired: &DesiredState<'_>) -> Value {
         "podSelector": { "matchLabels": { "app.kubernetes.io/name": MANAGER } },
     });
     let invalidation = json!({ "podSelector": { "matchLabels": desired.id.labels_of(INVALIDATION) } });
-    // Nodes check each other's client port.
+    // Nodes probe each other's client port.
     let clients: Vec<Value> = clients(spec).chain([nodes.clone()]).collect();
     let client_ports = std::iter::once(ports.client).chain(spec.origins.iter().map(|origin| origin.port));
     let ingress = json!([
@@ -70,8 +70,9 @@ fn clients(spec: &CacheClusterSpec) -> impl Iterator<Item = Value> {
     same_namespace.into_iter().chain(named).chain(external.map(|range| json!({ "ipBlock": { "cidr": range } })))
 }
 
-/// A policy knows no host names, so the URL's port is open everywhere. It also sees a connection to a Service with the
-/// pod's port, which may be another one. So if the host can be a Service, its namespace is open.
+/// Returns the egress rules for a URL. A policy can't match host names, so the URL's port is open to all addresses.
+/// Policies also see the target port of a Service, which may differ. So if the host may be a Service, its whole
+/// namespace is open.
 fn to_url(url: &str, own_namespace: &str) -> Vec<Value> {
     let (scheme, rest) = url.split_once("://").unwrap_or_default();
     let authority = rest.split(['/', '?']).next().unwrap_or_default();

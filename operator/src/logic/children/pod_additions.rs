@@ -1,7 +1,7 @@
-//! What the user adds to the pods (`spec.podTemplate`, rule O17, schema limits): labels, annotations, sidecars and so on.
+//! Merges `spec.podTemplate` into the pods: labels, annotations, sidecars and so on (rule O17, schema limits).
 //!
-//! Only fields in [`ALLOWED`] can be set. Everything else belongs to the operator, or has a place of its own in the spec. An error names
-//! the path, and the pods keep the template that they have.
+//! Only fields in [`ALLOWED`] can be set. All others are managed by the operator or have their own field in the spec.
+//! An error names the offending path, and the pods keep their current template.
 
 use k8s_openapi::{
     DeepMerge,
@@ -15,7 +15,7 @@ use crate::{
     logic::names::{CONTAINER, Identity},
 };
 
-/// Fields of a pod's spec that can be set, and those of the cache node's own container.
+/// Pod spec fields that users may set. `ALLOWED_IN_NODE` lists the fields of the cache's own container.
 const ALLOWED: [&str; 10] = [
     "containers",
     "dnsConfig",
@@ -29,7 +29,7 @@ const ALLOWED: [&str; 10] = [
     "volumes",
 ];
 const ALLOWED_IN_NODE: [&str; 4] = ["env", "name", "securityContext", "volumeMounts"];
-/// Where to set a field that isn't allowed here.
+/// For error messages: the spec field to use instead of a forbidden pod field.
 const ELSEWHERE: [(&str, &str); 8] = [
     ("affinity", "spec.placement.affinity"),
     ("image", "spec.image"),
@@ -40,13 +40,13 @@ const ELSEWHERE: [(&str, &str); 8] = [
     ("tolerations", "spec.placement.tolerations"),
     ("topologySpreadConstraints", "spec.placement.topologySpreadConstraints"),
 ];
-/// Volumes of the operator. Some of them only exist with certain settings.
+/// Volume names reserved by the operator, including those that only some specs use.
 const OUR_VOLUMES: [&str; 7] = ["config", "users", "tls", "storage-key", "loads", "warm-caches", DATA_VOLUME];
-/// Folders of those volumes begin so.
+/// Path prefixes at which the operator mounts its volumes.
 const OUR_FOLDERS: [&str; 2] = [config_map::FOLDER, config_map::DATA_FOLDER];
 const MAX_BYTES: usize = 32 << 10;
 
-/// Adds what the user wants to the operator's own template.
+/// Merges the user's additions into the operator's template.
 pub fn add(template: &mut PodTemplateSpec, id: &Identity, additions: &PodTemplate) -> Result<(), RenderError> {
     let refuse = |problem: String| RenderError::Settings(format!("podTemplate.{problem}"));
     let metadata = template.metadata.get_or_insert_default();
@@ -60,7 +60,7 @@ pub fn add(template: &mut PodTemplateSpec, id: &Identity, additions: &PodTemplat
     Ok(())
 }
 
-/// Labels and annotations must not replace those that the operator needs.
+/// Rejects labels and annotations that would override the operator's own.
 pub fn check_metadata(id: &Identity, additions: &PodTemplate) -> Result<(), String> {
     let is_ours = |key: &&String| key.starts_with(GROUP) || id.labels().contains_key(*key);
     let metadata = &additions.metadata;
@@ -98,7 +98,7 @@ fn check_fields(given: &Value, path: &str, allowed: &[&str]) -> Result<(), Strin
     Err(format!("{path}.{name} belongs to the operator: {advice}. Allowed are {}", allowed.join(", ")))
 }
 
-/// What would replace a part of the operator's own template.
+/// Rejects volumes, variables and mounts that would override the operator's own.
 fn check_names(spec: &PodSpec) -> Result<(), String> {
     let volume = spec.volumes.iter().flatten().find(|volume| OUR_VOLUMES.contains(&volume.name.as_str()));
     if let Some(volume) = volume {
@@ -121,7 +121,7 @@ fn check_names(spec: &PodSpec) -> Result<(), String> {
     Ok(())
 }
 
-/// The first field that Kubernetes doesn't have, such as `$patch`.
+/// Returns the path of the first field that is not in the Kubernetes schema, such as `$patch`.
 fn unknown_field(given: &Value, known: &Value, path: &str) -> Option<String> {
     match (given, known) {
         (Value::Object(given), Value::Object(known)) => {
@@ -141,7 +141,7 @@ fn unknown_field(given: &Value, known: &Value, path: &str) -> Option<String> {
     }
 }
 
-/// `cpu: 1` means the same as `cpu: "1"`.
+/// Converts numeric quantities to strings, so that `cpu: 1` parses like `cpu: "1"`.
 fn quantities_to_text(value: &mut Value) {
     match value {
         Value::Object(fields) => {

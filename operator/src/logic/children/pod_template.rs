@@ -1,5 +1,5 @@
-//! The pod template of the `StatefulSet`: one container with the cache node, and a volume with its settings, certificates
-//! and zone.
+//! The pod template of the `StatefulSet`: one container with the cache node, and a volume with its settings,
+//! certificates and zone.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ use crate::{
     },
 };
 
-/// A constant: if a field of the spec could change it, that would restart the pods (rule O3, grace period).
+/// Constant, because deriving it from the spec would restart the pods when that field changes (rule O3, grace period).
 const GRACE_PERIOD_SECONDS: i64 = 300;
 /// Kubernetes replaces a pod on a lost Kubernetes node after this time (rule O11, lost machines).
 const LOST_NODE_SECONDS: i64 = 30;
@@ -37,24 +37,24 @@ const DEFAULT_MEMORY: &str = "256Mi";
 pub const DEFAULT_CPU: &str = "50m";
 /// User and group that the process runs as.
 const USER: i64 = 65_532;
-/// Only that group can read the mounted files.
+/// Makes mounted files readable only by their owner and group.
 const FILE_MODE: i32 = 0o440;
 const CONFIG_VOLUME: &str = "config";
 const ZONE_FILE: &str = "zone";
 /// Name of the volume claim for snapshots.
 pub const DATA_VOLUME: &str = "data";
-/// A node has this long to load the snapshot from its volume before it answers probes.
+/// Startup probe budget of a node with a volume, which loads its snapshot before it answers probes.
 const LOAD_SECONDS: i32 = 600;
-/// The same without a volume.
+/// Startup probe budget of a node without a volume.
 const START_SECONDS: i32 = 60;
 
-/// Version of the template for new caches, and for those that get a new image (rule O27, stable templates).
+/// Version of the template for new caches, and for caches that get a new image (rule O27, stable templates).
 ///
-/// A change of this module must not change the older versions, because every change restarts the pods: it gets the next
-/// number and depends on [`DesiredState::template_version`]. `tests/logic/pod_templates/` records each version.
+/// Any change to a template restarts its pods, so older versions must render as before. Give a change the next version
+/// number and gate it on [`DesiredState::template_version`]. `tests/logic/pod_templates/` records each version.
 pub const NEWEST_VERSION: u32 = 1;
 
-/// The manifest of the template. Every change of it restarts the pods one by one.
+/// Renders the pod template. Any change to it causes a rolling restart.
 pub fn render(desired: &DesiredState<'_>) -> Result<PodTemplateSpec, RenderError> {
     Ok(PodTemplateSpec {
         metadata: Some(ObjectMeta {
@@ -140,8 +140,8 @@ fn container(desired: &DesiredState<'_>) -> Container {
     }
 }
 
-/// Field of the pod that holds its zone: the user's label (`placement.zoneLabel`), or the annotation that the operator
-/// writes (rule O13, zones). None if zones are off or unknown.
+/// Returns the downward API path of the pod's zone: the user's label (`placement.zoneLabel`), or the annotation that
+/// the operator writes (rule O13, zones). `None` if zones are off or unknown.
 fn zone_field(desired: &DesiredState<'_>) -> Option<String> {
     let spec = &desired.cluster.spec;
     if spec.mode != Mode::Ha || spec.placement.zones == Zones::Off {
@@ -169,7 +169,8 @@ fn environment(desired: &DesiredState<'_>) -> Vec<EnvVar> {
         let source = EnvVarSource { field_ref: Some(field), ..EnvVarSource::default() };
         EnvVar { name: name.to_owned(), value: None, value_from: Some(source) }
     };
-    // With its real namespace, a restored copy of the pod can't pass for the original (rule O34, restores).
+    // Use the pod's actual namespace, so that a copy restored elsewhere can't impersonate the original (rule O34,
+    // restores).
     let name = format!("$(POD_NAME).{}.$(POD_NAMESPACE).svc", Child::PeersService.name(&desired.id.name));
     let mut environment = vec![
         from_pod("POD_NAME", "metadata.name"),
@@ -180,7 +181,7 @@ fn environment(desired: &DesiredState<'_>) -> Vec<EnvVar> {
         let value = Some(format!("{}/{ZONE_FILE}", config_map::FOLDER));
         environment.push(EnvVar { name: "MIZUYA_ZONE_FILE".to_owned(), value, value_from: None });
     }
-    // A node starts its threads once, so another number has to restart the pod.
+    // The thread count is fixed at startup. Putting it in the template makes a change restart the pod.
     if let Some(cpus) = cpus(&desired.cluster.spec).filter(|cpus| *cpus > 1) {
         environment.push(EnvVar { name: "MIZUYA_CPUS".to_owned(), value: Some(cpus.to_string()), value_from: None });
     }
@@ -208,7 +209,7 @@ fn probe(path: &str, port: i32, period: i32, failures: i32) -> Probe {
     }
 }
 
-/// Memory that one pod may use.
+/// Returns the memory limit of each pod: the spec's limit, else its request, else the default.
 pub fn memory_limit(spec: &CacheClusterSpec) -> Quantity {
     let resources = spec.resources.as_ref();
     let given = resources.and_then(|given| given.limits.get("memory").or_else(|| given.requests.get("memory")));
@@ -217,7 +218,7 @@ pub fn memory_limit(spec: &CacheClusterSpec) -> Quantity {
 
 fn resources(desired: &DesiredState<'_>) -> ResourceRequirements {
     let Resources { mut requests, mut limits } = desired.cluster.spec.resources.clone().unwrap_or_default();
-    // Memory that a cache holds is memory that it needs all the time, so the request equals the limit.
+    // A cache uses its memory permanently, so the request defaults to the limit.
     let memory = memory_limit(&desired.cluster.spec);
     limits.entry("memory".to_owned()).or_insert_with(|| memory.clone());
     requests.entry("memory".to_owned()).or_insert(memory);
@@ -259,7 +260,7 @@ fn volume(desired: &DesiredState<'_>) -> Volume {
     }
 }
 
-/// The Secrets that the user names: for each the name of its volume, its folder and its name.
+/// Lists the user-provided Secrets as (volume name, mount path, Secret name).
 fn user_secrets<'a>(
     desired: &DesiredState<'a>,
 ) -> impl Iterator<Item = (&'static str, &'static str, &'a str)> + use<'a> {

@@ -1,4 +1,4 @@
-//! The two Secrets of a cluster, and whom their certificates are for (rule O20, certificates).
+//! The two Secrets of a cluster, and the subjects of their certificates (rule O20, certificates).
 //!
 //! The operator's Secret has the CA with its key, the gossip key and the operator's certificate. The nodes' Secret is
 //! derived from it, and has no CA key. [`crate::logic::plan::rotation`] decides when they change.
@@ -9,18 +9,20 @@ use mizuya_pki::Subject;
 
 use crate::logic::names::Identity;
 
-/// The key of the CA that is already trusted and will issue the next certificates. Only during a rotation.
+/// Secret entry with the private key of the next CA, which is trusted but does not issue yet. Present only during a
+/// rotation.
 pub const NEXT_CA_KEY: &str = "next-ca.key";
 /// How long the certificates of nodes and operator are valid: 90 days.
 pub const CERTIFICATE_LIFETIME: Duration = Duration::from_hours(24 * 90);
 
-/// All nodes of a cluster share one certificate.
+/// Returns the subject of the wildcard certificate that all nodes of a cluster share.
 pub fn node_subject(id: &Identity) -> Subject {
     let domain = id.peers_domain();
     Subject { common_name: "node", names: vec![format!("*.{domain}"), domain, "localhost".to_owned()] }
 }
 
-/// Nobody connects to the operator. Its name only tells which cluster a restored Secret was made for.
+/// Returns the subject of the operator's client certificate. Its DNS name only identifies the cluster that a restored
+/// Secret was issued for.
 pub fn operator_subject(id: &Identity) -> Subject {
     Subject { common_name: "operator", names: vec![format!("operator.{}", id.peers_domain())] }
 }

@@ -69,7 +69,8 @@ pub fn client(desired: &DesiredState<'_>) -> Service {
     }
 }
 
-/// The Service of `spec.origins`. A pod without a quorum is not ready, but still passes HTTP requests on to the origin.
+/// The Service of `spec.origins`. It includes unready pods, because a node without a quorum still proxies requests to
+/// the origin.
 pub fn origins(desired: &DesiredState<'_>) -> Service {
     let spec = &desired.cluster.spec;
     Service {
@@ -86,7 +87,7 @@ pub fn origins(desired: &DesiredState<'_>) -> Service {
     }
 }
 
-/// Service meshes choose the protocol by the beginning of a port's name, and must not parse TLS as HTTP.
+/// Names the origin ports. Service meshes infer the protocol from the name's prefix, and must not parse TLS as HTTP.
 fn origin_ports(spec: &CacheClusterSpec) -> impl Iterator<Item = ServicePort> {
     let protocol = if spec.tls.is_some() { "tcp" } else { "http" };
     spec.origins.iter().map(move |origin| port(&format!("{protocol}-{}", origin.port), origin.port, "TCP"))

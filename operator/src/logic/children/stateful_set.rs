@@ -56,8 +56,8 @@ pub fn render(desired: &DesiredState<'_>) -> Result<StatefulSet, RenderError> {
     })
 }
 
-/// The `StatefulSet` has no retention policy, so that its deletion takes no volume with it. Nor does this template name
-/// an owner, which would not exist after a restore. See [`crate::logic::plan::volume_changes`].
+/// Renders the volume claim template. The `StatefulSet` has no retention policy, so deleting it deletes no volume. The
+/// template has no owner reference, which would dangle after a restore. See [`crate::logic::plan::volume_changes`].
 fn claim(storage: &Storage, size: &Quantity) -> PersistentVolumeClaim {
     let size = BTreeMap::from([("storage".to_owned(), size.clone())]);
     PersistentVolumeClaim {

@@ -16,7 +16,7 @@ pub struct Install {
     pub namespace: String,
     /// Image of the operator.
     pub image: String,
-    /// Default image of cache nodes. None: the one next to the operator's.
+    /// Default node image. If `None`, the operator derives it from its own image.
     pub node_image: Option<String>,
     /// The only namespace that the operator manages. None: all namespaces.
     pub watch_namespace: Option<String>,
@@ -34,7 +34,7 @@ impl Default for Install {
 }
 
 impl Install {
-    /// Operators for different namespaces must not share an object that has no namespace.
+    /// Appends the watched namespace, so that several namespace-scoped operators don't share a cluster-scoped object.
     fn cluster_scoped_name(&self, name: &str) -> String {
         self.watch_namespace.as_ref().map_or_else(|| name.to_owned(), |namespace| format!("{name}-{namespace}"))
     }
@@ -83,7 +83,8 @@ fn service_account(install: &Install) -> Value {
     })
 }
 
-/// Lets the operator work in a namespace that denies all by default. The API server's address is not known here.
+/// Lets the operator run in a default-deny namespace. Egress is unrestricted, because the API server's address is
+/// unknown.
 fn network_policy(install: &Install) -> Value {
     json!({
         "apiVersion": "networking.k8s.io/v1",
@@ -109,8 +110,8 @@ fn deployment(install: &Install) -> Value {
     }
     let mut pod = program_pod::spec(CONTAINER, &install.image, MANAGER, 8080);
     pod["containers"][0]["env"] = json!(env);
-    // At rest it needs far less. But on a busy machine a pod gets only the share that it requests, and with 20m each step of a roll
-    // took 20 seconds.
+    // An idle operator needs far less. But under CPU contention a pod gets only its request, and with 20m each step of
+    // a rolling restart took 20 seconds.
     pod["containers"][0]["resources"]["requests"] = json!({ "cpu": "200m", "memory": "64Mi" });
     json!({
         "apiVersion": "apps/v1",

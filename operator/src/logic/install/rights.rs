@@ -1,4 +1,4 @@
-//! Roles and bindings. The operator gets exactly the rights that it uses.
+//! RBAC roles and bindings. The operator gets exactly the permissions that it uses.
 
 use serde_json::{Value, json};
 
@@ -9,14 +9,14 @@ fn rule(groups: &[&str], resources: &[&str], verbs: &[&str]) -> Value {
     json!({ "apiGroups": groups, "resources": resources, "verbs": verbs })
 }
 
-/// Rights in the namespaces that the operator manages.
+/// Permissions in the namespaces that the operator manages.
 fn rules_for_clusters() -> Vec<Value> {
-    // Server-side apply is a patch, but the API server also demands the right to create.
+    // Server-side apply is a patch, but creating an object with it also needs `create`.
     let child = ["get", "list", "watch", "create", "patch"];
     let removable = ["get", "list", "watch", "create", "patch", "delete"];
     vec![
         rule(&[GROUP], &["cacheclusters"], &["get", "list", "watch"]),
-        // Through `scale` the operator can change no other field of the spec than `replicas`.
+        // `scale` lets the operator change `replicas`, but no other field of the spec.
         rule(&[GROUP], &["cacheclusters/status", "cacheclusters/scale"], &["patch"]),
         // Needed for owner references if the admission plugin OwnerReferencesPermissionEnforcement is on.
         rule(&[GROUP], &["cacheclusters/finalizers"], &["update"]),
@@ -87,7 +87,7 @@ pub(super) fn of_operator(install: &Install) -> Vec<Value> {
     ]
 }
 
-/// Roles for users. Kubernetes adds these rights to its own roles `view`, `edit` and `admin`.
+/// Roles for users, aggregated into Kubernetes' own roles `view`, `edit` and `admin`.
 pub(super) fn of_users(install: &Install) -> Vec<Value> {
     let user = |name: &str, into: &[&str], rules: &[Value]| {
         let mut role = role("ClusterRole", &install.cluster_scoped_name(name), None, rules);

@@ -1,4 +1,4 @@
-//! The Secrets that the user names in `auth`, `tls`, `storage` and `loads` (rule O25, secrets of users).
+//! Validates the user-provided Secrets named in `auth`, `tls`, `storage` and `loads` (rule O25, secrets of users).
 
 use std::collections::BTreeSet;
 
@@ -17,41 +17,40 @@ use crate::{
 /// Condition that tells whether all nodes use the newest version.
 pub const CONDITION: &str = "CredentialsInSync";
 
-/// A Secret as it was read.
+/// A user-provided Secret.
 #[derive(Clone, Debug, Default)]
 pub struct NamedSecret {
-    /// Its name and resource version.
+    /// The Secret's name and resource version.
     pub version: String,
-    /// Its content.
     pub files: Files,
 }
 
 impl NamedSecret {
-    /// Keys that begin with a dot are left out. Nodes skip such files, because Kubernetes keeps its own there.
+    /// Omits keys that begin with a dot. Nodes skip such files, because Kubernetes uses those names in Secret volumes.
     pub fn new(version: String, mut files: Files) -> Self {
         files.retain(|name, _| !name.starts_with('.'));
         Self { version, files }
     }
 }
 
-/// What the Secrets mean for a cluster.
+/// Facts derived from a cluster's user-provided Secrets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Credentials {
-    /// Why nodes couldn't use them, and how to fix that.
+    /// Why nodes could not use the Secrets, and how to fix that.
     pub problem: Option<String>,
-    /// As nodes report it. Empty if the spec names no Secret for clients.
+    /// The fingerprint that up-to-date nodes report. Empty without `auth` and `tls`.
     pub fingerprint: Vec<u8>,
-    /// Names and versions, for people.
+    /// Names and resource versions of the Secrets, for messages.
     pub versions: String,
-    /// Names of everybody who can be a client.
+    /// Names of all users that can log in.
     pub users: BTreeSet<String>,
-    /// Until when the certificate for clients is valid.
+    /// Expiry of the client port's certificate.
     pub certificate_expiry: Option<Timestamp>,
     /// `host:port` of the database and of the other caches that `spec.loads` connects to.
     pub load_servers: BTreeSet<String>,
 }
 
-/// The Secrets that `spec.loads` names. Each is none if it doesn't exist.
+/// The Secrets that `spec.loads` names. `None` if a Secret doesn't exist.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LoadSecrets<'a> {
     pub database: Option<&'a NamedSecret>,
@@ -59,7 +58,7 @@ pub struct LoadSecrets<'a> {
 }
 
 impl Credentials {
-    /// `users`, `tls` and `storage` are none if the Secret doesn't exist.
+    /// Validates the Secrets. Each argument is `None` if its Secret doesn't exist.
     pub fn new(
         spec: &CacheClusterSpec,
         users: Option<&NamedSecret>,
@@ -93,7 +92,7 @@ impl Credentials {
         }
     }
 
-    /// Whether the status already says that all nodes use this version. Then asking one of them is enough.
+    /// Whether the status already confirms that all nodes use this version, so that polling one node is enough.
     pub fn are_confirmed(&self, cluster: &CacheCluster) -> bool {
         let mut conditions = cluster.status.iter().flat_map(|status| &status.conditions);
         let confirms = |message: &str| message.ends_with(&self.versions);
@@ -102,13 +101,13 @@ impl Credentials {
     }
 }
 
-/// Whether a Secret could have this name. Other texts must not become a part of a request.
+/// Whether `name` is a valid Secret name. Other strings must not end up in a request path.
 pub fn is_secret_name(name: &str) -> bool {
     let is_inner = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '-' || c == '.';
     name.starts_with(|c: char| c.is_ascii_alphanumeric()) && name.chars().all(is_inner)
 }
 
-/// What to say about a Secret that does not exist.
+/// Builds the message for a Secret that does not exist.
 pub fn missing(field: &str, name: &str, content: &str) -> String {
     if !is_secret_name(name) {
         return format!(
@@ -188,7 +187,8 @@ fn load_servers(spec: &Loads, secrets: LoadSecrets<'_>) -> Result<BTreeSet<Strin
     Ok(servers)
 }
 
-/// Extracts `host:port` from an address. Everything up to the last `@` is dropped first, so that no part of a password remains.
+/// Extracts `host:port` from an address. Everything up to the last `@` is dropped first, so that no part of a password
+/// remains.
 fn server_in(address: &[u8], schemes: &[&str], default_port: u16) -> Option<String> {
     let (scheme, rest) = str::from_utf8(address).ok()?.trim().split_once("://")?;
     let server = rest.rsplit('@').next()?.split(['/', '?']).next()?;

@@ -1,11 +1,11 @@
-//! Why pods don't run, as far as the pods themselves don't say it. Only read while a pod doesn't serve.
+//! Explanations for pods that don't run, beyond the pods' own status. Only read while a pod is not serving.
 //!
-//! | what is wrong | who knows it |
+//! | problem | source |
 //! |---|---|
-//! | the pod's Kubernetes node is lost | the node's condition `Ready` |
+//! | the pod's Kubernetes node is lost | that Kubernetes node's condition `Ready` |
 //! | the pod can't be created, for example because of a quota | events of the `StatefulSet` |
 //! | its container can't be created, for example because a volume is still attached elsewhere | events of the pod |
-//! | the pod that reads changes from a database lacks its Secret | the API server |
+//! | the invalidation pod lacks its Secret | the API server |
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,10 +19,10 @@ use crate::logic::names::Child;
 
 /// A container that has not been created after this time needs an explanation.
 const CREATION_SECONDS: i64 = 30;
-/// In a warning about two controllers that wrote at the same time. Kubernetes tries again, so this explains nothing.
+/// Identifies warnings about write conflicts. Kubernetes retries those, so they explain nothing.
 const CONFLICT: &str = "the object has been modified";
 
-/// What was found.
+/// The collected explanations.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Diagnosis {
     /// Kubernetes nodes that are not ready, and since when.
@@ -46,7 +46,7 @@ pub struct Subject {
 /// A warning event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Warning {
-    /// When it was last repeated.
+    /// When the event last occurred.
     pub at: Timestamp,
     pub message: String,
 }
@@ -57,14 +57,13 @@ impl Subject {
         Self { kind: "StatefulSet", name: Child::StatefulSet.name(cluster) }
     }
 
-    /// A pod.
     pub fn pod(name: &str) -> Self {
         Self { kind: "Pod", name: name.to_owned() }
     }
 }
 
 impl Warning {
-    /// The newest of these events that explains something.
+    /// Returns the newest of these events, ignoring write conflicts.
     pub fn newest(events: impl IntoIterator<Item = Event>) -> Option<Self> {
         let warnings = events.into_iter().filter_map(|event| {
             let repeated = event.series.as_ref().map(|series| series.last_observed_time.0);
@@ -77,7 +76,7 @@ impl Warning {
     }
 }
 
-/// Kubernetes nodes of pods that don't serve.
+/// Returns the Kubernetes nodes of pods that are not serving.
 pub fn suspected_nodes(kubernetes: &KubernetesState) -> BTreeSet<&String> {
     let pods = kubernetes.pods.values().filter(|pod| !pod.is_serving());
     pods.filter_map(|pod| pod.kubernetes_node.as_ref()).collect()
@@ -94,7 +93,7 @@ pub fn unexplained(kubernetes: &KubernetesState, now: Timestamp) -> Vec<Subject>
     stateful_set.into_iter().chain(pods).collect()
 }
 
-/// Since when a Kubernetes node is not ready. None if it is.
+/// Returns when a Kubernetes node stopped being ready, or `None` if it is ready.
 pub fn lost_since(node: &Node) -> Option<Timestamp> {
     let mut conditions = node.status.as_ref()?.conditions.iter().flatten();
     let ready = conditions.find(|condition| condition.type_ == "Ready" && condition.status != "True")?;

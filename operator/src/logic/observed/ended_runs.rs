@@ -1,13 +1,14 @@
-//! Which processes of cache nodes have certainly ended, so that the others need not wait for them (rule O28, ended processes).
+//! Determines which cache node processes have certainly exited, so that the others need not wait for them (rule O28,
+//! ended processes).
 //!
-//! A *run* is one process of a member, from its start to its end. Each has a generation of its own, but its pod keeps the name. So the
-//! order matters:
+//! A *run* is one incarnation of a member: one process from start to exit. Each has its own generation, while the pod's
+//! name stays the same. So the order matters:
 //!
-//! 1. The nodes name the run of a member that they don't hear.
-//! 2. After that, its pod is read from the API server. If nothing can run in it, that run has ended.
+//! 1. The nodes report the generation of a member that they can't reach.
+//! 2. After that, its pod is read from the API server. If no process can run in it, that incarnation has exited.
 //!
-//! In the other order, pod 1 doesn't exist when it is read; it is created, and its process joins; the nodes name that one, which is silent
-//! for a moment, and the operator reports that it has ended.
+//! The reverse order has a race: pod 1 doesn't exist when it is read, is then created, and its process joins. The nodes
+//! briefly report that new process as unreachable, and the operator would declare it dead.
 
 use std::collections::BTreeSet;
 
@@ -15,16 +16,16 @@ use mizuya_wire::admin::{MemberState, MemberSummary, StatusReply};
 
 use super::{nodes::NodeReplies, pod::PodState};
 
-/// One process of a member.
+/// One incarnation of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Run {
-    /// Ordinal.
+    /// The ordinal of the member's pod.
     pub member: u32,
-    /// Differs from that of every other run.
+    /// Unique per incarnation.
     pub generation: u64,
 }
 
-/// Runs that are in the topology of a node which replied, and that none of these nodes hears.
+/// Returns the incarnations that are in some node's topology, but that no polled node can reach.
 pub fn silent_runs(nodes: &NodeReplies) -> BTreeSet<Run> {
     let run = |summary: &MemberSummary| Some(Run { member: nodes.ordinal(summary)?, generation: summary.generation });
     let replied = nodes.successful().map(|(member, reply)| Run { member, generation: reply.generation });
@@ -34,15 +35,16 @@ pub fn silent_runs(nodes: &NodeReplies) -> BTreeSet<Run> {
     silent.filter_map(run).filter(|run| !heard.contains(run)).collect()
 }
 
-/// Whether a node may wait for this member. It does not for one that left for a restart, as long as the others are a quorum.
+/// Whether a node may be waiting for this member. A member that left for a restart is not waited for while the others
+/// have a quorum.
 fn matters(reply: &StatusReply, member: &MemberSummary) -> bool {
     let has_quorum = reply.voters_reachable >= reply.member_quorum;
     // A peer that was configured and has never started has no generation.
     !member.reachable && member.generation != 0 && !(has_quorum && member.state() == MemberState::Away)
 }
 
-/// Whether no process can run under the name of this pod. A container that its status shows as terminated proves nothing: the kubelet may
-/// have started the next one already. Neither does a pod on a Kubernetes node that doesn't answer.
+/// Whether no process can be running in this pod. A terminated container proves nothing, because the kubelet may have
+/// restarted it already. Neither does a pod on an unreachable Kubernetes node.
 pub fn runs_nothing(pod: Option<&PodState>) -> bool {
     pod.is_none_or(|pod| pod.finished || pod.kubernetes_node.is_none())
 }

@@ -1,16 +1,16 @@
-//! A CacheCluster, its children and its pods as Kubernetes has them, and what follows from these objects alone: how
-//! many pods there should be, which of them have an old template, and which nodes to ask for their status.
+//! A CacheCluster with its children and pods, and the facts that follow from these objects alone: the desired number of
+//! pods, which pods are outdated, and which nodes to poll.
 //!
-//! # Which nodes are asked
+//! # Which nodes are polled
 //!
-//! At rest the operator asks one node, another one each time (rule O23, polls at rest). If that node does not reply or reports a
-//! problem, it asks the others too. While anything is scaled, restarted or broken it asks all of them.
+//! In steady state the operator polls one random node (rule O23, polls at rest). If that node does not reply or reports
+//! a problem, it polls the others too. During scaling, restarts and failures it polls all nodes.
 //!
 //! # Who sets the number of pods (rule O4, number of nodes)
 //!
-//! The CRD gives `spec.replicas` the default 3, because autoscalers need a value. So a 3 in the spec can mean "the user
-//! wants 3" or "nobody set it". Example: a user applied `replicas: 5`, and now applies the manifest without this line,
-//! so that an autoscaler can take over. The 3 that appears is only the default, and the cluster must stay at 5. See
+//! The CRD defaults `spec.replicas` to 3, because autoscalers need a value. So a 3 in the spec can mean "the user wants
+//! 3" or "nobody set it". Example: a user applied `replicas: 5`, and now applies the manifest without this line, so
+//! that an autoscaler can take over. The 3 that appears is only the default, and the cluster must stay at 5. See
 //! [`KubernetesState::replicas_from`]. The operator then writes the 5 back, because autoscalers read that field.
 
 use std::{
@@ -55,9 +55,9 @@ use crate::{
     },
 };
 
-/// Field managers that apply on the client side, and the annotation in which they keep the manifest.
+/// Field managers that use client-side apply, and keep the manifest in the `LAST_APPLIED` annotation.
 const CLIENT_SIDE_APPLY: [&str; 2] = ["kubectl-client-side-apply", "argocd-controller"];
-/// Field manager that sends whole objects. They leave no trace of what was left out.
+/// The field manager of `kubectl replace`, which leaves no record of the fields that its file omitted.
 const REPLACE: &str = "kubectl-replace";
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
@@ -66,7 +66,7 @@ const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 pub struct KubernetesState {
     /// The CacheCluster itself, with the status that the last reconcile wrote.
     pub cluster: CacheCluster,
-    /// The objects that have the names of our children, whoever created them. Secrets without their content.
+    /// The objects that have the names of our children, whoever owns them. Secrets have no content here.
     pub children: BTreeMap<Child, Value>,
     /// What the API server stored when this process last applied a child. Webhooks may have changed the manifest.
     pub stored: BTreeMap<Child, Arc<Value>>,
@@ -76,23 +76,22 @@ pub struct KubernetesState {
     pub disruption_budget: Option<PodDisruptionBudget>,
     /// With `placement.perNode`, instead of the `StatefulSet`. Its pods get ordinals in the order of their names.
     pub daemon_set: Option<DaemonSet>,
-    /// Those of the two Secrets that exist.
+    /// The cluster's own Secrets, as far as they exist.
     pub secrets: BTreeMap<Child, OwnSecret>,
-    /// The pods of that `StatefulSet`, by ordinal. Without one, the pods that a new one will adopt: somebody deleted the old
-    /// one with `--cascade=orphan`.
+    /// The pods of the `StatefulSet`, by ordinal. If it was deleted with `--cascade=orphan`, the pods that its
+    /// successor will adopt.
     pub pods: BTreeMap<u32, PodState>,
     /// Zones by the name of the Kubernetes node, for those that our pods run on. Empty if the operator cannot read
     /// them.
     pub zones: BTreeMap<String, String>,
-    /// Of all pods that have or had a volume.
+    /// The claims of all current and former pods.
     pub volume_claims: Vec<Claim>,
-    /// Those of [`Self::revisions_to_read`] that could be read, by name.
+    /// The revisions from [`Self::revisions_to_read`] that could be read, by name.
     pub revisions: BTreeMap<String, Revision>,
 }
 
 impl KubernetesState {
-    /// Sorts out which of these objects belong to `cluster`. `zone_of` has the zone of a Kubernetes node, if it is
-    /// known.
+    /// Selects the objects that belong to `cluster`. `zone_of` returns the zone of a Kubernetes node, if known.
     pub fn new<'a>(
         cluster: CacheCluster,
         children: BTreeMap<Child, Value>,
@@ -163,12 +162,13 @@ impl KubernetesState {
         self.cluster.metadata.deletion_timestamp.is_some()
     }
 
-    /// Whether the nodes form a cluster. Otherwise they know nothing of each other, and hold nothing that could be moved.
+    /// Whether the nodes form a cluster. Otherwise they are independent, and have no data to hand over.
     pub fn is_clustered(&self) -> bool {
         self.cluster.spec.is_clustered()
     }
 
-    /// `spec.replicas` of the `StatefulSet`. If it does not exist, the number that keeps all pods which do.
+    /// Returns `spec.replicas` of the `StatefulSet`. If there is none, the smallest number that keeps all existing
+    /// pods.
     pub fn current_replicas(&self) -> u32 {
         if let Some(set) = &self.daemon_set {
             return set.status.as_ref().map_or(0, |status| status.desired_number_scheduled.max(0) as u32);
@@ -179,21 +179,21 @@ impl KubernetesState {
         }
     }
 
-    /// Who set `spec.replicas` (rule O4, number of nodes).
+    /// Determines who set `spec.replicas` (rule O4, number of nodes).
     ///
-    /// The API server records an owner of the field, with two exceptions:
+    /// Normally `managedFields` names the owner. There are three exceptions:
     ///
-    /// - A value that came through `/scale` has no owner if the field had none before. So without an owner, a value other
-    ///   than the default came through `/scale`. The default itself did too if the value before it had. But if the value
-    ///   before it had an owner, that owner removed the field by server-side apply, and the API server filled in the
+    /// - A value written through `/scale` has no owner if the field had none before. So an unowned value other than the
+    ///   default came through `/scale`, and so did an unowned default if the previous value did. But if the previous
+    ///   value had an owner, that owner removed the field by server-side apply, and the API server filled in the
     ///   default.
-    /// - After a client-side apply without the field, the default belongs to whoever applied. What they applied is in an
-    ///   annotation. Who writes that owns annotations too.
-    /// - After `kubectl replace` it belongs to that, and nobody can tell whether the file had it. If the number before came from
-    ///   elsewhere, it most likely had not.
+    /// - After a client-side apply without the field, the applier owns the default. The last-applied annotation shows
+    ///   whether the manifest had the field. Such an applier also owns annotations.
+    /// - After `kubectl replace`, that manager owns the field, and there is no record of whether the file had it. If
+    ///   the previous value came from elsewhere, the file most likely did not.
     ///
-    /// A value that the operator wrote ([`Self::misreported_replicas`]) is nobody's wish either. It may have no
-    /// owner for the first reason, so the status records it.
+    /// A value that the operator wrote ([`Self::misreported_replicas`]) also counts as unset. It may have no owner
+    /// because of the first exception, so the status records it.
     pub fn replicas_from(&self) -> ReplicasFrom {
         let managed_fields = || self.cluster.metadata.managed_fields.iter().flatten();
         let owns_replicas = |entry: &&ManagedFieldsEntry| {
@@ -251,7 +251,8 @@ impl KubernetesState {
         serde_json::from_str(self.last_applied()?).ok()
     }
 
-    /// The true size, if `spec.replicas` has another value that nobody set. Autoscalers would compute from that value.
+    /// Returns the actual size if an unowned `spec.replicas` differs from it. Autoscalers would compute from the wrong
+    /// value.
     pub fn misreported_replicas(&self) -> Option<u32> {
         let replicas = self.desired_replicas();
         let is_unmanaged = self.cluster.spec.mode != Mode::Single && self.replicas_from() == ReplicasFrom::Default;
@@ -259,7 +260,8 @@ impl KubernetesState {
             .then_some(replicas)
     }
 
-    /// Number of pods that there should be. If nobody set `replicas`, an existing cluster keeps its size (rule O4, number of nodes).
+    /// Returns the desired number of pods. If nobody set `replicas`, an existing cluster keeps its size (rule O4,
+    /// number of nodes).
     pub fn desired_replicas(&self) -> u32 {
         if let Some(replicas) = self.autoscaled_replicas() {
             return replicas;
@@ -270,15 +272,15 @@ impl KubernetesState {
             current if self.cluster.spec.placement.per_node && in_spec > 0 => current.max(1),
             _ if self.cluster.spec.mode == Mode::Single => in_spec.min(1),
             _ if self.replicas_from() != ReplicasFrom::Default || was_single => in_spec,
-            // The operator has written this 1, and the second pod is only there while the first is replaced.
+            // The operator wrote this 1, and the second pod is only a surge pod.
             2 if in_spec == 1 => 1,
             0 => self.stopped_replicas().unwrap_or(in_spec),
             current => current,
         }
     }
 
-    /// The size that `spec.autoscaling` asks for: the last recommendation, within the limits (rule Z8, who sets the
-    /// size). None without it, and while a user has stopped the cache.
+    /// Returns the size that `spec.autoscaling` asks for: the last recommendation, clamped to the limits (rule Z8, who
+    /// sets the size). `None` without autoscaling, and while a user has stopped the cache.
     pub fn autoscaled_replicas(&self) -> Option<u32> {
         let is_stopped = self.cluster.spec.replicas == 0 && self.replicas_from() != ReplicasFrom::Default;
         let limits = self.cluster.spec.autoscaling.filter(|_| !is_stopped)?;
@@ -288,8 +290,8 @@ impl KubernetesState {
         Some(replicas.min(limits.max_replicas).max(limits.min_replicas) as u32)
     }
 
-    /// Number of pods before the cache was stopped (rule O32, stopping). None once it serves again. If only volumes are
-    /// left, as after a restore or the deletion of the `StatefulSet`, the keys are spread over all of them.
+    /// Returns the number of pods before the cache was stopped (rule O32, stopping), or `None` once it serves again. If
+    /// only volumes are left, as after a restore or the deletion of the `StatefulSet`, each volume counts as a pod.
     pub fn stopped_replicas(&self) -> Option<u32> {
         if self.has_workload() || !self.pods.is_empty() {
             return self.workload_annotation(STOPPED_REPLICAS_ANNOTATION)?.parse().ok();
@@ -307,13 +309,13 @@ impl KubernetesState {
         claims.first()?.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?.get("storage")
     }
 
-    /// The size to render. Kubernetes allows no change of it in an existing `StatefulSet` (rule O16, volumes).
+    /// Returns the volume size to render. It is immutable in an existing `StatefulSet` (rule O16, volumes).
     pub fn volume_size(&self) -> Quantity {
         let new = || volumes::size_of_new_claims(&self.cluster.spec, &self.volume_claims);
         self.current_volume_size().cloned().unwrap_or_else(new)
     }
 
-    /// Whether the claim of a pod has never got a volume, so that there is nothing on it.
+    /// Whether a pod's claim was never bound, and so holds no data.
     pub fn never_had_a_volume(&self, pod: &str) -> bool {
         let name = format!("{DATA_VOLUME}-{pod}");
         self.volume_claims.iter().any(|claim| claim.name == name && claim.capacity.is_none())
@@ -360,7 +362,8 @@ impl KubernetesState {
         self.current_setting("settings_generation")?.parse().ok()
     }
 
-    /// A top-level scalar of the settings file. Every reconcile asks, and parsing the whole file takes much longer.
+    /// Looks up a top-level scalar in the settings file by scanning lines. Parsing the YAML on every reconcile would be
+    /// much slower.
     fn current_setting(&self, name: &str) -> Option<&str> {
         let file = self.children.get(&Child::Settings)?["data"][config_map::FILE].as_str()?;
         file.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
@@ -379,37 +382,38 @@ impl KubernetesState {
         Some(spec)
     }
 
-    /// Bytes that entries may take on a node whose pod is created now.
+    /// Returns the memory for entries, in bytes, of a pod created from the current template.
     pub fn template_budget(&self) -> Option<u64> {
         let limit = self.current_container()?.resources.as_ref()?.limits.as_ref()?.get("memory")?;
         Some(entries_budget(quantity::bytes(limit)?, self.current_max_memory()))
     }
 
-    /// Whether the pod reads changes from the database. None if there is none.
+    /// Whether the invalidation pod is ready. `None` if its `Deployment` does not exist.
     pub fn reads_changes(&self) -> Option<bool> {
         let deployment = self.children.get(&Child::Invalidation)?;
         Some(deployment.pointer("/status/readyReplicas").and_then(Value::as_i64).is_some_and(|ready| ready > 0))
     }
 
-    /// Why Kubernetes does not create the pod that reads changes, if it doesn't.
+    /// Returns the reason why Kubernetes fails to create the invalidation pod, if any.
     pub fn invalidation_pod_refusal(&self) -> Option<&str> {
         let conditions = self.children.get(&Child::Invalidation)?.pointer("/status/conditions")?.as_array()?;
         let failure = conditions.iter().find(|it| it["type"] == "ReplicaFailure" && it["status"] == "True")?;
         failure["message"].as_str()
     }
 
-    /// Whether its nodes have ever formed a cluster.
+    /// Whether the nodes have ever formed a cluster.
     pub fn has_run(&self) -> bool {
         self.cluster.status.as_ref().is_some_and(|status| status.cluster_id.is_some())
     }
 
-    /// Whether no pod has ever run, because the image can't be pulled. Then a corrected image of the operator also corrects
-    /// this cluster (rule O2, images).
+    /// Whether no pod has ever run because the image can't be pulled. Such a cluster follows a corrected default image
+    /// of the operator (rule O2, images).
     pub fn never_got_its_image(&self) -> bool {
         !self.has_run() && !self.pods.is_empty() && self.pods.values().all(|pod| !pod.ever_ran && pod.lacks_its_image())
     }
 
-    /// The image to return to, if no pod serves with the newest template and its image is another one (rule O2, images).
+    /// Returns the last ready image to roll back to, if the newest template has another image and no pod serves with it
+    /// (rule O2, images).
     pub fn image_before_a_wrong_one(&self) -> Option<String> {
         let last = self.cluster.status.as_ref()?.last_ready_image.clone()?;
         let outdated = self.outdated_pods()?;
@@ -417,9 +421,9 @@ impl KubernetesState {
         (!works && self.current_image().is_some_and(|current| current != last)).then_some(last)
     }
 
-    /// Version of the pod template to render: the running one, until the pods are restarted for another image anyway
-    /// (rule O27, stable templates). An older operator renders the newest that it knows. A webhook may have changed the image in the template, so
-    /// the one that was asked for last counts too.
+    /// Returns the version of the pod template to render: the running version, until a new image restarts the pods
+    /// anyway (rule O27, stable templates). An older operator renders the newest version that it knows. A webhook may
+    /// have rewritten the template's image, so the image in the status also counts as running.
     pub fn template_version(&self, image: &str) -> u32 {
         let current = self.workload_annotation(TEMPLATE_VERSION_ANNOTATION).and_then(|version| version.parse().ok());
         let asked_for = self.cluster.status.as_ref().and_then(|status| status.image.as_deref());
@@ -435,15 +439,15 @@ impl KubernetesState {
         }
     }
 
-    /// Ordinals of the pods that were created from an older template (rule O8, outdated pods). None until Kubernetes has processed the
-    /// newest template: before that nobody can tell.
+    /// Returns the ordinals of the pods with an older template (rule O8, outdated pods). `None` until Kubernetes has
+    /// processed the newest template.
     pub fn outdated_pods(&self) -> Option<BTreeSet<u32>> {
         if self.daemon_set.is_some() {
-            // Kubernetes replaces them.
+            // Kubernetes rolls the pods of a `DaemonSet` itself.
             return Some(BTreeSet::new());
         }
         let newest = self.newest_revision()?;
-        // A resize that was asked for has to be undone if the spec returns to the pod's revision.
+        // A pod with a pending resize counts too, because the resize must be undone if the spec reverts.
         let outdated = self.pods.iter().filter(|(_, pod)| &pod.revision != newest || pod.resize.is_some());
         Some(outdated.map(|(ordinal, _)| *ordinal).collect())
     }
@@ -508,7 +512,8 @@ impl KubernetesState {
         running.map(|(ordinal, _)| *ordinal).collect()
     }
 
-    /// Nodes to ask first: at rest the one that `random` selects, else all. A node that is in no cluster only knows about itself.
+    /// Selects the nodes to poll first: one random node in steady state, otherwise all. Unclustered nodes know only
+    /// about themselves, so all are polled.
     pub fn nodes_to_ask(&self, random: u32) -> BTreeSet<u32> {
         let running = self.running_nodes();
         if !self.is_at_rest() || !self.is_clustered() || running.is_empty() {
@@ -518,8 +523,8 @@ impl KubernetesState {
         running.into_iter().nth(selected).into_iter().collect()
     }
 
-    /// Nodes to ask as well, because the first replies do not report a healthy cluster, or other nodes may still use older
-    /// credentials.
+    /// Selects the remaining nodes to poll if the first replies don't show a healthy cluster, or other nodes may still
+    /// use old credentials.
     pub fn more_nodes_to_ask(&self, replies: &NodeReplies, credentials: &Credentials) -> BTreeSet<u32> {
         let are_in_sync = credentials.are_confirmed(&self.cluster)
             && replies.successful().all(|(_, reply)| reply.credentials == credentials.fingerprint);

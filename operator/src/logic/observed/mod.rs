@@ -26,14 +26,14 @@ use serde_json::json;
 
 use super::{drift, names::Identity, operator_facts::OperatorFacts};
 
-/// A CacheCluster with all that plans and reports depend on.
+/// The complete input of planning and reporting.
 #[derive(Clone, Debug)]
 pub struct Observed {
     /// The CacheCluster, its children and its pods.
     pub kubernetes: KubernetesState,
-    /// What the nodes replied: one of them while the cluster is at rest and healthy, else all (rule O23, polls at rest).
+    /// The nodes' status: from one node in a healthy steady state, otherwise from all (rule O23, polls at rest).
     pub nodes: NodeReplies,
-    /// Runs of members that the nodes don't hear, and that have certainly ended.
+    /// Unreachable incarnations of members that have certainly exited.
     pub ended: BTreeSet<Run>,
     /// Why pods don't run.
     pub diagnosis: Diagnosis,
@@ -43,7 +43,7 @@ pub struct Observed {
     pub operator: OperatorFacts,
     /// The operator's clock when it began to observe.
     pub now: Timestamp,
-    /// Spreads the reconciles of many clusters over time.
+    /// A random number, to select the polled node and to add jitter.
     pub random: u32,
 }
 
@@ -53,19 +53,19 @@ impl Observed {
         self.kubernetes.id()
     }
 
-    /// Whether its Kubernetes node is not ready, so that nobody knows whether the pod still runs.
+    /// Whether the pod's Kubernetes node is not ready, in which case the pod may or may not still run.
     pub fn is_on_lost_node(&self, pod: &PodState) -> bool {
         pod.kubernetes_node.as_ref().is_some_and(|node| self.diagnosis.lost_nodes.contains_key(node))
     }
 
-    /// A pod that still has to stop, because the `StatefulSet` no longer asks for it.
+    /// Returns a pod that was removed from the `StatefulSet` but has not stopped yet.
     pub fn stopping_pod(&self) -> Option<u32> {
         let mut removed = self.kubernetes.removed_pods();
         removed.find(|(ordinal, pod)| !self.is_left_behind(*ordinal, pod)).map(|(ordinal, _)| ordinal)
     }
 
-    /// Removed pods on lost Kubernetes nodes. The cache is done with them, but their objects stay until the node is back, or somebody
-    /// says that it is lost.
+    /// Returns removed pods on lost Kubernetes nodes. The cache no longer needs them, but their objects remain until
+    /// the Kubernetes node returns or is declared lost.
     pub fn left_behind(&self) -> impl Iterator<Item = &PodState> {
         self.kubernetes.removed_pods().filter(|(ordinal, pod)| self.is_left_behind(*ordinal, pod)).map(|(_, pod)| pod)
     }
@@ -76,7 +76,7 @@ impl Observed {
         self.is_on_lost_node(pod) && !is_member && !self.nodes.is_silent()
     }
 
-    /// The seed of the hash order: the one that the nodes have, or a new one that no client can know (rule T8).
+    /// Returns the nodes' existing hash seed, or derives a new one that clients can't know (rule T8).
     pub fn hash_seed(&self) -> u64 {
         let of_nodes = || self.nodes.successful().map(|(_, reply)| reply.hash_seed).find(|seed| *seed != 0);
         let new = || u64::from_str_radix(&drift::hash(&json!(["hash seed", self.id().uid])), 16).unwrap_or_default();
@@ -87,7 +87,7 @@ impl Observed {
     pub fn desired_image(&self) -> String {
         let spec = &self.kubernetes.cluster.spec;
         let keeps_its_image = !spec.update.automatic && !self.kubernetes.never_got_its_image();
-        // Without a StatefulSet there may still be its pods.
+        // The pods may outlive a deleted StatefulSet, so fall back to the status.
         let asked_for = || self.kubernetes.cluster.status.as_ref()?.image.clone();
         let before = self.kubernetes.image_before_a_wrong_one();
         let current = before.or_else(|| self.kubernetes.current_image()).or_else(asked_for).filter(|_| keeps_its_image);

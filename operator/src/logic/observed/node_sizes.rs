@@ -1,4 +1,4 @@
-//! How large Kubernetes nodes are, compared with what one pod asks for (rule O31, refused resources).
+//! Compares the size of Kubernetes nodes with the resources of one pod (rule O31, refused resources).
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
-//! What the cache nodes replied when the operator asked for their status.
+//! The cache nodes' replies to the status poll.
 //!
-//! Each reply has the node's own state and what it knows of every other member. So one reply describes the whole
-//! cluster, and before a pod is removed all replies must agree (see [`crate::logic::plan::safety_checks`]).
+//! Each reply has the node's own state and its view of every other member. So one reply describes the whole cluster,
+//! and before a pod is removed all replies must agree (see [`crate::logic::plan::safety_checks`]).
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
@@ -14,7 +14,7 @@ use crate::logic::names::Identity;
 pub enum Intent {
     /// The pod is replaced and comes back: only its primaries move away.
     Restart,
-    /// The pod is removed for good: all copies move away.
+    /// The pod is removed permanently: all its copies move away.
     Depart,
 }
 
@@ -35,7 +35,7 @@ impl Intent {
         }
     }
 
-    /// Partitions that `member` must still give away before its pod may stop.
+    /// Returns the number of partitions that `member` must still hand over before its pod may stop.
     pub fn partitions_left(self, member: &MemberSummary) -> u32 {
         match self {
             Self::Restart => member.primaries,
@@ -49,7 +49,7 @@ pub fn is_leaving(member: &MemberSummary, intent: Intent) -> bool {
     member.state() == MemberState::Leaving && member.leaving() == intent.to_wire()
 }
 
-/// Whether the member does not run, for a restart or for good.
+/// Whether the member is down, or away for a restart.
 pub fn is_stopped(member: &MemberSummary) -> bool {
     matches!(member.state(), MemberState::Down | MemberState::Away)
 }
@@ -57,7 +57,7 @@ pub fn is_stopped(member: &MemberSummary) -> bool {
 /// One reply, or why there was none.
 pub type NodeReply = Result<StatusReply, String>;
 
-/// The replies of all nodes that were asked, by the ordinal of their pod.
+/// The replies of all polled nodes, by pod ordinal.
 #[derive(Clone, Debug)]
 pub struct NodeReplies {
     id: Identity,
@@ -65,7 +65,6 @@ pub struct NodeReplies {
 }
 
 impl NodeReplies {
-    /// Replies of the nodes of this cluster.
     pub fn new(id: Identity, replies: BTreeMap<u32, NodeReply>) -> Self {
         Self { id, replies }
     }
@@ -75,7 +74,7 @@ impl NodeReplies {
         self.replies.extend(more);
     }
 
-    /// None if this node was not asked.
+    /// Returns a node's reply, or `None` if it was not polled.
     pub fn get(&self, ordinal: u32) -> Option<&NodeReply> {
         self.replies.get(&ordinal)
     }
@@ -90,7 +89,7 @@ impl NodeReplies {
         self.successful().next().is_none()
     }
 
-    /// Why a node did not reply.
+    /// Returns the first error of a failed poll.
     pub fn first_error(&self) -> Option<&str> {
         self.replies.values().find_map(|reply| reply.as_ref().err()).map(String::as_str)
     }
@@ -101,31 +100,32 @@ impl NodeReplies {
         replies.max_by_key(|reply| reply.epoch)
     }
 
-    /// The reply that knows best which partitions are served: of those with the newest topology, the one that hears the most
-    /// other nodes. None if no node is ready.
+    /// Returns the best source on partition availability: the ready node with the newest topology and the fewest
+    /// unavailable partitions. `None` if no node is ready.
     pub fn best_informed(&self) -> Option<(u32, &StatusReply)> {
         let ready = self.successful().filter(|(_, reply)| reply.ready);
         ready.max_by_key(|(_, reply)| (reply.epoch, Reverse(reply.partitions_unavailable)))
     }
 
-    /// Whether a ready node hears a primary of every partition.
+    /// Whether some ready node reaches the primary of every partition.
     pub fn serve_every_key(&self) -> bool {
         self.best_informed().is_some_and(|(_, reply)| reply.partitions_unavailable == 0)
     }
 
-    /// What the first other node that knows this member reports about it.
+    /// Returns a member's summary, as the first other node that knows it reports it.
     pub fn member(&self, ordinal: u32) -> Option<&MemberSummary> {
         let mut others = self.successful().filter(|(replying, _)| *replying != ordinal);
         others.find_map(|(_, reply)| self.member_in(reply, ordinal))
     }
 
-    /// What one reply reports about a member.
+    /// Returns a member's summary from one reply.
     pub fn member_in<'a>(&self, reply: &'a StatusReply, ordinal: u32) -> Option<&'a MemberSummary> {
         let name = self.id.member(ordinal);
         reply.members.iter().find(|member| member.name == name)
     }
 
-    /// Bytes that entries may take on a running node: from its own reply, or from another node's if it was not asked.
+    /// Returns a running node's memory for entries, in bytes: from its own reply, or from a peer's if it was not
+    /// polled.
     pub fn budget(&self, ordinal: u32) -> Option<u64> {
         let totals = match self.get(ordinal) {
             Some(reply) => reply.as_ref().ok()?.totals,
@@ -134,7 +134,7 @@ impl NodeReplies {
         totals.map(|totals| totals.max_bytes).filter(|bytes| *bytes > 0)
     }
 
-    /// None if a member is not one of this cluster's pods.
+    /// Returns a member's pod ordinal, or `None` if it is not one of this cluster's pods.
     pub fn ordinal(&self, member: &MemberSummary) -> Option<u32> {
         self.id.ordinal_of_member(&member.name)
     }
@@ -144,12 +144,12 @@ impl NodeReplies {
         self.successful().flat_map(|(_, reply)| &reply.members)
     }
 
-    /// Whether any reply reports partitions that lack a copy or that nobody serves.
+    /// Whether any reply reports under-replicated or unavailable partitions.
     pub fn copies_are_missing(&self) -> bool {
         self.successful().any(|(_, reply)| reply.partitions_short_of_copies > 0 || reply.partitions_unavailable > 0)
     }
 
-    /// Whether these replies report a healthy cluster, so that it is not necessary to ask the other nodes.
+    /// Whether these replies show a healthy cluster, so that the other nodes need not be polled.
     pub fn report_health(&self) -> bool {
         self.successful().any(|(_, reply)| reply.ready) && !self.copies_are_missing()
     }

@@ -1,4 +1,4 @@
-//! What matters about a pod: does its process run, is it ready, is it stopping, and what keeps it from starting.
+//! A summary of a pod: whether its process runs, whether it is ready or terminating, and what keeps it from starting.
 
 use k8s_openapi::{
     api::core::v1::{ContainerState, ContainerStatus, Pod, PodStatus, Volume},
@@ -10,22 +10,21 @@ use super::resize::Resize;
 use crate::logic::children::pod_template::DATA_VOLUME;
 use crate::logic::names::{CONTAINER, HANDED_OVER_LABEL, REFRESHED_ANNOTATION, REVISION_LABEL, ZONE_ANNOTATION};
 
-/// Why Kubernetes can't start a container: it has no image.
+/// Waiting reasons that mean that the image can't be pulled.
 const IMAGE_ERRORS: [&str; 4] = ["ImagePullBackOff", "ErrImagePull", "InvalidImageName", "ErrImageNeverPull"];
-/// Why a container waits while Kubernetes prepares its pod.
+/// The waiting reason while Kubernetes prepares a pod.
 const CREATING: &str = "ContainerCreating";
-/// The same in a pod with init containers, and also while those run.
+/// The waiting reason while Kubernetes prepares a pod with init containers, and while those run.
 const INITIALIZING: &str = "PodInitializing";
 
 /// One pod of the cluster, reduced to what decisions need.
 #[allow(clippy::struct_excessive_bools)] // independent facts, each as Kubernetes has it
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PodState {
-    /// `metadata.name`.
     pub name: String,
-    /// Differs from that of the pod which had this name before.
+    /// Distinguishes the pod from an earlier pod of the same name.
     pub uid: String,
-    /// An eviction names it, so that it fails if the pod has changed since.
+    /// Used as an eviction's precondition, so that the eviction fails if the pod has changed.
     pub resource_version: String,
     /// IP address, once it has one.
     pub address: Option<String>,
@@ -35,7 +34,7 @@ pub struct PodState {
     pub ready_changed_at: Option<Timestamp>,
     /// The pod was deleted or evicted, and is shutting down.
     pub terminating: bool,
-    /// When that began.
+    /// When termination began.
     pub terminating_since: Option<Timestamp>,
     /// The cache process runs. Without it the pod holds no entries.
     pub running: bool,
@@ -43,28 +42,27 @@ pub struct PodState {
     pub ever_ran: bool,
     /// All of its containers have ended, and none will be started again (phase `Failed` or `Succeeded`).
     pub finished: bool,
-    /// It has the label that excludes it from the disruption budget (`HANDED_OVER_LABEL`).
+    /// The pod has `HANDED_OVER_LABEL`, which excludes it from the disruption budget.
     pub handed_over: bool,
-    /// Revision of the template that it was created from, or resized to.
+    /// Revision of the template that the pod was created from, or resized to.
     pub revision: String,
-    /// A resize in place that is not finished.
+    /// An unfinished in-place resize.
     pub resize: Option<Resize>,
-    /// Why it does not start: reason and message, as Kubernetes reports them.
+    /// Why the pod does not start: reason and message, as Kubernetes reports them.
     pub waiting: Option<(String, String)>,
     /// Another container that is not ready.
     pub sidecar: Option<Sidecar>,
-    /// Kubernetes node that it was scheduled to.
+    /// The Kubernetes node that the pod is scheduled on.
     pub kubernetes_node: Option<String>,
     /// Name of its volume claim. None if it has no volume for snapshots.
     pub claim: Option<String>,
-    /// Zone that the operator wrote to its annotation.
+    /// The zone in the pod's annotation, written by the operator.
     pub zone: Option<String>,
-    /// For which settings and Secrets the operator last made the kubelet update its files.
+    /// The value of `REFRESHED_ANNOTATION`, which identifies the files last pushed to the pod.
     pub refreshed: Option<String>,
 }
 
 impl PodState {
-    /// Reads it from the object.
     pub fn of(pod: &Pod) -> Self {
         let meta = &pod.metadata;
         let status = pod.status.clone().unwrap_or_default();
@@ -104,35 +102,35 @@ impl PodState {
         }
     }
 
-    /// Its container has not been created, and Kubernetes still tries.
+    /// Whether Kubernetes is still creating the node's container.
     pub fn waits_for_its_container(&self) -> bool {
         let is_prepared = |reason: &str| reason == CREATING || (reason == INITIALIZING && self.sidecar.is_none());
         self.waiting.as_ref().is_some_and(|(reason, _)| is_prepared(reason))
     }
 
-    /// The scheduler has found no Kubernetes node for it.
+    /// Whether the scheduler has found no Kubernetes node for the pod.
     pub fn is_unschedulable(&self) -> bool {
         self.waiting.as_ref().is_some_and(|(reason, _)| reason == "Unschedulable")
     }
 
-    /// The scheduler names the place of its volume as a reason why it has found no Kubernetes node.
+    /// Whether the pod is unschedulable because of its volume's node affinity.
     pub fn is_held_by_its_volume(&self) -> bool {
         let names_it =
             |text: &str| text.contains("volume node affinity") || text.contains("PersistentVolume's node affinity");
         self.is_unschedulable() && self.waiting.as_ref().is_some_and(|(_, text)| names_it(text))
     }
 
-    /// The scheduler names memory as a reason why it has found no Kubernetes node.
+    /// Whether the pod is unschedulable for lack of memory.
     pub fn lacks_memory(&self) -> bool {
         self.is_unschedulable() && self.waiting.as_ref().is_some_and(|(_, text)| text.contains("Insufficient memory"))
     }
 
-    /// Kubernetes can't pull its image.
+    /// Whether Kubernetes can't pull the pod's image.
     pub fn lacks_its_image(&self) -> bool {
         self.waiting.as_ref().is_some_and(|(reason, _)| IMAGE_ERRORS.contains(&reason.as_str()))
     }
 
-    /// Ready, and not about to stop.
+    /// Whether the pod is ready and not terminating.
     pub fn is_serving(&self) -> bool {
         self.ready && !self.terminating
     }
@@ -143,26 +141,26 @@ impl PodState {
     }
 }
 
-/// A sidecar or init container that keeps its pod from being ready. It is from `spec.podTemplate`, or a webhook has added it.
+/// A sidecar or init container that keeps its pod from being ready. It comes from `spec.podTemplate` or from a webhook.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sidecar {
     pub name: String,
     pub state: SidecarState,
 }
 
-/// It stays the same while Kubernetes tries again, so that nothing is reported again and again.
+/// Why a sidecar is not ready. Stable across Kubernetes' retries, so that the status does not flap.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SidecarState {
-    /// Kubernetes can't start it, for example because its image is missing.
+    /// The container can't start, for example because its image is missing.
     Waits { reason: String, message: String },
-    /// It has ended, and is started again.
+    /// The container has exited, and is being restarted.
     Ended { exit_code: i32 },
     /// An init container has not finished, or the probe of a sidecar fails.
     Runs,
 }
 
 impl Sidecar {
-    /// The first one that is not ready. An init container is ready when it has finished.
+    /// Returns the first unready sidecar or init container. An init container is ready when it has finished.
     fn unready(status: &PodStatus) -> Option<Self> {
         let all = status.init_container_statuses.iter().chain(&status.container_statuses).flatten();
         let mut unready = all.filter(|container| container.name != CONTAINER && !container.ready);
@@ -170,7 +168,7 @@ impl Sidecar {
     }
 }
 
-/// None if it is not its turn yet.
+/// Returns `None` while the container still waits for its turn to start.
 fn sidecar_state(container: &ContainerStatus) -> Option<SidecarState> {
     let now = container.state.as_ref()?;
     let exit_code = |state: &ContainerState| state.terminated.as_ref().map(|ended| ended.exit_code);
@@ -193,7 +191,7 @@ pub fn data_volume(pod: &Pod) -> Option<&Volume> {
     pod.spec.as_ref()?.volumes.as_ref()?.iter().find(|volume| volume.name == DATA_VOLUME)
 }
 
-/// The deletion timestamp is when the grace period ends, not when it began.
+/// Computes when termination began. The deletion timestamp is the end of the grace period.
 fn terminating_since(meta: &ObjectMeta) -> Option<Timestamp> {
     let ends = meta.deletion_timestamp.as_ref()?.0.as_second();
     Timestamp::from_second(ends - meta.deletion_grace_period_seconds.unwrap_or_default()).ok()
@@ -218,8 +216,8 @@ fn waiting(status: &PodStatus) -> Option<(String, String)> {
     Some(without_attempts(waiting.reason.as_ref()?, waiting.message.as_deref().unwrap_or_default()))
 }
 
-/// Kubernetes shows the last attempt to start a container and the pause before the next one in turn, for as long as both go on. They are
-/// one reason here, so that nothing is reported again and again.
+/// Normalizes a waiting reason. Kubernetes alternates between the last failed attempt and the backoff; mapping both to
+/// one reason keeps the status from flapping.
 fn without_attempts(reason: &str, message: &str) -> (String, String) {
     let message = match (reason, message.strip_prefix("back-off ")) {
         ("ImagePullBackOff", _) => message.split_once("ErrImagePull: ").map_or(message, |(_, cause)| cause),

@@ -1,4 +1,4 @@
-//! What is known for resizing a pod in place: the revisions of the template, and how far the kubelet is (rule O12).
+//! The observed state for in-place pod resizes: template revisions and the kubelet's progress (rule O12).
 
 use std::collections::BTreeMap;
 
@@ -68,8 +68,8 @@ impl Revision {
         Some(Self { resources, rest: drift::hash(&template) })
     }
 
-    /// Whether only amounts differ. Kubernetes can't remove a limit or request from a pod, so adding one in place could
-    /// not be undone.
+    /// Whether the revisions differ only in resource amounts. Adding a limit or request does not qualify, because
+    /// Kubernetes could not remove it in place again.
     pub fn can_be_resized_to(&self, other: &Self) -> bool {
         self.rest == other.rest
             && self.resources.limits.keys().eq(other.resources.limits.keys())
@@ -77,16 +77,16 @@ impl Revision {
     }
 }
 
-/// A resize that the operator has asked for and not finished.
+/// An in-place resize that the operator has requested and not finished.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Resize {
-    /// Name of the revision whose resources were asked for.
+    /// Name of the target revision.
     pub revision: String,
-    /// In seconds since 1970.
+    /// Unix time in seconds.
     pub started_at: i64,
-    /// In the pod's spec. They are still the old ones if the API server refused the resize.
+    /// The resources in the pod's spec. Unchanged if the API server rejected the resize.
     pub accepted: ContainerResources,
-    /// What the kubelet enforces.
+    /// The resources that the kubelet enforces.
     pub actual: ContainerResources,
     /// The kubelet's message, if the pod can never have this size on its Kubernetes node.
     pub infeasible: Option<String>,

@@ -9,20 +9,20 @@ use mizuya_pki::{
 
 use crate::logic::{children::secrets::NEXT_CA_KEY, names::Identity};
 
-/// A Secret as it was read. It has no CA key and no gossip key.
+/// A summary of one of the cluster's own Secrets. It contains neither the CA key nor the gossip key.
 #[derive(Clone, Debug, Default)]
 pub struct OwnSecret {
     pub resource_version: String,
-    /// As nodes report it when they use these files.
+    /// The fingerprint that nodes report when they use these files.
     pub fingerprint: Vec<u8>,
-    /// Of the CAs and gossip keys, which both Secrets must agree on.
+    /// Fingerprint of the CAs and gossip keys, on which both Secrets must agree.
     pub trust: Vec<u8>,
-    /// When the first CA expires. None if the CAs or gossip keys can't be used, or were made for a cache in another
+    /// Expiry of the first CA. `None` if the CAs or gossip keys are unusable, or belong to a cache in another
     /// namespace.
     pub authority_expires_at: Option<i64>,
-    /// None if the holder's certificate can't be used, or another CA than the first has issued it.
+    /// Validity of the leaf certificate. `None` if it is unusable, or was not issued by the first CA.
     pub validity: Option<Validity>,
-    /// Whether it has the key of the first CA.
+    /// Whether the Secret has the private key of the first CA.
     pub can_issue: bool,
     pub stage: Stage,
     /// The value of the annotation that has started the last rotation.
@@ -30,26 +30,26 @@ pub struct OwnSecret {
     pub client_files: ClientFiles,
 }
 
-/// In seconds since 1970.
+/// A certificate's validity period, as Unix times in seconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Validity {
     pub issued_at: i64,
     pub expires_at: i64,
 }
 
-/// How far a rotation is, by the operator's Secret.
+/// The stage of a rotation, derived from the operator's Secret.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Stage {
     /// There is one CA and one gossip key.
     #[default]
     Steady,
-    /// The new ones are trusted, and the old ones still used.
+    /// The new CA and gossip key are trusted, and the old ones still used.
     Trusting,
-    /// The new ones are used, and the old ones still trusted.
+    /// The new CA and gossip key are used, and the old ones still trusted.
     Switched,
 }
 
-/// The files with which the holder connects to a node.
+/// The TLS files for connecting to a node. `Debug` hides their content.
 #[derive(Clone, Default)]
 pub struct ClientFiles(pub Arc<Files>);
 
@@ -60,7 +60,7 @@ impl fmt::Debug for ClientFiles {
 }
 
 impl OwnSecret {
-    /// `rotated_at` is its annotation.
+    /// Summarizes a Secret. `rotated_at` is the value of its rotation annotation.
     pub fn new(id: &Identity, files: &Files, resource_version: String, rotated_at: Option<String>) -> Self {
         let content = |name| file(files, name).unwrap_or_default();
         let authorities = Certificate::all(content(CA_CERTIFICATE), CA_CERTIFICATE).unwrap_or_default();

@@ -1,8 +1,8 @@
-//! Takes over what a deleted CacheCluster of the same name left behind, or what a backup has restored (rule O15,
-//! other owners; rule O34, restores).
+//! Adopts the orphans of a deleted CacheCluster of the same name, or objects restored from a backup (rule O15, other
+//! owners; rule O34, restores).
 //!
-//! `kubectl delete cc NAME --cascade=orphan` keeps the nodes with all keys, and the next CacheCluster of that name continues with them.
-//! Only their owner is written at first. After that they are like all other children.
+//! `kubectl delete cc NAME --cascade=orphan` keeps the nodes with all keys, and the next CacheCluster of that name
+//! continues with them. The first reconcile only sets their owner reference; after that they are ordinary children.
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use mizuya_wire::{
@@ -24,14 +24,14 @@ use crate::{
     },
 };
 
-/// What is taken over, or why it can't be.
+/// The adoption steps, or the reason why adoption is blocked.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Adoption {
     pub steps: Vec<Step>,
     pub progress: Progress,
 }
 
-/// None if there is nothing to take over.
+/// Plans the adoption. Returns `None` if there are no orphans.
 pub fn adoption(kubernetes: &KubernetesState) -> Option<Adoption> {
     let id = kubernetes.id();
     let orphans: Vec<(Child, &Value)> = kubernetes
@@ -53,7 +53,8 @@ pub fn adoption(kubernetes: &KubernetesState) -> Option<Adoption> {
     let step = |(child, live): (Child, &Value)| {
         let uid = live.pointer("/metadata/uid").and_then(Value::as_str).unwrap_or_default().to_owned();
         let write = match child {
-            // Its place in the database belongs to the old CacheCluster, and is given back when its account is gone (rule O19, deletion).
+            // The replication slot belongs to the old CacheCluster. Deleting the account makes the pod drop it
+            // (rule O19, deletion).
             Child::InvalidationAccount | Child::Invalidation => KubernetesWrite::DeleteChild { child, uid },
             _ => KubernetesWrite::AdoptChild { child, uid },
         };
@@ -77,8 +78,8 @@ pub fn is_orphan(id: &Identity, live: &Value) -> bool {
         && id.labels().iter().all(|(name, value)| labels.get(name) == Some(value))
 }
 
-/// A setting that can't be changed and that the nodes have in another way, such as `partitions: 512`. Two `CacheCluster`s can differ in it,
-/// although the API server refuses to change it in one.
+/// Returns an immutable setting in which the orphaned nodes differ from the spec, such as `partitions: 512`. The CRD's
+/// validation only prevents such a change within one CacheCluster.
 fn difference(kubernetes: &KubernetesState, spec: &CacheClusterSpec) -> Option<String> {
     let files = kubernetes.children.get(&Child::Settings)?.get("data")?;
     let theirs = Settings::load(files.get(config_map::FILE)?.as_str()?).ok()?.settings;

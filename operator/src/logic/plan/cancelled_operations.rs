@@ -16,19 +16,20 @@ use super::{
 };
 use crate::logic::observed::{Intent, Observed, nodes::is_leaving};
 
-/// A node that gets SIGTERM drains itself first, which is not a cancelled operation.
+/// Grace period before a restart drain counts as cancelled, because a node that gets SIGTERM drains itself.
 const SELF_DRAIN_SECONDS: i64 = 15;
 
 /// A member that is cordoned or leaving although no operation needs that.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CancelledDrain {
-    /// Ordinal.
+    /// The ordinal of the member's pod.
     pub member: u32,
-    /// It was about to be removed, not restarted. The next removal waits for `scaleDown.stabilization`.
+    /// Whether the drain was for a removal rather than a restart. The next removal then waits for
+    /// `scaleDown.stabilization`.
     pub was_removal: bool,
 }
 
-/// Cordons and drains to cancel, except those of `current_pod`, which an operation takes away.
+/// Returns the cordons and drains to cancel. `current_pod` is exempt, because the running operation needs its drain.
 pub fn cancelled_drains(observed: &Observed, current_pod: Option<u32>) -> Vec<CancelledDrain> {
     if observed.kubernetes.outdated_pods().is_none() {
         // Until Kubernetes has processed the newest template, nobody can tell whether a restart is still needed.
@@ -42,7 +43,7 @@ pub fn cancelled_drains(observed: &Observed, current_pod: Option<u32>) -> Vec<Ca
     cancelled.collect()
 }
 
-/// Pods that were about to be evicted and now stay: the disruption budget protects them again.
+/// Restores the disruption budget's protection for pods whose eviction was cancelled.
 pub fn cancelled_evictions(observed: &Observed, current_pod: Option<u32>) -> impl Iterator<Item = Step> {
     let pods = observed.kubernetes.pods.iter();
     let staying =
@@ -51,8 +52,7 @@ pub fn cancelled_evictions(observed: &Observed, current_pod: Option<u32>) -> imp
         .map(|(_, pod)| KubernetesWrite::RemoveHandedOverLabel { pod: pod.name.clone(), uid: pod.uid.clone() }.into())
 }
 
-/// A drain for a restart that no operation started. It goes into the status, which then has the time when it was first
-/// seen.
+/// Returns a restart drain that no operation started. Reporting it in the status records when it was first seen.
 pub fn self_drain(observed: &Observed, current_pod: Option<u32>) -> Option<DrainProgress> {
     let mut members = serving_members(observed, current_pod);
     let (ordinal, member) = members.find(|(_, member)| is_leaving(member, Intent::Restart))?;

@@ -1,7 +1,7 @@
 //! Decides whether the entries fit into fewer or smaller nodes (rule O6, preflight).
 //!
-//! Every change that takes memory away asks [`check`]. Sizes here count each entry once, without its copies. Example: 3
-//! nodes with a budget of 160Mi each and 2 copies of each key have a capacity of 240Mi.
+//! Every change that removes memory must pass [`check`]. Sizes here exclude replicas. Example: 3 nodes with a budget of
+//! 160Mi each and 2 copies of each key have a capacity of 240Mi.
 
 use std::fmt;
 
@@ -13,10 +13,11 @@ use crate::logic::{
     quantity::human_readable,
 };
 
-/// Nodes begin to evict before all of them are full, because partitions differ in size.
+/// Utilization at which a cache counts as full. Some nodes evict before all are full, because partitions differ in
+/// size.
 const FULL_PERCENT: u64 = 90;
 
-/// The nodes of a cache, now or after a change.
+/// The number and size of a cache's nodes, now or after a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Layout {
     pub nodes: u32,
@@ -25,7 +26,7 @@ pub struct Layout {
 }
 
 impl Layout {
-    /// Describes these pods with the budgets that their nodes report. None if no budget is known.
+    /// Builds the layout of the given pods from their reported budgets. Returns `None` if no budget is known.
     pub fn of(observed: &Observed, ordinals: &[u32]) -> Option<Self> {
         let budget = ordinals.iter().filter_map(|ordinal| observed.nodes.budget(*ordinal)).min()?;
         Some(Self { nodes: ordinals.len() as u32, budget })
@@ -47,19 +48,19 @@ impl Layout {
     }
 }
 
-/// A node holds at most one copy of a key.
+/// Returns the effective replication factor: a node holds at most one copy of a key.
 fn copies(observed: &Observed, nodes: u32) -> u32 {
     (observed.kubernetes.cluster.spec.effective_replication().factor as u32).min(nodes).max(1)
 }
 
-/// Why the entries do not fit. It displays as a clause for the status.
+/// Why the entries do not fit. Displays as a clause for the status.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Shortfall {
     entries: u64,
     capacity: u64,
     nodes: u32,
     copies: u32,
-    /// Why the eviction of the rest is not acceptable.
+    /// Why evicting the excess is not acceptable.
     cost: String,
 }
 
@@ -88,19 +89,20 @@ pub fn check(observed: &Observed, layout: Layout) -> Result<(), Shortfall> {
         return Ok(());
     }
     let shortfall = |cost| Shortfall { entries, capacity, nodes: layout.nodes, copies: layout.copies(observed), cost };
-    // By the size at the end of a scale-down, so that it doesn't stop halfway.
+    // Judge by the final size of a scale-down, so that it doesn't stop halfway.
     let nodes = layout.nodes.min(observed.kubernetes.desired_replicas()).max(1);
     check_evictions(observed, Layout { nodes, ..layout }).map_err(shortfall)
 }
 
-/// Whether a full cache may evict what doesn't fit (rule Z7, scale-down of a full cache). The error is a clause.
+/// Checks whether a full cache may evict the excess (rule Z7, scale-down of a full cache). The error is a clause for
+/// the status.
 fn check_evictions(observed: &Observed, layout: Layout) -> Result<(), String> {
     let capacity = layout.capacity(observed);
     let protected = measured_bytes(observed, |totals| totals.protected_bytes);
     if protected > capacity / 100 * FULL_PERCENT {
         return Err(format!("entries with evictLast alone take {}", human_readable(protected)));
     }
-    // The status keeps this answer, because the nodes drop their windows when the first partition moves.
+    // Use the value stored in the status, because nodes reset their windows when the first partition moves.
     let acceptable =
         observed.kubernetes.cluster.status.as_ref().and_then(|status| status.sizing.as_ref()?.acceptable_capacity);
     if acceptable.is_some_and(|acceptable| capacity >= acceptable as u64) && observed.nodes.serve_every_key() {
@@ -141,7 +143,8 @@ fn entry_bytes(observed: &Observed) -> u64 {
     measured.max(statistics.map_or(0, |last| last.bytes as u64) / u64::from(copies(observed, nodes)))
 }
 
-/// Extrapolates from the partitions on the nodes that replied, so the result also holds while a node restarts.
+/// Sums a byte count without replicas. Extrapolates from the nodes that replied, so the result also holds while a node
+/// restarts.
 fn measured_bytes(observed: &Observed, of_node: fn(Totals) -> u64) -> u64 {
     let nodes = &observed.nodes;
     let bytes: u64 = nodes.successful().filter_map(|(_, reply)| reply.totals).map(of_node).sum();

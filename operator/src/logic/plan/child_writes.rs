@@ -1,4 +1,4 @@
-//! Which children must be created, corrected or deleted, so that they equal what the spec asks for (rule O14, only differences).
+//! Plans the creations, corrections and deletions that make the children match the spec (rule O14, only differences).
 
 use serde_json::Value;
 
@@ -10,8 +10,7 @@ use crate::logic::{
     observed::KubernetesState,
 };
 
-/// In the order of [`Child::ALL`]: what pods need comes before the pods. A paused cluster only gets its disruption
-/// budget.
+/// Returns the writes in the order of [`Child::ALL`]. A paused cluster only gets writes to its disruption budget.
 pub fn child_writes(
     kubernetes: &KubernetesState,
     desired: &DesiredState<'_>,
@@ -25,7 +24,7 @@ pub fn child_writes(
     Ok(writes)
 }
 
-/// What makes this child equal to what the spec asks for; none if it does already.
+/// Returns the write that makes one child match the spec, or `None` if it already does.
 pub fn child_write(
     kubernetes: &KubernetesState,
     desired: &DesiredState<'_>,
@@ -59,8 +58,8 @@ pub fn lower_replicas(kubernetes: &KubernetesState, desired: &DesiredState<'_>, 
     Some(KubernetesWrite::LowerReplicas { to, manifest: with_version_of(live, manifest) })
 }
 
-/// With the observed resource version in the manifest, the API server refuses the write if the object has changed
-/// since. So the number of pods is never set from an outdated view (rule O7, leader and live reads).
+/// Adds the observed resource version as a precondition, so that the number of pods is never set from a stale view
+/// (rule O7, leader and live reads).
 fn with_version_of(live: &Value, mut manifest: Value) -> Value {
     if let Some(metadata) = manifest.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.insert("resourceVersion".to_owned(), Value::String(text(live, "/metadata/resourceVersion")));

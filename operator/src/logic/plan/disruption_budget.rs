@@ -1,7 +1,7 @@
-//! How many pods others may evict, for example `kubectl drain` (rule O9, disruption budget).
+//! Decides how many pods others, such as `kubectl drain`, may evict (rule O9, disruption budget).
 //!
-//! At rest one pod may be away. While a copy is missing or a pod is taken away, the budget is 0: a second pod that
-//! leaves at the same time could hold the last copy of a key.
+//! In steady state one pod may be evicted. While a copy is missing or the operator is taking a pod down, the budget is
+//! 0: a second pod that leaves at the same time could hold the last copy of a key.
 
 use std::collections::BTreeMap;
 
@@ -10,10 +10,10 @@ use mizuya_wire::admin::{Intent as WireIntent, MemberState, StatusReply};
 use super::operation::Operation;
 use crate::logic::{children::disruption_budget::Budget, observed::Observed};
 
-/// The budget for a cluster of `replicas` pods. None for a single pod or one on each machine: a budget could only block
-/// node upgrades.
+/// Returns the budget for `replicas` pods. `None` for a single pod or `placement.perNode`, where a budget would only
+/// block upgrades of Kubernetes nodes.
 pub fn budget(observed: &Observed, operation: &Operation, replicas: u32) -> Option<Budget> {
-    // Such a node serves nothing now, but may have the last copy of a key.
+    // A node that waits for a quorum is not ready, but may hold the last copy of a key.
     let waits_with_keys = |reply: &StatusReply| {
         let has_keys = reply.totals.is_some_and(|totals| totals.keys + totals.replica_keys > 0);
         has_keys && !reply.ready && reply.voters_reachable < reply.member_quorum
@@ -25,7 +25,7 @@ pub fn budget(observed: &Observed, operation: &Operation, replicas: u32) -> Opti
 }
 
 fn max_unavailable(observed: &Observed, operation: &Operation) -> i32 {
-    // Nothing ends a drain meanwhile, so a budget of 0 would stay.
+    // A paused operator would never raise a budget of 0 again.
     if observed.kubernetes.cluster.spec.paused {
         return 1;
     }
@@ -43,8 +43,8 @@ fn max_unavailable(observed: &Observed, operation: &Operation) -> i32 {
     }
 }
 
-/// Whether evictions by others fail from now on: Kubernetes enforces the budget of 0, and no pod that was evicted under
-/// an earlier budget is still about to stop. A single pod has no budget to wait for.
+/// Whether Kubernetes already enforces the budget of 0, and no eviction granted under an earlier budget is still
+/// pending. Always true for a single pod, which has no budget.
 pub fn blocks_evictions(observed: &Observed) -> bool {
     let Some(budget) = &observed.kubernetes.disruption_budget else {
         return observed.kubernetes.current_replicas() <= 1;

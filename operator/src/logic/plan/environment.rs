@@ -1,7 +1,7 @@
-//! Takes a running cache from one `environment` to another in two rolls (rule T14, changing the environment).
+//! Changes the `environment` of a running cache in two rolling restarts (rule T14, changing the environment).
 //!
-//! For `lan` → `wan`, the first roll gives every node the times of `lan+wan`, which can share a cluster with either. The
-//! second one gives it those of `wan`.
+//! For `lan` → `wan`, the first gives every node the timeouts of `lan+wan`, which are compatible with both presets. The
+//! second gives it the timeouts of `wan`.
 
 use mizuya_wire::settings::{Environment, Environments};
 

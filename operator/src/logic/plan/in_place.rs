@@ -14,26 +14,27 @@ use mizuya_wire::memory::is_same_budget;
 use super::step::KubernetesWrite;
 use crate::logic::observed::{Observed, PodState};
 
-/// How long kubelet and node may take. A kubelet defers a resize while its Kubernetes node has no room.
+/// Timeout for the kubelet and the node to apply a resize. A kubelet defers it while its Kubernetes node lacks
+/// capacity.
 const RESIZE_LIMIT_SECONDS: i64 = 60;
-/// How long the nodes may take to free their memory, from the start of the change on.
+/// Timeout for the nodes to free memory, measured from the start of the change.
 const SHRINK_LIMIT_SECONDS: i64 = 300;
-/// A process gets a lower limit once it holds at most this percentage of it.
+/// A lower limit is applied once the process uses at most this percentage of it.
 const SHRUNK_PERCENT: u64 = 90;
 
-/// How far the resize of one pod is.
+/// The next stage in the resize of one pod.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ResizeStage {
-    /// The node has to get by with this memory limit first.
+    /// The node must first reduce its memory to fit this limit.
     Shrink(u64),
     Start(KubernetesWrite),
     Wait,
     Finish(KubernetesWrite),
-    /// The pod's Kubernetes node is too small, and the operator knows of no larger one. With the kubelet's message.
+    /// The pod's Kubernetes node is too small, and the operator knows of no larger one. Holds the kubelet's message.
     Infeasible(String),
 }
 
-/// None if this outdated pod has to be replaced.
+/// Returns the next stage for an outdated pod, or `None` if the pod has to be replaced.
 pub fn stage(observed: &Observed, ordinal: u32, pod: &PodState) -> Option<ResizeStage> {
     let kubernetes = &observed.kubernetes;
     let revision = kubernetes.newest_revision()?;

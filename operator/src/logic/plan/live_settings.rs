@@ -1,10 +1,12 @@
-//! Settings that running nodes take over without a restart: the replication factor and the quorums (rule O1, live settings).
+//! The settings that are pushed to running nodes over the admin service: replication factor and quorums (rule O1, live
+//! settings).
 
 use mizuya_wire::admin::LiveSettings;
 
 use crate::logic::observed::Observed;
 
-/// The spec's settings, if they differ from those in the newest topology. Nodes accept only a higher generation.
+/// Returns the spec's settings if they differ from the newest topology's. The generation is raised, because nodes
+/// accept only a higher one.
 pub fn changed_settings(observed: &Observed) -> Option<LiveSettings> {
     let current = observed.nodes.newest()?.settings.as_ref()?;
     let cluster = &observed.kubernetes.cluster;

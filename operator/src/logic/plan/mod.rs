@@ -71,12 +71,12 @@ use super::{
 };
 use crate::crd::CacheCluster;
 
-/// What one reconcile does, and what it reports.
+/// The steps of one reconcile, and the progress to report.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Plan {
-    /// To be carried out in this order. The next reconcile observes everything again, so a step may fail.
+    /// Executed in order. A step may fail, because the next reconcile observes everything again.
     pub steps: Vec<Step>,
-    /// Number of pods that there should be.
+    /// The desired number of pods.
     pub replicas: u32,
     /// Image that the nodes should run.
     pub image: String,
@@ -84,9 +84,9 @@ pub struct Plan {
     pub invalid_spec: Option<String>,
     /// The drain that is running.
     pub drain: Option<DrainProgress>,
-    /// Ordinal of the pod that a roll takes or has taken away, until its replacement is ready.
+    /// Ordinal of the pod that a rolling restart is replacing, until its replacement is ready.
     pub restarting: Option<u32>,
-    /// This plan cancels the removal of a pod. The next one waits for `scaleDown.stabilization`.
+    /// Whether this plan cancels a pod's removal. The next removal then waits for `scaleDown.stabilization`.
     pub cancels_removal: bool,
     /// How far the cluster is from its spec.
     pub progress: Progress,
@@ -97,7 +97,8 @@ pub fn plan(observed: &Observed) -> Plan {
     let kubernetes = &observed.kubernetes;
     let mut plan = Plan { replicas: kubernetes.desired_replicas(), image: observed.desired_image(), ..Plan::default() };
     if kubernetes.is_being_deleted() {
-        // Kubernetes deletes the children by their owner references (rule O19, deletion). Nothing is recreated meanwhile.
+        // Kubernetes deletes the children by their owner references (rule O19, deletion). Nothing is recreated
+        // meanwhile.
         plan.progress = Progress::in_progress(Reason::Deleting, "Kubernetes is deleting the objects of the cluster");
         return plan;
     }
@@ -125,7 +126,7 @@ pub fn plan(observed: &Observed) -> Plan {
     if let Err(error) = plan.add_steps(observed, cluster, operation) {
         plan.progress = Progress::blocked(Reason::ConfigRefused, error.to_string());
         plan.invalid_spec = Some(error.to_string());
-        // The cache runs on, and its pods must stay protected.
+        // The cache keeps running with an invalid spec, so its disruption budget must still be maintained.
         let desired = plan.desired_state(observed, cluster, &Operation::default());
         let budget =
             kubernetes.stateful_set.as_ref().map(|_| child_write(kubernetes, &desired, Child::DisruptionBudget));
@@ -140,7 +141,7 @@ pub fn plan(observed: &Observed) -> Plan {
             (refused, other) => refused.with("Besides", &other),
         };
     }
-    // Certificates expire also while the spec is invalid.
+    // Certificates must be renewed even while the spec is invalid.
     if plan.invalid_spec.is_none() || kubernetes.has_workload() {
         plan.steps.splice(0..0, rotation::steps(observed));
     }
@@ -148,7 +149,7 @@ pub fn plan(observed: &Observed) -> Plan {
         plan.progress =
             if plan.progress == Progress::Complete { rotating } else { plan.progress.with("Besides", &rotating) };
     }
-    // Last, so that a failure holds back no other step.
+    // Last, so that a failure blocks no other step.
     let correction = kubernetes.misreported_replicas().map(|replicas| KubernetesWrite::CorrectScale { replicas });
     plan.steps.extend(correction.map(Step::from));
     if !kubernetes.cluster.spec.paused {
@@ -158,7 +159,8 @@ pub fn plan(observed: &Observed) -> Plan {
     plan
 }
 
-/// Chooses between a scale-down and a roll: at most one pod is taken away at a time (rule O30, order of changes).
+/// Chooses between a scale-down and a rolling restart: at most one pod goes down at a time (rule O30, order of
+/// changes).
 fn next_operation(observed: &Observed) -> Operation {
     let kubernetes = &observed.kubernetes;
     let current = kubernetes.current_replicas();
@@ -170,7 +172,7 @@ fn next_operation(observed: &Observed) -> Operation {
         return operation;
     }
     let roll = rolling_restart::next(observed);
-    // The pod that remains alone is restarted while another pod still has its keys.
+    // Restart the pod that will remain alone first, while another pod can still hold its keys.
     let becomes_single = current == 2 && desired == 1 && kubernetes.is_clustered();
     let first_is_outdated = kubernetes.outdated_pods().is_none_or(|outdated| outdated.contains(&0));
     if volume_changes::adds_volumes(kubernetes) && becomes_single {
@@ -214,7 +216,7 @@ impl Plan {
         self.replicas == 0 && self.progress == Progress::Complete
     }
 
-    /// Decides how soon the cluster is looked at again.
+    /// Selects the requeue policy for this cluster.
     pub fn outlook(&self, observed: &Observed) -> Outlook {
         let is_stalled_by_pods =
             matches!(self.progress, Progress::Blocked { .. }) && pod_problem(observed).as_ref() == Some(&self.progress);
@@ -227,8 +229,9 @@ impl Plan {
         }
     }
 
-    /// Children come first, then what cancels a former operation, then the operation itself. If the pod template
-    /// changes, the operation waits for the next reconcile: only then Kubernetes knows which pods are outdated.
+    /// Adds child writes, then cancellations of earlier operations, then the operation's own steps. If the pod template
+    /// changes, the operation waits for the next reconcile, because only then does Kubernetes know which pods are
+    /// outdated.
     fn add_steps(
         &mut self,
         observed: &Observed,
@@ -245,7 +248,7 @@ impl Plan {
         let writes = child_writes(kubernetes, &desired)?;
         let template_changes = writes.iter().any(KubernetesWrite::changes_workload);
         let revision = config_map::settings(&desired)?.revision;
-        // The kubelet has to see the new file first, so that pods are only changed in the next reconcile.
+        // Refresh the pods only in a later reconcile, after the kubelet can have seen the new file.
         let has_newest_file = !writes.iter().any(is_settings_change);
         let mut steps: Vec<Step> = writes.into_iter().map(Step::from).collect();
         steps.extend(zone_annotations(kubernetes));
@@ -263,7 +266,7 @@ impl Plan {
         }
         steps.extend(cancelled_evictions(observed, operation.pod));
         steps.extend(cancelled.into_iter().map(|drain| NodeCall::Uncordon { member: drain.member }.into()));
-        // The members of a stopped cache come back.
+        // Don't forget the members of a stopped cache: they will return.
         let members = self.replicas.max(desired.stopped_replicas.unwrap_or_default());
         let without_pod = scale_down::members_without_pod(observed, members);
         steps.extend(without_pod.into_iter().map(|member| NodeCall::Forget { member }.into()));
@@ -279,7 +282,8 @@ impl Plan {
         }
         self.progress = match (operation.progress, pod_problem(observed)) {
             (Progress::Complete, _) => remaining_work(observed, self.replicas, template_changes),
-            // The new template may bring the memory that is missing, and GitOps tools give up at the first `Stalled`.
+            // Don't report `Stalled` yet: the new template may add the missing memory, and GitOps tools give up at the
+            // first `Stalled`.
             (Progress::Blocked { .. }, _) if template_changes => template_has_changed(),
             (waiting @ Progress::InProgress { .. }, Some(problem)) if !takes_a_step => {
                 problem.with("Until then", &waiting)
@@ -300,7 +304,8 @@ impl Plan {
         Ok(())
     }
 
-    /// These reports come first, because nodes without a quorum refuse all other calls. Who will be forgotten need not be reported.
+    /// Prepends the reports of exited processes, because nodes without a quorum reject all other calls. Members that
+    /// this plan removes are skipped.
     fn report_ended(&mut self, observed: &Observed) {
         let is_forgotten = |run: &Run| self.steps.contains(&NodeCall::Forget { member: run.member }.into());
         let ended = observed.ended.iter().filter(|run| !is_forgotten(run));
@@ -323,7 +328,8 @@ impl Plan {
         let replicas = if cluster.spec.placement.per_node { self.replicas } else { replicas };
         let stopped_replicas = if replicas == 0 { kubernetes.stopped_replicas() } else { restoring };
         let existing = kubernetes.pods.keys().next_back().map_or(0, |ordinal| ordinal + 1);
-        // Once all pods have the limit, others may change it again, such as the Vertical Pod Autoscaler.
+        // Drop the setting after the rolling restart, so that others, such as the Vertical Pod Autoscaler, can change
+        // the limit.
         let is_rolling = kubernetes.outdated_pods().is_none_or(|outdated| !outdated.is_empty());
         let memory_limit =
             operation.memory_limit.or_else(|| kubernetes.announced_memory_limit().filter(|_| is_rolling));

@@ -1,4 +1,5 @@
-//! An object that has the name of one of our children but belongs to another owner is never changed (rule O15, other owners).
+//! An object that has the name of one of our children but belongs to another owner is never changed (rule O15, other
+//! owners).
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use mizuya_wire::Reason;
@@ -6,7 +7,7 @@ use mizuya_wire::Reason;
 use super::{adoption::is_orphan, progress::Progress};
 use crate::{crd::KIND, logic::observed::KubernetesState};
 
-/// None if all names are free or taken by our own children.
+/// Returns the conflict, or `None` if all names are free or taken by our own children.
 ///
 /// A child of a deleted CacheCluster of the same name will be deleted soon, as will a child that has a deletion
 /// timestamp. The operator waits for those. Any other owner is a conflict that the user must resolve.

@@ -1,8 +1,8 @@
-//! Makes running nodes use the newest settings and Secrets within seconds (rule O1, live settings; rule O25, secrets of users).
+//! Gets new settings and Secrets to running nodes within seconds (rule O1, live settings; rule O25, secrets of users).
 //!
-//! Nodes read their mounted files again when these change. A kubelet updates them only every minute or so, but at once when the pod
-//! changes. So the pods of nodes that are behind get a new value of an annotation. The kubelet may have missed the newest version by a
-//! moment, so that this is repeated once. After that, the kubelet's own pace has to do.
+//! Nodes reload their mounted files when those change. A kubelet refreshes the files only about once a minute, but
+//! immediately when the pod changes. So the operator updates an annotation on the pods of outdated nodes. The kubelet
+//! may just miss the newest version, so this is repeated once; after that its periodic refresh has to do.
 
 use std::collections::BTreeSet;
 
@@ -15,10 +15,10 @@ use super::{
 };
 use crate::logic::{drift, names::Child, observed::Observed};
 
-/// A node that is still behind after this time needs the second change.
+/// Delay before the annotation is updated a second time.
 const REPEAT_AFTER_SECONDS: i64 = 15;
 
-/// Nodes that use older settings than these. Those of an earlier version don't say what they use.
+/// Returns the nodes whose settings differ from `revision`. Older nodes, which report no revision, are skipped.
 pub fn nodes_behind(observed: &Observed, revision: &str) -> BTreeSet<u32> {
     let is_behind = |reply: &StatusReply| !reply.settings_revision.is_empty() && reply.settings_revision != revision;
     observed.nodes.successful().filter(|(_, reply)| is_behind(reply)).map(|(ordinal, _)| ordinal).collect()
@@ -42,12 +42,12 @@ pub fn refreshes(observed: &Observed, revision: &str) -> Vec<Step> {
     behind.into_iter().filter_map(refresh).collect()
 }
 
-/// Whether the settings of nodes that run are written.
+/// Whether the write changes an existing settings file.
 pub fn is_settings_change(write: &KubernetesWrite) -> bool {
     matches!(write, KubernetesWrite::ApplyChild { child: Child::Settings, changed_field: Some(_), .. })
 }
 
-/// First the version with the time, later the version alone. None: there is nothing to do, or it was done twice.
+/// Returns the next annotation value: `VERSION-TIME` first, and `VERSION` for the repeat. `None` if no update is due.
 fn next_value(present: &str, newest: &str, now: i64) -> Option<String> {
     let (version, since) = present.split_once('-').unwrap_or((present, ""));
     match since.parse::<i64>() {

@@ -1,5 +1,5 @@
-//! An operation takes one pod away: [`super::scale_down`] removes it for good, [`super::rolling_restart`] replaces it.
-//! At most one operation runs at a time, and each reconcile computes its next steps from what was observed.
+//! An operation takes one pod down: [`super::scale_down`] removes it permanently, [`super::rolling_restart`] replaces
+//! it. At most one operation runs at a time, and each reconcile derives its next steps from the observed state.
 
 use mizuya_wire::admin::MemberSummary;
 
@@ -9,9 +9,9 @@ use crate::logic::observed::{Intent, Observed};
 /// The next steps of the operation. The default is: nothing to do.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Operation {
-    /// Steps that are safe to take now. Empty while it waits.
+    /// Steps that are safe to take now. Empty while the operation waits.
     pub steps: Vec<Step>,
-    /// Ordinal of the pod that is taken away. Its cordon or drain is kept; those of all other pods are cancelled.
+    /// Ordinal of the pod that goes down. Its cordon or drain is kept; those of all other pods are cancelled.
     pub pod: Option<u32>,
     /// Nobody else may evict a pod meanwhile: the disruption budget is set to 0 (rule O9, disruption budget).
     pub blocks_evictions: bool,
@@ -23,17 +23,17 @@ pub struct Operation {
     pub memory_limit: Option<u64>,
     /// The drain that is running.
     pub drain: Option<DrainProgress>,
-    /// What the status reports.
+    /// The progress to report in the status.
     pub progress: Progress,
 }
 
 impl Operation {
-    /// No steps: it only reports what it waits for.
+    /// Creates an operation without steps, which only reports what it waits for.
     pub(super) fn waiting(progress: Progress) -> Self {
         Self { progress, ..Self::default() }
     }
 
-    /// Whether it neither acts nor holds on to a pod, so that another operation can run instead.
+    /// Whether the operation has no steps and reserves no pod, so that another operation can run instead.
     pub(super) fn is_idle(&self) -> bool {
         self.steps.is_empty() && self.pod.is_none() && !self.blocks_evictions && self.lower_to.is_none()
     }
@@ -42,9 +42,9 @@ impl Operation {
 /// A member that is being drained.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DrainProgress {
-    /// Ordinal.
+    /// The ordinal of the member's pod.
     pub member: u32,
-    /// Whether it comes back.
+    /// Whether the member will return.
     pub intent: Intent,
     /// Partitions that still have to move.
     pub partitions_left: u32,

@@ -1,4 +1,4 @@
-//! What waits while `spec.paused` is set.
+//! Reports the changes that are pending while `spec.paused` is set.
 
 use mizuya_wire::Reason;
 
@@ -19,10 +19,10 @@ pub fn waiting() -> Progress {
     Progress::in_progress(REASON, "the cluster differs from its spec; set spec.paused to false to apply the changes")
 }
 
-/// None if the end of the pause would change neither a child nor a setting of the nodes.
+/// Returns the progress to report if unpausing would change a child or a node setting, otherwise `None`.
 pub fn held_back(observed: &Observed, desired: &DesiredState<'_>) -> Result<Option<Progress>, RenderError> {
     let kubernetes = &observed.kubernetes;
-    // The settings file has the generation of the spec, which the pause itself has raised.
+    // Render with the old generation: pausing has raised it, which would look like a change of the settings file.
     let mut cluster = kubernetes.cluster.clone();
     cluster.metadata.generation = kubernetes.settings_generation();
     let desired = DesiredState { cluster: &cluster, ..desired.clone() };

@@ -1,4 +1,4 @@
-//! Pods that Kubernetes can't create, start or stop: the cause, and the way out.
+//! Explains pods that Kubernetes can't create, start or stop, with the cause and the remedy.
 
 use k8s_openapi::jiff::Timestamp;
 use mizuya_wire::Reason;
@@ -14,17 +14,17 @@ use crate::logic::{
     quantity::human_readable,
 };
 
-/// After this time a pod that does not run is reported as `Stalled`, before as `Reconciling`.
+/// A pod that does not run is reported as `Reconciling` for this long, and then as `Stalled`.
 const START_LIMIT_SECONDS: i64 = 300;
 /// After this time a pod that does not stop is reported. A node may take up to 4 minutes (`leaveTimeout`).
 const STOP_LIMIT_SECONDS: i64 = 330;
 /// The first event about a missing pod may be a moment older than the condition `Ready`.
 const EVENT_TOLERANCE_SECONDS: i64 = 5;
-/// A pod is created again within this time, unless something refuses it.
+/// A deleted pod is normally recreated within this time.
 const MISSING_SECONDS: i64 = 30;
-/// A sidecar or init container that runs may take this long before it is named.
+/// How long a running sidecar or init container may stay unready before it is reported.
 const SIDECAR_START_SECONDS: i64 = 30;
-/// Messages of Kubernetes can be long, for example a list of all nodes that do not fit.
+/// Maximum length of a cause. Kubernetes' messages can be long, such as a list of all Kubernetes nodes that don't fit.
 const MAX_CAUSE: usize = 400;
 
 /// Why one pod does not run.
@@ -36,7 +36,7 @@ struct PodProblem {
     since: Option<Timestamp>,
 }
 
-/// All pods that don't run, and what to do. None if there are none.
+/// Describes all pods that don't run, with remedies. Returns `None` if there are none.
 pub fn pod_problem(observed: &Observed) -> Option<Progress> {
     let missing = (0..observed.kubernetes.current_replicas()).filter_map(|ordinal| problem(observed, ordinal));
     let removed = observed.kubernetes.removed_pods().filter(|(ordinal, pod)| !observed.is_left_behind(*ordinal, pod));
@@ -51,7 +51,7 @@ pub fn pod_problem(observed: &Observed) -> Option<Progress> {
     Some(if overdue.is_some() { Progress::blocked(reason, text) } else { Progress::in_progress(reason, text) })
 }
 
-/// Several pods often have one cause, such as a lack of memory. Then it is named once.
+/// Builds the message, grouping pods that share a cause.
 fn describe(observed: &Observed, problems: &[PodProblem]) -> String {
     let mut sentences = Vec::new();
     for (at, problem) in problems.iter().enumerate() {
@@ -73,7 +73,7 @@ fn describe(observed: &Observed, problems: &[PodProblem]) -> String {
     sentences.join(". ")
 }
 
-/// Says so if the cache evicts entries because pods are missing.
+/// Returns a note if the cache is evicting entries because pods are missing.
 fn evictions(observed: &Observed) -> Option<String> {
     let serving = observed.kubernetes.pods.iter().filter(|(_, pod)| pod.is_serving());
     let layout = Layout::of(observed, &serving.map(|(ordinal, _)| *ordinal).collect::<Vec<_>>())?;
@@ -92,8 +92,8 @@ fn problem(observed: &Observed, ordinal: u32) -> Option<PodProblem> {
         .or_else(|| does_not_stop(observed, pod))
 }
 
-/// Only an event of the `StatefulSet` says why, for example that a quota is used up. One from before the pod was missing may be about
-/// something else. But Kubernetes soon writes such events seldom, so that it counts if the pod stays away.
+/// Explains a missing pod from the `StatefulSet`'s last warning, such as an exceeded quota. An older warning may be
+/// unrelated. But Kubernetes rate-limits repeated events, so it is used if the pod stays missing.
 fn does_not_exist(observed: &Observed, ordinal: u32) -> Option<PodProblem> {
     let id = observed.id();
     let warning = observed.diagnosis.warnings.get(&Subject::stateful_set(&id.name))?;
@@ -109,7 +109,8 @@ fn does_not_exist(observed: &Observed, ordinal: u32) -> Option<PodProblem> {
     })
 }
 
-/// Kubernetes can't know whether the process still runs there, so it starts no other one (rule O11, lost machines).
+/// Explains a pod on a lost Kubernetes node. Its process may still run, so Kubernetes starts no replacement (rule O11,
+/// lost machines).
 fn on_lost_node(observed: &Observed, pod: &PodState) -> Option<PodProblem> {
     let node = pod.kubernetes_node.as_ref().filter(|_| !pod.is_serving())?;
     let since = *observed.diagnosis.lost_nodes.get(node)?;
@@ -164,7 +165,7 @@ fn does_not_start(observed: &Observed, ordinal: u32, pod: &PodState) -> Option<P
     })
 }
 
-/// Kubernetes has many more reasons why a container waits. The message names those.
+/// Maps a container's waiting reason to ours. Unknown reasons become `PodNotStarting`, and appear in the message.
 fn waiting_reason(of_kubernetes: &str) -> Reason {
     of_kubernetes.parse().unwrap_or(Reason::PodNotStarting)
 }
@@ -194,7 +195,8 @@ fn sidecar_is_not_ready(observed: &Observed, pod: &PodState) -> Option<PodProble
     })
 }
 
-/// Only the pod with the highest ordinal can be removed, and only if the others don't need it (rule O5, scale-down).
+/// Suggests giving up the pod, if possible: only the highest ordinal can be removed, and only if the others don't need
+/// it (rule O5, scale-down).
 fn or_remove(observed: &Observed, ordinal: u32) -> String {
     if surge::is_surge_pod(observed, ordinal) {
         return format!("; or give up the keys that it was to take over: kubectl delete pod {}", observed.id().pod(0));
@@ -207,7 +209,8 @@ fn or_remove(observed: &Observed, ordinal: u32) -> String {
     }
 }
 
-/// Its Kubernetes node may be lost, but the operator can't see that (rule O11, lost machines).
+/// Explains a pod that is stuck terminating, probably on a lost Kubernetes node that the operator can't read (rule O11,
+/// lost machines).
 fn does_not_stop(observed: &Observed, pod: &PodState) -> Option<PodProblem> {
     let since = pod.terminating_since.filter(|_| pod.terminating)?;
     let is_stuck = observed.now.as_second() - since.as_second() > STOP_LIMIT_SECONDS;

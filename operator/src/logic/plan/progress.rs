@@ -1,4 +1,5 @@
-//! How far the cluster is from its spec. The conditions `Ready`, `Reconciling` and `Stalled` come from this (rule O21, conditions).
+//! How far the cluster is from its spec. The conditions `Ready`, `Reconciling` and `Stalled` come from this (rule O21,
+//! conditions).
 
 use mizuya_wire::Reason;
 
@@ -11,10 +12,10 @@ pub enum Progress {
     /// The operator or Kubernetes is still working on it (`Reconciling`).
     InProgress {
         reason: Reason,
-        /// What happens now, or what it waits for.
+        /// The current activity, or what it waits for.
         message: String,
     },
-    /// It will not continue until somebody fixes the problem (`Stalled`).
+    /// Nothing will happen until a user fixes the problem (`Stalled`).
     Blocked {
         reason: Reason,
         /// The problem and how to fix it.
@@ -31,7 +32,7 @@ impl Progress {
         Self::Blocked { reason, message: message.into() }
     }
 
-    /// Adds the message of another one, after a word that says how they belong together.
+    /// Appends the message of `other`, introduced by `word`.
     pub(super) fn with(mut self, word: &str, other: &Self) -> Self {
         if let Self::InProgress { message, .. } | Self::Blocked { message, .. } = &mut self
             && let Self::InProgress { message: more, .. } | Self::Blocked { message: more, .. } = other

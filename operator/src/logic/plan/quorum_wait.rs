@@ -1,4 +1,5 @@
-//! A cache that does not answer because too few of its nodes run: whom it waits for, and for how long (rule Q2, without a quorum).
+//! Explains an outage caused by a missing quorum: which nodes the cache waits for, and for how long (rule Q2, without a
+//! quorum).
 
 use std::collections::BTreeSet;
 
@@ -9,10 +10,10 @@ use crate::logic::observed::Observed;
 
 /// If enough nodes run, they wait at most this long for the silent ones.
 const SILENCE_LIMIT_SECONDS: i64 = 30;
-/// They begin to wait when they have found each other, which may be a moment later.
+/// Slack for the limit above: nodes only start that timer once they have found each other.
 const TOLERANCE_SECONDS: i64 = 15;
 
-/// None if the nodes don't wait for others. `since` is when the cache stopped to answer.
+/// Returns the explanation, or `None` if the nodes are not waiting for others. `since` is the start of the outage.
 pub fn quorum_wait(observed: &Observed, since: Timestamp) -> Option<String> {
     let nodes = &observed.nodes;
     let lacks_quorum = |reply: &StatusReply| reply.epoch == 0 || reply.voters_reachable < reply.member_quorum;

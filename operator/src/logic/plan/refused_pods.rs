@@ -1,6 +1,6 @@
-//! Who refuses to create a pod, by the message of Kubernetes, and what to change then.
+//! Maps Kubernetes' messages about rejected pod creations to remedies.
 
-/// Part of the message, and the way out.
+/// Pairs of a message substring and its remedy.
 const KNOWN: [(&str, &str); 9] = [
     ("must specify", "the quota wants requests and limits: set them in spec.resources"),
     ("exceeded quota", "raise this ResourceQuota, or lower spec.resources or replicas"),
@@ -13,7 +13,7 @@ const KNOWN: [(&str, &str); 9] = [
     ("serviceaccount", "the operator creates it again"),
 ];
 
-/// What to do about this message.
+/// Returns the remedy for a message.
 pub fn way_out(message: &str) -> &'static str {
     let known = KNOWN.iter().find(|(part, _)| message.contains(part));
     known.map_or("change what refuses it", |(_, way_out)| way_out)

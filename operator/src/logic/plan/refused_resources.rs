@@ -21,13 +21,13 @@ use crate::{
 /// A change that is not applied.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Refusal {
-    /// What the children are rendered from instead: the CacheCluster with the resources that are in effect.
+    /// The CacheCluster with the resources that are currently in effect, from which the children are rendered instead.
     pub cluster: CacheCluster,
     /// Why, and how to fix it.
     pub progress: Progress,
 }
 
-/// None if the resources of the spec can be applied.
+/// Returns the refusal, or `None` if the spec's resources can be applied.
 pub fn refusal(observed: &Observed) -> Option<Refusal> {
     let kubernetes = &observed.kubernetes;
     let progress = exceeds_every_node(observed).or_else(|| too_little_memory(observed))?;
@@ -60,7 +60,7 @@ fn exceeds_every_node(observed: &Observed) -> Option<Progress> {
     Some(Progress::blocked(Reason::ResizeInfeasible, message))
 }
 
-/// Decides once, before the template changes: entries that arrive later don't stop the change halfway.
+/// Checks a memory reduction once, before the template changes, so that later writes can't stop it halfway.
 fn too_little_memory(observed: &Observed) -> Option<Progress> {
     let kubernetes = &observed.kubernetes;
     let spec = &kubernetes.cluster.spec;
@@ -79,7 +79,7 @@ fn too_little_memory(observed: &Observed) -> Option<Progress> {
         );
         return Some(Progress::blocked(Reason::ScaleInBlocked, message));
     }
-    // A roll waits for added nodes by itself. But in these two cases all nodes get the lower budget at once.
+    // A rolling restart already waits for added nodes. But in these two cases all nodes get the lower budget at once.
     let waits = match stop::restoring_replicas(observed) {
         Some(nodes) => capacity::check(observed, Layout { nodes, budget }).is_err(),
         None if max_memory.is_some_and(|bytes| bytes < current_budget) && kubernetes.desired_replicas() > 0 => {

@@ -1,5 +1,5 @@
-//! What still differs from the spec when no operation has to take a pod away: children that were just written, pods
-//! that start, copies that are being built.
+//! Reports what still differs from the spec when no operation runs: children just written, starting pods, and replicas
+//! being built.
 
 use mizuya_wire::{
     Reason,
@@ -10,7 +10,7 @@ use mizuya_wire::{
 use super::{paused, pod_problems::pod_problem, progress::Progress};
 use crate::logic::observed::Observed;
 
-/// `Complete` if nothing is left. `template_changes` if this plan writes the `StatefulSet`.
+/// Returns `Complete` if nothing is left. `template_changes` is true if this plan writes the `StatefulSet`.
 pub fn remaining_work(observed: &Observed, replicas: u32, template_changes: bool) -> Progress {
     let kubernetes = &observed.kubernetes;
     let current = kubernetes.current_replicas();
@@ -55,7 +55,7 @@ pub fn remaining_work(observed: &Observed, replicas: u32, template_changes: bool
     if template_changes || outdated.is_none() {
         return template_has_changed();
     }
-    // A removed pod on a lost machine has an old template for ever.
+    // Ignore removed pods: on a lost Kubernetes node they keep their old template forever.
     if current > replicas || outdated.is_some_and(|outdated| outdated.range(..current).next().is_some()) {
         return paused::waiting();
     }
@@ -67,8 +67,7 @@ pub fn template_has_changed() -> Progress {
     Progress::in_progress(Reason::RollingOut, "the pod template has changed")
 }
 
-/// `Complete` if a node reports that all nodes are active and no copy is missing. Without a cluster there is only the question whether they
-/// reply.
+/// Returns `Complete` if a node reports all members active and no copy missing. Unclustered nodes only have to reply.
 fn node_health(observed: &Observed, replicas: u32) -> Progress {
     let Some((replying, reply)) = observed.nodes.best_informed().or_else(|| observed.nodes.successful().next()) else {
         let error = observed.nodes.first_error().unwrap_or_default();

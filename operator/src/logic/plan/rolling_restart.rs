@@ -43,7 +43,7 @@ use super::{
 use crate::logic::observed::{Intent, Observed, PodState, nodes::is_leaving};
 
 const REASON: Reason = Reason::RollingOut;
-/// A pod that runs but has not been ready for this long is evicted although its node cannot be drained.
+/// A running pod that stays unready for this long is evicted without a drain.
 const UNREADY_LIMIT_SECONDS: i64 = 60;
 
 /// The outdated pod that is being restarted: its node is drained, or it is stopping.
@@ -61,7 +61,7 @@ pub fn another_outdated_pod_is_unready(observed: &Observed, except: u32) -> bool
     outdated.any(|(ordinal, pod)| ordinal != except && !pod.ready)
 }
 
-/// The pod that the roll has taken away while it was ready, if its replacement is not ready yet.
+/// Returns the pod that the rolling restart last took down while it was ready, if its replacement is not ready yet.
 pub fn awaited_pod(observed: &Observed) -> Option<u32> {
     let kubernetes = &observed.kubernetes;
     let ordinal = observed.id().ordinal_of_pod(kubernetes.cluster.status.as_ref()?.restarting_pod.as_ref()?)?;
@@ -71,7 +71,7 @@ pub fn awaited_pod(observed: &Observed) -> Option<u32> {
         .then_some(ordinal)
 }
 
-/// Whether the roll gives a pod other than `except` more memory.
+/// Whether the rolling restart gives a pod other than `except` more memory.
 pub fn adds_memory(observed: &Observed, except: u32) -> bool {
     let outdated = observed.kubernetes.outdated_pods();
     let may_be_outdated = |ordinal: &u32| outdated.as_ref().is_none_or(|outdated| outdated.contains(ordinal));
@@ -111,8 +111,9 @@ pub fn next(observed: &Observed) -> Operation {
     Restart { observed, ordinal: *ordinal, pod, outdated: outdated.len() }.next()
 }
 
-/// Highest ordinal first, unless Kubernetes would not recreate that pod. Pods that a scale-down has removed are left out: they are not replaced. So are those on lost Kubernetes nodes,
-/// which come up new anyway. None until Kubernetes has processed the newest template.
+/// Returns the pods to replace, highest ordinal first, unless Kubernetes would not recreate that pod. Omits pods that a
+/// scale-down has removed, and terminating pods on lost Kubernetes nodes. `None` until Kubernetes has processed the
+/// newest template.
 fn outdated_pods(observed: &Observed) -> Option<Vec<(u32, &PodState)>> {
     let replicas = observed.kubernetes.current_replicas();
     let outdated = observed.kubernetes.outdated_pods()?;
@@ -124,7 +125,7 @@ fn outdated_pods(observed: &Observed) -> Option<Vec<(u32, &PodState)>> {
     Some(pods.filter(|(_, pod)| !pod.terminating || !observed.is_on_lost_node(pod)).collect())
 }
 
-/// The cache process does not run, or it runs but has never joined the cluster.
+/// Whether the cache process does not run, or has never joined the cluster.
 fn holds_no_data(observed: &Observed, ordinal: u32, pod: &PodState) -> bool {
     let has_no_topology = matches!(observed.nodes.get(ordinal), Some(Ok(reply)) if reply.epoch == 0);
     let never_joined = has_no_topology && observed.nodes.member(ordinal).is_none();
@@ -174,7 +175,7 @@ impl Restart<'_> {
             if current_pod(self.observed) == Some(self.ordinal) {
                 return waiting;
             }
-            // Nothing was started, so nothing has to be protected.
+            // The restart has not begun, so there is no need to block evictions.
             return Operation { pod: None, blocks_evictions: false, ..waiting };
         }
         if !disruption_budget::blocks_evictions(self.observed) {
@@ -196,7 +197,7 @@ impl Restart<'_> {
         }
     }
 
-    /// None if the pod has to be replaced, or has to wait for the same checks as a replacement.
+    /// Plans an in-place resize. Returns `None` if the pod has to be replaced, or must wait for the safety checks.
     fn resize_in_place(&self) -> Option<Operation> {
         let observed = self.observed;
         let name = &self.pod.name;
@@ -260,7 +261,7 @@ impl Restart<'_> {
             return Operation { drain: Some(drain), ..operation };
         }
         match member.state() {
-            // It is being drained for its removal. The intent of a drain cannot be changed, only cancelled.
+            // The member is being drained for removal. A drain's intent can't be changed, so cancel it first.
             MemberState::Leaving => {
                 let uncordon = NodeCall::Uncordon { member: ordinal };
                 self.then(uncordon.into(), &format!("cancelling the removal of {name}"))
@@ -273,7 +274,7 @@ impl Restart<'_> {
         }
     }
 
-    /// Nodes that form no cluster have no data to hand over. One is replaced when all others serve.
+    /// Replaces an unclustered node, which has no data to hand over, once all others serve.
     fn next_unclustered(&self) -> Operation {
         let pods = &self.observed.kubernetes.pods;
         let others_serve =

@@ -10,8 +10,8 @@
 //! | `Switched` | both | `B`, `b` |
 //! | `Steady` | `B`, `b` | `B`, `b` |
 //!
-//! The stage follows from the content of the operator's Secret, so a new operator process continues. A pod that is down
-//! is not waited for: it gets the newest files when it starts.
+//! The stage is derived from the operator's Secret, so a rotation survives an operator restart. A pod that is down is
+//! not waited for: it mounts the newest files when it starts.
 
 use k8s_openapi::jiff::Timestamp;
 use mizuya_wire::Reason;
@@ -64,7 +64,7 @@ fn next_stage(observed: &Observed, operator: &OwnSecret) -> Option<SecretChange>
     let spec = &observed.kubernetes.cluster.spec;
     let is_old = operator.authority_expires_at.is_some_and(|at| at - observed.now.as_second() < ROTATE_BEFORE_SECONDS);
     let is_requested = request(observed).is_some_and(|request| Some(request) != operator.rotated_at.as_ref());
-    // Without a valid certificate the operator would wait for replies for ever.
+    // With an expired certificate the operator can't poll the nodes, and would wait forever.
     let may_go_on = nodes_behind(observed).is_empty() || expires_within(observed, operator, 0);
     match operator.stage {
         _ if spec.paused && operator.can_issue && !is_old => None,
@@ -79,7 +79,7 @@ pub fn request(observed: &Observed) -> Option<&String> {
     observed.kubernetes.cluster.metadata.annotations.as_ref()?.get(ROTATED_AT_ANNOTATION)
 }
 
-/// None unless a rotation is under way, or its last step has not reached all nodes.
+/// Returns the progress of a rotation, or `None` once its last step has reached all nodes.
 pub fn progress(observed: &Observed) -> Option<Progress> {
     let operator = usable(observed, Child::OperatorSecret)?;
     let status = observed.kubernetes.cluster.status.as_ref();
@@ -99,7 +99,7 @@ pub fn progress(observed: &Observed) -> Option<Progress> {
     Some(Progress::in_progress(Reason::RotatingCertificates, format!("rotation of the certificates: {text}{waiting}")))
 }
 
-/// Nodes that report other files than their Secret has, or that serve and have not reported theirs.
+/// Returns the nodes that report outdated files, or that serve but have not reported.
 fn nodes_behind(observed: &Observed) -> Vec<u32> {
     let Some(secret) = usable(observed, Child::SecuritySecret) else { return Vec::new() };
     let pods = observed.kubernetes.pods.iter();
@@ -110,8 +110,8 @@ fn nodes_behind(observed: &Observed) -> Vec<u32> {
     behind.map(|(ordinal, _)| *ordinal).collect()
 }
 
-/// Nodes whose files are known or likely to be older than their Secret. After a new CA they can't even reply, and with
-/// an expired certificate they don't serve either.
+/// Returns the nodes whose files are known or likely to be outdated. A node that missed a new CA can't even reply, so
+/// failed polls count if the Secret is newer than the pod's last readiness change.
 pub fn nodes_with_old_files(observed: &Observed) -> impl Iterator<Item = u32> {
     let secret = usable(observed, Child::SecuritySecret);
     let issued_at = secret.and_then(|secret| Some(secret.validity?.issued_at));

@@ -1,13 +1,13 @@
-//! What must be true before a pod may be taken away (feature F3). Scale-downs and restarts wait for these checks.
+//! The preconditions for taking a pod down (feature F3). Scale-downs and restarts wait for these checks.
 //!
 //! 1. [`others_are_healthy`]: every other pod is ready, all agree on the topology, and no partition lacks a copy.
-//! 2. [`is_drained`]: every other member confirms that this one has nothing left that must move.
+//! 2. [`is_drained`]: every other member confirms that the leaving member has nothing left to hand over.
 //!
-//! Each member is asked itself, because one that is cut off may still believe in an older topology. Example: of the
-//! pods 0, 1 and 2, pod 2 is to be removed. Pod 0 reports it as drained, pod 1 does not reply: pod 2 stays.
+//! Every member is polled, because a partitioned member may still have an older topology. Example: of the pods 0, 1 and
+//! 2, pod 2 is to be removed. Pod 0 reports it as drained, but pod 1 does not reply, so pod 2 stays.
 //!
-//! A pod that is lost does not count if the rest is enough without it: for all copies, and for the quorum. Otherwise one machine that
-//! never returns would stop all changes of a large cluster.
+//! A lost pod is ignored if the others suffice for all copies and for the quorum. Otherwise one machine that never
+//! returns would block every change of a large cluster.
 
 use mizuya_wire::{
     admin::{MemberState, StatusReply},
@@ -23,7 +23,7 @@ const LOST_AFTER_SECONDS: i64 = 60;
 /// Why a check failed, as a clause for the status, such as `quickstart-1 is not ready`.
 pub type WaitingFor = String;
 
-/// Whether the cluster is healthy if the pod `except` is left out.
+/// Checks that the cluster is healthy apart from the pod `except`.
 pub fn others_are_healthy(observed: &Observed, except: u32) -> Result<(), WaitingFor> {
     let id = observed.id();
     if let Some(ordinal) = observed.stopping_pod() {
@@ -51,8 +51,9 @@ pub fn others_are_healthy(observed: &Observed, except: u32) -> Result<(), Waitin
     Ok(())
 }
 
-/// Fails while the newest template has failed in a pod and serves in none. That pod soon counts as lost, so a wrong image would take one
-/// pod after the other. A pod that waits for a machine or a volume has not tried the template.
+/// Fails while the newest template has failed in some pod and serves in none. That pod soon counts as lost, so without
+/// this check a bad image would take down one pod after another. A pod that waits for scheduling or a volume has not
+/// tried the template.
 pub fn newest_template_can_run(observed: &Observed) -> Result<(), WaitingFor> {
     let kubernetes = &observed.kubernetes;
     let outdated = kubernetes.outdated_pods().unwrap_or_default();
@@ -105,7 +106,7 @@ fn is_serving(observed: &Observed, ordinal: u32) -> bool {
     observed.kubernetes.pods.get(&ordinal).is_some_and(PodState::is_serving)
 }
 
-/// The pods that must be healthy before `except` is taken away: all others, or those that are left of them if they are enough.
+/// Returns the pods that must be healthy before `except` goes down: all others, minus lost pods if the rest suffices.
 fn needed_pods(observed: &Observed, except: u32) -> Vec<u32> {
     let others = || (0..observed.kubernetes.current_replicas()).filter(|ordinal| *ordinal != except);
     let left: Vec<u32> = others().filter(|ordinal| !is_lost(observed, *ordinal)).collect();
@@ -118,9 +119,9 @@ fn needed_pods(observed: &Observed, except: u32) -> Vec<u32> {
     if hold_all_copies && keep_the_quorum { left } else { others().collect() }
 }
 
-/// Whether a pod is not expected back soon, and the nodes have declared its member down. Its copies were then built elsewhere.
+/// Whether a pod is not expected back soon, and the nodes have declared its member down and rebuilt its copies.
 ///
-/// The age of a pod that can't be scheduled says nothing: a roll begins by replacing it, however long it has waited.
+/// An unschedulable pod counts regardless of its age, which a rolling restart resets by replacing it first.
 fn is_lost(observed: &Observed, ordinal: u32) -> bool {
     let is_away = |pod: &PodState| {
         !pod.is_serving()
@@ -148,7 +149,7 @@ fn no_copy_is_missing(pod: &str, reply: &StatusReply) -> Result<(), WaitingFor> 
     Ok(())
 }
 
-/// Whether `reply`, from the node `replying`, has the `needed` pods as active members, and none that were removed.
+/// Checks that `reply`, from the node `replying`, lists all `needed` pods as active members, and no removed pod.
 fn members_are_active(
     observed: &Observed,
     replying: u32,
@@ -174,7 +175,7 @@ fn members_are_active(
     }
 }
 
-/// Whether every other member that is needed reports that `leaver` has given away all that `intent` requires.
+/// Checks that every other needed member confirms that `leaver` has handed over all that `intent` requires.
 pub fn is_drained(observed: &Observed, leaver: u32, intent: Intent) -> Result<(), WaitingFor> {
     let id = observed.id();
     let pod = id.pod(leaver);

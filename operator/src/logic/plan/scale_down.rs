@@ -16,9 +16,10 @@
 //!
 //! # When a node is lost
 //!
-//! If it is the one in pod 2, there is nothing to drain: the pod is removed at once, whatever the state of the others. If it is the one in
-//! pod 1, pod 2 is needed until that is back, because Kubernetes can only remove the pod with the highest ordinal. A drain that has begun
-//! is cancelled, so that pod 2 gets copies of the keys that were on pod 1. With enough other nodes for all copies, the removal goes on.
+//! If pod 2 is lost, there is nothing to drain: it is removed at once, whatever the state of the others. If pod 1 is
+//! lost, pod 2 is needed until pod 1 is back, because Kubernetes can only remove the pod with the highest ordinal. A
+//! drain that has begun is cancelled, so that pod 2 gets copies of the keys that were on pod 1. With enough other nodes
+//! for all copies, the removal goes on.
 
 use std::collections::BTreeSet;
 
@@ -62,8 +63,8 @@ pub fn last_pod_is_gone(observed: &Observed) -> bool {
     Removal { observed, ordinal, pod: observed.id().pod(ordinal) }.gone().is_some()
 }
 
-/// Members that are down, have no pod, and will not get one: the last step of a scale-down removes them from the
-/// topology. The object of a pod on a lost Kubernetes node may stay for ever, and is not waited for.
+/// Returns the members that are down and will not get a pod again. The last step of a scale-down removes them from the
+/// topology. A pod on a lost Kubernetes node may never be deleted, so it counts as gone.
 pub fn members_without_pod(observed: &Observed, replicas: u32) -> BTreeSet<u32> {
     let replicas = observed.kubernetes.current_replicas().max(replicas);
     let stopped = observed.nodes.all_members().filter(|member| is_stopped(member));
@@ -77,7 +78,6 @@ pub fn members_without_pod(observed: &Observed, replicas: u32) -> BTreeSet<u32> 
 struct Removal<'a> {
     observed: &'a Observed,
     ordinal: u32,
-    /// Name of the pod.
     pod: String,
 }
 
@@ -94,7 +94,7 @@ impl Removal<'_> {
             return Operation { blocks_evictions: true, ..waiting(text) };
         }
         if let Some(why) = self.gone().filter(|_| self.enough_quorum_is_left().is_ok()) {
-            // Nobody else is in danger when it goes.
+            // Removing a pod that is already down endangers no data.
             return Operation { blocks_evictions: false, ..self.lower_replicas(format!("removing {pod}, {why}")) };
         }
         if self.member().is_some_and(|member| is_leaving(member, Intent::Depart)) {
@@ -110,14 +110,14 @@ impl Removal<'_> {
         }
         if let Err(reason) = safety_checks::others_are_healthy(observed, self.ordinal) {
             let text = format!("waiting to remove {pod}: {reason}{}", self.way_out());
-            // If the pod is named, its cordon stays: a check that fails for a moment must not cancel the removal.
+            // Setting `pod` keeps the cordon, so that a briefly failing check doesn't cancel the removal.
             let stays_cordoned = Some(self.ordinal).filter(|_| self.others_can_hold_all_copies());
             return Operation { pod: stays_cordoned, ..waiting(text) };
         }
         self.start()
     }
 
-    /// Why the pod can be removed at once: its process does not run, and has left nothing that is needed.
+    /// Returns why the pod can be removed without a drain: its process does not run, and it holds no needed data.
     fn gone(&self) -> Option<&'static str> {
         // The copies of a restarting node are not rebuilt elsewhere, so its removal needs memory like any other.
         let restarts =
@@ -133,11 +133,11 @@ impl Removal<'_> {
         }
     }
 
-    /// Kubernetes says that its process has ended, and no volume with entries is deleted with the pod. So whatever the others wait for,
-    /// it is nothing that this pod could still have.
+    /// Whether the process has certainly exited, and removing the pod deletes no volume with data. The pod then holds
+    /// nothing that the other nodes could be waiting for.
     fn has_ended(&self) -> bool {
         let kubernetes = &self.observed.kubernetes;
-        // Whether a missing pod has ended is only certain if its run was named first.
+        // For a missing pod, the exit is only certain if the nodes reported its generation first.
         let cannot_run = kubernetes.pods.get(&self.ordinal).is_some_and(|pod| ended_runs::runs_nothing(Some(pod)));
         let has_ended = cannot_run || self.observed.ended.iter().any(|run| run.member == self.ordinal);
         let storage = kubernetes.cluster.spec.storage.as_ref();
@@ -145,7 +145,7 @@ impl Removal<'_> {
         has_ended && (!loses_its_volume || kubernetes.never_had_a_volume(&self.pod))
     }
 
-    /// All other nodes say that its member has stopped, and serve every key without it.
+    /// Whether all other nodes report the member as stopped, and serve every key without it.
     fn is_replaced(&self) -> bool {
         let nodes = &self.observed.nodes;
         let mut others = nodes.successful().filter(|(ordinal, _)| *ordinal != self.ordinal);
@@ -156,7 +156,7 @@ impl Removal<'_> {
         !is_ready && nodes.serve_every_key() && others.all(|(_, reply)| has_stopped(reply))
     }
 
-    /// What to do if another pod does not return, and the rest is too small without it.
+    /// Returns the remedy for the case that another pod is down and too few nodes are left without it.
     fn way_out(&self) -> String {
         let pods = &self.observed.kubernetes.pods;
         let away = (0..self.ordinal).find(|ordinal| !pods.get(ordinal).is_some_and(PodState::is_serving));
@@ -169,7 +169,7 @@ impl Removal<'_> {
         )
     }
 
-    /// What the other nodes report about the member in this pod.
+    /// Returns this pod's member, as the other nodes see it.
     fn member(&self) -> Option<&MemberSummary> {
         self.observed.nodes.member(self.ordinal)
     }
@@ -205,7 +205,7 @@ impl Removal<'_> {
                 let text = progress.describe(self.observed, "");
                 Operation { steps: vec![drain.into()], drain: Some(progress), ..self.in_progress(text) }
             }
-            // It is being drained for a restart. The intent of a drain cannot be changed, only cancelled.
+            // The member is being drained for a restart. A drain's intent can't be changed, so cancel it first.
             MemberState::Leaving => {
                 let uncordon = NodeCall::Uncordon { member: ordinal };
                 let text = format!("cancelling the restart of {pod}, which will be removed");
@@ -220,7 +220,7 @@ impl Removal<'_> {
         let pod = &self.pod;
         let Some(member) = self.member() else { return Operation::default() };
         if !self.others_can_hold_all_copies() {
-            // Without the pod's name its drain is cancelled.
+            // Leaving `pod` unset cancels the drain.
             return waiting(format!(
                 "{pod} stays for now: another node is down, and keys need their copies here{}",
                 self.way_out()
@@ -261,7 +261,7 @@ impl Removal<'_> {
         }
     }
 
-    /// Whether as many nodes are left as a key has copies.
+    /// Whether enough nodes remain for the replication factor.
     fn others_can_hold_all_copies(&self) -> bool {
         self.remaining_nodes().len() as u32 >= self.copies_without_pod()
     }
@@ -292,19 +292,19 @@ impl Removal<'_> {
         (self.observed.now.as_second() - since.as_second() > seconds).then_some(limit)
     }
 
-    /// The cache process does not run and no member knows it, so that it cannot hold data. Without any topology to look
-    /// at, this is only certain if no process of the cluster ever ran.
+    /// Whether the process does not run and no member knows it, so that it holds no data. If no node has a topology,
+    /// that is only certain if no process of the cluster has ever run.
     fn never_joined(&self) -> bool {
         let pods = &self.observed.kubernetes.pods;
         let nodes = &self.observed.nodes;
         let is_stopped = pods.get(&self.ordinal).is_none_or(|pod| !pod.running);
         let is_unknown = nodes.successful().all(|(_, reply)| nodes.member_in(reply, self.ordinal).is_none());
-        // Pods that were created anew don't remember that others ran before them, on the same volumes.
+        // Check the status too: recreated pods show no trace of earlier pods that used the same volumes.
         let nothing_ever_ran = !self.observed.kubernetes.has_run() && pods.values().all(|pod| !pod.ever_ran);
         is_stopped && is_unknown && (nodes.newest().is_some() || nothing_ever_ran)
     }
 
-    /// After a cancelled removal: when the next one may start.
+    /// Returns the end of the cooldown after a cancelled removal.
     fn stabilizes_until(&self) -> Option<Timestamp> {
         let cluster = &self.observed.kubernetes.cluster;
         let cancelled_at = cluster.status.as_ref()?.scale_down_cancelled_at.as_ref()?;

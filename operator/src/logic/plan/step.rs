@@ -1,6 +1,6 @@
-//! What a plan can ask for: writes to Kubernetes, and calls to the cache nodes.
+//! The steps of a plan: writes to Kubernetes, and calls to the cache nodes.
 //!
-//! They are two types because two pieces of code carry them out ([`crate::io::apply`]). [`Step`] joins them in one list
+//! They are two types because different code executes them ([`crate::io::apply`]). [`Step`] joins them in one list
 //! because their order matters. Example: a pod's label is removed before its node's drain is cancelled.
 
 use mizuya_wire::admin::LiveSettings;
@@ -11,7 +11,7 @@ use crate::logic::{
     observed::{Intent, Run, resize::ContainerResources},
 };
 
-/// One thing to do.
+/// One action of a plan.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Step {
     /// Through the API server.
@@ -33,8 +33,8 @@ impl From<NodeCall> for Step {
 }
 
 impl Step {
-    /// Whether it is only taken after the objects were read from the API server: it changes or removes something, and the stores of
-    /// the watches may be behind (rule O7, leader and live reads).
+    /// Whether the step must be planned from live reads, because it changes or removes something and the watch caches
+    /// may be stale (rule O7, leader and live reads).
     pub fn needs_newest_objects(&self) -> bool {
         match self {
             Self::Kubernetes(write) => match write {
@@ -54,13 +54,13 @@ impl Step {
                 | KubernetesWrite::FinishResize { .. }
                 | KubernetesWrite::RemoveHandedOverLabel { .. } => true,
             },
-            // What it reports was read from the API server (rule O28, ended processes).
+            // The report is already based on a live read (rule O28, ended processes).
             Self::Node(NodeCall::ReportEnded(_)) => false,
             Self::Node(_) => true,
         }
     }
 
-    /// The child that it creates or changes.
+    /// Returns the child that the step creates or changes.
     pub fn applied_child(&self) -> Option<Child> {
         if let Self::Kubernetes(KubernetesWrite::ApplyChild { child, .. }) = self { Some(*child) } else { None }
     }
@@ -89,27 +89,24 @@ impl Step {
     }
 }
 
-/// A write to Kubernetes. Where another write could come first, it names the UID or version that was observed, and
-/// fails if the object has changed.
+/// A write to Kubernetes. `pod` and `claim` are object names. `uid` and `resource_version` are the observed values,
+/// sent as preconditions so that the write fails if the object has changed.
 #[derive(Clone, Debug, PartialEq)]
 pub enum KubernetesWrite {
     /// Create or change one of the two Secrets.
     WriteSecret {
         change: SecretChange,
-        /// Resource version that was observed. None if the Secret does not exist.
+        /// `None` if the Secret does not exist.
         resource_version: Option<String>,
     },
     /// Change a volume claim by a strategic merge patch.
     PatchClaim {
-        /// Name of the claim.
         claim: String,
         patch: Value,
     },
     /// Delete a volume claim, and with it the volume.
     DeleteClaim {
-        /// Name of the claim.
         claim: String,
-        /// UID that was observed.
         uid: String,
     },
     /// Create or correct a child by server-side apply.
@@ -123,13 +120,11 @@ pub enum KubernetesWrite {
     /// Become the owner of an object that a deleted CacheCluster of the same name left (rule O15, other owners).
     AdoptChild {
         child: Child,
-        /// UID that was observed.
         uid: String,
     },
-    /// Delete a child that must no longer exist. The pods of a `StatefulSet` stay, for its successor.
+    /// Delete a child that is no longer wanted. The pods of a `StatefulSet` are orphaned, for its successor to adopt.
     DeleteChild {
         child: Child,
-        /// UID that was observed.
         uid: String,
     },
     /// Remove the pod with the highest ordinal, or all pods for a stop, by lowering `spec.replicas` of the
@@ -140,25 +135,19 @@ pub enum KubernetesWrite {
         /// The `StatefulSet` with the resource version that was observed.
         manifest: Value,
     },
-    /// Set a `spec.replicas` that nobody owns to the true size, through `/scale` (rule O4, number of nodes).
+    /// Set an unowned `spec.replicas` to the actual size, through `/scale` (rule O4, number of nodes).
     CorrectScale {
-        /// Number of pods.
         replicas: u32,
     },
     /// Exclude a pod from the disruption budget, then evict it. Its node must have been drained.
     EvictPod {
-        /// Name of the pod.
         pod: String,
-        /// UID that was observed.
         uid: String,
-        /// Resource version that was observed.
         resource_version: String,
     },
     /// Ask for new resources in place (rule O12). The attempt is recorded on the pod even if it is refused.
     ResizePod {
-        /// Name of the pod.
         pod: String,
-        /// UID that was observed.
         uid: String,
         resources: ContainerResources,
         /// Value of the annotation that records the attempt.
@@ -166,61 +155,52 @@ pub enum KubernetesWrite {
     },
     /// Mark a resized pod as up to date, and remove the record of the attempt.
     FinishResize {
-        /// Name of the pod.
         pod: String,
-        /// UID that was observed.
         uid: String,
         /// Name of the revision that the pod matches now.
         revision: String,
     },
     /// Write the zone of a pod's Kubernetes node to the pod, where the cache node reads it (rule O13, zones).
     AnnotateZone {
-        /// Name of the pod.
         pod: String,
-        /// UID that was observed.
         uid: String,
-        /// Value of the annotation.
         zone: String,
     },
     /// Change an annotation of a pod, so that the kubelet updates its mounted files at once.
     RefreshFiles {
-        /// Name of the pod.
         pod: String,
-        /// UID that was observed.
         uid: String,
         /// Value of the annotation.
         value: String,
     },
     /// Make the disruption budget protect a pod again: its eviction was cancelled.
     RemoveHandedOverLabel {
-        /// Name of the pod.
         pod: String,
-        /// UID that was observed.
         uid: String,
     },
 }
 
 impl KubernetesWrite {
-    /// Whether it writes or deletes the `StatefulSet` or `DaemonSet` to follow the spec.
+    /// Whether the write applies or deletes the `StatefulSet` or `DaemonSet`.
     pub fn changes_workload(&self) -> bool {
         matches!(self, Self::ApplyChild { child, .. } | Self::DeleteChild { child, .. } if child.is_workload())
     }
 }
 
-/// How a Secret changes. All but `Derive` are about the operator's Secret. See [`super::rotation`].
+/// A change of a Secret. All variants except `Derive` target the operator's Secret. See [`super::rotation`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SecretChange {
-    /// Start anew, with one CA and one gossip key.
+    /// Generate a new CA and gossip key from scratch.
     Generate,
-    /// Take the files of the nodes' Secret, which has no CA key.
+    /// Recover from the nodes' Secret, which has everything but the CA key.
     Recover,
     /// Issue a new certificate for the operator.
     Renew,
-    /// Add a new CA and gossip key, which are only trusted.
+    /// Add a new CA and gossip key as trusted, but don't use them yet.
     Trust,
-    /// Use the new ones.
+    /// Start using the new CA and gossip key.
     Switch,
-    /// Drop the old ones.
+    /// Remove the old CA and gossip key.
     Retire,
     /// Give the nodes' Secret the operator's CAs and gossip keys, and a new certificate.
     Derive,
@@ -232,40 +212,36 @@ impl SecretChange {
         if self == Self::Derive { Child::SecuritySecret } else { Child::OperatorSecret }
     }
 
-    /// Whether it makes a new CA, so that the Secret records the annotation that asks for a rotation.
+    /// Whether the change creates a new CA, and so fulfills a rotation request, which the Secret then records.
     pub fn answers_a_request(self) -> bool {
         matches!(self, Self::Generate | Self::Trust)
     }
 }
 
-/// A call to the admin service. Members are named by the ordinal of their pod.
+/// A call to the admin service. `member` is the ordinal of the member's pod.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum NodeCall {
-    /// The member gets no new partitions.
+    /// Stop assigning partitions to the member.
     Cordon {
-        /// Ordinal.
         member: u32,
     },
     /// Cancel a cordon or a drain.
     Uncordon {
-        /// Ordinal.
         member: u32,
     },
     /// Move partitions away from the member.
     Drain {
-        /// Ordinal.
         member: u32,
         /// Decides which copies have to move.
         intent: Intent,
     },
-    /// Remove a member that is down for good from the topology.
+    /// Remove a permanently stopped member from the topology.
     Forget {
-        /// Ordinal.
         member: u32,
     },
     /// Change settings without a restart (rule O1, live settings).
     ApplySettings(LiveSettings),
-    /// Tell every node that a process has certainly ended (rule O28, ended processes). Nothing depends on it, so it never fails.
+    /// Tell every node that a process has certainly exited (rule O28, ended processes). Best effort, so it never fails.
     ReportEnded(Run),
 }
 
@@ -282,7 +258,7 @@ impl NodeCall {
         }
     }
 
-    /// The member that the call is about, if it is about one.
+    /// Returns the ordinal of the member that the call concerns, if any.
     pub fn member(&self) -> Option<u32> {
         match self {
             Self::Cordon { member }

@@ -9,7 +9,7 @@ use mizuya_wire::{Reason, wording::counted};
 use super::{operation::Operation, progress::Progress, rolling_restart};
 use crate::logic::observed::{Observed, PodState};
 
-/// None unless the cache stops, is stopped, or starts from its volumes.
+/// Plans a stop or a start from volumes. Returns `None` if the cache is running normally.
 pub fn next(observed: &Observed) -> Option<Operation> {
     let current = observed.kubernetes.current_replicas();
     if observed.kubernetes.desired_replicas() == 0 {
@@ -23,7 +23,8 @@ pub fn next(observed: &Observed) -> Option<Operation> {
     Some(Operation { progress: Progress::in_progress(Reason::Starting, text), ..rolling_restart::next(observed) })
 }
 
-/// The number of pods before the stop, from the start of a cache with volumes until it serves every key.
+/// Returns the number of pods before the stop, while a cache is starting from its volumes and does not serve every key
+/// yet.
 pub fn restoring_replicas(observed: &Observed) -> Option<u32> {
     let kubernetes = &observed.kubernetes;
     let replicas = kubernetes.stopped_replicas()?;

@@ -1,17 +1,17 @@
-//! Adds a second pod while the only one is replaced, so that its keys survive (rule O35, surge).
+//! Adds a surge pod while a cache's only pod is replaced, so that its keys survive (rule O35, surge).
 //!
-//! This module only decides that the second pod is needed. The roll then treats the cache as one of two nodes, and an
-//! ordinary scale-down removes the second.
+//! This module only decides that the second pod is needed. The rolling restart then treats the cache as a two-node
+//! cluster, and an ordinary scale-down removes the second pod.
 
 use super::{in_place, volume_changes};
 use crate::logic::observed::Observed;
 
-/// The number of pods that the `StatefulSet` must have at least, for a cache that should have `replicas`.
+/// Returns `replicas`, or 2 while a surge pod is needed.
 pub fn with_surge(observed: &Observed, replicas: u32) -> u32 {
     if is_needed(observed) { 2 } else { replicas }
 }
 
-/// Whether the only pod has keys, and is about to be replaced by one that would not have them.
+/// Whether the only pod holds keys that its upcoming replacement would lose.
 pub fn is_needed(observed: &Observed) -> bool {
     let kubernetes = &observed.kubernetes;
     let spec = &kubernetes.cluster.spec;
@@ -29,7 +29,7 @@ pub fn is_needed(observed: &Observed) -> bool {
     is_replaced && !is_empty && !keeps_its_volume
 }
 
-/// Whether this pod is to hold the keys while the first one is replaced.
+/// Whether this pod is the surge pod, which holds the keys while the first pod is replaced.
 pub fn is_surge_pod(observed: &Observed, ordinal: u32) -> bool {
     let kubernetes = &observed.kubernetes;
     let is_outdated = kubernetes.outdated_pods().is_some_and(|outdated| outdated.contains(&0));

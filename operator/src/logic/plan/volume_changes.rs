@@ -1,9 +1,9 @@
-//! Adds, enlarges and deletes volumes (rule O16, volumes).
+//! Adds, expands and deletes volumes (rule O16, volumes).
 //!
-//! Kubernetes changes no claims in an existing `StatefulSet`. So that is deleted without its pods, and created again.
-//! Pods that then lack a volume, or have one too many, are outdated and get rolled.
+//! The claim templates of a `StatefulSet` are immutable. So the `StatefulSet` is deleted without its pods, and created
+//! again. Pods whose volumes no longer match are then outdated, and get a rolling restart.
 //!
-//! The `StatefulSet` owns no claim, so its deletion takes no volume with it. For `retention.whenDeleted: Delete` the
+//! The `StatefulSet` owns no claim, so deleting it deletes no volume. For `retention.whenDeleted: Delete` the
 //! CacheCluster is the owner, and for `whenScaled: Delete` the operator deletes the claim.
 
 use k8s_openapi::apimachinery::pkg::{api::resource::Quantity, apis::meta::v1::OwnerReference};
@@ -23,13 +23,13 @@ use crate::{
     },
 };
 
-/// A pod waits this long for the machine of its volume before it gets a new one.
+/// How long a pod may be unschedulable because of its volume's node affinity before it gets a new volume.
 const LOST_VOLUME_SECONDS: i64 = 60;
 
 /// Whether the `StatefulSet` has to be replaced for this spec.
 pub fn has_other_claims(kubernetes: &KubernetesState, spec: &CacheClusterSpec) -> bool {
     match (kubernetes.current_volume_size(), &spec.storage) {
-        // A stopped `StatefulSet` remembers the number of pods.
+        // Don't replace a stopped `StatefulSet`: its annotation records the former number of pods.
         (Some(size), Some(_)) => kubernetes.current_replicas() > 0 && wanted_bytes(spec) > quantity::bytes(size),
         (size, storage) => kubernetes.stateful_set.is_some() && size.is_some() != storage.is_some(),
     }
@@ -50,8 +50,8 @@ pub fn pods_lack_volumes(kubernetes: &KubernetesState) -> bool {
     kubernetes.current_volume_size().is_some() && kubernetes.pods.values().any(|pod| pod.claim.is_none())
 }
 
-/// Whether the `StatefulSet` must be without claims for now, so that Kubernetes can create a missing pod: see
-/// [`pods_lack_volumes`]. The claims are added when all of these `replicas` serve.
+/// Whether the `StatefulSet` must stay without claims for now, so that Kubernetes can create a missing pod: see
+/// [`pods_lack_volumes`]. The claims are added once all `replicas` pods serve.
 pub fn waits_for_pods(kubernetes: &KubernetesState, replicas: u32) -> bool {
     let Some((&first, _)) = kubernetes.pods.iter().find(|(_, pod)| pod.claim.is_none()) else { return false };
     if kubernetes.current_volume_size().is_some() {
@@ -61,7 +61,7 @@ pub fn waits_for_pods(kubernetes: &KubernetesState, replicas: u32) -> bool {
     }
 }
 
-/// The changes of claims that are due. `progress` is that of the cache without them.
+/// Plans patches and deletions of claims. `progress` is the cache's progress apart from these steps.
 pub fn steps(observed: &Observed, progress: &Progress) -> Vec<Step> {
     let step = |claim: &Claim| {
         if is_unused(observed, claim) && *progress == Progress::Complete || is_lost(observed, claim) {
@@ -89,7 +89,7 @@ fn patch(kubernetes: &KubernetesState, claim: &Claim) -> Option<KubernetesWrite>
             with_owner(json!(OwnerReference { controller: None, block_owner_deletion: None, ..id.owner() }))
         }
         (Keep::Retain, true) => with_owner(json!({ "$patch": "delete", "uid": id.uid })),
-        // Kubernetes enlarges only a claim that has a volume.
+        // Kubernetes expands only bound claims.
         _ if claim.capacity.is_some() && wanted_bytes(spec) > claim.requested.as_ref().and_then(quantity::bytes) => {
             let resources = json!({ "requests": { "storage": storage.size } });
             json!({ "metadata": { "uid": claim.uid }, "spec": { "resources": resources } })

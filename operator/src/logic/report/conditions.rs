@@ -45,9 +45,9 @@ use crate::{
     },
 };
 
-/// An API server that has just started, or a quota that was just created, may forbid for this long what it then allows.
+/// How long a 403 is treated as transient. A freshly started API server or a new quota may briefly forbid valid writes.
 const FORBIDDEN_SECONDS: i64 = 10;
-/// Nodes that the autoscaler adds must have joined after this time, or the cache is no longer `Ready`.
+/// Time within which autoscaled nodes must join, or the cache stops being `Ready`.
 const GROWTH_SECONDS: i64 = 600;
 
 /// A condition without its times.
@@ -69,7 +69,7 @@ impl Finding {
         Self { holds: false, ..Self::yes(kind, reason, message) }
     }
 
-    /// The time of the last transition stays while the status does.
+    /// Builds the condition, keeping `lastTransitionTime` if the status is unchanged.
     fn into_condition(self, reconciled: &Reconciled<'_>) -> Condition {
         let status = if self.holds { "True" } else { "False" };
         let mut previous = reconciled.previous.conditions.iter();
@@ -303,7 +303,7 @@ fn ready_reconciling_stalled(reconciled: &Reconciled<'_>) -> [Finding; 3] {
         "nothing waits for a person"
     };
     [
-        // It explains itself in any case: `kubectl get` shows its reason, and `kubectl wait` waits for it.
+        // `Ready` always carries the reason, because `kubectl get` shows it and `kubectl wait` waits for it.
         unless_true("Ready", reason, &message),
         unless_true("Reconciling", Reason::NothingToDo, idle),
         unless_true("Stalled", Reason::NotStalled, not_stalled),
@@ -330,8 +330,8 @@ fn is_autoscaling(reconciled: &Reconciled<'_>) -> bool {
         && pod_problem(observed).is_none()
 }
 
-/// Why a failed step needs a person. None if it may pass by itself: a refusal counts once the reconcile before was
-/// refused too, and the cluster has not been ready for a while.
+/// Returns the `Stalled` reason for a failed step, or `None` if the failure may be transient. A rejection counts once
+/// the previous reconcile was rejected too, and the cluster has not been ready for a while.
 fn stalls(reconciled: &Reconciled<'_>, failure: &Failure) -> Option<Reason> {
     let Reconciled { observed, previous, .. } = *reconciled;
     let reason = match failure.kind {
@@ -466,8 +466,8 @@ fn resilient(reconciled: &Reconciled<'_>) -> Finding {
     once_settled(reconciled, finding, Finding::yes(KIND, Reason::SurvivesNodeLoss, "no key is lost with one pod"))
 }
 
-/// Copies move during every change. So until the cache has settled, a finding about their places stays as it was, or is
-/// `default` if the condition had another cause.
+/// Debounces a finding about copy placement, which is in flux during every change. Until the cache has settled, the
+/// previous finding stays, or `default` is used if the condition had another cause.
 fn once_settled(reconciled: &Reconciled<'_>, finding: Finding, default: Finding) -> Finding {
     let is_moving = reconciled.observed.nodes.newest().is_none_or(|reply| reply.partitions_moving > 0);
     if reconciled.plan.progress == Progress::Complete && !is_moving {
@@ -481,7 +481,7 @@ fn once_settled(reconciled: &Reconciled<'_>, finding: Finding, default: Finding)
     previous.unwrap_or(default)
 }
 
-/// For pods in several zones.
+/// Computes `ZonesKnown` for pods that are in several zones.
 fn zone_spread(reconciled: &Reconciled<'_>, zones: &str) -> Finding {
     const KIND: &str = "ZonesKnown";
     let observed = reconciled.observed;

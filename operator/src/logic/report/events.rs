@@ -33,7 +33,7 @@ impl Event {
     }
 }
 
-/// One event for each step that succeeded and that users want to know of.
+/// Returns an event for each successful step that is of interest to users.
 pub(super) fn of_steps(reconciled: &Reconciled<'_>) -> Vec<Event> {
     let id = reconciled.observed.id();
     let event = |step: &Step| match step {
@@ -47,7 +47,7 @@ fn of_write(reconciled: &Reconciled<'_>, id: &Identity, write: &KubernetesWrite)
     let current = reconciled.observed.kubernetes.current_replicas();
     let replicas = reconciled.plan.replicas;
     match write {
-        // It replaces one whose pods run on.
+        // The `StatefulSet` is only recreated; its pods keep running.
         KubernetesWrite::ApplyChild { child: Child::StatefulSet, changed_field: None, .. } if current > 0 => None,
         KubernetesWrite::ApplyChild { child: Child::DaemonSet, changed_field: None, .. } => Some(Event::normal(
             "Created",
@@ -100,7 +100,7 @@ fn of_secret(change: SecretChange, pods: u32) -> Option<Event> {
     }
 }
 
-/// What its restart means for the keys of a pod.
+/// Returns a clause on what happens to a pod's keys during its restart.
 fn keys_meanwhile(observed: &Observed, pod: &str) -> &'static str {
     let kubernetes = &observed.kubernetes;
     let state = kubernetes.pods.values().find(|known| known.name == pod);
@@ -114,7 +114,7 @@ fn keys_meanwhile(observed: &Observed, pod: &str) -> &'static str {
     }
 }
 
-/// What a drain prepares has an event of its own, so that there is one for each pod.
+/// Returns the event for a node call. A drain has none, because the removal or eviction that follows has its own.
 fn of_call(id: &Identity, call: &NodeCall) -> Option<Event> {
     match call {
         NodeCall::Uncordon { member } => {
@@ -175,12 +175,12 @@ fn of_conditions(previous: &CacheClusterStatus, status: &CacheClusterStatus) -> 
             ("Available", "False") if has_turned && old.is_some() => {
                 events.push(Event::warning("Unavailable", &now.message));
             }
-            // Who chooses a single node knows it.
+            // No warning: a single node is a deliberate choice.
             ("Resilient", "False") if reason == Some(Reason::SingleNode) => {}
             ("Resilient" | "VolumesLargeEnough", "False") if has_turned => {
                 events.push(Event::warning(&now.reason, &now.message))
             }
-            // It names whom a change stops.
+            // Warn on every new message, because it names the users that a change locks out.
             ("UsersKnown", "False") if old.is_none_or(|old| old.message != now.message) => {
                 events.push(Event::warning(&now.reason, &now.message));
             }
@@ -193,7 +193,7 @@ fn of_conditions(previous: &CacheClusterStatus, status: &CacheClusterStatus) -> 
     events
 }
 
-/// Whether this reason of `Reconciling` is more than normal progress.
+/// Whether this `Reconciling` reason indicates a fault rather than normal progress.
 fn is_problem(reason: Reason) -> bool {
     matches!(
         reason,

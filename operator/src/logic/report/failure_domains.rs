@@ -1,4 +1,4 @@
-//! Which zones and Kubernetes nodes the cache would not survive the loss of (rule O13, zones).
+//! Finds the zones and Kubernetes nodes whose loss the cache would not survive (rule O13, zones).
 
 use std::collections::BTreeMap;
 

@@ -21,7 +21,7 @@ use super::{
 };
 use crate::crd::CacheClusterStatus;
 
-/// What happened to the steps of a plan.
+/// The result of executing a plan.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Outcome {
     /// Steps that succeeded.
@@ -38,22 +38,22 @@ pub struct Failure {
     pub kind: FailureKind,
 }
 
-/// Whether it helps to try a step again.
+/// Classifies a failure by whether retrying can help.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailureKind {
-    /// The API server found the object invalid: not before the spec changes.
+    /// The API server rejected the object as invalid. Only a spec change helps.
     Invalid,
-    /// A quota, a policy or the operator's role forbids it: usually not before somebody changes that.
+    /// A quota, an admission policy or RBAC forbids the write. Usually needs user action.
     Forbidden,
-    /// A user's disruption budget refuses an eviction: usually not before somebody changes that.
+    /// A user's disruption budget blocks an eviction. Usually needs user action.
     EvictionRefused,
-    /// A conflict, or another answer that should pass at once, has lasted.
+    /// A conflict, or another normally transient error, has persisted.
     Lasting,
-    /// It may.
+    /// The failure may be transient.
     Other,
 }
 
-/// What the user sees of a reconcile.
+/// The user-visible output of a reconcile.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Report {
     /// The complete new status.
@@ -62,13 +62,13 @@ pub struct Report {
     pub events: Vec<Event>,
 }
 
-/// A reconcile whose steps were carried out.
+/// A reconcile whose steps have been executed.
 #[derive(Clone, Copy, Debug)]
 struct Reconciled<'a> {
     observed: &'a Observed,
     plan: &'a Plan,
     outcome: &'a Outcome,
-    /// The status that the reconcile before wrote.
+    /// The status that the previous reconcile wrote.
     previous: &'a CacheClusterStatus,
 }
 
@@ -81,15 +81,16 @@ impl Reconciled<'_> {
         })
     }
 
-    /// The generation that the new status describes. The operator's own write to `spec.replicas` raises the generation,
-    /// and must not look like a user's change. That write names the resource version, so no other change came between.
+    /// Returns the generation that the new status describes. The operator's own write to `spec.replicas` raises the
+    /// generation, and must not look like a user's change. That write is conditional on the resource version, so no
+    /// other change came in between.
     fn generation(&self) -> Option<i64> {
         let observed = self.observed.kubernetes.cluster.metadata.generation?;
         Some(observed + i64::from(self.written_replicas().is_some()))
     }
 }
 
-/// Compares with the previous status too: an event is only published when something changes.
+/// Builds the status and the events. Events are only emitted for differences from the previous status.
 pub fn report(observed: &Observed, plan: &Plan, outcome: &Outcome) -> Report {
     let previous = observed.kubernetes.cluster.status.clone().unwrap_or_default();
     let reconciled = Reconciled { observed, plan, outcome, previous: &previous };

@@ -1,4 +1,5 @@
-//! Problems that the cache nodes report, such as a peer with other settings, and a certificate that has expired. They become `status.problems`.
+//! Problems that the cache nodes report, such as a peer with other settings, and a certificate that has expired. They
+//! become `status.problems`.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +8,7 @@ use mizuya_wire::Reason;
 use super::{Reconciled, text_limits};
 use crate::{crd::ProblemStatus, logic::observed::Observed};
 
-/// The status lists at most this many.
+/// Maximum length of `status.problems`.
 const MAX_PROBLEMS: usize = 16;
 
 pub(super) fn problems(reconciled: &Reconciled<'_>) -> Vec<ProblemStatus> {
@@ -16,7 +17,7 @@ pub(super) fn problems(reconciled: &Reconciled<'_>) -> Vec<ProblemStatus> {
     expired_certificate(reconciled.observed).into_iter().chain(of_nodes).take(MAX_PROBLEMS).collect()
 }
 
-/// Nodes still use it, and only their clients notice. So the operator goes on with its work.
+/// Reports an expired client certificate. It affects only clients, so it is a problem but does not block reconciles.
 fn expired_certificate(observed: &Observed) -> Option<ProblemStatus> {
     let expiry = observed.credentials.certificate_expiry.filter(|expiry| *expiry < observed.now)?;
     let secret = &observed.kubernetes.cluster.spec.tls.as_ref()?.secret_name;

@@ -1,4 +1,4 @@
-//! `status.sizing` and `status.unmatchedRules`: what the nodes know about their keys, turned into advice.
+//! Computes `status.sizing` and `status.unmatchedRules` from the nodes' statistics.
 
 use mizuya_wire::{
     admin::{MemberState, MemberSummary, StatusReply, Totals},
@@ -18,7 +18,7 @@ use crate::{
 /// A node counts as full from this percentage of its budget on.
 const FULL_PERCENT: u64 = 95;
 
-/// Decides anew, unless the size is changing or a node is missing.
+/// Recomputes the recommendation, unless the size is changing or a node is missing.
 pub(super) fn sizing(reconciled: &Reconciled<'_>) -> Option<SizingStatus> {
     let Reconciled { observed, plan, previous, .. } = *reconciled;
     let kubernetes = &observed.kubernetes;
@@ -27,7 +27,7 @@ pub(super) fn sizing(reconciled: &Reconciled<'_>) -> Option<SizingStatus> {
     }
     let previous = previous.sizing.as_ref();
     if kubernetes.cluster.spec.paused || kubernetes.outdated_pods().is_some_and(|outdated| !outdated.is_empty()) {
-        // Hours that nobody has judged must not count towards `shrinkAfter`.
+        // Reset the timer: time without an evaluation must not count toward `shrinkAfter`.
         return previous.map(|old| SizingStatus { oversized_since: None, sufficient_replicas: None, ..old.clone() });
     }
     let is_steady = matches!(plan.progress, Progress::Complete | Progress::Blocked { .. });
@@ -49,7 +49,7 @@ fn goal(observed: &Observed, nodes: u32) -> Option<Goal> {
     })
 }
 
-/// None unless each pod is an active member with all its copies.
+/// Collects the autoscaler's input. Returns `None` unless every pod is an active member with all its replicas in sync.
 fn usage<'a>(observed: &Observed, reply: &'a StatusReply) -> Option<Usage<'a>> {
     let nodes = observed.kubernetes.current_replicas();
     let totals = |member: &MemberSummary| {
@@ -72,7 +72,7 @@ fn usage<'a>(observed: &Observed, reply: &'a StatusReply) -> Option<Usage<'a>> {
     })
 }
 
-/// A node whose budget was cut is full with fewer bytes. Scales them up, so that they compare with `max_bytes`.
+/// Scales a node's byte counts up if its budget is temporarily reduced, so that they are comparable with `max_bytes`.
 fn without_cut(totals: Totals) -> Totals {
     let factor = if totals.budget_bytes == 0 { 1.0 } else { totals.max_bytes as f64 / totals.budget_bytes as f64 };
     let scaled = |bytes: u64| (bytes as f64 * factor) as u64;

@@ -23,13 +23,13 @@ const MIN_CHANGE_PERCENT: u64 = 5;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Occasion {
-    /// Just now, so the status is written in any case.
+    /// The cluster has just reached its spec, so the status is written anyway.
     SpecReached,
     Routine,
 }
 
-/// The new statistics if they are worth a write, else the previous ones. The first ones are those of a complete
-/// cluster.
+/// Returns the new statistics if they justify a write, otherwise the previous ones. The first are reported once the
+/// cluster is complete.
 pub(super) fn statistics(reconciled: &Reconciled<'_>) -> Option<Statistics> {
     let previous = reconciled.previous.statistics.as_ref();
     let kubernetes = &reconciled.observed.kubernetes;
@@ -85,10 +85,10 @@ fn sum(totals: &BTreeMap<String, Totals>, at: Time) -> Statistics {
     }
 }
 
-/// None: nothing was compared.
+/// Returns `None` if nothing was compared.
 fn accuracy(compared: u64, differing: u64) -> Option<Accuracy> {
     let found = differing as f64;
-    // A little more than the 95 % limit of a Poisson distribution, which is 3 if nothing differed.
+    // Slightly above the 95 % upper bound of a Poisson distribution, which is 3 for zero mismatches.
     let most = found + 1.645 * found.sqrt() + 3.0;
     let percent = 100.0 * (1.0 - most / compared as f64).max(0.0);
     (compared > 0).then(|| Accuracy {
@@ -107,7 +107,7 @@ fn is_worth_writing(old: &Statistics, new: &Statistics, occasion: Occasion) -> b
     let percent = |percent: Option<i32>| i64::from(percent.unwrap_or(-1));
     let compared =
         |accuracy: &Option<Accuracy>| accuracy.as_ref().map_or([0; 2], |known| [known.compared, known.differing]);
-    // A user who has just written the first keys wants to see them.
+    // Report the first keys immediately, for a user who is trying the cache out.
     let is_due = occasion == Occasion::SpecReached
         || (old.keys == 0 && new.keys > 0)
         || new.at.0.as_second() - old.at.0.as_second() >= MIN_INTERVAL_SECONDS;

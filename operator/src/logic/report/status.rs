@@ -21,7 +21,7 @@ use crate::{
     },
 };
 
-/// Fields about the nodes keep their previous value while no node replies.
+/// Builds the status. Fields about the nodes keep their previous value while no node replies.
 pub(super) fn status(reconciled: &Reconciled<'_>) -> CacheClusterStatus {
     let Reconciled { observed, plan, previous, .. } = *reconciled;
     let kubernetes = &observed.kubernetes;
@@ -79,7 +79,8 @@ pub(super) fn status(reconciled: &Reconciled<'_>) -> CacheClusterStatus {
     }
 }
 
-/// The amounts in the messages change all the time, so the former ones stay until the statistics are written.
+/// Computes `status.plan`. The amounts in its messages change constantly, so they are only refreshed along with the
+/// statistics.
 fn planned_changes(reconciled: &Reconciled<'_>) -> Vec<PlannedChange> {
     let Reconciled { observed, previous, .. } = *reconciled;
     let mut changes = preview(observed);
@@ -107,7 +108,8 @@ fn certificates(reconciled: &Reconciled<'_>) -> Option<CertificateStatus> {
     })
 }
 
-/// The other nodes take over the share of a node that is down, so a total that was rounded down would not be a limit.
+/// Computes `status.loads`. The total is not rounded down to a multiple of the nodes, because the others take over the
+/// share of a node that is down.
 fn loads(reconciled: &Reconciled<'_>) -> Option<LoadsStatus> {
     let kubernetes = &reconciled.observed.kubernetes;
     let loads = children::loads::settings(&kubernetes.cluster.spec).ok()??;
@@ -170,7 +172,7 @@ fn progress(reconciled: &Reconciled<'_>) -> Option<String> {
     Some(text_limits::message(message))
 }
 
-/// A drain keeps its start time and the number of partitions that it began with.
+/// Computes `status.drain`. A running drain keeps its start time and initial number of partitions.
 fn drain(reconciled: &Reconciled<'_>) -> Option<DrainStatus> {
     let drain = reconciled.plan.drain.as_ref()?;
     let pod = reconciled.observed.id().pod(drain.member);

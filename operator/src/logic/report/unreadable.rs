@@ -1,4 +1,4 @@
-//! The status of a CacheCluster that the operator can't look after, because it can't read it or something that belongs to it.
+//! The status of a CacheCluster that can't be reconciled, because it or one of its objects can't be read.
 
 use k8s_openapi::{apimachinery::pkg::apis::meta::v1::Time, jiff::Timestamp};
 use mizuya_wire::Reason;
@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 
 use super::text_limits;
 
-/// `status` with this error in its conditions; everything else stays as it was last seen. None if it has the error already.
+/// Returns `status` with the error in its conditions and everything else unchanged, or `None` if it already has the
+/// error.
 pub fn with_error(status: &Value, generation: Option<i64>, error: &str, now: Timestamp) -> Option<Value> {
     let error = text_limits::message(error);
     let mut changed = status.clone();

@@ -68,7 +68,8 @@ fn lay_out(sections: impl IntoIterator<Item = Section>) -> Vec<Value> {
     for (index, panel) in panels.iter_mut().enumerate() {
         panel["id"] = json!(index + 1);
         if panel["type"] != "row" {
-            // The scrape interval of the PodMonitors. Grafana derives `$__rate_interval` from it, and assumes 15s otherwise.
+            // The scrape interval of the PodMonitors. Grafana derives `$__rate_interval` from it, and assumes 15s
+            // otherwise.
             panel["interval"] = json!("30s");
         }
     }
@@ -84,7 +85,7 @@ fn rate_by(label: &str, counter: &str) -> String {
     format!("sum by ({label}) (rate(mizuya_{counter}_total{{CACHE}}[$__rate_interval]))")
 }
 
-/// `labels` are those to group by, with `le`.
+/// Builds a quantile query. `labels` are the grouping labels, including `le`.
 fn quantile(quantile: f64, histogram: &str, labels: &str) -> String {
     format!("histogram_quantile({quantile}, sum by ({labels}) (rate(mizuya_{histogram}[$__rate_interval])))")
 }

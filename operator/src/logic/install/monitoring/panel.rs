@@ -39,7 +39,7 @@ impl Panel {
         }))
     }
 
-    /// One number, as of the end of the time range. Older samples would hide that a cache is gone.
+    /// A single number, from an instant query. A range query would hide that a cache is gone.
     pub(super) fn stat(title: &str, unit: &str, query: &str) -> Self {
         let options = json!({
             "reduceOptions": { "calcs": ["lastNotNull"] },
@@ -55,7 +55,7 @@ impl Panel {
         Self::new("stat", title, unit, &options).target(query, json!({ "instant": true, "range": false }))
     }
 
-    /// Lines over time.
+    /// A time series panel.
     pub(super) fn graph(title: &str, unit: &str) -> Self {
         let mut panel = Self::new("timeseries", title, unit, &json!({ "legend": legend(), "tooltip": tooltip() }));
         panel.defaults()["min"] = json!(0);
@@ -64,7 +64,7 @@ impl Panel {
         panel
     }
 
-    /// A red bar for the time in which each series exists.
+    /// A timeline with a red bar wherever a series exists.
     pub(super) fn timeline(title: &str) -> Self {
         let mut options = json!({ "showValue": "never", "rowHeight": 0.8, "legend": legend(), "tooltip": tooltip() });
         options["legend"]["showLegend"] = json!(false);
@@ -120,13 +120,13 @@ impl Panel {
         self
     }
 
-    /// For series that add up to a total.
+    /// Stacks the series, for values that add up to a total.
     pub(super) fn stacked(mut self) -> Self {
         self.defaults()["custom"]["stacking"] = json!({ "mode": "normal" });
         self
     }
 
-    /// Colours a stat green, and red from this value on.
+    /// Colors a stat green below `value`, and red from `value` upward.
     pub(super) fn red_from(mut self, value: f64) -> Self {
         self.0["options"]["colorMode"] = json!("background");
         let steps = json!([{ "color": "green", "value": null }, { "color": "red", "value": value }]);
