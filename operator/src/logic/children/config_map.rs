@@ -2,9 +2,10 @@
 //!
 //! | setting | how a change reaches a running node |
 //! |---|---|
-//! | `replica_count`, `read_quorum`, `write_quorum`, `member_count_quorum` | the operator sends it over the admin service (rule O1, live settings) |
+//! | `replica_count` and the three quorums | over the admin service (rule O1, live settings) |
 //! | `peers` | not at all: members find each other by gossip, and the file is only read when a node starts |
-//! | `clients`, `maps`, `origins`, `loads`, `log`, `sizing`, `memory_limit`; `auth` and `tls`, except their folders | nodes read the mounted file again (rule O25, secrets of users) |
+//! | `clients`, `maps`, `origins`, `loads`, `log`, `sizing`, `memory_limit` | nodes reload the mounted file |
+//! | `auth` and `tls`, except their folders | nodes reload the mounted file (rule O25, secrets of users) |
 //! | `settings_generation`, `revision`, `generated_by` | not at all |
 //! | everything else | by a rolling restart: a hash of these settings is an annotation of the pod template |
 

@@ -17,8 +17,9 @@
 //! | When do running nodes get new settings? | [`newest_files`], [`live_settings`] |
 //! | Which Kubernetes objects are written? | [`child_writes`](mod@child_writes) |
 //! | What happens to nodes that a deleted CacheCluster left? | [`adoption`](mod@adoption) |
-//! | Why is the cluster not `Ready`? | [`remaining_work`](mod@remaining_work), [`pod_problems`], [`name_conflicts`], [`paused`] |
-//! | Why does it not answer? | [`quorum_wait`](mod@quorum_wait) |
+//! | Why is the cluster not `Ready`? | [`remaining_work`](mod@remaining_work), [`name_conflicts`], [`paused`] |
+//! | Why does a pod not run? | [`pod_problems`] |
+//! | Why does the cluster not answer? | [`quorum_wait`](mod@quorum_wait) |
 
 pub mod adoption;
 pub mod cancelled_operations;

@@ -100,15 +100,9 @@ pub enum KubernetesWrite {
         resource_version: Option<String>,
     },
     /// Change a volume claim by a strategic merge patch.
-    PatchClaim {
-        claim: String,
-        patch: Value,
-    },
+    PatchClaim { claim: String, patch: Value },
     /// Delete a volume claim, and with it the volume.
-    DeleteClaim {
-        claim: String,
-        uid: String,
-    },
+    DeleteClaim { claim: String, uid: String },
     /// Create or correct a child by server-side apply.
     ApplyChild {
         child: Child,
@@ -118,15 +112,9 @@ pub enum KubernetesWrite {
         changed_field: Option<String>,
     },
     /// Become the owner of an object that a deleted CacheCluster of the same name left (rule O15, other owners).
-    AdoptChild {
-        child: Child,
-        uid: String,
-    },
+    AdoptChild { child: Child, uid: String },
     /// Delete a child that is no longer wanted. The pods of a `StatefulSet` are orphaned, for its successor to adopt.
-    DeleteChild {
-        child: Child,
-        uid: String,
-    },
+    DeleteChild { child: Child, uid: String },
     /// Remove the pod with the highest ordinal, or all pods for a stop, by lowering `spec.replicas` of the
     /// `StatefulSet` (rule O7, leader and live reads).
     LowerReplicas {
@@ -136,15 +124,9 @@ pub enum KubernetesWrite {
         manifest: Value,
     },
     /// Set an unowned `spec.replicas` to the actual size, through `/scale` (rule O4, number of nodes).
-    CorrectScale {
-        replicas: u32,
-    },
+    CorrectScale { replicas: u32 },
     /// Exclude a pod from the disruption budget, then evict it. Its node must have been drained.
-    EvictPod {
-        pod: String,
-        uid: String,
-        resource_version: String,
-    },
+    EvictPod { pod: String, uid: String, resource_version: String },
     /// Ask for new resources in place (rule O12). The attempt is recorded on the pod even if it is refused.
     ResizePod {
         pod: String,
@@ -161,11 +143,7 @@ pub enum KubernetesWrite {
         revision: String,
     },
     /// Write the zone of a pod's Kubernetes node to the pod, where the cache node reads it (rule O13, zones).
-    AnnotateZone {
-        pod: String,
-        uid: String,
-        zone: String,
-    },
+    AnnotateZone { pod: String, uid: String, zone: String },
     /// Change an annotation of a pod, so that the kubelet updates its mounted files at once.
     RefreshFiles {
         pod: String,
@@ -174,10 +152,7 @@ pub enum KubernetesWrite {
         value: String,
     },
     /// Make the disruption budget protect a pod again: its eviction was cancelled.
-    RemoveHandedOverLabel {
-        pod: String,
-        uid: String,
-    },
+    RemoveHandedOverLabel { pod: String, uid: String },
 }
 
 impl KubernetesWrite {
@@ -222,13 +197,9 @@ impl SecretChange {
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum NodeCall {
     /// Stop assigning partitions to the member.
-    Cordon {
-        member: u32,
-    },
+    Cordon { member: u32 },
     /// Cancel a cordon or a drain.
-    Uncordon {
-        member: u32,
-    },
+    Uncordon { member: u32 },
     /// Move partitions away from the member.
     Drain {
         member: u32,
@@ -236,9 +207,7 @@ pub enum NodeCall {
         intent: Intent,
     },
     /// Remove a permanently stopped member from the topology.
-    Forget {
-        member: u32,
-    },
+    Forget { member: u32 },
     /// Change settings without a restart (rule O1, live settings).
     ApplySettings(LiveSettings),
     /// Tell every node that a process has certainly exited (rule O28, ended processes). Best effort, so it never fails.

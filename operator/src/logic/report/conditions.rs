@@ -12,8 +12,8 @@
 //! | `UpdateAvailable` | the operator has a newer image than the nodes |
 //! | `ReplicasUnmanaged` | nobody set `spec.replicas` |
 //! | `Resilient` | the cluster survives the loss of a node |
-//! | `CredentialsInSync` | every node uses the newest passwords and certificates for clients; only with `auth` or `tls` |
-//! | `UsersKnown` | each user has permissions, and each name in the spec is a user; only with permissions or limits of users |
+//! | `CredentialsInSync` | every node uses the newest passwords and certificates; only with `auth` or `tls` |
+//! | `UsersKnown` | the users in the spec and in the Secret match; only with ACL rules or per-user limits |
 //! | `VolumesLargeEnough` | two snapshots of a full node fit; only with `storage` |
 //! | `InvalidationReady` | changes in the database are read and invalidate keys; only with `invalidation` |
 //! | `LoadsReady` | nodes load missing rows, and the change stream keeps them up to date; only with `loads` |
