@@ -36,7 +36,7 @@ use crate::{
     login::{self, LoginFlags, PASSWORD_VARIABLE, Purpose},
 };
 
-/// A connection to a port for clients, with TLS if the cache requires it.
+/// A connection to a client port, with TLS if the cache requires it.
 type ClientStream = Either<DuplexStream, TlsStream<DuplexStream>>;
 
 /// Enough for a batch of values over a slow network.
@@ -102,7 +102,7 @@ impl Cache {
         &self.object.spec
     }
 
-    /// In the order of their ordinals.
+    /// Lists the pods, ordered by ordinal.
     pub(crate) async fn pods(&self) -> Result<Vec<Pod>> {
         let selection = ListParams::default().labels(&self.id.selector());
         let pods = self.kubernetes.request(self.kubernetes.api::<Pod>().list(&selection)).await;
@@ -111,7 +111,7 @@ impl Cache {
         Ok(pods)
     }
 
-    /// Chooses one at random.
+    /// Picks a random ready pod.
     pub(crate) async fn ready_pod(&self) -> Result<String> {
         let ready: Vec<PodState> = self.pods().await?.iter().map(PodState::of).filter(PodState::is_serving).collect();
         let none = || {
@@ -134,7 +134,7 @@ impl Cache {
         Ok(Either::Right(TlsConnector::from(Arc::new(tls)).connect(name, stream).await?))
     }
 
-    /// None if the cache accepts clients without TLS.
+    /// Returns the TLS configuration, or `None` if the cache accepts plaintext clients.
     async fn required_tls(&self) -> Result<Option<ClientConfig>> {
         match self.spec().tls.as_ref().filter(|tls| tls.mode == TlsMode::Required) {
             Some(tls) => Ok(Some(self.tls_config(tls).await?)),
@@ -182,8 +182,8 @@ impl Cache {
         connection.with_context(|| format!("cannot connect to {pod}"))
     }
 
-    /// Doesn't verify the pod's certificate, whose CA may be known to pods only. The API server is verified, and it leads
-    /// to no other pod.
+    /// Builds a TLS configuration that doesn't verify the pod's certificate, whose CA may be known only to pods. This
+    /// is safe because the connection is a port forward through the verified API server.
     async fn tls_config(&self, tls: &Tls) -> Result<ClientConfig> {
         let mut config = unverified_client()?;
         if tls.require_client_certificate {
@@ -191,7 +191,7 @@ impl Cache {
             let name = self.login.cache_certificate.as_ref().with_context(missing)?;
             let mut files = self.secret(name).await?;
             let unusable = || format!("the Secret {name} has no usable certificate");
-            // `mutual_client` needs some CA. Only its client certificate is used.
+            // `mutual_client` requires a CA file, although only its client certificate is used here.
             files.insert(CA_CERTIFICATE.to_owned(), file(&files, CERTIFICATE).with_context(unusable)?.to_vec());
             config.client_auth_cert_resolver = mutual_client(&files).with_context(unusable)?.client_auth_cert_resolver;
         }
@@ -230,7 +230,7 @@ impl Cache {
 #[derive(Default)]
 pub(crate) struct ActivityReader {
     connection: Option<MultiplexedConnection>,
-    /// Not retried, because the node logs each refused command.
+    /// A rejection of the command. It is not retried, because the node logs each rejected command.
     refusal: Option<String>,
 }
 

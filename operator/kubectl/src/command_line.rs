@@ -18,13 +18,13 @@ const EXAMPLES: &str = "Examples:
   kubectl mizuya top sessions             # who uses the cache
   kubectl mizuya cli sessions -- get foo";
 
-/// Inspect, diagnose and fill the caches of Mizuya.
+/// Inspect, diagnose and warm Mizuya caches.
 #[derive(Debug, Parser)]
 #[command(name = "kubectl-mizuya", bin_name = "kubectl mizuya", version, after_help = EXAMPLES)]
 struct Arguments {
     #[command(subcommand)]
     verb: Verb,
-    /// Print the result for programs
+    /// Print the result in a machine-readable format
     #[arg(short, long, global = true, value_name = "FORMAT")]
     output: Option<Format>,
     #[command(flatten, next_help_heading = "Options of kubectl")]

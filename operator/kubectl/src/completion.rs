@@ -22,7 +22,7 @@ use crate::{
 pub(crate) const PROGRAM: &str = "kubectl_complete-mizuya";
 const COMPLETE_FILES: &str = ":0";
 const NO_FILES: &str = ":4";
-/// The shell blocks meanwhile.
+/// Short, because the shell blocks during the lookup.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 const EXAMPLES: &str = "Examples:
@@ -46,11 +46,11 @@ pub(crate) fn run(arguments: &Arguments, command: Command) -> Result<ExitCode> {
 pub(crate) fn script(shell: Shell, mut command: Command) -> String {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut command, "kubectl-mizuya", &mut script);
-    // For bash, clap_complete spells a program with a hyphen in two ways, and then completes nothing behind a verb.
+    // For bash, clap_complete spells a hyphenated program name inconsistently, which breaks completion after a verb.
     String::from_utf8_lossy(&script).replace("kubectl__subcmd__mizuya", "kubectl__mizuya")
 }
 
-/// What the last word can be.
+/// The possible completions of the last word.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Candidates {
     Words(Vec<String>),

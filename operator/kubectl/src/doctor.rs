@@ -31,8 +31,8 @@ const EXAMPLES: &str = "Examples:
 
 /// Find out what is wrong with a cache, and how to fix it.
 ///
-/// Checks the spec, the pods, the network between them, quorum and copies, memory, refused values and error replies, and
-/// why reads miss. Changes nothing. The exit status is 2 if there is an error or a warning.
+/// Checks the spec, the pods, the network between them, quorum and copies, memory, refused values and error replies,
+/// and why reads miss. Changes nothing. The exit status is 2 if there is an error or a warning.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Arguments {

@@ -58,7 +58,7 @@ pub(crate) async fn run(arguments: &Arguments, kubernetes: &Kubernetes, format: 
     Ok(ExitCode::SUCCESS)
 }
 
-/// Follows the spec, so that the rules are known before the cache works.
+/// Derives the rules from the spec, so that they are available before the cache runs.
 fn rules(spec: &CacheClusterSpec, sources: &[String]) -> Vec<Rule> {
     let ports = [
         (spec.ports.client, "tcp", "clients"),
@@ -95,7 +95,7 @@ fn text(rules: &[Rule], syntax: Syntax) -> String {
     rules.iter().map(line).collect()
 }
 
-/// The value becomes a part of a command that runs as root.
+/// Validates a CIDR strictly, because the value becomes part of a command that runs as root.
 fn network(text: &str) -> Result<String, &'static str> {
     let (address, length) = text.split_once('/').unwrap_or((text, "0"));
     match (IpAddr::from_str(address), u8::from_str(length)) {

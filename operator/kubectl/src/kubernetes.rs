@@ -74,7 +74,8 @@ impl KubectlFlags {
         Ok(self.kubeconfig.as_ref().map_or_else(Kubeconfig::read, Kubeconfig::read_from)?)
     }
 
-    /// Selects another context of the same kubeconfig. Drops the overrides, so that no credentials reach a second cluster.
+    /// Selects another context of the same kubeconfig. Drops the overrides, so that no credentials reach a second
+    /// cluster.
     pub(crate) fn for_context(&self, context: &str) -> Self {
         Self {
             context: Some(context.to_owned()),

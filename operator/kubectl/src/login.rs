@@ -5,7 +5,7 @@ use clap::Args;
 use mizuya_api::Auth;
 use mizuya_wire::credentials::{DEFAULT_USER, Files, logins};
 
-/// For people who may not read the Secret.
+/// Environment variable with the password, for users who may not read the Secret.
 pub(crate) const PASSWORD_VARIABLE: &str = "MIZUYA_PASSWORD";
 
 #[derive(Clone, Debug, Default, Args)]
@@ -22,7 +22,7 @@ pub(crate) struct LoginFlags {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
     Commands,
-    /// The command `ACTIVITY`, which needs admin rights.
+    /// The command `ACTIVITY`, which needs admin permissions.
     Activity,
 }
 
@@ -36,7 +36,7 @@ impl LoginFlags {
     }
 }
 
-/// Only a guess, which saves the node from logging refused attempts. The node decides.
+/// Guesses whether ACL rules allow `ACTIVITY`, to avoid rejected attempts in the node's log.
 fn allows_activity(rules: &str) -> bool {
     let last_mention = rules.split_whitespace().rev().find_map(|rule| match rule {
         "+@all" | "allcommands" | "+@admin" | "+activity" => Some(true),
@@ -53,7 +53,7 @@ pub(crate) struct Credentials {
     pub(crate) password: String,
 }
 
-/// Reads a Secret as the nodes do. Errors continue a sentence that begins with the Secret's name.
+/// Parses a Secret as the nodes do. Error messages are meant to follow the Secret's name.
 pub(crate) fn credentials(secret: &Files, user: Option<&str>, purpose: Purpose) -> Result<Credentials> {
     let mut logins = logins(secret).map_err(|problem| anyhow!(problem))?;
     logins.retain(|user, _| !user.starts_with('.'));
@@ -63,7 +63,7 @@ pub(crate) fn credentials(secret: &Files, user: Option<&str>, purpose: Purpose) 
         _ if users.contains(&DEFAULT_USER) => DEFAULT_USER,
         (None, []) => bail!("has no users"),
         (None, [only]) => only,
-        // Nothing is changed in that user's name.
+        // Any user will do, because `ACTIVITY` changes nothing.
         (None, [first, ..]) if purpose == Purpose::Activity => first,
         (None, _) => bail!("has the users {}: choose one with --cache-user", users.join(", ")),
     };

@@ -32,7 +32,7 @@ use rustls::crypto::ring;
 
 #[tokio::main]
 async fn main() -> ExitCode {
-    // It only fails if it is already installed.
+    // This fails only if a crypto provider is already installed.
     let _ = ring::default_provider().install_default();
     Box::pin(command_line::run()).await.unwrap_or_else(|error| {
         eprintln!("error: {}", output::error_line(&error));

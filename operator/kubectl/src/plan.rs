@@ -35,10 +35,11 @@ const EXAMPLES: &str = "Examples:
   kubectl mizuya plan -f sessions.yaml
   kustomize build . | kubectl mizuya plan -f -";
 
-/// Say what applying a file would do to its caches, without changing anything.
+/// Preview what applying a file would do to its caches, without changing anything.
 ///
 /// The API server validates each CacheCluster in a dry run, and the operator's own planner compares it with the running
-/// cache. The output is Markdown, for a comment on a pull request. The exit status is 2 if a change would be blocked.
+/// cache. The output is Markdown, suitable for a pull request comment. The exit status is 2 if a change would be
+/// blocked.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Arguments {
@@ -110,8 +111,8 @@ async fn changes(client: &Client, namespace: &str, name: &str, manifest: &Value)
     Ok(preview(&observed))
 }
 
-/// Applies the manifest as the tool does that has applied it before. Only then fields that it no longer has are removed,
-/// while those that somebody else has set stay.
+/// Dry-runs the manifest with the same apply method and field manager as the live object. Only then are dropped fields
+/// removed, while fields of other managers stay.
 async fn dry_run(
     api: &Api<CacheCluster>,
     name: &str,

@@ -25,7 +25,7 @@ pub(crate) struct Snapshot {
     pub(crate) at: Timestamp,
     pub(crate) cache: CacheCluster,
     pub(crate) pods: Vec<PodSnapshot>,
-    /// About the cache and its children. Empty without the right to list events.
+    /// Events about the cache and its children. Empty without permission to list events.
     pub(crate) events: Vec<Event>,
     /// Flags for suggested commands, such as `-n shop`.
     pub(crate) scope: String,
@@ -63,7 +63,7 @@ impl Snapshot {
         self.status()?.conditions.iter().find(|condition| condition.type_ == kind)
     }
 
-    /// Of the pods that have answered.
+    /// Returns the statistics of the pods that answered.
     pub(crate) fn stats(&self) -> impl Iterator<Item = &Stats> {
         self.pods.iter().filter_map(PodSnapshot::stats)
     }
@@ -122,8 +122,8 @@ pub(crate) fn pod_of_member(member: &str) -> &str {
 
 #[cfg(test)]
 impl Snapshot {
-    /// Builds a healthy cache of three pods, after `change` has edited the JSON of `cache`, `pod` and `stats`. The last two
-    /// belong to the first pod.
+    /// Builds a healthy cache of three pods, after `change` has edited the JSON of `cache`, `pod` and `stats`. The last
+    /// two belong to the first pod.
     pub(crate) fn example(change: impl FnOnce(&mut serde_json::Value)) -> Self {
         use serde_json::{from_value, json};
         let healthy = json!({

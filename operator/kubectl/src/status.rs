@@ -39,7 +39,7 @@ const EXAMPLES: &str = "Examples:
   kubectl mizuya status
   kubectl mizuya status sessions -n shop -o yaml";
 
-/// Show a cache on one screen: what is wrong, its pods, and whether its size is right.
+/// Show a one-screen summary of a cache: its problems, its pods, and whether it is the right size.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Arguments {
@@ -74,7 +74,7 @@ struct Usage {
     bytes: u64,
     max_bytes: u64,
     connections: u64,
-    /// Of the last five minutes.
+    /// The hit ratio of the last five minutes.
     hit_ratio: Option<f64>,
 }
 

@@ -17,18 +17,18 @@ const GOAL: Goal =
     Goal { min: 3, max: 12, extra_misses: 10, scale_down_misses: 25, shrink_after: Duration::from_hours(24) };
 const NODE_CAPACITY: u64 = 1000;
 const READS: u64 = 1_000_000;
-/// Windows of five minutes.
+/// An hour and a day, counted in five-minute windows.
 const HOUR: i64 = 12;
 const DAY: i64 = 24 * HOUR;
 
-/// What clients do during a window. Sizes are in nodes.
+/// The clients' traffic during a window. Sizes are in units of one node's memory.
 #[derive(Clone, Copy)]
 struct Workload {
-    /// The keys that are read again and again, each equally often.
+    /// Size of the set of keys that are read repeatedly, with uniform popularity.
     working_set: f64,
     /// The share of reads of keys that are never read again.
     read_once: f64,
-    /// Memory that is taken if nothing is evicted.
+    /// Memory that the entries would use without eviction.
     live: f64,
     protected: f64,
     is_idle: bool,
@@ -58,7 +58,7 @@ pub fn window(nodes: u32, mut miss_ratio: impl FnMut(u32) -> f64) -> SizingWindo
 /// A cache that follows the recommendation.
 struct Cache {
     nodes: u32,
-    /// In nodes. It grows by a fifth of a node in each window.
+    /// Used memory, in nodes. It grows by a fifth of a node per window.
     filled: f64,
     windows: Vec<SizingWindow>,
     status: Option<SizingStatus>,

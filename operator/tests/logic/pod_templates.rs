@@ -1,5 +1,5 @@
-//! A new operator restarts no pod (rule O27, stable templates). A pod is restarted when its template changes, so `pod_templates/` records what
-//! each version of the template is for the samples.
+//! A new operator restarts no pod (rule O27, stable templates). A pod is restarted when its template changes, so
+//! `pod_templates/` records what each version of the template is for the samples.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -19,7 +19,7 @@ use mizuya_operator::{
 use mizuya_wire::settings::Environments;
 use serde_json::{Value, json};
 
-/// Set to record the newest version.
+/// Set this environment variable to record the newest version.
 const RECORD: &str = "RECORD_POD_TEMPLATES";
 
 fn template(sample: &Path, template_version: u32) -> Value {

@@ -1,7 +1,7 @@
-//! Random histories from many seeds: users scale, restart, change images, volumes and environments, rotate
-//! certificates and drain, Kubernetes has no room for pods, nodes
-//! crash, machines are lost, and operators die at any step. In the end every cluster must be healthy. `world` checks each step: a removed pod has no data, an evicted
-//! one has handed over its primaries, and two pods are never evicted at the same time.
+//! Randomized histories from many seeds: users scale, restart, change images, volumes and environments, rotate
+//! certificates and drain; pods are unschedulable, nodes crash, machines are lost, and operators die at any step. In
+//! the end every cluster must be healthy. `world` checks each step: a removed pod has no data, an evicted pod has
+//! handed over its primaries, and two pods are never evicted at the same time.
 
 use mizuya_operator::crd::{Environment, Storage};
 

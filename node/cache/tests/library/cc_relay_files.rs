@@ -1,4 +1,5 @@
-//! The library runs with the files in `manifests/standalone/cc-relay`, and shows the faults that cc-relay's users look for.
+//! Runs the library with the files in `manifests/standalone/cc-relay`, and checks that it reports the faults that
+//! cc-relay's users look for.
 
 use std::{
     fs, io,
@@ -12,7 +13,7 @@ use tracing::instrument::WithSubscriber;
 
 use crate::network::{Place, answers, until};
 
-/// Reads a file as one member does. Host names become loopback addresses.
+/// Loads a file for one member, with host names replaced by loopback addresses.
 fn settings(place: &Place, file: &str, member: u8) -> Settings {
     let path = format!("{}/../../manifests/standalone/cc-relay/{file}.yaml", env!("CARGO_MANIFEST_DIR"));
     let mut text = fs::read_to_string(path).unwrap().replace("0.0.0.0", &place.host(member));
@@ -46,7 +47,8 @@ impl io::Write for Log {
 
 /// Opens a cache, and returns it with what it has logged meanwhile.
 async fn open_logged(settings: Settings) -> (Arc<dyn Cache>, String) {
-    // With only one subscriber, `tracing` asks the current thread's whether a call site is enabled, and caches that answer.
+    // Install a second subscriber: with only one, `tracing` caches whether a call site is enabled from whichever thread
+    // hits it first.
     let _ = tracing::subscriber::set_global_default(tracing_subscriber::fmt().with_writer(io::sink).finish());
     let log = Log::default();
     let writer = log.clone();

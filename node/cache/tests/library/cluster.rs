@@ -123,7 +123,7 @@ async fn reads_that_exceed_the_adaptive_timeout_go_to_the_loader_but_not_all_at_
     proxy.is_stalled.send_replace(false);
     answers(&cache).await;
     assert_eq!(timeouts().await, 2);
-    // The token that came too late is not used for a value that was read before it was issued.
+    // The late token is released, not used for a value that was read before it was issued.
     until(async || matches!(node.fetch("missing", LIMIT).await, Ok(Fetched::Refresh { .. }))).await;
 
     // All but 32 of these wait, until the local cache takes over.

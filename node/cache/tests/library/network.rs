@@ -18,7 +18,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// Longest wait for something that has to happen.
+/// Timeout for an expected event.
 pub const LIMIT: Duration = Duration::from_mins(1);
 
 static NEXT_NET: AtomicU8 = AtomicU8::new(1);
@@ -31,7 +31,7 @@ impl Place {
         Self(NEXT_NET.fetch_add(1, Ordering::Relaxed))
     }
 
-    /// The nodes' own tests use 127.20 to 127.219.
+    /// Returns an address outside 127.20 to 127.219, which the nodes' own tests use.
     pub fn host(&self, member: u8) -> String {
         format!("127.{}.{}.{member}", 220 + std::process::id() % 30, self.0)
     }
@@ -85,7 +85,7 @@ pub async fn until(condition: impl AsyncFn() -> bool) {
     timeout(LIMIT, waiting).await.unwrap();
 }
 
-/// Passes connections on to a node until it is dropped.
+/// A TCP proxy to a node, which runs until it is dropped.
 pub struct Proxy {
     /// While this is true, no bytes pass, and the connections stay open.
     pub is_stalled: watch::Sender<bool>,

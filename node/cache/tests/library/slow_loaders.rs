@@ -22,7 +22,7 @@ use crate::network::{LIMIT, Place, client};
 /// Longer than the lease of 5 seconds.
 const SLOW: Duration = Duration::from_secs(7);
 
-/// Opens a cache of its own, a member and a client, and names a key for each.
+/// Opens an in-process cache, a member and a client, each with its own key.
 async fn each_mode() -> [(&'static str, Arc<dyn Cache>); 3] {
     let place = Place::new();
     let [member] = place.cluster().await;
@@ -87,7 +87,7 @@ async fn a_key_that_is_deleted_during_a_load_does_not_get_the_loaded_value() {
     let check = async |key: &str, cache: &Arc<dyn Cache>| {
         let load = async || {
             cache.delete(key).await?;
-            // Until after a renewal.
+            // Outlast one lease renewal.
             sleep(Duration::from_millis(1500)).await;
             Ok::<_, CacheError>(Some(Bytes::from("old")))
         };

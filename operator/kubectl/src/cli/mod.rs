@@ -28,10 +28,10 @@ const EXAMPLES: &str = "Examples:
   kubectl mizuya cli --database 1 -o json -- lrange jobs 0 -1
   kubectl mizuya cli sessions < commands.txt";
 
-/// Run Redis commands in a cache, logged in, through a port forward.
+/// Run Redis commands against a cache, authenticated, through a port forward.
 ///
-/// Without a command, shows a prompt or reads commands from the standard input. On a terminal, replies look like those of
-/// redis-cli; elsewhere they are raw. Except at the prompt, an error reply ends the program with status 1.
+/// Without a command, shows a prompt or reads commands from standard input. On a terminal, replies are formatted as in
+/// redis-cli; otherwise they are raw. Except at the prompt, an error reply exits with status 1.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Arguments {
@@ -86,7 +86,7 @@ impl Session {
         Ok(connection)
     }
 
-    /// The history stays in memory, because commands contain values and passwords.
+    /// Runs the interactive prompt. The history is not saved, because commands contain values and passwords.
     async fn prompt(&mut self) -> Result<()> {
         let mut editor = DefaultEditor::new()?;
         loop {

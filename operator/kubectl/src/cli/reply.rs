@@ -70,7 +70,8 @@ pub(super) fn raw(reply: &Value) -> Vec<u8> {
     bytes
 }
 
-/// A string that is not UTF-8 becomes an object, so that no program takes its escaped form for the value.
+/// Converts a reply to JSON. A non-UTF-8 string becomes an object, so that no program mistakes its escaped form for the
+/// value.
 pub(super) fn json(reply: &Value) -> serde_json::Value {
     match reply {
         Value::Nil => serde_json::Value::Null,

@@ -7,7 +7,7 @@ use mizuya_api::Reason;
 use super::finding::{Finding, Severity};
 use crate::snapshot::{Snapshot, pod_of_member};
 
-/// Conditions with the status that is a finding. Causes come before their consequences.
+/// The condition statuses that count as findings, causes before their consequences.
 const ABNORMAL: [(&str, &str, Severity); 12] = [
     ("ConfigAccepted", "False", Severity::Error),
     ("Stalled", "True", Severity::Error),
@@ -23,7 +23,7 @@ const ABNORMAL: [(&str, &str, Severity); 12] = [
     ("UpdateAvailable", "True", Severity::Note),
 ];
 
-/// The operator doesn't watch the Secrets of users, so its finding outlasts the repair.
+/// Appended to fixes, because the operator doesn't watch user-provided Secrets and notices a repair late.
 const DELAY: &str = "# takes effect within a minute";
 
 pub(super) fn findings(snapshot: &Snapshot) -> Vec<Finding> {
@@ -67,7 +67,7 @@ fn silent_operator(snapshot: &Snapshot) -> Option<Finding> {
     })
 }
 
-/// Prefers what the nodes say now. The status has their problems also if no port can be forwarded.
+/// Collects the nodes' problems, preferring their live reports. The status is the fallback if no port can be forwarded.
 pub(super) fn problems(snapshot: &Snapshot) -> Vec<Finding> {
     let of_nodes = snapshot.stats().flat_map(|stats| &stats.problems).map(|it| (&it.code, &it.subject, &it.message));
     let in_status = snapshot.status().into_iter().flat_map(|status| &status.problems);
@@ -94,7 +94,7 @@ pub(super) fn problems(snapshot: &Snapshot) -> Vec<Finding> {
     findings.collect()
 }
 
-/// Returns the next command to run, where the message doesn't have it.
+/// Returns the command that fixes a problem, unless the message already has it.
 fn fix(snapshot: &Snapshot, reason: &str, message: &str) -> String {
     let name = snapshot.name();
     let scope = &snapshot.scope;

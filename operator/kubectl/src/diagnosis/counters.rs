@@ -16,11 +16,11 @@ use crate::{
 };
 
 const TARGET_HIT_RATIO: f64 = 0.8;
-/// Fewer reads in five minutes are not judged.
+/// Minimum number of reads in five minutes for judging the hit ratio.
 const MIN_READS: u64 = 500;
 const MAX_REPLICATION_LAG_MS: u64 = 1000;
 
-/// Error replies that point to a fault, with its fix.
+/// Error replies that indicate a fault, each with its fix.
 const ERROR_REPLIES: [(&str, &str); 11] = [
     ("NOAUTH", "give the clients a password from the Secret in spec.auth.secretName"),
     ("WRONGPASS", "give the clients a current password from the Secret in spec.auth.secretName"),

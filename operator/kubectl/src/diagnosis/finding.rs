@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use crate::output::{Tone, printable};
 
-/// More subjects are only counted.
+/// Further subjects are counted, but not listed.
 const MAX_SHOWN_SUBJECTS: usize = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -21,7 +21,7 @@ pub(crate) enum Severity {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub(crate) struct Finding {
     pub(crate) severity: Severity,
-    /// A stable word for programs.
+    /// A stable, machine-readable code.
     pub(crate) code: String,
     /// Pods, addresses, keys or prefixes. Empty if the finding is about the whole cache.
     pub(crate) subjects: Vec<String>,

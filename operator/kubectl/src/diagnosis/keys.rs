@@ -10,20 +10,20 @@ use serde::Serialize;
 use super::finding::{Finding, Severity};
 use crate::output::units::{self, share};
 
-/// The counters of prefixes are estimated from samples, so smaller counts are not judged.
+/// Minimum count for judging a prefix, whose counters are estimated from samples.
 const MIN_COUNT: u64 = 500;
-/// A busy cache samples rarely, and one sample then stands for hundreds of events. So a prefix also needs this share of
-/// all events: since the pods started, and in an interval of seconds.
+/// Minimum share of all events for judging a prefix: since the pods started, and in the last interval. A busy cache
+/// samples rarely, so one sample can stand for hundreds of events.
 pub(crate) const MIN_TOTAL_SHARE: f64 = 0.001;
 const MIN_RECENT_SHARE: f64 = 0.02;
 const MAX_PREFIX_FINDINGS: usize = 8;
-/// A key is hot from this rate on.
+/// Rate from which a key counts as hot.
 const HOT_COMMANDS_PER_SECOND: f64 = 10_000.0;
 const BIG_KEY_BYTES: u64 = 1 << 20;
 /// Older slow commands are not reported.
 const SLOW_LOG_SECONDS: i64 = 600;
 
-/// Why the keys of a prefix don't profit from the cache.
+/// Why caching a prefix has no benefit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 pub(crate) enum Waste {
     TtlTooShort,
@@ -120,7 +120,7 @@ pub(crate) fn findings(now: &CacheActivity, earlier: &CacheActivity, at: Timesta
     findings
 }
 
-/// Recent traffic decides if there is enough of it, so that a repair shows at once.
+/// Judges each prefix by its recent traffic if there is enough, so that a repair shows immediately.
 fn of_prefixes(totals: &[PrefixStatistics], earlier: &CacheActivity) -> Vec<Finding> {
     let increases: Vec<PrefixStatistics> = totals.iter().map(|total| increase(total, earlier)).collect();
     let min_total = min_count(totals, MIN_TOTAL_SHARE);

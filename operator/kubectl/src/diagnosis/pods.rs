@@ -70,7 +70,7 @@ fn not_ready(snapshot: &Snapshot, pod: &PodSnapshot) -> Option<Finding> {
 }
 
 fn unschedulable(snapshot: &Snapshot, pod: &PodSnapshot, message: &str) -> Finding {
-    // The scheduler goes on to explain why preemption doesn't help.
+    // Drop the scheduler's further explanation of why preemption doesn't help.
     let message = message.split(". ").next().unwrap_or_default().trim_end_matches('.');
     let containers = pod.pod.spec.iter().flat_map(|spec| &spec.containers);
     let requests =

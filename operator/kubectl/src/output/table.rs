@@ -21,7 +21,7 @@ pub(crate) enum Column {
 
 pub(crate) struct Table<const N: usize> {
     columns: [Column; N],
-    /// The headings first.
+    /// The headings are the first row.
     rows: Vec<(Tone, [String; N])>,
 }
 
@@ -66,7 +66,7 @@ pub(crate) fn text(lines: &[TableLine]) -> String {
     lines.iter().map(|line| line.tone.paint(&line.text) + "\n").collect()
 }
 
-/// In terminal cells, of which many Asian characters take two.
+/// Returns the width in terminal cells. Many Asian characters take two.
 fn width(text: &str) -> usize {
     Span::raw(text).width()
 }

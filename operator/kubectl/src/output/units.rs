@@ -30,7 +30,7 @@ pub(crate) fn percent(share: f64) -> String {
     format!("{:.0}%", share * 100.0)
 }
 
-/// None if there is no whole. Estimates can exceed their whole, so the share is capped.
+/// Returns `part / whole`, or `None` if `whole` is 0. Capped at 1, because estimates can exceed their total.
 pub(crate) fn share(part: u64, whole: u64) -> Option<f64> {
     (whole > 0).then(|| (part as f64 / whole as f64).min(1.0))
 }

@@ -41,8 +41,8 @@ const EXAMPLES: &str = "Examples:
 
 /// Collect objects, events, statistics and logs in one archive for support.
 ///
-/// The archive has no Secrets, passwords, values or key names. It has the names and addresses of pods and machines, and
-/// the prefixes of spec.rules.
+/// The archive contains no Secrets, passwords, values or key names. It does contain the names and addresses of pods and
+/// Kubernetes nodes, and the prefixes of spec.rules.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Arguments {
@@ -127,7 +127,8 @@ async fn collect(cache: &Cache, snapshot: &Snapshot) -> Contents {
 }
 
 impl Contents {
-    /// A report is needed most when things are broken, so a failure leaves out only one file.
+    /// Adds a file, or records why it is missing. A failure never aborts the report, which is needed most when things
+    /// are broken.
     fn add(&mut self, name: &str, text: Result<String>) {
         match text {
             Ok(text) => self.files.push((name.to_owned(), text)),

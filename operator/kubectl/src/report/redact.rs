@@ -4,7 +4,7 @@ use mizuya_operator::logic::names::ClusterName;
 use serde_json::Value;
 
 const REMOVED: &str = "[removed]";
-/// Fields of objects that hold free text of users, such as the `value` of an environment variable or of a probe's header.
+/// Object fields with user-provided free text, such as the `value` of an environment variable or a probe header.
 const FREE_TEXT: [&str; 9] = [
     "annotations",
     "args",
@@ -18,7 +18,7 @@ const FREE_TEXT: [&str; 9] = [
 ];
 /// The operator's own annotations are kept.
 const OWN_ANNOTATIONS: &str = "cache.mizuya.dev/";
-/// Text fields of log records that are kept. All others are removed, also those that a later version adds.
+/// Allowlist of text fields in log records. All others are removed, including any that a later version adds.
 const LOG_FIELDS: [&str; 19] = [
     "address",
     "change",
@@ -48,7 +48,8 @@ pub(super) fn object(value: &mut Value) {
         Value::Array(items) => items.iter_mut().for_each(object),
         Value::Object(fields) => {
             fields.remove("managedFields");
-            // A terminated container writes its own message, and the events of failed probes and hooks quote their output.
+            // A terminated container writes its own message, and the events of failed probes and hooks quote their
+            // output.
             let quotes_container = fields.contains_key("exitCode")
                 || fields
                     .get("reason")

@@ -1,6 +1,7 @@
 //! `kubectl mizuya top`.
 //!
-//! [`view`] computes rates from two readings, [`panels`] turns the view into tables, and [`screen`] arranges the tables.
+//! [`view`] computes rates from two readings, [`panels`] turns the view into tables, and [`screen`] arranges the
+//! tables.
 
 mod panels;
 mod screen;
@@ -37,7 +38,7 @@ use crate::{
 };
 
 const MIN_INTERVAL: Duration = Duration::from_millis(500);
-/// Clients in further pods are shown by their address.
+/// Maximum number of pods to resolve names for. Other clients are shown by address.
 const MAX_CLIENT_PODS: u32 = 500;
 
 const EXAMPLES: &str = "Examples:
@@ -80,7 +81,7 @@ pub(crate) async fn run(arguments: &Arguments, kubernetes: &Kubernetes, format: 
     result.map(|()| ExitCode::SUCCESS)
 }
 
-/// Keys work also while a reading is overdue.
+/// Runs the interactive screen. Key presses are handled even while a reading is overdue.
 async fn interact(
     terminal: &mut DefaultTerminal,
     mut screen: Screen,

@@ -20,7 +20,7 @@ use crate::{
 
 /// The width of the tables if there is no terminal.
 const TEXT_WIDTH: usize = 120;
-/// Hot and big keys that are listed there.
+/// Number of hot and big keys listed without a terminal.
 const TEXT_KEYS: usize = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -37,7 +37,7 @@ pub(super) struct Screen {
     error: Option<String>,
     /// None: the overview.
     enlarged: Option<Panel>,
-    /// Rows of the enlarged panel that are scrolled out.
+    /// Number of rows scrolled off the top of the enlarged panel.
     scroll: usize,
 }
 

@@ -29,7 +29,7 @@ pub(super) struct View {
     pub(super) notice: Option<String>,
     pub(super) total: Rates,
     pub(super) pods: Vec<PodRow>,
-    /// Pods whose share is missing from everything else.
+    /// Pods that did not answer, and are missing from all other figures.
     pub(super) unreachable: Vec<String>,
     pub(super) commands: Vec<CommandRow>,
     pub(super) hot_keys: Vec<HotKey>,
@@ -103,7 +103,8 @@ struct NodeInterval<'a> {
 }
 
 impl<'a> NodeInterval<'a> {
-    /// A node that is new or has restarted is compared with itself, so that its counters are not taken for a burst.
+    /// Pairs a reading with the node's earlier one. A new or restarted node is paired with itself, so that its counters
+    /// don't look like a burst.
     fn new(now: &'a NodeActivity, earlier: &'a CacheActivity) -> Self {
         let is_same_process = |old: &&NodeActivity| {
             pod_of_member(&old.member) == pod_of_member(&now.member)

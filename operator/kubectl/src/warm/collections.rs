@@ -6,9 +6,9 @@
 
 use redis::{Cmd, cmd};
 
-/// Arguments of one command. Even, so that no pair is split.
+/// Maximum number of arguments per command. Even, so that no pair is split.
 const CHUNK_ARGUMENTS: usize = 1000;
-/// Removes the staging keys of an interrupted run.
+/// TTL of staging keys, which cleans up after an interrupted run.
 const STAGING_TTL_MS: u64 = 600_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +46,7 @@ pub(super) struct Collection<'a> {
     pub(super) kind: Kind,
     pub(super) key: &'a [u8],
     pub(super) ttl_ms: Option<u64>,
-    /// As [`Kind::read`] returned them.
+    /// The items as [`Kind::read`] returned them.
     pub(super) items: Vec<Vec<u8>>,
     /// Hash fields that expire, with their TTLs in milliseconds.
     pub(super) field_ttls: Vec<(Vec<u8>, u64)>,
@@ -66,7 +66,8 @@ impl Collection<'_> {
         items.chunks(CHUNK_ARGUMENTS).map(|pairs| pairs.iter().step_by(2).collect())
     }
 
-    /// The last command counts the elements, which shows if the staging key was evicted meanwhile.
+    /// Returns the commands that build the staging key. The last one counts the elements, to detect an eviction in
+    /// between.
     pub(super) fn stage(&self, run: u64) -> Vec<Cmd> {
         let staging = staging_key(self.key, run);
         let (add, count) = match self.kind {
@@ -111,7 +112,7 @@ impl Collection<'_> {
     }
 }
 
-/// Stays in the key's hash slot where possible, so that the rename moves no data between pods.
+/// Derives a staging key in the same hash slot where possible, so that the rename moves no data between pods.
 fn staging_key(key: &[u8], run: u64) -> Vec<u8> {
     let suffix = format!(":warm-{run:x}");
     if key.contains(&b'}') { [key, suffix.as_bytes()].concat() } else { [b"{", key, b"}", suffix.as_bytes()].concat() }

@@ -1,4 +1,4 @@
-//! A connection to a cache that may restart meanwhile.
+//! A connection that retries, because the cache's pods may restart during a run.
 
 use std::time::Duration;
 
@@ -13,10 +13,10 @@ use crate::{
     login::Purpose,
 };
 
-/// How often commands are sent, with pauses between: enough for a pod that is replaced.
+/// Number of attempts per pipeline: enough to outlast the replacement of a pod.
 const ATTEMPTS: u32 = 30;
 const PAUSE: Duration = Duration::from_secs(1);
-/// Errors that pass.
+/// Error codes of transient failures.
 const UNAVAILABLE: [&str; 8] = [
     "CLUSTERQUORUM",
     "LOADFAILED",
@@ -74,7 +74,7 @@ impl Connection {
         Ok(lengths.into_iter().map(|length| replies.by_ref().take(length).collect()).collect())
     }
 
-    /// The replies to all commands, with errors among them. It may send them more than once.
+    /// Sends commands as a pipeline, and returns all replies, including errors. Commands may be sent more than once.
     pub(super) async fn call(&mut self, commands: &[Cmd]) -> Result<Vec<Value>> {
         if commands.is_empty() {
             return Ok(Vec::new());
@@ -126,7 +126,7 @@ impl Connection {
         self.call_one(cmd("DBSIZE")).await
     }
 
-    /// The next keys that begin with `prefix`, and where to go on: at `0`, as at the beginning, if there are no more.
+    /// Scans for keys with `prefix`. Returns the next cursor, which is `0` at the end, and the keys.
     pub(super) async fn scan(&mut self, cursor: &str, prefix: &str) -> Result<(String, Vec<Vec<u8>>)> {
         let special = |letter: char| if "*?[]\\".contains(letter) { format!("\\{letter}") } else { letter.to_string() };
         let pattern: String = prefix.chars().map(special).collect();

@@ -14,21 +14,22 @@ use super::{
 };
 use crate::output::{printable, units};
 
-/// Values are read together up to this size.
+/// Maximum total size of the values in one read batch.
 const BYTES_AT_ONCE: u64 = 4 << 20;
 const KEYS_AT_ONCE: usize = 200;
 /// Assumed for each key if the source refuses `MEMORY USAGE`.
 const UNKNOWN_BYTES: u64 = 64 << 10;
-/// A key that takes this many times the largest value in the source's memory is not even read.
+/// A key that uses more than this multiple of the target's maximum value size in the source is skipped without reading
+/// it.
 const MAX_SOURCE_OVERHEAD: u64 = 8;
 
 pub(super) struct Options<'a> {
     pub(super) prefix: &'a str,
     pub(super) skipped_prefixes: Vec<String>,
-    /// Keys in database 0 that only the target itself can write.
+    /// Keys in database 0 that the target loads itself, and that clients can't write.
     pub(super) loaded_keys: LoadedKeys,
     pub(super) max_ttl: Option<Duration>,
-    /// Of the target, which applies it to strings by itself.
+    /// The target's default TTL. The target applies it to strings, but not to renamed collections.
     pub(super) default_ttl: Option<Duration>,
     /// A larger value would make the target close the connection.
     pub(super) max_value_bytes: u64,
@@ -40,7 +41,7 @@ pub(super) struct Outcome {
     copied: u64,
     already_present: u64,
     loaded: Loaded,
-    /// Streams and the types of modules.
+    /// Number of skipped streams and module types.
     unsupported_types: u64,
     pub(super) refused: u64,
     first_refusal: Option<String>,
@@ -71,7 +72,7 @@ impl fmt::Display for Outcome {
 
 struct Entry<'a> {
     key: &'a [u8],
-    /// None: a string.
+    /// `None` for a string.
     kind: Option<Kind>,
     bytes: u64,
     ttl_ms: Option<u64>,
@@ -168,7 +169,7 @@ impl Copier<'_> {
                 _ if items.iter().map(Vec::len).sum::<usize>() as u64 > self.options.max_value_bytes => {
                     self.refuse_size(entry.key)
                 }
-                // NX, because what the cache has is newer.
+                // NX, because a value that is already in the cache is newer.
                 None => strings.push(
                     cmd("SET").arg(entry.key).arg(items).arg("NX").arg(entry.ttl_ms.map(|ttl| ("PX", ttl))).clone(),
                 ),
@@ -223,7 +224,7 @@ impl Copier<'_> {
             }
         }
         for reply in self.target.call(&complete).await? {
-            // Without its staging key, the collection has expired or an earlier attempt has renamed it.
+            // A missing staging key means that the collection has expired, or that an earlier attempt has renamed it.
             if first_error(std::slice::from_ref(&reply)).is_none_or(|error| error != "ERR no such key") {
                 self.count(&reply);
             }
@@ -249,7 +250,7 @@ fn first_error(replies: &[Value]) -> Option<String> {
     })
 }
 
-/// Parts that fit into memory together, with at least one entry each.
+/// Splits entries into batches of at most `BYTES_AT_ONCE`, each with at least one entry.
 fn batches<'a, 'b>(entries: &'b [Entry<'a>]) -> impl Iterator<Item = &'b [Entry<'a>]> {
     let mut rest = entries;
     std::iter::from_fn(move || {

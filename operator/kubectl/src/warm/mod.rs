@@ -33,10 +33,10 @@ use crate::{
     snapshot::max_value_bytes,
 };
 
-/// As `redis-cli` does, so that no password is in the arguments.
+/// The variable that `redis-cli` uses too. It keeps the password out of the arguments.
 const PASSWORD_VARIABLE: &str = "REDISCLI_AUTH";
 const CACHE_DATABASES: u32 = 16;
-/// The search for the source's databases ends here.
+/// Highest database number to probe in the source.
 const MAX_SOURCE_DATABASES: u32 = 256;
 
 const EXAMPLES: &str = "Examples:
@@ -46,28 +46,29 @@ const EXAMPLES: &str = "Examples:
   kubectl mizuya warm pages --origin shop --paths paths.txt
   kubectl mizuya warm shop --keys keys.txt                               # rows of spec.loads";
 
-/// Fill a cache before clients need it.
+/// Warm a cache before clients need it.
 ///
-/// Copies strings, hashes, sets, sorted sets and lists with their TTLs, each into the database that it came from. Or
-/// requests responses from an HTTP service. Keys of spec.loads are never copied: the cache loads them from its own database.
-/// Existing keys are not changed, so you can run an interrupted command again.
+/// Copies strings, hashes, sets, sorted sets and lists with their TTLs, each into the database that it came from, or
+/// prefetches responses from an origin. Keys of spec.loads are never copied: the cache loads them from its own
+/// database. Existing keys are not changed, so an interrupted run can be repeated.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Arguments {
     #[command(flatten)]
     cache: CacheName,
-    /// Another CacheCluster that has the keys, or a Redis server
+    /// Source of the keys: another CacheCluster, or a Redis server
     ///
-    /// A server is named by its address, such as `redis://redis.example.com:6379`. Its password is read from the variable `REDISCLI_AUTH`.
+    /// Name a server by its URL, such as `redis://redis.example.com:6379`. Its password is read from the environment
+    /// variable `REDISCLI_AUTH`.
     #[arg(long, value_name = "CACHE|URL", required_unless_present_any = ["paths", "keys"])]
     from: Option<String>,
-    /// Namespace of the other CacheCluster [default: that of the cache to fill]
+    /// Namespace of the source CacheCluster [default: the target's]
     #[arg(long, value_name = "NAMESPACE", requires = "from")]
     from_namespace: Option<String>,
-    /// Context of the other CacheCluster [default: that of the cache to fill]
+    /// Kubeconfig context of the source CacheCluster [default: the target's]
     #[arg(long, value_name = "CONTEXT", requires = "from")]
     from_context: Option<String>,
-    /// User of the other CacheCluster's spec.auth to log in as
+    /// User to log in as on the source CacheCluster
     #[arg(long, value_name = "USER", requires = "from")]
     from_user: Option<String>,
     /// Copy only this database [default: the one in the URL, or all]
@@ -76,19 +77,19 @@ pub(crate) struct Arguments {
     /// Copy only keys with this prefix
     #[arg(long, default_value = "", hide_default_value = true, conflicts_with = "origin")]
     prefix: String,
-    /// Let copied entries expire after at most this time, such as 10m, because later changes there don't reach this cache
+    /// Cap the TTL of copied entries, such as 10m, because later changes in the source don't reach this cache
     #[arg(long, value_parser = duration, value_name = "TIME", conflicts_with = "origin")]
     max_ttl: Option<Duration>,
-    /// Instead of copying entries, request responses from this service of spec.origins
+    /// Prefetch responses from this origin of spec.origins, instead of copying entries
     #[arg(long, value_name = "NAME")]
     origin: Option<String>,
-    /// File with the paths to request, one in each line [default: those whose responses the other cache has]
+    /// File with the paths to request, one per line [default: the paths cached in the source]
     #[arg(long, value_name = "FILE", requires = "origin", conflicts_with = "from")]
     paths: Option<PathBuf>,
-    /// File with keys of spec.loads, one in each line, whose rows the cache loads from its database; - for the standard input
+    /// File with keys of spec.loads to load from the database, one per line; - for standard input
     #[arg(long, value_name = "FILE", conflicts_with_all = ["from", "origin", "paths", "database", "prefix", "max_ttl"])]
     keys: Option<PathBuf>,
-    /// Copy or request at most this many keys a second
+    /// Maximum number of keys to copy or request per second
     #[arg(long, default_value_t = 5000, value_parser = clap::value_parser!(u32).range(1..))]
     rate: u32,
     #[command(flatten)]
@@ -173,7 +174,7 @@ async fn copy_entries(arguments: &Arguments, mut source: Connection, cache: Cach
     Ok(copier.result)
 }
 
-/// Returns the number of keys in each database that has some. Unlike `INFO`, `SELECT` needs no admin rights.
+/// Counts the keys of each non-empty database. Uses `SELECT`, which unlike `INFO` needs no admin permissions.
 async fn count_keys(source: &mut Connection, only: Option<u32>) -> Result<BTreeMap<u32, u64>> {
     let mut databases = BTreeMap::new();
     for database in only.map_or(0..=MAX_SOURCE_DATABASES, |only| only..=only) {

@@ -1,4 +1,4 @@
-//! Shows how far a long command is, and limits its speed.
+//! Progress output and rate limiting for a long run.
 
 use std::time::Duration;
 
@@ -9,10 +9,10 @@ const INTERVAL: Duration = Duration::from_secs(5);
 pub(super) struct Progress {
     next: Instant,
     shown: Instant,
-    /// Keys a second.
+    /// Maximum keys per second.
     rate: u32,
     done: u64,
-    /// If it is known.
+    /// The total number of keys, if known.
     of: Option<u64>,
 }
 
@@ -22,7 +22,7 @@ impl Progress {
         Self { next: now, shown: now, rate, done: 0, of }
     }
 
-    /// Notes that so many more keys are done. Returns when the next ones may begin.
+    /// Records finished keys, and returns when the rate limit allows the next batch.
     pub(super) fn add(&mut self, keys: usize) -> Instant {
         self.done += keys as u64;
         if self.shown.elapsed() >= INTERVAL {
@@ -30,12 +30,12 @@ impl Progress {
             eprintln!("{}{of} keys", self.done);
             self.shown = Instant::now();
         }
-        // After a pause there is nothing to catch up.
+        // Unused time does not accumulate, so a stall is not followed by a burst.
         self.next = self.next.max(Instant::now()) + Duration::from_secs(1) * keys as u32 / self.rate;
         self.next
     }
 
-    /// As [`Progress::add`], and waits until then.
+    /// Calls [`Progress::add`], and waits for the rate limit.
     pub(super) async fn wait_after(&mut self, keys: usize) {
         sleep_until(self.add(keys)).await;
     }

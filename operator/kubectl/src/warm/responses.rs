@@ -1,4 +1,4 @@
-//! Lets a cache request responses from the HTTP service behind it.
+//! Makes a cache prefetch responses from its origin.
 
 use std::{collections::BTreeSet, fmt, time::Duration};
 
@@ -24,23 +24,23 @@ use tokio::{
 use super::{connection::Connection, progress::Progress};
 use crate::cache::Cache;
 
-/// Requests at once. The cache passes on fewer if its service has a limit.
+/// Number of concurrent requests. The cache forwards fewer if the origin has a limit.
 const AT_ONCE: usize = 8;
-/// How often a path is requested while the service is busy with clients, or the cache restarts.
+/// Number of attempts per path while the origin is busy or the cache restarts.
 const ATTEMPTS: u32 = 60;
 const PAUSE: Duration = Duration::from_secs(1);
 /// Added to the origin's timeout, for the time that a request may wait in the cache.
 const TIMEOUT_MARGIN: Duration = Duration::from_secs(30);
 
-/// What became of the requests.
+/// Counts of the requests by outcome.
 #[derive(Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Requested {
     stored: u64,
     already_present: u64,
-    /// Their headers don't allow to store them.
+    /// Responses that their headers mark as uncacheable.
     not_stored: u64,
-    /// The service had no time or failed.
+    /// The origin was overloaded or failed.
     pub(super) failed: u64,
 }
 
@@ -65,7 +65,7 @@ pub(super) async fn paths_in(cache: &mut Connection, origin: &str) -> Result<Vec
     loop {
         let (next, keys) = cache.scan(&cursor, &prefix).await?;
         let keys = keys.into_iter().filter_map(|key| String::from_utf8(key).ok());
-        // Behind `#` are the parts of a response.
+        // Keys with `#` hold parts of a response.
         let path = |key: String| key.strip_prefix(&prefix).filter(|path| !path.contains('#')).map(str::to_owned);
         paths.extend(keys.filter_map(path));
         if next == "0" {
@@ -81,7 +81,7 @@ pub(super) async fn request(
     paths: Vec<String>,
     progress: Progress,
 ) -> Result<Requested> {
-    // Without the right to do this, all others would fail, too.
+    // Fail early if port forwarding is not permitted.
     cache.stream(origin.port).await?;
     let shared = Mutex::new((paths.into_iter(), progress, Requested::default()));
     let worker = async || {
@@ -151,7 +151,7 @@ async fn try_ask(cache: &Cache, port: i32, connection: &mut Connected, path: &st
         .method(Method::HEAD)
         .uri(path)
         .header(header::HOST, "cache")
-        // Clients go first.
+        // Gives real clients priority.
         .header("sec-purpose", "prefetch");
     Ok(sender.send_request(request.body(Empty::new())?).await?)
 }

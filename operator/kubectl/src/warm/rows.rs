@@ -1,4 +1,4 @@
-//! Lets a cache load rows from its own database (`spec.loads`). Only keys are sent, never values.
+//! Makes a cache load rows from its own database (`spec.loads`). Only keys are sent, never values.
 
 use std::{fmt, path::Path};
 
@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use super::{connection::Connection, progress::Progress};
 
-/// Fits into one query of a node.
+/// Batch size that fits into one query of a node.
 const KEYS_AT_ONCE: usize = 200;
 
 #[derive(Default, Serialize)]
@@ -40,7 +40,7 @@ impl LoadedKeys {
         self.0.iter().any(|template| template.value_in(key).is_some())
     }
 
-    /// Reads a file with one key in each line, or the standard input for `-`. Fails unless the cache loads all of these keys.
+    /// Reads one key per line from a file, or from standard input for `-`. Fails if a key matches no template.
     pub(super) fn read(&self, file: &Path) -> Result<Vec<Vec<u8>>> {
         let text = if file == "-" { std::io::read_to_string(std::io::stdin()) } else { std::fs::read_to_string(file) };
         self.parse(&text.with_context(|| format!("cannot read {}", file.display()))?)
@@ -59,7 +59,8 @@ impl LoadedKeys {
     }
 }
 
-/// Loads the rows that the cache lacks. One batch runs at a time, so it takes only one of the cache's database connections.
+/// Loads the rows that the cache lacks. One batch runs at a time, so it takes only one of the cache's database
+/// connections.
 pub(super) async fn load(
     cache: &mut Connection,
     keys: &[Vec<u8>],

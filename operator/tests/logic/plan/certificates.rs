@@ -22,7 +22,7 @@ fn authorities(world: &World) -> Vec<String> {
     world.kubernetes.secrets.holders[&Child::SecuritySecret].authorities.clone()
 }
 
-/// The operator dies after each of its steps, and no two nodes may ever refuse each other.
+/// Runs with an operator that dies after each step, and checks that no two nodes ever reject each other.
 fn run_step_by_step(world: &mut World, seconds: u32) {
     for _ in 0..seconds {
         world.reconcile(1);

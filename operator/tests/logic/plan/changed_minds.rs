@@ -5,7 +5,7 @@ use mizuya_wire::settings::Environments;
 
 use super::world::World;
 
-/// Until rest, with an operator that dies after each of its steps at first.
+/// Runs until steady state. At first the operator dies after each step.
 fn settle(world: &mut World) {
     for _ in 0..100 {
         world.reconcile(1);
@@ -87,7 +87,7 @@ fn a_full_cache_does_not_become_single() {
 
 #[test]
 fn nodes_of_two_environments_never_run_together() {
-    // The second target is set while the first roll is under way.
+    // The second target is set during the first rolling restart.
     for last in [Environment::Wan, Environment::Lan, Environment::Local] {
         let mut world = World::filled(3, "256Mi", 100);
         world.edit(|spec| spec.environment = Environment::Wan);

@@ -44,7 +44,7 @@ fn only_the_clients_that_are_named_can_connect() {
     let mut world = World::settled(3);
     let clients = |world: &World| {
         let from = world.kubernetes.children[&Child::NetworkPolicy]["spec"]["ingress"][0]["from"].as_array().unwrap();
-        // The last one is the nodes, which check each other's client port.
+        // The last peer is the cache's own nodes, which probe each other's client port.
         from[..from.len() - 1].to_vec()
     };
     assert_eq!(clients(&world), [json!({ "podSelector": {} })], "by default, the cache's own namespace");

@@ -1,4 +1,4 @@
-//! `spec.loads`: what the nodes and the pod that reads changes get, and what the status says.
+//! `spec.loads`: the settings of the nodes and the invalidation pod, and the status.
 
 use mizuya_operator::{
     crd::CacheClusterSpec,

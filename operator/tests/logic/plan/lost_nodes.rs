@@ -1,4 +1,4 @@
-//! Pods that are lost, or never start: what the status says, what the nodes are told, and how a smaller cluster is the way out.
+//! Pods that are lost or never start: the status, the calls to the nodes, and scaling down as the remedy.
 
 use std::collections::BTreeMap;
 
@@ -31,13 +31,13 @@ fn condition(observed: &Observed, kind: &str) -> Condition {
     status.conditions.into_iter().find(|condition| condition.type_ == kind).unwrap()
 }
 
-/// Its Kubernetes node fails. Its copies are rebuilt on the others.
+/// Fails the pod's Kubernetes node, and waits until its copies are rebuilt.
 fn lose_node(world: &mut World, ordinal: u32) {
     world.kubernetes.lose_node(ordinal, world.now, &mut world.nodes);
     world.run(20);
 }
 
-/// No Kubernetes node has room for the pod any more.
+/// Evicts the pod, and keeps it unschedulable.
 fn evict_for_good(world: &mut World, ordinal: u32) {
     world.kubernetes.without_room.insert(ordinal);
     world.kubernetes.terminate(ordinal);
@@ -54,7 +54,7 @@ fn the_last_pod_on_a_lost_machine_is_removed_at_once() {
     let steps: Vec<&String> = world.story.iter().filter(|step| !step.starts_with("apply")).collect();
     assert_eq!(steps, ["lower to 2", "forget 2"]);
     assert!(world.nodes.all_active(2) && world.nodes.lost.is_empty());
-    // Its object stays until somebody says that the machine is lost, but nothing waits for that.
+    // The pod's object stays until its Kubernetes node is declared lost, but nothing waits for that.
     assert!(world.kubernetes.pods.contains_key(&2));
     let ready = condition(&world.observe(), "Ready");
     assert!(ready.status == "True" && ready.message.contains("kubectl delete node machine-2"), "{ready:?}");
@@ -201,7 +201,7 @@ fn a_pod_that_a_quota_forbids_is_explained_by_the_event() {
     );
 }
 
-/// One of three nodes runs.
+/// Observes a cluster in which only one of three nodes runs.
 fn without_quorum(world: &World) -> Observed {
     let mut observed = world.observe();
     let mut reply: StatusReply = world.nodes.reply(0, &world.cluster, world.kubernetes.is_ready(0, &world.nodes));

@@ -1,4 +1,4 @@
-//! Which cache nodes are asked for their status, and when the API server is asked for the newest objects.
+//! Which cache nodes are polled, and when objects are read live from the API server.
 
 use mizuya_operator::{crd::CacheClusterSpec, logic::plan::step::Step};
 
@@ -28,7 +28,7 @@ fn if_the_node_that_is_asked_does_not_reply_or_reports_missing_copies_the_others
     assert_eq!(number_asked(&world), 3);
 }
 
-/// So a thousand clusters that wait for room cost the API server nothing.
+/// This keeps a thousand unschedulable clusters from loading the API server.
 #[test]
 fn only_a_round_that_changes_something_needs_the_newest_objects() {
     let mut world = World::new(CacheClusterSpec::default());

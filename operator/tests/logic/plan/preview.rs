@@ -1,11 +1,11 @@
-//! `status.plan` of a paused cache, compared with what the operator does once it may (rule O36).
+//! Compares `status.plan` of a paused cache with what the operator does after unpausing (rule O36).
 
 use mizuya_operator::crd::{CacheClusterSpec, ChangeKind, Environment, Storage};
 
 use super::world::{World, kubernetes::InPlace, memory};
 
-/// Applies the change to a paused cache of three nodes with this fill, in percent. Returns the plan, and the cache after
-/// the pause.
+/// Applies the change to a paused cache of three nodes with this fill, in percent. Returns the plan, and the cache
+/// after the pause.
 fn planned(fill: u64, change: impl FnOnce(&mut CacheClusterSpec)) -> (Vec<(ChangeKind, String)>, World) {
     let mut world = World::filled(3, "256Mi", fill);
     world.kubernetes.in_place = InPlace::Works;
@@ -36,7 +36,7 @@ fn a_roll_is_announced_with_the_number_of_evictions_that_follow() {
     let changes: [(Change, &str, usize); 3] = [
         (|spec| spec.image = Some("node:2".into()), "replaces 3 pods,", 3),
         (|spec| spec.storage = Some(Storage::default()), "replaces 3 pods,", 3),
-        // The last pod of the first roll starts with the settings of the second.
+        // The last pod of the first rolling restart already starts with the settings of the second.
         (|spec| spec.environment = Environment::Wan, "replaces 3 pods twice,", 5),
     ];
     for (change, announced, evictions) in changes {

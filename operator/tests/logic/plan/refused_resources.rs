@@ -1,4 +1,4 @@
-//! Resources that Kubernetes or the entries have no room for (rules O9 and O31).
+//! Resources that fit no Kubernetes node, or are too small for the entries (rules O9 and O31).
 
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use mizuya_operator::{

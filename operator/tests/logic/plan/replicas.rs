@@ -146,7 +146,8 @@ fn replicas_that_a_tool_with_its_own_field_manager_left_out_are_ignored() {
     assert_eq!(world.kubernetes.replicas(), 3);
 }
 
-/// Nobody can tell whether the file had them. But if the number came from elsewhere before, it most likely had not.
+/// There is no record of whether the file had `replicas`. If the previous value came from elsewhere, it most likely did
+/// not.
 #[test]
 fn replicas_that_kubectl_replace_resets_are_ignored_unless_the_spec_had_them() {
     for (replicas_from, expected) in [(ReplicasFrom::Scale, 4), (ReplicasFrom::Default, 4), (ReplicasFrom::Spec, 3)] {

@@ -91,7 +91,7 @@ fn a_wrong_image_that_is_removed_again_returns_to_the_last_one_that_ran() {
         world.run_until_rest(300);
         world.assert_healthy();
         assert!(world.kubernetes.pods.values().all(|pod| pod.image == "node:1"), "{:?}", world.kubernetes.pods);
-        // An image that runs stays when it is no longer named.
+        // A running image stays when `spec.image` is removed.
         world.edit(|spec| spec.image = Some("good:3".into()));
         world.run_until_rest(300);
         world.edit(|spec| spec.image = None);
@@ -168,7 +168,7 @@ fn a_wrong_default_image_is_corrected_on_clusters_that_never_ran() {
     assert_eq!(world.kubernetes.pods[&0].image, "good:2");
 }
 
-/// Version 0 stands for that of an older operator.
+/// Version 0 represents the template of an older operator.
 #[test]
 fn an_older_pod_template_is_kept_until_the_image_changes() {
     let mut world = World::settled(3);

@@ -77,7 +77,7 @@ fn a_cache_is_ready_when_its_nodes_use_the_newest_settings_and_their_files_are_u
     }
 }
 
-/// Of the settings file.
+/// Returns the `revision` in the settings file.
 fn revision(world: &World) -> String {
     let file = world.kubernetes.children[&Child::Settings]["data"]["settings.yaml"].as_str().unwrap();
     file.lines().find_map(|line| line.strip_prefix("revision: ")).unwrap().trim_matches('\'').to_owned()

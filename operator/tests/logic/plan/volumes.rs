@@ -34,7 +34,7 @@ fn volumes_follow_the_memory_of_a_new_cache_and_stay_as_they_are_afterwards() {
     assert_eq!(world.cluster.status.unwrap().volume_size.as_deref(), Some("12Gi"));
 }
 
-/// Its size was written into the spec as the default of that time.
+/// The earlier version wrote its default size into the spec.
 #[test]
 fn a_cache_of_an_earlier_version_keeps_its_volumes_and_its_manifest_can_be_replaced() {
     let mut world = cache("4Gi", Some("1Gi"));

@@ -1,4 +1,4 @@
-//! How cache nodes get to know their zone.
+//! How cache nodes learn their zone.
 
 use mizuya_operator::{
     crd::{CacheClusterSpec, Placement, Zones},
@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::world::{NAME, World};
 
-/// Whether the operator may read them.
+/// Whether the operator may read Kubernetes nodes.
 #[derive(Clone, Copy, PartialEq)]
 enum KubernetesNodes {
     Readable,
@@ -62,7 +62,7 @@ fn each_pod_is_annotated_once_with_the_zone_of_its_kubernetes_node() {
     assert_eq!(zone_annotations(&world), expected.iter().collect::<Vec<_>>());
     let field = "metadata.annotations['cache.mizuya.dev/zone']".to_owned();
     assert_eq!(zone_field(&world), (Some(field), "ZonesAssigned".to_owned()));
-    // The cache node has read it when it started, so a later change of the label is ignored.
+    // The cache node read its zone at startup, so a later change of the label is ignored.
     world.story.clear();
     world.zones.insert("machine-0".to_owned(), "d".to_owned());
     world.run(60);

@@ -30,7 +30,7 @@ use super::{
     secrets::{Holder, Secrets},
 };
 
-/// What the scheduler says about a pod without room.
+/// The scheduler's message for a pod that fits no Kubernetes node.
 pub const NO_ROOM: &str = "0/3 nodes are available: 3 Insufficient memory.";
 const VOLUME_ELSEWHERE: &str = "0/3 nodes are available: 3 node(s) had volume node affinity conflict.";
 /// Seconds after which a kubelet updates the files of a pod that has not changed.
@@ -38,7 +38,7 @@ const SYNC_PERIOD: u32 = 60;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// No Kubernetes node has room for it.
+    /// The pod is unschedulable.
     Pending,
     Starting,
     CannotStart,
@@ -46,13 +46,13 @@ pub enum Phase {
     Terminating,
 }
 
-/// What becomes of a resize in place.
+/// The simulated outcome of an in-place resize.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum InPlace {
-    /// By the API server.
+    /// The API server rejects the resize.
     #[default]
     Refused,
-    /// By the kubelet, for ever.
+    /// The kubelet defers the resize forever.
     Deferred,
     /// The kubelet changes the limit, but the node keeps its budget.
     IgnoredByNodes,
@@ -64,15 +64,15 @@ pub struct Pod {
     pub uid: String,
     pub revision: String,
     pub image: String,
-    /// Of the node's container, as the kubelet enforces them.
+    /// The resources of the node's container, as the kubelet enforces them.
     pub resources: Value,
-    /// In the pod's spec.
+    /// The resources in the pod's spec.
     pub accepted_resources: Value,
-    /// The setting with which its node started.
+    /// The `max_memory` setting that the node started with.
     pub max_memory: Option<u64>,
-    /// The presets with which its node started.
+    /// The presets that the node started with.
     pub environments: Option<Environments>,
-    /// The version of the nodes' Secret that it has mounted.
+    /// The mounted version of the nodes' Secret.
     pub secret: Option<Arc<Holder>>,
     /// Name of its volume claim.
     pub claim: Option<String>,
@@ -82,11 +82,11 @@ pub struct Pod {
     pub ticks: u32,
     pub since: i64,
     pub was_ready: bool,
-    /// It was ready at some time.
+    /// The pod has been ready at least once.
     pub has_served: bool,
     pub zone: Option<String>,
     pub refreshed: Option<String>,
-    /// Since when its Kubernetes node is lost, if it is. Nothing about the pod changes any more.
+    /// When the pod's Kubernetes node was lost. From then on the pod is frozen.
     pub lost: Option<i64>,
 }
 
@@ -105,13 +105,13 @@ pub fn memory_limit(resources: &Value) -> u64 {
 #[derive(Clone, Debug, Default)]
 pub struct Kubernetes {
     pub children: BTreeMap<Child, Value>,
-    /// Answers to the operator's writes.
+    /// The API server's responses to the operator's writes.
     pub stored: BTreeMap<Child, Arc<Value>>,
-    /// A webhook takes all images from this registry.
+    /// The registry to which a mutating webhook rewrites all images.
     pub mirror: Option<String>,
     pub pods: BTreeMap<u32, Pod>,
     pub evicted_by_users: BTreeMap<u32, String>,
-    /// Pods that no Kubernetes node has room for.
+    /// Pods that are unschedulable.
     pub without_room: BTreeSet<u32>,
     pub secrets: Secrets,
     /// By the ordinal of their pod.
@@ -120,7 +120,7 @@ pub struct Kubernetes {
     pub lost_volumes: BTreeSet<u32>,
     /// Pods whose volume was deleted.
     pub deleted_volumes: BTreeSet<u32>,
-    /// Bytes of the largest pod that Kubernetes has room for. None: any.
+    /// Memory of the largest schedulable pod, in bytes. `None`: unlimited.
     pub room: Option<u64>,
     pub in_place: InPlace,
     pub revisions: BTreeMap<String, Revision>,
@@ -139,7 +139,7 @@ impl Kubernetes {
         self.next
     }
 
-    /// The storage class enlarges a volume at once. None: the claim is gone.
+    /// Patches a claim, expanding its volume immediately. Returns `None` if the claim is gone.
     pub fn patch_claim(&mut self, name: &str, patch: &Value) -> Option<String> {
         let (ordinal, claim) = self.claims.iter_mut().find(|(_, claim)| claim.name == name)?;
         if let Some(size) = patch["spec"]["resources"]["requests"]["storage"].as_str() {
@@ -153,7 +153,7 @@ impl Kubernetes {
         Some(format!("{} volume {ordinal}", if is_removed { "release" } else { "own" }))
     }
 
-    /// None: the claim has been replaced.
+    /// Returns `None` if the claim has been replaced.
     pub fn delete_claim(&mut self, name: &str, uid: &str) -> Option<String> {
         let (&ordinal, _) = self.claims.iter().find(|(_, claim)| claim.name == name && claim.uid == uid)?;
         let is_used = self.pods.get(&ordinal).is_some_and(|pod| pod.claim.is_some() && pod.phase != Phase::Pending);
@@ -177,7 +177,7 @@ impl Kubernetes {
         Some(name)
     }
 
-    /// Server-side apply. False: the resource version is not the one observed.
+    /// Simulates server-side apply. Returns false on a resource version conflict.
     pub fn apply(&mut self, child: Child, manifest: &Value) -> bool {
         let old = self.children.get(&child).cloned();
         let given = manifest.pointer("/metadata/resourceVersion");
@@ -316,7 +316,7 @@ impl Kubernetes {
         self.room.is_some_and(|room| memory_limit(&pod.accepted_resources) > room)
     }
 
-    /// None: the pod has been replaced.
+    /// Returns `None` if the pod has been replaced.
     pub fn resize(&mut self, name: &str, uid: &str, resources: Value, annotation: &str) -> Option<String> {
         let ordinal = Self::ordinal(name);
         let pod = self.pods.get_mut(&ordinal).filter(|pod| pod.uid == uid)?;
@@ -327,7 +327,7 @@ impl Kubernetes {
         Some(format!("resize {ordinal}"))
     }
 
-    /// None: the pod has been replaced.
+    /// Returns `None` if the pod has been replaced.
     pub fn finish_resize(&mut self, name: &str, uid: &str, revision: &str) -> Option<String> {
         let ordinal = Self::ordinal(name);
         let pod = self.pods.get_mut(&ordinal).filter(|pod| pod.uid == uid)?;
@@ -397,7 +397,7 @@ impl Kubernetes {
         self.pods.iter().filter(|(_, pod)| pod.lost.is_some()).map(|(ordinal, _)| *ordinal).collect()
     }
 
-    /// As the nodes' own conditions tell.
+    /// Returns the Kubernetes nodes that are not ready, and since when.
     pub fn lost_nodes(&self) -> BTreeMap<String, Timestamp> {
         let lost =
             self.pods.iter().filter_map(|(ordinal, pod)| Some((ordinal, Timestamp::from_second(pod.lost?).ok()?)));

@@ -68,7 +68,6 @@ impl Dice {
     }
 }
 
-/// The world.
 #[derive(Clone, Debug)]
 pub struct World {
     pub cluster: CacheCluster,
@@ -85,7 +84,7 @@ pub struct World {
     pub zones: BTreeMap<String, String>,
     /// Sizes of the Kubernetes nodes, as far as the operator may read them.
     pub node_sizes: BTreeSet<Size>,
-    /// What the user's Secrets mean.
+    /// The facts derived from user-provided Secrets.
     pub credentials: Credentials,
     /// Events that say why a pod was not created.
     pub warnings: BTreeMap<Subject, Warning>,
@@ -286,7 +285,7 @@ impl World {
         (observed, decided)
     }
 
-    /// One reconcile; `at_most` steps are carried out before the operator dies.
+    /// Runs one reconcile, in which the operator dies after `at_most` steps.
     pub fn reconcile(&mut self, at_most: usize) -> Plan {
         let (observed, decided) = self.decide();
         self.apply(&observed, &decided, at_most);
@@ -312,7 +311,7 @@ impl World {
         }
     }
 
-    /// Carries out one step as the API server and the nodes would. False: a conflict.
+    /// Executes one step as the API server and the nodes would. Returns false on a conflict.
     fn step(&mut self, step: &Step) -> bool {
         let text = match step {
             Step::Kubernetes(write) => self.write(write),
@@ -323,7 +322,7 @@ impl World {
         is_done
     }
 
-    /// None: a conflict.
+    /// Returns `None` on a conflict.
     fn write(&mut self, write: &KubernetesWrite) -> Option<String> {
         let text = match write {
             KubernetesWrite::WriteSecret { change, resource_version } => {
@@ -414,7 +413,7 @@ impl World {
         }
     }
 
-    /// The world moves on by a second.
+    /// Advances the simulation by one second.
     pub fn tick(&mut self) {
         self.now += 1;
         self.kubernetes.tick(self.now, &mut self.nodes);
@@ -428,14 +427,14 @@ impl World {
         }
     }
 
-    /// Until the operator has carried out this step.
+    /// Runs until the operator has executed this step.
     pub fn run_until(&mut self, step: &str) {
         while !self.story.iter().any(|done| done == step) {
             self.run(1);
         }
     }
 
-    /// Until the operator is at rest for ten seconds.
+    /// Runs until the operator has been idle for ten seconds.
     pub fn run_until_rest(&mut self, most: usize) {
         let mut quiet = 0;
         for _ in 0..most {
@@ -459,7 +458,7 @@ impl World {
         );
     }
 
-    /// What must hold of a cluster at rest.
+    /// Asserts the invariants of a cluster in steady state.
     pub fn assert_healthy(&self) {
         let replicas = self.observe().kubernetes.desired_replicas();
         let (_, decided) = self.decide();

@@ -23,7 +23,7 @@ const REJOIN_TIMEOUT: u32 = 60;
 
 #[derive(Clone, Debug)]
 pub struct Member {
-    /// Differs for each run of its process.
+    /// Unique per incarnation of the member.
     pub generation: u64,
     pub state: MemberState,
     pub leaving: Option<Intent>,
@@ -47,22 +47,22 @@ pub struct Nodes {
     pub crashed: BTreeSet<u32>,
     /// Bytes of one copy of one partition.
     pub weight: u64,
-    /// Clients write so much that the entries always take all the memory there is.
+    /// Simulates a write load that always fills all available memory.
     pub is_kept_full: bool,
     /// Entries were evicted because the nodes had too little memory.
     pub has_evicted: bool,
-    /// What all of them report.
+    /// The value that all nodes report.
     pub partitions_moving: u32,
     pub problems: Vec<mizuya_wire::admin::Problem>,
-    /// What all of them report of the user's Secrets.
+    /// The fingerprint of the user-provided Secrets that all nodes report.
     pub credentials: Vec<u8>,
-    /// The settings that all of them use.
+    /// The settings revision that all nodes report.
     pub settings_revision: String,
     /// The share of reads that miss, by the number of nodes. None: nobody reads.
     pub miss_ratio: Option<fn(u32) -> f64>,
     /// The share of the entries that have `evictLast`.
     pub protected_percent: u64,
-    /// By how much they report their budgets as cut.
+    /// The reduction of their budgets that the nodes report.
     pub budget_cut_percent: u64,
     /// Zone of all members.
     pub zone: String,
@@ -117,7 +117,7 @@ impl Nodes {
         }
     }
 
-    /// The operator says that a run has certainly ended.
+    /// Handles the operator's report that an incarnation has exited, and checks that it is true.
     pub fn report_ended(&self, run: Run) -> String {
         let member = &self.members[&run.member];
         assert!(!member.running || member.generation != run.generation, "{run:?} runs");
@@ -333,7 +333,7 @@ impl Nodes {
         Totals { keys: bytes / ENTRY_BYTES, bytes, max_bytes, budget_bytes, protected_bytes, ..Totals::default() }
     }
 
-    /// Real nodes have none while the topology changes.
+    /// Returns the sizing windows. Like real nodes, it reports none while the topology changes.
     fn windows(&self) -> Vec<mizuya_wire::admin::SizingWindow> {
         let is_stable = self.members.values().all(|member| member.state == MemberState::Active);
         let window = self

@@ -17,9 +17,9 @@ use mizuya_pki::{CA_CERTIFICATE, CERTIFICATE, Certificate, Files, GOSSIP_KEY, NO
 pub struct Holder {
     pub fingerprint: Vec<u8>,
     pub certificate: Certificate,
-    /// The CAs that it trusts, as PEM. The first one has issued its certificate.
+    /// The trusted CAs, as PEM. The first has issued the holder's certificate.
     pub authorities: Vec<String>,
-    /// The first one encrypts, and all decrypt.
+    /// The first key encrypts, and all keys decrypt.
     pub gossip_keys: Vec<gossip::Key>,
 }
 
