@@ -16,7 +16,7 @@ pub struct Authority {
     certificate: Certificate,
 }
 
-/// The holder of a certificate, which it can use both as a server and as a client.
+/// The subject of a certificate that is valid for both server and client authentication.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Subject {
     pub common_name: &'static str,

@@ -1,4 +1,4 @@
-//! The fields of an X.509 certificate that decisions depend on.
+//! Parses the X.509 fields that the operator and the nodes need.
 
 use std::time::Duration;
 
@@ -7,18 +7,18 @@ use x509_parser::{extensions::GeneralName, pem::Pem};
 
 use crate::Error;
 
-/// Certificates are valid from this long before they were issued, for machines whose clock is behind.
+/// Certificates are backdated by this much, to tolerate clock skew.
 pub(crate) const CLOCK_SKEW: Duration = Duration::from_hours(24);
 
 /// A parsed certificate. Its signature was not verified.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Certificate {
-    /// Exact only if an [`Authority`](crate::Authority) has issued it.
+    /// `notBefore` plus the backdating. Exact only for certificates from an [`Authority`](crate::Authority).
     pub issued_at: i64,
     pub expires_at: i64,
     /// DNS names.
     pub names: Vec<String>,
-    /// The whole certificate.
+    /// The whole certificate in PEM format.
     pub pem: String,
     pub(crate) public_key: Vec<u8>,
     subject: String,
@@ -26,12 +26,12 @@ pub struct Certificate {
 }
 
 impl Certificate {
-    /// Parses the first certificate of a PEM file. Errors call the file `name`.
+    /// Parses the first certificate of a PEM file. `name` is the file's name in errors.
     pub fn first(text: &[u8], name: &'static str) -> Result<Self, Error> {
         Ok(Self::all(text, name)?.swap_remove(0))
     }
 
-    /// Parses all certificates of a PEM file, which must have at least one. Errors call the file `name`.
+    /// Parses all certificates of a PEM file, which must have at least one. `name` is the file's name in errors.
     pub fn all(text: &[u8], name: &'static str) -> Result<Vec<Self>, Error> {
         let blocks = Pem::iter_from_buffer(text).map_while(Result::ok).filter(|block| block.label == "CERTIFICATE");
         let all: Option<Vec<Self>> = blocks.map(|block| Self::parse(&block)).collect();
@@ -58,7 +58,7 @@ impl Certificate {
         })
     }
 
-    /// Compares the issuer's name with the CA's.
+    /// Whether the issuer's name matches the CA's subject. The signature is not verified.
     pub fn is_issued_by(&self, authority: &Self) -> bool {
         self.issuer == authority.subject
     }

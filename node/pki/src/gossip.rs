@@ -11,7 +11,7 @@ pub fn generate() -> Key {
     rand::random()
 }
 
-/// Returns at least one key.
+/// Parses the file. Fails unless it has at least one key.
 pub fn parse(text: &[u8]) -> Result<Vec<Key>, Error> {
     let lines = text.split(u8::is_ascii_whitespace).filter(|line| !line.is_empty());
     let keys: Option<Vec<Key>> = lines.map(|line| STANDARD.decode(line).ok()?.try_into().ok()).collect();

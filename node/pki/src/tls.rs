@@ -58,13 +58,13 @@ pub fn client(authorities: &[u8]) -> Result<ClientConfig, Error> {
     Ok(client_builder()?.with_root_certificates(roots(authorities)?).with_no_client_auth())
 }
 
-/// Configures a client that accepts any server: the connection is encrypted, but may lead to anybody.
+/// Configures a client that accepts any server: the connection is encrypted, but not authenticated.
 pub fn unverified_client() -> Result<ClientConfig, Error> {
     let verifier = Arc::new(Unverified(provider()));
     Ok(client_builder()?.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth())
 }
 
-/// The cryptography of all configurations here.
+/// Returns the crypto provider that all configurations use.
 pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(ring::default_provider())
 }
