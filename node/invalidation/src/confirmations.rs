@@ -1,5 +1,5 @@
-//! Tells every node which loaded keys are refused, and up to which reading of its clock all changes have invalidated their keys
-//! (rule G11, maximum age). Each node is called on its own, so a node that hangs delays no other.
+//! Tells every node which loaded tables are refused, and up to which reading of its own clock all changes have been
+//! invalidated (rule G11, maximum age). Nodes are called independently, so a hung node delays no other.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,11 +27,12 @@ use tokio::{
 
 use super::nodes::Nodes;
 
-/// Between DNS lookups of the nodes. A node whose call has failed is called again after the next lookup.
+/// Interval between DNS lookups of the nodes. A node whose call has failed is retried after the next lookup.
 const LOOKUP_INTERVAL: Duration = Duration::from_secs(1);
-/// A little less than the time between two marks, so that each mark vouches for a recent reading.
+/// Interval between clock readings. Slightly shorter than the mark interval, so that each mark confirms a recent
+/// reading.
 const READING_INTERVAL: Duration = Duration::from_millis(200);
-/// Between calls if there are no marks. Nodes that have just started learn of refused keys this way.
+/// Interval between calls without marks, so that newly started nodes learn which tables are refused.
 const REFUSAL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The newest clock reading of each node.
@@ -46,13 +47,13 @@ struct News {
 
 #[derive(Default)]
 pub(crate) struct Confirmations {
-    /// None until the tables are checked: an earlier call would lift the refusals that nodes know.
+    /// `None` until the tables are checked, because an earlier call would clear the refusals that nodes know.
     news: watch::Sender<Option<News>>,
     readings: Mutex<Readings>,
 }
 
 impl Confirmations {
-    /// Announces the result of the table checks. Readings that were confirmed for other tables don't hold for these.
+    /// Announces the result of the table checks. Clears the confirmed readings, which applied to the previous tables.
     pub(crate) fn set_tables(&self, covered: Vec<CoveredRows>, refused: Vec<Problem>) {
         self.news.send_replace(Some(News { confirmed: Readings::new(), covered, refused }));
     }
@@ -87,7 +88,7 @@ impl Confirmations {
         loop {
             tokio::select! {
                 Some(found) = lookups.next() => {
-                    // While DNS fails, the former addresses are the best guess.
+                    // If DNS fails, keep the previous addresses.
                     known = found.unwrap_or(known);
                     calls.extend(known.iter().copied().filter(|address| called.insert(*address)).map(&call));
                 }

@@ -1,4 +1,4 @@
-//! Connections to PostgreSQL, and what has to be there before changes can be read.
+//! Replication connections to PostgreSQL, and the setup of the publication and the slot.
 
 use std::{collections::BTreeMap, str::FromStr, time::Duration};
 
@@ -11,13 +11,14 @@ use tokio::{io::copy_bidirectional, net::TcpListener};
 
 use super::row_changes::{Column, check};
 
-/// Events that wait here. Each may have a whole row, of at most this many bytes.
+/// Capacity of the event buffer. Each event may hold a whole row of up to `MAX_ROW` bytes.
 const BUFFERED_EVENTS: usize = 4;
 const MAX_ROW: usize = 32 << 20;
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// SQL: whether the column `a` is in the replica identity of the table `c`. Partitions have identities of their own, which are their
-/// primary keys by default. A deferrable primary key is no identity: publishing its table would make every `UPDATE` fail.
+/// SQL: whether the column `a` is in the replica identity of the table `c`. Partitions have identities of their own,
+/// which are their primary keys by default. A deferrable primary key is no identity: publishing its table would make
+/// every `UPDATE` fail.
 pub(crate) const IS_IDENTITY: &str = "c.relkind <> 'p' AND c.relreplident = 'f' OR EXISTS (SELECT FROM pg_index i
     WHERE i.indrelid = c.oid AND i.indimmediate AND a.attnum = ANY (i.indkey[0:i.indnkeyatts - 1])
     AND CASE WHEN c.relkind = 'p' OR c.relreplident = 'd' THEN i.indisprimary
@@ -37,8 +38,8 @@ pub(crate) async fn connect(database: &Database, settings: &Settings) -> Result<
     Ok(ReplicationClient::connect_gated(config).await?)
 }
 
-/// Connects to the server, and relays between that connection and the returned local port. The client library has no TLS that fits
-/// static programs.
+/// Connects to the server, and proxies that connection to the returned local port. The replication client has no TLS
+/// support that works in static binaries.
 async fn relay(database: &Database) -> Result<u16> {
     let mut server = database.open().await?;
     let listener = TcpListener::bind("127.0.0.1:0").await?;
@@ -46,24 +47,25 @@ async fn relay(database: &Database) -> Result<u16> {
     tokio::spawn(async move {
         if let Ok((mut client, _)) = listener.accept().await {
             drop(listener);
-            // Either side notices that the connection has ended.
+            // Both ends notice a closed connection themselves.
             let _ = copy_bidirectional(&mut client, &mut server).await;
         }
     });
     Ok(port)
 }
 
-/// What [`prepare`] has found.
+/// The result of [`prepare`].
 pub(crate) struct Prepared {
     /// By the table's object id.
     pub(crate) tables: BTreeMap<u32, Table>,
-    /// No slot has kept the changes so far. All keys have to end before [`keep_slot`].
+    /// The slot is new, so earlier changes were missed. All keys must be invalidated before [`keep_slot`].
     pub(crate) is_new: bool,
-    /// There was one, and PostgreSQL has given it up.
+    /// A previous slot existed, but PostgreSQL has invalidated it.
     pub(crate) was_lost: bool,
 }
 
-/// The slot that has every change since all keys of these tables have ended. Other tables or keys need another one.
+/// Returns the slot name for these settings. It includes a hash of the tables and templates, because changing those
+/// needs a full invalidation and a new slot.
 pub(crate) fn slot_of(settings: &Settings) -> String {
     let tags = |table: &Table| table.tags.iter().map(|tag| format!("tag {tag}")).collect::<Vec<_>>();
     let keys = |table: &Table| table.keys.iter().map(ToString::to_string).chain(tags(table)).collect::<Vec<_>>();
@@ -72,12 +74,14 @@ pub(crate) fn slot_of(settings: &Settings) -> String {
     format!("{}_{hash:08x}", settings.slot)
 }
 
-/// All slots of a cache: names have lower-case letters, digits and `_` only.
+/// Returns the SQL that selects all slots of a cache. Interpolation is safe, because slot names have only lower-case
+/// letters, digits and `_`.
 fn slots_of(settings: &Settings) -> String {
     format!("pg_replication_slots WHERE slot_name ~ '^{}_[0-9a-f]{{8}}(_new)?$'", settings.slot)
 }
 
-/// Checks the server and the tables, and creates the publication and the slot if they are missing. Errors say how to fix it.
+/// Checks the server and the tables, and creates the publication and the slot if they are missing. Errors say how to
+/// fix it.
 pub(crate) async fn prepare(client: &mut ReplicationClient, settings: &Settings) -> Result<Prepared> {
     if text(client, "SHOW wal_level").await? != "logical" {
         bail!("PostgreSQL does not record row changes; run: ALTER SYSTEM SET wal_level = logical, and restart it");
@@ -109,14 +113,15 @@ pub(crate) async fn prepare(client: &mut ReplicationClient, settings: &Settings)
     Ok(Prepared { tables, is_new, was_lost })
 }
 
-/// All keys have ended since the slot was created. If that was interrupted, it begins again with another slot.
+/// Gives the new slot its final name, once all keys have been invalidated. After a crash before this point, the next
+/// start repeats the full invalidation.
 pub(crate) async fn keep_slot(client: &mut ReplicationClient, settings: &Settings) -> Result<()> {
     let slot = slot_of(settings);
     rows(client, &format!("SELECT pg_copy_logical_replication_slot('{slot}_new', '{slot}')")).await?;
     forget(client, settings, &slot).await
 }
 
-/// Drops all slots of the cache but one, so that PostgreSQL forgets changes that nobody will read. Those in use stay.
+/// Drops the cache's inactive slots except `but`, so that PostgreSQL does not retain WAL that nobody will read.
 async fn forget(client: &mut ReplicationClient, settings: &Settings, but: &str) -> Result<()> {
     let slots = slots_of(settings);
     rows(
@@ -127,12 +132,12 @@ async fn forget(client: &mut ReplicationClient, settings: &Settings, but: &str) 
     Ok(())
 }
 
-/// Drops all slots of the cache that nobody uses.
+/// Drops all inactive slots of the cache.
 pub(crate) async fn drop_slots(database: &Database, settings: &Settings) -> Result<()> {
     forget(&mut connect(database, settings).await?, settings, "").await
 }
 
-/// Returns the table's object id, and its name as SQL needs it.
+/// Validates a table, and returns its object ID and its SQL name.
 async fn check_table(client: &mut ReplicationClient, table: &Table) -> Result<(u32, String)> {
     let name = &table.name;
     let query = format!(
@@ -170,7 +175,7 @@ async fn publish(client: &mut ReplicationClient, settings: &Settings, tables: &B
     let all = missing.join(", ");
     let mut changes = Vec::new();
     if found.is_none() {
-        // There is no table if all of `spec.loads` are refused.
+        // The list is empty if all tables of `spec.loads` are refused.
         let tables = if missing.is_empty() { String::new() } else { format!("FOR TABLE {all} ") };
         changes.push(format!("CREATE PUBLICATION \"{name}\" {tables}WITH (publish_via_partition_root = true)"));
     } else {
@@ -180,7 +185,7 @@ async fn publish(client: &mut ReplicationClient, settings: &Settings, tables: &B
         changes.extend((!missing.is_empty()).then(|| format!("ALTER PUBLICATION \"{name}\" ADD TABLE {all}")));
     }
     if !changes.is_empty() {
-        // What has changed in these tables so far is not in the slot.
+        // The existing slot lacks the past changes of these tables, so start over.
         forget(client, settings, "").await?;
         if !text(client, &format!("SELECT slot_name FROM {}", slots_of(settings))).await?.is_empty() {
             bail!("a former connection still reads from the replication slot");
@@ -203,7 +208,7 @@ pub(crate) async fn rows(client: &mut ReplicationClient, query: &str) -> Result<
     Ok(found.into_iter().map(|row| row.into_iter().map(value).collect()).collect())
 }
 
-/// The server's own words, and how to fix what they mean.
+/// Converts a server error, and appends the fix for known causes.
 pub(crate) fn explained(error: &PgWireError) -> anyhow::Error {
     let text = error.to_string();
     let fix = if text.contains("WAL sender") || text.contains("walsender") {

@@ -1,4 +1,4 @@
-//! Health for the kubelet, metrics for Prometheus.
+//! Health checks and Prometheus metrics of the invalidation pod.
 
 use std::{
     net::SocketAddr,
@@ -24,14 +24,14 @@ use tokio_util::sync::CancellationToken;
 /// PostgreSQL counts time from the year 2000.
 const POSTGRES_EPOCH: Duration = Duration::from_hours(10_957 * 24);
 
-/// What this process does, for people and Prometheus.
+/// The metrics and readiness of this process.
 pub(crate) struct Progress {
     registry: Registry,
     pub(crate) changes: Counter,
     pub(crate) keys: Counter,
     pub(crate) gaps: Counter,
     delay: Gauge<f64, AtomicU64>,
-    /// Why changes are not read now.
+    /// Why the change stream is not being read, if it isn't.
     problem: Mutex<Option<String>>,
 }
 
@@ -55,7 +55,7 @@ impl Progress {
         *self.problem.lock().unwrap_or_else(PoisonError::into_inner) = problem;
     }
 
-    /// The keys of a transaction have ended.
+    /// Records the delay between a transaction's commit and the invalidation of its keys.
     pub(crate) fn committed(&self, commit_micros: i64) {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let committed = POSTGRES_EPOCH + Duration::from_micros(commit_micros.max(0) as u64);
@@ -83,7 +83,7 @@ async fn ready(State(progress): State<Arc<Progress>>) -> (StatusCode, String) {
 
 async fn metrics(State(progress): State<Arc<Progress>>) -> ([(header::HeaderName, &'static str); 1], String) {
     let mut text = String::new();
-    // A string takes everything.
+    // Writing to a string can't fail.
     let _ = encode(&mut text, &progress.registry);
     ([(header::CONTENT_TYPE, "application/openmetrics-text; version=1.0.0; charset=utf-8")], text)
 }

@@ -1,12 +1,13 @@
 //! Invalidates keys when rows change in PostgreSQL: `mizuya-node invalidate`.
 //!
-//! PostgreSQL sends what was committed, in order, from a replication slot ([`database`], [`reader`]). Templates turn the rows into keys
-//! ([`row_changes`]). These wait ([`transactions`]) until everybody can see their changes ([`visibility`]), and the nodes end their
-//! values ([`nodes`]). Only then PostgreSQL is told that the changes are done, so a crash repeats some and misses none. When the slot is
-//! new, changes may have been missed, and all keys of the templates end.
+//! PostgreSQL streams committed changes in order from a logical replication slot ([`database`], [`reader`]). Templates
+//! map the rows to keys ([`row_changes`]). The keys are held back ([`transactions`]) until their changes are visible to
+//! other sessions ([`visibility`]), and are then invalidated on the nodes ([`nodes`]). Only then is the position
+//! acknowledged to PostgreSQL, so delivery is at least once. With a new slot, changes may have been missed, so all keys
+//! of the templates are invalidated.
 //!
-//! Tables whose rows the nodes load are checked first ([`loaded_tables`]). For `loads.maxAge`, [`marks`] measure how far the stream has
-//! come, and [`confirmations`] tell the nodes.
+//! Tables whose rows the nodes load are checked first ([`loaded_tables`]). For `loads.maxAge`, [`marks`] are watermarks
+//! that measure the stream's progress, and [`confirmations`] reports that progress to the nodes.
 
 mod confirmations;
 mod database;
@@ -51,13 +52,13 @@ use self::{
     visibility::Observer,
 };
 
-/// Between two looks at the settings.
+/// Interval between checks for changed settings.
 const SETTINGS_INTERVAL: Duration = Duration::from_secs(5);
-/// After an error.
+/// Backoff after an error.
 const PAUSE: Duration = Duration::from_secs(2);
-/// Problems of a moment, such as a restart of the database, are not reported.
+/// Errors that end sooner, such as during a database restart, are not reported.
 const REPORT_AFTER: Duration = Duration::from_secs(10);
-/// Of dropping a slot.
+/// Number of attempts to drop the slots.
 const ATTEMPTS: u32 = 5;
 
 /// Runs until SIGTERM.
@@ -86,7 +87,7 @@ pub async fn run(settings_file: PathBuf, http_addr: SocketAddr) -> Result<()> {
     Ok(())
 }
 
-/// Nobody will read the changes any more, so PostgreSQL must not keep them.
+/// Drops the cache's replication slots, so that PostgreSQL stops retaining WAL for it.
 async fn forget_changes(settings: &Settings) -> Result<()> {
     tracing::info!(slot = settings.slot, "the cache is gone; dropping its replication slots");
     let database = Database::read(Path::new(&settings.database_dir))?;
@@ -121,7 +122,8 @@ fn read(file: &Path) -> Result<Settings> {
     Ok(settings)
 }
 
-/// Works with the settings and the database's address until they change. Returns only if they can't be used.
+/// Streams changes, and restarts whenever the settings or the database's address change. Returns only if those are
+/// unusable.
 async fn until_change(file: &Path, progress: &Arc<Progress>) -> anyhow::Error {
     loop {
         let read = || -> Result<_> {
@@ -152,7 +154,7 @@ async fn until_change(file: &Path, progress: &Arc<Progress>) -> anyhow::Error {
         };
         tracing::info!("the settings have changed");
         if has_moved {
-            // The stream has to end first.
+            // Wait for the stream to close, because an active slot can't be dropped.
             sleep(PAUSE).await;
             if let Err(error) = drop_slots(&database, &settings).await {
                 tracing::warn!("the former replication slot remains: {error:#}");
@@ -161,18 +163,18 @@ async fn until_change(file: &Path, progress: &Arc<Progress>) -> anyhow::Error {
     }
 }
 
-/// What is known of earlier attempts to read changes.
+/// State that is kept across reconnects.
 #[derive(Default)]
 struct History {
     has_read: bool,
     failing_since: Option<Instant>,
-    /// A row is too long to be read. PostgreSQL would send it again and again.
+    /// A row is too large to read, and PostgreSQL would resend it forever. The slot must be dropped.
     is_stuck: bool,
     /// A loaded table has changed in a way that the stream does not report, so its cached rows may be wrong.
     tables_changed: bool,
 }
 
-/// Begins again after each error, and reports one that stays.
+/// Restarts the stream after each error, and reports errors that persist.
 async fn keep_reading(database: &Database, pipeline: Pipeline<'_>) {
     let Pipeline { settings, nodes, progress, .. } = pipeline;
     let mut history = History::default();
@@ -208,7 +210,8 @@ async fn read_changes(database: &Database, pipeline: Pipeline<'_>, history: &mut
     observer.require_same_server(&mut client).await?;
     let prepared = prepare(&mut client, settings).await?;
     if prepared.is_new || history.tables_changed {
-        // What is committed from now on is in the slot. Of earlier changes nobody knows, and some may not be visible yet.
+        // The slot has all later commits. Earlier ones are unknown and may not be visible yet, so wait for them and
+        // invalidate everything.
         observer.wait_for_commits(settings).await?;
         let mut ended = Ended::default();
         settings.tables.iter().for_each(|table| ended.add_all(table));

@@ -1,6 +1,7 @@
 //! Checks that the change stream reports every change of the rows that nodes load (rule G4, no SQL).
 //!
-//! A table that fails a check is refused: nodes answer reads of its keys with an error, and all other tables stay in the stream.
+//! A table that fails a check is refused: nodes answer reads of its keys with an error, and all other tables stay in
+//! the stream.
 
 use anyhow::{Context, Result};
 use mizuya_wire::{
@@ -13,9 +14,10 @@ use pgwire_replication::ReplicationClient;
 use super::database::{IS_IDENTITY, quoted, rows};
 
 struct Check {
-    /// SQL about the table `c`, its key column `a`, the publication `p`, and `tree`, which has the table and its descendants.
+    /// An SQL condition on the table `c`, its key column `a`, the publication `p`, and `tree`: the table with its
+    /// descendants.
     fails_if: &'static str,
-    /// Follows the table's name. `TABLE_NAME`, `KEY_COLUMN` and `PUBLICATION_NAME` are replaced.
+    /// The message, which follows the table's name. `TABLE_NAME`, `KEY_COLUMN` and `PUBLICATION_NAME` are substituted.
     message: &'static str,
 }
 
@@ -67,9 +69,9 @@ const CHECKS: [Check; 10] = [
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Verdict {
-    /// The object id changes when another table takes the name.
+    /// `id` is the object ID, which changes if another table takes over the name.
     Accepted { id: String, is_published: bool },
-    /// Follows the table's name, and names the fix.
+    /// The reason and its fix, to follow the table's name.
     Refused(String),
 }
 
@@ -78,7 +80,7 @@ enum Verdict {
 pub(crate) struct Verdicts(Vec<(LoadedTable, Verdict)>);
 
 impl Verdicts {
-    /// Reads only the catalog, so no lock on a table delays it.
+    /// Checks all loaded tables. Reads only the catalog, so table locks don't block it.
     pub(crate) async fn check(session: &mut ReplicationClient, settings: &Settings) -> Result<Self> {
         let mut verdicts = Vec::new();
         for load in &settings.loads {

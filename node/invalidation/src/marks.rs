@@ -1,8 +1,8 @@
-//! Marks that were committed and have not come through the change stream yet (rule G11, maximum age). No IO.
+//! Tracks marks that were committed but have not come through the change stream yet (rule G11, maximum age). No IO.
 //!
-//! A mark is a transaction that only writes a message to PostgreSQL's log. It is committed after the nodes' clocks were read, so every
-//! change that was visible at those readings is before it in the log. Marks are recognized by their position, which no other user of
-//! the database can forge, and not by their text.
+//! A mark is a watermark: a transaction that only writes a message to the WAL. It is committed after the nodes' clocks
+//! were read, so every change that was visible at those readings precedes it in the WAL. Marks are identified by their
+//! LSN rather than their text, so other users of the database can't forge them.
 
 use std::{collections::VecDeque, time::Duration};
 
@@ -16,7 +16,7 @@ const INTERVAL: Duration = Duration::from_millis(250);
 const MAX_PENDING: usize = 64;
 
 pub(crate) struct Marks {
-    /// The oldest first.
+    /// Oldest first.
     pending: VecDeque<(Lsn, Readings)>,
     next: Instant,
 }

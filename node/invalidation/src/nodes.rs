@@ -1,4 +1,4 @@
-//! Tells the cache nodes which keys have changed, over their admin service.
+//! Sends invalidations to the cache nodes, over their admin service.
 
 use std::{collections::BTreeSet, path::PathBuf, time::Duration};
 
@@ -19,11 +19,12 @@ use tonic::transport::{Channel, Endpoint};
 use super::row_changes::Ended;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Longer than a node takes to answer if a copy is silent.
+/// Longer than a node takes to answer when a replica is unresponsive.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a call is repeated before the change stream begins again.
+/// How long a call is retried before the change stream is restarted.
 const RETRY_LIMIT: Duration = Duration::from_secs(20);
-/// More prefixes and tags are replaced by fewer that include them: each concerns every partition.
+/// Maximum number of prefixes and tags per call, each of which touches every partition. Above it, they are widened to
+/// fewer.
 const MOST_FOR_ALL_PARTITIONS: usize = 200;
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(200);
 
@@ -31,9 +32,9 @@ const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(200);
 pub(crate) struct Nodes {
     name: String,
     port: u16,
-    /// Read for each connection, because certificates are renewed.
+    /// Read for each connection, to pick up renewed certificates.
     security_dir: PathBuf,
-    /// To one of them, until it fails.
+    /// A connection to one node, reused until it fails.
     connection: Mutex<Option<AdminClient<Channel>>>,
 }
 
@@ -43,7 +44,7 @@ impl Nodes {
         Self { name: settings.nodes.clone(), port: settings.peer_port, security_dir, connection: Mutex::default() }
     }
 
-    /// Returns when the copies of these keys know that they have ended.
+    /// Invalidates keys, prefixes and tags. Returns once the replicas have the invalidation too.
     pub(crate) async fn invalidate(&self, ended: Ended) -> Result<()> {
         let (prefixes, shorter): (Vec<_>, BTreeSet<_>) = ended.prefixes.into_iter().unzip();
         let mut request = InvalidateRequest {
@@ -112,7 +113,7 @@ impl Nodes {
         Ok(AdminClient::new(endpoint.connect().await.with_context(|| format!("cannot connect to {address}"))?))
     }
 
-    /// Lets all nodes report a problem, so that the CacheCluster shows it.
+    /// Sends a problem to all nodes, so that it appears in the CacheCluster's status.
     pub(crate) async fn report(&self, problem: Problem) {
         for address in self.addresses().await.unwrap_or_default() {
             let request = InvalidateRequest { problems: vec![problem.clone()], ..InvalidateRequest::default() };

@@ -1,5 +1,5 @@
-//! Reads the change stream, and tells the nodes what has changed as soon as everybody can see it (rule R6, visible
-//! changes).
+//! Reads the change stream, and invalidates each change's keys as soon as it is visible to other sessions (rule R6,
+//! visible changes).
 
 use std::time::Duration;
 
@@ -23,15 +23,16 @@ use super::{
     visibility::{Commits, Observer},
 };
 
-/// Between two looks at transactions that nobody sees yet. The time grows while none becomes visible.
+/// Bounds of the backoff between visibility checks, which grows while no transaction becomes visible.
 const RETRY_INTERVAL: Duration = Duration::from_millis(1);
 const LONGEST_RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// The second session is used at least so often, and a problem is reported again, because the status has it for a minute only.
+/// Interval at which the second session is kept alive and problems are reported again. Nodes keep a problem for only a
+/// minute.
 const CHECK_INTERVAL: Duration = Duration::from_secs(20);
-/// Between two checks of the loaded tables. The stream does not report `ALTER TABLE`.
+/// Interval between checks of the loaded tables. The stream does not report `ALTER TABLE`.
 const TABLES_INTERVAL: Duration = Duration::from_secs(5);
 
-/// What the stream says next, or how it has ended.
+/// The next event of the stream, or its end.
 pub(crate) type Event = pgwire_replication::Result<Option<ReplicationEvent>>;
 
 /// Everything that outlives a connection to the database.
@@ -53,10 +54,10 @@ pub(crate) struct Reader<'a> {
     client: ReplicationClient,
     observer: Observer,
     changes: RowChanges,
-    /// The transaction that is arriving.
+    /// The transaction that is currently being received.
     open: Option<Transaction>,
     waiting: Transactions,
-    /// Up to here everything has arrived.
+    /// The LSN up to which everything has been received.
     received: Option<Lsn>,
     retry_interval: Duration,
     looked: Option<Instant>,
@@ -67,7 +68,7 @@ pub(crate) struct Reader<'a> {
 struct LoadsWatch {
     /// None without `loads.maxAge`.
     marks: Option<Marks>,
-    /// As they were when the stream began.
+    /// The table checks from the start of the stream.
     verdicts: Verdicts,
     next_check: Instant,
 }
@@ -96,7 +97,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The next event. What has arrived before is told to the nodes while nothing more comes.
+    /// Returns the next event. Whenever the stream is idle, first invalidates the keys received so far.
     pub(crate) async fn next(&mut self) -> Result<Event> {
         loop {
             if !self.waiting.is_full()
@@ -119,23 +120,23 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// An event that has arrived already.
+    /// Returns an event that is already buffered, without waiting.
     async fn next_at_once(&mut self) -> Option<Event> {
         for _ in 0..2 {
-            // When the stream has ended, the reason must be awaited.
+            // Once the stream has ended, its final result must be awaited.
             if !self.client.is_running() {
                 return None;
             }
             if let Some(event) = self.client.recv().now_or_never() {
                 return Some(event);
             }
-            // The client reads from its socket in a task of its own.
+            // Let the client's socket task run.
             yield_now().await;
         }
         None
     }
 
-    /// Returns whether there is so much that the nodes should be told before more is read.
+    /// Processes an event. Returns whether a batch is full, and should be flushed before reading on.
     pub(crate) fn receive(&mut self, event: ReplicationEvent) -> Result<bool> {
         match event {
             ReplicationEvent::Begin { xid, final_lsn, commit_time_micros } => {
@@ -161,14 +162,14 @@ impl<'a> Reader<'a> {
                 self.received = Some(end_lsn);
                 return Ok(self.waiting.has_batch());
             }
-            // Other tables have changed.
+            // Only other tables have changed, so just advance the position.
             ReplicationEvent::KeepAlive { wal_end, .. } if self.open.is_none() => self.received = Some(wal_end),
             _ => {}
         }
         Ok(false)
     }
 
-    /// Tells the nodes what is visible. Only what they know of is confirmed to PostgreSQL.
+    /// Invalidates the keys of visible transactions, and acknowledges to PostgreSQL only what the nodes have received.
     pub(crate) async fn end_values(&mut self) -> Result<()> {
         let Pipeline { settings, nodes, confirmations, progress } = self.pipeline;
         // Taken before the snapshot, which therefore sees everything that was visible at these readings.
@@ -185,8 +186,9 @@ impl<'a> Reader<'a> {
                 progress.committed(batch.committed_at);
                 self.retry_interval = RETRY_INTERVAL;
             }
-            // If the stream counts as a synchronous standby, a commit is acknowledged before it is visible, and its keys are invalidated
-            // again afterwards. A restart would lose that second invalidation, so no age is confirmed in this case.
+            // If the stream counts as a synchronous standby, a commit is acknowledged before it is visible, and its
+            // keys are invalidated again afterwards. A restart would lose that second invalidation, so no age is
+            // confirmed in this case.
             if let Some(readings) = marked.filter(|_| view.commits == Commits::AreIndependent) {
                 confirmations.confirm(readings);
             }

@@ -1,4 +1,4 @@
-//! Which keys a database's change stream says have changed. No IO.
+//! Maps the messages of the change stream to the keys to invalidate. No IO.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,14 +7,14 @@ use bytes::Bytes;
 use mizuya_wire::invalidation::{EVERY_TAG, KeyTemplate, MAX_PREFIX, Table};
 use pg_walstream::protocol::{ColumnData, LogicalReplicationMessage as Message, LogicalReplicationParser, TupleData};
 
-/// Of `pgoutput`: whole transactions, after they were committed.
+/// Version of the `pgoutput` protocol. Version 1 sends whole transactions after their commit.
 const PROTOCOL: u32 = 1;
 
-/// Keys whose values have ended, and prefixes and tags of such keys.
+/// The keys, prefixes and tags to invalidate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Ended {
     pub(crate) keys: BTreeSet<Vec<u8>>,
-    /// Each with a shorter one that includes it: nodes don't accept many at a time.
+    /// Maps each prefix to a shorter one that covers it, as a fallback when there are too many.
     pub(crate) prefixes: BTreeMap<Vec<u8>, Vec<u8>>,
     pub(crate) tags: BTreeSet<Vec<u8>>,
 }
@@ -34,7 +34,7 @@ impl Ended {
         self.tags.extend(other.tags);
     }
 
-    /// All keys that depend on this table.
+    /// Adds all keys that depend on a table.
     pub(crate) fn add_all(&mut self, table: &Table) {
         let prefixes = table.keys.iter().map(|template| template.prefix().as_bytes().to_vec());
         self.prefixes.extend(prefixes.map(|prefix| (prefix.clone(), prefix)));
@@ -42,14 +42,14 @@ impl Ended {
     }
 }
 
-/// A column, and whether the database tells its value when a row is deleted.
+/// A column, and whether it is in the replica identity, so that deletions report its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Column {
     pub(crate) name: String,
     pub(crate) is_identity: bool,
 }
 
-/// Refuses templates whose keys could not be found when a row is deleted or gets another identity.
+/// Rejects templates whose keys could not be derived when a row is deleted or its identity changes.
 pub(crate) fn check(table: &Table, columns: &[Column]) -> Result<()> {
     let name = &table.name;
     let templates = table.keys.iter().chain(&table.tags);
@@ -68,12 +68,13 @@ pub(crate) fn check(table: &Table, columns: &[Column]) -> Result<()> {
     Ok(())
 }
 
-/// Reads the change stream. The server describes each table before its first row.
+/// Decodes the change stream. The server describes each table before its first row.
 pub(crate) struct RowChanges {
     parser: LogicalReplicationParser,
     /// By the table's object id.
     tables: BTreeMap<u32, Table>,
-    /// None: they don't tell the keys of its rows, because the row is older than the present columns.
+    /// The streamed columns by table. `None` if they don't suffice for the templates, as with changes from before a
+    /// schema change.
     columns: BTreeMap<u32, Option<Vec<Column>>>,
 }
 
@@ -83,7 +84,7 @@ impl RowChanges {
         Self { parser, tables, columns: BTreeMap::new() }
     }
 
-    /// Adds the keys that a message of the stream is about. Returns how many rows have changed.
+    /// Adds the keys that a message affects to `ended`. Returns the number of changed rows.
     pub(crate) fn receive(&mut self, message: Bytes, ended: &mut Ended) -> Result<u64> {
         let message = self.parser.parse_wal_message_bytes(message).context("PostgreSQL sent something unexpected")?;
         match message.message {
@@ -124,7 +125,7 @@ impl RowChanges {
                 let at = columns.iter().position(|column| column.name == name)?;
                 row.get_column(at).filter(|value| value.is_text()).map(ColumnData::as_bytes)
             };
-            // Without a value the row has no such key.
+            // If a column has no value, the row has no such key.
             let keys = found.keys.iter().filter_map(|template: &KeyTemplate| Some((template, template.key(value_of)?)));
             for (template, key) in keys {
                 if template.is_prefix {
@@ -154,7 +155,7 @@ mod tests {
         [text.as_bytes(), b"\0"].concat()
     }
 
-    /// The table's columns `id` and `mail`. `keys`: which of them belong to its identity.
+    /// Builds the description of a table with the columns `id` and `mail`. `keys` marks those in the replica identity.
     fn relation(keys: [u8; 2]) -> Bytes {
         let column = |name: &str, is_key: u8| [&[is_key][..], &text(name), &[0; 8]].concat();
         let columns = [column("id", keys[0]), column("mail", keys[1])].concat();

@@ -1,7 +1,7 @@
-//! Whether the cache still wants its changes (rule O19, deletion).
+//! Detects that the cache was deleted, so that the slot can be dropped (rule O19, deletion).
 //!
-//! This process has no rights in Kubernetes. But its service account is deleted together with the CacheCluster, or when its
-//! `spec.invalidation` is removed, and then the API server doesn't accept its token any more.
+//! This process has no permissions in Kubernetes. But its service account is deleted with the CacheCluster or with
+//! `spec.invalidation`, and the API server then rejects its token.
 
 use std::{env, fs, sync::Arc, time::Duration};
 
@@ -16,13 +16,14 @@ use tokio::{
 use tokio_rustls::TlsConnector;
 
 const FOLDER: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
-/// Kubernetes deletes the account and this pod in any order, and the API server accepts a known token for ten seconds more.
+/// How long to wait for the rejection. Kubernetes deletes the account and this pod in any order, and the API server
+/// caches a valid token for ten seconds.
 const WAIT: Duration = Duration::from_secs(20);
 const INTERVAL: Duration = Duration::from_secs(1);
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 const UNAUTHORIZED: &[u8] = b"HTTP/1.1 401";
 
-/// The token is also refused if only this pod was deleted by force. Then another one has taken over the slot by now.
+/// Time for a successor to take over the slot. The token is also rejected if only this pod was force-deleted.
 const TAKEOVER: Duration = Duration::from_secs(15);
 
 /// The namespace of this pod. None outside of Kubernetes.
@@ -30,7 +31,7 @@ pub(crate) fn namespace() -> Option<String> {
     fs::read_to_string(format!("{FOLDER}/namespace")).ok().map(|text| text.trim().to_owned())
 }
 
-/// Waits a while for the account to be deleted.
+/// Whether the account is deleted within `WAIT`.
 pub(crate) async fn is_deleted() -> bool {
     let end = Instant::now() + WAIT;
     while Instant::now() < end {
@@ -57,7 +58,7 @@ async fn is_refused() -> Result<bool> {
     let name = ServerName::try_from("kubernetes.default.svc")?;
     let mut stream = TlsConnector::from(Arc::new(config)).connect(name, stream).await?;
     let token = String::from_utf8(file("token")?)?;
-    // Everybody who is known may ask for it.
+    // Any authenticated client may read `/version`.
     let request = format!(
         "GET /version HTTP/1.1\r\nHost: kubernetes.default.svc\r\nAuthorization: Bearer {}\r\nConnection: close\r\n\r\n",
         token.trim()

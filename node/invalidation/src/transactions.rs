@@ -1,4 +1,4 @@
-//! Committed transactions whose keys the nodes have to know of. No IO.
+//! The queue of committed transactions whose keys still have to be invalidated. No IO.
 
 use std::mem::take;
 
@@ -9,24 +9,24 @@ use super::{
     visibility::{Commits, View},
 };
 
-/// Most bytes of keys in one call.
+/// Maximum size of the keys in one call, in bytes.
 pub(crate) const BATCH_BYTES: usize = 256 << 10;
-/// Most bytes of keys that wait here. Beyond that, nothing more is read until some of them are visible.
+/// Maximum size of the queued keys, in bytes. Above it, reading pauses until some transactions become visible.
 const MAX_BYTES: usize = 16 << 20;
 
 /// A transaction, or a part of a long one.
 #[derive(Clone, Debug)]
 pub(crate) struct Transaction {
     pub(crate) id: u32,
-    /// Where its commit begins in PostgreSQL's log.
+    /// The LSN at which the commit record begins.
     pub(crate) commit: Lsn,
-    /// In microseconds of PostgreSQL's time.
+    /// The commit time, in microseconds since PostgreSQL's epoch.
     pub(crate) committed_at: i64,
     pub(crate) ended: Ended,
 }
 
 impl Transaction {
-    /// What has arrived of it so far.
+    /// Splits off the keys received so far.
     pub(crate) fn take_part(&mut self) -> Self {
         Self { ended: take(&mut self.ended), ..*self }
     }
@@ -35,18 +35,18 @@ impl Transaction {
 struct Waiting {
     transaction: Transaction,
     bytes: usize,
-    /// The nodes were told before others could see it, and have to be told again.
+    /// The keys were invalidated before the transaction was visible, and must be invalidated again.
     was_told_early: bool,
 }
 
-/// In the order of their commits.
+/// The queued transactions, in commit order.
 #[derive(Default)]
 pub(crate) struct Transactions {
     waiting: Vec<Waiting>,
     bytes: usize,
 }
 
-/// What the nodes are told in one call.
+/// The invalidations of one call to the nodes.
 #[derive(Default)]
 pub(crate) struct Batch {
     pub(crate) ended: Ended,
@@ -84,11 +84,11 @@ impl Transactions {
         self.bytes >= MAX_BYTES
     }
 
-    /// What to tell the nodes now: everything that others can see. If commits wait for us, nothing becomes visible before it is
-    /// confirmed, so the nodes are told before and after that.
+    /// Returns the next batch: the keys of all visible transactions. If commits wait for this stream as a synchronous
+    /// standby, nothing becomes visible until it is acknowledged, so keys are invalidated both before and after.
     pub(crate) fn next_batch(&mut self, view: &View) -> Option<Batch> {
         let mut batch = Batch::default();
-        // A long transaction must not wait for memory that it needs itself.
+        // When memory is short, skip the second invalidation, or a long transaction would deadlock on its own keys.
         let may_repeat = self.bytes < MAX_BYTES / 2;
         self.waiting.retain_mut(|waiting| {
             let is_visible = view.snapshot.sees(waiting.transaction.id);
@@ -108,7 +108,8 @@ impl Transactions {
         (!batch.ended.is_empty()).then_some(batch)
     }
 
-    /// PostgreSQL must send everything from here on again after a failure. None: nothing that was added.
+    /// Returns the LSN of the first transaction that was not invalidated yet, from which PostgreSQL must resend after a
+    /// failure.
     pub(crate) fn first_untold(&self) -> Option<Lsn> {
         self.waiting.iter().find(|waiting| !waiting.was_told_early).map(|waiting| waiting.transaction.commit)
     }

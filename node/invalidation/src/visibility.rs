@@ -1,7 +1,7 @@
-//! Which transactions other sessions can see (rule R6, visible changes).
+//! Determines which transactions are visible to other sessions (rule R6, visible changes).
 //!
-//! PostgreSQL streams a transaction as soon as its commit is on disk. Others see it a moment later, or much later if the commit waits
-//! for a synchronous standby. So a second session asks what is visible.
+//! PostgreSQL streams a transaction as soon as its commit is on disk. It becomes visible a moment later, or much later
+//! if the commit waits for a synchronous standby. So a second session queries the current snapshot.
 
 use std::{collections::BTreeSet, str::FromStr, time::Duration};
 
@@ -16,24 +16,25 @@ use super::{
     loaded_tables::Verdicts,
 };
 
-/// A query that reads nothing from disk.
+/// Timeout for queries that read nothing from disk.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long [`Observer::wait_for_commits`] waits, and between two looks. Whatever runs for longer has hardly begun to commit just then.
+/// Timeout and polling interval of [`Observer::wait_for_commits`]. A transaction that runs longer is unlikely to have
+/// been committing just then.
 const COMMITS_TIMEOUT: Duration = Duration::from_secs(10);
 const COMMITS_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The transactions that had ended at some moment.
+/// A PostgreSQL snapshot: the set of transactions that had finished at some moment.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Snapshot {
-    /// No transaction from this one on has ended.
+    /// `xmax`: no transaction from this ID upward has finished.
     next: u32,
-    /// Earlier ones that have not.
+    /// Lower IDs that were still in progress.
     running: BTreeSet<u32>,
 }
 
 impl Snapshot {
-    /// PostgreSQL counts transactions with 64 bits, and its change stream has the lower 32. Those that can be in a stream at the same
-    /// time are less than 2^31 apart.
+    /// Whether a transaction is visible. The stream has only the lower 32 bits of an ID, but concurrent transactions
+    /// are less than 2^31 apart.
     pub(crate) fn sees(&self, transaction: u32) -> bool {
         let age = self.next.wrapping_sub(transaction) as i32;
         age > 0 && !self.running.contains(&transaction)
@@ -43,7 +44,7 @@ impl Snapshot {
 impl FromStr for Snapshot {
     type Err = anyhow::Error;
 
-    /// Such as `10:20:10,14,15`.
+    /// Parses a `pg_snapshot`, such as `10:20:10,14,15`.
     fn from_str(text: &str) -> Result<Self> {
         let number = |text: &str| Ok::<_, anyhow::Error>(text.parse::<u64>()? as u32);
         let mut parts = text.split(':').skip(1);
@@ -59,12 +60,12 @@ impl FromStr for Snapshot {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Commits {
     AreIndependent,
-    /// The stream counts as a synchronous standby. They become visible only after they were confirmed.
+    /// The stream counts as a synchronous standby, so commits become visible only after it has acknowledged them.
     WaitForStream,
 }
 
 impl Commits {
-    /// `pg_stat_replication` has the same in `sync_state`, but shows it only to users with more rights.
+    /// Derives the mode from `synchronous_standby_names`. `pg_stat_replication.sync_state` would need more privileges.
     fn of(standbys: &str, stream: &str) -> Self {
         let names = standbys.rsplit_once('(').map_or(standbys, |(_, names)| names);
         let is_stream = |name: &str| name == "*" || name.eq_ignore_ascii_case(stream);
@@ -82,24 +83,24 @@ pub(crate) struct View {
     pub(crate) commits: Commits,
 }
 
-/// A session beside the change stream.
+/// A second session next to the change stream, for queries.
 pub(crate) struct Observer {
     session: ReplicationClient,
-    /// What the stream is called among standbys.
+    /// The stream's name in `synchronous_standby_names`.
     stream: String,
 }
 
 impl Observer {
     pub(crate) async fn connect(database: &Database, settings: &Settings) -> Result<Self> {
         let mut session = connect(database, settings).await?;
-        // It may have nothing to ask for long.
+        // The session may be idle for a long time.
         rows(&mut session, "SET idle_session_timeout = 0").await?;
         // A mark must reach the stream at once, and must not wait for a standby.
         rows(&mut session, "SET synchronous_commit = local").await?;
         Ok(Self { session, stream: settings.slot.clone() })
     }
 
-    /// `stream` must not be started yet.
+    /// Checks that both sessions have reached the same server. `stream` must not be started yet.
     pub(crate) async fn require_same_server(&mut self, stream: &mut ReplicationClient) -> Result<()> {
         const SERVER: &str = "SELECT pg_postmaster_start_time()";
         ensure!(
@@ -131,10 +132,10 @@ impl Observer {
         Ok(View { snapshot: value(0).parse()?, commits: Commits::of(value(1), &self.stream) })
     }
 
-    /// Waits until everybody sees what was committed before this call. With marks there is no time limit: a commit that became
-    /// visible later would break their promise.
+    /// Waits until everything committed before this call is visible. With marks there is no timeout, because a commit
+    /// that became visible later would violate `loads.maxAge`.
     pub(crate) async fn wait_for_commits(&mut self, settings: &Settings) -> Result<()> {
-        // A standby that is read from has no numbers to give, and streams only what is visible there.
+        // A standby can't assign transaction IDs, and streams only what is already visible there.
         let next = "SELECT CASE WHEN pg_is_in_recovery() THEN '0' ELSE pg_current_xact_id()::text END";
         let next = text(&mut self.session, next).await?;
         let have_ended = format!("SELECT pg_snapshot_xmin(pg_current_snapshot()) > '{next}'::xid8");
@@ -155,7 +156,7 @@ mod tests {
         let snapshot: Snapshot = "10:20:10,14".parse().unwrap();
         let seen: Vec<u32> = (8..23).filter(|id| snapshot.sees(*id)).collect();
         assert_eq!(seen, [8, 9, 11, 12, 13, 15, 16, 17, 18, 19]);
-        // Numbers of the second and third round: 2^33 - 2, 2^33 + 3.
+        // 64-bit IDs on both sides of a 32-bit wraparound: 2^33 - 2 and 2^33 + 3.
         let snapshot: Snapshot = "8589934590:8589934595:8589934590,8589934593".parse().unwrap();
         let seen = [u32::MAX - 2, u32::MAX - 1, u32::MAX, 0, 1, 2, 3, 4].map(|id| snapshot.sees(id));
         assert_eq!(seen, [true, false, true, true, false, true, false, false]);
