@@ -1,4 +1,5 @@
-//! Loads some keys of one table: tokens first, then one query, then the fills (rule G3, batches; rule G8, token before query).
+//! Loads some keys of one table: tokens first, then one query, then the fills (rule G3, batches; rule G8, token before
+//! query).
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
@@ -21,9 +22,11 @@ use crate::{
     warm,
 };
 
-/// For connecting and querying together. Longer than the server's own limit, whose error says more.
+/// Timeout for connecting and querying together. Longer than the server's statement timeout, whose error is more
+/// specific.
 const TIMEOUT: Duration = QUERY_TIMEOUT.saturating_add(Duration::from_millis(500));
-/// Outlasts a query, and ends before callers give up, so that another node takes over from one that has died.
+/// Duration of the fill leases. Longer than a query, but short enough that another node takes over from a dead one
+/// before callers give up.
 const LEASE: Duration = Duration::from_secs(4);
 
 /// One query for a table. The dispatcher lends it a connection and a statement, and reuses both afterwards.
@@ -31,17 +34,17 @@ pub(crate) struct Batch {
     pub(crate) shared: Arc<Shared>,
     pub(crate) secret: Secret,
     pub(crate) rows: Arc<Rows>,
-    /// `None`: the table is checked first.
+    /// `None` if the table must be checked first.
     pub(crate) statement: Option<Arc<Statement>>,
-    /// `None`: one is opened if a key needs a query.
+    /// `None` until a key needs a query.
     pub(crate) connection: Option<Connection>,
 }
 
 pub(crate) struct Finished {
     pub(crate) batch: Batch,
-    /// Keys whose tokens somebody else holds.
+    /// Keys whose leases another caller holds.
     pub(crate) retries: Vec<Wanted>,
-    /// `None`: no key needed a query.
+    /// `None` if no key needed a query.
     pub(crate) query: Option<Result<(), QueryError>>,
 }
 
@@ -51,7 +54,7 @@ struct Claimed {
     token: Option<Bytes>,
 }
 
-/// The rows of a query by their key values. An error concerns one row.
+/// The rows of a query by key value. An error affects only its own row.
 type Found = HashMap<Vec<u8>, Result<Bytes, Reply>>;
 
 impl Batch {
@@ -95,7 +98,7 @@ impl Batch {
         }
         let rows = self.rows.clone();
         let values: Vec<&[u8]> = claimed.iter().filter_map(|claimed| rows.key.value_in(&claimed.wanted.key)).collect();
-        // A value that can't be a key has no row, and needs no connection.
+        // Skip the query if no value is valid for the key column, because no row can match.
         let is_invalid = |statement: &Arc<Statement>| values.iter().all(|value| statement.parameter(value).is_none());
         let result =
             if self.statement.as_ref().is_some_and(is_invalid) { None } else { Some(self.query(&values).await) };
@@ -146,7 +149,7 @@ impl Batch {
     }
 }
 
-/// Gives the key back if it has to be tried again.
+/// Answers the waiters from the cache's reply. Returns the key if it has to be retried.
 fn resolve_from_cache(shared: &Shared, wanted: Wanted, reply: Result<LoaderReply, Reply>) -> Option<Wanted> {
     let outcome = match reply {
         Ok(LoaderReply::Fresh(row)) => shared.cache.charge_row(row).map(Some),
@@ -162,7 +165,8 @@ fn resolve_from_cache(shared: &Shared, wanted: Wanted, reply: Result<LoaderReply
     None
 }
 
-/// The callers get their row even if the fill is refused: they were waiting before the query was sent.
+/// Fills the key and answers its waiters. They get the row even if the fill is rejected, because they were waiting
+/// before the query was sent.
 async fn finish(shared: &Shared, Claimed { wanted, token }: Claimed, outcome: Outcome, ttl: Duration) {
     match (token, &outcome) {
         (Some(token), Ok(row)) => {
@@ -171,7 +175,7 @@ async fn finish(shared: &Shared, Claimed { wanted, token }: Claimed, outcome: Ou
                 warm::announce(shared, &wanted.key);
             }
         }
-        // If this fails, the token ends with its lease.
+        // If the release fails, the lease expires.
         (Some(token), Err(_)) => drop(shared.cache.step(&wanted.key, LoaderStep::Release(token)).await),
         (None, _) => {}
     }

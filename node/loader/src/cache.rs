@@ -20,14 +20,14 @@ use crate::{
 
 const FETCH: usize = position("fetch");
 const FILL: usize = position("fill");
-/// A partition without a primary holds up the other keys of a batch for at most this long.
+/// Bounds how long a partition without a primary delays the other keys of a batch.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(1);
 /// Lower limit of [`Cache::budget`].
 const MIN_BUDGET: usize = 4 << 20;
-/// Bytes that a waiting key takes beside its name.
+/// Estimated bytes per waiting key, in addition to its name.
 const KEY_OVERHEAD: usize = 300;
 
-/// The cache, as the node offers it.
+/// The loader's interface to the cache, implemented by the node.
 pub trait Storage: Send + Sync {
     /// Executes a command, by its position in the command table, on the primary of its first argument.
     fn call<'a>(&'a self, command: usize, args: &'a [&'a [u8]]) -> BoxFuture<'a, Reply>;
@@ -35,10 +35,10 @@ pub trait Storage: Send + Sync {
     /// Executes `INVALIDATEPREFIX` on all partitions.
     fn invalidate_prefix<'a>(&'a self, prefix: &'a [u8]) -> BoxFuture<'a, Reply>;
 
-    /// Bytes of the longest value.
+    /// Returns the maximum size of a value, in bytes.
     fn max_value(&self) -> usize;
 
-    /// 0 until the node has joined its cluster.
+    /// Returns the number of members, or 0 until the node has joined its cluster.
     fn members(&self) -> usize;
 
     /// Whether any rule has `serveStale`.
@@ -85,7 +85,7 @@ impl Cache {
         self.storage.invalidate_prefix(prefix.as_bytes()).await
     }
 
-    /// Bytes for waiting keys. Rows get twice as many.
+    /// Returns the memory budget for waiting keys, in bytes. Rows get twice as much.
     fn budget(&self) -> usize {
         self.max_value().max(MIN_BUDGET)
     }
@@ -94,7 +94,7 @@ impl Cache {
         self.key_bytes.reserve(key.len() + KEY_OVERHEAD, self.budget()).ok_or_else(errors::out_of_memory)
     }
 
-    /// The row stays charged until its last clone is dropped. Large rows leave a quarter of the memory to small ones, because they
+    /// Charges a row to the budget until its last clone is dropped. Large rows can't use the last quarter, because they
     /// stay until their clients have read them.
     pub(crate) fn charge_row(&self, row: Bytes) -> Result<Bytes, Reply> {
         let all = 2 * self.budget();
@@ -103,7 +103,7 @@ impl Cache {
         Ok(Bytes::from_owner(ChargedRow { row, _memory: memory }))
     }
 
-    /// Returns [`LoaderReply::Wait`] if the primary doesn't answer in time.
+    /// Runs one `FETCH` step. Returns [`LoaderReply::Wait`] if the primary doesn't answer in time.
     pub(crate) async fn step(&self, key: &Bytes, step: LoaderStep) -> Result<LoaderReply, Reply> {
         let takes_token = matches!(step, LoaderStep::Claim(_) | LoaderStep::Compare(_));
         let mut reply = Box::pin(send_step(self.storage.clone(), key.clone(), step));
@@ -111,7 +111,8 @@ impl Cache {
             return reply;
         }
         if takes_token {
-            // A late token would block the key until its lease ends. The node answers every command, which ends this task.
+            // Release a token that arrives late, or it would block the key until its lease ends. The task ends because
+            // the node answers every command.
             let storage = self.storage.clone();
             let key = key.clone();
             tokio::spawn(async move {
@@ -133,7 +134,8 @@ impl Cache {
         self.step(key, LoaderStep::PeekLarge).await
     }
 
-    /// Stores a row, or that there is none. False: the key has changed since the token was issued, or the cache has failed.
+    /// Stores a row or a negative entry. Returns false if the key has changed since the token was issued, or the
+    /// command failed.
     pub(crate) async fn fill(&self, key: &[u8], token: &[u8], row: Option<&[u8]>, ttl: Duration) -> bool {
         let ttl = ttl.as_millis().to_string();
         let args = match row {

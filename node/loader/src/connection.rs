@@ -1,6 +1,7 @@
 //! A read-only session with PostgreSQL.
 //!
-//! The connection keeps no session state and uses only unnamed statements, so that a pooler such as `PgBouncer` can be in between (rule G2, connections).
+//! The connection keeps no session state and uses only unnamed statements, so that a pooler such as `PgBouncer` can be
+//! in between (rule G2, connections).
 
 use std::{error::Error as _, pin::pin, time::Duration};
 
@@ -25,7 +26,7 @@ pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How the sessions appear in `pg_stat_activity`.
 const APPLICATION_NAME: &str = "mizuya-loads";
 
-/// For the status and the log, not for clients.
+/// A failed query. Its message is for the status and the log, never for clients.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum QueryError {
     #[error(transparent)]
@@ -63,7 +64,7 @@ pub(crate) struct Connection {
 }
 
 impl Drop for Connection {
-    // The driver of an idle connection says goodbye to the server and ends. Any other one might wait for replies for ever.
+    // An idle connection's driver shuts down gracefully. Any other driver might wait for replies forever, so abort it.
     fn drop(&mut self) {
         if self.idle_since.is_none() {
             self.driver.abort();
@@ -72,7 +73,7 @@ impl Drop for Connection {
 }
 
 impl Connection {
-    /// `counted` is held until the socket is closed.
+    /// Opens a session. `counted` is held until the socket is closed.
     pub(crate) async fn open(database: &Database, counted: Reservation) -> Result<Self, QueryError> {
         let Login { user, password, name } = database.login();
         let mut config = Config::new();
@@ -114,7 +115,8 @@ impl Connection {
         description.ok_or_else(missing).and_then(|table| Statement::new(rows, &table)).map_err(QueryError::Table)
     }
 
-    /// Calls `take` with the key value and the JSON of each row as it arrives. The JSON is `None` if it has more than `max_bytes`.
+    /// Calls `take` with the key value and the JSON of each row as it arrives. The JSON is `None` if it has more than
+    /// `max_bytes`.
     pub(crate) async fn query(
         &mut self,
         statement: &Statement,

@@ -1,4 +1,4 @@
-//! Follows the Secret with the database's address, which may change while the node runs (rule G8, token before query).
+//! Handles changes of the Secret with the database's address while the node runs (rule G8, token before query).
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -10,14 +10,14 @@ use crate::shared::Shared;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The Secret's content at one time, or why it can't be used.
+/// One version of the Secret's content, or the reason why it is unusable.
 pub(crate) type Secret = Result<Arc<Database>, String>;
 
 pub(crate) fn read(folder: &str) -> Secret {
     Database::read(Path::new(folder)).map(Arc::new).map_err(|error| error.to_string())
 }
 
-/// Invalidates all loaded keys whenever the cache may have rows of a former database. Never returns.
+/// Invalidates all loaded keys whenever the cache may hold rows of a previous database. Never returns.
 pub(crate) async fn invalidate_former_rows(shared: &Shared) {
     loop {
         shared.has_former_rows.notified().await;

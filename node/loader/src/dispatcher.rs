@@ -1,7 +1,8 @@
-//! Starts a batch whenever keys wait and the node's share of connections allows it (rule G2, connections; rule G3, batches).
+//! Starts a batch whenever keys are waiting and the node's share of connections allows it (rule G2, connections;
+//! rule G3, batches).
 //!
-//! After a query has failed, its table's keys fail at once, and one probe a second finds out when the database is back (rule G10, nil
-//! and failures).
+//! Each table has a circuit breaker: after a failed query its keys fail fast, and one probe per second detects when the
+//! database is back (rule G10, nil and failures).
 
 use std::{sync::Arc, time::Duration};
 
@@ -27,16 +28,16 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 const STATEMENT_LIFETIME: Duration = Duration::from_mins(1);
 const SECRET_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_IDLE: Duration = Duration::from_secs(30);
-/// Connections above a share that has shrunk are closed within this time.
+/// Connections above a reduced share are closed within this time.
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_millis(100);
 
 /// One entry of `loads.rows`.
 struct Table {
     rows: Arc<Rows>,
     queue: Queue,
-    /// With the time until which it is used.
+    /// The table's statement, and when it expires.
     statement: Option<(Arc<Statement>, Instant)>,
-    /// Why the last query has failed.
+    /// The error of the last query, if it failed.
     failure: Option<String>,
     next_probe: Option<Instant>,
 }
@@ -46,16 +47,16 @@ struct Dispatcher {
     settings: Loads,
     secret: Secret,
     next_secret_read: Instant,
-    /// The database that the Secret has named last.
+    /// The last database that the Secret named.
     location: Option<String>,
     tables: Vec<Table>,
-    /// Each holds at most one connection.
+    /// The running batches, each with at most one connection.
     batches: JoinSet<Finished>,
-    /// The most recently used is the last, so that surplus ones become idle for long enough to be closed.
+    /// A stack of idle connections, so that surplus connections stay unused for long enough to be closed.
     idle: Vec<Connection>,
 }
 
-/// Never returns.
+/// Runs the dispatcher. Never returns.
 pub(crate) async fn run(shared: Arc<Shared>) {
     let mut settings = shared.settings.subscribe();
     settings.mark_changed();
@@ -72,7 +73,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
     loop {
         let wake = dispatcher.next_wake();
         tokio::select! {
-            // New settings come before the keys that need them.
+            // Apply new settings before the keys that depend on them.
             biased;
             _ = settings.changed() => dispatcher.configure(settings.borrow_and_update().clone().unwrap_or_default()),
             Some(finished) = dispatcher.batches.join_next() => dispatcher.finish(finished),
@@ -110,7 +111,7 @@ impl Dispatcher {
                 queue: Queue::default(),
                 statement: None,
                 failure: None,
-                // A wrong setting shows in the status before a client needs the table.
+                // Probe now, so that a wrong setting shows in the status before a client needs the table.
                 next_probe: Some(Instant::now()),
             },
         };
@@ -167,7 +168,7 @@ impl Dispatcher {
         let surplus = (self.batches.len() + self.idle.len()).saturating_sub(limit);
         self.idle.drain(..surplus.min(self.idle.len()));
         if self.shared.cache.members() == 0 {
-            // The other nodes first have to make room for this one's connections.
+            // Delay the probes until the other nodes have reduced their connections to make room for this node's.
             self.tables
                 .iter_mut()
                 .filter_map(|table| table.next_probe.as_mut())
@@ -217,7 +218,7 @@ impl Dispatcher {
         }
         self.idle.extend(batch.connection);
         if matches!(query, Some(Err(QueryError::Timeout | QueryError::Standby))) {
-            // After a failover the other connections lead to the wrong server, too.
+            // After a database failover, the other connections point to the wrong server too.
             self.idle.clear();
         }
         let table = self.tables.iter_mut().find(|table| Arc::ptr_eq(&table.rows, &batch.rows));

@@ -5,9 +5,9 @@
 //!                        └─────────── another node has the token ────┘
 //! ```
 //!
-//! The tokens of `FETCH` make one node of the cluster query a key. The [`dispatcher`] starts a [`batch`] whenever a connection is free,
-//! so batches grow with the load and no timer collects keys. This crate knows nothing of clients or of the cluster: the node gives it a
-//! [`Storage`].
+//! The tokens of `FETCH` make one node of the cluster query a key. The [`dispatcher`] starts a [`batch`] whenever a
+//! connection is free, so batches grow with the load and no timer collects keys. This crate knows nothing of clients or
+//! of the cluster: the node gives it a [`Storage`].
 
 mod batch;
 mod cache;
@@ -54,12 +54,12 @@ pub struct Loader {
 }
 
 impl Loader {
-    /// Nothing is loaded until [`Loader::run`] is polled.
+    /// Creates a loader. Nothing is loaded until [`Loader::run`] is polled.
     pub fn new(storage: Arc<dyn Storage>, settings: Option<Loads>) -> Self {
         Self { shared: Arc::new(Shared::new(storage, settings)) }
     }
 
-    /// Takes new settings. Keys that wait stay queued if they are still loaded.
+    /// Applies new settings. Waiting keys stay queued if a template still matches them.
     pub fn configure(&self, settings: Option<&Loads>) {
         self.shared.settings.send_if_modified(|present| {
             let is_new = present.as_ref() != settings;
@@ -75,17 +75,18 @@ impl Loader {
             .await;
     }
 
-    /// Returns each key's row, or `None` if the database has none. Fails with the error reply of the first key that fails.
+    /// Returns each key's row, or `None` if the database has none. Fails with the error reply of the first key that
+    /// fails.
     pub async fn load(&self, keys: Vec<Bytes>) -> Result<Vec<Option<Bytes>>, Reply> {
         let deadline = Instant::now() + MAX_WAIT;
         let receivers = self.enqueue(&keys, Purpose::Read, deadline)?;
         let reads = keys.iter().zip(receivers).map(|(key, receiver)| self.read(key, receiver, deadline));
-        // A copy frees the row's share of the memory account, however slowly the client reads.
+        // Copy small rows, which releases their memory charge however slowly the client reads.
         let detach = |row: Bytes| if row.len() <= MAX_SMALL_ROW { Bytes::copy_from_slice(&row) } else { row };
         join_all(reads).await.into_iter().map(|outcome| Ok(outcome?.map(detach))).collect()
     }
 
-    /// Loads like [`Loader::load`], but returns empty rows, accepts no stale one, and tells no other cache.
+    /// Loads rows like [`Loader::load`], but returns them empty, never accepts a stale row, and warms no other cache.
     pub async fn prefetch(&self, keys: Vec<Bytes>) -> Result<Vec<Option<Bytes>>, Reply> {
         let deadline = Instant::now() + MAX_WAIT;
         let receivers = self.enqueue(&keys, Purpose::Prefetch, deadline)?;
@@ -97,13 +98,13 @@ impl Loader {
         let _ = self.enqueue(&[Bytes::copy_from_slice(key)], Purpose::Compare, Instant::now() + MAX_WAIT);
     }
 
-    /// `None` without settings.
+    /// Returns the statistics, or `None` if loads are not configured.
     pub fn statistics(&self) -> Option<Statistics> {
         let max_connections = self.shared.settings.borrow().as_ref()?.connections_per_node(self.shared.cache.members());
         Some(self.shared.counters.read(max_connections))
     }
 
-    /// All keys arrive at the dispatcher together, so that they share a query.
+    /// Passes all keys to the dispatcher at once, so that they share a query.
     fn enqueue(
         &self,
         keys: &[Bytes],
@@ -151,7 +152,7 @@ impl Loader {
         })
     }
 
-    /// Returns the fresh or stale answer that the cache has by now.
+    /// Returns the fresh or stale result that is in the cache now, if any.
     async fn cached(&self, key: &Bytes) -> Option<Outcome> {
         let cache = &self.shared.cache;
         match cache.peek(key).await.ok()? {

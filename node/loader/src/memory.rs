@@ -1,4 +1,4 @@
-//! Counts bytes, keys or connections for as long as somebody holds them.
+//! Counts bytes, keys or connections with RAII reservations.
 
 use std::sync::{
     Arc,
@@ -25,7 +25,7 @@ impl Account {
         Reservation { account: self.0.clone(), amount: 1 }
     }
 
-    /// `None` if the total would exceed `limit`.
+    /// Reserves `amount`, or returns `None` if the total would exceed `limit`.
     pub(crate) fn reserve(&self, amount: usize, limit: usize) -> Option<Reservation> {
         let fits = |total: usize| Some(total + amount).filter(|total| *total <= limit);
         self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, fits).ok()?;

@@ -11,9 +11,9 @@ use tokio::{sync::oneshot, time::Instant};
 
 use crate::memory::Reservation;
 
-/// Most keys of one query.
+/// Maximum number of keys per query.
 const MAX_BATCH: usize = 256;
-/// A key that another node loads is tried again after 1, 2, 4 … ms, up to this.
+/// A key that another node is loading is retried after 1, 2, 4 … ms, up to this maximum.
 const MAX_BACKOFF: Duration = Duration::from_millis(32);
 
 /// A row, `None` if the database has none, or an error reply.
@@ -24,12 +24,12 @@ pub(crate) enum Purpose {
     Read,
     /// The caller only wants to know whether there is a row.
     Prefetch,
-    /// Nobody waits: the cached row is compared with the database.
+    /// No caller waits: the cached row is compared with the database.
     Compare,
 }
 
-/// A caller that waits for a key. It stays queued until its deadline even if it was served a stale row meanwhile, so that the
-/// query still runs and refreshes that row.
+/// A caller that waits for a key. It stays queued until its deadline even if it was served a stale row meanwhile, so
+/// that the query still runs and refreshes that row.
 pub(crate) struct Waiter {
     pub(crate) purpose: Purpose,
     pub(crate) deadline: Instant,
@@ -38,7 +38,7 @@ pub(crate) struct Waiter {
     pub(crate) _counted: Reservation,
 }
 
-/// A key with everybody who waits for it.
+/// A key with all its waiters.
 pub(crate) struct Wanted {
     pub(crate) key: Bytes,
     waiters: Vec<Waiter>,
@@ -62,7 +62,7 @@ impl Wanted {
         !self.backoff.is_zero()
     }
 
-    /// Delays the next attempt, because somebody else holds the key's token.
+    /// Doubles the backoff, because another caller holds the key's lease.
     pub(crate) fn backed_off(self) -> Self {
         Self { backoff: (self.backoff * 2).clamp(Duration::from_millis(1), MAX_BACKOFF), ..self }
     }
@@ -76,12 +76,12 @@ impl Wanted {
     }
 }
 
-/// A key that is in a batch is not here. So a caller who comes later joins the next query, not one that may have missed its write
-/// (rule G8, token before query).
+/// The waiting keys. Keys in a running batch are not in the queue, so a later caller joins the next query instead of
+/// one that may have missed its write (rule G8, token before query).
 #[derive(Default)]
 pub(crate) struct Queue {
     wanted: HashMap<Bytes, Wanted>,
-    /// The same keys by the time at which they are due, and then in the order of their arrival.
+    /// The same keys, ordered by due time and then by arrival.
     order: BTreeMap<(Instant, u64), Bytes>,
     arrivals: u64,
 }

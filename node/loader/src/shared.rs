@@ -22,7 +22,7 @@ pub(crate) struct Shared {
     pub(crate) has_arrivals: Notify,
     /// The cache may have rows of a database that the Secret no longer names.
     pub(crate) has_former_rows: Notify,
-    /// Takes the keys of stored rows while there are other caches to warm.
+    /// Broadcasts the keys of stored rows while there are other caches to warm.
     pub(crate) stored_keys: Mutex<Option<broadcast::Sender<Bytes>>>,
 }
 

@@ -18,12 +18,12 @@ pub(crate) const DESCRIBE: &str = "
 
 #[expect(clippy::struct_excessive_bools, reason = "independent facts from the catalog")]
 pub(crate) struct Description {
-    /// With its schema, and quoted.
+    /// Schema-qualified and quoted.
     pub(crate) name: String,
     pub(crate) is_logged_table: bool,
     pub(crate) has_row_security: bool,
     pub(crate) has_child_tables: bool,
-    /// `None`: the table has no such column.
+    /// `None` if the table has no such column.
     pub(crate) key_type: Option<String>,
     pub(crate) is_key_unique: bool,
     pub(crate) is_utf8: bool,
@@ -36,17 +36,17 @@ enum KeyType {
     Text,
 }
 
-/// The query for one entry of `loads.rows`. `$1` has the key values as text, and `$2` the bytes of the longest row.
+/// The query for one entry of `loads.rows`. `$1` is the key values as text, and `$2` the maximum row size in bytes.
 ///
-/// Each result row has: whether the server is in recovery, a key value, and the JSON object unless it is too long. Without a matching
-/// row there is one result row without a key value.
+/// Each result row has three columns: whether the server is in recovery, the key value, and the JSON object unless it
+/// is too large. If nothing matches, there is one result row without a key value.
 pub(crate) struct Statement {
     pub(crate) sql: String,
     key_type: KeyType,
 }
 
 impl Statement {
-    /// The error names the fix.
+    /// Validates the table and builds its query. The error names the fix.
     pub(crate) fn new(rows: &Rows, table: &Description) -> Result<Self, String> {
         let key_type = check(rows.key.column(), table)?;
         let array = match key_type {
@@ -68,8 +68,8 @@ impl Statement {
         Ok(Self { sql, key_type })
     }
 
-    /// Accepts a key value only as PostgreSQL prints it, because the change stream invalidates no other spelling. Any other value has no
-    /// row, and could fail the query for all keys of its batch.
+    /// Accepts a key value only as PostgreSQL prints it, because the change stream invalidates no other spelling. Any
+    /// other value has no row, and could fail the query for all keys of its batch.
     pub(crate) fn parameter<'v>(&self, value: &'v [u8]) -> Option<&'v str> {
         let text = str::from_utf8(value).ok()?;
         let is_canonical = match self.key_type {

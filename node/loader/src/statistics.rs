@@ -1,4 +1,4 @@
-//! The loader's figures for status and metrics.
+//! The loader's statistics for the status and metrics.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
@@ -11,16 +11,16 @@ use crate::memory::Account;
 
 /// A query is slow once it takes this many times the average (rule G10, nil and failures).
 const SLOW_FACTOR: u32 = 3;
-/// Shorter delays are the noise of a busy machine, and no reason to serve a stale row.
+/// Lower bound for a slow query. Shorter delays are scheduling noise, and no reason to serve a stale row.
 const MIN_SLOW_TIME: Duration = Duration::from_millis(100);
-/// The average query time follows about this many of the last queries.
+/// Approximate window of the moving average of query times, in queries.
 const AVERAGE_OVER: u64 = 32;
 
-/// The figures at one moment. Counts are since the node started.
+/// A snapshot of the statistics. Counters start when the node does.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Statistics {
     pub open_connections: usize,
-    /// This node's share of the limit.
+    /// This node's share of the connection limit.
     pub max_connections: usize,
     pub waiting_keys: usize,
     pub queries: u64,

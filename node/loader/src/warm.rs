@@ -1,5 +1,6 @@
-//! Tells caches elsewhere, such as in another region, which keys were loaded here. They get no values: each reads the rows from its own
-//! database, with `PREFETCH`. A prefetched key is not passed on, so two caches may warm each other.
+//! Warms other caches, such as in another region, by sending them the keys that were loaded here. They get no values:
+//! each loads the rows from its own database, through `PREFETCH`. Prefetched keys are not passed on, so two caches may
+//! warm each other.
 
 use std::{collections::BTreeMap, fs, io, time::Duration};
 
@@ -16,7 +17,7 @@ use tokio::{
 
 use crate::shared::Shared;
 
-/// A cache that is further behind misses the oldest keys, and loads them when a client asks.
+/// Maximum backlog per cache. Beyond it the oldest keys are dropped, and loaded there on demand.
 const MAX_WAITING_KEYS: usize = 4096;
 /// Longer keys are not sent.
 const MAX_KEY_BYTES: usize = 1 << 10;
@@ -32,12 +33,12 @@ type Files = BTreeMap<String, Vec<u8>>;
 
 pub(crate) fn announce(shared: &Shared, key: &Bytes) {
     if let Some(sender) = shared.stored_keys.lock().as_ref().filter(|_| key.len() <= MAX_KEY_BYTES) {
-        // Fails if no address can be used.
+        // Fails only if there is no usable address, and so no receiver.
         let _ = sender.send(key.clone());
     }
 }
 
-/// Follows the folder of addresses. Never returns.
+/// Warms the caches in the address folder, and reloads the folder when it changes. Never returns.
 pub(crate) async fn run(shared: &Shared) {
     let mut settings = shared.settings.subscribe();
     loop {
@@ -82,16 +83,16 @@ fn read_files(folder: &str) -> io::Result<Files> {
 }
 
 struct OtherCache {
-    /// The name of its file. The address may have a password, so the log never shows it.
+    /// The name of the cache's address file, for the log. The address itself may contain a password.
     name: String,
     client: Client,
     connection: Option<MultiplexedConnection>,
 }
 
 impl OtherCache {
-    /// `None` if the address can't be used, as the log says.
+    /// Returns `None`, and logs why, if the address is unusable.
     fn new(name: &str, address: &[u8], authorities: Option<&Vec<u8>>) -> Option<Self> {
-        // The client library takes the process's default. This fails if there is one already.
+        // `redis` uses the process's default crypto provider. This fails only if one is already installed.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let client = String::from_utf8_lossy(address).trim().into_connection_info().and_then(|info| {
             if matches!(info.addr(), ConnectionAddr::TcpTls { .. }) {
@@ -111,7 +112,7 @@ impl OtherCache {
         Some(Self { name: name.to_owned(), client: client.inspect_err(report).ok()?, connection: None })
     }
 
-    /// Returns when no more keys come.
+    /// Sends keys to the other cache until the channel closes.
     async fn warm(mut self, shared: &Shared, mut stored: broadcast::Receiver<Bytes>) {
         let mut has_failed = false;
         loop {
@@ -139,7 +140,7 @@ impl OtherCache {
     async fn prefetch(&mut self, keys: &[Bytes]) -> RedisResult<()> {
         let mut command = redis::cmd("PREFETCH");
         command.arg(keys.iter().map(|key| &key[..]).collect::<Vec<_>>());
-        // Nodes close connections when they restart or rebalance, so a used one gets a second chance.
+        // Retry once on a new connection, because nodes close connections when they restart or rebalance.
         if let Some(connection) = &mut self.connection {
             match command.exec_async(connection).await {
                 Err(error) if error.is_io_error() => self.connection = None,
