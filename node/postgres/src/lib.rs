@@ -20,13 +20,13 @@ use tokio_util::either::Either;
 /// The `SSLRequest` message of PostgreSQL's protocol.
 const TLS_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The kernel closes the connection if the server confirms nothing for this long.
+/// `TCP_USER_TIMEOUT`: the kernel closes a connection whose data stays unacknowledged for this long.
 const SILENCE: Duration = Duration::from_secs(30);
 
 /// A connection on which the client has not logged in yet.
 pub type Stream = Either<TcpStream, TlsStream<TcpStream>>;
 
-/// The address may have a password, so no error quotes it.
+/// A configuration or connection error. No variant quotes the URI, which may contain a password.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("the Secret has no 'uri', such as postgresql://user:password@host:5432/database: {0}")]
@@ -52,14 +52,14 @@ pub struct Login {
     pub name: String,
 }
 
-/// How to connect, from the Secret that the user names.
+/// The connection parameters from a user-provided Secret.
 pub struct Database {
-    /// The files that it was read from.
+    /// The raw `uri` and `ca.crt`, to detect changes.
     files: (String, Option<Vec<u8>>),
     host: String,
     port: u16,
     login: Login,
-    /// None: never.
+    /// `None` with `sslmode=disable`.
     tls: Option<Arc<ClientConfig>>,
     needs_tls: bool,
 }
@@ -93,7 +93,7 @@ impl Database {
         let name = decoded(uri.path().trim_start_matches('/'));
         let name = if name.is_empty() { decoded(user) } else { name };
         let mode = uri.query().and_then(|query| query.split('&').find_map(|option| option.strip_prefix("sslmode=")));
-        // With `prefer`, an impostor could refuse TLS and get the password in spite of the CA certificate.
+        // A CA certificate implies `verify-full`. With `prefer`, an impostor could decline TLS and get the password.
         let mode = mode.unwrap_or(if authority.is_some() { "verify-full" } else { "prefer" });
         if mode.starts_with("verify-") && authority.is_none() {
             return Err(Error::NoAuthority(mode.to_owned()));
@@ -105,7 +105,7 @@ impl Database {
             tls: match &authority {
                 _ if mode == "disable" => None,
                 Some(authority) => Some(Arc::new(tls::client(authority)?)),
-                // Encrypted, but the server is not verified, as with other clients of PostgreSQL.
+                // Encrypted but unverified, as in libpq without a root certificate.
                 None => Some(Arc::new(tls::unverified_client()?)),
             },
             needs_tls: !matches!(mode, "disable" | "allow" | "prefer"),
@@ -117,7 +117,7 @@ impl Database {
         &self.login
     }
 
-    /// `host:port/database`. It stays the same when a password or a certificate is rotated.
+    /// Returns `host:port/database`, which stays the same when a password or certificate is rotated.
     pub fn location(&self) -> String {
         format!("{}:{}/{}", self.host, self.port, self.login.name)
     }
@@ -132,7 +132,7 @@ impl Database {
     async fn handshake(&self) -> io::Result<Stream> {
         let mut server = TcpStream::connect((self.host.as_str(), self.port)).await?;
         server.set_nodelay(true)?;
-        // A server that is gone is noticed, also while a query waits for long transactions.
+        // Keepalives detect a dead server, even while a query waits for long transactions.
         let socket = SockRef::from(&server);
         socket.set_tcp_user_timeout(Some(SILENCE))?;
         socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(SILENCE / 3).with_interval(SILENCE / 3))?;
