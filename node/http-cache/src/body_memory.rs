@@ -1,4 +1,4 @@
-//! Limits the memory that bodies take on their way between origin, cluster and client.
+//! Limits the memory of bodies in transit between origin, cluster and client.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,20 +18,20 @@ pub(crate) const MAX_BODY: usize = 8 << 20;
 const SHORT_BODY: usize = SOCKET_BUFFER / 2;
 /// Copies of a body that may exist while it is passed between nodes.
 const COPIES: usize = 3;
-/// The KiB that the longest body needs.
+/// The minimum budget in KiB: enough for one body of the maximum size.
 pub const MIN_MEMORY: usize = ((MAX_BODY * COPIES) >> 10) + 1;
 const RESERVE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// One permit for each KiB.
+/// The memory budget, with one permit per KiB.
 pub(crate) struct BodyMemory(pub(crate) Arc<Semaphore>);
 
-/// Empty for a short body.
+/// Reserved body memory. Empty for a short body.
 #[derive(Default)]
 pub(crate) struct Reservation(Option<OwnedSemaphorePermit>);
 
 impl BodyMemory {
-    /// None: other requests hold the memory. A request that has `held` some for its own body doesn't wait for more, because such
-    /// requests could all wait for each other.
+    /// Reserves memory for a body, or returns `None` if none is free in time. A request that already has memory
+    /// (`held`) doesn't wait for more, because such requests could deadlock.
     pub(crate) async fn reserve(&self, bytes: usize, held: &Reservation) -> Option<Reservation> {
         if bytes <= SHORT_BODY {
             return Some(Reservation::default());
@@ -43,7 +43,8 @@ impl BodyMemory {
         Some(Reservation(Some(permit)))
     }
 
-    /// Reads a body of at most `limit` bytes. If no memory is free, a shorter one is returned as [`Collected::Long`] too.
+    /// Reads a body of at most `limit` bytes. If no memory is free, a shorter one is returned as [`Collected::Long`]
+    /// too.
     pub(crate) async fn read(
         &self,
         body: Incoming,
@@ -66,7 +67,7 @@ impl BodyMemory {
 }
 
 impl Reservation {
-    /// Never waits, because growing bodies could all wait for each other.
+    /// Grows the reservation without waiting, because growing bodies could deadlock.
     fn try_grow(&mut self, bytes: usize) -> bool {
         let Some(permit) = &mut self.0 else { return false };
         let missing = kib(bytes).saturating_sub(permit.num_permits() as u32);

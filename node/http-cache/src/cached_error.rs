@@ -1,7 +1,7 @@
-//! Negative caching: the error with which a fill has ended.
+//! Negative caching of the error that ended a fill.
 //!
-//! The error is the value of the fill key, where the waiting requests find it. The response's own key is left alone, so an error never
-//! replaces a stale response that `stale-if-error` still allows.
+//! The error is stored in the fill key, where the waiting requests find it. The response's own key is left alone, so an
+//! error never replaces a stale response that `stale-if-error` still allows.
 
 use bytes::Bytes;
 use hyper::{HeaderMap, Response, header};
@@ -25,7 +25,8 @@ struct Head {
     fingerprint: String,
 }
 
-/// None: the origin forbids sharing this error, or it sets a cookie and may be meant for one user.
+/// Encodes an error for sharing. Returns `None` if the origin forbids that, or if the error sets a cookie and may be
+/// meant for one user.
 pub(crate) fn encode(error: &Response<Bytes>, request: &HeaderMap) -> Option<Bytes> {
     let vary = vary(error.headers());
     let sets_cookie = error.headers().contains_key(header::SET_COOKIE);
@@ -39,7 +40,7 @@ pub(crate) fn encode(error: &Response<Bytes>, request: &HeaderMap) -> Option<Byt
     Some([&serde_json::to_vec(&head).ok()?[..], b"\n", error.body()].concat().into())
 }
 
-/// None: the value holds no error for a request with these headers.
+/// Decodes a cached error. Returns `None` if the value holds no error that matches this request's headers.
 pub(crate) fn decode(value: &Bytes, request: &HeaderMap) -> Option<Response<Bytes>> {
     let end = value.iter().position(|byte| *byte == b'\n')?;
     let head: Head = serde_json::from_slice(&value[..end]).ok()?;

@@ -16,7 +16,7 @@ const ENTRY_OVERHEAD: usize = 256;
 /// Invalidations on other nodes don't reach this cache, so its TTLs are short.
 const MAX_TTL: Duration = Duration::from_secs(10);
 
-/// One for all origins of a node.
+/// The fallback cache, shared by all origins of a node.
 pub struct FallbackCache(Cache<Bytes, Entry>);
 
 #[derive(Clone)]

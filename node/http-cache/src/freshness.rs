@@ -1,4 +1,5 @@
-//! Decides whether a response is cacheable, and whether a cached one may be used (RFC 9111, and RFC 5861 for stale responses).
+//! Decides whether a response is cacheable, and whether a cached one may be used (RFC 9111, and RFC 5861 for stale
+//! responses).
 
 use std::time::{Duration, SystemTime};
 
@@ -12,10 +13,10 @@ use serde::{Deserialize, Serialize};
 
 use super::request_headers::is_credential;
 
-/// How long an answer is kept at least if the service can confirm it, and how long at most.
+/// Minimum retention of a response that can be revalidated. `LONGEST` is the maximum retention of any response.
 const KEEP_TO_CONFIRM: Duration = Duration::from_mins(10);
 const LONGEST: Duration = Duration::from_hours(24 * 30);
-/// Nothing is kept by guessing how long it may be good.
+/// Shared-cache rules, without heuristic freshness.
 const OPTIONS: CacheOptions = CacheOptions {
     shared: true,
     cache_heuristic: 0.0,
@@ -23,11 +24,12 @@ const OPTIONS: CacheOptions = CacheOptions {
     ignore_cargo_cult: false,
 };
 
-/// What an answer and its request say about its use. Of the request, only what the answer depends on: the rest may have secrets.
+/// The caching policy of a response. It keeps only the request headers that the response varies on, because others may
+/// contain secrets.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Freshness {
     policy: CachePolicy,
-    /// Seconds for which it may be used after its end, while it is renewed, and if the service fails.
+    /// The `stale-while-revalidate` and `stale-if-error` periods, in seconds.
     while_renewed: u64,
     if_error: u64,
     /// Set if the TTL comes from the settings. `policy` then has rewritten headers, which clients must not see.
@@ -57,18 +59,18 @@ impl OriginalHeaders {
     }
 }
 
-/// What to do with a kept answer.
+/// How a cached response may be used.
 pub(crate) enum Decision {
     Use(response::Parts),
-    /// It is old, and one request renews it meanwhile.
+    /// The response is stale, and is served while one request revalidates it.
     UseAndRenew(response::Parts),
-    /// The service has to confirm it.
+    /// The origin must revalidate the response first.
     Confirm,
 }
 
 impl Freshness {
-    /// Returns the freshness of a response to `GET`, and its TTL in the cache. `default_ttl` applies if the response states no
-    /// lifetime. None: the response is not cacheable.
+    /// Returns the freshness of a response to `GET` and its TTL in the cache, or `None` if it is not cacheable.
+    /// `default_ttl` applies if the response states no lifetime.
     pub(crate) fn of_get(
         request: &request::Parts,
         response: &response::Parts,
@@ -85,7 +87,8 @@ impl Freshness {
         Some((Self { original: Some(OriginalHeaders::of(&response.headers)), ..freshness }, ttl))
     }
 
-    /// Makes a response to `POST` fresh for `ttl`, unless the origin forbids sharing it. The keys cover its `Vary` headers.
+    /// Makes a response to `POST` fresh for `ttl`, unless the origin forbids sharing it. The keys cover its `Vary`
+    /// headers.
     pub(crate) fn of_post(
         request: &request::Parts,
         response: &response::Parts,
@@ -153,7 +156,7 @@ impl Freshness {
         }
     }
 
-    /// The headers of a request that asks whether the answer has changed.
+    /// Builds the headers of a conditional request that revalidates the response.
     pub(crate) fn conditions(&self, request: &request::Parts, now: SystemTime) -> HeaderMap {
         let mut asks = as_kept(request);
         asks.headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
@@ -167,12 +170,12 @@ impl Freshness {
         conditional.headers
     }
 
-    /// The answer, if it may be used although the service has failed.
+    /// Returns the response if `stale-if-error` allows serving it.
     pub(crate) fn answer_if_error(&self, request: &request::Parts, now: SystemTime) -> Option<response::Parts> {
         self.old_answer(&as_kept(request), now, self.if_error)
     }
 
-    /// The answer, if it has ended at most so many seconds ago and the client accepts that.
+    /// Returns the response if it has been stale for at most `seconds`, and the client accepts stale responses.
     fn old_answer(&self, request: &request::Parts, now: SystemTime, seconds: u64) -> Option<response::Parts> {
         if seconds == 0
             || request.headers.contains_key(header::CACHE_CONTROL)
@@ -189,8 +192,8 @@ impl Freshness {
         }
     }
 
-    /// Returns the cached response, updated with the headers of a 304. None: the 304 is about another response. `conditions`: the
-    /// headers of the conditional request.
+    /// Returns the cached response, updated with the headers of a 304, or `None` if the 304 refers to another response.
+    /// `conditions` are the headers of the conditional request.
     pub(crate) fn confirmed(
         &self,
         request: &request::Parts,
@@ -252,7 +255,8 @@ fn in_lower_case(answer: &response::Parts) -> response::Parts {
     answer
 }
 
-/// Answers are kept for `GET`, and answer a `HEAD` too. The same service may be called by several names.
+/// Normalizes a request for matching: `HEAD` uses the response to `GET`, and `Host` is ignored because an origin may
+/// have several names.
 fn as_kept(request: &request::Parts) -> request::Parts {
     let mut request = request.clone();
     request.method = Method::GET;
@@ -315,7 +319,7 @@ mod tests {
         response.body(()).unwrap().into_parts().0
     }
 
-    /// What happens to a request that comes this many seconds after the answer.
+    /// Returns the outcome of a request that arrives `seconds` after the response.
     fn later(asked: Headers, answered: Headers, seconds: u64, asks: Headers) -> &'static str {
         let now = SystemTime::now();
         let Some((freshness, keeps)) = Freshness::new(&request(asked), &answer(200, answered), now) else {

@@ -1,7 +1,7 @@
-//! Deletes the cached response for a URL after a write to it (RFC 9111, 4.4).
+//! Invalidates the cached response for a URL after a write to it (RFC 9111, 4.4).
 //!
-//! Writes also pass through while the cluster is unavailable. Their deletions are repeated until they succeed, or the cluster
-//! would serve the old responses when it returns.
+//! Writes also pass through while the cluster is unavailable. Their deletions are retried until they succeed, or the
+//! cluster would serve stale responses when it returns.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -27,7 +27,7 @@ pub(crate) struct Invalidations {
 struct Pending {
     /// The prefix of the origin's keys. In `keys`, it stands for all of them.
     prefix: Bytes,
-    /// Each with the number of its latest write, so that a write during a retry is not lost.
+    /// Pending keys, each with the sequence number of its latest write, so that a write during a retry is not lost.
     keys: BTreeMap<Bytes, u64>,
     bytes: usize,
     writes: u64,
@@ -79,7 +79,7 @@ impl Invalidations {
         self.pending.lock().covers(key)
     }
 
-    /// Repeats the deletions that have failed. Never returns.
+    /// Retries failed deletions. Never returns.
     pub(crate) async fn retry(&self) {
         let prefix = self.pending.lock().prefix.clone();
         loop {

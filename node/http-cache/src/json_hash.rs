@@ -1,19 +1,20 @@
 //! Hashes a JSON object so that the order of fields, spaces and escapes don't matter.
 //!
-//! The hasher builds no tree, which could take a hundred times the body's memory. Numbers count by their text, because `f64` would
-//! make different long ids equal.
+//! The hasher builds no tree, which could take a hundred times the body's memory. Numbers count by their text, because
+//! `f64` would make different long ids equal.
 
 use std::borrow::Cow;
 
 use serde::de::IgnoredAny;
 use sha2::{Digest, Sha256};
 
-/// These limit the stack, and the memory for sorting the fields of all open objects.
+/// Limits on the recursion depth, and on the memory for sorting the fields of all open objects.
 const MAX_DEPTH: usize = 64;
 const MAX_FIELDS: usize = 1024;
 const SEPARATORS: &[u8] = b" \t\r\n,:";
 
-/// None: the body is no JSON object, or exceeds the limits. Only top-level fields can be ignored.
+/// Hashes a JSON object without its ignored top-level fields. Returns `None` if the body is not an object, or exceeds
+/// the limits.
 pub(crate) fn of_object(body: &[u8], ignored_fields: &[String]) -> Option<[u8; 32]> {
     serde_json::from_slice::<IgnoredAny>(body).ok()?;
     let mut tokens = Tokens(body);
@@ -37,7 +38,7 @@ impl<'a> Tokens<'a> {
         Some(&text[..length])
     }
 
-    /// Begins after the opening brace.
+    /// Hashes an object whose opening brace has been consumed.
     fn hash_object(&mut self, ignored_fields: &[String], depth: usize) -> Option<[u8; 32]> {
         let mut fields = Vec::new();
         while let token @ [b'"', ..] = self.take()? {
@@ -80,7 +81,7 @@ impl<'a> Tokens<'a> {
     }
 }
 
-/// The kind and the length keep different sequences of values from hashing the same bytes.
+/// Hashes a value with its kind and length, so that different sequences of values never produce the same input.
 fn add(hash: &mut Sha256, kind: u8, content: &[u8]) {
     hash.update([kind]);
     hash.update((content.len() as u32).to_be_bytes());

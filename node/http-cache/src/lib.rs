@@ -1,7 +1,8 @@
 //! A caching reverse proxy (RFC 9111 and RFC 5861).
 //!
-//! A miss is single-flighted in the whole cluster: one request holds the fill lease and asks the origin, and the others wait for
-//! its response or its error. While the cluster is unavailable, the same code runs on a small cache in this process.
+//! A miss is single-flighted in the whole cluster: one request holds the fill lease and asks the origin, and the others
+//! wait for its response or its error. While the cluster is unavailable, the same code runs on a small cache in this
+//! process.
 //!
 //! | file | what it does |
 //! |---|---|

@@ -1,4 +1,5 @@
-//! How many requests the service gets at once, and when it wants fewer (rule R4, limited fills).
+//! An adaptive concurrency limit for requests to an origin: halved on overload, and raised gradually again (rule R4,
+//! limited fills).
 
 use std::{
     fmt,
@@ -15,35 +16,36 @@ use tokio::{
 
 use super::usual_time::UsualTime;
 
-/// How long an overloaded service gets only what is needed, if it doesn't say so, and the longest time that it may say.
+/// How long optional requests pause after an overload: the default without `Retry-After`, and the maximum.
 const REST: Duration = Duration::from_secs(1);
 const LONGEST_REST: Duration = Duration::from_mins(1);
-/// How long a request waits for its place.
+/// How long a request waits for a slot.
 pub(crate) const MAX_QUEUE_WAIT: Duration = Duration::from_secs(10);
-/// After an overload half of the limit remains. A hundred responses later it holds in full again.
+/// An overload halves the effective limit. Each success adds 0.5 % of the configured limit, so 100 responses restore
+/// it.
 const AFTER_OVERLOAD: f64 = 0.5;
 const AFTER_RESPONSE: f64 = 0.005;
 
-/// An origin never counts as hanging before this time.
+/// Minimum latency at which an origin counts as hung.
 const MIN_PATIENCE: Duration = Duration::from_secs(1);
 
-/// The requests that this node has sent to a service. Each node may send its share of the limit.
+/// This node's in-flight requests to an origin. Each node may use its share of the limit.
 pub(crate) struct Load {
     state: Mutex<State>,
-    /// Whoever has it gets the next place.
+    /// Makes waiting fair: the holder gets the next free slot.
     turn: tokio::sync::Mutex<()>,
     freed: Notify,
 }
 
 struct State {
-    /// For all nodes together. None: any number.
+    /// The limit for all nodes together. `None`: unlimited.
     limit: Option<u32>,
     running: usize,
-    /// Part of the limit that the service can take now.
+    /// The fraction of the limit that is currently in effect.
     accepts: f64,
     halved: Option<Instant>,
     rests_until: Option<Instant>,
-    /// Until a response begins.
+    /// The estimated p99 of the time until a response begins.
     usual: UsualTime,
 }
 
@@ -54,7 +56,7 @@ impl State {
     }
 }
 
-/// A request has waited too long for its place.
+/// A request has timed out waiting for a slot.
 #[derive(Debug)]
 pub(crate) struct Busy;
 
@@ -66,7 +68,7 @@ impl fmt::Display for Busy {
 
 impl std::error::Error for Busy {}
 
-/// Of a request that has no response yet.
+/// The slot of an in-flight request, released on drop.
 pub(crate) struct Place(Arc<Load>);
 
 impl Drop for Place {
@@ -88,7 +90,7 @@ impl Load {
         self.freed.notify_one();
     }
 
-    /// Waits until another request may be sent. The client has waited since `begun`.
+    /// Waits for a slot. The timeout counts from `begun`, when the client's request arrived.
     pub(crate) async fn enter(self: &Arc<Self>, nodes: usize, begun: Instant) -> Result<Place, Busy> {
         let entered = async {
             let _turn = self.turn.lock().await;
@@ -112,23 +114,24 @@ impl Load {
         })
     }
 
-    /// Whether the service has time for a request whose old response can still be served.
+    /// Whether the origin has spare capacity for an optional request, such as a background revalidation.
     pub(crate) fn may_renew(&self, nodes: usize) -> bool {
         let state = self.state.lock();
         state.rests_until.is_none_or(|until| until <= Instant::now()) && state.running < state.places(nodes)
     }
 
-    /// How long to wait for a response if there is an old one that may replace it, which took this many milliseconds.
+    /// Returns how long to wait before serving a stale response instead. `old_took` is that response's latency in
+    /// milliseconds.
     pub(crate) fn patience(&self, old_took: u64) -> Duration {
         self.state.lock().usual.patience(Duration::from_millis(old_took)).max(MIN_PATIENCE)
     }
 
-    /// A response has begun after this time.
+    /// Records the time until a response began.
     pub(crate) fn took(&self, time: Duration) {
         self.state.lock().usual.took(time);
     }
 
-    /// Learns from a response whether the service is overloaded.
+    /// Adjusts the effective limit to a response's status.
     pub(crate) fn answered(&self, status: StatusCode, headers: &HeaderMap) {
         let mut state = self.state.lock();
         let now = Instant::now();
@@ -138,9 +141,9 @@ impl Load {
             }
             return;
         }
-        // Requests that were sent together are refused together.
+        // Halve only once per burst, because concurrent requests are rejected together.
         if state.rests_until.max(state.halved.map(|at| at + REST)).is_none_or(|until| until <= now) {
-            // One request at a time is always tried.
+            // The floor keeps at least one slot open.
             state.accepts = (state.accepts * AFTER_OVERLOAD).max(AFTER_RESPONSE);
             state.halved = Some(now);
         }
@@ -149,7 +152,7 @@ impl Load {
     }
 }
 
-/// The service has no time for this request, which says nothing about its response.
+/// Whether the status means that the origin is overloaded.
 fn is_overload(status: StatusCode) -> bool {
     matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE)
 }
@@ -159,7 +162,7 @@ pub(crate) fn is_failure(status: StatusCode) -> bool {
     status.is_server_error() || is_overload(status)
 }
 
-/// Seconds or a date.
+/// Parses `Retry-After`, which is a number of seconds or a date.
 fn retry_after(headers: &HeaderMap, now: SystemTime) -> Option<Duration> {
     let text = headers.get(header::RETRY_AFTER)?.to_str().ok()?;
     match text.parse() {

@@ -24,7 +24,7 @@ pub(crate) type Error = Box<dyn std::error::Error + Send + Sync>;
 pub(crate) type Body = BoxBody<Bytes, Error>;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// What the kernel may keep for a client that doesn't read counts as the memory of this process.
+/// Size of socket buffers. Kept small, because kernel buffers count toward the container's memory.
 pub const SOCKET_BUFFER: usize = 64 << 10;
 /// These headers describe one connection, and are not forwarded.
 const HOP_BY_HOP: [&str; 8] = [
@@ -40,7 +40,7 @@ const HOP_BY_HOP: [&str; 8] = [
 
 pub(crate) struct Origin {
     address: Uri,
-    /// Until a response begins.
+    /// Timeout until a response begins.
     timeout: Duration,
     client: Client<HttpsConnector<HttpConnector>, Body>,
 }
@@ -67,7 +67,7 @@ impl Origin {
         })
     }
 
-    /// Sends a request on, with these headers.
+    /// Forwards a request with the given headers.
     pub(crate) async fn ask(
         &self,
         parts: &request::Parts,
@@ -78,7 +78,7 @@ impl Origin {
         *request.method_mut() = parts.method.clone();
         *request.uri_mut() = self.uri(&parts.uri)?;
         *request.headers_mut() = headers;
-        // The client library writes those that fit the body and the address.
+        // The HTTP client sets these to match the body and the address.
         for name in [header::HOST, header::CONTENT_LENGTH, header::EXPECT] {
             request.headers_mut().remove(name);
         }
@@ -88,7 +88,7 @@ impl Origin {
         Ok(answer)
     }
 
-    /// The path of the request below that of the service.
+    /// Appends the request's path to the origin's base URL.
     fn uri(&self, asked: &Uri) -> Result<Uri, Error> {
         let mut parts = self.address.clone().into_parts();
         let path = asked.path_and_query().map_or("/", PathAndQuery::as_str);
@@ -97,7 +97,7 @@ impl Origin {
     }
 }
 
-/// A copy of a request with these headers only. It keeps nothing of the buffer that the request was read into.
+/// Copies a request with only the named headers. The copy does not keep the request's read buffer alive.
 pub(crate) fn only(request: &request::Parts, names: &[String]) -> Option<request::Parts> {
     let mut copy = Request::builder().uri(request.uri.to_string());
     for name in names {
@@ -120,7 +120,7 @@ pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
     }
 }
 
-/// Several lines with one name mean the same as one with all values. Only cookies can't be joined.
+/// Folds repeated headers into one comma-separated line, which is equivalent except for `Set-Cookie`.
 fn join_lines(headers: &mut HeaderMap) {
     let repeated: Vec<_> =
         headers.keys().filter(|name| headers.get_all(*name).iter().nth(1).is_some()).cloned().collect();
@@ -136,7 +136,7 @@ pub(crate) fn full(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed()
 }
 
-/// The parts are copied, because each of them would keep the whole buffer that it was read into.
+/// Streams a body through. Each chunk is copied, because a slice would keep its whole read buffer alive.
 pub(crate) fn passed_on<B>(body: B) -> Body
 where
     B: hyper::body::Body<Data = Bytes> + Send + Sync + 'static,
@@ -145,10 +145,10 @@ where
     body.map_frame(|frame| frame.map_data(|part| Bytes::copy_from_slice(&part))).map_err(Into::into).boxed()
 }
 
-/// A body that was read until its end, or until it had more than was allowed.
+/// A body that was buffered completely, or up to a limit.
 pub(crate) enum Collected {
     Whole(Bytes),
-    /// What was read, and the rest.
+    /// The limit was exceeded. Streams the buffered part, followed by the rest.
     Long(Body),
 }
 
@@ -172,7 +172,7 @@ where
     }
     let mut read = BytesMut::with_capacity(body.size_hint().lower() as usize);
     while let Some(frame) = timeout(idle_timeout, body.frame()).await? {
-        // Trailers are about this transfer only.
+        // Drop trailers, which concern only this transfer.
         let Ok(part) = frame.map_err(Into::into)?.into_data() else { continue };
         read.extend_from_slice(&part);
         if !fits(read.len()) {

@@ -1,4 +1,4 @@
-//! Serves the connections of clients, and routes each request: to the cluster, to the fallback cache, or past both.
+//! Serves client connections, and routes each request to the cluster, to the fallback cache, or directly to the origin.
 
 use std::{
     convert::Infallible,
@@ -49,7 +49,8 @@ pub struct Proxy {
     requests: AtomicU64,
 }
 
-/// Serves HTTP/1.1 until the client closes the connection. `permit` is held until its requests to the origin have ended too.
+/// Serves HTTP/1.1 until the client closes the connection. `permit` is held until its requests to the origin have ended
+/// too.
 pub async fn serve_connection(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     proxy: Arc<Proxy>,
@@ -89,7 +90,7 @@ impl Proxy {
         self.upstream.sent_requests()
     }
 
-    /// Repeats the invalidations that the cluster has missed. Must run as long as the proxy serves, and never returns.
+    /// Retries the invalidations that the cluster has missed. Must run as long as the proxy serves, and never returns.
     pub async fn retry_invalidations(&self) {
         self.upstream.invalidations.retry().await;
     }
@@ -140,7 +141,8 @@ impl Proxy {
         }
     }
 
-    /// Runs in its own task, so that a write invalidates its URL even if the client disconnects.
+    /// Forwards a request uncached. Runs in its own task, so that a write invalidates its URL even if the client
+    /// disconnects.
     async fn bypass(&self, parts: request::Parts, body: Body, permits: Permits) -> Response<Body> {
         let upstream = self.upstream.clone();
         let task = tokio::spawn(async move {

@@ -17,7 +17,7 @@ pub(crate) struct Permits {
 pub(crate) struct CacheableRequest {
     pub(crate) key: Bytes,
     pub(crate) from_client: Parts,
-    /// Without the headers that concern only this client, so that the response suits all clients.
+    /// The request without client-specific headers, so that its response suits all clients.
     pub(crate) to_origin: Parts,
     pub(crate) body: Bytes,
     pub(crate) arrived: Instant,

@@ -2,7 +2,7 @@
 
 use hyper::{HeaderMap, header::HeaderName};
 
-/// These differ from call to call, or only describe the client's library. A final `*` matches any suffix.
+/// Headers that vary per call, or only describe the client library. A trailing `*` matches any suffix.
 const IGNORED: [&str; 23] = [
     "b3",
     "baggage",
@@ -74,12 +74,13 @@ impl HeaderRules {
     }
 }
 
-/// `name` must be in lower case.
+/// Whether a header is a credential. `name` must be in lower case.
 pub(crate) fn is_credential(name: &str) -> bool {
     CREDENTIAL_WORDS.iter().any(|word| name.contains(word)) && !IGNORED.contains(&name)
 }
 
-/// Whether the header describes the way to this proxy. Any client can forge these, so cacheable requests are sent without them.
+/// Whether the header describes the route to this proxy. Any client can forge these, so cacheable requests are sent
+/// without them.
 pub(crate) fn is_forwarding(name: &str) -> bool {
     name.starts_with("x-forwarded-") || matches!(name, "forwarded" | "host")
 }

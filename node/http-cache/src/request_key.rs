@@ -37,7 +37,7 @@ pub(crate) fn allows_caching(headers: &HeaderMap) -> bool {
     !UNSUPPORTED.iter().any(|name| headers.contains_key(name)) && !has_directive(headers, "no-store")
 }
 
-/// The key of a `GET` or `HEAD` without credentials. None for all other requests.
+/// Returns the key of a `GET` or `HEAD` without credentials, and `None` for all other requests.
 pub(crate) fn of_read(origin: &str, parts: &Parts, rules: &HeaderRules) -> Option<Bytes> {
     let is_read = matches!(parts.method, Method::GET | Method::HEAD);
     (is_read && !rules.is_personal(&parts.headers)).then(|| of_path(origin, parts))
@@ -49,7 +49,8 @@ pub(crate) fn of_path(origin: &str, parts: &Parts) -> Bytes {
     Bytes::from(prefix(origin) + path)
 }
 
-/// The key of a `POST`. Such services rarely send `Vary`, so every header counts that is not known to be irrelevant.
+/// Returns the key of a `POST`. Such origins rarely send `Vary`, so the key covers every header that is not known to be
+/// irrelevant.
 pub(crate) fn of_post(origin: &str, parts: &Parts, body_hash: &[u8], rules: &HeaderRules) -> Bytes {
     let is_relevant = |name: &&str| !rules.is_ignored(name) && (is_credential(name) || !is_forwarding(name));
     let names = parts.headers.keys().filter(|name| !TRANSFER.contains(name)).map(HeaderName::as_str);
@@ -76,7 +77,7 @@ pub(crate) fn of_variant(key: &Bytes, variants: &Variants, request: &HeaderMap) 
     with_suffix(key, &format!("{:x}:{}", variants.id, fingerprint(request, &variants.headers)))
 }
 
-/// Equal for requests that have the same values in these headers.
+/// Hashes the request's values of the named headers.
 pub(crate) fn fingerprint(request: &HeaderMap, names: &[String]) -> String {
     hex(header_hash(request, names))
 }

@@ -67,7 +67,7 @@ fn is_not_modified(request: &HeaderMap, response: &HeaderMap) -> bool {
             .split(',')
             .any(|tag| tag.trim() == "*" || opaque(tag) == opaque(etag));
     }
-    // Clients repeat the date that they were sent, so it needn't be parsed.
+    // Clients echo the date that they received, so comparing the text is enough.
     request.get(header::IF_MODIFIED_SINCE).is_some_and(|since| Some(since) == response.get(header::LAST_MODIFIED))
 }
 

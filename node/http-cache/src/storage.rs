@@ -31,7 +31,7 @@ pub trait Storage: Send + Sync + 'static {
     fn fetch(&self, key: Bytes, lease: Duration) -> StorageResult<'_, Fetched>;
     /// `FILLRENEW`. Returns whether the token is still valid.
     fn renew(&self, key: Bytes, token: Bytes, lease: Duration) -> StorageResult<'_, bool>;
-    /// `FILL`. A zero `ttl` stores nothing, and only returns the token. Returns whether the token was still valid.
+    /// `FILL`. A zero `ttl` stores nothing, and only releases the lease. Returns whether the token was still valid.
     fn fill(&self, key: Bytes, token: Bytes, value: Bytes, ttl: Duration) -> StorageResult<'_, bool>;
     /// Size limit of a value, in bytes.
     fn max_value(&self) -> usize;

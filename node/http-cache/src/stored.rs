@@ -14,7 +14,8 @@ pub(crate) enum Stored {
     Response(Box<CachedResponse>),
     /// The response depends on request headers, and each combination of their values has its own key.
     Variants(Variants),
-    /// The last response was not cacheable, so requests go to the origin without waiting for each other ("hit-for-pass").
+    /// The last response was not cacheable, so requests go to the origin without waiting for each other
+    /// ("hit-for-pass").
     NotCacheable,
 }
 
@@ -51,7 +52,7 @@ impl Stored {
     pub(crate) fn encode(&self) -> Bytes {
         let mut bytes = BytesMut::new();
         bytes.put_u8(FORMAT_VERSION);
-        // Serializing fails only for maps whose keys are no strings.
+        // Serializing fails only for maps with non-string keys.
         bytes.put_slice(&serde_json::to_vec(self).unwrap_or_default());
         bytes.freeze()
     }

@@ -1,7 +1,8 @@
 //! Invalidation by tag. Origins tag a response with `Cache-Tag` or `Surrogate-Key`.
 //!
-//! Each tag has a key whose value is a random version, and a cached response records the versions of its tags. The response is
-//! invalid as soon as one of them differs or is missing. So deleting one key invalidates any number of responses.
+//! Each tag has a key whose value is a random version, and a cached response records the versions of its tags. The
+//! response is invalid as soon as one of them differs or is missing. So deleting one key invalidates any number of
+//! responses.
 
 use std::time::Duration;
 

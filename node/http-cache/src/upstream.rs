@@ -77,7 +77,8 @@ impl Upstream {
         MAX_QUEUE_WAIT + self.settings.timeout
     }
 
-    /// Sends a request as soon as the concurrency limit allows it. A successful write invalidates the response for its URL.
+    /// Sends a request as soon as the concurrency limit allows it. A successful write invalidates the response for its
+    /// URL.
     pub(crate) async fn send(
         &self,
         parts: &request::Parts,

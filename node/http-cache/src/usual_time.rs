@@ -1,21 +1,21 @@
-//! How long a service usually takes, to notice when it hangs.
+//! Estimates an origin's p99 latency, to detect when it hangs.
 
 use std::time::Duration;
 
-/// Whoever takes so many times longer than 99 of 100 of its last responses took is as good as one that fails.
+/// An origin counts as failed when its latency exceeds this multiple of its p99.
 const MUCH_LONGER: f64 = 3.0;
-/// How much a single response changes the estimate.
+/// Relative step size of the estimator.
 const STEP: f64 = 0.1;
 
-/// Seconds within which 99 of 100 responses come. None before the first.
+/// The estimated p99 latency in seconds. `None` before the first response.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct UsualTime(Option<f64>);
 
 impl UsualTime {
-    /// A response came after this time.
+    /// Records the latency of a response.
     pub(crate) fn took(&mut self, time: Duration) {
         let seconds = time.as_secs_f64();
-        // One step up weighs as much as 99 down, so the estimate stays where one response of 100 takes longer.
+        // A step up is 99 times a step down, so the estimate settles where 1 in 100 responses is slower.
         self.0 = Some(match self.0 {
             None => seconds,
             Some(usual) if seconds > usual => (usual * (1.0 + 0.99 * STEP)).max(0.001),
@@ -23,7 +23,7 @@ impl UsualTime {
         });
     }
 
-    /// How long to wait for a response. One like it took `before`.
+    /// Returns how long to wait for a response. `before` is the latency of the previous response to the same request.
     pub(crate) fn patience(self, before: Duration) -> Duration {
         Duration::from_secs_f64(self.0.unwrap_or_default().max(before.as_secs_f64()) * MUCH_LONGER)
     }

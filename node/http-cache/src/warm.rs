@@ -1,5 +1,5 @@
-//! Caches elsewhere, such as in another region, that also get what this one stores. They are told only the address of a response, and ask
-//! their own service for it.
+//! Warms other caches, such as in another region. They are sent only the URL of each stored response, and fetch it from
+//! their own origin.
 
 use std::sync::{
     Arc,
@@ -17,10 +17,10 @@ use tokio::sync::Semaphore;
 
 use super::origin::{Origin, full, only};
 
-/// By this header a request says that no client waits for its response.
+/// Marks a request as a prefetch, for which no client waits.
 pub(crate) const PURPOSE: HeaderName = HeaderName::from_static("sec-purpose");
 pub(crate) const PREFETCH: &str = "prefetch";
-/// Beyond this, responses are not announced: the other cache gets them when a client asks.
+/// Maximum number of queued announcements. Further ones are dropped, and the other cache fills those on demand.
 const MOST_WAITING: usize = 1000;
 const AT_ONCE: usize = 4;
 
@@ -33,7 +33,7 @@ pub(crate) struct OtherCache {
 }
 
 impl OtherCache {
-    /// None: its address can't be used, as the log says.
+    /// Returns `None`, and logs why, if the URL is unusable.
     pub(crate) fn new(url: &str, settings: &Settings) -> Option<Arc<Self>> {
         let origin = Origin::new(url, settings);
         let origin =
@@ -47,7 +47,7 @@ impl OtherCache {
         }))
     }
 
-    /// This cache has the response to a request, which depends on these headers.
+    /// Asks the other cache to prefetch a request whose response varies on the headers `vary`.
     pub(crate) fn announce(self: &Arc<Self>, request: &request::Parts, vary: &[String]) {
         let Ok(place) = self.waiting.clone().try_acquire_owned() else { return };
         let Some(mut parts) = only(request, vary) else { return };

@@ -28,7 +28,7 @@ use tokio::{
 
 const RESPONSE_KEY: &[u8] = b"http:shop:/product";
 
-/// Just before the first response is stored, a client changes the product.
+/// A storage that lets a client change the product just before the first response is stored.
 #[derive(Default)]
 struct SlowStorage {
     entries: FallbackCache,
@@ -100,7 +100,7 @@ impl Cluster for SlowStorage {
     fn count_comparison(&self, _: Comparison) {}
 }
 
-/// Returns the body.
+/// Sends a request, and returns the response's body.
 async fn request(port: u16, method: &str) -> String {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
     let head = format!("{method} /product HTTP/1.1\r\nhost: shop\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
@@ -110,7 +110,7 @@ async fn request(port: u16, method: &str) -> String {
     response.split_once("\r\n\r\n").unwrap().1.to_owned()
 }
 
-/// Answers with the number of changes so far. Returns its port.
+/// Starts an origin that responds with the number of changes so far. Returns its port.
 async fn serve_product() -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();

@@ -1,4 +1,5 @@
-//! Measures the cache's accuracy (rule R5, samples): a sample of the hits is compared with the origin's current response.
+//! Measures the cache's accuracy (rule R5, samples): a sample of the hits is compared with the origin's current
+//! response.
 
 use std::time::{Duration, SystemTime};
 
@@ -26,7 +27,7 @@ impl Exchange {
         one_in > 0
             && !self.request.is_post()
             && rand::random_ratio(1, one_in)
-            // The comparison is sent without credentials, so the origin would refuse it.
+            // The comparison request carries no credentials, so the origin would reject it.
             && !self.request.to_origin.headers.keys().any(|name| is_credential(name.as_str()))
             && self.upstream.has_spare_capacity()
     }
@@ -53,7 +54,7 @@ impl Exchange {
         }
     }
 
-    /// Whether the origin has the same response. None: the origin has failed.
+    /// Whether the origin still has the same response. `None` if the request failed.
     async fn is_current(&self, request: &request::Parts, cached: &CachedResponse) -> Option<bool> {
         let upstream = &self.upstream;
         let conditions = cached.freshness.conditions(request, SystemTime::now());

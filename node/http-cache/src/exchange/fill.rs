@@ -1,4 +1,4 @@
-//! Asks the origin after a miss, and stores its response or its error.
+//! Handles a miss: requests the response from the origin, and stores it or its error.
 
 use std::time::{Duration, SystemTime};
 
@@ -28,11 +28,11 @@ use crate::{
 /// If a node dies during a fill, another request takes over after this time.
 pub(super) const LEASE: Duration = Duration::from_secs(10);
 const RENEW_INTERVAL: Duration = Duration::from_secs(2);
-/// How long a replaced body stays for requests that have just read its headers.
+/// How long a replaced body is kept for requests that have just read its headers.
 const REPLACED_BODY_TTL: Duration = Duration::from_secs(10);
-/// How long requests don't wait for each other after a response that is not cacheable.
+/// How long requests bypass single-flight after an uncacheable response.
 const NOT_CACHEABLE_TTL: Duration = Duration::from_secs(10);
-/// How long requests don't wait for each other after an error that is not cacheable.
+/// How long requests bypass single-flight after an uncacheable error.
 const UNSHARED_ERROR_TTL: Duration = Duration::from_secs(1);
 /// The statuses to which `default_ttl` applies.
 const SUCCESS: [u16; 6] = [200, 203, 204, 300, 301, 308];
@@ -40,13 +40,13 @@ const SUCCESS: [u16; 6] = [200, 203, 204, 300, 301, 308];
 /// A cache entry that a fill wants to write.
 struct NewEntry {
     stored: Stored,
-    /// None: the entry has no body, or the body is stored already.
+    /// `None` if the entry has no body, or the body is already stored.
     body: Option<Bytes>,
     ttl: Duration,
 }
 
 impl Exchange {
-    /// Without a lease, nothing is stored.
+    /// Requests the response from the origin, renewing the lease meanwhile. Without a lease, nothing is stored.
     pub(super) async fn fill(self, found: Found, lease: Option<Lease>) -> Response<Body> {
         let Some(lease) = lease else { return self.ask_origin(&found, None).await };
         let keep_lease = async {
@@ -64,7 +64,8 @@ impl Exchange {
         }
     }
 
-    /// Every path returns the token, so that waiting requests go on at once.
+    /// Sends the request and stores the result. Every path releases the lease, so that waiting requests continue
+    /// immediately.
     async fn ask_origin(&self, found: &Found, lease: Option<&Lease>) -> Response<Body> {
         if !self.upstream.has_spare_capacity()
             && let Some(stale) = self.serve_stale_if_error(found).await
@@ -125,7 +126,7 @@ impl Exchange {
         Some(response)
     }
 
-    /// Fails if the body can't be read. In that case the token is not returned.
+    /// Stores a new response if it is cacheable. Fails if the body can't be read, and then does not release the lease.
     async fn store_new(
         &self,
         found: &Found,
@@ -134,7 +135,7 @@ impl Exchange {
         sent: Instant,
     ) -> Result<Response<Body>, Error> {
         if is_bad_request(response.status()) {
-            // Nobody waits for a client that demands revalidation while the entry is fresh, and it must not delay the next fill.
+            // A forced revalidation of a fresh entry has no waiters, and its error must not affect the next fill.
             let is_forced = demands_revalidation(&self.request.from_client.headers);
             self.end_fill(lease, Bytes::new(), if is_forced { Duration::ZERO } else { UNSHARED_ERROR_TTL }).await;
             return Ok(with_status(response.map(passed_on), "fwd=miss"));
@@ -169,7 +170,8 @@ impl Exchange {
         with_status(response, "fwd=miss")
     }
 
-    /// Hands an error to the waiting requests. If it can't be shared, an empty value tells them to ask the origin in parallel.
+    /// Passes an error to the waiting requests. If it can't be shared, an empty value tells them to query the origin in
+    /// parallel.
     async fn store_error(&self, lease: Option<&Lease>, result: Result<Response<Incoming>, Error>) -> Response<Body> {
         let settings = &self.upstream.settings;
         let error = match result.map(Response::into_parts) {
@@ -195,7 +197,7 @@ impl Exchange {
         error.map(full)
     }
 
-    /// Returns the freshness and the TTL in the cache. None: the response is not cacheable.
+    /// Returns the freshness and the TTL in the cache, or `None` if the response is not cacheable.
     fn freshness(&self, parts: &response::Parts) -> Option<(Freshness, Duration)> {
         let settings = &self.upstream.settings;
         let request = &self.request.to_origin;
@@ -206,7 +208,8 @@ impl Exchange {
             return None;
         }
         if self.request.is_post() {
-            // A response that sets a cookie may be personal. That is harmless only if the key has the caller's credential.
+            // A response that sets a cookie may be personal. That is harmless only if the key has the caller's
+            // credential.
             if parts.headers.contains_key(header::SET_COOKIE)
                 && !self.upstream.header_rules.is_personal(&request.headers)
             {
@@ -223,7 +226,8 @@ impl Exchange {
         Freshness::of_get(request, parts, default_ttl, SystemTime::now())
     }
 
-    /// Writes the entry and returns the token. False: nothing is stored, for example because a write has revoked the token.
+    /// Writes the entry and releases the lease. Returns false if nothing was stored, for example because a write
+    /// revoked the lease.
     async fn commit(&self, found: &Found, lease: Option<&Lease>, headers: &HeaderMap, entry: NewEntry) -> bool {
         let Some(lease) = lease else { return false };
         if !self.renew(lease).await {
@@ -232,14 +236,15 @@ impl Exchange {
         let is_announced = matches!(entry.stored, Stored::Response(_)) && !self.request.is_post();
         let vary = self.selecting_headers(headers);
         if found.variants.as_ref().is_some_and(|known| vary.iter().any(|name| !known.headers.contains(name))) {
-            // The response varies by further headers now. The lease of one variant doesn't allow writing the new list.
+            // The response now varies on more headers. One variant's lease doesn't cover rewriting the variant list, so
+            // delete it.
             let _ = self.storage.delete(self.request.key.clone()).await;
             self.release(lease).await;
             return false;
         }
         let is_written = self.write(found, &vary, headers, entry).await.is_ok();
         if !self.release(lease).await {
-            // The invalidation that has revoked the token may have come before the entry was written.
+            // The invalidation that revoked the lease may have run before the entry was written, so delete the entry.
             let _ = self.storage.delete(self.request.key.clone()).await;
             return false;
         }
@@ -276,7 +281,8 @@ impl Exchange {
             }
         }
         if found.variants.is_some() {
-            // An invalidation doesn't revoke a variant's lease. It deletes the list of variants, which must stay deleted.
+            // An invalidation doesn't revoke a variant's lease. It deletes the list of variants, which must stay
+            // deleted.
             self.storage.set(found.key.clone(), stored.encode(), ttl).await?;
             return self.storage.prolong(key.clone(), ttl).await;
         }
@@ -289,12 +295,12 @@ impl Exchange {
         self.storage.set(key.clone(), stored.encode(), ttl).await
     }
 
-    /// Returns whether the token is still valid.
+    /// Renews the lease, and returns whether it is still valid.
     async fn renew(&self, lease: &Lease) -> bool {
         self.storage.renew(lease.key.clone(), lease.token.clone(), LEASE).await.unwrap_or(false)
     }
 
-    /// Returns the token, and tells whether it was still valid.
+    /// Releases the lease, and returns whether it was still valid.
     pub(super) async fn release(&self, lease: &Lease) -> bool {
         self.storage.fill(lease.key.clone(), lease.token.clone(), Bytes::new(), Duration::ZERO).await.unwrap_or(false)
     }
@@ -303,7 +309,7 @@ impl Exchange {
         self.end_fill(lease, Bytes::new(), Duration::ZERO).await;
     }
 
-    /// Leaves a value in the fill key. If that fails, the lease expires.
+    /// Ends the lease by storing `value` in the fill key. If that fails, the lease expires.
     async fn end_fill(&self, lease: Option<&Lease>, value: Bytes, ttl: Duration) {
         if let Some(lease) = lease {
             let _ = self.storage.fill(lease.key.clone(), lease.token.clone(), value, ttl).await;
@@ -324,7 +330,7 @@ impl Exchange {
     }
 }
 
-/// Whether the status is about one client's request and says nothing about the URL, so that the cached response stays.
+/// Whether the status concerns only this client's request, not the URL, so that the cached response stays valid.
 fn is_bad_request(status: StatusCode) -> bool {
     status.is_client_error() && !matches!(status, StatusCode::NOT_FOUND | StatusCode::GONE)
 }

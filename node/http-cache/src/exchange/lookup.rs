@@ -21,7 +21,7 @@ use crate::{
     tags,
 };
 
-/// The pause between two lookups of a waiting request doubles up to the maximum, which must be well below the shortest error TTL.
+/// Bounds of a waiting request's exponential backoff. The maximum must be well below the shortest error TTL.
 const FIRST_PAUSE: Duration = Duration::from_millis(5);
 const MAX_PAUSE: Duration = Duration::from_millis(100);
 
@@ -29,14 +29,15 @@ const MAX_PAUSE: Duration = Duration::from_millis(100);
 enum Role {
     Fill(Lease),
     Wait,
-    /// The last fill has ended with this error.
+    /// The last fill ended with this error.
     Failed(Box<Response<Bytes>>),
-    /// The request goes to the origin by itself, and its response is not stored.
+    /// The request queries the origin independently, and its response is not stored.
     Alone,
 }
 
 impl Exchange {
-    /// Fails only before the origin was asked, so that the caller can try another storage.
+    /// Serves the request. Fails only before the origin is contacted, so that the caller can retry with another
+    /// storage.
     pub(crate) async fn respond(self) -> Result<Response<Body>, Unavailable> {
         let request = &self.request;
         let mut pause = FIRST_PAUSE;
@@ -149,7 +150,7 @@ impl Exchange {
 
     /// Returns the origin's response, or a stale one if the origin seems to hang.
     async fn await_fill(&self, found: Found, lease: Option<Lease>) -> Response<Body> {
-        // The fill goes on if this client disconnects, because others wait for it.
+        // Spawn the fill, so that it continues for the waiters if this client disconnects.
         let mut fill = tokio::spawn(self.clone().fill(found.clone(), lease));
         if let Some(patience) = self.patience(&found) {
             if let Ok(response) = timeout(patience, joined(&mut fill)).await {
@@ -162,7 +163,7 @@ impl Exchange {
         joined(fill).await
     }
 
-    /// The latency beyond which the origin counts as failed. None: there is no stale response to serve instead.
+    /// Returns the latency after which a stale response is served instead, or `None` if there is no stale response.
     fn patience(&self, found: &Found) -> Option<Duration> {
         found.response.as_ref().map(|stale| self.upstream.load.patience(stale.took))
     }
@@ -181,7 +182,8 @@ impl Exchange {
         self.serve(parts, stale, "hit; fwd=stale").await
     }
 
-    /// Reads the body of a cached response. None: it was evicted. Bypasses the cache while slow clients hold all body memory.
+    /// Serves a cached response, or returns `None` if its body was evicted. Bypasses the cache while slow clients hold
+    /// all body memory.
     pub(super) async fn serve(
         &self,
         parts: response::Parts,
