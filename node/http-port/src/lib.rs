@@ -1,6 +1,7 @@
-//! The HTTP port of the node, the operator and the invalidation program: health checks, metrics, and pages for people.
+//! The HTTP port of the node, the operator and the invalidation pod: health checks, metrics and status pages.
 //!
-//! Anybody who reaches it may open connections, so all together take little memory, and nobody can keep a health check out.
+//! The port is unauthenticated, so connections are limited in number and memory, and no client can lock out a health
+//! check.
 
 use std::{collections::VecDeque, pin::pin, time::Duration};
 
@@ -17,16 +18,16 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-/// One more ends the oldest.
+/// Beyond this limit, each new connection closes the oldest.
 const MAX_CONNECTIONS: usize = 64;
-/// How long the headers of a request may take. A connection without requests ends after that time, too.
+/// Timeout for reading a request's headers. It also closes idle connections.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Bytes of the headers.
+/// Maximum size of a request's headers, in bytes.
 const MAX_HEADERS: usize = 16 << 10;
-/// After an error of accepting, such as no free file descriptors.
+/// Backoff after a failed `accept`, such as when file descriptors run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Serves until `stop`, and then until all requests are answered.
+/// Serves until `stop` is cancelled, then finishes the requests in flight.
 pub async fn serve(listener: TcpListener, router: Router, stop: CancellationToken) {
     let mut connections = JoinSet::new();
     let mut by_age: VecDeque<AbortHandle> = VecDeque::new();
