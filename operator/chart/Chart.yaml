@@ -1,6 +1,6 @@
 apiVersion: v2
 name: mizuya
-description: Operator for partitioned, replicated in-memory caches that any Redis client can use
+description: Operator for partitioned, replicated in-memory caches that speak the Redis protocol
 type: application
 # `make release` sets both versions.
 version: 0.1.0

@@ -1,4 +1,4 @@
-//! The table in `docs/commands.md` is made from the command table. `make generate` writes it.
+//! The tables in `docs/commands.md` are generated from the command table. `make generate` writes them.
 
 #![allow(missing_docs, clippy::unwrap_used)]
 
@@ -8,6 +8,15 @@ use mizuya_store::commands::command_table::{self, Command};
 
 const PAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/commands.md");
 const HEADER: &str = "| command | keys | ACL categories | notes |\n|---|---|---|---|\n";
+const MISSING_HEADER: &str = "
+## Missing commands
+
+These commands of Redis 8.8 are not supported. Their error replies include the advice below. `make generate` writes this table.
+
+| commands | advice |
+|---|---|
+";
+const REDIS_COMMANDS: &str = include_str!("redis_commands.txt");
 
 fn note(command: &Command) -> &'static str {
     match command.name {
@@ -40,6 +49,32 @@ fn note(command: &Command) -> &'static str {
     }
 }
 
+/// Lists the Redis commands that the command table lacks, with one row for each piece of advice.
+fn missing_commands() -> String {
+    let mut rows: Vec<(String, Vec<String>)> = Vec::new();
+    for name in REDIS_COMMANDS.lines().filter(|line| !line.starts_with('#')).flat_map(str::split_whitespace) {
+        let words: Vec<&[u8]> = name.split('|').map(str::as_bytes).collect();
+        // A missing command is listed once, without its subcommands.
+        if words.len() > 1 && command_table::find(words[0]).is_none() {
+            continue;
+        }
+        let Err(error) = command_table::lookup(&words) else { continue };
+        let Some(text) = error.error_text().filter(|text| text.starts_with("ERR unknown")) else { continue };
+        assert!(text.contains("': "), "the error for {name} has no advice: {text}");
+        let (_, advice) = text.split_once("': ").unwrap();
+        let cell = format!("`{}`", name.replace('|', " ").to_uppercase());
+        match rows.iter_mut().find(|row| row.0 == advice) {
+            Some((_, cells)) => cells.push(cell),
+            None => rows.push((advice.to_owned(), vec![cell])),
+        }
+    }
+    let mut table = MISSING_HEADER.to_owned();
+    for (advice, cells) in rows {
+        writeln!(table, "| {} | {advice} |", cells.join(", ")).unwrap();
+    }
+    table
+}
+
 #[test]
 fn the_documentation_has_the_table_of_all_commands() {
     let page = fs::read_to_string(PAGE).unwrap();
@@ -62,6 +97,7 @@ fn the_documentation_has_the_table_of_all_commands() {
         )
         .unwrap();
     }
+    generated.push_str(&missing_commands());
     if env::var_os("GENERATE").is_some() {
         fs::write(PAGE, generated).unwrap();
     } else {

@@ -6,6 +6,7 @@ use mizuya_operator::{
     crd,
     logic::install::{Install, chart, monitoring, objects, to_yaml},
 };
+use mizuya_wire::Reason;
 
 fn assert_same(file: &str, command: &str, expected: &str) {
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("..").join(file);
@@ -53,6 +54,17 @@ fn the_page_of_alerts_lists_every_alert_and_has_exactly_their_runbooks() {
     let alerts: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix("| [")?.split(']').next()).collect();
     let runbooks: Vec<&str> = page.lines().filter_map(|line| line.strip_prefix("### ")).collect();
     assert_eq!(alerts, runbooks);
+}
+
+#[test]
+fn troubleshooting_has_exactly_one_section_for_every_reason() {
+    let page = include_str!("../../../docs/troubleshooting.md");
+    let headings = page.lines().filter_map(|line| line.strip_prefix("### "));
+    let mut documented: Vec<&str> = headings.flat_map(|heading| heading.split('`').skip(1).step_by(2)).collect();
+    let mut reasons: Vec<&str> = Reason::described().map(|(reason, _)| reason.as_str()).collect();
+    documented.sort_unstable();
+    reasons.sort_unstable();
+    assert_eq!(documented, reasons, "each reason needs a `###` heading in docs/troubleshooting.md");
 }
 
 #[test]
