@@ -2,7 +2,7 @@
 //!
 //! | key | value |
 //! |---|---|
-//! | `http:NAME:/path`, for a `POST` with `#HASH` | the response without its body, or the headers that select a variant |
+//! | `http:NAME:/path`, for a `POST` with `#HASH` | the response without its body, or the names in its `Vary` |
 //! | `…#ID:HASH` | one variant |
 //! | `…#body:ID` | a body |
 //! | `…#fill` | the fill lease of a response or a variant, and after a failed fill the error |
