@@ -1,11 +1,14 @@
-//! Who decides when too few voters remember the topology (rule T4, who may vote; rules V2, V5 and V7, how a cluster
-//! comes back).
+//! Recovery from a lost quorum: who may decide when too few voters remember the topology (rule T4, who may vote;
+//! rules V2, V5 and V7, how a cluster comes back).
 //!
-//! Normally a quorum of voters decides. After a loss that is too large for it, those who are left continue if nobody else can:
+//! Normally a quorum of voters decides. After a larger loss, the survivors continue once they know that nobody else
+//! can:
 //!
-//! 1. A voter has ended if a new run of its process says hello, or if somebody who watches the processes says so.
-//! 2. The others that are silent are waited for, for [`SILENCE_LIMIT`], if those present are more than half of all members.
-//! 3. A member whose peers may have decided without it before they ended doesn't continue: it forgets what it has and joins again.
+//! 1. A voter has exited if a new generation of it says hello, or if the operator reports its exit.
+//! 2. Other silent voters are given up after [`SILENCE_LIMIT`], provided that more than half of all members are
+//!    present.
+//! 3. A member whose peers may have committed without it before they exited doesn't continue: it drops its data and
+//!    joins again.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -24,25 +27,25 @@ use crate::{
     topology::{Topology, proposer::Replaced},
 };
 
-/// A member that is to be forgotten is taken to have ended for certain after this much silence.
+/// A member that is to be forgotten counts as exited after this much silence.
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(5);
-/// How long those who are present wait for silent voters before they continue without them.
+/// How long the present members wait for silent voters before they continue without them.
 pub(super) const SILENCE_LIMIT: Duration = Duration::from_secs(30);
-/// How long a report counts that a process has ended. Whoever watches the processes repeats it while it matters.
+/// How long a reported exit is remembered. The operator repeats the report while it matters.
 const REPORT_LIFE: Duration = Duration::from_mins(10);
-/// Most reports that are kept.
+/// Maximum number of remembered reports.
 const MAX_REPORTS: usize = 4096;
 
 #[derive(Default)]
 pub(crate) struct Absences {
-    /// Runs of members that have certainly ended, and when this was reported.
+    /// Generations that have certainly exited, and when that was reported.
     ended: BTreeMap<(MemberName, Generation), Millis>,
-    /// Since when those present may continue without the silent ones, once they have waited for them.
+    /// When the wait for silent voters began. `None` if the present members could not continue without them.
     waiting_since: Option<Millis>,
 }
 
 impl Absences {
-    /// One run of a member's process has certainly ended.
+    /// Records that a generation has certainly exited.
     pub(crate) fn report_ended(&mut self, name: &MemberName, generation: Generation, now: Millis) {
         self.ended.retain(|_, at| now < *at + REPORT_LIFE);
         if self.ended.len() < MAX_REPORTS {
@@ -50,7 +53,7 @@ impl Absences {
         }
     }
 
-    /// So long ago that no lease is left that it has confirmed.
+    /// Whether the member's exit was reported so long ago that every lease it confirmed has expired.
     fn has_ended(&self, member: &Member, lease: Duration, now: Millis) -> bool {
         let reported = self.ended.get(&(member.name.clone(), member.generation));
         reported.is_some_and(|at| *at + lease <= now)
@@ -58,14 +61,14 @@ impl Absences {
 }
 
 impl Control {
-    /// Whether this member hears something of another one: of whatever run, and also if it only says hello.
+    /// Whether any generation of the member sends heartbeats or hellos.
     fn is_present(&self, member: &Member, now: Millis) -> bool {
         let hello = self.introductions.hellos().get(&member.name);
         self.reachability.reaches(member, now) || hello.is_some_and(|received| received.is_fresh(now))
     }
 
-    /// Updates since when the silent voters are waited for. All of this is about the committed topology: in one that this member has
-    /// accepted itself, the silent ones may have no vote already.
+    /// Starts or resets the wait for silent voters. Uses the committed topology, because in a merely accepted one the
+    /// silent voters may already have lost their votes.
     pub(super) fn watch_absences(&mut self, now: Millis) {
         let Some(topology) = self.voter.committed() else { return };
         let remembers = |member: &&Member| self.reachability.reaches(member, now);
@@ -80,8 +83,8 @@ impl Control {
         self.absences.waiting_since = if may_go_on { self.absences.waiting_since.or(Some(now)) } else { None };
     }
 
-    /// Voters that this member doesn't hear, and after how many seconds the others continue without them. None: they can't, because they
-    /// are too few.
+    /// Returns the silent voters, and the seconds until the others continue without them: `None` if too few are present
+    /// for that.
     pub(crate) fn awaited(&self, now: Millis) -> (Vec<&MemberName>, Option<u64>) {
         let Some(topology) = self.voter.committed() else { return (Vec::new(), None) };
         let silent = topology.voters().filter(|member| !self.is_present(member, now));
@@ -89,7 +92,7 @@ impl Control {
         (silent.map(|member| &member.name).collect(), left)
     }
 
-    /// Members that don't run: they have ended for certain, or were waited for long enough.
+    /// Returns the members that have certainly exited, or were waited for long enough.
     pub(super) fn ended(&self, topology: &Topology, cx: &CallContext<'_>) -> BTreeSet<MemberId> {
         let lease = cx.shared.config.timing.longest_lease;
         let now = cx.now();
@@ -108,9 +111,9 @@ impl Control {
         ended.map(|member| member.id).collect()
     }
 
-    /// Whether a quorum may have decided without this member before it ended, so that what is here may be outdated
-    /// (rule V7, outdated members). That can't be so of a voter that answers, that left in order, whose volume
-    /// remembers a topology, or that ended while it was in contact.
+    /// Whether a quorum may have committed without this member before exiting, which would make the local data stale
+    /// (rule V7, outdated members). A voter is ruled out if it answers, left gracefully, has a topology on its volume,
+    /// or exited while in contact with this member.
     pub(super) fn may_be_outdated(&self, topology: &Topology, answered: &BTreeSet<MemberId>, lease: Duration) -> bool {
         let remembers = |member: &Member| {
             let hello = self.introductions.hellos().get(&member.name);
@@ -126,9 +129,9 @@ impl Control {
         may_have_decided >= topology.quorum as usize && !mutant!("survivor_is_never_outdated")
     }
 
-    /// Members that remember nothing that could contradict, and have confirmed no lease that is left (rule T4, who may
-    /// vote; rule W7, leases): a new generation of the name said hello, or the operator says that nobody will come
-    /// back. Or they had ended already when their late hello let them in. Or they are among [`Control::ended`].
+    /// Returns the members that can no longer contradict a decision, and whose confirmed leases have expired (rule T4,
+    /// who may vote; rule W7, leases): a new generation has said hello, the operator has asked to forget them, they had
+    /// already exited when their delayed hello admitted them, or they are in [`Control::ended`].
     pub(super) fn replaced(&self, topology: &Topology, cx: &CallContext<'_>) -> Replaced {
         let lease = cx.shared.config.timing.longest_lease;
         let now = cx.now();

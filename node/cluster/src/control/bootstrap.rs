@@ -16,28 +16,26 @@ use crate::{
     },
 };
 
-/// For how many milliseconds a hello describes its sender.
+/// How long a hello stays valid, in milliseconds.
 const HELLO_FRESH: u64 = 3000;
 
 /// The newest hello of a node.
 #[derive(Clone, Debug)]
 pub(crate) struct ReceivedHello {
-    /// As it was sent.
     pub(crate) hello: Hello,
-    /// When it was received.
+    /// When the hello was received.
     pub(crate) at: Millis,
     /// When this generation was first heard.
     pub(crate) since: Millis,
 }
 
 impl ReceivedHello {
-    /// Whether it still describes its sender.
     pub(crate) fn is_fresh(&self, now: Millis) -> bool {
         now.since(self.at) <= HELLO_FRESH
     }
 }
 
-/// The sender of this hello, as a new member.
+/// Converts a hello into a request to join.
 pub(crate) fn joiner(hello: &Hello) -> Joiner {
     Joiner {
         generation: hello.generation,
@@ -48,7 +46,7 @@ pub(crate) fn joiner(hello: &Hello) -> Joiner {
     }
 }
 
-/// Why the sender of `other` can't be in one cluster with this node, whose own hello is `own`.
+/// Returns why the sender of `other` is incompatible with this node, whose hello is `own`.
 pub(crate) fn mismatch(own: &Hello, other: &Hello) -> Option<Refusal> {
     let differs = |code: Reason, what: &str, theirs: &str, ours: &str| {
         Some(Refusal {
@@ -95,19 +93,19 @@ pub(crate) fn mismatch(own: &Hello, other: &Hello) -> Option<Refusal> {
     None
 }
 
-/// What a node knows when it decides whether to start a cluster.
+/// The inputs of the decision to start a cluster.
 #[derive(Debug)]
 pub(crate) struct Bootstrap<'a> {
     pub(crate) own: &'a Hello,
-    /// Names of the configured peers, without itself.
+    /// Names of the configured peers, excluding this node.
     pub(crate) peers: &'a [MemberName],
     pub(crate) hellos: &'a BTreeMap<MemberName, ReceivedHello>,
     /// When this node started.
     pub(crate) started: Millis,
-    /// How long configured peers that are silent are waited for.
+    /// How long to wait for silent configured peers.
     pub(crate) timeout: Duration,
     pub(crate) now: Millis,
-    /// Of the new cluster.
+    /// The settings of the new cluster.
     pub(crate) live: LiveSettings,
     pub(crate) max_voters: MaxVoters,
 }
@@ -117,8 +115,8 @@ impl Bootstrap<'_> {
         self.hellos.get(name).filter(|received| received.is_fresh(self.now)).map(|received| &received.hello)
     }
 
-    /// The first members of the cluster, if it is this node that must start it: all configured peers, or those that are there
-    /// when the others have been silent for too long (rule V3, a start without all).
+    /// Returns the founding members if this node must start the cluster: all configured peers, or the present ones
+    /// after the timeout (rule V3, a start without all).
     pub(crate) fn founders(&self) -> Option<Vec<&Hello>> {
         let everyone: Vec<&Hello> = self.hellos.keys().filter_map(|name| self.fresh(name)).collect();
         let is_first = everyone.iter().all(|hello| self.own.name < hello.name);
@@ -134,8 +132,8 @@ impl Bootstrap<'_> {
         may_start.then(|| std::iter::once(self.own).chain(everyone).collect())
     }
 
-    /// Whether those present are enough for a cluster without the missing ones: a quorum, and more than half of the configured
-    /// names. With a quorum of 1 anybody may start.
+    /// Whether the present nodes may start without the missing ones: they must be a quorum, and more than half of the
+    /// configured names. With a quorum of 1, any node may start.
     pub(crate) fn suffice(&self) -> bool {
         let configured = self.peers.len() + 1;
         let present = configured - self.missing().len();
@@ -148,21 +146,21 @@ impl Bootstrap<'_> {
         self.peers.iter().filter(|peer| self.fresh(peer).is_none()).collect()
     }
 
-    /// The highest topology that a founder's volume remembers: that cluster is continued.
+    /// Returns the highest topology on any founder's volume. The new cluster continues from it.
     pub(crate) fn remembered(founders: &[&Hello]) -> Option<Arc<Topology>> {
         let topologies = founders.iter().filter_map(|hello| hello.saved.topology.as_ref());
         topologies.max_by_key(|topology| topology.epoch).cloned()
     }
 
-    /// A configured peer that hasn't come yet. It counts for the size of the cluster (rules V1 and V3, how a cluster
-    /// comes back).
+    /// Builds the entry of a configured peer that has not appeared yet. It counts toward the cluster's size (rules V1
+    /// and V3, how a cluster comes back).
     fn absent(&self, id: MemberId, name: &MemberName) -> Member {
         let unknown = Joiner { generation: Generation(0), zone: String::new(), ..joiner(self.own) };
         unknown.member(id, name, State::Down)
     }
 
-    /// The first topology for these founders. After `former` it continues that cluster: with new members, and partitions that
-    /// still name the copies that were in sync last (rule S1, restored snapshots). `wall` is the Unix time in seconds.
+    /// Builds the first topology. With `former` it continues that cluster: the members are new, and the partitions
+    /// still name their last in-sync copies (rule S1, restored snapshots). `wall` is Unix time in seconds.
     pub(crate) fn topology(
         &self,
         founders: &[&Hello],
@@ -205,7 +203,8 @@ impl Bootstrap<'_> {
     }
 }
 
-/// A hello that shows that the generation in the topology has ended: its member, and the new generation.
+/// If the hello proves that the topology's generation of its sender has exited, returns that member and the new
+/// generation.
 pub(crate) fn replaces(topology: &Topology, hello: &Hello) -> Option<(MemberId, Generation)> {
     let member = topology.named(&hello.name)?;
     (hello.joining && hello.topology.is_none() && member.generation != hello.generation)

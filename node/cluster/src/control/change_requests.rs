@@ -1,7 +1,7 @@
-//! Requests to the coordinator: changes that people or the operator want, and what primaries report about their copies.
+//! Requests to the coordinator: changes from users or the operator, and primaries' reports about their replicas.
 //!
-//! A member repeats its requests until the committed topology shows the change, since a message may get lost and the
-//! coordinator may change. The coordinator keeps what it was asked for a moment and takes it into its next topology.
+//! A member resends its requests until the committed topology reflects them, since messages may be lost and the
+//! coordinator may change. The coordinator keeps requests briefly, and includes them in its next topology.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -17,16 +17,16 @@ use crate::{
     },
 };
 
-/// Between two sendings of the same requests, in milliseconds.
+/// Interval between resends, in milliseconds.
 const RESEND_EVERY: u64 = 150;
 /// How long a member repeats a request.
 const REPEATED_FOR: Duration = Duration::from_secs(10);
 /// How long the coordinator keeps a request that is not repeated.
 const KEPT_FOR: Duration = Duration::from_secs(2);
-/// Most requests of one kind that the coordinator keeps.
+/// Maximum number of requests of each kind that the coordinator keeps.
 const MAX_KEPT: usize = 65_536;
 
-/// What this member asks for.
+/// This member's pending requests.
 pub(crate) struct OwnRequests {
     changes: Vec<(Change, Millis)>,
     /// What this member's primaries report, as of the last tick.
@@ -39,7 +39,7 @@ impl OwnRequests {
         Self { changes: Vec::new(), reports: Vec::new(), next: now }
     }
 
-    /// Replaces an earlier request about the same thing.
+    /// Adds a request, replacing an earlier one with the same subject.
     pub(super) fn add(&mut self, change: Change, now: Millis) {
         let same_subject = |known: &Change| match (known, &change) {
             (Change::SetState(a, _), Change::SetState(b, _)) | (Change::Forget(a), Change::Forget(b)) => a == b,
@@ -60,7 +60,7 @@ impl OwnRequests {
         self.reports = reports.into_iter().flat_map(changes).collect();
     }
 
-    /// Whether something is to be sent now. Requests that the topology shows are dropped.
+    /// Whether requests are due to be sent. Drops those that have expired or that the topology reflects.
     pub(super) fn is_due(&mut self, topology: &Topology, now: Millis) -> bool {
         self.changes.retain(|(change, until)| now < *until && !is_shown(topology, change));
         let due = now >= self.next && !(self.changes.is_empty() && self.reports.is_empty());
@@ -76,7 +76,7 @@ impl OwnRequests {
     }
 }
 
-/// Whether a topology shows a change, so that nobody need ask for it any more.
+/// Whether the topology already reflects a change.
 pub(crate) fn is_shown(topology: &Topology, change: &Change) -> bool {
     match change {
         Change::SetState(name, state) => topology.named(name).is_none_or(|member| {
@@ -90,10 +90,10 @@ pub(crate) fn is_shown(topology: &Topology, change: &Change) -> bool {
     }
 }
 
-/// What the coordinator was asked for. Every member keeps it, in case it becomes the coordinator.
+/// The requests received for the coordinator. Every member keeps them, in case it becomes the coordinator.
 #[derive(Default)]
 pub(crate) struct ReceivedRequests {
-    /// By generation of a member: a late request must not reach the next generation of the same name.
+    /// Keyed by member ID, so that a late request can't affect the next generation of the same name.
     pub(super) states: BTreeMap<MemberId, (State, Millis)>,
     pub(super) forget: BTreeMap<MemberName, Millis>,
     pub(super) live: Option<LiveSettings>,
@@ -134,7 +134,7 @@ impl ReceivedRequests {
         self.lost.retain(|_, (_, until)| now < *until);
     }
 
-    /// Whether somebody who looks after the cluster says that this member's process has ended for good.
+    /// Whether a user or the operator has asked to remove this member permanently.
     pub(super) fn is_to_be_forgotten(&self, name: &MemberName, now: Millis) -> bool {
         self.forget.get(name).is_some_and(|until| now < *until)
     }

@@ -1,5 +1,5 @@
-//! A topology takes effect on this member: new roles for its partitions, new routing for its clients (rule T2, commits;
-//! rule W1, versions).
+//! Applies a committed topology on this member: new roles for its partitions, and new routing for its clients (rule T2,
+//! commits; rule W1, versions).
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -15,11 +15,11 @@ use crate::{
 };
 
 impl Control {
-    /// A quorum has accepted this topology. Older ones, and those of other clusters, change nothing.
+    /// Applies a topology that a quorum has accepted. Older topologies, and those of other clusters, are ignored.
     pub(super) fn commit(&mut self, topology: &Arc<Topology>, handed_over: HandedOver, cx: &mut CallContext<'_>) {
         let before = self.voter.committed().cloned();
         let own = cx.shared.config.identity.in_topology(topology);
-        // Who left before it was a member has nothing to hand over, and must not be given anything.
+        // A node that began to leave before it joined has nothing to hand over, and must not be assigned anything.
         if before.is_none() && (own.is_none() || self.departure.has_begun()) {
             return;
         }
@@ -33,7 +33,7 @@ impl Control {
         self.volume.write(topology, cx.now(), cx.effects);
         self.drop_foreign_entries(topology, cx);
         if self.reachability.notice_voters(before.as_deref(), topology, cx.now()) {
-            // The new ones have confirmed nothing yet.
+            // Send a heartbeat now, because the new voters have not confirmed a lease yet.
             self.next_heartbeat = cx.now();
         }
         self.handed_over = handed_over;
@@ -75,7 +75,7 @@ impl Control {
         let mut lost = 0;
         let mut restored = Restored::default();
         cx.effects.erase |= topology.member(me).is_some_and(|m| m.state == State::Leaving(Intent::Depart));
-        // A topology may arrive late, when this member has accepted a higher one and reported its last versions.
+        // A commit may arrive after this member has accepted a higher topology and reported its last versions for it.
         let next = self.voter.accepted().filter(|accepted| accepted.epoch > topology.epoch);
         for (number, assignment) in topology.partitions.iter().enumerate() {
             let partition = Partition(number as u16);
@@ -115,15 +115,15 @@ impl Control {
         cx.reply_all(due);
     }
 
-    /// Ends this process if the cluster that it belongs to can't answer it any more.
+    /// Requests a restart if this member can no longer rejoin its cluster.
     pub(super) fn restart_if_abandoned(&self, cx: &mut CallContext<'_>) {
         let Some(topology) = self.voter.committed() else { return };
         if self.has_lost_all_voters(topology, cx) {
             cx.effects.must_restart =
                 Some("all voters of the cluster that it was joining have ended; restarting".to_owned());
         }
-        // A member without quorum learns from the volumes of restarted nodes that the cluster had continued without it. Its
-        // copies are old; the members start again together (rule S1, restored snapshots).
+        // A member without a quorum may learn from the volumes of restarted nodes that the cluster continued without
+        // it. Its copies are then stale, so it restarts with the others (rule S1, restored snapshots).
         if self.reachability.without_lease.is_none() || self.departure.has_begun() {
             return;
         }
@@ -137,7 +137,7 @@ impl Control {
         }
     }
 
-    /// For a member that is still joining: it holds nothing, and if all voters ended with their memory, nobody can take it in.
+    /// Whether this member is still joining and all voters have exited, so that nobody can admit it.
     fn has_lost_all_voters(&self, topology: &Topology, cx: &CallContext<'_>) -> bool {
         let own = cx.shared.config.identity.in_topology(topology);
         if own.is_none_or(|own| own.state != State::Joining) || !topology.all_vote() {

@@ -1,12 +1,13 @@
 //! The coordinator: starts a cluster, plans the next topology, and commits it (rules T1 to T5, the topology).
 //!
-//! Every member compares what it has observed with the committed topology. The reachable voter that joined first acts on it:
+//! Every member compares its observations with the committed topology. The reachable voter that joined first acts on
+//! them, in a round of Paxos:
 //!
-//! 1. It collects promises for a new epoch. They show the highest topology that anybody has accepted.
-//! 2. It plans the topology after that one ([`next_topology`]) and proposes it.
-//! 3. Once enough members have accepted it, it tells all that the topology is committed.
+//! 1. It collects promises for a new epoch. They reveal the highest topology that any voter has accepted.
+//! 2. It plans the successor of that topology ([`next_topology`]) and proposes it.
+//! 3. Once enough members have accepted the proposal, it announces the commit.
 //!
-//! Two coordinators at once are harmless: the higher epoch wins, and the loser starts again.
+//! Two concurrent coordinators are harmless: the higher epoch wins, and the loser starts again.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,16 +32,17 @@ use crate::{
     },
 };
 
-/// Between two sendings of the same proposal, in milliseconds.
+/// Interval between resends of a proposal, in milliseconds.
 const RESEND_EVERY: u64 = 200;
-/// How long a proposal may take before it is started again, beside the leases that it waits for.
+/// Timeout of a proposal, in addition to the leases that it waits for.
 pub(super) const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(3);
-/// Between two topologies that only continue a move, in milliseconds: each is work for every member, and commands wait for it.
+/// Minimum interval between topologies that only continue a rebalancing, in milliseconds. Each costs every member work
+/// and delays commands.
 pub(super) const MOVE_INTERVAL: u64 = 250;
-/// More topologies than a majority can have agreed on before it lost its memory.
+/// Number of counters to skip after a quorum has lost its state: more than it can have used unnoticed.
 const FORGOTTEN_COUNTERS: u64 = 1000;
 
-/// Whether a proposal is sent again, because too few members have answered.
+/// Whether a proposal is sent for the first time, or resent for lack of answers.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Attempt {
     First,
@@ -50,13 +52,13 @@ enum Attempt {
 pub(crate) struct Coordinator {
     proposer: Proposer,
     sent: Millis,
-    /// Highest counter that was seen in an answer.
+    /// The highest counter seen in any answer.
     highest_seen: u64,
-    /// The last topology that left this member out and may be committed.
+    /// The last possibly committed topology that excluded this member.
     left_out_by: Option<Epoch>,
-    /// A topology and observations for which there was nothing to propose: an idle tick compares and is done.
+    /// The last epoch and input that needed no proposal, so that an idle tick can skip planning.
     nothing_to_do: Option<(Epoch, CoordinatorInput)>,
-    /// What the last proposal was made for, except copies that came into sync, and when.
+    /// The input of the last proposal, without sync progress, and its time.
     last_proposal: Option<(CoordinatorInput, Millis)>,
     away_since: BTreeMap<MemberId, Millis>,
 }
@@ -78,8 +80,8 @@ impl Coordinator {
         self.last_proposal = Some((without_progress(input), now));
     }
 
-    /// Whether a topology now would only continue a move, so soon after the last one that it can wait. It can't while
-    /// a partition has too few copies in sync for a write, or while a leaving member waits for it.
+    /// Whether the next topology would only continue a rebalancing, and can wait for `MOVE_INTERVAL`. It can't while a
+    /// partition has too few in-sync copies for a write, or while a member is leaving.
     pub(super) fn can_wait(&self, base: &Topology, input: &CoordinatorInput, now: Millis) -> bool {
         let Some((before, at)) = &self.last_proposal else { return false };
         let is_writable = |assignment| base.running(assignment).count() >= base.live.write_quorum as usize;
@@ -89,7 +91,7 @@ impl Coordinator {
             && base.partitions.iter().all(is_writable)
     }
 
-    /// Members that left for a restart and didn't return within `limit`.
+    /// Returns the members that left for a restart and didn't return within `limit`.
     fn overdue(&mut self, topology: &Topology, limit: Duration, now: Millis) -> BTreeSet<MemberId> {
         let away: BTreeSet<MemberId> = topology.in_state(State::Away).map(|member| member.id).collect();
         self.away_since.retain(|id, _| away.contains(id));
@@ -102,13 +104,13 @@ fn without_progress(input: CoordinatorInput) -> CoordinatorInput {
 }
 
 impl Control {
-    /// Everything that the next topology depends on.
+    /// Collects everything that the next topology depends on.
     fn coordinator_input(&mut self, topology: &Topology, cx: &CallContext<'_>) -> CoordinatorInput {
         let config = &cx.shared.config;
         let now = cx.now();
         self.received_requests.drop_old(now);
         let down = self.reachability.down(topology, &self.introductions, now);
-        // The coordinator leaves itself out only if another voter can take over: otherwise nobody would remember the cluster.
+        // The coordinator removes itself only if another voter can take over, or the cluster's state would be lost.
         let own_name = cx.own_name();
         let mut others = topology.voters().filter(|member| member.name != *own_name);
         let has_successor =
@@ -142,8 +144,8 @@ impl Control {
         coordinator.map_or_else(|| self.stands_in(topology, cx), |name| name == cx.own_name())
     }
 
-    /// All voters have ended with their memory. Of the others, the one that joined first makes their new generations voters
-    /// (rule T11, five voters).
+    /// Whether this non-voter acts as coordinator because all voters have exited. The first to have joined does, and
+    /// makes their new generations voters (rule T11, five voters).
     fn stands_in(&self, topology: &Topology, cx: &CallContext<'_>) -> bool {
         let mut others = topology.live().filter(|member| !member.has_vote && member.state != State::Joining);
         let first = others.find(|member| self.reachability.reaches(member, cx.now()));
@@ -155,7 +157,7 @@ impl Control {
 
     // ---- the two rounds
 
-    /// Proposes what is due, sends again, and gives up what takes too long.
+    /// Starts, resends or times out the proposal.
     pub(super) fn drive_proposal(&mut self, cx: &mut CallContext<'_>) {
         let Some(since) = self.coordinator.proposer.since() else { return self.consider_proposal(cx) };
         let late = cx.now() > since + PROPOSAL_TIMEOUT + cx.shared.config.timing.longest_lease;
@@ -166,8 +168,8 @@ impl Control {
         }
     }
 
-    /// Whether another member is coordinator now, or a member that must accept the proposal has gone down. A cluster that is
-    /// only starting has no coordinator yet.
+    /// Whether another member has become coordinator, or a member that must accept the proposal is down. Always false
+    /// while a cluster is starting.
     fn is_overtaken(&mut self, cx: &CallContext<'_>) -> bool {
         let Some(committed) = self.voter.committed() else { return false };
         if !self.is_coordinator(committed, cx) {
@@ -188,8 +190,8 @@ impl Control {
         let identity = &cx.shared.config.identity;
         let remembered = self.introductions.remembered(&accepted, cx.now());
         let accepted = remembered.filter(|topology| identity.runs_in(topology)).unwrap_or(accepted);
-        // What others have accepted may be committed without this member's knowing, and until it is known they don't
-        // confirm the lease of a member that it leaves out.
+        // A topology that others have accepted may be committed without this member's knowledge. Until that is
+        // resolved, they don't confirm the lease of a member that it excludes.
         let heard = self.reachability.highest_accepted(&base, cx.now());
         let seen = [self.coordinator.highest_seen, self.voter.promised().counter, heard.counter];
         let counter = seen.into_iter().fold(accepted.epoch.counter, u64::max) + 1;
@@ -217,7 +219,7 @@ impl Control {
         self.send_proposal(Attempt::First, cx);
     }
 
-    /// A member has promised to accept nothing lower than an epoch, or refused because it promised a higher one.
+    /// Handles the answer to `Prepare`: a promise, or a rejection with a higher promised epoch.
     pub(super) fn promised(
         &mut self,
         from: Sender<'_>,
@@ -245,8 +247,8 @@ impl Control {
             return;
         }
         if base.epoch.counter >= asked.counter {
-            // Another proposer has used this counter. A partition's epoch is the counter alone, so it must not be used
-            // twice, or two members are primary in one epoch (rule T1, two rounds; rule W1, versions).
+            // Another proposer has used this counter. A partition's epoch is the counter alone, so reusing it could
+            // give one epoch two primaries (rule T1, two rounds; rule W1, versions).
             self.coordinator.proposer = Proposer::Idle;
             return;
         }
@@ -254,8 +256,8 @@ impl Control {
         let is_repeated =
             base.epoch.proposer == identity.generation.0 || self.coordinator.left_out_by == Some(base.epoch);
         if !identity.runs_in(&base) && (!is_repeated || mutant!("left_out_coordinator_never_judges")) {
-            // The others have overruled this member's view of them: it listens for a while before it judges anybody. Not again
-            // when it has repeated their topology itself: then it would never find out who else is down.
+            // The others have excluded this member, so its view of them is suspect: restart the listening period before
+            // declaring anyone down. Do so only once per topology, or it would never detect other failures.
             self.coordinator.left_out_by = Some(base.epoch);
             self.reachability.quorum_reachable_since = self.reachability.quorum_reachable_since.and(Some(cx.now()));
         }
@@ -268,7 +270,7 @@ impl Control {
         self.propose_after(&base, known, input, asked, cx);
     }
 
-    /// Whether the members that are left may decide although a quorum has forgotten what it decided.
+    /// Whether the surviving members may decide although a quorum has lost its state.
     fn may_go_on_alone(&mut self, base: &Topology, asked: Epoch, cx: &mut CallContext<'_>) -> bool {
         let config = &cx.shared.config;
         let is_outdated = self.may_be_outdated(base, &self.coordinator.proposer.promises(), config.timing.lease);
@@ -280,7 +282,8 @@ impl Control {
             );
             return false;
         }
-        // Those who forgot may have agreed on topologies without this member. Their counters must not be used again.
+        // The lost voters may have committed topologies without this member, so skip the counters that they may have
+        // used.
         let unknown =
             base.epoch.counter + mutant!("counters_of_a_forgotten_majority_are_used_again", FORGOTTEN_COUNTERS, 0);
         if asked.counter < unknown {
@@ -299,7 +302,7 @@ impl Control {
     ) {
         let next = next_topology(base, &input, epoch.counter, known);
         self.coordinator.proposed_for(input, cx.now());
-        // What somebody has accepted may be committed: it is completed before anything else.
+        // An accepted topology may already be committed, so complete it even if nothing else changes.
         let unfinished =
             known != BaseState::Committed || self.reachability.highest_accepted(base, cx.now()) > base.epoch;
         let Some(mut topology) = next.or_else(|| unfinished.then(|| (**base).clone())) else {
@@ -317,7 +320,7 @@ impl Control {
         let messages: Vec<(MemberName, Message)> = match &self.coordinator.proposer {
             Proposer::Idle => return,
             Proposer::Preparing { epoch, highest, .. } => {
-                // What the others remember is only needed if too few voters answer.
+                // Ask non-voters only on a retry, when too few voters have answered.
                 let asked = highest.members.iter().filter(|member| member.has_vote || attempt == Attempt::Repeated);
                 asked.map(|member| (member.name.clone(), Message::Prepare(*epoch))).collect()
             }
@@ -341,8 +344,8 @@ impl Control {
         self.remind_new_generations(cx);
     }
 
-    /// Restarted nodes that the highest topology takes in, and that haven't received it, can't promise anything yet: they get
-    /// that topology once more, as it was proposed.
+    /// Resends the highest topology to restarted nodes that it admits but that have not received it. They can't promise
+    /// anything until they have accepted it.
     fn remind_new_generations(&self, cx: &mut CallContext<'_>) {
         let Proposer::Preparing { highest, .. } = &self.coordinator.proposer else { return };
         if self.voter.committed().is_some_and(|known| known.epoch >= highest.epoch) {
@@ -355,7 +358,7 @@ impl Control {
         }
     }
 
-    /// A member has accepted the proposal, or refused it because it promised a higher epoch.
+    /// Handles the answer to `Propose`: an acceptance, or a rejection with a higher promised epoch.
     pub(super) fn accepted(
         &mut self,
         from: Sender<'_>,
@@ -398,7 +401,7 @@ impl Control {
 
     // ---- the first topology
 
-    /// Starts a cluster, if it is this node that must (rule T4, who may vote).
+    /// Starts a cluster if it is this node's turn to do so (rule T4, who may vote).
     pub(super) fn start_cluster(&mut self, cx: &mut CallContext<'_>) {
         let proposes = self.coordinator.proposer.since().is_some();
         if self.voter.committed().is_some() || proposes || self.departure.has_begun() {
@@ -407,7 +410,7 @@ impl Control {
         let config = &cx.shared.config;
         let own = self.hello(config, cx.now());
         let peers = config.other_peers();
-        // A node that remembers other members waits longer: they may still have what it lacks.
+        // A node that remembers other members waits longer, because they may have data that it lacks.
         let remembers = own.saved.topology.as_ref().is_some_and(|topology| topology.members.len() > 1);
         let timeout = config.bootstrap_timeout;
         let bootstrap = Bootstrap {
@@ -433,8 +436,8 @@ impl Control {
     }
 }
 
-/// Everybody in the proposal and in the one before it, also members that are declared down: they still count as voters, and if
-/// they run after all, theirs may be the votes that are missing.
+/// Returns all members of the proposal and of its base. Members that are declared down are included: they still count
+/// as voters, and if they do run, their votes may be needed.
 fn recipients(topology: &Topology, base: Option<&Topology>) -> Vec<MemberName> {
     let members = topology.members.iter().chain(base.into_iter().flat_map(|base| &base.members));
     let names: BTreeSet<&MemberName> = members.map(|member| &member.name).collect();

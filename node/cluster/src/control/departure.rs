@@ -1,4 +1,4 @@
-//! This member leaves: for a restart, or for good (rules L1 and L2, leaving and returning).
+//! This member's departure: for a restart, or permanently (rules L1 and L2, leaving and returning).
 
 use mizuya_store::clock::Millis;
 
@@ -10,24 +10,24 @@ use crate::{
     topology::{Routing, next_topology::drained},
 };
 
-/// How far this member has come.
+/// The progress of this member's departure.
 #[derive(Default)]
 pub(crate) struct Departure {
     intent: Option<Intent>,
-    /// It has told the others that it ends, and answers nothing any more.
+    /// The member has announced its exit, and serves nothing any more.
     pub(super) said_goodbye: bool,
-    /// The committed topology no longer lists it as live.
+    /// The committed topology no longer lists this member as live.
     pub(super) removed: bool,
 }
 
-/// What a leaving member still has.
+/// What a leaving member still holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LeaveProgress {
-    /// Partitions that it is still primary of.
+    /// Number of partitions whose primary it still is.
     pub primaries: u32,
-    /// Its other copies.
+    /// Number of its replicas.
     pub replicas: u32,
-    /// Everything that its intent must move is elsewhere.
+    /// Everything that its intent requires has been handed over.
     pub drained: bool,
     /// The committed topology no longer lists it as live.
     pub gone: bool,
@@ -40,7 +40,7 @@ impl Departure {
 }
 
 impl Control {
-    /// A drain that is already running continues.
+    /// Begins to leave. A drain that is already running continues.
     pub(crate) fn begin_leave(&mut self, intent: Intent, shared: &Shared, now: Millis) {
         self.departure.intent = Some(intent);
         let routing = shared.view.routing();
@@ -50,7 +50,7 @@ impl Control {
         }
     }
 
-    /// The last call of a member that leaves: from here on it answers nothing.
+    /// Completes the departure. From here on the member serves nothing.
     pub(crate) fn finish_leave(&mut self, shared: &Shared, now: Millis) {
         let routing = shared.view.routing();
         let Some((topology, me)) = routing.topology.as_ref().zip(routing.me) else { return };
@@ -69,7 +69,7 @@ impl Control {
         };
         let holdings = topology.holdings(me);
         let others = topology.members.iter().any(|member| member.id != me && member.state.is_live());
-        // The snapshots of all members are final once the cluster is closed (rule V6, closed clusters).
+        // Wait until the cluster is closed, which makes the snapshots of all members final (rule V6, closed clusters).
         let must_wait = self.volume.works() && topology.all_restart() && !topology.closed;
         LeaveProgress {
             primaries: holdings.primaries,
@@ -79,7 +79,7 @@ impl Control {
         }
     }
 
-    /// Whether this member has left for good, so that what is on its volume is of no use to anybody.
+    /// Whether this member has left permanently, so that its volume's content is no longer needed.
     pub(crate) fn has_departed(&self, shared: &Shared) -> bool {
         self.voter.committed().is_some_and(|topology| match shared.config.identity.in_topology(topology) {
             None => self.departure.has_begun(),

@@ -1,9 +1,9 @@
-//! Heartbeats between members, and the lease under which a primary answers (rule W7, leases).
+//! Heartbeats between members, and the lease under which a primary serves (rule W7, leases).
 //!
-//! A member has a lease while enough other voters have confirmed its heartbeats. The lease ends before a new primary starts: a
-//! voter that accepts a topology without the member confirms it only when the lease is over that it last renewed. Any quorum that
-//! commits the topology includes a voter that the member needs. Nobody waits for this in practice, because a member is
-//! declared down only after it was silent for longer than a lease.
+//! A member holds a lease while enough other voters confirm its heartbeats. The lease expires before a new primary
+//! starts: a voter that accepts a topology without the member acknowledges it only after the last lease that it
+//! confirmed has expired, and any quorum that commits the topology includes a voter that the member needs. In practice
+//! this causes no wait, because a member is declared down only after it has been silent for longer than a lease.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -18,68 +18,68 @@ use crate::{
 /// A member is unreachable after this many missing heartbeats in a row (rule T5, the coordinator).
 pub(crate) const MISSED_HEARTBEATS: u32 = 3;
 
-/// Bits of [`stamp`] that are the time: 34 years.
+/// Number of bits of a [`stamp`] that hold the time: enough for 34 years.
 const TIME_BITS: u32 = 40;
 const TIME: u64 = (1 << TIME_BITS) - 1;
 
-/// When a heartbeat is sent, marked with the sender's generation. The answer repeats it.
+/// Tags a heartbeat's send time with the sender's generation. The answer echoes the result.
 ///
-/// The mark matters when a node has restarted on another machine: an answer to its former process may still arrive, and names a
-/// time of another clock. As a time of this one it could be years ahead, and the lease as long.
+/// The tag matters after a node has restarted on another machine: an answer to its previous process may still arrive,
+/// with a time from another clock. Read on this clock, that time could be years ahead, and so would the lease.
 pub(crate) fn stamp(now: Millis, generation: Generation) -> u64 {
     generation.0 << TIME_BITS | now.0 & TIME
 }
 
-/// When this process sent the heartbeat, or none if it was another one.
+/// Returns the send time in a stamp, or `None` if another generation sent the heartbeat.
 pub(crate) fn sent_at(stamp: u64, generation: Generation) -> Option<Millis> {
     (stamp & !TIME == generation.0 << TIME_BITS || mutant!("answer_to_a_former_process_extends_the_lease"))
         .then_some(Millis(stamp & TIME))
 }
 
-/// What another member's heartbeats, and its answers to this member's, have shown.
+/// What is known about a peer from its heartbeats and its answers to ours.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Contact {
     pub(crate) generation: Generation,
-    /// Since when no other generation of its name was heard.
+    /// Since when no other generation of the peer has been heard.
     pub(crate) since: Millis,
-    /// When the last one was received.
+    /// When the last heartbeat or answer was received.
     pub(crate) heard: Millis,
-    /// When the newest of this member's heartbeats was sent that it confirmed.
+    /// The send time of our newest heartbeat that the peer has confirmed.
     pub(crate) confirmed: Option<Millis>,
-    /// When the stream to it broke, if nothing was heard of it since.
+    /// When the stream to the peer broke, if nothing has been heard since.
     closed: Option<Millis>,
-    /// The highest topology that it has accepted.
+    /// The epoch of the highest topology that the peer has accepted.
     pub(crate) accepted: Epoch,
     pub(crate) committed: Epoch,
     pub(crate) report: MemberReport,
 }
 
 impl Contact {
-    /// Whether the stream to it broke so soon after a heartbeat that it confirmed that no lease can have ended between them. Then
-    /// its process has ended while it was in contact with this member (rule V7, outdated members).
+    /// Whether the stream broke within one lease of a confirmed heartbeat. The peer then exited while in contact with
+    /// this member (rule V7, outdated members).
     fn ended_in_contact(&self, lease: Duration) -> bool {
         let last = mutant!("contact_is_proven_by_heartbeats", self.confirmed, Some(self.heard));
         self.closed.zip(last).is_some_and(|(closed, confirmed)| closed <= confirmed + lease)
     }
 }
 
-/// What a member says of itself while it lives.
+/// The content of a heartbeat.
 pub(crate) struct Heartbeat {
-    /// Epoch of the highest topology that it has accepted.
+    /// The epoch of the highest topology that the sender has accepted.
     pub(crate) accepted: Epoch,
     pub(crate) committed: Epoch,
     pub(crate) report: MemberReport,
-    /// Whom it doesn't hear.
+    /// The members that the sender doesn't hear.
     pub(crate) silent: Vec<MemberId>,
 }
 
-/// Of all other members.
+/// The heartbeat state of all peers.
 #[derive(Debug, Default)]
 pub(crate) struct Heartbeats {
     members: BTreeMap<MemberName, Contact>,
-    /// With the generation before the one in `members`.
+    /// The contact with each peer's previous generation.
     former: BTreeMap<MemberName, Contact>,
-    /// Whom each of them did not hear when it sent its last heartbeat.
+    /// The members that each peer did not hear, as of its last heartbeat.
     silent: BTreeMap<MemberName, Vec<MemberId>>,
     /// When this member last confirmed a heartbeat, by the generation that sent it.
     granted: BTreeMap<(MemberName, Generation), Millis>,
@@ -106,7 +106,7 @@ impl Heartbeats {
         contact
     }
 
-    /// The stream to a member broke.
+    /// Records that the stream to a member broke.
     pub(crate) fn stream_closed(&mut self, name: &MemberName, now: Millis) {
         if let Some(contact) = self.members.get_mut(name) {
             contact.closed = contact.closed.or(Some(now));
@@ -121,7 +121,7 @@ impl Heartbeats {
         contact.report = heartbeat.report;
     }
 
-    /// The answer to a heartbeat that this member sent at `sent`.
+    /// Records the answer to a heartbeat that this member sent at `sent`.
     pub(crate) fn answer(
         &mut self,
         name: &MemberName,
@@ -136,13 +136,13 @@ impl Heartbeats {
         }
     }
 
-    /// This member confirms a heartbeat.
+    /// Records that this member has confirmed a peer's heartbeat, which extends that peer's lease.
     pub(crate) fn grant(&mut self, name: &MemberName, generation: Generation, now: Millis) {
         self.granted.insert((name.clone(), generation), now);
     }
 
-    /// When every lease is over that this member has confirmed to members that `topology` leaves out. A member that gave up its
-    /// partitions before it left has none: `before` is the committed topology.
+    /// Returns when the last lease expires that this member confirmed to a member that `topology` excludes. Members
+    /// that had handed over their partitions in `before`, the committed topology, have no lease.
     pub(crate) fn granted_until(
         &self,
         topology: &Topology,
@@ -162,18 +162,18 @@ impl Heartbeats {
         running.map(|(_, at)| *at + lease).max()
     }
 
-    /// Whether a member receives the heartbeats of another one, as far as this one knows.
+    /// Whether the member `name` receives heartbeats from `other`, as far as is known here.
     pub(crate) fn hears(&self, name: &MemberName, other: MemberId) -> bool {
         !self.silent.get(name).is_some_and(|silent| silent.contains(&other))
     }
 
-    /// The topology that a member had when it was last heard.
+    /// Returns the committed epoch that a member last reported.
     pub(crate) fn committed(&self, member: &Member) -> Epoch {
         let contact = self.members.get(&member.name).filter(|contact| contact.generation == member.generation);
         contact.map(|contact| contact.committed).unwrap_or_default()
     }
 
-    /// Whether exactly this run of a member ended while it was in contact with this one.
+    /// Whether this exact generation of a member exited while in contact with this member.
     pub(crate) fn ended_in_contact(&self, member: &Member, lease: Duration) -> bool {
         let contacts = [&self.members, &self.former].into_iter().filter_map(|contacts| contacts.get(&member.name));
         contacts
@@ -199,20 +199,21 @@ impl Heartbeats {
         })
     }
 
-    /// Forgets members that the topology leaves out.
+    /// Forgets members that are not in the topology.
     pub(crate) fn retain(&mut self, topology: &Topology) {
         self.members.retain(|name, _| topology.named(name).is_some());
         self.former.retain(|name, _| topology.named(name).is_some());
         self.silent.retain(|name, _| topology.named(name).is_some());
-        // They have no lease any more.
+        // Members that are not live have no lease any more.
         let live = |name: &MemberName, generation: Generation| {
             topology.with_generation(name, generation).is_some_and(|member| member.state.is_live())
         };
         self.granted.retain(|(name, generation), _| live(name, *generation));
     }
 
-    /// Until when this member may answer: one lease after it sent the heartbeats that a quorum of voters has confirmed. It counts
-    /// itself if it has a vote. None: it may not. With a quorum of 1 it always may.
+    /// Returns when this member's lease expires: one lease after the send time of the newest heartbeat that a quorum of
+    /// voters has confirmed, counting itself if it votes. `None` if it has no lease. With a quorum of 1, the lease
+    /// never expires.
     pub(crate) fn lease_until(&self, topology: &Topology, me: &MemberName, lease: Duration) -> Option<Millis> {
         if topology.quorum <= 1 {
             return Some(Millis(u64::MAX));
@@ -294,7 +295,7 @@ mod tests {
         assert_eq!(until(&before, &heartbeats), None);
         let down = topology([State::Active, State::Active, State::Down]);
         assert_eq!(until(&down, &heartbeats), Some(Millis(1300)));
-        // Away is what a member becomes that has handed over.
+        // A member that is away has handed over, and has no lease.
         assert_eq!(until(&topology([State::Active, State::Active, State::Away]), &heartbeats), None);
         let mut replaced = before.clone();
         replaced.members[2].generation = Generation(9);

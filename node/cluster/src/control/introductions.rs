@@ -1,5 +1,5 @@
-//! Nodes that introduced themselves with a `Hello`, and nodes that can't be in one cluster with this one (rule T4, who
-//! may vote).
+//! The handshake state: nodes that have sent a `Hello`, and nodes that are incompatible with this one (rule T4, who may
+//! vote).
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,43 +20,44 @@ use crate::{
     topology::{Topology, next_topology::Joiner},
 };
 
-/// Between two hellos of a node that is not a member, in milliseconds.
+/// Interval between the hellos of a node that has not joined yet, in milliseconds.
 pub(super) const HELLO_INTERVAL: u64 = 300;
-/// Between two hellos of a member to nodes that it doesn't reach as members, in milliseconds.
+/// Interval between a member's hellos to nodes that it doesn't reach as members, in milliseconds.
 pub(super) const MEMBER_HELLO_INTERVAL: u64 = 1000;
-/// How long a hello counts as a request to join, in milliseconds: a node that still waits repeats it.
+/// How long a hello counts as a request to join, in milliseconds. A node that is still waiting repeats it.
 const JOINER_FRESH: u64 = 3 * HELLO_INTERVAL + 100;
 /// How long a refusal is remembered after it was last repeated.
 const REFUSAL_LIFE: Duration = Duration::from_mins(1);
-/// How long after the end of a process its messages may still arrive. Streams that are silent for longer are broken.
+/// Maximum delay of a message after its sender has exited. Streams that are silent for longer count as broken.
 const LATEST_MESSAGE: Duration = Duration::from_secs(10);
-/// Most nodes that are remembered of each kind.
+/// Maximum number of nodes in each of the maps below.
 const MAX_NODES: usize = 4096;
 
 pub(crate) struct Introductions {
     hellos: BTreeMap<MemberName, ReceivedHello>,
     refusals: BTreeMap<MemberName, Refused>,
-    /// Generations that were replaced, and when. What arrives from them was sent before their process ended.
+    /// Replaced generations, with the time of their replacement. Their messages are delayed ones from before they
+    /// exited.
     replaced: BTreeMap<MemberName, Vec<(Generation, Millis)>>,
-    /// Who was a member or a configured peer and isn't any more.
+    /// Former members and former configured peers.
     removed: BTreeMap<MemberName, Removed>,
-    /// When this node introduces itself next.
+    /// When this node sends its next hello.
     next_hello: Millis,
 }
 
-/// Nobody looks for it until another process of this name says hello.
+/// A removed node. It is not contacted again until a new process of its name says hello.
 struct Removed {
-    /// None if it never was a member.
+    /// `None` if the node was never a member.
     generation: Option<Generation>,
-    /// When it was removed, or last said hello after that.
+    /// When the node was removed, or last said hello after that.
     at: Millis,
 }
 
-/// Why another node and this one can't be members of one cluster.
+/// The reason why another node is incompatible with this one.
 pub(crate) struct Refused {
     pub(crate) refusal: Refusal,
     pub(crate) at: Millis,
-    /// Known if it was the other node that said hello.
+    /// Known only if the other node sent the hello.
     peer_port: Option<u16>,
 }
 
@@ -71,7 +72,7 @@ impl Introductions {
         }
     }
 
-    /// The newest hello of everybody.
+    /// Returns the newest hello of each node.
     pub(crate) fn hellos(&self) -> &BTreeMap<MemberName, ReceivedHello> {
         &self.hellos
     }
@@ -89,13 +90,13 @@ impl Introductions {
         self.refusals.values().max_by_key(|refused| refused.at).map(|refused| &refused.refusal)
     }
 
-    /// Names and peer ports of everybody that is known from here.
+    /// Returns the names and peer ports of all nodes known from handshakes.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = (MemberName, u16)> + '_ {
         let refused = self.refusals.iter().filter_map(|(name, refused)| Some((name.clone(), refused.peer_port?)));
         refused.chain(self.hellos.iter().map(|(name, received)| (name.clone(), received.hello.peer_port)))
     }
 
-    /// Whether it is time for the next hello, of which there is one in `interval` milliseconds.
+    /// Whether the next hello is due. Returns true once per `interval` milliseconds.
     pub(super) fn is_due(&mut self, now: Millis, interval: u64) -> bool {
         let due = now >= self.next_hello;
         if due {
@@ -104,12 +105,12 @@ impl Introductions {
         due
     }
 
-    /// Somebody new can be reached: the next hello need not wait.
+    /// Makes the next hello due now, because a new peer has become reachable.
     pub(super) fn hurry(&mut self, now: Millis) {
         self.next_hello = self.next_hello.min(now);
     }
 
-    /// The late hello of a replaced generation must not replace the one that runs.
+    /// Records a hello, unless it is a delayed one from a replaced generation.
     pub(super) fn accept(&mut self, from: &MemberName, hello: Hello, now: Millis) {
         if self.is_replaced(from, hello.generation, now) {
             return;
@@ -126,22 +127,22 @@ impl Introductions {
         }
     }
 
-    /// A configured peer that is not configured any more.
+    /// Records that a peer was removed from the settings.
     pub(crate) fn remove_peer(&mut self, name: MemberName, now: Millis) {
         self.removed.entry(name).or_insert(Removed { generation: None, at: now });
     }
 
-    /// Whether nobody should miss this node.
+    /// Whether the node was removed, so that its absence is not a problem.
     pub(crate) fn is_removed(&self, name: &MemberName) -> bool {
         self.removed.contains_key(name)
     }
 
-    /// Whether it needs no stream any more either. At first it has to learn that it was removed.
+    /// Whether a removed node no longer needs a stream. It keeps one for a while, to learn of its removal.
     pub(crate) fn is_forgotten(&self, name: &MemberName, now: Millis) -> bool {
         self.removed.get(name).is_some_and(|removed| removed.at + LATEST_MESSAGE <= now)
     }
 
-    /// Returns whether this refusal is new.
+    /// Records an incompatibility, and returns whether it is new.
     pub(super) fn refuse(&mut self, by: &MemberName, refusal: &Refusal, peer_port: Option<u16>, now: Millis) -> bool {
         if self.refusals.len() >= MAX_NODES {
             return false;
@@ -156,8 +157,8 @@ impl Introductions {
         self.refusals.retain(|_, refused| now < refused.at + REFUSAL_LIFE);
     }
 
-    /// Whether another process of a member's name has been heard for so long, and only that one, that the member can't have started
-    /// after it: what introduced the member was an old hello that came late.
+    /// Whether the member was admitted by a delayed hello of a process that had already exited. That is certain once
+    /// only another generation of its name has been heard for `LATEST_MESSAGE`.
     pub(super) fn never_ran_since(&self, member: &Member, contact: &Contact) -> bool {
         let introduced = self.of(member).map(|received| received.since);
         contact.generation != member.generation
@@ -165,14 +166,14 @@ impl Introductions {
             && !mutant!("member_that_never_ran_is_waited_for")
     }
 
-    /// Whether another generation has taken the place of this one a short time ago.
+    /// Whether this generation was recently replaced by another.
     pub(super) fn is_replaced(&self, name: &MemberName, generation: Generation, now: Millis) -> bool {
         let mut replaced = self.replaced.get(name).into_iter().flatten();
         replaced.any(|(known, at)| *known == generation && now < *at + LATEST_MESSAGE)
             && !mutant!("late_hello_replaces_a_member")
     }
 
-    /// These generations are members now: an old hello must not let them in again once they have left.
+    /// Updates the state for a committed topology, so that an old hello can't readmit a member that has left.
     pub(super) fn admitted(&mut self, before: Option<&Topology>, topology: &Topology, now: Millis) {
         self.replaced.retain(|_, generations| {
             generations.retain(|(_, at)| now < *at + LATEST_MESSAGE);
@@ -201,9 +202,9 @@ impl Introductions {
         wanting.map(|(name, received)| (name.clone(), joiner(&received.hello))).collect()
     }
 
-    /// Running members that started less than a lease ago: their former generation may have confirmed one (rule W7,
-    /// leases). A member with two presets waits for the longer lease, which may exceed this member's (rule T14,
-    /// changing the environment).
+    /// Returns the live members that started less than a lease ago, whose previous generation may have confirmed a
+    /// lease (rule W7, leases). A member with two presets waits for the longer lease, which may exceed this member's
+    /// (rule T14, changing the environment).
     pub(super) fn recently_started(&self, topology: &Topology, lease: Duration, now: Millis) -> BTreeSet<MemberId> {
         let waits_until = |received: &ReceivedHello| {
             let slower = Environments::farthest_of_two(&received.hello.environment)
@@ -214,14 +215,15 @@ impl Introductions {
         topology.live().filter(has_just_started).map(|member| member.id).collect()
     }
 
-    /// Whether this member's name belongs to another cluster now: the generation in the topology has ended.
+    /// Whether a node of this member's name is now in another cluster, which proves that the topology's generation has
+    /// exited.
     pub(super) fn is_elsewhere(&self, topology: &Topology, member: &Member, now: Millis) -> bool {
         let fresh = self.hellos.get(&member.name).filter(|received| received.is_fresh(now));
         let hello = fresh.map(|received| &received.hello).filter(|hello| hello.generation != member.generation);
         hello.and_then(|hello| hello.topology).is_some_and(|(cluster, _)| cluster != topology.cluster)
     }
 
-    /// The highest topology above `known` that the volume of a restarted node remembers.
+    /// Returns the highest topology above `known` that a restarted node has on its volume.
     pub(super) fn remembered(&self, known: &Topology, now: Millis) -> Option<Arc<Topology>> {
         let fresh = self.hellos.values().filter(|received| received.is_fresh(now) && received.hello.topology.is_none());
         let topologies = fresh.filter_map(|received| received.hello.saved.topology.as_ref());

@@ -1,18 +1,17 @@
-//! This member's part in running the cluster: who is a member, who is coordinator, which topology holds.
+//! The control plane of one member: membership, the coordinator, and agreement on the topology.
 //!
-//! [`Control`] owns all state that is not about data, and handles every message that is not about data. In the order of a
-//! cluster's life:
+//! [`Control`] owns all state and handles all messages that are not about data. In the order of a cluster's life:
 //!
 //! | file | what happens |
 //! |---|---|
-//! | [`introductions`] | nodes say hello; strangers with other settings are refused |
+//! | [`introductions`] | nodes exchange hellos; nodes with incompatible settings are refused |
 //! | [`bootstrap`] | a node without a topology decides whether to start a cluster |
 //! | [`coordinator`] | the coordinator starts a cluster, plans the next topology and proposes it |
-//! | [`voting`] | members promise, accept, and hand over what the proposal takes from them |
+//! | [`voting`] | members promise, accept, and hand over the primaries that the proposal moves |
 //! | [`committed`] | a topology that a quorum accepted takes effect here |
 //! | [`reachability`] | heartbeats and the failure detector show who is down |
-//! | [`absent`] | too few voters remember the topology: who may continue |
-//! | [`rival`] | two clusters of one name become one |
+//! | [`absent`] | the survivors of a lost quorum decide whether they may continue |
+//! | [`rival`] | two clusters of the same name merge |
 //! | [`heartbeats`] | members confirm each other's leases |
 //! | [`change_requests`] | members ask the coordinator for changes |
 //! | [`persistence`] | topologies and snapshots on this member's volume |
@@ -71,26 +70,26 @@ pub(crate) struct Control {
     pub(crate) absences: Absences,
     pub(crate) rivalry: Rivalry,
     pub(crate) voter: Voter,
-    /// A topology that was accepted, and is not confirmed to the coordinator yet.
+    /// An accepted topology that has not been acknowledged to the coordinator yet.
     pending_accept: Option<PendingAccept>,
     coordinator: Coordinator,
-    /// What came with the committed topology: the versions from which new primaries begin.
+    /// The versions from which the committed topology's new primaries start.
     handed_over: HandedOver,
     own_requests: OwnRequests,
     received_requests: ReceivedRequests,
     pub(crate) departure: Departure,
     pub(crate) volume: Volume,
-    /// Messages of this member to itself: it votes on its own proposals.
+    /// This member's messages to itself, by which it votes on its own proposals.
     loopback: VecDeque<Message>,
     next_heartbeat: Millis,
-    /// When the next heartbeat goes to all members, also in a large cluster: it carries this member's report.
+    /// When the next heartbeat goes to all members, even in a large cluster, to deliver this member's report.
     next_report: Millis,
 }
 
-/// How old the reports may be that members without a vote know of each other.
+/// Maximum age of the reports that non-voters have of each other.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
-/// One run of another member, such as the sender of a message.
+/// One generation of a peer, such as the sender of a message.
 #[derive(Clone, Copy)]
 pub(crate) struct Sender<'a> {
     pub(crate) name: &'a MemberName,
@@ -133,7 +132,7 @@ impl Control {
         }
     }
 
-    /// To another member, or to this one.
+    /// Sends a message to a peer, or loops it back to this member.
     fn deliver(&mut self, to: &MemberName, message: Message, cx: &mut CallContext<'_>) {
         if to == cx.own_name() {
             self.loopback.push_back(message);
@@ -168,7 +167,7 @@ impl Control {
             Message::Promise { asked, promised, accepted } => self.promised(from, asked, promised, accepted, cx),
             Message::Propose(topology) => self.accept(from.name, &topology, cx),
             Message::ProposeChange(difference) => {
-                // If it has another one, the whole topology will follow.
+                // If the base differs, ignore the diff: the resend has the whole topology.
                 if let Some(topology) = self.voter.committed().and_then(|base| difference.apply(base)) {
                     self.accept(from.name, &Arc::new(topology), cx);
                 }
@@ -225,13 +224,13 @@ impl Control {
         }
     }
 
-    /// A stream to a peer is open.
+    /// Sends a hello on a newly opened stream.
     pub(crate) fn greet(&mut self, peer: &MemberName, cx: &mut CallContext<'_>) {
         self.introductions.hurry(cx.now());
         cx.send(peer, Message::Hello(Box::new(self.hello(&cx.shared.config, cx.now()))));
     }
 
-    /// A node that is not a member asks everybody it can reach to take it in.
+    /// Until this node is a member, asks every reachable peer to admit it.
     fn say_hello(&mut self, cx: &mut CallContext<'_>) {
         let member_or_leaving = self.voter.committed().is_some() || self.departure.has_begun();
         if member_or_leaving || !self.introductions.is_due(cx.now(), HELLO_INTERVAL) {
@@ -268,22 +267,22 @@ impl Control {
         }
         let Some(topology) = self.voter.committed() else { return };
         let Timing { heartbeat, lease, .. } = cx.shared.config.timing;
-        // Voters of a large cluster answer many.
+        // Send less often in a large cluster, whose voters answer many members.
         self.next_heartbeat = cx.now() + if topology.all_vote() { heartbeat } else { lease / 4 };
         let accepted = self.voter.accepted_epoch();
         let report = Box::new(cx.shared.heartbeat_report());
         let sent = stamp(cx.now(), cx.shared.config.identity.generation);
         let own_name = cx.own_name();
-        // Whoever hears only the voters knows nothing of the others.
+        // A member that hears only the voters can't tell whether the others are silent.
         let hears_all = topology.hears_all(own_name);
         let silent = if hears_all { self.reachability.silent(topology, cx.now()) } else { Vec::new() };
-        // Without voters the others must find each other (rule T11, five voters).
+        // If no voter is reachable, the non-voters must find each other (rule T11, five voters).
         let is_alone = self.reachability.coordinator(topology, cx.now()).is_none();
         let to_all = topology.all_vote() || is_alone || cx.now() >= self.next_report;
         if to_all {
             self.next_report = cx.now() + REPORT_INTERVAL;
         }
-        // Who has no topology yet sends no heartbeats, and so would not be told that it lacks one.
+        // A member without a topology sends no heartbeats, so it must be contacted to learn that it lacks one.
         let lacks_topology = |member: &Member| self.reachability.heartbeats.committed(member) == Epoch::default();
         let is_recipient = |member: &&Member| to_all || member.has_vote || (hears_all && lacks_topology(member));
         for member in topology.members.iter().filter(|member| member.name != *own_name).filter(is_recipient) {
@@ -294,7 +293,8 @@ impl Control {
         }
     }
 
-    /// Confirms the sender's lease, unless the highest topology here has it as gone (rule W7, leases).
+    /// Answers a heartbeat. Confirms the sender's lease, unless the highest accepted topology excludes the sender
+    /// (rule W7, leases).
     fn answer_heartbeat(&mut self, from: Sender<'_>, sent: u64, theirs: Epoch, cx: &mut CallContext<'_>) {
         let runs = |topology: &&Arc<Topology>| {
             topology.with_generation(from.name, from.generation).is_some_and(|member| member.state.is_live())
@@ -327,8 +327,8 @@ impl Control {
     fn renew_lease(&self, shared: &Shared) {
         let config = &shared.config;
         let runs_in = |topology: &Topology| config.identity.runs_in(topology);
-        // Others count on it that a member answers nothing any more once it has said goodbye, or has accepted a topology
-        // without itself.
+        // Peers rely on a member serving nothing once it has announced its exit, or has accepted a topology that
+        // excludes it.
         let resigned = self.departure.said_goodbye || self.voter.accepted().is_some_and(|topology| !runs_in(topology));
         let may_answer = !resigned || mutant!("removed_member_still_answers");
         let topology = self.voter.committed().filter(|topology| may_answer && runs_in(topology));
@@ -338,7 +338,7 @@ impl Control {
         );
     }
 
-    /// Ends this member's lease. When this returns, no command is being executed any more.
+    /// Ends this member's lease, and waits until no command is executing any more.
     fn resign(&self, shared: &Shared) {
         self.renew_lease(shared);
         for replica in shared.partitions.iter() {
@@ -354,7 +354,7 @@ impl Control {
         reachability.listen(topology, cx.now());
     }
 
-    /// The failure detector's verdict about a member.
+    /// Handles the failure detector's verdict about a member.
     pub(crate) fn detected(&mut self, of: Sender<'_>, verdict: Verdict, cx: &mut CallContext<'_>) {
         let name = of.name;
         if self.reachability.detected(name, of.generation, verdict) {
@@ -386,7 +386,7 @@ impl Control {
         let open = |name: &MemberName| name == cx.own_name() || cx.shared.outboxes.outbox(name).is_open();
         let to: Vec<&MemberName> = match coordinator.filter(|name| open(name)) {
             Some(coordinator) => vec![coordinator],
-            // Whoever can be reached passes it on, or stands in.
+            // Without a reachable coordinator, send to all peers: one of them relays the request or stands in.
             None => topology.live().map(|member| &member.name).filter(|name| open(name)).collect(),
         };
         for (name, change) in to.iter().flat_map(|name| requests.iter().map(move |change| (name, change))) {
@@ -394,9 +394,8 @@ impl Control {
         }
     }
 
-    /// A member asks for a change. Members that don't reach each other in both directions may take different ones for the
-    /// coordinator, so whoever isn't the coordinator passes the request on: only to one that joined before it, so that no
-    /// request goes in a circle.
+    /// Handles a change request. With asymmetric reachability, members may disagree about the coordinator, so a
+    /// non-coordinator relays the request. It relays only to a member that joined earlier, which prevents loops.
     fn requested(&mut self, from: &MemberName, change: Change, cx: &mut CallContext<'_>) {
         let Some(topology) = self.voter.committed() else { return };
         let place = |name: &MemberName| topology.members.iter().position(|member| member.name == *name);

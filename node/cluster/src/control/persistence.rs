@@ -17,7 +17,7 @@ use crate::{
 };
 
 impl Control {
-    /// The server has written a topology to disk. Returns false if the volume counts as failed meanwhile.
+    /// Handles a completed topology write. Returns false if the volume has been marked as failed in the meantime.
     pub(crate) fn topology_written(&mut self, number: u64, cx: &mut CallContext<'_>) -> bool {
         if self.volume.written(number) {
             cx.log(Level::Info, "the newest topology is on the volume again");
@@ -27,12 +27,12 @@ impl Control {
         self.volume.works()
     }
 
-    /// The volume can be written again.
+    /// Resumes persistence after the volume has become writable again.
     pub(crate) fn volume_returned(&mut self, cx: &mut CallContext<'_>) {
         self.volume.resume(self.voter.accepted(), cx.now(), cx.effects);
     }
 
-    /// Topologies can't be written: this member continues as one without a volume.
+    /// Continues without a volume, because topologies can't be written.
     pub(crate) fn volume_failed(&mut self, why: &str, cx: &mut CallContext<'_>) {
         if self.volume.fail(why) {
             cx.log(Level::Error, format!("the volume can't be written, and the node goes on without it: {why}"));
@@ -41,8 +41,8 @@ impl Control {
         self.handle_own_messages(cx);
     }
 
-    /// Ends this member's role in every partition, so that the snapshot which it leaves is final. It executes and confirms
-    /// nothing afterwards. Returns the replies that can never come.
+    /// Ends this member's role in every partition, so that its last snapshot is final. It executes and confirms nothing
+    /// afterwards. Returns the replies for commands that can no longer complete.
     pub(crate) fn retire(&mut self, shared: &Shared) -> Vec<ReadyReply> {
         let mut due = Vec::new();
         let own = self.voter.committed().and_then(|topology| shared.config.identity.in_topology(topology));
@@ -55,8 +55,8 @@ impl Control {
         due
     }
 
-    /// None: no snapshot is to be written now. A periodic one waits until every entry of an earlier generation has found its
-    /// role; a member that departs leaves one only for partitions that nobody took over.
+    /// Returns the header for a snapshot, or `None` if none should be written now. A periodic snapshot waits until all
+    /// recovered partitions have a role. A departing member writes one only if it still holds partitions.
     pub(crate) fn snapshot_header(
         &self,
         recovering_partitions: usize,
@@ -82,7 +82,7 @@ impl Control {
         })
     }
 
-    /// Entries of another cluster are of no use in this one.
+    /// Drops recovered entries if their snapshot belongs to another cluster.
     pub(super) fn drop_foreign_entries(&mut self, topology: &Topology, cx: &mut CallContext<'_>) {
         let snapshot = &self.volume.saved.snapshot;
         if snapshot.partitions.is_empty() || snapshot.cluster.is_same_cluster(topology.cluster) {
@@ -95,7 +95,7 @@ impl Control {
         self.volume.saved.snapshot = Arc::default();
     }
 
-    /// What the running members kept of earlier generations. Collected only while a partition has no running copy.
+    /// Collects the snapshot indexes of the live members, but only while some partition has no live copy.
     pub(super) fn restoring(&self, topology: &Topology, config: &Config) -> Option<Restoring> {
         let restore = config.restore?;
         let is_held = |assignment: &Assignment| assignment.copies.iter().any(|copy| topology.is_live(copy.member));

@@ -1,14 +1,14 @@
-//! Whom this member hears, and whom it therefore considers down (rules T5 and T10, the topology).
+//! Decides which peers are reachable and which are down (rules T5 and T10, the topology).
 //!
-//! Two sources are compared: the failure detector (SWIM, over UDP) and the heartbeats on the peer streams. The heartbeats of the
-//! voters also name whom they don't hear, so this member knows who can have a lease:
+//! It combines two sources: the failure detector (SWIM, over UDP) and the heartbeats on the peer streams. Voters'
+//! heartbeats also list the members that they don't hear, so this member knows who can hold a lease:
 //!
-//! - A member is down if the detector says so, this member doesn't hear it, and too few other voters may hear it for a lease. The
-//!   detector may have judged while this member was cut off.
-//! - It is also down if too few voters hear it: it serves nobody then, even if it still answers datagrams.
+//! - A member is down if the detector says so, this member doesn't hear it, and too few other voters may hear it for a
+//!   lease. The detector alone is not enough, because it may have judged while this member was cut off.
+//! - A member is also down if too few voters hear it. It can't serve then, even if it still answers datagrams.
 //!
-//! A member that was cut off itself judges nobody until it has heard a quorum for the suspicion time:
-//! otherwise its first topology would remove members that run.
+//! A member that was cut off itself declares nobody down until it has heard a quorum for the suspicion time. Otherwise
+//! its first topology would remove healthy members.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,7 +27,7 @@ use crate::{
 /// A member that the failure detector never saw is down after this many suspicion times of silence.
 const NEVER_SEEN: u32 = 5;
 
-/// The others need about as long to continue without this member.
+/// Time without a lease after which this member counts as cut off. The others need about as long to fail over.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(1);
 
 /// What the failure detector says of a member.
@@ -41,17 +41,17 @@ pub(crate) struct Reachability {
     own_name: MemberName,
     timing: Timing,
     pub(crate) heartbeats: Heartbeats,
-    /// The last verdict about each member, and about which run of it.
+    /// The last verdict about each member, and the generation that it applies to.
     detector: BTreeMap<MemberName, (Generation, Verdict)>,
-    /// Since when a member can have no lease, because too few voters hear it.
+    /// Since when too few voters have heard each member for it to hold a lease.
     lease_lost: BTreeMap<(MemberName, Generation), Millis>,
-    /// When this node became a member or got a vote: since then others send it heartbeats.
+    /// When this node became a member or a voter, and peers began to send it heartbeats.
     listens_since: Millis,
-    /// When the present voters were committed here.
+    /// When the current set of voters was committed here.
     pub(super) voters_since: Millis,
-    /// Since when it hears as many voters as the quorum needs, itself included, without a break.
+    /// Since when this member has continuously heard a quorum of voters, counting itself.
     pub(crate) quorum_reachable_since: Option<Millis>,
-    /// Since when it has no lease although it is a member.
+    /// Since when this member has had no lease.
     pub(crate) without_lease: Option<Millis>,
 }
 
@@ -70,7 +70,7 @@ impl Reachability {
         }
     }
 
-    /// The failure detector's verdict about a generation. Returns whether it is news.
+    /// Records the failure detector's verdict about a generation. Returns whether it is new.
     pub(super) fn detected(&mut self, name: &MemberName, generation: Generation, verdict: Verdict) -> bool {
         let known = self.detector.get(name);
         let is_outdated = verdict == Verdict::Down && known.is_some_and(|(known, _)| *known != generation);
@@ -81,7 +81,8 @@ impl Reachability {
         is_news
     }
 
-    /// Whether this member can't answer, and so many others may run that they continue without it: clients are better served there.
+    /// Whether this member has no lease while a quorum of the others may be running, so that clients are better served
+    /// there.
     pub(crate) fn is_cut_off(&self, topology: &Topology, now: Millis) -> bool {
         let may_run = |member: &&Member| {
             member.name != self.own_name && !self.heartbeats.ended_in_contact(member, self.timing.lease)
@@ -99,15 +100,16 @@ impl Reachability {
         *name == self.own_name || self.heartbeats.reachable(name, generation, self.timing.heartbeat, now)
     }
 
-    /// Whether another process of this name sends heartbeats. Then a hello of `generation` is an old one that came late.
+    /// Whether another generation of this name sends heartbeats, in which case a hello from `generation` is a delayed
+    /// one.
     pub(super) fn hears_other_generation(&self, name: &MemberName, generation: Generation, now: Millis) -> bool {
         let contact = self.heartbeats.get(name).filter(|contact| contact.generation != generation);
         contact.is_some_and(|contact| now < contact.heard + self.timing.heartbeat * 2)
             && !mutant!("late_hello_of_a_former_process_replaces_the_present_one")
     }
 
-    /// A topology is committed. If this member has a vote now, others begin to send it heartbeats: until some time has passed, silence
-    /// says nothing. Returns whether the voters have changed.
+    /// Updates the timers for a committed topology, and returns whether the voters have changed. A new voter only now
+    /// starts to receive heartbeats, so earlier silence must not count.
     pub(super) fn notice_voters(&mut self, before: Option<&Topology>, topology: &Topology, now: Millis) -> bool {
         let voters = |topology: &Topology| topology.voters().map(|member| member.id).collect::<Vec<_>>();
         let Some(before) = before else {
@@ -126,8 +128,8 @@ impl Reachability {
         true
     }
 
-    /// Whether a member seems to run and to be in reach. Two members without a vote send each other hardly any heartbeats: then only
-    /// the failure detector can know.
+    /// Whether a member appears to be up and reachable. Two non-voters rarely exchange heartbeats, so they rely on the
+    /// failure detector.
     pub(crate) fn is_up(&self, topology: &Topology, member: &Member, now: Millis) -> bool {
         let own = topology.named(&self.own_name);
         if own.is_none_or(|own| topology.are_in_touch(own, member)) {
@@ -136,14 +138,14 @@ impl Reachability {
         self.detector.get(&member.name) == Some(&(member.generation, Verdict::Up))
     }
 
-    /// Whether this member hears as many others as the settings ask for. Only then it confirms leases (rule T11, five
-    /// voters).
+    /// Whether this member hears as many members as the settings require. Only then does it confirm leases (rule T11,
+    /// five voters).
     pub(super) fn hears_enough(&self, topology: &Topology, now: Millis) -> bool {
         let needed = topology.members_needed() as usize;
         needed == 0 || topology.live().filter(|member| self.reaches(member, now)).count() >= needed
     }
 
-    /// Updates since when this member hears a quorum.
+    /// Updates `quorum_reachable_since`.
     pub(super) fn listen(&mut self, topology: &Topology, now: Millis) {
         let heard = topology.voters().filter(|member| self.reaches(member, now)).count();
         let enough = heard >= topology.quorum as usize;
@@ -173,12 +175,12 @@ impl Reachability {
         topology.in_state(State::Joining).filter(has_topology).map(|member| member.id).collect()
     }
 
-    /// Members whose heartbeats this one does not receive.
+    /// Returns the live members whose heartbeats don't arrive here.
     pub(super) fn silent(&self, topology: &Topology, now: Millis) -> Vec<MemberId> {
         topology.live().filter(|member| !self.reaches(member, now)).map(|member| member.id).collect()
     }
 
-    /// Whether enough voters may hear a member for it to have a lease. Those that are out of reach may.
+    /// Whether enough voters may hear a member for it to hold a lease. Unreachable voters are assumed to hear it.
     fn may_have_lease(&self, topology: &Topology, member: &Member, now: Millis) -> bool {
         let hears = |voter: &&Member| {
             if voter.name == self.own_name {
@@ -198,8 +200,8 @@ impl Reachability {
         self.lease_lost = without.into_iter().map(|member| (member.clone(), since(&member))).collect();
     }
 
-    /// Members that the failure detector declared down and whose streams are silent too; those that have had no lease for the
-    /// suspicion time; and members that were never seen, once they have been silent for long.
+    /// Returns the members to declare down: those that the failure detector reports and whose streams are silent too,
+    /// those without a lease for the suspicion time, and never-seen members after a long silence.
     pub(super) fn down(
         &mut self,
         topology: &Topology,
@@ -230,10 +232,12 @@ impl Reachability {
                 return true;
             }
             match self.detector.get(&member.name) {
-                // The suspicion may have begun before the member was last heard on a stream, or while this one was cut off.
+                // The suspicion may predate the last message on a stream, or stem from a time when this member was cut
+                // off.
                 Some((generation, verdict)) if *generation == member.generation => {
                     let is_silent = last_heard.is_none_or(|at| now >= at + suspicion);
-                    // Below a majority, other voters may always have confirmed its lease, and with a quorum of 1 nobody needs one.
+                    // Leases prove nothing below a majority quorum, where other voters may always have confirmed one,
+                    // or with a quorum of 1, which needs none.
                     let proves_something = topology.quorum > 1 && topology.needs_majority();
                     let may_serve = proves_something && self.may_have_lease(topology, member, now);
                     *verdict == Verdict::Down

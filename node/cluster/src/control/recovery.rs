@@ -18,7 +18,7 @@ use crate::{
     topology::saved_state::{SavedPartition, SnapshotIndex},
 };
 
-/// Loads a snapshot in two passes: [`Recovery::measure`] gets every section, and once the file is known to be whole,
+/// Loads a snapshot in two passes. [`Recovery::measure`] gets every section, and once the file is known to be intact,
 /// [`Recovery::take`] gets every section again.
 pub struct Recovery<'a> {
     control: &'a Mutex<Control>,
@@ -26,17 +26,17 @@ pub struct Recovery<'a> {
     index: SnapshotIndex,
     open: Option<OpenPartition>,
     groups: Arc<Groups>,
-    /// None in the second pass if everything fits.
+    /// `None` in the second pass if everything fits.
     plan: Option<LoadPlan>,
-    /// Whether entries were left out for lack of memory.
+    /// Whether entries were skipped for lack of memory.
     is_partial: bool,
 }
 
-/// The partition whose entries come next.
+/// The partition that is being read.
 struct OpenPartition {
     saved: SavedPartition,
     exact: bool,
-    /// How many came.
+    /// Number of entries read so far.
     entries: u64,
 }
 
@@ -53,7 +53,7 @@ impl<'a> Recovery<'a> {
         }
     }
 
-    /// Why a snapshot is not this member's.
+    /// Returns why a snapshot does not belong to this member, if it doesn't.
     pub fn refuses(&self, header: &Header) -> Option<String> {
         let config = &self.shared.config;
         if header.name != config.identity.name {
@@ -82,8 +82,9 @@ impl<'a> Recovery<'a> {
         Candidate { priority, bytes: record.loaded_bytes(), draw }
     }
 
-    /// A lossy restore may undo an invalidation that the change stream will not repeat (rule G9, fresh or loaded). Which snapshots
-    /// are lossy is decided only after they were read.
+    /// Whether a record is a loaded row that must be skipped: a lossy restore may undo an invalidation that the change
+    /// stream will not repeat (rule G9, fresh or loaded). This applies to every snapshot, because which are lossy is
+    /// decided only after loading.
     fn may_be_outdated_row(&self, record: &Record) -> bool {
         let partitions = &self.shared.partitions;
         let is_row = |(map, key): (&Bytes, &Bytes)| {
@@ -108,18 +109,18 @@ impl<'a> Recovery<'a> {
         open.exact &= is_admitted || mutant!("partly_loaded_snapshot_counts_as_exact");
         let record = match record.op {
             _ if is_admitted => record,
-            // The store ignores later pieces of a collection that it doesn't have.
+            // Remove the partly loaded collection. The store then ignores its later pieces.
             Op::Edit { map, key, edit, .. } if edit.base.is_some() && !mutant!("half_a_collection_is_loaded") => {
                 Record { version: record.version, op: Op::Remove { map, key, cause: Cause::Deleted } }
             }
             _ => return,
         };
         partitions.change(open.saved.partition, |replica| replica.recover_entries(&[record]));
-        // No tick runs yet that would free a removed collection.
+        // Free removed collections here, because no tick runs yet.
         partitions.take_discarded(&mut Effects::default());
     }
 
-    /// Sections come in the order of the file.
+    /// Loads one section. Sections must be passed in file order.
     pub fn take(&mut self, section: Section) {
         let partitions = &self.shared.partitions;
         match section {
@@ -133,7 +134,7 @@ impl<'a> Recovery<'a> {
             }
             Section::Entries(records) => {
                 let Some(open) = &mut self.open else { return };
-                // A removal stands for an entry that was left out.
+                // A removal is a placeholder for a skipped entry, so it doesn't count.
                 open.entries += records.iter().filter(|record| !matches!(record.op, Op::Remove { .. })).count() as u64;
                 for record in records {
                     self.load(record);
@@ -150,7 +151,7 @@ impl<'a> Recovery<'a> {
         }
     }
 
-    /// The snapshot ends here. `topology`: the highest one that is on the volume.
+    /// Completes the recovery. `topology` is the highest one on the volume.
     pub fn finish(mut self, topology: Option<Topology>, effects: &mut Effects) {
         if let Some(OpenPartition { saved, .. }) = self.open.take() {
             // The disk failed while the partition was read.

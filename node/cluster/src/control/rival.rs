@@ -1,12 +1,12 @@
-//! Two clusters of one name become one (rule V4, two clusters of one name).
+//! Merges two clusters of the same name (rule V4, two clusters of one name).
 //!
-//! Members that could not reach each other may have started a second cluster. When they meet again, one of the two gives way: its
-//! members end their processes, and join the other one.
+//! Members that could not reach each other may have started a second cluster. When the two meet, one yields: its
+//! members exit, and join the other cluster.
 //!
-//! - A cluster that serves clients stays, and one that hasn't for some seconds gives way.
-//! - Otherwise the younger one gives way: the older one has the keys.
+//! - If only one cluster has served clients in the last seconds, the other yields.
+//! - Otherwise the younger cluster yields, because the older one has the keys.
 //!
-//! Members of two clusters never compare the epochs of their topologies: those say nothing about each other.
+//! The epochs of different clusters are unrelated, and are never compared.
 
 use std::time::Duration;
 
@@ -21,12 +21,12 @@ use crate::{
     topology::Topology,
 };
 
-/// A cluster serves clients if a member had a lease within this time.
+/// A cluster counts as serving if a member had a lease within this time.
 const SERVED_LATELY: Duration = Duration::from_secs(3);
-/// How long a member reports that another cluster has given way to its own.
+/// How long a member reports that another cluster has yielded to its own.
 const REPORTED_FOR: Duration = Duration::from_mins(10);
 
-/// How long a cluster has run: it may be older than any clock here.
+/// The age of a cluster. It is stored as a duration, because the cluster may be older than the local clock.
 #[derive(Clone, Copy)]
 struct Age {
     /// In milliseconds, at `at`.
@@ -34,18 +34,18 @@ struct Age {
     at: Millis,
 }
 
-/// What this member knows of its own cluster and of another one of the same name.
+/// The state for deciding which of two clusters yields.
 #[derive(Default)]
 pub(crate) struct Rivalry {
     age: Option<Age>,
     /// When this member last had a lease.
     served: Option<Millis>,
-    /// Who was in a cluster that gave way to this one, and when.
+    /// A member of the last cluster that yielded to this one, and when it did.
     pub(crate) gave_way: Option<(MemberName, Millis)>,
 }
 
 impl Rivalry {
-    /// In milliseconds, at least 1 once there is a cluster.
+    /// Returns the cluster's age in milliseconds: 0 without a cluster, otherwise at least 1.
     pub(super) fn age(&self, now: Millis) -> u64 {
         self.age.map_or(0, |known| (known.age + now.since(known.at)).max(1))
     }
@@ -54,12 +54,12 @@ impl Rivalry {
         self.served.is_some_and(|at| now <= at + SERVED_LATELY)
     }
 
-    /// This member has a topology now. Others may know more of the cluster's age: see [`Rivalry::learn_age`].
+    /// Starts counting the age at the first topology. Peers may know a greater age: see [`Rivalry::learn_age`].
     pub(super) fn cluster_known(&mut self, now: Millis) {
         self.age = self.age.or(Some(Age { age: 1, at: now }));
     }
 
-    /// Another member of the same cluster says how old it is.
+    /// Adopts the age that a peer in the same cluster reports, if it is greater.
     pub(super) fn learn_age(&mut self, age: u64, now: Millis) {
         if age > self.age(now) {
             self.age = Some(Age { age, at: now });
@@ -68,7 +68,7 @@ impl Rivalry {
 }
 
 impl Control {
-    /// This member has a topology. Those who let it in know how old its cluster is.
+    /// Learns the cluster's age from the hellos of the members that admitted this one.
     pub(super) fn learn_cluster_age(&mut self, topology: &Topology, now: Millis) {
         self.rivalry.cluster_known(now);
         for received in self.introductions.hellos().values() {
@@ -86,7 +86,7 @@ impl Control {
         self.rivalry.gave_way = self.rivalry.gave_way.take().filter(|(_, at)| now < *at + REPORTED_FOR);
     }
 
-    /// A member says hello to known nodes that it doesn't reach as members: they may be in another cluster.
+    /// Sends a hello to known nodes that are not reachable as members, because they may be in another cluster.
     pub(super) fn greet_strangers(&mut self, cx: &mut CallContext<'_>) {
         let now = cx.now();
         let Some(topology) = self.voter.committed().cloned() else { return };
@@ -104,7 +104,7 @@ impl Control {
         }
     }
 
-    /// A node that is in a cluster says hello.
+    /// Handles the hello of a node that has a cluster, and decides which cluster yields if they differ.
     pub(super) fn compare_clusters(&mut self, hello: &Hello, cx: &mut CallContext<'_>) {
         let now = cx.now();
         let Some(own) = self.voter.committed() else { return };

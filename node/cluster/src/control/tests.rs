@@ -1,4 +1,4 @@
-//! When a topology may wait, and who counts as a member that runs.
+//! When a topology can be deferred, and which members count as running.
 
 use mizuya_store::{clock::Millis, partition::Partition};
 use mizuya_wire::settings::Environment;
@@ -109,7 +109,7 @@ fn hello(name: &MemberName, generation: u64) -> Hello {
     }
 }
 
-/// A slow link delivered it after the next generation had become a member.
+/// A slow link delivered the hello after the next generation had become a member.
 #[test]
 fn the_late_hello_of_a_replaced_generation_is_ignored() {
     let before = topology();
@@ -147,7 +147,7 @@ fn a_removed_member_is_missed_by_nobody_until_another_process_of_its_name_says_h
     assert!(!introductions.is_removed(name), "it is a member again");
 }
 
-/// A hello that came late has let in a process that had ended already, while a younger one of its name runs.
+/// A delayed hello has admitted a process that had already exited, while a newer process of its name runs.
 #[test]
 fn a_member_that_never_ran_is_told_from_one_that_just_started() {
     let mut topology = topology();
@@ -191,7 +191,7 @@ fn an_old_verdict_does_not_remove_a_member_that_others_hear() {
     }
 }
 
-/// A single member needs no lease, so nothing could show that the other one still runs.
+/// A single member needs no lease, so leases can't show whether the joiner still runs.
 #[test]
 fn a_member_that_dies_while_it_joins_a_single_one_is_down() {
     let mut topology = topology();

@@ -1,7 +1,7 @@
-//! What a member knows of its volume: topologies that are to be written, and what an earlier generation left there
-//! (rules S1 and S2, volumes).
+//! The state of a member's volume: pending topology writes, and what the previous generation left there (rules S1 and
+//! S2, volumes).
 //!
-//! The server does the writing: it is asked by [`Effects::persist`] and [`Effects::erase`], and reports back. Without a volume
+//! The server does the IO: it receives [`Effects::persist`] and [`Effects::erase`], and reports back. Without a volume
 //! nothing waits. While a volume can't be written, the member continues as if it had none.
 
 use std::{sync::Arc, time::Duration};
@@ -18,24 +18,24 @@ use crate::{
     },
 };
 
-/// How long a write may take before the volume counts as failed. When a member is lost, its keys wait for this long.
+/// Timeout of a write, after which the volume counts as failed. A failover can be delayed by this long.
 const STUCK_AFTER: Duration = Duration::from_secs(3);
 
 #[derive(Default)]
 pub(crate) struct Volume {
     works: bool,
-    /// Why topologies can't be written. It stays until the newest one is on disk.
+    /// Why topologies can't be written. Cleared when the newest topology is on disk.
     pub(crate) failed: Option<String>,
     /// Why the last snapshot could not be written.
     pub(crate) snapshot_failed: Option<String>,
-    /// What an earlier generation left, and can't be used. It stays until there is a new snapshot.
+    /// Why the previous generation's files are unusable. Cleared by a new snapshot.
     pub(crate) unreadable: Option<String>,
-    /// Number of the last topology that the server was asked to write.
+    /// Sequence number of the last requested topology write.
     asked: u64,
     last_asked: Option<Arc<Topology>>,
-    /// Since when a topology is being written.
+    /// When the pending topology write began.
     writing: Option<Millis>,
-    /// What an earlier generation left.
+    /// What the previous generation left on the volume.
     pub(crate) saved: SavedState,
     retired: bool,
 }
@@ -45,7 +45,8 @@ impl Volume {
         Self { works: present, ..Self::default() }
     }
 
-    /// A topology must be on disk before it is confirmed. One that took effect late doesn't replace a higher one.
+    /// Requests a topology write, which must finish before the topology is acknowledged. An older topology never
+    /// overwrites a newer one.
     pub(crate) fn write(&mut self, topology: &Arc<Topology>, now: Millis, effects: &mut Effects) {
         let is_old = |asked: &Arc<Topology>| asked.cluster == topology.cluster && asked.epoch >= topology.epoch;
         if !self.works || self.last_asked.as_ref().is_some_and(is_old) {
@@ -57,7 +58,7 @@ impl Volume {
         effects.persist = Some(Persist { number: self.asked, topology: topology.clone() });
     }
 
-    /// Returns whether a failure has ended with this.
+    /// Records a completed write. Returns whether it ends a failure.
     pub(crate) fn written(&mut self, number: u64) -> bool {
         if !self.works || number < self.asked {
             return false;
@@ -80,15 +81,14 @@ impl Volume {
         self.works && self.writing.is_some_and(|since| now >= since + STUCK_AFTER)
     }
 
-    /// Returns whether this is news.
+    /// Marks the volume as failed. Returns whether the failure is new.
     pub(crate) fn fail(&mut self, why: &str) -> bool {
         self.works = false;
         self.writing = None;
         self.failed.replace(why.to_owned()).is_none()
     }
 
-    /// It can be written again. What was accepted meanwhile is not on disk: the newest topology is written now, and from here on
-    /// confirmations wait for the disk.
+    /// Resumes after a failure: writes the newest topology, and makes acknowledgements wait for the disk again.
     pub(crate) fn resume(&mut self, newest: Option<&Arc<Topology>>, now: Millis, effects: &mut Effects) {
         self.works = true;
         self.last_asked = None;
@@ -98,7 +98,7 @@ impl Volume {
         }
     }
 
-    /// This generation writes its last snapshot and accepts no topology any more.
+    /// Marks this generation as writing its last snapshot. It accepts no further topology.
     pub(crate) fn retire(&mut self) {
         self.retired = true;
     }
@@ -113,23 +113,24 @@ impl Volume {
         self.saved = SavedState { topology: topology.map(Arc::new), snapshot: Arc::new(snapshot) };
     }
 
-    /// What a hello says of it: without the remembered topology, once one is committed.
+    /// Returns the saved state for a hello. The saved topology is omitted once this node is a member.
     pub(crate) fn introduction(&self, is_member: bool) -> SavedState {
         let topology = self.saved.topology.clone().filter(|_| !is_member);
         SavedState { topology, snapshot: self.saved.snapshot.clone() }
     }
 }
 
-/// How many partitions came back with a topology.
+/// Counts the partitions that a topology restores from the snapshot.
 #[derive(Default)]
 pub(crate) struct Restored {
     pub(crate) partitions: u64,
-    /// Those whose snapshot was not final.
+    /// Number of partitions whose snapshot was not final.
     pub(crate) lossy: u64,
 }
 
 impl Restored {
-    /// `recovered`: the entries that waited here for this topology. `former`: who held the partition before it.
+    /// Counts one partition. `recovered` describes its entries from the snapshot, and `former` is its previous
+    /// assignment.
     pub(crate) fn count(&mut self, recovered: Option<Recovered>, former: Option<&Assignment>) {
         let Some(recovered) = recovered else { return };
         let held =

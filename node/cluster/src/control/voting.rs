@@ -1,5 +1,5 @@
-//! This member as a voter: it promises, accepts proposals, and hands over what they take from it (rules T1 and T2, the
-//! topology; rule W7, leases).
+//! This member as a voter: it promises, accepts proposals, and hands over the primaries that they move (rules T1 and
+//! T2, the topology; rule W7, leases).
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,12 +13,12 @@ use crate::{
     topology::{Assignment, Epoch, Topology, proposer::HandedOver, voter::Acceptance},
 };
 
-/// An accepted topology that can't be confirmed yet: former primaries here wait for their last confirmations, or a member that
-/// it leaves out may still have a lease.
+/// An accepted topology that can't be acknowledged yet: local primaries still wait for their replicas' last
+/// confirmations, or an excluded member may still hold a lease.
 pub(super) struct PendingAccept {
     coordinator: MemberName,
     epoch: Epoch,
-    /// Partitions whose primary role it takes from this member.
+    /// Partitions whose primary role this member loses.
     handing_over: Vec<Partition>,
     leases_until: Millis,
 }
@@ -28,7 +28,7 @@ impl Control {
         let Some(promised) = self.voter.promise(asked) else { return };
         let is_refused = promised > asked;
         tracing::debug!(epoch = asked.counter, promised = promised.counter, coordinator = %to, is_refused, "asked for a promise");
-        // What the other one has accepted itself need not travel: it counts as its own answer.
+        // Omit a topology that the coordinator has accepted itself: it is in the coordinator's own promise.
         let knows = |topology: &&Arc<Topology>| {
             self.reachability.heartbeats.get(to).is_some_and(|contact| contact.accepted >= topology.epoch)
         };
@@ -69,8 +69,8 @@ impl Control {
         }
     }
 
-    /// Refuses the changes of primaries that the topology replaces because they are dead. Returns the partitions whose primary
-    /// role this member has to hand over.
+    /// Fences the dead primaries that the topology replaces, by rejecting their changes. Returns the partitions whose
+    /// primary role this member must hand over.
     fn prepare_partitions(&self, topology: &Topology, cx: &CallContext<'_>) -> Vec<Partition> {
         let me = cx.shared.config.identity.in_topology(topology).map(|member| member.id);
         let before = self.voter.committed();
@@ -92,8 +92,8 @@ impl Control {
         handing_over
     }
 
-    /// When every lease is over that this member, or its former generation, may have confirmed to a member that the topology
-    /// leaves out.
+    /// Returns when the last lease expires that this member, or its previous generation, may have confirmed to a member
+    /// that the topology excludes.
     fn leases_until(&self, topology: &Topology, cx: &CallContext<'_>) -> Millis {
         let lease = cx.shared.config.timing.longest_lease;
         let before = self.voter.committed();
@@ -103,8 +103,8 @@ impl Control {
         granted.max(forgotten).filter(|_| !mutant!("new_primary_does_not_wait_for_the_old_lease")).unwrap_or_default()
     }
 
-    /// Confirms the accepted topology once it is on disk, the partitions that it takes away are at rest, and the members that
-    /// it leaves out have no lease.
+    /// Acknowledges the accepted topology once it is on disk, the partitions to hand over are quiescent, and the leases
+    /// of excluded members have expired.
     pub(crate) fn confirm_accepted(&mut self, cx: &mut CallContext<'_>) {
         if self.volume.is_behind() {
             return;
@@ -113,12 +113,13 @@ impl Control {
             return;
         };
         let _interrupt = cx.shared.executor.interrupt.request();
-        // No partition is frozen while another one has locks: their owner's other commands must go on (rule X9, handovers).
+        // Freeze no partition while another still has locks, because the lock owner's remaining commands must be able
+        // to finish (rule X9, handovers).
         let is_locked = |partition: &&Partition| !cx.shared.partitions.lock(**partition).close_for_locks(cx.now());
         if pending.handing_over.iter().filter(is_locked).count() > 0 {
             return;
         }
-        // All of them are frozen, even if the first one has to be waited for.
+        // Freeze all partitions now, even if the first is not quiescent yet.
         let frozen = |partition: &Partition| (*partition, cx.shared.partitions.lock(*partition).freeze(cx.now()));
         let versions: Vec<_> = pending.handing_over.iter().map(frozen).collect();
         let at_rest: Option<HandedOver> =
