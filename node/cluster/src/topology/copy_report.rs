@@ -1,27 +1,28 @@
-//! What primaries report about their copies (rule W2, acknowledged writes).
+//! Primaries' reports about the sync state of their replicas (rule W2, acknowledged writes).
 
 use mizuya_store::{partition::Partition, version::PartitionEpoch};
 
 use crate::membership::member::MemberId;
 
-/// Names exactly one build of one copy, so that a late report about an earlier one is void.
+/// Identifies one build of one copy, so that a late report about an earlier build is ignored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CopyId {
     pub partition: Partition,
-    /// Of the primary that reports.
+    /// The epoch of the reporting primary.
     pub epoch: PartitionEpoch,
-    /// Who holds the copy.
+    /// The member that holds the copy.
     pub member: MemberId,
     /// The copy's `since` in the topology.
     pub since: u64,
 }
 
-/// Why a copy must not count as in sync. If both are reported, the higher one holds.
+/// Why a copy must no longer count as in sync. If both are reported, the later variant wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Demotion {
-    /// It was silent, or has changes that the primary doesn't know. It still has what was acknowledged while it counted.
+    /// The copy was unresponsive, or has changes that the primary lacks. It still has every write that was acknowledged
+    /// while it was in sync.
     Silent,
-    /// Its entries differ from the primary's, or may be from before the partition started empty (rule W6, comparison of
+    /// The copy's entries differ from the primary's, or may predate the partition's empty start (rule W6, comparison of
     /// copies).
     Diverged,
 }

@@ -1,4 +1,4 @@
-//! What changes from one topology to the next. Most change a few partitions of a thousand, so this is all that travels.
+//! A diff between two topologies. Most changes affect only a few partitions, so the diff is sent instead of the whole.
 
 use mizuya_store::partition::Partition;
 
@@ -6,16 +6,16 @@ use super::{Epoch, Topology};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
-    /// The topology before.
+    /// The epoch of the topology that the diff applies to.
     pub base: Epoch,
-    /// The next one, but with changed partitions only, and without members if they are the same.
+    /// The next topology with only the changed partitions, and without members if they are unchanged.
     pub next: Topology,
     /// The numbers of the partitions in `next`.
     pub changed: Vec<Partition>,
 }
 
 impl Difference {
-    /// None if the two have hardly anything in common.
+    /// Computes the diff. Returns `None` if the topologies are not comparable.
     pub fn between(base: &Topology, next: &Topology) -> Option<Self> {
         if base.cluster != next.cluster || base.partitions.len() != next.partitions.len() || next.members.is_empty() {
             return None;
@@ -39,7 +39,7 @@ impl Difference {
         Some(Self { base: base.epoch, next, changed })
     }
 
-    /// None if `base` is another topology than the one before.
+    /// Applies the diff. Returns `None` if `base` is not the topology that it was computed from.
     pub fn apply(self, base: &Topology) -> Option<Topology> {
         if base.cluster != self.next.cluster || base.epoch != self.base {
             return None;

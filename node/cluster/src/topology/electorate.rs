@@ -1,6 +1,6 @@
-//! Who votes (rule T11, five voters; rule V1, lost voters). Up to five members all do. Of more, five do for all: they
-//! confirm leases and decide on topologies, so that the cost of a quiet cluster grows with its size, not with the
-//! square of it. A member that is down loses its vote, and gets one again when it is back.
+//! Selects the voters (rule T11, five voters; rule V1, lost voters). With up to five members, all vote. In a larger
+//! cluster, five voters confirm leases and decide on topologies, so that the cost of an idle cluster grows linearly
+//! with its size, not quadratically. A member that is down loses its vote, and can regain it when it returns.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use mizuya_wire::quorum::MemberQuorum;
 use super::Topology;
 use crate::membership::member::{Intent, Member, MemberId, MemberName, State};
 
-/// At most this many members vote, but for one more while a vote moves.
+/// The maximum number of voters. There is one more while a vote is being transferred.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MaxVoters(pub usize);
 
@@ -21,24 +21,24 @@ impl Default for MaxVoters {
 }
 
 impl Topology {
-    /// Whether every member has a vote but those that are joining or down.
+    /// Whether all members vote, apart from those that are joining or down.
     pub fn all_vote(&self) -> bool {
         self.members.iter().all(|member| member.has_vote || matches!(member.state, State::Joining | State::Down))
     }
 
-    /// Members by which `auto` goes and by which a majority is counted: also those that don't run, but none that is
-    /// joining (rule T6, generations; rule V1, lost voters).
+    /// Returns the cluster size that `auto` and majorities are based on: all members, running or not, except joining
+    /// ones (rule T6, generations; rule V1, lost voters).
     pub(crate) fn size(&self) -> usize {
         self.members.iter().filter(|member| member.state != State::Joining).count()
     }
 
-    /// Whether there are more members than votes.
+    /// Whether there are more members than voter seats.
     pub(crate) fn some_vote_for_all(&self, max_voters: MaxVoters) -> bool {
         self.size() > max_voters.0 || self.voters().count() > max_voters.0
     }
 
-    /// Fewest voters that may be left when those that are down lose their votes. With one voter, a member that is cut off together
-    /// with a restarted one would be as right as that voter.
+    /// Returns the minimum number of voters to keep when members that are down lose their votes. With a single voter, a
+    /// cut-off member and a restarted one together would have as good a claim as that voter.
     fn fewest_voters(&self) -> usize {
         match self.live.member_quorum {
             MemberQuorum::Fixed(members) => members.max(2) as usize,
@@ -46,27 +46,27 @@ impl Topology {
         }
     }
 
-    /// Whether a member that is down may lose its vote. With a quorum of 1 that would help nobody.
+    /// Whether a member that is down may lose its vote. With a quorum of 1 that has no benefit.
     fn may_end_a_vote(&self) -> bool {
         self.quorum > 1 && self.voters().count() > self.fewest_voters() && !mutant!("who_is_down_keeps_its_vote")
     }
 
-    /// Whether all others send this member heartbeats all the time, and wait for its answers.
+    /// Whether all other members send regular heartbeats to this member, and expect its answers.
     pub(crate) fn hears_all(&self, name: &MemberName) -> bool {
         self.all_vote() || self.has_vote(name)
     }
 
-    /// Whether two members send each other heartbeats all the time.
+    /// Whether two members exchange regular heartbeats.
     pub(crate) fn are_in_touch(&self, one: &Member, other: &Member) -> bool {
         one.id == other.id || one.has_vote || other.has_vote || self.all_vote()
     }
 
-    /// Whether another member would get no vote.
+    /// Whether all voter seats are taken.
     pub(crate) fn is_full(&self, max_voters: MaxVoters) -> bool {
         self.voters().count() >= max_voters.0
     }
 
-    /// Whether a member is to get a vote that another one has.
+    /// Whether some non-voter is due to become a voter.
     pub(crate) fn has_candidate(&self, max_voters: MaxVoters) -> bool {
         let elected = electorate(&self.members, max_voters);
         self.members.iter().any(|member| !member.has_vote && elected.contains(&member.id))
@@ -79,8 +79,8 @@ impl Topology {
         self.quorum = self.wanted_quorum(max_voters);
     }
 
-    /// Takes one step towards the best voters. A new one gets its vote before the old one loses it: then a quorum runs afterwards
-    /// if one ran before.
+    /// Takes one step toward the ideal set of voters. The new voter is added before the old one is removed, so a live
+    /// quorum stays live.
     pub(crate) fn move_vote(&mut self, max_voters: MaxVoters) {
         let elected = electorate(&self.members, max_voters);
         let voters = self.voters().count();
@@ -99,7 +99,7 @@ impl Topology {
         self.members.iter_mut().filter(|member| Some(member.id) == loser).for_each(|member| member.has_vote = false);
     }
 
-    /// All votes at once go from members that have ended to those that run. Only for those who know that nobody else can decide
+    /// Transfers all votes at once from exited members to running ones. Only safe once no other quorum can decide
     /// (rule V2, silent voters).
     pub(crate) fn move_all_votes(&mut self, max_voters: MaxVoters) {
         let elected = electorate(&self.members, max_voters);
@@ -113,12 +113,12 @@ impl Topology {
     }
 }
 
-/// The members that should vote: spread over zones, otherwise those that do already, otherwise those that joined first.
+/// Returns the ideal voters: spread over zones first, then preferring current voters, then earlier joiners.
 fn electorate(members: &[Member], MaxVoters(max_voters): MaxVoters) -> BTreeSet<MemberId> {
     let mut elected: Vec<&Member> = Vec::with_capacity(max_voters);
     let can_vote = |member: &&Member| match member.state {
         State::Active | State::Cordoned => true,
-        // They come back soon.
+        // A restarting member keeps its vote, because it returns soon.
         State::Away | State::Leaving(Intent::Restart) => member.has_vote,
         State::Joining | State::Leaving(Intent::Depart) | State::Down => false,
     };
@@ -203,7 +203,7 @@ mod tests {
         let mut topology = cluster(9, 3);
         topology.quorum = topology.wanted_quorum(MaxVoters::default());
         assert_eq!((settle(&mut topology), voters(&topology)), (4, vec![0, 1, 2, 3, 4]));
-        // The vote goes to one of the zones that have only one.
+        // The vote goes to a zone that has only one voter.
         topology.members[1].state = State::Down;
         assert_eq!((settle(&mut topology), voters(&topology)), (2, vec![0, 2, 3, 4, 5]));
         topology.members[2].state = State::Away;
@@ -220,7 +220,7 @@ mod tests {
         assert_eq!((settle(&mut topology), voters(&topology)), (1, vec![0, 1, 2, 3]));
     }
 
-    /// The quorum of `auto`, and who votes, when one member after the other is lost, and when all are back.
+    /// Checks the `auto` quorum and the voters as members are lost one by one, and after all have returned.
     #[test]
     fn who_is_down_has_no_vote_until_it_is_back() {
         for (members, expected) in

@@ -1,7 +1,7 @@
 //! The topology: who is a member, and who holds which partition (rules T1 to T9, the topology).
 //!
-//! One topology is committed at a time. Each is complete and replaces the one before it, like a configuration in Raft; there is
-//! no log. An example with three members and two copies of each partition:
+//! One topology is committed at a time. Each is complete and replaces the one before it, like a configuration in Raft;
+//! there is no log. An example with three members and two copies of each partition:
 //!
 //! ```text
 //! epoch 1790000123  members a #1, b #2, c #3     partition 0: a (primary), b (in sync)
@@ -11,8 +11,8 @@
 //!                                                partition 1: c, a (building) ...
 //! ```
 //!
-//! [`next_topology`] plans, [`placement`] says who should hold what, [`proposer`] and [`voter`] agree, and
-//! [`view`] is what every command reads.
+//! [`next_topology`] plans, [`placement`] says who should hold what, [`proposer`] and [`voter`] agree, and [`view`] is
+//! what every command reads.
 
 pub mod copy_report;
 pub mod difference;
@@ -42,14 +42,14 @@ pub struct Epoch {
     pub proposer: u64,
 }
 
-/// The upper half names a cluster for life, the lower half one start of it: a cluster that continues from volumes starts again
-/// (rule T4, who may vote; rule V4, two clusters of one name). Topologies of different starts say nothing about each
-/// other.
+/// Identifies a cluster in its upper half, and one start of that cluster in its lower half. A restore from volumes is a
+/// new start (rule T4, who may vote; rule V4, two clusters of one name). Topologies of different starts are not
+/// comparable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClusterId(pub u128);
 
 impl ClusterId {
-    /// Both random.
+    /// Both halves should be random.
     pub fn new(cluster: u64, start: u64) -> Self {
         Self(u128::from(cluster) << 64 | u128::from(start))
     }
@@ -59,7 +59,7 @@ impl ClusterId {
         Self::new((self.0 >> 64) as u64, start)
     }
 
-    /// Whether entries of one may be used in the other.
+    /// Whether both IDs are starts of the same cluster, so that entries of one are valid in the other.
     pub fn is_same_cluster(self, other: Self) -> bool {
         self.0 >> 64 == other.0 >> 64
     }
@@ -68,12 +68,12 @@ impl ClusterId {
 /// Which writes a copy is known to have (rule W2, acknowledged writes).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SyncState {
-    /// All that were acknowledged. Each further write waits for it.
+    /// The copy has every acknowledged write, and each further write waits for it.
     InSync,
-    /// Out of sync, but it has all that were acknowledged, like Kafka's eligible leader replicas. It is promoted if no in-sync copy is
-    /// left. So no write that it lacks is acknowledged until a topology makes it `Building`.
+    /// The copy is out of sync but has every acknowledged write, like Kafka's eligible leader replicas. It is promoted
+    /// if no in-sync copy is left, so no write that it lacks is acknowledged until a topology makes it `Building`.
     Eligible,
-    /// Perhaps not all.
+    /// The copy may lack acknowledged writes.
     Building,
 }
 
@@ -82,8 +82,8 @@ pub struct Copy {
     pub member: MemberId,
     /// The primary is always in sync.
     pub sync_state: SyncState,
-    /// Counter of the topology that added this copy or took its in-sync mark away. Reports about a copy name it, so that a late
-    /// report about an earlier copy on the same member is void.
+    /// Counter of the topology that added this copy or took it out of sync. Reports quote it, so that a late report
+    /// about an earlier copy on the same member is ignored.
     pub since: u64,
 }
 
@@ -102,9 +102,9 @@ impl Copy {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Assignment {
     pub epoch: PartitionEpoch,
-    /// Counter of the topology in which the partition last started empty. Entries from before are void.
+    /// Counter of the topology in which the partition last started empty. Older entries are invalid.
     pub empty_since: u64,
-    /// The first is the primary. Empty: nobody holds the partition, and its keys are lost.
+    /// The primary comes first. Empty if no member holds the partition and its keys are lost.
     pub copies: Vec<Copy>,
     /// The former primary, if it still runs: it must accept this topology before it can be committed (rule T2,
     /// commits).
@@ -116,12 +116,12 @@ impl Assignment {
         self.copies.first().map(|copy| copy.member)
     }
 
-    /// In sync or not.
+    /// Whether the member has a copy, in sync or not.
     pub fn holds(&self, member: MemberId) -> bool {
         self.copies.iter().any(|copy| copy.member == member)
     }
 
-    /// The primary comes first.
+    /// Returns the members with an in-sync copy, the primary first.
     pub fn in_sync(&self) -> impl Iterator<Item = MemberId> + '_ {
         self.copies.iter().filter(|copy| copy.in_sync()).map(|copy| copy.member)
     }
@@ -130,7 +130,7 @@ impl Assignment {
 /// Settings that change while the cluster runs (rule O1, live settings).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LiveSettings {
-    /// Number of these settings, not of a process. Rises with each change; the highest one holds.
+    /// Version of these settings, unrelated to a member's generation. The highest version wins.
     pub generation: u64,
     /// Copies of each key.
     pub factor: u32,
@@ -138,7 +138,7 @@ pub struct LiveSettings {
     pub read_quorum: u32,
     /// Copies that must have a write before it is acknowledged.
     pub write_quorum: u32,
-    /// Voters that must reach each other; or members, if some vote for all (rule T11, five voters).
+    /// Number of voters that must reach each other, or of members in a cluster with non-voters (rule T11, five voters).
     pub member_quorum: MemberQuorum,
 }
 
@@ -148,7 +148,7 @@ impl Default for LiveSettings {
     }
 }
 
-/// See the module's text.
+/// One version of the membership and the partition assignment. See the module documentation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Topology {
     pub cluster: ClusterId,
@@ -158,14 +158,14 @@ pub struct Topology {
     pub live: LiveSettings,
     /// Voters that must accept a topology, and renew a lease (rule T3, quorum changes).
     pub quorum: u32,
-    /// For the next one that joins.
+    /// The ID for the next member that joins.
     pub next_member: u32,
     /// In the order in which they joined (rule T5, the coordinator).
     pub members: Vec<Member>,
     /// By partition number.
     pub partitions: Vec<Assignment>,
-    /// All members leave, and no primary executes a change any more. Those that have left keep their in-sync marks, so the final
-    /// snapshot of any of them has every acknowledged write (rule V6, closed clusters).
+    /// Set when all members are leaving: no primary executes writes any more. Members that have left stay marked as in
+    /// sync, so the final snapshot of any of them has every acknowledged write (rule V6, closed clusters).
     pub closed: bool,
 }
 
@@ -174,7 +174,7 @@ impl Topology {
         self.members.iter().find(|member| member.id == id)
     }
 
-    /// In whatever generation.
+    /// Returns the member with this name, in any generation.
     pub fn named(&self, name: &MemberName) -> Option<&Member> {
         self.members.iter().find(|member| member.name == *name)
     }
@@ -199,14 +199,14 @@ impl Topology {
         self.member(id).is_some_and(|member| member.state.is_live())
     }
 
-    /// In-sync copies on running members. A partition without any still names the members that had it last (rule S1,
+    /// Returns the live members with an in-sync copy. A partition without any still lists its last holders (rule S1,
     /// restored snapshots).
     pub fn running(&self, assignment: &Assignment) -> impl Iterator<Item = MemberId> {
         assignment.in_sync().filter(|id| self.is_live(*id))
     }
 
-    /// How many copies a partition can have: the factor, or fewer if there are not enough members. A cordoned member counts only
-    /// where it holds a copy already; one that is away for a restart is expected back.
+    /// How many copies a partition can have: the factor, or fewer if there are not enough members. A cordoned member
+    /// counts only where it holds a copy already; one that is away for a restart is expected back.
     pub fn copies_possible(&self, assignment: &Assignment) -> usize {
         let may = self.members.iter().filter(|member| match member.state {
             State::Down | State::Leaving(_) => false,
@@ -221,8 +221,8 @@ impl Topology {
         self.running(assignment).count() < self.copies_possible(assignment)
     }
 
-    /// Whether copies of a partition should be built fast: it is short of them, or a leaving member waits until its copy is no
-    /// longer needed.
+    /// Whether a partition's copies should be built at full speed: it is under-replicated, or a leaving member is
+    /// waiting to drop its copy.
     pub fn is_urgent(&self, assignment: &Assignment) -> bool {
         let leaves = |copy: &Copy| self.member(copy.member).is_some_and(|m| matches!(m.state, State::Leaving(_)));
         self.is_short(assignment) || assignment.copies.iter().any(leaves)
@@ -258,11 +258,11 @@ impl Topology {
         self.named(name).is_some_and(|member| member.has_vote)
     }
 
-    /// What `quorum` should be with the present voters. `auto` goes by the number of members, whether they run or not
-    /// (rule V1, lost voters): of two, one is enough. Where some vote for all, no more than a majority of them is
-    /// needed: see [`Topology::members_needed`].
+    /// Returns the value that `quorum` should have with the current voters. `auto` is based on all members, running or
+    /// not (rule V1, lost voters), and is 1 for two members. In a cluster with non-voters, at most a majority of the
+    /// voters is needed: see [`Topology::members_needed`].
     pub fn wanted_quorum(&self, max_voters: MaxVoters) -> u32 {
-        // While a vote moves there is one voter more, and the quorum must still be a majority if it was one.
+        // During a vote transfer there is one extra voter, and a majority quorum must remain a majority.
         let majority = self.voters().count() as u32 / 2 + 1;
         match self.live.member_quorum {
             MemberQuorum::Auto if mutant!("auto_counts_voters", self.size(), self.voters().count()) <= 2 => 1,
@@ -277,8 +277,8 @@ impl Topology {
         self.quorum as usize * 2 > self.voters().count()
     }
 
-    /// Members that a voter must hear to confirm leases, itself included, if the settings ask for more than a majority of the
-    /// voters.
+    /// Returns how many members a voter must hear, including itself, to confirm leases. 0 unless the settings require
+    /// more than a majority of the voters.
     pub fn members_needed(&self) -> u32 {
         match self.live.member_quorum {
             MemberQuorum::Fixed(members) if members > self.quorum => members,
@@ -286,14 +286,14 @@ impl Topology {
         }
     }
 
-    /// What all members speak that run or are expected back. The newest of these is in use: new messages and fields wait until no
-    /// member is too old for them (rule T12, protocol versions).
+    /// Returns the protocol versions that all live or returning members support. The newest is in use, so new messages
+    /// and fields are not sent until every member supports them (rule T12, protocol versions).
     pub fn protocols(&self) -> ProtocolRange {
         let every = self.members.iter().filter(|member| member.state != State::Down).map(|member| member.protocols);
         every.reduce(ProtocolRange::intersection).unwrap_or(ProtocolRange::SUPPORTED)
     }
 
-    /// What can't be in a topology, if it is in this one. For assertions.
+    /// Returns the first violated invariant, for assertions.
     pub(crate) fn fault(&self) -> Option<String> {
         let names: BTreeSet<&MemberName> = self.members.iter().map(|member| &member.name).collect();
         if names.len() < self.members.len() {
@@ -313,7 +313,7 @@ impl Topology {
         })
     }
 
-    /// Whether every running member leaves for a restart.
+    /// Whether every live member is leaving for a restart.
     pub(crate) fn all_restart(&self) -> bool {
         self.live().all(|member| member.state == State::Leaving(Intent::Restart))
     }
@@ -329,6 +329,6 @@ pub struct Holdings {
     pub primaries: u32,
     /// Copies that are not the primary.
     pub replicas: u32,
-    /// Those of them that are not in sync.
+    /// Replicas that are not in sync.
     pub syncing: u32,
 }

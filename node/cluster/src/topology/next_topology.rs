@@ -12,8 +12,8 @@
 //! 7. moves towards the target of [`place`]: build missing copies, hand over primaries, drop surplus copies
 //! 8. eligible copies are rebuilt where enough others are in sync for a write
 //!
-//! Moves are spread over many topologies, so that they disturb no client: a copy is only dropped when its successor is in
-//! sync.
+//! Moves are spread over many topologies, so that they disturb no client: a copy is only dropped when its successor is
+//! in sync.
 
 use std::{
     cmp::Reverse,
@@ -36,10 +36,10 @@ use crate::{
     },
 };
 
-/// Copies that are built at once on one member, so that clients keep the network. Copies without which a partition refuses
-/// writes don't count.
+/// Maximum number of concurrent copy builds per member, which leaves bandwidth for clients. Copies that a partition
+/// needs to accept writes are exempt.
 pub const MAX_BUILDS_PER_MEMBER: usize = 16;
-/// Primaries that are handed over in one topology: requests for each of them wait for a moment.
+/// Maximum number of handovers in one topology. Each briefly delays its partition's requests.
 pub const MAX_HANDOVERS: usize = 64;
 
 /// A node that wants to be a member.
@@ -53,7 +53,7 @@ pub struct Joiner {
 }
 
 impl Joiner {
-    /// Its entry in a topology, without a vote.
+    /// Builds the joiner's entry in a topology, without a vote.
     pub(crate) fn member(&self, id: MemberId, name: &MemberName, state: State) -> Member {
         Member {
             id,
@@ -69,58 +69,58 @@ impl Joiner {
     }
 }
 
-/// What the coordinator has observed, and what it was asked for.
+/// The coordinator's observations, and the requests that it has received.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CoordinatorInput {
     /// Generations that are down.
     pub down: BTreeSet<(MemberName, Generation)>,
-    /// Members that don't run, whatever is heard of them: somebody who watches the processes says so, or those that are present
-    /// have waited for them long enough (rules V2 and V5, how a cluster comes back).
+    /// Members that count as exited regardless of their messages: the operator has reported it, or the present members
+    /// have waited long enough (rules V2 and V5, how a cluster comes back).
     pub ended: BTreeSet<MemberId>,
-    /// Fewer voters than the quorum remember the topology, and nobody else can decide any more (rule T4, who may vote;
-    /// rule V2, silent voters).
+    /// Fewer voters than the quorum remember the topology, and no other group can decide any more (rule T4, who may
+    /// vote; rule V2, silent voters).
     pub quorum_lost: bool,
     pub joiners: BTreeMap<MemberName, Joiner>,
     /// Joining members that have a committed topology, and can become voters.
     pub caught_up: BTreeSet<MemberId>,
     /// Members that left for a restart and didn't return in time.
     pub overdue: BTreeSet<MemberId>,
-    /// Requested by people, the operator, or the members themselves.
+    /// Member states requested by users, the operator, or the members themselves.
     pub states: BTreeMap<MemberId, State>,
     /// Members that will not return.
     pub forget: BTreeSet<MemberName>,
     pub live: Option<LiveSettings>,
-    /// Reported by their primaries.
+    /// Copies that their primaries report as in sync.
     pub in_sync: BTreeSet<CopyId>,
     /// Copies that must no longer count as in sync, reported by their primaries.
     pub lost: BTreeMap<CopyId, Demotion>,
-    /// Members that started a moment ago. They accept no topology until every lease is over that their former generation may have
-    /// confirmed (rule W7, leases), so a primary that is handed to one would be unavailable until then.
+    /// Members that have just started. They acknowledge no topology until the leases that their previous generation may
+    /// have confirmed have expired (rule W7, leases), so a partition handed to one would be unavailable until then.
     pub recently_started: BTreeSet<MemberId>,
-    /// None: the cluster has no volumes.
+    /// `None` if the cluster has no volumes.
     pub restoring: Option<Restoring>,
     pub max_voters: MaxVoters,
-    /// The voters have not changed for at least a lease. Otherwise a member that knows neither them nor those before them might have a
-    /// lease that no quorum ends (rule T11, five voters).
+    /// Whether the voters have been unchanged for at least a lease. Otherwise a member that knows neither of the last
+    /// two voter sets might hold a lease that no quorum can end (rule T11, five voters).
     pub votes_may_move: bool,
 }
 
-/// Snapshots that members have of earlier generations (rule S1, restored snapshots).
+/// The snapshots that members have from their previous generations (rule S1, restored snapshots).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Restoring {
     /// A snapshot that is not final may be used if there is no final one.
     pub lossy: bool,
-    /// By running member. Filled only while some partition has no running copy.
+    /// The snapshot index of each live member. Filled only while some partition has no live copy.
     pub returned: BTreeMap<MemberId, Arc<SnapshotIndex>>,
 }
 
 /// What to do with a partition that has no running copy.
 enum Source {
-    /// A member that has it may still return.
+    /// A member with its data may still return.
     Wait,
     /// This member's snapshot has its last state.
     Snapshot(MemberId),
-    /// Its entries are lost: it starts empty.
+    /// The entries are lost, and the partition starts empty.
     Nobody,
 }
 
@@ -130,19 +130,20 @@ struct Next<'a> {
     recently_started: &'a BTreeSet<MemberId>,
 }
 
-/// How certain it is that the topology before the next one is committed.
+/// How certain it is that the base topology is committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BaseState {
     Committed,
-    /// Every voter that still has a memory has answered, and this is the highest topology that any of them accepted. Former
-    /// primaries may not have agreed to it.
+    /// Every voter that still has its state has answered, and this is the highest topology that any of them accepted.
+    /// Former primaries may not have accepted it.
     HighestOfAll,
-    /// A quorum has answered: it may be committed.
+    /// Only a quorum has answered, so the base may or may not be committed.
     MayBeCommitted,
 }
 
-/// The topology to propose after `base`, or none if nothing has to change. If `base` may not be committed yet, no partition is
-/// moved; and if not every voter has answered, the voters stay as they are (rule T3, quorum changes).
+/// Returns the topology to propose after `base`, or `None` if nothing has to change. Unless `base` is known to be
+/// committed, no partition is moved; and unless every voter has answered, the voters stay as they are (rule T3, quorum
+/// changes).
 pub fn next_topology(base: &Topology, input: &CoordinatorInput, counter: u64, known: BaseState) -> Option<Topology> {
     let settled = known == BaseState::Committed;
     let mut next = Next { topology: base.clone(), counter, recently_started: &input.recently_started };
@@ -219,8 +220,8 @@ pub fn drained(topology: &Topology, id: MemberId) -> bool {
         })
 }
 
-/// In-sync copies that a partition needs on members that stay, before a leaving member may drop its own: enough for
-/// a write, as far as there are members.
+/// Returns how many in-sync copies a partition needs on staying members before a leaving member may drop its own: the
+/// write quorum, capped by the number of staying members.
 fn copies_to_stay(topology: &Topology) -> usize {
     let staying = topology.members.iter().filter(|m| matches!(m.state, State::Active | State::Cordoned)).count();
     (topology.live.write_quorum as usize).min(staying).max(1)
@@ -231,7 +232,8 @@ impl Next<'_> {
         let is_down = |member: &Member| {
             input.down.contains(&(member.name.clone(), member.generation)) || input.ended.contains(&member.id)
         };
-        // A member that never became a voter must not start to count as one because it is down (rule T6, generations).
+        // Remove a failed joiner instead of marking it down, which would count it toward the quorum (rule T6,
+        // generations).
         self.topology.members.retain(|member| {
             member.state != State::Joining || !is_down(member) || mutant!("dead_joining_member_is_a_voter")
         });
@@ -250,8 +252,8 @@ impl Next<'_> {
         }
     }
 
-    /// Who departs stays while all others restart: otherwise the last of them would end with the only copies (rule L1,
-    /// leaving). Whoever wants it to depart asks again.
+    /// Cancels departures while all other members are restarting, or the last of those would exit with the only copies
+    /// (rule L1, leaving). The departure has to be requested again.
     fn keep_somebody(&mut self) {
         let any = |is: fn(State) -> bool| self.topology.members.iter().any(|member| is(member.state));
         let stays = any(|state| matches!(state, State::Active | State::Cordoned | State::Joining));
@@ -294,7 +296,7 @@ impl Next<'_> {
             member.has_vote = gets_vote;
         } else {
             let topology = &self.topology;
-            // Another member gets its vote first.
+            // Before a voter is removed, its successor must get a vote.
             let may_lose = |member: &Member| {
                 all_vote || !member.has_vote || (input.votes_may_move && !topology.has_candidate(input.max_voters))
             };
@@ -307,8 +309,8 @@ impl Next<'_> {
         }
     }
 
-    /// With a quorum of 1 each voter may have decided alone. So it is only raised while all of them run, and all must accept it
-    /// (rule T3, quorum changes).
+    /// Updates the quorum. With a quorum of 1 each voter may have decided alone, so it is only raised while all voters
+    /// run, and all must accept that (rule T3, quorum changes).
     fn update_quorum(&mut self, base: &Topology, max_voters: MaxVoters) {
         let all_run = self.topology.voters().all(|member| member.state.is_live());
         if base.quorum > 1 || all_run {
@@ -316,7 +318,7 @@ impl Next<'_> {
         }
     }
 
-    /// A new generation has the vote of the former one.
+    /// Adds a member. A new generation inherits its predecessor's vote.
     fn admit(&mut self, name: &MemberName, joiner: &Joiner, former: Option<&Member>) {
         let id = MemberId(self.topology.next_member);
         self.topology.next_member += 1;
@@ -326,7 +328,7 @@ impl Next<'_> {
         self.topology.members.push(Member { has_vote, ..member });
     }
 
-    /// Only if the voters are otherwise the same: two quorums one after the other must have a member in common.
+    /// Moves one vote, but only if the voters are otherwise unchanged: consecutive quorums must overlap.
     fn move_vote(&mut self, base: &Topology, input: &CoordinatorInput) {
         let same_voters = self.topology.voters().map(|member| member.id).eq(base.voters().map(|member| member.id));
         if input.votes_may_move && same_voters {
@@ -334,8 +336,8 @@ impl Next<'_> {
         }
     }
 
-    /// Once all members leave, nobody writes any more, and those that have left keep their in-sync marks: then any of their volumes
-    /// is enough (rule V6, closed clusters). The cluster is open again as soon as somebody stays.
+    /// Closes the cluster when all members are restarting: writes stop, and members that have left stay in sync, so any
+    /// of their volumes is enough (rule V6, closed clusters). Reopens it as soon as a member stays.
     fn close_or_open(&mut self, input: &CoordinatorInput) {
         let topology = &self.topology;
         let has_volumes = input.restoring.is_some();
@@ -365,8 +367,8 @@ impl Next<'_> {
             if assignment.primary() == before {
                 continue;
             }
-            // An in-sync copy also has everything that was read. A copy that stays is better than one that leaves, and of
-            // eligible copies the one that was in sync last has the most.
+            // Prefer an in-sync copy, which also has everything that was read, then a copy that stays, then the
+            // eligible copy that was in sync most recently.
             let place = |copy: &Copy| {
                 let eligible = (copy.sync_state == SyncState::Eligible).then_some(Reverse(copy.since));
                 (eligible.is_some(), leaving.contains(&copy.member), eligible)
@@ -407,8 +409,8 @@ impl Next<'_> {
         }
     }
 
-    /// Where enough copies are in sync for a write to be acknowledged, eligible copies will soon lack one (rule W2,
-    /// acknowledged writes).
+    /// Demotes eligible copies of partitions that can acknowledge writes without them, because they will soon miss one
+    /// (rule W2, acknowledged writes).
     fn end_eligibility(&mut self) {
         let topology = &self.topology;
         let needed =
@@ -433,8 +435,9 @@ impl Next<'_> {
         })
     }
 
-    /// A read or write quorum only rises when the partitions have the copies for it: otherwise each write would be refused until
-    /// they are built. Until then the settings keep their former generation, so that the change is asked for again.
+    /// Applies new settings. A read or write quorum only rises once the partitions have enough copies, or requests
+    /// would fail until those are built. Until then the settings keep their old generation, so that the change is
+    /// requested again.
     fn change_settings(&mut self, input: &CoordinatorInput) {
         let former = self.topology.live;
         let Some(wanted) = input.live.filter(|live| live.generation > former.generation) else { return };
@@ -477,7 +480,7 @@ impl Next<'_> {
         }
     }
 
-    /// None while no member can take partitions.
+    /// Computes the target placement. Returns `None` while no member can take partitions.
     fn target(&self) -> Option<Target> {
         let topology = &self.topology;
         let seated = |state: State| matches!(state, State::Active | State::Cordoned | State::Leaving(Intent::Restart));
@@ -499,7 +502,7 @@ impl Next<'_> {
         Some(target)
     }
 
-    /// While a member is cordoned or away, nothing is balanced: only missing copies are added.
+    /// Suspends rebalancing while a member is cordoned or away: only missing copies are added.
     fn keep_while_unsettled(&self, partition: usize, wanted: &mut Vec<MemberId>) {
         let quiet = |m: &Member| !matches!(m.state, State::Cordoned | State::Away | State::Leaving(Intent::Restart));
         if self.topology.members.iter().all(quiet) {
@@ -523,7 +526,8 @@ impl Next<'_> {
         wanted.extend(added.into_iter().take(room));
     }
 
-    /// A member that leaves for a restart keeps its copies, but no primary. Enough other copies for a write must exist.
+    /// Adjusts the target so that a restarting member keeps its copies but is no primary, and enough other copies exist
+    /// for a write.
     fn pass_over_restarting(&self, partition: usize, wanted: &mut Vec<MemberId>) {
         let restarts = |id: &MemberId| self.state(*id) == Some(State::Leaving(Intent::Restart));
         if !wanted.iter().any(restarts) {
@@ -540,14 +544,14 @@ impl Next<'_> {
         wanted.splice(staying..staying, extra);
     }
 
-    /// For a partition without a running copy.
+    /// Restores a partition without a live copy from a snapshot, or starts it empty.
     fn restore_or_start_empty(&mut self, partition: usize, wanted: &[MemberId], restoring: Option<&Restoring>) {
         match self.source(partition, restoring) {
             Source::Wait => {}
             Source::Nobody => self.start_empty(partition, wanted),
             Source::Snapshot(member) => {
                 let assignment = &mut self.topology.partitions[partition];
-                // It is no new copy, so it keeps its number.
+                // The restored copy is not a new build, so it keeps its `since`.
                 let since = assignment.copies.first().map_or(0, |copy| copy.since);
                 assignment.copies = vec![Copy { member, sync_state: SyncState::InSync, since }];
                 assignment.epoch = PartitionEpoch(self.counter);
@@ -555,8 +559,8 @@ impl Next<'_> {
         }
     }
 
-    /// Looks for the last state of a partition: the highest final snapshot of a member whose copy was in sync or eligible last.
-    /// Such a snapshot has every acknowledged write.
+    /// Finds the source for a partition: the highest final snapshot of a member whose copy was last in sync or
+    /// eligible. Such a snapshot has every acknowledged write.
     fn source(&self, partition: usize, restoring: Option<&Restoring>) -> Source {
         let last = &self.topology.partitions[partition].copies;
         let Some(restoring) = restoring.filter(|_| !last.is_empty()) else { return Source::Nobody };
@@ -657,7 +661,7 @@ impl Next<'_> {
         true
     }
 
-    /// Removes copies beyond the wanted ones, once all of those are in sync.
+    /// Removes surplus copies once all wanted copies are in sync.
     fn drop_surplus(&mut self, partition: usize, wanted: &[MemberId]) {
         let assignment = &mut self.topology.partitions[partition];
         let whole = wanted.iter().all(|id| assignment.in_sync().any(|copy| copy == *id));
@@ -681,7 +685,7 @@ fn rotation(partition: usize, id: MemberId, members: usize) -> usize {
     (partition + id.0 as usize) % members.max(1)
 }
 
-/// A report about one copy, as its primary makes it.
+/// Returns the ID by which a primary reports on one copy.
 pub fn copy_id(partition: Partition, assignment: &Assignment, copy: Copy) -> CopyId {
     CopyId { partition, epoch: assignment.epoch, member: copy.member, since: copy.since }
 }

@@ -1,8 +1,8 @@
 //! Commits a topology in two rounds, as in Paxos (rules T1 to T3, the topology).
 //!
-//! First a quorum promises an epoch, which shows the highest topology that anyone has accepted. Then the new topology is
-//! proposed. It is committed when a quorum of the voters before it and a quorum of the voters in it have accepted it, and both
-//! sides of each handover between running members.
+//! First a quorum promises an epoch, which reveals the highest accepted topology. Then the new topology is proposed. It
+//! is committed when it has been accepted by a quorum of the old voters, a quorum of the new voters, and both sides of
+//! each handover between live members.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,7 +17,7 @@ use crate::membership::member::{Member, MemberId, State};
 /// Last versions that former primaries reported, for their successors.
 pub type HandedOver = Vec<(Partition, Version)>;
 
-/// Where a proposal stands.
+/// The state of the current proposal.
 #[derive(Debug, Default)]
 pub enum Proposer {
     /// No proposal is under way.
@@ -27,31 +27,31 @@ pub enum Proposer {
     Preparing {
         /// The epoch to be proposed.
         epoch: Epoch,
-        /// The highest topology that anyone reported, starting with the own one.
+        /// The highest topology reported so far, starting with this member's own.
         highest: Arc<Topology>,
-        /// Members that have promised it.
+        /// Members that have promised the epoch.
         promises: BTreeSet<MemberId>,
-        /// When it began.
+        /// When the round began.
         since: Millis,
     },
     /// Second round.
     Proposing {
-        /// The one before it; none for the first topology of a cluster.
+        /// The previous topology. `None` for the first topology of a cluster.
         base: Option<Arc<Topology>>,
         topology: Arc<Topology>,
-        /// Who has accepted it, and the last versions of the partitions that it took from them.
+        /// The members that have accepted, each with the last versions of the partitions that it hands over.
         accepts: BTreeMap<MemberId, HandedOver>,
-        /// When it began.
+        /// When the round began.
         since: Millis,
     },
 }
 
-/// Members whose process has ended for certain, such as those of which a new generation said hello without a topology; and those
-/// that were waited for long enough. What only they had accepted can't be committed any more.
+/// Members that have certainly exited, such as those whose new generation has said hello without a topology, or that
+/// were waited for long enough. A topology that only they accepted can no longer be committed.
 pub type Replaced = BTreeSet<MemberId>;
 
-/// Whether `answers` are a quorum of the topology's voters; or everybody has either answered or been replaced, so that nobody can
-/// remember a higher topology.
+/// Whether `answers` are a quorum of the topology's voters, or every member has answered or been replaced, so that none
+/// can remember a higher topology.
 pub fn enough(topology: &Topology, answers: &BTreeSet<MemberId>, replaced: &Replaced) -> bool {
     let has_voted = |id| answers.contains(&id) || (mutant!("restarted_voter_votes") && replaced.contains(&id));
     let voted = topology.voters().filter(|member| has_voted(member.id)).count();
@@ -59,7 +59,7 @@ pub fn enough(topology: &Topology, answers: &BTreeSet<MemberId>, replaced: &Repl
         || (!answers.is_empty() && all(topology, answers, replaced))
 }
 
-/// Whether every member that may remember topologies has either answered or been replaced: the voters, and the others that run.
+/// Whether every member that may remember topologies has answered or been replaced: the voters, and live non-voters.
 fn all(topology: &Topology, answers: &BTreeSet<MemberId>, replaced: &Replaced) -> bool {
     let remembers = |member: &&Member| member.has_vote || (member.state.is_live() && member.state != State::Joining);
     let mut members = topology.members.iter().filter(remembers);
@@ -77,9 +77,9 @@ impl Proposer {
         Self::Proposing { base, topology, accepts: BTreeMap::new(), since: now }
     }
 
-    /// A member promised `asked`; `accepted` is the highest topology that it has accepted. Once the promises are enough, returns the
-    /// highest topology of all, and whether every voter that still has a memory has answered: then its voters may change
-    /// although it is not known to be committed.
+    /// Records a member's promise of `asked`; `accepted` is its highest accepted topology. Once there are enough
+    /// promises, returns the highest topology, and whether every voter that still has its state has answered. In that
+    /// case the voters may change even if that topology is not known to be committed.
     pub fn promised(
         &mut self,
         from: MemberId,
@@ -102,12 +102,12 @@ impl Proposer {
         enough(highest, promises, replaced).then(|| (highest.clone(), all(highest, promises, replaced)))
     }
 
-    /// Who has promised the epoch that is being prepared.
+    /// Returns the members that have promised the epoch being prepared.
     pub fn promises(&self) -> BTreeSet<MemberId> {
         if let Self::Preparing { promises, .. } = self { promises.clone() } else { BTreeSet::new() }
     }
 
-    /// A member accepted the topology of `epoch`.
+    /// Records that a member has accepted the topology of `epoch`.
     pub fn accepted(&mut self, from: MemberId, epoch: Epoch, handed_over: HandedOver) {
         if let Self::Proposing { topology, accepts, .. } = self
             && topology.epoch == epoch
@@ -116,22 +116,24 @@ impl Proposer {
         }
     }
 
-    /// The topology and what was handed over, once it is committed. `known`: the last topology that is known to be.
+    /// Returns the topology and the handed-over versions once it is committed. `known` is the last topology known to be
+    /// committed.
     pub fn committed(&self, replaced: &Replaced, known: Option<&Topology>) -> Option<(Arc<Topology>, HandedOver)> {
         let Self::Proposing { base, topology, accepts, .. } = self else { return None };
         let answers: BTreeSet<MemberId> = accepts.keys().copied().collect();
         let quorums = match base {
             Some(base) => enough(base, &answers, replaced) && enough(topology, &answers, &Replaced::new()),
-            // The first topology: every member must have it, so that no other first topology can be taken beside it.
+            // Every member must accept the first topology, so that no competing first topology can be committed.
             None => topology.live().all(|member| answers.contains(&member.id)),
         };
-        // Who takes over must have accepted it as well: with a quorum of 1 nobody else might know of it once the former primary has left.
+        // The new primary must have accepted too: with a quorum of 1, nobody else might know of the handover once the
+        // former primary has left.
         let moved = topology.partitions.iter().filter(|assignment| assignment.former_primary.is_some());
         let mut sides = moved.flat_map(|assignment| assignment.former_primary.into_iter().chain(assignment.primary()));
-        // One that has ended can't, and executes nothing any more.
+        // A member that has exited can't accept, but executes nothing either.
         let accepted = |side: MemberId| answers.contains(&side) || replaced.contains(&side);
         let both_accepted = sides.all(|side| !topology.is_live(side) || accepted(side));
-        // Whoever runs must know that nobody writes any more (rule V6, closed clusters).
+        // Every live member must know that writes have stopped (rule V6, closed clusters).
         let closes = topology.closed && base.as_ref().is_some_and(|base| !base.closed);
         let all_stopped = !closes || topology.live().all(|member| accepted(member.id));
         // With a quorum of 1 each voter may have decided alone, so all of them must agree to a higher one (rule T3,
@@ -144,7 +146,7 @@ impl Proposer {
             .then(|| (topology.clone(), accepts.values().flatten().copied().collect()))
     }
 
-    /// Since when, if something is being proposed.
+    /// Returns when the current round began, or `None` if idle.
     pub fn since(&self) -> Option<Millis> {
         match self {
             Self::Idle => None,
@@ -196,7 +198,8 @@ mod tests {
         }
     }
 
-    /// The first one has proposed the handover and then crashed. The others have to complete it, because it may be committed.
+    /// The first member proposed the handover and then crashed. The others must complete it, because it may be
+    /// committed.
     #[test]
     fn a_former_primary_that_has_ended_need_not_accept() {
         let topology = Arc::new(with_a_handover());

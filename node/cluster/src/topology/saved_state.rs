@@ -9,7 +9,7 @@ use crate::{
     topology::{ClusterId, Topology},
 };
 
-/// It gives no vote (rule T4, who may vote): other members learn from it, but it decides nothing.
+/// The state recovered from the volume. It informs other members, but grants no vote (rule T4, who may vote).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SavedState {
     /// The highest topology that was accepted.
@@ -21,7 +21,7 @@ pub struct SavedState {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SnapshotIndex {
     pub cluster: ClusterId,
-    /// In their order.
+    /// Sorted by partition number.
     pub partitions: Vec<SavedPartition>,
 }
 
@@ -29,9 +29,9 @@ pub struct SnapshotIndex {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SavedPartition {
     pub partition: Partition,
-    /// The last change that it contains.
+    /// The version of the last change that the snapshot contains.
     pub last: Version,
-    /// The member that wrote it as its final state, if that had every acknowledged write.
+    /// The member whose final state this is, if it had every acknowledged write.
     pub final_of: Option<MemberId>,
 }
 

@@ -6,31 +6,32 @@ use mizuya_store::clock::Millis;
 
 use super::{ClusterId, Epoch, Topology};
 
-/// A voter as in single-decree Paxos, for one topology after the other. Its memory ends with the process. So a new generation
-/// has no vote until it has accepted a topology that names it (rule T4, who may vote).
+/// A Paxos acceptor for successive topologies. Its state is lost when the process exits, so a new generation has no
+/// vote until it has accepted a topology that names it (rule T4, who may vote).
 #[derive(Debug, Default)]
 pub struct Voter {
     promised: Epoch,
     accepted: Option<Arc<Topology>>,
     committed: Option<Arc<Topology>>,
-    /// Until when a new member holds to the proposer of the first topology that it accepted. A rival that asked for promises before
-    /// can't know of that topology; later it has asked again (rule V3, a start without all).
+    /// Until when a new member stays loyal to the proposer of its first topology. A competing proposer that collected
+    /// promises earlier can't know of that topology; after this time it must have asked again (rule V3, a start without
+    /// all).
     holds_to_first: Option<Millis>,
 }
 
 /// Answer to a proposal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Acceptance {
-    /// Now, or before.
+    /// Accepted, now or earlier.
     Accepted,
-    /// This higher epoch was promised.
+    /// Rejected, because this higher epoch was promised.
     Refused(Epoch),
-    /// The topology belongs to another cluster, or is a rival of the first one: no answer.
+    /// Ignored: the topology belongs to another cluster, or competes with the first topology.
     NotForMe,
 }
 
 impl Voter {
-    /// Nothing lower is accepted.
+    /// Returns the promised epoch, below which no proposal is accepted.
     pub fn promised(&self) -> Epoch {
         self.promised
     }
@@ -40,7 +41,7 @@ impl Voter {
         self.accepted.as_ref()
     }
 
-    /// Zero before the first one.
+    /// Returns the epoch of the highest accepted topology, or zero if there is none.
     pub fn accepted_epoch(&self) -> Epoch {
         self.accepted.as_ref().map(|topology| topology.epoch).unwrap_or_default()
     }
@@ -54,8 +55,8 @@ impl Voter {
         self.committed.as_ref().map(|topology| topology.cluster)
     }
 
-    /// Promises to accept nothing lower than `asked`, unless a higher epoch was promised. Returns what is promised now; none
-    /// without a vote.
+    /// Promises to accept nothing lower than `asked`, unless a higher epoch was promised. Returns the promised epoch,
+    /// or `None` if this member has no vote yet.
     pub fn promise(&mut self, asked: Epoch) -> Option<Epoch> {
         self.accepted.as_ref()?;
         self.promised = self.promised.max(asked);
@@ -85,7 +86,8 @@ impl Voter {
         Acceptance::Accepted
     }
 
-    /// Whether another proposer than that of the first topology proposes this one without having asked for a promise since.
+    /// Whether the topology comes from a competitor of the first topology's proposer that has not asked for a promise
+    /// since.
     fn is_rival_of_first(&self, topology: &Topology, now: Millis) -> bool {
         let is_new = self.committed.is_none() && self.holds_to_first.is_some_and(|until| now < until);
         let other = |known: &Arc<Topology>| known.epoch.proposer != topology.epoch.proposer;
@@ -95,7 +97,7 @@ impl Voter {
             && self.accepted.as_ref().is_some_and(other)
     }
 
-    /// Enough members have accepted this topology. Returns false if this member knows it already, or a higher one.
+    /// Records a committed topology. Returns false if this member already knows it, or a higher one.
     pub fn commit(&mut self, topology: &Arc<Topology>) -> bool {
         if self.cluster().is_some_and(|cluster| cluster != topology.cluster) {
             return false;

@@ -13,10 +13,10 @@ fn joiner(generation: u64, zone: &str) -> Joiner {
     }
 }
 
-/// The committed topology of a cluster whose members get every wish at once.
+/// A cluster in which every proposed topology is committed immediately.
 struct Cluster {
     topology: Topology,
-    /// Copies that were added since the beginning, and primaries that moved to a copy that was there.
+    /// Number of copies added so far. `roles_moved` counts handovers to an existing copy.
     copies_moved: usize,
     roles_moved: usize,
     recently_started: BTreeSet<MemberId>,
@@ -54,7 +54,7 @@ impl Cluster {
         Self { topology, copies_moved: 0, roles_moved: 0, recently_started: BTreeSet::new() }
     }
 
-    /// Topologies follow each other until nothing is left to do. Every copy that is built becomes in sync.
+    /// Commits topologies until nothing is left to do. Every copy that is being built gets in sync.
     fn settle(&mut self, joiners: &BTreeMap<MemberName, Joiner>) {
         for _ in 0..10_000 {
             let building = |copy: &&Copy| !copy.in_sync();
@@ -101,7 +101,7 @@ fn name(number: u32) -> MemberName {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
-    /// What a join costs in the end, over all its topologies (rule T9, placement). `members` counts the joiner.
+    /// Checks the total cost of a join over all its topologies (rule T9, placement). `members` includes the joiner.
     #[test]
     fn a_join_moves_no_more_copies_than_a_share_and_a_tenth(
         members in 2..=50_u32,
@@ -115,7 +115,7 @@ proptest! {
         let copies = partitions * factor.min(members) as usize;
         let bound = copies.div_ceil(members as usize).max(copies * 11 / (10 * members as usize));
         prop_assert!(cluster.copies_moved <= bound, "{} copies moved, more than {bound}", cluster.copies_moved);
-        // Less would not be a join: it has its share, rounded down.
+        // The joiner must hold at least its share, rounded down.
         prop_assert!(cluster.held_by(&name(members)) >= copies / members as usize);
         prop_assert!(cluster.roles_moved <= partitions);
     }
@@ -141,7 +141,7 @@ proptest! {
     }
 }
 
-/// What is asked of the coordinator in one topology.
+/// A request to the coordinator for one topology.
 #[derive(Clone, Copy, Debug)]
 enum Ask {
     Demotion(u32, Demotion),
@@ -150,7 +150,7 @@ enum Ask {
     Ends(u32),
 }
 
-/// One partition on members 0, 1 and so on, which is led by the first, after these topologies.
+/// Returns the topology after these requests, for one partition on members 0, 1 and so on, with member 0 as primary.
 fn after(factor: u32, write_quorum: u32, topologies: &[&[Ask]]) -> Topology {
     let mut topology = Cluster::new(3, 0, 1, factor).topology;
     topology.live.write_quorum = write_quorum;
@@ -192,12 +192,12 @@ fn a_copy_without_which_no_write_was_acknowledged_follows_its_primary() {
     let ends: &[Ask] = &[Ends(0)];
     let cases: [(u32, u32, &[&[Ask]], u32); 5] = [
         (2, 2, &[&[Gone(1, Silent)], ends], 1),
-        // Of several, the one that was in sync last.
+        // Of several eligible copies, the one that was in sync last is promoted.
         (3, 3, &[&[Gone(1, Silent)], &[Gone(2, Silent)], ends], 2),
         (3, 3, &[&[Gone(2, Silent)], &[Gone(1, Silent)], ends], 1),
-        // One that is in sync goes before.
+        // An in-sync copy takes precedence.
         (3, 3, &[&[Gone(1, Silent)], ends], 2),
-        // It may come back, and be lost again.
+        // A copy may get in sync again, and then fall out again.
         (2, 2, &[&[Gone(1, Silent)], &[InSync(1)], &[Gone(1, Silent)], ends], 1),
     ];
     for (factor, write_quorum, topologies, successor) in cases {
@@ -218,9 +218,9 @@ fn a_copy_without_which_a_write_may_have_been_acknowledged_is_never_promoted() {
         (3, 2, &[&[Gone(1, Silent)], &[Ends(0), Ends(2)]]),
         (3, 2, &[&[Gone(1, Silent), Gone(2, Silent)], &[InSync(2)], &[Ends(0), Ends(2)]]),
         (3, 2, &[&[Gone(1, Silent), Gone(2, Silent)], &[InSync(2)], &[Gone(2, Diverged)], &[Ends(0), Ends(2)]]),
-        // Fewer copies became enough.
+        // The write quorum was lowered.
         (2, 2, &[&[Gone(1, Silent)], &[WriteQuorum(1)], &[Ends(0)]]),
-        // What it has is not what it confirmed.
+        // A diverged copy may not have what it confirmed.
         (2, 2, &[&[Gone(1, Diverged)], &[Ends(0)]]),
     ];
     for (factor, write_quorum, topologies) in cases {

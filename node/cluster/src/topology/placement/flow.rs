@@ -1,28 +1,28 @@
-//! The minimum-cost flow behind placement.
+//! The minimum-cost flow behind placement, solved by cycle canceling (Klein 1967).
 //!
-//! It starts from the present arrangement and follows cycles of negative cost between the seats. When none is left, nothing
-//! cheaper exists (Klein 1967). An example with one copy of each partition: `a` has three partitions, `b` two, the new member `c`
-//! none. Moving a unit from `a` to `c` costs one move and saves a missing share, so it is done. Moving another one would only
-//! exchange who has too little, so it is not.
+//! A *seat* is a member, and a *unit* is one copy or primary role. Starting from the current arrangement, units are
+//! moved along negative-cost cycles between seats; when there is none, the arrangement is optimal. An example with one
+//! copy of each partition: `a` has three partitions, `b` two, the new member `c` none. Moving a unit from `a` to `c`
+//! costs one move and saves a missing share, so it is done. Moving another would only shift the shortage, so it is not.
 
-/// What a unit costs. Each price is 2^20 times the one before, and no cycle has so many units that it adds up to the
-/// next one: the prices are compared like the digits of a number.
+/// The cost of a unit. Each price is 2^20 times the previous one, and no cycle is long enough to add up to the next
+/// price, so costs compare lexicographically.
 pub(super) type Cost = i128;
 
-/// One unit above the share, for each unit above it already.
+/// Price of a unit above the share, times the number of units above it.
 pub(super) const EVEN: Cost = 1;
-/// A copy that is a better one to keep is given up instead.
+/// Price of keeping a less preferable copy.
 pub(super) const CHOICE: Cost = 1 << 20;
-/// A copy where there was none.
+/// Price of building a new copy.
 pub(super) const MOVE: Cost = 1 << 40;
-/// One unit below the share, for each unit missing already.
+/// Price of a unit missing from the share, times the number of missing units.
 pub(super) const SHARE: Cost = 1 << 60;
-/// Two copies of a partition in one zone.
+/// Price of two copies of a partition in one zone.
 pub(super) const ZONE: Cost = 1 << 80;
-/// One unit above the cap, for each unit above it already. There is always an arrangement without.
+/// Price of a unit above the cap, times the number of units above it. An arrangement within the caps always exists.
 pub(super) const CAP: Cost = 1 << 100;
 
-/// What a member has of a partition today.
+/// A member's current relation to a partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Grade {
     Primary,
@@ -34,15 +34,15 @@ pub(super) enum Grade {
 /// Price of a unit by its [`Grade`].
 pub(super) type Prices = [Cost; 4];
 
-/// The primary's copy goes last and one that is still being filled first.
+/// Prices for copies: the primary's copy is dropped last, and a copy that is still syncing first.
 pub(super) const COPIES: Prices = [0, 2 * CHOICE, 3 * CHOICE, MOVE];
-/// A primary that has to be filled first costs more than a handover to a copy in sync: until then another one serves.
+/// Prices for primaries: a handover to an in-sync copy is cheaper than one to a copy that must be filled first.
 pub(super) const PRIMARIES: Prices = [0, CHOICE, MOVE, 2 * MOVE];
 
 /// How many units a seat should have.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Share {
-    /// The share, rounded down: nobody has less unless caps or zones want it.
+    /// The share, rounded down. No seat has less unless caps or zones require it.
     floor: u32,
     /// The most that a seat may have.
     cap: u32,
@@ -58,9 +58,9 @@ impl Share {
         Self::of(partitions, seats)
     }
 
-    /// The cap is lowered to `factor` times that of primaries, where rounding puts it above. Then each holder can take
-    /// a `factor`th of its copies as primary, so by the integrality of flows there is a choice of primaries within
-    /// their cap whatever the copies are. The share itself always fits below it.
+    /// Computes the share of copies. Its cap is at most `factor` times the cap of primaries, so each holder can be
+    /// primary of 1/`factor` of its copies. By the integrality of flows, a choice of primaries within their cap then
+    /// exists for any placement of copies. The share itself always fits under this cap.
     pub(super) fn of_copies(partitions: usize, seats: usize, factor: usize) -> Self {
         let share = Self::of(partitions * factor, seats);
         Self { cap: share.cap.min(factor as u32 * Self::of_primaries(partitions, seats).cap), ..share }
@@ -76,7 +76,7 @@ impl Share {
     }
 }
 
-/// The cheapest way to take a unit from one seat to another.
+/// The cheapest way to move a unit from one seat to another.
 #[derive(Clone, Copy, Debug)]
 struct Arc {
     cost: Cost,
@@ -84,8 +84,9 @@ struct Arc {
     partition: usize,
 }
 
-/// One step of a cycle: a unit of a partition changes its seat. Without a partition it leads to or from the pool, which
-/// stands for the loads: from the pool to the seat that has one unit less in the end, to it from the one with one more.
+/// One step of a cycle: a unit of a partition moves to another seat. A hop without a partition connects a seat with the
+/// pool, a virtual node that prices the loads: it leads from the pool to the seat that loses a unit, or to the pool
+/// from the seat that gains one.
 #[derive(Clone, Copy, Debug)]
 struct Hop {
     from: usize,
@@ -93,14 +94,14 @@ struct Hop {
     partition: Option<usize>,
 }
 
-/// Units of partitions on seats. Tables have a row for each partition and a column for each seat.
+/// An assignment of units to seats. The tables have a row per partition and a column per seat.
 pub(super) struct Flow<'a> {
     seats: usize,
     zone_of: Vec<usize>,
     weights: &'a [u32],
     share: Share,
     prices: Prices,
-    /// None: the seat may not have this partition.
+    /// `None` if the seat may not hold the partition.
     pub(super) grades: Vec<Option<Grade>>,
     pub(super) holders: Vec<Vec<usize>>,
     pub(super) held: Vec<bool>,
@@ -130,7 +131,8 @@ impl<'a> Flow<'a> {
         }
     }
 
-    /// Puts `units` of each partition on seats: those it is kept on as far as possible, then the best at the moment.
+    /// Builds the initial arrangement with `units` per partition: existing holders are kept where possible, and the
+    /// rest is assigned greedily.
     pub(super) fn start(&mut self, units: usize, kept: impl Fn(Grade) -> bool) {
         for partition in 0..self.holders.len() {
             for seat in 0..self.seats {
@@ -157,7 +159,7 @@ impl<'a> Flow<'a> {
         }
     }
 
-    /// Makes it the cheapest arrangement. It ends because each round is cheaper than the one before.
+    /// Cancels negative cycles until the arrangement is optimal. It terminates because each cycle lowers the cost.
     pub(super) fn improve(&mut self) {
         self.arcs = vec![None; self.seats * self.seats];
         for partition in 0..self.holders.len() {
@@ -202,7 +204,7 @@ impl<'a> Flow<'a> {
         self.price(partition, seat) + zone + self.share.price(self.load(seat) + 1)
     }
 
-    /// What it costs that a unit changes its seat, apart from the loads.
+    /// Returns the cost of moving a unit between two seats, excluding the loads.
     fn price_of_shift(&self, partition: usize, from: usize, to: usize) -> Cost {
         let zone = if self.zone_of[from] == self.zone_of[to] {
             0
@@ -226,7 +228,7 @@ impl<'a> Flow<'a> {
         self.loads[seat].retain(|&other| other != partition);
     }
 
-    /// Enters the ways that a partition opens from one of its holders to all others.
+    /// Adds the arcs by which a partition can move from the holder `from` to any other seat.
     fn offer(&mut self, partition: usize, from: usize) {
         for to in 0..self.seats {
             self.offer_one(partition, from, to);
@@ -245,7 +247,7 @@ impl<'a> Flow<'a> {
         }
     }
 
-    /// Moves the units of a cycle and corrects the arcs that this changes.
+    /// Moves the units of a cycle, and updates the affected arcs.
     fn follow(&mut self, cycle: &[Hop]) {
         let mut touched: Vec<(usize, usize)> = Vec::new();
         let hops = || cycle.iter().filter_map(|hop| hop.partition.map(|partition| (partition, hop.from, hop.to)));
@@ -282,8 +284,8 @@ impl<'a> Flow<'a> {
         }
     }
 
-    /// A cycle may use a partition twice, and then its price need not be the sum of its hops: two units could enter one
-    /// zone. Such a cycle is two cycles that cross in this partition, at least one of them negative.
+    /// Reduces a cycle until no partition crosses zones twice in it. Otherwise its price need not be the sum of its
+    /// hops, because two units could enter one zone. Such a cycle splits into two, at least one of which is negative.
     fn simple(&self, mut cycle: Vec<Hop>) -> Vec<Hop> {
         while let Some((first, second)) = self.crossing(&cycle) {
             let joined = |from: usize, to: usize| Hop { from: cycle[from].from, to: cycle[to].to, ..cycle[first] };
@@ -299,7 +301,7 @@ impl<'a> Flow<'a> {
         cycle
     }
 
-    /// Two hops of a cycle with the same partition, both from zone to zone. Within a zone no other hop interferes.
+    /// Finds two hops that move the same partition between zones. Hops within a zone can't interfere.
     fn crossing(&self, cycle: &[Hop]) -> Option<(usize, usize)> {
         let crosses = |hop: &Hop| hop.partition.filter(|_| self.zone_of[hop.from] != self.zone_of[hop.to]);
         (0..cycle.len()).find_map(|first| {
@@ -309,8 +311,7 @@ impl<'a> Flow<'a> {
         })
     }
 
-    /// Finds a cycle that makes it cheaper (Bellman and Ford, starting from all nodes at once). The pool is the last
-    /// node.
+    /// Finds a negative cycle with Bellman-Ford, starting from all nodes at once. The pool is the last node.
     fn negative_cycle(&self) -> Option<Vec<Hop>> {
         let pool = self.seats;
         let mut distance: Vec<Cost> = vec![0; self.seats + 1];
@@ -345,7 +346,7 @@ impl<'a> Flow<'a> {
     }
 }
 
-/// A cycle in the hops by which the nodes were reached, if there is one.
+/// Finds a cycle in the predecessor graph.
 fn cycle_in(before: &[Option<Hop>]) -> Option<Vec<Hop>> {
     let mut walk = vec![usize::MAX; before.len()];
     for start in 0..before.len() {
@@ -364,7 +365,7 @@ fn cycle_in(before: &[Option<Hop>]) -> Option<Vec<Hop>> {
     None
 }
 
-/// The hops from a node back to itself, in the order in which they lead; none if they end elsewhere.
+/// Returns the hops of the cycle through `node` in forward order, or `None` if the predecessors lead elsewhere.
 fn cycle_through(before: &[Option<Hop>], node: usize) -> Option<Vec<Hop>> {
     let mut cycle = vec![before[node]?];
     while cycle.last()?.from != node {

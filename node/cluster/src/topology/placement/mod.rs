@@ -1,20 +1,20 @@
-//! Who should hold which partition (rule T9, placement).
+//! Decides which members should hold each partition (rule T9, placement).
 //!
-//! Placement is a minimum-cost flow ([`flow`]): each partition sends one unit to each member that holds it, and an arrangement
-//! costs the sum of the prices of its units. First all copies are placed, then it is decided which of them are primaries. The result
-//! is the best one, not only a good one, and an arrangement that is already the best stays as it is.
+//! Placement is a minimum-cost flow ([`flow`]): each partition sends one unit to each member that holds it, and an
+//! arrangement costs the sum of the prices of its units. Copies are placed first, and primaries are then chosen among
+//! them. The result is optimal, and an arrangement that is already optimal stays as it is.
 //!
-//! What counts, most important first:
+//! The goals, most important first:
 //!
-//! 1. nobody has more than its cap: a tenth above the share
+//! 1. no member exceeds its cap, which is 10 % above its share
 //! 2. copies of a partition are in different zones
-//! 3. nobody has less than its share while others have more
+//! 3. no member has less than its share while others have more
 //! 4. few moves
-//! 5. in-sync copies stay rather than copies that are being built
+//! 5. in-sync copies are kept rather than copies that are being built
 //! 6. evenness within the caps
 //!
-//! The share is above the moves, because caps alone leave room for a tenth: a new member could stay empty, and the next one would
-//! cause more moves than its own share.
+//! The share ranks above the moves because the caps alone leave 10 % of slack: a new member could stay empty, and the
+//! next joiner would cause more moves than its own share.
 
 mod flow;
 #[cfg(test)]
@@ -36,14 +36,14 @@ pub struct Target {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Seat<'a> {
     pub id: MemberId,
-    /// Empty means unknown: such a member counts as a zone of its own.
+    /// Empty if unknown. Such a member counts as a zone of its own.
     pub zone: &'a str,
 }
 
 /// Plans `factor` copies of each partition, or one on every seat if there are fewer.
 ///
-/// `current` has today's assignments by partition. Copies on members without a seat are replaced; all others stay wherever the
-/// rules allow it. The result depends on nothing else, not even on the order of `seats`.
+/// `current` has today's assignments by partition. Copies on members without a seat are replaced; all others stay
+/// wherever the rules allow it. The result depends on nothing else, not even on the order of `seats`.
 pub fn place(seats: &[Seat<'_>], current: &[Assignment], factor: u32, hash_seed: u64) -> Target {
     let mut seats = seats.to_vec();
     seats.sort_unstable_by_key(|seat| seat.id);
@@ -86,14 +86,14 @@ fn weights(seats: &[Seat<'_>], partitions: usize, hash_seed: u64) -> Vec<u32> {
     (0..partitions).flat_map(|partition| seats.iter().map(move |seat| weight(partition, seat.id))).collect()
 }
 
-/// Number of each seat's zone.
+/// Maps each seat to a zone index.
 fn zones(seats: &[Seat<'_>]) -> Vec<usize> {
     let first = |seat: &Seat<'_>| seats.iter().position(|other| other.zone == seat.zone);
     let zone = |(index, seat): (usize, &Seat<'_>)| first(seat).filter(|_| !seat.zone.is_empty()).unwrap_or(index);
     seats.iter().enumerate().map(zone).collect()
 }
 
-/// What each seat has of each partition.
+/// Returns the grade of each seat for each partition.
 fn grades(seats: &[Seat<'_>], current: &[Assignment]) -> Vec<Grade> {
     let mut grades = vec![Grade::New; seats.len() * current.len()];
     for (assignment, row) in current.iter().zip(grades.chunks_exact_mut(seats.len())) {

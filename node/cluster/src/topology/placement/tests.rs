@@ -1,4 +1,4 @@
-//! What every placement must keep, through any history of members and zones.
+//! The invariants of placement, checked over random histories of members and zones.
 
 use proptest::prelude::*;
 
@@ -47,7 +47,7 @@ impl Cluster {
         place(&self.seats(), &self.topology, self.factor, SEED)
     }
 
-    /// Carries the target out and returns how many copies had to be made.
+    /// Applies the target, and returns how many copies had to be built.
     fn settle(&mut self) -> usize {
         let target = self.target();
         let moves = moves(&self.topology, &target);
@@ -146,7 +146,7 @@ fn step(zones: usize) -> impl Strategy<Value = Step> {
     prop_oneof![3 => join, 2 => (0..1000_usize).prop_map(Step::Leave), 1 => (1..=3_u32).prop_map(Step::Factor)]
 }
 
-/// A cluster of 2 to 50 members and up to ten things that happen to it.
+/// Generates a cluster of 2 to 50 members, and up to ten changes.
 fn history(zones: usize) -> impl Strategy<Value = (Cluster, Vec<Step>)> {
     let start = (prop::sample::select(vec![16, 64, 256]), 1..=3_u32, prop::collection::vec(0..zones.max(1), 2..=50));
     let cluster = start.prop_map(move |(partitions, factor, members)| {
@@ -178,7 +178,8 @@ proptest! {
                     let leaver = cluster.leave(index);
                     let held = cluster.held(leaver);
                     let moves = cluster.settle();
-                    // With few partitions a member may hold all that the leaver held: its share comes from others.
+                    // With few partitions, a member may already hold all of the leaver's partitions, and must get its
+                    // share from others.
                     let bound = held + usize::from(cluster.topology.len() == 16);
                     prop_assert!(moves <= bound, "a leave moves {moves} copies, more than {bound}");
                 }
@@ -252,7 +253,7 @@ fn unevenness(cluster: &Cluster, holders: &[Vec<MemberId>], floor: usize, cap: u
     ]
 }
 
-/// What an arrangement of copies is worth, the most important number first; less is better.
+/// Scores an arrangement of copies, most important criterion first. Lower is better.
 fn score_of_copies(cluster: &Cluster, holders: &[Vec<MemberId>]) -> [usize; 6] {
     let units = cluster.topology.len() * cluster.copies();
     let cap = cluster.cap(cluster.copies());
@@ -274,7 +275,7 @@ fn score_of_copies(cluster: &Cluster, holders: &[Vec<MemberId>]) -> [usize; 6] {
     [above, together, below, moves, choice, uneven]
 }
 
-/// What a choice of primaries is worth.
+/// Scores a choice of primaries. Lower is better.
 fn score_of_primaries(cluster: &Cluster, primaries: &[MemberId]) -> [usize; 5] {
     let holders: Vec<Vec<MemberId>> = primaries.iter().map(|&primary| vec![primary]).collect();
     let floor = primaries.len() / cluster.members.len();
@@ -411,8 +412,8 @@ fn there_are_as_many_copies_as_members_when_the_factor_is_higher() {
     assert!(cluster.topology.iter().all(|row| row.copies.len() == 3));
 }
 
-/// Three members with 34 partitions among themselves: as copies 34 each would be within the cap, as primaries only
-/// 11 each are.
+/// Three members hold 34 partitions among themselves. That is within the cap for copies, but each may be primary of
+/// only 11.
 #[test]
 fn copies_leave_room_for_the_cap_of_primaries() {
     let mut cluster = Cluster::new(0, 3);
