@@ -1,12 +1,12 @@
-//! The SWIM failure detector (by the crate foca), without a clock and a network of its own (rule T10, failure
-//! detection).
+//! The SWIM failure detector, built on the crate foca, without its own clock or network (rule T10, failure detection).
 //!
-//! Datagrams and the time go in; datagrams to send and changes come out. Members are known by name and generation, not by
-//! address: a pod keeps its name when its address changes, so the server resolves the name for each datagram.
+//! Datagrams and the time go in; datagrams to send and liveness changes come out. Members are identified by name and
+//! generation, not by address: a pod keeps its name when its address changes, so the server resolves the name for each
+//! datagram.
 //!
-//! SWIM needs an order among the generations of one name. It starts with the wall clock, which may be wrong: a generation that
-//! finds itself behind takes ever higher numbers until it is believed. The topology has the true order (rule T6,
-//! generations).
+//! SWIM needs an order among the generations of one name. That order starts from the wall clock, which may be wrong, so
+//! a generation that finds itself outranked raises its number until peers accept it. The topology has the true order
+//! (rule T6, generations).
 
 mod codec;
 #[cfg(test)]
@@ -27,25 +27,25 @@ use rand::{SeedableRng, rngs::StdRng};
 use self::codec::{Gossip, Speaker};
 use super::member::{Generation, MemberName};
 
-/// Largest datagram that comes out. Encrypted, it stays under the smallest common MTU.
+/// Maximum size of an outgoing datagram. Even encrypted, it stays under the smallest common MTU.
 pub const MAX_DATAGRAM: usize = 1_300;
-/// Members that one round of gossip or one indirect probe goes to.
+/// Number of recipients of each gossip round and each indirect probe.
 const FAN_OUT: NonZeroUsize = NonZeroUsize::new(3).unwrap();
-/// How often an update is passed on by one member.
+/// Number of times that each member retransmits an update.
 const TRANSMISSIONS: NonZeroU8 = NonZeroU8::new(10).unwrap();
 /// How long a member that is down is remembered.
 const REMEMBER_DOWN: Duration = Duration::from_hours(1);
-/// Between two announcements to the configured peers while nobody else is known.
+/// Interval between announcements to the configured peers while no other member is known.
 const SEARCH_EVERY: Duration = Duration::from_millis(500);
-/// Between two announcements otherwise: this reunites a cluster that was split.
+/// Interval between announcements once other members are known. These heal a network split.
 const SEARCH_SLOWLY: Duration = Duration::from_secs(10);
-/// Probes of a member whose stream broke, within the suspicion time.
+/// Number of probes within the suspicion time for a member whose stream broke.
 const PROBES: u32 = 5;
-/// By how much a generation first raises its number to outbid others of its name; doubles with each try.
+/// The first increment by which a generation outbids others of its name. It doubles with each attempt.
 const OUTBID: u64 = 1_000;
-/// Longest wait between two such tries.
+/// Maximum delay between two attempts to outbid.
 const OUTBID_EVERY: Duration = Duration::from_secs(1);
-/// After this time without having to outbid, the steps start from the first again.
+/// The increment is reset after this time without an attempt.
 const OUTBID_RESET: Duration = Duration::from_mins(1);
 
 #[derive(Clone, Debug)]
@@ -56,7 +56,7 @@ pub struct Setup {
     /// Configured peers: host and gossip port.
     pub peers: Vec<(String, u16)>,
     pub timing: Timing,
-    /// Wall clock in milliseconds; see the module's text.
+    /// Wall clock in milliseconds: the initial order of this generation (see the module documentation).
     pub wall: u64,
     pub seed: u64,
 }
@@ -81,7 +81,7 @@ pub struct Output {
     pub changes: Vec<LivenessChange>,
 }
 
-/// A member whose stream broke: it is probed until it answers or counts as down.
+/// A member whose stream broke. It is probed until it answers or is declared down.
 #[derive(Clone, Debug)]
 struct Doubt {
     speaker: Speaker,
@@ -108,7 +108,8 @@ pub struct FailureDetector {
 }
 
 impl FailureDetector {
-    /// Knows nobody yet. The first [`FailureDetector::tick`] announces this member to the configured peers.
+    /// Creates a detector that knows no members. The first [`FailureDetector::tick`] announces it to the configured
+    /// peers.
     pub fn new(setup: Setup, now: Millis) -> Self {
         let speaker = Speaker { name: setup.name, generation: setup.generation, order: setup.wall, port: setup.port };
         let foca = Foca::new(speaker, config(&setup.timing), StdRng::seed_from_u64(setup.seed), Gossip);
@@ -130,13 +131,13 @@ impl FailureDetector {
         }
     }
 
-    /// Returns who sent the datagram, if it could be read.
+    /// Processes a datagram. Returns its sender, or `None` if it can't be parsed.
     pub fn receive(&mut self, datagram: &[u8], now: Millis, output: &mut Output) -> Option<MemberName> {
         let (kind, body) = datagram.split_first()?;
         match *kind {
             codec::SWIM => {
                 let sender = codec::sender(body)?;
-                // Errors are datagrams that are damaged, foreign, or our own; foca stays as it was.
+                // An error means a corrupt, foreign or looped-back datagram, and leaves foca unchanged.
                 let _ = self.foca.handle_data(body, &mut self.events);
                 self.settle(now, output);
                 Some(sender)
@@ -164,13 +165,13 @@ impl FailureDetector {
         }
     }
 
-    /// To be called at [`FailureDetector::next_deadline`] or later.
+    /// Runs the due timers. Call it at or after [`FailureDetector::next_deadline`].
     pub fn tick(&mut self, now: Millis, output: &mut Output) {
         while let Some(entry) = self.timers.first_entry()
             && entry.key().0 <= now
         {
             let timer = entry.remove();
-            // Errors are about timers of an earlier connection; foca recovers by itself.
+            // An error means a stale timer, from which foca recovers by itself.
             let _ = self.foca.handle_timer(timer, &mut self.events);
             self.settle(now, output);
         }
@@ -183,14 +184,14 @@ impl FailureDetector {
         self.doubt(now, output);
     }
 
-    /// When `tick` has something to do next.
+    /// Returns when `tick` is next due.
     pub fn next_deadline(&self) -> Millis {
         let timer = self.timers.keys().next().map(|(at, _)| *at);
         let doubt = self.doubts.values().map(|doubt| doubt.next.min(doubt.until)).min();
         [timer, doubt, self.outbid_at].into_iter().flatten().fold(self.search_at, Millis::min)
     }
 
-    /// The member is probed until the suspicion time ends, and then counts as down.
+    /// Starts probing a member whose stream broke. Without an answer within the suspicion time, it is declared down.
     pub fn stream_broke(&mut self, name: &MemberName, now: Millis, output: &mut Output) {
         let known = self.foca.iter_members().find(|member| member.id().name == *name).map(|member| member.id().clone());
         if let Some(speaker) = known
@@ -203,7 +204,7 @@ impl FailureDetector {
         }
     }
 
-    /// A stream to the member is open again: it is alive.
+    /// Ends the suspicion of a member whose stream has reconnected.
     pub fn stream_works(&mut self, name: &MemberName) {
         self.doubts.remove(name);
     }
@@ -251,7 +252,7 @@ impl FailureDetector {
         }
     }
 
-    /// Others believe that this generation is down, or that an older one is newer: it takes a higher number.
+    /// Raises this generation's order, because peers believe that it is down or that an older generation is newer.
     fn outbid(&mut self, now: Millis, output: &mut Output) {
         self.outbid_at = None;
         self.last_outbid = now;
@@ -277,7 +278,7 @@ impl FailureDetector {
         self.outbid_at = Some(now + wait);
     }
 
-    /// Carries out what foca has decided.
+    /// Drains foca's pending datagrams, timers and notifications.
     fn settle(&mut self, now: Millis, output: &mut Output) {
         while let Some((to, data)) = self.events.to_send() {
             output.datagrams.push((Destination::Member(to.name, to.port), codec::swim(&data)));

@@ -1,4 +1,4 @@
-//! A member: one run of a node's process, as the topology knows it.
+//! A member: one generation of a node, as the topology records it.
 
 use std::{fmt, sync::Arc};
 
@@ -24,7 +24,8 @@ impl fmt::Display for MemberName {
     }
 }
 
-/// One run of a node's process. It is random, so that two runs differ whatever their clocks say (rule T6, generations).
+/// Identifies one incarnation of a node's process. It is random, so it does not depend on clocks (rule T6,
+/// generations).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Generation(pub u64);
 
@@ -71,9 +72,9 @@ impl fmt::Display for ProtocolRange {
 /// Why a member leaves (rule L1, leaving).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Intent {
-    /// It comes back soon: its primaries move to other copies, and nothing is rebuilt.
+    /// The member returns soon: its primaries move to replicas, and nothing is rebuilt.
     Restart,
-    /// It doesn't come back: all its copies are built elsewhere first.
+    /// The member doesn't return: all its copies are rebuilt elsewhere first.
     Depart,
 }
 
@@ -86,11 +87,11 @@ pub enum State {
     Active,
     /// Keeps its partitions and takes no new ones.
     Cordoned,
-    /// Hands over what its intent says.
+    /// Hands over what its intent requires.
     Leaving(Intent),
     /// Left for a restart, and is expected back under the same name.
     Away,
-    /// Declared down. It still counts for the size of the quorum.
+    /// Declared down. It still counts toward the cluster's size for the quorum.
     Down,
 }
 
@@ -108,12 +109,13 @@ pub struct Member {
     pub name: MemberName,
     pub generation: Generation,
     pub state: State,
-    /// It counts for the quorum, whether it runs or not. One that is joining doesn't (rules T6 and T11, the topology).
+    /// Whether the member counts for the quorum, running or not. A joining member doesn't (rules T6 and T11, the
+    /// topology).
     pub has_vote: bool,
     pub client_port: u16,
     /// For streams (TCP) and gossip (UDP).
     pub peer_port: u16,
-    /// Copies are kept in different zones. Empty when unknown.
+    /// The failure domain across which copies are spread. Empty if unknown.
     pub zone: String,
     pub protocols: ProtocolRange,
 }

@@ -1,4 +1,4 @@
-//! Datagrams of the failure detector: one byte that says which kind, then protobuf.
+//! The failure detector's datagram format: one byte for the kind, then protobuf.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use foca::{Header, Identity, Member, Message, State};
@@ -24,14 +24,14 @@ pub(super) struct Speaker {
 }
 
 impl Speaker {
-    /// Whoever listens at a configured peer's address.
+    /// A wildcard identity for the member at a configured peer's address.
     pub(super) fn anyone(port: u16) -> Self {
         Self { name: MemberName::from(""), generation: Generation(0), order: 0, port }
     }
 }
 
-/// A name as foca compares it. The empty one equals every other, so that a member can announce itself to a configured peer
-/// whose name it doesn't know yet. Only the receiver of a datagram may have an empty name.
+/// A name as foca compares it. The empty name equals every other, so that a member can announce itself to a configured
+/// peer whose name it doesn't know yet. Only the receiver of a datagram may have an empty name.
 pub(super) struct Name(MemberName);
 
 impl PartialEq for Name {
@@ -187,7 +187,7 @@ fn kind_in(kind: i32, probe: u32, about: Option<wire::Speaker>) -> Result<Messag
     })
 }
 
-/// A datagram of foca, with its kind in front.
+/// Prefixes a foca datagram with its kind.
 pub(super) fn swim(data: &[u8]) -> Bytes {
     let mut datagram = BytesMut::with_capacity(data.len() + 1);
     datagram.put_u8(SWIM);
@@ -195,13 +195,13 @@ pub(super) fn swim(data: &[u8]) -> Bytes {
     datagram.freeze()
 }
 
-/// Who sent a datagram of foca.
+/// Parses the sender of a foca datagram.
 pub(super) fn sender(body: &[u8]) -> Option<MemberName> {
     let head = wire::GossipHeader::decode_length_delimited(body).ok()?;
     speaker_in(head.from).ok().map(|speaker| speaker.name)
 }
 
-/// A probe or its answer.
+/// Encodes a probe or its answer.
 pub(super) fn write_probe(kind: u8, own: &Speaker, number: u64) -> Bytes {
     let mut datagram = BytesMut::new();
     datagram.put_u8(kind);
@@ -210,7 +210,7 @@ pub(super) fn write_probe(kind: u8, own: &Speaker, number: u64) -> Bytes {
     datagram.freeze()
 }
 
-/// The reverse of [`write_probe`].
+/// Decodes the output of [`write_probe`].
 pub(super) fn read_probe(mut body: &[u8]) -> Option<(Speaker, u64)> {
     let number = body.try_get_u64().ok()?;
     let speaker = wire::Speaker::decode(body).ok()?;

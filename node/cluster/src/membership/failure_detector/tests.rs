@@ -134,7 +134,7 @@ fn a_broken_stream_does_not_kill_a_member_that_answers_or_is_reached_again() {
     world.run(Duration::from_secs(5));
     assert_eq!(world.heard, []);
 
-    // Datagrams to it are lost, but the stream comes back before the suspicion ends.
+    // Datagrams to `c` are lost, but its stream reconnects before the suspicion ends.
     world.cut.insert(("a", "c"));
     world.act("a", |member, now, output| member.stream_broke(&"c".into(), now, output));
     world.run(Duration::from_millis(500));
