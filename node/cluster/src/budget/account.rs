@@ -1,4 +1,4 @@
-//! Bytes of all entries, charged by several threads at once.
+//! The node's memory account for entries, which several threads charge concurrently.
 
 use crate::atomic::{AtomicI64, AtomicU64, Ordering};
 
@@ -12,7 +12,7 @@ impl Account {
         Self { charged: AtomicI64::new(0), budget: AtomicU64::new(budget) }
     }
 
-    /// Never below 0: what a thread frees was charged before.
+    /// Returns the charged bytes. The total is never negative, because freed bytes were charged before.
     pub(crate) fn bytes(&self) -> u64 {
         self.charged.load(Ordering::Relaxed).max(0) as u64
     }
@@ -25,12 +25,12 @@ impl Account {
         self.budget.store(bytes, Ordering::Relaxed);
     }
 
-    /// How much more is charged than the budget allows.
+    /// Returns by how many bytes the budget is exceeded.
     pub(crate) fn excess(&self) -> u64 {
         self.bytes().saturating_sub(self.budget())
     }
 
-    /// How many bytes have to be freed before this many more fit.
+    /// Returns how many bytes must be freed for `more` bytes to fit.
     #[inline]
     pub(crate) fn missing(&self, more: u64) -> u64 {
         (self.bytes() + more).saturating_sub(self.budget())
@@ -43,8 +43,8 @@ impl Account {
         }
     }
 
-    /// Charges `delta` once it fits. Until then `free` is asked to free about the missing bytes. It returns what is left to charge, or
-    /// none if it can free no more: then the budget is passed.
+    /// Charges `delta`, calling `free` with the missing bytes until it fits. `free` returns what is left to charge, or
+    /// `None` if it can free no more, in which case the budget is exceeded.
     pub(crate) fn charge_or_free(&self, mut delta: i64, mut free: impl FnMut(u64) -> Option<i64>) {
         while let Err(over) = self.book_within(delta) {
             let Some(left) = free(over) else { return self.charge(delta) };
@@ -52,7 +52,7 @@ impl Account {
         }
     }
 
-    /// Charges `delta` if it fits, or returns how many bytes are missing. What is freed is always charged.
+    /// Charges `delta` if it fits, or returns how many bytes are missing. A negative `delta` always fits.
     fn book_within(&self, delta: i64) -> Result<(), u64> {
         if delta <= 0 {
             self.charge(delta);

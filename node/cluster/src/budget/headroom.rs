@@ -1,37 +1,37 @@
-//! The budget of entries follows the memory of the process.
+//! Adapts the entries' budget to the resident memory of the process.
 //!
-//! An allocator can use freed memory for another size only when a whole page is free. If the sizes of values change over time,
-//! old entries keep such pages, and the process can take two or three times what is accounted. Defragmentation frees
-//! those pages, but slower than clients can write. So the budget is cut while the process is near its limit, and
-//! restored afterwards.
+//! An allocator can reuse freed memory for another size class only when a whole page is free. If value sizes shift over
+//! time, old entries pin such pages, and the process can use two or three times the accounted memory. Defragmentation
+//! frees those pages, but more slowly than clients can write. So the budget is cut while the process is near its limit,
+//! and restored afterwards.
 
 /// Percent of the limit above which the budget is cut.
 const CUT_ABOVE: u64 = 85;
-/// Percent of the limit below which it is restored.
+/// Percent of the limit below which the budget is restored.
 const GIVE_BELOW: u64 = 80;
-/// Less free memory than this is too precious for huge pages.
+/// Minimum free memory for enabling huge pages.
 const FREE_FOR_HUGE_PAGES: u64 = 64 << 20;
-/// Percent of the limit above which clients that send much are slowed down.
+/// Percent of the limit above which heavy writers are throttled.
 const SLOW_ABOVE: u64 = 92;
-/// Percent of the limit above which replies are dropped that clients don't read.
+/// Percent of the limit above which unread replies are dropped.
 const DROP_ABOVE: u64 = 96;
 /// The budget is cut again when the process has grown by this fraction of its limit: 1/256.
 const STEPS: u64 = 256;
-/// A quarter of the configured budget always stays.
+/// The budget is never cut below 1/4 of its configured value.
 const FLOOR: u64 = 4;
 
-/// All in bytes.
+/// The state of the budget controller. All sizes are in bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Headroom {
     limit: u64,
     max: u64,
     budget: u64,
-    /// What the process had when the budget was last cut; none since it was last below the bound.
+    /// Resident memory at the last cut. `None` if the process has been below the threshold since.
     cut_at: Option<u64>,
 }
 
 impl Headroom {
-    /// For a process that must stay below `limit`. Entries may take at most `max`.
+    /// Creates a controller for a process that must stay below `limit`, and whose entries may use at most `max`.
     pub fn new(limit: u64, max: u64) -> Self {
         Self { limit, max, budget: max, cut_at: None }
     }
@@ -52,14 +52,14 @@ impl Headroom {
         self.limit / STEPS
     }
 
-    /// Whether the process holds so much beside its entries that most of it must be free. Others on the machine could use it, and
-    /// autoscalers take it for used.
+    /// Whether so much resident memory is not entries that most of it must be free. It is worth returning: other
+    /// processes could use it, and autoscalers count it as used.
     pub fn has_much_spare(resident: u64, entries: u64) -> bool {
         const OTHERS: u64 = 48 << 20;
         resident > entries / 2 * 3 + OTHERS
     }
 
-    /// Whether the process holds enough beside its entries to look for sparse pages.
+    /// Whether enough resident memory is not entries to justify scanning for sparse pages.
     pub fn may_be_fragmented(resident: u64, entries: u64) -> bool {
         const OTHERS: u64 = 24 << 20;
         resident > entries + entries / 8 + OTHERS
@@ -74,7 +74,7 @@ impl Headroom {
         self.limit
     }
 
-    /// Whether it does not matter if the process takes some more than it needs.
+    /// Whether there is enough free memory to afford the overhead of huge pages.
     pub fn has_room_for_huge_pages(&self, resident: u64) -> bool {
         resident + FREE_FOR_HUGE_PAGES < self.limit
     }
@@ -89,21 +89,21 @@ impl Headroom {
         resident > self.percent(CUT_ABOVE)
     }
 
-    /// Whether the process may pass its limit before enough entries are evicted, unless clients that send much are slowed down.
+    /// Whether heavy writers must be throttled, because the process could exceed its limit before eviction catches up.
     pub fn is_near_limit(&self, resident: u64) -> bool {
         resident > self.percent(SLOW_ABOVE)
     }
 
-    /// Whether the process has to give up replies in order to survive.
+    /// Whether the process must drop unread replies to avoid an OOM kill.
     pub fn is_at_limit(&self, resident: u64) -> bool {
         resident > self.percent(DROP_ABOVE)
     }
 
-    /// The new budget, for a process with `resident` bytes and `accounted` bytes of entries. To be called often, so that the
-    /// process grows little between two calls.
+    /// Returns the new budget for a process with `resident` bytes, of which `accounted` are entries. Call it often, so
+    /// that the process grows little between calls.
     ///
-    /// Above the bound, each further growth cuts the budget by the whole excess, so that the cuts soon outrun the growth. Without
-    /// growth it stays: new entries can use what evicted ones left, before the allocator gives it back.
+    /// Above the threshold, each further step of growth cuts the budget by the whole excess, so that the cuts soon
+    /// outrun the growth. Without growth the budget stays, because new entries can reuse the memory of evicted ones.
     pub fn budget_for(&mut self, resident: u64, accounted: u64) -> u64 {
         let bound = self.percent(CUT_ABOVE);
         let low = self.percent(GIVE_BELOW);
@@ -140,7 +140,7 @@ mod tests {
         assert_eq!(headroom.budget_for(870, 690), 670);
         assert_eq!(headroom.budget_for(865, 670), 670);
         assert_eq!(headroom.budget_for(870, 670), 670);
-        // What is not accounted is not there to be cut.
+        // The cut starts from the accounted bytes, not from an unused budget.
         assert_eq!(headroom.budget_for(880, 500), 470);
         assert_eq!(headroom.budget_for(2000, 500), MAX / FLOOR);
     }
@@ -185,7 +185,7 @@ mod tests {
         );
     }
 
-    /// A process whose entries leave nothing behind when they go: the pages that they were in stay.
+    /// Simulates an allocator that never returns the pages of evicted entries.
     #[test]
     fn a_process_that_never_gives_back_stops_before_its_limit() {
         let mut headroom = Headroom::new(1 << 30, 700 << 20);
@@ -193,7 +193,7 @@ mod tests {
         let mut accounted = 700 << 20;
         let began: u64 = accounted;
         while accounted > began / 2 {
-            // Of what is written a part goes where others left.
+            // Half of the written bytes reuse freed memory.
             resident += 1 << 19;
             accounted += 1 << 20;
             accounted = accounted.min(headroom.budget_for(resident, accounted));

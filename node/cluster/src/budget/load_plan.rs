@@ -1,13 +1,13 @@
 //! Chooses the entries of a snapshot that fit the budget (rule S3, snapshots that don't fit).
 //!
-//! A first pass over the file adds up the sizes. The second pass keeps room for the protected entries that are still to
-//! come, and loads each entry with the probability *free bytes / bytes still to come*. With 30 MiB free, and 10 MiB of
-//! protected and 80 MiB of ordinary entries to come, that is every protected entry and every fourth ordinary entry. So
-//! all partitions lose the same share, wherever they are in the file.
+//! A first pass over the file adds up the sizes. The second pass reserves memory for the protected entries that are
+//! still to come, and loads each entry with the probability *free bytes / bytes still to come*. With 30 MiB free, and
+//! 10 MiB of protected and 80 MiB of ordinary entries to come, that is every protected entry and every fourth ordinary
+//! entry. So all partitions lose the same share, wherever they are in the file.
 
 use mizuya_store::entries::LoadPriority;
 
-/// The budget may be exceeded by this fraction before protected entries are left out, as before they are evicted.
+/// Protected entries may exceed the budget by 1/64 before they are skipped, the same tolerance as in eviction.
 const TOLERANCE: u64 = 64;
 
 /// Bytes of the entries that the second pass has not reached yet.
@@ -21,7 +21,7 @@ pub(crate) struct LoadPlan {
 pub(crate) struct Candidate {
     pub(crate) priority: LoadPriority,
     pub(crate) bytes: u64,
-    /// Evenly distributed. Entries with lower numbers are preferred, and 0 is loaded whenever it fits.
+    /// A uniform random number. Entries with lower numbers are preferred, and 0 is loaded whenever it fits.
     pub(crate) draw: u64,
 }
 
@@ -40,7 +40,7 @@ impl LoadPlan {
         self.protected + self.ordinary <= self.tolerated()
     }
 
-    /// Decides about an entry in the second pass, when `loaded` bytes are in memory.
+    /// Decides in the second pass whether to load an entry, given that `loaded` bytes are in memory.
     pub(crate) fn admits(&mut self, candidate: &Candidate, loaded: u64) -> bool {
         let free = match candidate.priority {
             LoadPriority::Required => u64::MAX,

@@ -1,8 +1,9 @@
 //! Chooses the partition that loses entries when memory is short.
 //!
-//! Memory is one for all partitions, and they differ: a hash tag may have most entries, and another partition those that are read
-//! most. So each partition has tickets in proportion to what it may lose ([`Store::eviction_weight`]), and a draw decides (Waldspurger
-//! and Weihl: "Lottery scheduling"). A draw reads one number, and no partition has to be locked for it.
+//! All partitions share one budget, but they differ: a hash tag may put most entries into one partition, while another
+//! has the hottest keys. So each partition has tickets in proportion to what it may evict ([`Store::eviction_weight`]),
+//! and a draw decides (Waldspurger and Weihl: "Lottery scheduling"). A draw reads one number, and no partition has to
+//! be locked for it.
 //!
 //! ```text
 //! weights   p0: 10   p1: 70   p2: 20
@@ -17,11 +18,11 @@ use std::sync::atomic::{AtomicU16, Ordering};
 
 use mizuya_store::{entries::mix, partition::Partition};
 
-/// A partition with less than one in this many of all weights has a ticket only at times.
+/// Number of tickets. A partition with less than 1/1024 of the total weight gets a ticket only in some deals.
 const TICKETS: usize = 1 << TICKET_BITS;
 const TICKET_BITS: u32 = 10;
 
-/// A partition's number for each ticket.
+/// Maps each ticket to a partition.
 pub struct Lottery(Box<[AtomicU16]>);
 
 impl Lottery {
@@ -30,15 +31,16 @@ impl Lottery {
         Self((0..TICKETS).map(|ticket| AtomicU16::new((ticket % usize::from(partitions)) as u16)).collect())
     }
 
-    /// Draws by the first bits of a random number.
+    /// Draws a partition, using the top bits of `random`.
     pub fn draw(&self, random: u64) -> Partition {
         Partition(self.0[(random >> (u64::BITS - TICKET_BITS)) as usize].load(Ordering::Relaxed))
     }
 
-    /// Deals the tickets by the partitions' weights, in the order of their numbers. If all are 0, they stay as they are.
+    /// Distributes the tickets by weight, indexed by partition number. If all weights are 0, the tickets stay as they
+    /// are.
     pub fn deal(&self, weights: &[u64], random: u64) {
         let total: u64 = weights.iter().sum();
-        // Where the first ticket is between two partitions is random, so that small partitions get their share over time.
+        // A random offset gives small partitions their share over several deals.
         let offset = (mix(random) >> 32) as f64 / (1_u64 << 32) as f64;
         let place = |ticket: usize| (ticket as f64 + offset) / TICKETS as f64 * total as f64;
         let mut ticket = 0;
@@ -57,7 +59,7 @@ impl Lottery {
 mod tests {
     use super::*;
 
-    /// How often each of these partitions is drawn, of a thousand times.
+    /// Returns how often each partition is drawn, per thousand draws.
     fn drawn(lottery: &Lottery, partitions: usize, deals: u64, weights: &[u64]) -> Vec<u64> {
         let mut counts = vec![0; partitions];
         for number in 0..100_000 {

@@ -1,8 +1,8 @@
-//! Decides which kind of entries a node evicts now, and from which partitions (rule W4, expiry and eviction).
+//! Decides which class of entries a node evicts, and from which partitions (rule W4, expiry and eviction).
 //!
-//! The decision is the node's, not a partition's: a session must stay while *any* partition here has an ordinary page,
-//! also one that is only a replica here. It rests on exact byte counts, because a sample can miss a few large pages
-//! among many small sessions.
+//! The decision is per node, not per partition: a protected entry, such as a session, must stay while *any* local
+//! partition has an ordinary entry, even a partition that is only a replica here. It uses exact byte counts, because
+//! sampling can miss a few large ordinary entries among many small protected ones.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
@@ -18,22 +18,23 @@ use parking_lot::{Mutex, RwLock};
 use super::lottery::Lottery;
 use crate::config::Config;
 
-/// A node that is over its budget and has not shrunk for this long no longer counts on the primaries of its replicas.
+/// A node that has been over budget for this long without shrinking stops relying on its replicas' primaries to evict.
 const STALLED_AFTER: Duration = Duration::from_millis(500);
-/// How often a node that is less than half full moves its window of new entries on. A fuller one does so in each tick.
+/// Interval at which a node that is less than half full advances its window of new entries. A fuller node does so on
+/// every tick.
 const WINDOW_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A number for each variant of [`Victims`].
 pub(crate) type ByVictims = [u64; Victims::ALL.len()];
 
-/// What is evicted until the tickets are dealt again.
+/// The classes of entries to evict until the tickets are dealt again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Plan {
-    /// From the partitions of which this node is primary.
+    /// The class to evict from partitions whose primary is this node.
     pub(crate) own: Victims,
     /// Whether those partitions have any such entries.
     pub(crate) has_own: bool,
-    /// What the primaries of this node's replicas are asked for.
+    /// The class that this node asks its replicas' primaries to evict.
     pub(crate) asked: Victims,
 }
 
@@ -44,7 +45,7 @@ pub(crate) struct Weights {
     pub(crate) is_primary: bool,
 }
 
-/// Whether the primaries of a node's replicas free what it asks for.
+/// Whether the primaries of this node's replicas are evicting what it asks for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Relief {
     Arrives,
@@ -66,27 +67,27 @@ impl Plan {
     }
 }
 
-/// What the dealer of tickets remembers.
+/// State that is kept between deals.
 #[derive(Default)]
 pub(crate) struct History {
     /// Bytes written to all partitions since the start: the clock of the window of new entries.
     pub(crate) written: u64,
     /// Accounted bytes at the last tick.
     bytes: u64,
-    /// Since when the node is over its budget without shrinking.
+    /// Since when the node has been over budget without shrinking.
     growing_since: Option<Millis>,
     next_window_move: Millis,
 }
 
 impl History {
-    /// To be called in each tick.
+    /// Records the node's size. Call it on every tick.
     pub(crate) fn observe(&mut self, bytes: u64, budget: u64, now: Millis) {
         let is_growing = bytes > budget && bytes >= self.bytes;
         self.growing_since = is_growing.then(|| self.growing_since.unwrap_or(now));
         self.bytes = bytes;
     }
 
-    /// True once in each [`WINDOW_INTERVAL`].
+    /// Returns true once per [`WINDOW_INTERVAL`].
     pub(crate) fn is_window_due(&mut self, now: Millis) -> bool {
         let is_due = now >= self.next_window_move;
         if is_due {
@@ -108,13 +109,13 @@ impl History {
 pub(crate) struct EvictionState {
     plan: RwLock<Plan>,
     policy: RwLock<Policy>,
-    /// Locked while tickets are dealt: before a partition, never after one.
+    /// Locked while tickets are dealt. Lock order: before any partition.
     pub(crate) history: Mutex<History>,
-    /// Among the partitions that are here, for [`Plan::asked`].
+    /// The lottery over all local partitions, for [`Plan::asked`].
     pub(crate) held: Lottery,
-    /// Among those of which this node is primary, for [`Plan::own`].
+    /// The lottery over partitions whose primary is this node, for [`Plan::own`].
     pub(crate) primaries: Lottery,
-    /// Tickets are dealt again when the node has this many bytes. Evictions lower it by what they free.
+    /// The node size at which tickets are dealt again. Evictions lower it by the bytes that they free.
     next_deal: AtomicU64,
     evictions: AtomicU64,
     protected_evictions: AtomicU64,
@@ -148,7 +149,7 @@ impl EvictionState {
         *self.policy.write() = policy;
     }
 
-    /// Makes a new plan and deals its tickets. `partitions` is in the order of their numbers.
+    /// Makes a new plan and deals its tickets. `partitions` is indexed by partition number.
     pub(crate) fn deal(&self, partitions: &[Weights], relief: Relief, random: u64) {
         let plan = Plan::of(partitions, relief);
         let asked = |weights: &Weights| weights.by_victims[plan.asked as usize];
@@ -158,7 +159,7 @@ impl EvictionState {
         *self.plan.write() = plan;
     }
 
-    /// Makes a deal due when the node has grown to `bytes`, counting what it evicts meanwhile as growth.
+    /// Schedules the next deal for when the node has grown to `bytes`, counting evicted bytes as growth.
     pub(crate) fn schedule_deal(&self, bytes: u64) {
         self.next_deal.store(bytes, Ordering::Relaxed);
     }
@@ -186,7 +187,7 @@ impl EvictionState {
         self.evictions.load(Ordering::Relaxed)
     }
 
-    /// Those of them that were protected.
+    /// Protected entries that were evicted since the start.
     pub(crate) fn protected_evictions(&self) -> u64 {
         self.protected_evictions.load(Ordering::Relaxed)
     }
