@@ -1,4 +1,4 @@
-//! Sections as protobuf.
+//! The protobuf encoding of snapshot sections.
 
 use bytes::Bytes;
 use mizuya_store::{
@@ -20,9 +20,9 @@ const PARTITION: u8 = 2;
 const ENTRIES: u8 = 3;
 const PARTITION_END: u8 = 4;
 const END: u8 = 5;
-/// As [`ENTRIES`], with hashes, sets or lists among them, which earlier versions would take for strings.
+/// Like [`ENTRIES`], but includes collections, which older versions would misread as strings.
 const ENTRIES_OF_ALL_KINDS: u8 = 6;
-/// The same, with fields that expire, which earlier versions would keep for ever.
+/// Like [`ENTRIES_OF_ALL_KINDS`], but includes expiring fields, which older versions would keep forever.
 const ENTRIES_WITH_FIELD_EXPIRY: u8 = 7;
 
 #[derive(Clone, PartialEq, Message)]
@@ -51,7 +51,7 @@ struct PartitionBody {
     sequence: u64,
     #[prost(uint32, optional, tag = "4")]
     final_of: Option<u32>,
-    /// While it was read.
+    /// Whether the partition changed while it was read.
     #[prost(bool, tag = "5")]
     changed: bool,
 }
@@ -79,10 +79,10 @@ struct EntryBody {
     sequence: u64,
     #[prost(bytes = "bytes", tag = "7")]
     tags: Bytes,
-    /// Of a collection, whose packed elements are the value. 0: it is a string.
+    /// The kind of collection whose packed elements are in `value`, or 0 for a string.
     #[prost(uint32, tag = "8")]
     kind: u32,
-    /// These are further elements of the entry before.
+    /// Whether this continues the previous entry's collection.
     #[prost(bool, tag = "9")]
     continues: bool,
 }
@@ -93,14 +93,14 @@ struct CountBody {
     count: u64,
 }
 
-/// What a section says.
+/// A decoded section.
 pub(super) enum Content {
     Plain(Section),
-    /// Entries, some of which may be too old to be taken over, and how many there were in the file.
+    /// The entries that are still usable, and their original number in the file.
     Entries(Vec<Record>, u64),
 }
 
-/// Kind and body of a section.
+/// Returns the kind and body of a section.
 pub(super) fn encode(section: &Section, clock: Clock) -> (u8, Vec<u8>) {
     match section {
         Section::Header(header) => {
@@ -164,7 +164,8 @@ fn entry(record: &Record, clock: Clock) -> Option<EntryBody> {
     }
 }
 
-/// The section of a body. `taken` is the wall time in the file's header. None: it is none that this program knows.
+/// Decodes a section, or returns `None` if it is malformed or of an unknown kind. `taken` is the wall time in the
+/// file's header.
 pub(super) fn decode(kind: u8, body: Bytes, taken: u64, clock: Clock) -> Option<Content> {
     let section = match kind {
         HEADER => {
@@ -200,8 +201,8 @@ pub(super) fn decode(kind: u8, body: Bytes, taken: u64, clock: Clock) -> Option<
     Some(Content::Plain(section))
 }
 
-/// An entry as it was, unless its time is over, or cannot be told because the wall clock went back (rule W9, time
-/// left). An invalidation stays, because what it is about is still here.
+/// Converts a stored entry. Drops it if it has expired, or if its TTL is unknown because the wall clock went back
+/// (rule W9, time left). An expired invalidation is kept, because the entries that it covers may still be in the file.
 fn record(entry: EntryBody, taken: u64, clock: Clock) -> Option<Record> {
     let left = |at: u64| at.checked_sub(clock.wall).filter(|_| clock.wall >= taken);
     let expires = match entry.expires.map(left) {
@@ -217,7 +218,7 @@ fn record(entry: EntryBody, taken: u64, clock: Clock) -> Option<Record> {
         let kind = u8::try_from(entry.kind).ok().and_then(Kind::from_number)?;
         let edit = CollectionEdit { kind, base: entry.continues.then_some(version), elements: value };
         if clock.wall < taken && edit.has_deadlines() {
-            // Earlier pieces of it may be in the store.
+            // Remove the collection, whose earlier pieces may already be in the store.
             return Some(Record { version, op: Op::Remove { map, key, cause: Cause::Expired } });
         }
         let edit = edit.map_deadlines(|at| left(at).map_or(0, |left| clock.now.0.saturating_add(left)));

@@ -1,4 +1,4 @@
-//! What a snapshot file holds, as bytes (rules S1 and S2, volumes).
+//! The snapshot file format (rules S1 and S2, volumes).
 //!
 //! ```text
 //! "MIZUYASN" format:u16  section*
@@ -6,8 +6,8 @@
 //! sections: Header (Partition Entries* PartitionEnd)* End
 //! ```
 //!
-//! A file is believed as a whole or not at all: a section that is damaged, missing or out of order condemns it. Bodies are
-//! protobuf, so that later versions can add fields; another order of sections needs another format number.
+//! A file is used entirely or not at all: one corrupt, missing or misplaced section invalidates it. Bodies are
+//! protobuf, so that later versions can add fields; a different order of sections needs a new format number.
 
 mod body;
 mod reader;
@@ -28,20 +28,20 @@ use crate::{
 pub const MAGIC: &[u8; 8] = b"MIZUYASN";
 /// The only format that this program writes and reads.
 pub const FORMAT: u16 = 1;
-/// Largest body of a section. One entry with the longest value fits.
+/// Maximum size of a section's body: enough for one entry with the largest value.
 pub const MAX_BODY_BYTES: usize = 72 << 20;
-/// Bytes around a body.
+/// Framing overhead of a section: kind, length and CRC.
 const FRAME_BYTES: usize = 1 + 4 + 4;
 
 const CRC: Crc<u32> = Crc::<u32>::new(&CRC_32_ISCSI);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// If this member then joins another cluster, the entries are dropped.
+    /// The cluster that the snapshot belongs to. If this member joins another cluster, the entries are dropped.
     pub cluster: ClusterId,
     pub name: MemberName,
     pub generation: Generation,
-    /// Counter of the topology that was committed.
+    /// Counter of the committed topology when the snapshot was taken.
     pub epoch: u64,
     pub partitions: u16,
     /// Unix time in milliseconds.
@@ -53,23 +53,23 @@ pub enum Section {
     Header(Header),
     Partition {
         partition: Partition,
-        /// The last change that it certainly contains.
+        /// The version of the last change that the snapshot certainly contains.
         last: Version,
-        /// The member that wrote it as its final state, if that had every acknowledged write (rule S1, restored
-        /// snapshots). None: later changes may be missing.
+        /// The member whose final state this is, if it had every acknowledged write (rule S1, restored snapshots).
+        /// `None` if later changes may be missing.
         final_of: Option<MemberId>,
-        /// Whether it has exactly the changes up to `last`. False if the partition changed while it was read.
+        /// Whether the snapshot has exactly the changes up to `last`. False if the partition changed while it was read.
         exact: bool,
     },
     /// Some entries of the partition. Deadlines are in monotonic time here, and in wall time in the file.
     Entries(Vec<Record>),
     PartitionEnd {
-        /// Entries that the file has of it.
+        /// Number of the partition's entries in the file.
         entries: u64,
     },
     /// The file is complete.
     End {
-        /// Partitions that the file has.
+        /// Number of partitions in the file.
         partitions: u16,
     },
 }

@@ -1,4 +1,4 @@
-//! Reads a snapshot piece by piece, and trusts nothing that it has not checked.
+//! An incremental snapshot parser that validates checksums and the order of sections.
 
 use bytes::{Buf, Bytes, BytesMut};
 use mizuya_store::{clock::Clock, partition::Partition};
@@ -32,8 +32,8 @@ enum At {
     End,
 }
 
-/// Takes the bytes of a file in order, and returns its sections. They may be used only once [`Reader::finish`] has found the
-/// file to be complete.
+/// Takes the bytes of a file in order, and returns its sections. They may be used only once [`Reader::finish`] has
+/// found the file to be complete.
 pub struct Reader {
     clock: Clock,
     input: BytesMut,
@@ -47,7 +47,7 @@ pub struct Reader {
 }
 
 impl Reader {
-    /// Deadlines are converted to this clock.
+    /// Creates a reader that converts expiry times to `clock`.
     pub fn new(clock: Clock) -> Self {
         Self { clock, input: BytesMut::new(), consumed: 0, at: At::Start, taken: 0, partitions: 0, last: None, seen: 0 }
     }
@@ -56,7 +56,7 @@ impl Reader {
         self.input.extend_from_slice(bytes);
     }
 
-    /// None: more bytes are needed.
+    /// Returns the next section, or `None` if more bytes are needed.
     pub fn next_section(&mut self) -> Result<Option<Section>, Unreadable> {
         if self.at == At::Start && !self.start()? {
             return Ok(None);
@@ -70,7 +70,7 @@ impl Reader {
         }))
     }
 
-    /// To be called at the end of the file.
+    /// Checks at the end of the file that the snapshot was complete.
     pub fn finish(self) -> Result<(), Unreadable> {
         let whole = self.at == At::End && self.input.is_empty();
         if whole { Ok(()) } else { Err(Unreadable::Torn(self.consumed + self.input.len() as u64)) }
@@ -91,7 +91,7 @@ impl Reader {
         if format == FORMAT { Ok(true) } else { Err(Unreadable::Format(format)) }
     }
 
-    /// Kind and body of the next section, if all of it was pushed.
+    /// Returns the kind and body of the next section, if it has been pushed completely.
     fn frame(&mut self) -> Result<Option<(u8, Bytes)>, Unreadable> {
         const BEFORE: usize = 5;
         let Some(length) = self.input.get(1..BEFORE) else { return Ok(None) };
@@ -116,7 +116,7 @@ impl Reader {
         }
     }
 
-    /// None: this section doesn't belong here.
+    /// Advances the parser's state. Returns `None` if the section is out of order.
     fn check(&mut self, content: &Content) -> Option<()> {
         self.at = match (self.at, content) {
             (At::Header, Content::Plain(Section::Header(header))) => {

@@ -143,7 +143,7 @@ fn deadlines_go_on_at_wall_time_and_are_dropped_where_it_cannot_be_trusted() {
         };
         entries.unwrap().into_iter().map(seen).collect::<Vec<_>>()
     };
-    // Another start of the machine, ten seconds later.
+    // Ten seconds later, after a reboot has reset the monotonic clock.
     let later = Clock { now: Millis(100), wall: CLOCK.wall + 10_000 };
     assert_eq!(kept(later), [("for ever".to_owned(), None), ("later".to_owned(), Some(Millis(50_100)))]);
     let back = Clock { now: Millis(100), wall: CLOCK.wall - 1 };
