@@ -1,4 +1,4 @@
-//! The command line. A flag has priority over the same setting in the settings file.
+//! The command line. A flag overrides the same setting in the settings file.
 
 use std::{
     fs,
@@ -17,7 +17,7 @@ use mizuya_wire::{
 
 use crate::log::Format;
 
-/// A cache node that any Redis client can use.
+/// A Redis-compatible cache node.
 #[derive(Debug, Parser)]
 #[command(name = "mizuya-node", version, max_term_width = 100, args_conflicts_with_subcommands = true)]
 #[command(after_help = "Examples:\n  \
@@ -35,14 +35,14 @@ pub struct Arguments {
     pub run: Run,
 }
 
-/// What the program does other than running a node.
+/// The subcommands, for tasks other than running a node.
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Create the certificates and the gossip key of a cluster; give every member the same folder
     InitSecrets {
         /// Folder for ca.crt, ca.key, tls.crt, tls.key, gossip.key and hash.seed; an existing CA is kept
         dir: PathBuf,
-        /// Name or address of a member for the certificate, as in `name` and `peers`; can be repeated
+        /// DNS name or IP address of a member, as in `name` and `peers`, to put into the certificate; can be repeated
         #[arg(long = "name", value_name = "NAME")]
         names: Vec<String>,
     },
@@ -51,14 +51,14 @@ pub enum Command {
         /// Settings file (YAML)
         #[arg(long, value_name = "FILE")]
         config: PathBuf,
-        /// Address for health and metrics
+        /// Listen address for health checks and metrics
         #[arg(long, value_name = "ADDR:PORT", default_value = "0.0.0.0:8080")]
         http_addr: SocketAddr,
     },
-    /// Remove a member that will not return, such as a lost machine: until then it counts for the quorum
+    /// Remove a member that will not return, such as a lost machine, so that it no longer counts for the quorum
     ///
-    /// Asks the node of the settings file, or one of its peers, with the certificates of that node. A member that runs has to be
-    /// stopped first.
+    /// Contacts the node of the settings file, or one of its peers, using that node's certificates. Stop the member
+    /// first if it is still running.
     Forget(Forget),
     /// Check a settings file and report errors and warnings
     CheckConfig {
@@ -70,7 +70,7 @@ pub enum Command {
 /// What `forget` needs to reach a running member.
 #[derive(Debug, Args)]
 pub struct Forget {
-    /// The member, as in `name` and `peers`
+    /// The member to remove, as in `name` and `peers`
     pub member: String,
     /// Settings file of any node of the cluster (YAML)
     #[arg(long, value_name = "FILE", env = "MIZUYA_CONFIG")]
@@ -78,7 +78,7 @@ pub struct Forget {
     /// Folder that init-secrets created, if the settings file doesn't name it
     #[arg(long, value_name = "DIR")]
     pub security_dir: Option<String>,
-    /// Address for clients of a member that runs, if the settings file doesn't name it
+    /// Client address of a running member, if the settings file doesn't name it
     #[arg(long, value_name = "ADDR:PORT")]
     pub bind_addr: Option<SocketAddr>,
     /// The cluster runs without certificates
@@ -98,31 +98,31 @@ pub struct Run {
     /// Zone of this member; copies of a key are placed in different zones
     #[arg(long, env = "MIZUYA_ZONE", default_value = "")]
     pub zone: String,
-    /// File with the zone, if --zone is not set; the start waits up to 30 s until it is not empty; `-` means no zone
+    /// File to read the zone from if --zone is not set; startup waits up to 30 s for its content; `-` means no zone
     #[arg(long, value_name = "FILE", env = "MIZUYA_ZONE_FILE")]
     pub zone_file: Option<PathBuf>,
-    /// single, ha or disabled
+    /// single (one node), ha (a replicated cluster) or disabled (stores nothing)
     #[arg(long, value_parser = mode)]
     pub mode: Option<Mode>,
     /// Name of the cluster
     #[arg(long)]
     pub cluster_name: Option<String>,
-    /// Address for clients; peers and gossip use its port + 2
+    /// Listen address for clients; peers and gossip use its port + 2
     #[arg(long, value_name = "ADDR:PORT")]
     pub bind_addr: Option<SocketAddr>,
-    /// Address for health, metrics and statistics
+    /// Listen address for health checks, metrics and statistics
     #[arg(long, value_name = "ADDR:PORT")]
     pub http_addr: Option<SocketAddr>,
     /// Another member, with its gossip port; can be repeated; replaces the list in the settings file
     #[arg(long = "peer", value_name = "HOST:PORT")]
     pub peers: Vec<String>,
-    /// local, lan or wan
+    /// Network distance between members, which selects the failure detector's timeouts: local, lan or wan
     #[arg(long, value_parser = environment)]
     pub environment: Option<Environment>,
     /// Name of the map that Redis commands use
     #[arg(long, value_name = "MAP")]
     pub dmap_name: Option<String>,
-    /// Copies of each key
+    /// Number of copies of each key, including the primary
     #[arg(long, value_name = "N")]
     pub replica_count: Option<u32>,
     /// Copies that must confirm a read
@@ -134,22 +134,22 @@ pub struct Run {
     /// Members that must be reachable to serve requests: a number, or auto
     #[arg(long, value_name = "N", value_parser = member_quorum)]
     pub member_count_quorum: Option<MemberQuorum>,
-    /// How long a node may hand over its partitions after SIGTERM, such as 5s
+    /// Timeout for handing over partitions after SIGTERM, such as 5s
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub leave_timeout: Option<Duration>,
-    /// How long nodes wait for configured peers that are silent before a new cluster starts without them
+    /// How long a new cluster waits for unreachable configured peers before it starts without them
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub bootstrap_timeout: Option<Duration>,
-    /// How long this member may answer reads of other members' hot keys from a copy, up to 100ms; values may be that old
+    /// TTL of the near cache for other members' hot keys, up to 100ms; values may be this stale
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub near_cache_ttl: Option<Duration>,
-    /// Partitions of a new cluster
+    /// Number of partitions of a new cluster
     #[arg(long, value_name = "N")]
     pub partitions: Option<u16>,
-    /// Memory that entries may take, such as 256Mi
+    /// Memory for entries, such as 256Mi
     #[arg(long, value_name = "SIZE", value_parser = bytes)]
     pub max_memory: Option<u64>,
-    /// Which entries are evicted when that is full: auto, lru, lfu or volatile-lru
+    /// Eviction policy: auto, lru, lfu or volatile-lru
     #[arg(long, value_name = "HOW", value_parser = eviction)]
     pub eviction: Option<Eviction>,
     /// Folder on a persistent volume, for the topology and snapshots
@@ -158,7 +158,7 @@ pub struct Run {
     /// Folder that init-secrets created
     #[arg(long, value_name = "DIR")]
     pub security_dir: Option<String>,
-    /// Folder with a file for each user, with the user's passwords; without it, clients need none
+    /// Folder with one password file per user; without it, clients need no password
     #[arg(long, value_name = "DIR")]
     pub auth_dir: Option<String>,
     /// Folder with tls.crt and tls.key; clients then have to use TLS
@@ -171,8 +171,7 @@ pub struct Run {
     /// max-memory]
     #[arg(long, value_name = "N")]
     pub threads: Option<NonZeroUsize>,
-    /// CPUs that this node was given; raises the default of --threads to this number, but at most to one per 64Mi of
-    /// max-memory
+    /// Number of CPUs allotted to this node; raises the default of --threads to it, up to one per 64Mi of max-memory
     #[arg(long, value_name = "N", env = "MIZUYA_CPUS")]
     pub cpus: Option<NonZeroUsize>,
     /// Log filter, such as debug or `info,mizuya=debug`
@@ -185,7 +184,7 @@ pub struct Run {
 
 #[derive(Debug)]
 pub struct CheckedSettings {
-    /// As the node will use them.
+    /// The settings with all flags applied.
     pub settings: Settings,
     /// For the log: combinations that are allowed, but probably not intended.
     pub warnings: Vec<String>,
@@ -205,7 +204,7 @@ pub(super) fn read(file: &Path) -> anyhow::Result<CheckedSettings> {
 }
 
 impl Run {
-    /// The settings file with the changes that the flags make.
+    /// Reads the settings file, and applies the flags.
     pub(super) fn settings(&self) -> anyhow::Result<CheckedSettings> {
         let mut checked = match &self.config {
             Some(file) => read(file)?,

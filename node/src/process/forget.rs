@@ -1,4 +1,5 @@
-//! `mizuya-node forget NAME`: asks the cluster to remove a member that will not return. Until then it counts for the quorum.
+//! `mizuya-node forget NAME`: asks the cluster to remove a member that will not return. Until then it counts for the
+//! quorum.
 
 use std::{
     fmt::Write,
@@ -21,9 +22,9 @@ use tonic::{
 use super::listeners::load_security;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Longer than a node takes to say that a change was not made.
+/// Longer than a node takes to report that a change has timed out.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the command waits until the others agree. A member that has just been lost is declared down first.
+/// How long the command waits for the removal to be committed. A member that was just lost must first be declared down.
 const AGREED_WITHIN: Duration = Duration::from_secs(45);
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(500);
 
@@ -34,16 +35,16 @@ struct Address {
     name: String,
 }
 
-/// What can be done about a member now.
+/// Whether a member can be removed now.
 #[derive(Debug, PartialEq, Eq)]
 enum Verdict {
     Forget,
-    /// It doesn't answer, and will be declared down.
+    /// The member doesn't answer, and will soon be declared down.
     Wait,
     Refuse(String),
 }
 
-/// Returns what was done. `settings` are those of a node: it, or one of its peers, is asked.
+/// Removes a member through the node of `settings` or one of its peers. Returns a message that describes the result.
 pub(super) async fn forget(settings: &Settings, name: &str) -> Result<String> {
     load_security(settings)?;
     let (mut client, asked) = connect_to_any(settings).await?;
@@ -98,7 +99,7 @@ async fn status(client: &mut AdminClient<Channel>) -> Result<StatusReply> {
     Ok(reply.map_err(|refused| anyhow!("{}", refused.message()))?.into_inner())
 }
 
-/// The node of these settings, then its peers. One that is not a member of a cluster can't help.
+/// Connects to the first node that is a cluster member: the node of `settings`, then its peers.
 async fn connect_to_any(settings: &Settings) -> Result<(AdminClient<Channel>, String)> {
     let mut failures = String::new();
     for address in addresses(settings) {

@@ -10,7 +10,7 @@ use crate::{
     threads::listen_at,
 };
 
-/// The sockets of a node. One that is none is not served.
+/// The sockets of a node. A port that is `None` is not served.
 #[derive(Default)]
 pub struct Listeners {
     /// For clients: `bind_addr`.
@@ -59,8 +59,8 @@ fn listen(purpose: &'static str, settings: &Settings, address: SocketAddr) -> Re
     listen_at(&settings.listen_at(address)).map_err(|source| ListenError { purpose, address, source })
 }
 
-/// A node without peers needs the peer port only for the admin service. Without certificates it does without that, too, so
-/// that a single node needs none.
+/// Whether to open the peer port. A standalone node needs it only for the admin service, and skips it if security is
+/// not configured, so that it needs no certificates.
 fn has_peer_port(settings: &Settings) -> bool {
     settings.mode == Mode::Ha || settings.security.dir.is_some() || settings.security.insecure
 }

@@ -1,7 +1,7 @@
 //! The life of a node, from the command line to the exit code.
 //!
-//! [`program`] reads the [`arguments`] and starts a [`Server`](server::Server) on its [`listeners`]. [`shutdown`] is what happens
-//! on SIGTERM. A program that embeds a node uses the same server without the command line.
+//! [`program`] reads the [`arguments`] and starts a [`Server`](server::Server) on its [`listeners`]. [`shutdown`] is
+//! what happens on SIGTERM. A program that embeds a node uses the same server without the command line.
 
 pub mod arguments;
 mod forget;

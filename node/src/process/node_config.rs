@@ -15,10 +15,10 @@ use mizuya_wire::{
 
 use crate::{engine::reply_room, memory::limit::MemoryLimits};
 
-/// Bytes per second and core that may go to one peer while a copy only moves: a small share of what a core can send.
+/// Rebalancing bandwidth to one peer, in bytes per second and core: a small share of what a core can send.
 const MOVE_RATE_PER_CORE: u64 = 1 << 20;
 
-/// `hash_seed` is that of a cluster, `zone` is empty when unknown. Logs a warning when the memory budget is a guess.
+/// Builds the protocol's configuration. `zone` is empty if unknown. Logs a warning if the memory budget is a guess.
 pub(super) fn node_config(settings: &Settings, hash_seed: u64, zone: String) -> Config {
     let is_alone = !settings.is_clustered();
     let name = settings.name.clone().unwrap_or_else(host_name);
@@ -68,7 +68,7 @@ fn host_name() -> String {
     if name.trim().is_empty() { "localhost".to_owned() } else { name.trim().to_owned() }
 }
 
-/// `host:port`, where an IPv6 address may have brackets.
+/// Parses `host:port`. An IPv6 address may be in brackets.
 pub(super) fn parse_peer(peer: &str) -> Option<(String, u16)> {
     let (host, port) = peer.rsplit_once(':')?;
     let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);

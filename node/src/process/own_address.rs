@@ -1,6 +1,7 @@
 //! Finds peers in the settings that are this member itself, under another name or as an address.
 //!
-//! All members may have the same list of peers. Without this, a member would wait for its own answer when it starts a cluster.
+//! All members may have the same list of peers. Without this, a member would wait for its own answer when it starts a
+//! cluster.
 
 use std::{net::IpAddr, time::Duration};
 
@@ -32,7 +33,7 @@ async fn is_own(peer: &str, own: &[IpAddr]) -> bool {
     match timeout(RESOLVE_TIMEOUT, lookup_host(peer)).await {
         Ok(Ok(found)) => {
             let found: Vec<IpAddr> = found.map(|address| address.ip()).collect();
-            // A name may stand for several members, such as a headless Service; then it is kept.
+            // Keep a name that also resolves to other members, such as a headless Service.
             !found.is_empty() && found.iter().all(|address| own.contains(address))
         }
         Ok(Err(_)) | Err(_) => false,

@@ -21,7 +21,7 @@ use crate::{
     threads,
 };
 
-/// The exit code when the cluster has continued without this node. Whoever supervises the process has to restart it.
+/// The exit code when the cluster has continued without this node. The supervisor must restart the process.
 const RESTART: u8 = 75;
 
 /// Runs the subcommand, or a node until it ends.
@@ -76,7 +76,7 @@ fn check_config(file: &Path) -> anyhow::Result<ExitCode> {
 fn run_node(run: &Run) -> anyhow::Result<ExitCode> {
     let CheckedSettings { settings, warnings } = run.settings()?;
     let log_filter = log::start(&settings.log, run.log_format);
-    // The flag has priority over the settings file.
+    // The flag overrides the settings file.
     let log_filter = run.log.is_none().then_some(log_filter);
     for warning in warnings {
         tracing::warn!("{warning}");
@@ -110,12 +110,12 @@ async fn start(mut settings: Settings, run: &Run, log_filter: Option<LogFilter>)
         Some(file) if run.zone.is_empty() => zone_file::read(file, zone_file::TIMEOUT).await,
         _ => run.zone.clone(),
     };
-    // Before an address in use, a node without certificates should report that.
+    // Report missing certificates before a port that is in use.
     load_security(&settings)?;
     let listeners = Listeners::bind(&settings).await?;
     let for_cpus = || threads::default_count(MemoryLimits::read(settings.entries_limit()).entries, run.cpus);
     let threads = Some(run.threads.map_or_else(for_cpus, NonZeroUsize::get));
-    // The flag has priority over the settings file.
+    // The flag overrides the settings file.
     let max_memory_source = run.max_memory.map_or(MaxMemorySource::SettingsFile, |_| MaxMemorySource::Fixed);
     let server = Server::start(
         StartOptions {

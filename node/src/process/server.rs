@@ -37,9 +37,9 @@ use crate::{
 };
 
 const TICK: Duration = Duration::from_millis(20);
-/// Ticks between two updates of the counters that the node reports to the cluster for this server.
+/// Number of ticks between updates of the process statistics that the node reports to the cluster.
 const TICKS_PER_USAGE_UPDATE: u64 = 25;
-/// A thread that has not continued for this many ticks, five seconds, hangs (rule T10, failure detection).
+/// A thread without progress for this many ticks (five seconds) counts as hung (rule T10, failure detection).
 const HANGS_AFTER: u32 = 250;
 /// How long tasks may take to end before they are aborted.
 const STOP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -47,19 +47,19 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// What a node is started with, other than its sockets.
 #[derive(Clone, Debug)]
 pub struct StartOptions {
-    /// Checked, with the command line's changes.
+    /// The validated settings, with flags applied.
     pub settings: Settings,
-    /// Where they come from, to follow changes of permissions. None: they never change.
+    /// The settings file to reload. `None` if the settings never change.
     pub settings_file: Option<PathBuf>,
     /// Copies of a partition are placed in different zones; empty when unknown.
     pub zone: String,
-    /// True if the process only runs this node. Then entries are evicted when the process as a whole takes too much memory,
-    /// and the allocator may be configured.
+    /// True if the process only runs this node. Then entries are evicted when the process as a whole takes too much
+    /// memory, and the allocator may be configured.
     pub owns_process: bool,
-    /// Threads that serve connections. 0: the runtime that starts the node serves them. None: as many as fit the cores and
-    /// the memory.
+    /// Number of threads that serve connections. 0: use the caller's runtime. `None`: derive it from the cores and the
+    /// memory.
     pub threads: Option<usize>,
-    /// Follows the setting `log` of the settings file. None: the log never changes.
+    /// The handle for applying a reloaded `log` setting. `None` if the log filter never changes.
     pub log_filter: Option<LogFilter>,
     /// Whether a new `max_memory` in the settings file takes effect. Only a node that owns its process is resized.
     pub max_memory_source: MaxMemorySource,
@@ -89,7 +89,7 @@ pub enum MaxMemorySource {
     Fixed,
 }
 
-/// What uses new settings while the node runs, besides its engine.
+/// The components that receive reloaded settings, apart from the engine.
 struct Followers {
     threads: Arc<Threads>,
     origins: Arc<Origins>,
@@ -111,15 +111,15 @@ pub enum StartError {
     /// A port is in use.
     #[error(transparent)]
     Listen(#[from] ListenError),
-    /// The snapshot on the volume is encrypted, and its key is not here.
+    /// The snapshot on the volume is encrypted, and its key is missing.
     #[error("{0}")]
     DataKey(String),
     /// The system allows no more threads.
     #[error("cannot start {count} threads: {source}; start fewer with --threads, or raise the limit of processes")]
     Threads {
-        /// As configured, or computed.
+        /// The configured or computed number of threads.
         count: usize,
-        /// From the operating system.
+        /// The operating system's error.
         source: io::Error,
     },
     /// The kernel is too old.
@@ -127,7 +127,7 @@ pub enum StartError {
     Clock(nix::Error),
 }
 
-/// A running node. Dropping it ends it at once, without handing anything over; see [`super::shutdown`].
+/// A running node. Dropping it stops the node immediately, without a handover; see [`super::shutdown`].
 pub struct Server {
     engine: Arc<Engine>,
     client_port: ClientPort,
@@ -231,7 +231,7 @@ impl Server {
         Ok(server)
     }
 
-    /// Rules, users, certificates, HTTP services and `max_memory` may change while the node runs.
+    /// Reloads the settings that may change at runtime: rules, users, certificates, origins and `max_memory`.
     fn follow_settings(&mut self, file: Option<PathBuf>, followers: Followers) {
         let Followers { threads, origins, access, log_filter, memory, max_memory_source } = followers;
         let engine = self.engine.clone();
@@ -258,7 +258,7 @@ impl Server {
                     memory.max_memory = Settings { mode: engine.settings().mode, ..settings.clone() }.entries_limit();
                 }
             });
-            // The first file that is read here may list others than the command line did.
+            // Compare only with the previous reload, because the command line may have overridden the file's peers.
             let before: Option<Vec<String>> = listed_peers.lock().replace(settings.peers.clone());
             let removed = before.into_iter().flatten().filter(|peer| !settings.peers.contains(peer));
             let names = removed.filter_map(|peer| Some(MemberName::from(parse_peer(&peer)?.0.as_str())));
@@ -283,7 +283,7 @@ impl Server {
             self.spawn_server("peer port", peer::listener::serve(streams, port.clone(), self.stop.clone()));
             if is_clustered {
                 let PeerPort { engine, security, refusals, .. } = port.clone();
-                // The socket is registered again, with the thread that reads it.
+                // Re-register the socket with the runtime of the thread that reads it.
                 let datagrams = datagrams.into_std();
                 self.spawn_on(port.threads.control(), async {
                     match datagrams.and_then(tokio::net::UdpSocket::from_std) {
@@ -322,17 +322,17 @@ impl Server {
         });
     }
 
-    /// The node, which outlives the server as long as someone holds it.
+    /// Returns the engine, which outlives the server while references to it remain.
     pub fn engine(&self) -> &Arc<Engine> {
         &self.engine
     }
 
-    /// To serve clients on a further listener, or to close all of them.
+    /// Returns the client port, for serving an additional listener or closing all connections.
     pub fn client_port(&self) -> &ClientPort {
         &self.client_port
     }
 
-    /// Callers and datagrams that did not belong to this cluster.
+    /// Returns the counters of rejected peer connections and gossip datagrams.
     pub fn refusals(&self) -> &Refusals {
         &self.refusals
     }
@@ -345,7 +345,7 @@ impl Server {
         }
     }
 
-    /// Ends all tasks. Hands nothing over; see [`super::shutdown`].
+    /// Stops all tasks without a handover; see [`super::shutdown`].
     pub async fn stop(mut self) {
         self.client_port.close();
         self.stop.cancel();
@@ -357,7 +357,7 @@ impl Server {
 }
 
 impl Drop for Server {
-    // Connections on further listeners have tasks of their own, which watch this.
+    // Connections on additional listeners run in their own tasks, which only these signals stop.
     fn drop(&mut self) {
         self.client_port.close();
         self.stop.cancel();
@@ -378,7 +378,8 @@ fn watch_ticks(engine: &Arc<Engine>) -> Result<Watchdog, StartError> {
 #[derive(Clone, Copy)]
 enum OnHang {
     Exit,
-    /// The process is another program's. The other members take over, and `/healthz` fails.
+    /// The process belongs to an embedding program, so only stop the heartbeats. The other members take over, and
+    /// `/healthz` fails.
     StopHeartbeats,
 }
 
@@ -396,8 +397,8 @@ async fn tick_control(engine: Arc<Engine>, threads: Arc<Threads>, on_hang: OnHan
         if threads.longest_stall() < HANGS_AFTER {
             engine.tick_control();
         } else if matches!(on_hang, OnHang::Exit) {
-            // The streams end with the process, so the others notice at once. It can't hand anything over. If this needs a
-            // lock that the thread holds, the watchdog ends the process.
+            // No handover is possible, but exiting closes the streams, so peers notice immediately. If this blocks on a
+            // lock that the hung thread holds, the watchdog aborts the process.
             tracing::error!("a thread that serves connections has hung for 5 s: ending the process");
             std::process::exit(1);
         }

@@ -1,11 +1,11 @@
-//! What a node does on SIGTERM (rules L1 to L3, leaving and returning).
+//! The graceful shutdown on SIGTERM (rules L1 to L3, leaving and returning). The node:
 //!
-//! 1. It gives its primaries to in-sync replicas on other members, for at most `leave_timeout`, and keeps serving.
-//! 2. In a pod it waits until 5 s after the signal, because new connections still arrive until then.
-//! 3. It closes client connections between two commands: see `client/draining.rs`.
-//! 4. It announces to the other members that it has left, writes a snapshot if it has a volume, and ends.
+//! 1. hands its primaries over to in-sync replicas, for at most `leave_timeout`, and keeps serving;
+//! 2. in a pod, waits until 5 s after the signal, because new connections still arrive until then;
+//! 3. closes client connections between two commands (see `client/draining.rs`);
+//! 4. announces that it has left, writes a snapshot if it has a volume, and exits.
 //!
-//! A second signal ends it at once.
+//! A second signal makes it exit immediately.
 
 use std::{env, time::Duration};
 
@@ -24,34 +24,34 @@ const ENDPOINTS_SETTLE: Duration = Duration::from_secs(5);
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long each announcement may take: first over the streams, then by gossip.
 const GOODBYE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Between two checks of the progress.
+/// Polling interval for the shutdown's progress.
 const CHECK_EVERY: Duration = Duration::from_millis(20);
 
 /// How the node ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum End {
-    /// After a signal it left the cluster as planned.
+    /// The node left the cluster gracefully after a signal.
     Left,
-    /// A second signal came before it had left.
+    /// A second signal arrived before the node had left.
     Interrupted,
-    /// The cluster has continued without it, so the process has to restart.
+    /// The cluster has continued without this node, so the process must restart.
     MustRestart,
 }
 
-/// SIGTERM and SIGINT. Must be listened to before the node starts: the kernel ignores them for the first process of a
-/// container that has no handler, and the pod would only end after its grace period.
+/// Handlers for SIGTERM and SIGINT. Install them before the node starts: the kernel ignores these signals for a
+/// container's PID 1 if it has no handler, and the pod would only stop after its grace period.
 pub struct Signals {
     terminate: Signal,
     interrupt: Signal,
 }
 
 impl Signals {
-    /// Signals that come from now on are kept for [`Signals::next`].
+    /// Installs the handlers. Later signals are queued for [`Signals::next`].
     pub fn listen() -> std::io::Result<Self> {
         Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
     }
 
-    /// Waits for one of either kind.
+    /// Waits for the next SIGTERM or SIGINT.
     pub async fn next(&mut self) {
         tokio::select! {
             _ = self.terminate.recv() => {}
@@ -77,8 +77,8 @@ pub async fn until_signal(server: Server, signals: &mut Signals) -> End {
     }
 }
 
-/// Leaves the cluster as described above, where `settle` is the time of step 2. Returns how many keys no remaining member has:
-/// those are lost, or only on this node's volume.
+/// Leaves the cluster as the module describes; `settle` is the wait of step 2. Returns the number of keys that no
+/// remaining member has, which are lost or only on this node's volume.
 pub async fn leave(server: Server, settle: Duration) -> u64 {
     let began = Instant::now();
     let engine = server.engine().clone();
@@ -99,7 +99,7 @@ pub async fn leave(server: Server, settle: Duration) -> u64 {
     left_behind
 }
 
-/// Gives the primaries to other members. Returns how many keys no remaining member has.
+/// Hands the primaries over. Returns the number of keys that no remaining member has.
 async fn hand_over(engine: &Engine, deadline: Instant) -> u64 {
     let node = engine.node();
     node.begin_leave(Intent::Restart, engine.clock());
@@ -116,7 +116,7 @@ async fn hand_over(engine: &Engine, deadline: Instant) -> u64 {
     keys
 }
 
-/// Returns whether `done` was true before the deadline.
+/// Polls `done` until the deadline, and returns whether it became true.
 async fn until(deadline: Instant, mut done: impl FnMut() -> bool) -> bool {
     loop {
         if done() {

@@ -1,5 +1,5 @@
-//! Ends the process if its timer no longer runs. The timer itself notices threads that hang, but such a thread may hold a
-//! lock that the timer needs, and then an ordinary exit waits for it too.
+//! Aborts the process if its main timer stops. The timer detects hung threads itself, but such a thread may hold a lock
+//! that the timer or a normal exit needs.
 
 use std::{io, sync::mpsc, thread, time::Duration};
 
@@ -9,19 +9,20 @@ use nix::{
 };
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Looks are counted, not time, because a process that was paused as a whole does not hang. A slow disk may take some seconds.
+/// Number of checks without a tick that count as a hang. Counting checks instead of time tolerates a pause of the whole
+/// process, and the value tolerates a slow disk.
 const HANGS_AFTER: u32 = 15;
 
-/// Dropping it ends the watch.
+/// The watchdog thread, which stops when this is dropped.
 pub(super) struct Watchdog {
     _stop: mpsc::Sender<()>,
 }
 
 impl Watchdog {
-    /// `last_tick` returns something else after each tick, and takes no lock.
+    /// Starts the watchdog. `last_tick` must change with every tick, and must not take a lock.
     pub(super) fn start(last_tick: impl Fn() -> u64 + Send + 'static) -> io::Result<Self> {
         Self::watch(INTERVAL, last_tick, || {
-            // Neither the log nor the usual exit: both take locks. Nor may this wait for whoever reads the log.
+            // Avoid the logger and a normal exit, which both take locks, and don't block on a full stderr pipe.
             let _ = fcntl(io::stderr(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK));
             let _ = unistd::write(io::stderr(), b"the node's main loop has hung for 15 s: ending the process\n");
             std::process::abort();
@@ -62,7 +63,7 @@ mod tests {
 
     const SHORT: Duration = Duration::from_millis(1);
 
-    /// How many looks a watch takes until the process ends, if the timer stops after `ticks` of them.
+    /// Returns the number of checks until the watchdog fires, if the timer stops after `ticks` checks.
     fn looks_until_end(ticks: u64) -> u64 {
         let looks = Arc::new(AtomicU64::new(0));
         let (ended, end) = mpsc::channel();
@@ -85,7 +86,7 @@ mod tests {
     fn a_server_that_was_stopped_needs_no_timer() {
         let (ended, end) = mpsc::channel::<()>();
         drop(Watchdog::watch(SHORT, || 0, move || ended.send(()).unwrap()).unwrap());
-        // The watch ends without a message.
+        // The watchdog stops without firing.
         assert_eq!(end.recv_timeout(Duration::from_secs(20)), Err(mpsc::RecvTimeoutError::Disconnected));
     }
 }

@@ -8,7 +8,7 @@ use std::{
 
 use tokio::time::sleep;
 
-/// The file's content for a machine without a zone. No zone of Kubernetes has this name.
+/// The file's content for a machine without a zone. It is not a valid Kubernetes zone name.
 const NONE: &str = "-";
 /// After this time a member joins without a zone.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
