@@ -1,5 +1,5 @@
-//! Replaces files atomically: writes the new content to a file beside the old one, syncs it, and renames it. After a crash
-//! either the old or the new content is there. These calls block.
+//! Replaces files atomically: writes the new content to a file beside the old one, syncs it, and renames it. After a
+//! crash either the old or the new content is there. These calls block.
 
 use std::{
     fs::{self, File},
@@ -7,7 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// How the name of a file ends that can't be used, and was kept for people who want to know why.
+/// The extension of an unusable file that was kept for inspection.
 const SET_ASIDE: &str = "unreadable";
 
 fn temporary(folder: &Path, name: &str) -> PathBuf {
@@ -26,13 +26,13 @@ pub(super) fn replace<T>(folder: &Path, name: &str, write: impl FnOnce(&mut File
         Ok(result)
     })();
     if result.is_err() {
-        // The disk may be full.
+        // Free the space, because the disk may be full.
         let _ = fs::remove_file(&temporary);
     }
     result
 }
 
-/// Whether [`replace`] would work with this content. Changes nothing.
+/// Tests whether [`replace`] would succeed with this content, without changing the file.
 pub(super) fn try_replace(folder: &Path, name: &str, content: &[u8]) -> io::Result<()> {
     let temporary = temporary(folder, name);
     let written = File::create(&temporary).and_then(|mut file| {
@@ -43,7 +43,8 @@ pub(super) fn try_replace(folder: &Path, name: &str, content: &[u8]) -> io::Resu
     written.and(removed)
 }
 
-/// Renames a file that cannot be used, so that it can be examined. Replaces an earlier one. Returns what became of it.
+/// Renames an unusable file so that it can be inspected, replacing an earlier such file. Returns a description of the
+/// outcome.
 pub(super) fn set_aside(folder: &Path, name: &str) -> String {
     let aside = folder.join(format!("{name}.{SET_ASIDE}"));
     match fs::rename(folder.join(name), &aside).and_then(|()| sync(folder)) {
@@ -52,12 +53,12 @@ pub(super) fn set_aside(folder: &Path, name: &str) -> String {
     }
 }
 
-/// Whether a write failed because there is no room.
+/// Whether a write failed for lack of disk space.
 pub(super) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// Removes what [`set_aside`] kept, to make room.
+/// Removes the files that [`set_aside`] kept, to free disk space.
 pub(super) fn remove_set_aside(folder: &Path) -> io::Result<()> {
     for entry in fs::read_dir(folder)? {
         let path = entry?.path();
@@ -75,7 +76,7 @@ pub(super) fn remove(folder: &Path, name: &str) -> io::Result<()> {
     sync(folder)
 }
 
-/// As [`remove`], but the file may be back after a crash, until something else in the folder is written.
+/// Like [`remove`], but without syncing the folder, so the file may reappear after a crash.
 pub(super) fn unlink(folder: &Path, name: &str) -> io::Result<()> {
     for path in [temporary(folder, name), folder.join(name)] {
         match fs::remove_file(path) {
@@ -88,11 +89,11 @@ pub(super) fn unlink(folder: &Path, name: &str) -> io::Result<()> {
 
 /// Removes the temporary file that a crash during [`replace`] left.
 pub(super) fn remove_temporary(folder: &Path, name: &str) {
-    // There is none, or the volume can't be written, which the next write reports.
+    // Usually the file doesn't exist. If the volume is not writable, the next write reports that.
     let _ = fs::remove_file(temporary(folder, name));
 }
 
-/// A renamed file is on disk under its new name only after its folder was synced.
+/// Syncs a folder, which makes a rename or removal in it durable.
 fn sync(folder: &Path) -> io::Result<()> {
     File::open(folder)?.sync_all()
 }

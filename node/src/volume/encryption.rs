@@ -1,14 +1,14 @@
-//! Encrypts snapshots, so that a copy of the volume shows no keys and values (ChaCha20-Poly1305, RFC 8439).
+//! Encrypts snapshots at rest with ChaCha20-Poly1305 (RFC 8439).
 //!
 //! ```text
 //! "MIZUYAEN" format:u16 file:8 block*      block = length:u32 ciphertext; integers little-endian
 //! ```
 //!
-//! The nonce of a block is the random number of its file and its own number, so blocks can't be exchanged. Whether all of them are
-//! there is checked by what reads the content. A file that begins otherwise is not encrypted, as before a key was named.
+//! A block's nonce is the file's random ID plus the block's index, so blocks can't be reordered or moved between files.
+//! The snapshot parser detects truncation. A file without this header is plaintext, from before a key was configured.
 //!
-//! A block that can't be decrypted has another key, or is damaged. What helps differs: people have to add the key, but can't repair
-//! the file. So a second, small file names the key. It is only read if a block can't be decrypted.
+//! A block that fails to decrypt either needs another key, which a user can add, or is corrupt. To tell the two apart,
+//! a second small file records the key's ID.
 
 use std::{
     fs::{self, File},
@@ -28,14 +28,15 @@ const MAGIC: &[u8; 8] = b"MIZUYAEN";
 const FORMAT: u16 = 1;
 const FILE_BYTES: usize = 8;
 const HEADER: usize = MAGIC.len() + 2 + FILE_BYTES;
-/// The tag that an encrypted block has in addition to its text.
+/// Size of a block's authentication tag.
 const TAG: usize = 16;
-/// Bytes that are read at once from a file that is not encrypted.
+/// Read size for a plaintext file.
 const PLAIN_BYTES: usize = 256 << 10;
-/// A block has at most one section more than that, and its tag.
+/// Maximum size of an encrypted block: a write buffer, one more section, and the tag.
 const MAX_BLOCK: usize = MAX_BODY_BYTES + 2 * PLAIN_BYTES;
 
-/// The first one encrypts. All are tried to decrypt, so that a key can be changed. None: nothing is encrypted.
+/// The snapshot keys. The first encrypts, and all are tried for decryption, which allows rotation. Empty if encryption
+/// is off.
 #[derive(Default)]
 pub(super) struct Keys(Vec<Key>);
 
@@ -45,7 +46,7 @@ struct Key {
 }
 
 impl Keys {
-    /// Each line of the file is a key, whatever its form. The error says how to fix it.
+    /// Reads the key file, in which each line is one key. The error names the fix.
     pub(super) fn read(file: Option<&str>) -> Result<Self, String> {
         let Some(file) = file else { return Ok(Self::default()) };
         let named = |reason: String| format!("data_key {file}: {reason}");
@@ -59,8 +60,8 @@ impl Keys {
         Ok(Self(keys.into_iter().map(key).collect()))
     }
 
-    /// Names the key that the next snapshot in this folder has. To be called before it replaces the old one, whose key is still
-    /// known then.
+    /// Records the ID of the key for the next snapshot. Call this before the old snapshot is replaced, while its key is
+    /// still known.
     pub(super) fn name_newest(&self, folder: &Path) -> io::Result<()> {
         match self.0.first() {
             Some(key) if !fs::read(folder.join(KEY_FILE)).is_ok_and(|named| named == key.id.as_bytes()) => {
@@ -70,7 +71,7 @@ impl Keys {
         }
     }
 
-    /// Whether one of them is the key of the snapshot in this folder.
+    /// Whether these keys include the one recorded for the folder's snapshot.
     fn are_named(&self, folder: &Path) -> bool {
         fs::read(folder.join(KEY_FILE)).is_ok_and(|named| self.0.iter().any(|key| key.id.as_bytes() == named))
     }
@@ -129,7 +130,7 @@ pub(super) enum Undecrypted {
 }
 
 impl Undecrypted {
-    /// With the right key, everything in the file could be used.
+    /// Whether the file would be usable with the right key.
     pub(super) fn needs_key(&self) -> bool {
         matches!(self, Self::NoKey | Self::OtherKey)
     }
@@ -140,7 +141,7 @@ pub(super) struct BlockReader<'a> {
     folder: &'a Path,
     from: File,
     keys: &'a Keys,
-    /// What was read to find out whether the file is encrypted.
+    /// The bytes already read to detect encryption.
     start: Vec<u8>,
     encrypted: Option<[u8; FILE_BYTES]>,
     blocks: u32,
@@ -168,7 +169,7 @@ impl<'a> BlockReader<'a> {
         Ok(Ok(Self { folder, from, keys, start, encrypted, blocks: 0 }))
     }
 
-    /// The next piece; empty at the end.
+    /// Returns the next piece, which is empty at the end of the file.
     pub(super) fn next(&mut self) -> io::Result<Result<Vec<u8>, Undecrypted>> {
         let Some(file) = self.encrypted else {
             let mut piece = std::mem::take(&mut self.start);

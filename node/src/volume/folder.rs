@@ -1,4 +1,4 @@
-//! The folder of a node. Two nodes with the same folder would replace each other's files, so each locks it while it can be used.
+//! Locks a node's data folder, because two nodes that share one would overwrite each other's files.
 
 use std::{
     fs::{self, File, TryLockError},
@@ -10,13 +10,13 @@ use std::{
 
 use parking_lot::Mutex;
 
-/// How long a node that starts waits for the last run of its process, which may still be writing.
+/// How long a starting node waits for its previous process, which may still be writing.
 const LAST_RUN_ENDS_WITHIN: Duration = Duration::from_secs(5);
 const CHECK_LOCK_EVERY: Duration = Duration::from_millis(20);
 
 pub(super) struct Folder {
     path: PathBuf,
-    /// The open folder. While the volume has failed there is none, so that it can be unmounted.
+    /// The open, locked folder. `None` while the volume has failed, so that it can be unmounted.
     lock: Mutex<Option<File>>,
 }
 
@@ -29,7 +29,7 @@ impl Folder {
         &self.path
     }
 
-    /// Creates the folder if it is missing, and locks it unless this node has done so.
+    /// Creates the folder if it is missing, and locks it unless this node already holds the lock.
     pub(super) fn claim(&self) -> io::Result<()> {
         let mut lock = self.lock.lock();
         if lock.is_some() {
@@ -41,12 +41,12 @@ impl Folder {
             let why = "another node uses this folder; give each node a data_dir of its own";
             return Err(io::Error::new(io::ErrorKind::ResourceBusy, why));
         }
-        // Otherwise it is locked, or on a file system without locks.
+        // Other errors mean that the file system has no locks, so continue without one.
         *lock = Some(folder);
         Ok(())
     }
 
-    /// As [`Folder::claim`], and waits while another process has it.
+    /// Like [`Folder::claim`], but waits a while if another process holds the lock.
     pub(super) fn claim_at_start(&self) -> io::Result<()> {
         let deadline = Instant::now() + LAST_RUN_ENDS_WITHIN;
         loop {

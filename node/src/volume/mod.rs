@@ -2,11 +2,11 @@
 //! S2, volumes).
 //!
 //! Two threads write what the engine puts into its [`VolumeQueue`](crate::engine::volume_queue::VolumeQueue): one
-//! [topologies](topology_file), one [snapshots](snapshot_file). The coordinator waits until a topology is on disk, so it
-//! must not wait behind a snapshot.
+//! [topologies](topology_file), one [snapshots](snapshot_file). The coordinator waits until a topology is on disk, so
+//! it must not wait behind a snapshot.
 //!
-//! A volume that fails never stops the node, and never for longer than it has to: both threads try again until it works. Only a
-//! snapshot whose key is missing keeps the node from starting, because with the key everything in it could be used.
+//! A failing volume never stops the node: both threads retry until it works again. Only a snapshot whose key is missing
+//! keeps the node from starting, because adding the key would recover its data.
 
 mod atomic_file;
 mod encryption;
@@ -43,38 +43,38 @@ use crate::engine::{
 
 /// A section of a snapshot has about this many bytes of entries.
 const SECTION_BYTES: usize = 1 << 20;
-/// This much of a partition is read at once. Commands for its keys wait meanwhile.
+/// Bytes of a partition to read per lock acquisition. Commands for its keys wait meanwhile.
 const PAGE_BYTES: usize = 64 << 10;
-/// Between two pages.
+/// Pause between two pages.
 const PAUSE: Duration = Duration::from_micros(50);
 
-/// Between two attempts to use a volume on which a topology could not be written.
+/// Interval between retries after a failed topology write.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
-/// Topologies wait for a volume again when it takes less than this for one.
+/// A failed volume is used again once a test write takes less than this.
 const PROMPT: Duration = Duration::from_secs(1);
-/// A snapshot that failed is written again after this time, or after ten times what the attempt took: most of a core and of the disk
-/// stays free for clients.
+/// A failed snapshot is retried after this time, or after ten times the attempt's duration, which leaves most of a core
+/// and of the disk to clients.
 const RETRY_SNAPSHOT_AFTER: Duration = Duration::from_secs(5);
 const RETRY_SNAPSHOT_FACTOR: u32 = 10;
-/// How long a node that ends tries to leave everything on a volume that fails.
+/// How long a stopping node retries its final writes to a failing volume.
 const RETRY_LAST_FOR: Duration = Duration::from_secs(5);
-/// Between two looks whether the other thread has written the last topology.
+/// Polling interval while waiting for the other thread to write the last topology.
 const CHECK_TOPOLOGY_EVERY: Duration = Duration::from_millis(10);
 
 /// Why a node doesn't start.
 pub(crate) enum StartError {
-    /// The snapshot stays as it is: with the right key it can be used.
+    /// The snapshot's key is missing or invalid. The snapshot is left untouched.
     Key(String),
     Threads(io::Error),
 }
 
-/// Gives a new node what its last run left in the folder, and starts the threads that write to it.
+/// Recovers the previous process's state from the folder, and starts the writer threads.
 pub(crate) fn start(folder: &Path, engine: &Arc<Engine>, inbox: VolumeInbox) -> Result<(), StartError> {
     let keys = Keys::read(engine.settings().data_key.as_deref()).map_err(StartError::Key)?;
     let folder = Arc::new(Folder::new(folder));
     match folder.claim_at_start() {
         Ok(()) => recover(folder.path(), &keys, engine)?,
-        // The first topology can't be written either, and then status says why.
+        // Only log this: the first topology write fails too, and then the status reports it.
         Err(error) => tracing::error!("data_dir {}: {error}", folder.path().display()),
     }
     let topologies = TopologyWriter { folder: folder.clone(), engine: Arc::downgrade(engine), has_begun: false };
@@ -124,7 +124,8 @@ fn recover(folder: &Path, keys: &Keys, engine: &Engine) -> Result<(), StartError
     Ok(())
 }
 
-/// Whether a backup was restored into another namespace. The node would call the original's members, and wait for them.
+/// Whether the volume is a backup restored into another namespace. With its topology, the node would contact the
+/// original's members and wait for them.
 fn is_of_another_cache(topology: &Topology, engine: &Engine) -> bool {
     let own = domain_of(engine.identity().name.as_str());
     engine.settings().is_from_operator() && topology.members.iter().all(|member| domain_of(member.name.as_str()) != own)
@@ -144,7 +145,7 @@ pub(crate) async fn request_snapshots(engine: Arc<Engine>, interval: Duration) {
 struct TopologyWriter {
     folder: Arc<Folder>,
     engine: Weak<Engine>,
-    /// The copy that the last run left is gone.
+    /// Whether the previous process's backup copy of the topology has been removed.
     has_begun: bool,
 }
 
@@ -161,7 +162,7 @@ impl TopologyWriter {
                     let in_time =
                         engine.call(|node, clock, _, effects| node.topology_written(persist.number, clock, effects));
                     if !in_time {
-                        // The node has continued without it.
+                        // The write was too slow, and the node has continued without the volume.
                         self.disown(restore);
                     }
                     in_time
@@ -187,7 +188,7 @@ impl TopologyWriter {
         }
         match topology_file::write(self.folder.path(), topology) {
             Err(error) if atomic_file::is_full(&error) && restore == Restore::Strict => {
-                // Without the old one there may be room.
+                // Removing the old file may free enough space.
                 self.disown(restore);
                 topology_file::write(self.folder.path(), topology)
             }
@@ -195,8 +196,8 @@ impl TopologyWriter {
         }
     }
 
-    /// The file is older than what this member is about to accept. A later run must not believe it, unless it may bring back old
-    /// entries anyway.
+    /// Invalidates the topology file, which is older than what this member is about to accept, so that a later process
+    /// doesn't trust it. With `restore: lossy` the file stays.
     fn disown(&self, restore: Restore) {
         let folder = self.folder.path();
         let is_taken = self.folder.claim().is_err_and(|error| error.kind() == io::ErrorKind::ResourceBusy);
@@ -212,10 +213,11 @@ impl TopologyWriter {
         }
     }
 
-    /// Returns false if the engine has ended. Meanwhile the node continues without its volume.
+    /// Probes the volume until it is writable again, while the node runs without it. Returns false if the engine has
+    /// stopped.
     fn wait_until_writable(&self, topology: &Topology) -> bool {
         loop {
-            // While nothing can be written, the volume may be unmounted.
+            // Release the lock, so that the volume can be unmounted meanwhile.
             self.folder.release();
             thread::sleep(RETRY_AFTER);
             let Some(engine) = self.engine.upgrade() else { return false };
@@ -247,11 +249,11 @@ struct SnapshotWriter {
     keys: Keys,
 }
 
-/// What snapshots are written for.
+/// The reason for writing a snapshot.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Occasion {
     Periodic,
-    /// The node ends.
+    /// The final snapshot at shutdown.
     Last,
 }
 
@@ -283,10 +285,11 @@ impl SnapshotWriter {
         }
     }
 
-    /// Returns whether it worked.
+    /// Removes the snapshot, and returns whether that succeeded.
     fn erase(&self, engine: &Engine) -> bool {
         let erased = self.folder.claim().and_then(|()| snapshot_file::erase(self.folder.path()));
-        // A member that departs doesn't wait for a volume that fails: the others know that it has left, whatever it brings back.
+        // A departing member doesn't wait for a failing volume: its peers know that it has left, and won't use its
+        // snapshot.
         engine.node().snapshot_erased();
         if let Err(error) = &erased {
             let reason = format!("cannot remove the snapshot in {}: {error}", self.folder.path().display());
@@ -296,7 +299,7 @@ impl SnapshotWriter {
         erased.is_ok()
     }
 
-    /// Returns false if it failed. Then the snapshot before it is still there.
+    /// Writes a snapshot. Returns false on failure, which leaves the previous snapshot in place.
     fn write(&mut self, engine: &Engine, queue: &VolumeQueue, occasion: Occasion) -> bool {
         match Keys::read(engine.settings().data_key.as_deref()) {
             Ok(keys) => self.keys = keys,
@@ -333,8 +336,8 @@ impl SnapshotWriter {
         }
     }
 
-    /// The node has stopped serving. What the next run needs is a final snapshot, and the newest topology, which the other thread
-    /// writes.
+    /// Persists the state after the node has stopped serving: writes the final snapshot, and waits for the other thread
+    /// to write the newest topology.
     fn leave_everything(&mut self, engine: &Engine, queue: &VolumeQueue) {
         if engine.node().has_departed() {
             self.erase(engine);
@@ -365,21 +368,21 @@ fn make_room(folder: &Path) {
     }
 }
 
-/// 16 hexadecimal digits that tell one content from another.
+/// Hashes content to 16 hex digits.
 fn fingerprint(content: &[u8]) -> String {
     let number = Sha256::digest(content).iter().take(8).fold(0_u64, |number, byte| number << 8 | u64::from(*byte));
     format!("{number:016x}")
 }
 
-/// A snapshot of this node. None: there is nothing to write now.
+/// Returns the sections of a snapshot of this node, or `None` if none should be written now.
 fn sections(node: &Node, clock: Clock) -> Option<impl Iterator<Item = Section> + '_> {
     let header = node.snapshot_header(clock)?;
     let partitions = header.partitions;
     Some(std::iter::once(Section::Header(header)).chain(partition_sections(node, partitions)))
 }
 
-/// All partitions, each as it is when the iterator reaches it. Only one is read at a time, and its long values are shared with the
-/// store, not copied.
+/// Yields all partitions, each as it is when the iterator reaches it. Only one is read at a time, and its large values
+/// are shared with the store, not copied.
 fn partition_sections(node: &Node, partitions: u16) -> impl Iterator<Item = Section> + '_ {
     let mut written = 0;
     (0..=partitions).flat_map(move |number| {
@@ -398,11 +401,11 @@ fn partition_sections(node: &Node, partitions: u16) -> impl Iterator<Item = Sect
     })
 }
 
-/// None if this member has no complete copy, or loses it meanwhile.
+/// Reads a partition page by page. Returns `None` if this member has no complete copy, or loses it meanwhile.
 fn read_partition(node: &Node, partition: Partition) -> Option<PartitionSnapshot> {
     let mut read = node.snapshot_page(partition, None, PAGE_BYTES)?;
     while !read.is_complete() {
-        // A thread that has just slept is not interrupted soon, so others don't wait long for the lock.
+        // A thread that has just slept is unlikely to be preempted while it holds the partition's lock.
         thread::sleep(PAUSE);
         read = node.snapshot_page(partition, Some(read), PAGE_BYTES)?;
     }

@@ -1,5 +1,5 @@
-//! What is left to say that a topology file is out of date when the volume can't be changed at all: a note in the machine's
-//! memory. It lasts until the machine, or the pod, starts anew.
+//! Marks a topology file as outdated when the volume can't be written at all, with a note in `/dev/shm`. The note lasts
+//! until the machine restarts or the pod is replaced.
 
 use std::{
     fs::{self, File},
@@ -16,10 +16,10 @@ fn path(folder: &Path) -> PathBuf {
     Path::new(NOTES).join(format!("mizuya-outdated-{}", fingerprint(folder.as_os_str().as_encoded_bytes())))
 }
 
-/// Says that this content of the folder's file is out of date. None: it can't be read now, and whatever it is, is out of date.
+/// Marks this content of the topology file as outdated. With `None`, for an unreadable file, any content is outdated.
 pub(super) fn note(folder: &Path, content: Option<&[u8]>) -> io::Result<()> {
     remove_note(folder);
-    // Everybody can write there, so a link in this place is not followed.
+    // `create_new` doesn't follow a symlink, which matters because `/dev/shm` is world-writable.
     File::create_new(path(folder))?.write_all(content.map(fingerprint).unwrap_or_default().as_bytes())
 }
 
@@ -28,6 +28,6 @@ pub(super) fn is_noted(folder: &Path, content: &[u8]) -> bool {
 }
 
 pub(super) fn remove_note(folder: &Path) {
-    // Usually there is none.
+    // Usually there is no note.
     let _ = fs::remove_file(path(folder));
 }

@@ -1,8 +1,8 @@
 //! The file with a snapshot of this member's partitions (rules S1 and S2, volumes). Its format is in
 //! `mizuya_cluster::snapshot`.
 //!
-//! A damaged file, or one of another member, is renamed and reported; nothing of it is served. Only one whose key is missing stays
-//! where it is. These calls block.
+//! A corrupt file, or another member's, is renamed and reported, and never served. Only a file whose key is missing
+//! stays in place. These calls block.
 
 use std::{fs, io, path::Path};
 
@@ -19,9 +19,9 @@ use super::{
 const FILE: &str = "partitions.snapshot";
 /// Bytes per write.
 const BUFFER_BYTES: usize = 256 << 10;
-/// A topology is on disk only after what was written before it, on many file systems. So little of a snapshot waits to be synced.
+/// Limit on unsynced snapshot data. On many file systems, syncing a topology also waits for earlier writes.
 const SYNC_AFTER_BYTES: usize = 32 << 20;
-/// A file has less than this, and a thousandth, beside its sections: its beginning, and what encryption adds to each buffer.
+/// Upper bound on a file's header and encryption overhead, in addition to 0.1 % of its sections.
 const ROOM_BESIDE_SECTIONS: u64 = 64 << 10;
 
 /// What [`read`] found in a folder.
@@ -30,9 +30,9 @@ pub(super) enum Found {
     Nothing,
     /// A valid snapshot, whose sections were given to the caller.
     Valid,
-    /// One whose key is missing. It stays.
+    /// A snapshot whose key is missing. It stays in place.
     Locked(Undecrypted),
-    /// One that cannot be used: why, and what became of it.
+    /// An unusable snapshot. Holds the reason, and what was done with the file.
     Unusable(String),
 }
 
@@ -68,7 +68,8 @@ pub(super) fn write(
     })
 }
 
-/// Removes the old snapshot if these sections fit on the volume only without it. To be called when nobody needs the old one any more.
+/// Removes the old snapshot if the new sections only fit without it. Call this only when the old snapshot is no longer
+/// needed.
 pub(super) fn make_room(folder: &Path, sections: impl Iterator<Item = Section>, clock: Clock) -> io::Result<()> {
     let mut buffer = BytesMut::new();
     let mut bytes = 0;
@@ -115,9 +116,8 @@ pub(super) enum Pass {
     Load,
 }
 
-/// Gives every section of the folder's snapshot to `take`, once in each [`Pass`].
-/// `refuses` returns why a snapshot with this header is not for this member. After an error, sections that were given
-/// are valid, but others are missing.
+/// Passes every section of the folder's snapshot to `take`, once per [`Pass`]. `refuses` returns why a header does not
+/// belong to this member. After an error, the sections passed so far are valid, but others are missing.
 pub(super) fn read(
     folder: &Path,
     keys: &Keys,
@@ -238,7 +238,7 @@ mod tests {
         for epoch in [1, 2] {
             write(folder.path(), &Keys::default(), sections(epoch).into_iter(), CLOCK).unwrap();
         }
-        // As left by a process that was killed while it wrote.
+        // Simulate a process that was killed during a write.
         fs::write(folder.path().join(TEMPORARY), b"MIZU").unwrap();
         assert_eq!(load(folder.path()), (Found::Valid, sections(2)));
         assert!(!folder.path().join(TEMPORARY).exists());

@@ -4,8 +4,8 @@
 //! "MIZUYATB" format:u16 topology crc:u32      little-endian; the topology is protobuf; CRC-32C of everything before it
 //! ```
 //!
-//! Without it a snapshot is worthless, so a node that ends leaves a copy beside it. The next run removes the copy before it writes its
-//! first topology.
+//! A snapshot is useless without this file, so a stopping node leaves a backup copy next to it. The next process
+//! removes the copy before it writes its first topology.
 
 use std::{fs, io, path::Path};
 
@@ -45,12 +45,12 @@ pub(super) fn write(folder: &Path, topology: &Topology) -> io::Result<()> {
     Ok(())
 }
 
-/// To be called before a run writes its first topology: the copy is of the run before it.
+/// Removes the previous process's backup copy. Call this before writing the first topology.
 pub(super) fn remove_copy(folder: &Path) -> io::Result<()> {
     unlink(folder, COPY)
 }
 
-/// To be called when the node ends.
+/// Writes the backup copy. Call this at shutdown.
 pub(super) fn copy(folder: &Path) -> io::Result<()> {
     match fs::read(folder.join(FILE)) {
         // The node was never a member.
@@ -59,7 +59,7 @@ pub(super) fn copy(folder: &Path) -> io::Result<()> {
     }
 }
 
-/// Whether a topology could be written. The file stays as it is.
+/// Tests whether a topology could be written, without changing the file.
 pub(super) fn try_write(folder: &Path, topology: &Topology) -> io::Result<()> {
     try_replace(folder, FILE, &encode(topology))
 }
@@ -74,8 +74,8 @@ fn encode(topology: &Topology) -> BytesMut {
     bytes
 }
 
-/// None: there is no topology, or an old one that is not to be believed. The error says why a file can't be used, and what became
-/// of it.
+/// Reads the topology. Returns `None` if there is none, or it is marked as outdated. The error says why the file is
+/// unusable, and what was done with it.
 pub(super) fn read(folder: &Path) -> Result<Option<Topology>, String> {
     let read = read_file(folder, FILE);
     if read.is_err()
@@ -99,7 +99,7 @@ fn read_file(folder: &Path, name: &str) -> Result<Option<Topology>, String> {
     decode(&bytes).map(Some).map_err(|reason| reason.to_string())
 }
 
-/// From now on the file is out of date, and no later run may believe it.
+/// Removes the topology file, or marks it as outdated if that fails, so that no later process trusts it.
 pub(super) fn erase(folder: &Path) -> io::Result<()> {
     if unlink(folder, COPY).and_then(|()| remove(folder, FILE)).is_ok() {
         return Ok(());
