@@ -1,13 +1,12 @@
-//! Makes the allocator (mimalloc) return free memory when it is needed, and not spend time on it otherwise.
+//! Tunes the allocator (mimalloc) to return free memory on demand, and to spend no time on that otherwise.
 
-/// Number of mimalloc's option `generic_collect`, which its crate does not name, its default, and its maximum. After this
-/// many of its slower calls a thread looks through every page that it holds.
+/// The index, default and maximum of mimalloc's option `generic_collect`, which its crate does not export. A thread
+/// scans all of its pages after this many slow-path allocations.
 const GENERIC_COLLECT: (libmimalloc_sys::mi_option_t, i64, i64) = (34, 10_000, 1_000_000);
 
-/// Makes the allocator look through all pages of a thread as rarely as it can: with a gigabyte of entries one such pass
-/// delays a command for several milliseconds, and the default is one pass in 10,000 slower calls. Memory is returned without
-/// it, too. The environment variable `MIMALLOC_GENERIC_COLLECT` has priority. To be called before the process does anything
-/// else.
+/// Makes mimalloc's full page scans as rare as possible: with a gigabyte of entries, one scan delays a command by
+/// several milliseconds. Memory is still returned without them. The environment variable `MIMALLOC_GENERIC_COLLECT`
+/// takes precedence. Call this first thing in the process.
 #[allow(unsafe_code)] // as for `return_free_memory`
 pub(crate) fn scan_pages_rarely() {
     let (option, default, rarely) = GENERIC_COLLECT;
@@ -19,8 +18,8 @@ pub(crate) fn scan_pages_rarely() {
     }
 }
 
-/// Returns free memory to the kernel: of this thread also what other threads freed, of the process all that the allocator
-/// keeps for a second. Takes some milliseconds when that is much.
+/// Returns free memory to the kernel: this thread's, including blocks that other threads freed, and all pages that the
+/// allocator would purge after a delay. May take some milliseconds.
 #[allow(unsafe_code)] // the allocator's own crate offers this as an `extern` function only
 pub(super) fn return_free_memory() {
     // SAFETY: any thread may call this at any time; memory in use is not touched.

@@ -1,12 +1,12 @@
-//! Memory that connections take for their clients: replies that were not read yet, and commands that were not answered yet.
+//! Accounts for the memory that connections hold for their clients: unread replies and unanswered commands.
 //!
-//! All connections share an account of each kind. While it is full, each of them may hold only a little, so a slow client waits for
-//! itself and not for others.
+//! All connections share one account per kind. While an account is full, each connection may hold only a little, so
+//! backpressure slows the slow client and not the others.
 //!
-//! Commands are counted as their bytes arrive, not as they are announced. A connection may hold as many of them as are still free, so
-//! a few clients never take all: one alone gets half, three get a quarter each, and the last quarter is for the others. One
-//! connection at a time may go beyond that, because those who hold the rest may all need more to continue. Whoever holds memory that
-//! others wait for has to continue sending or reading, or its connection ends.
+//! Commands are counted as their bytes arrive, not by their announced length. A connection may hold as many bytes as
+//! remain free, so a few clients never take everything: one alone gets half, and three get a quarter each, leaving a
+//! quarter. One connection at a time may exceed that, which prevents a deadlock when all holders need more. A client
+//! that holds memory that others wait for must keep sending or reading, or it is disconnected.
 
 use std::{
     mem,
@@ -23,36 +23,35 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-/// Part of the entries' budget that replies may take, and the same for commands.
+/// Each account gets 1/16 of the entries' budget, clamped to `LIMITS`.
 const SHARE: u64 = 16;
 const LIMITS: (u64, u64) = (4 << 20, 256 << 20);
-/// Changes below this are not charged, so that connections with little don't meet in the account.
+/// Smaller changes are not charged, so that small connections don't contend on the account.
 const STEP: usize = 16 << 10;
-/// Unread replies of one client, beyond which no more of its commands are executed: usually, and while the account is full.
-/// Clients that send a long pipeline before they read rely on some space.
+/// Limit on one client's unread replies, above which its commands are paused: normally, and while the account is full.
+/// Clients that send a long pipeline before reading depend on some space.
 pub const MAX_UNREAD: usize = 8 << 20;
 pub(crate) const MAX_UNREAD_WHEN_FULL: usize = 64 << 10;
-/// Bytes of unanswered requests that one client may have while that account is full. This is little, because one member may hold the
-/// requests of all others' clients.
+/// Limit on one client's unanswered requests while that account is full, in bytes. It is small, because one member may
+/// hold requests from the clients of all others.
 const MAX_SENT_WHEN_FULL: usize = 4 << 10;
-/// Otherwise a client may have this part of the account, so that a few don't fill it.
+/// While the account is not full, one client may use 1/8 of it.
 const SENT_SHARE: usize = 8;
-/// Bytes of a reply on another member that are asked for at a time.
+/// Minimum and maximum number of bytes to fetch at a time from a reply that another member holds.
 const WINDOW: (usize, usize) = (16 << 10, 256 << 10);
-/// Bytes of commands that every connection may hold.
+/// Bytes of commands that every connection may hold without a reservation.
 pub(crate) const SMALL_COMMAND: usize = 64 << 10;
-/// How long a client may neither send nor read while its connection holds more: this, and a second more for each 256 KiB that it takes
-/// or sends.
+/// How long a client with a reservation may stall. Each 256 KiB that it sends or reads earns another second.
 const MAX_STALL: Duration = Duration::from_secs(10);
 const SLOWEST: usize = 256 << 10;
-/// A connection that waits for room looks again after this time.
+/// Polling interval of a connection that waits for memory.
 const RETRY: Duration = Duration::from_millis(50);
 
-/// What all connections hold of one kind.
+/// The memory of one kind that all connections hold together.
 pub(crate) struct Account {
     bytes: AtomicUsize,
     limit: AtomicUsize,
-    /// What each connection may hold.
+    /// The limit for each connection.
     most: AtomicUsize,
     most_when_full: usize,
 }
@@ -67,7 +66,7 @@ impl Account {
         self.most.store(most, Ordering::Relaxed);
     }
 
-    /// A connection holds `now` bytes; `charged` is what the account knows of, at most 4 GiB.
+    /// Updates a connection's charge to `now` bytes. `charged` is its previous charge, capped at 4 GiB.
     #[inline]
     pub(crate) fn charge(&self, charged: &mut u32, now: usize) {
         let now = u32::try_from(now).unwrap_or(u32::MAX);
@@ -78,7 +77,7 @@ impl Account {
         }
     }
 
-    /// For memory that connections share.
+    /// Charges memory that several connections share.
     pub(crate) fn add(&self, bytes: usize) {
         self.bytes.fetch_add(bytes, Ordering::Relaxed);
     }
@@ -104,15 +103,15 @@ pub struct ClientMemory {
     pub(crate) replies: Account,
     /// Unanswered requests. Other members may keep them until they can be executed.
     pub(crate) requests: Account,
-    /// Bytes that connections have received and not answered, without those of the one that goes beyond the limit.
+    /// Bytes received and not yet answered, excluding the overdraft of the one connection that exceeds the limit.
     received: AtomicUsize,
-    /// For the one connection that may go beyond the limit.
+    /// The permit for the one connection that may exceed the limit.
     beyond: Arc<Semaphore>,
     waiting: AtomicUsize,
 }
 
 impl ClientMemory {
-    /// `max_bytes`: what entries may take.
+    /// Creates the accounts. `max_bytes` is the budget of the entries.
     pub fn new(max_bytes: u64) -> Self {
         let memory = Self {
             replies: Account::new(MAX_UNREAD_WHEN_FULL),
@@ -137,13 +136,14 @@ impl ClientMemory {
         self.replies.limit.load(Ordering::Relaxed)
     }
 
-    /// Bytes of requests and commands that clients have sent. They are soon gone again.
+    /// Returns the bytes of requests in flight, which are short-lived.
     pub(super) fn sent(&self) -> usize {
         // A request may be in both accounts.
         self.requests.bytes.load(Ordering::Relaxed).max(self.received.load(Ordering::Relaxed))
     }
 
-    /// Bytes of pushes that may wait for one connection. One subscriber that doesn't read can't fill the account.
+    /// Returns the limit on one connection's queued pushes, so that a subscriber that doesn't read can't fill the
+    /// account.
     pub(crate) fn push_limit(&self) -> usize {
         self.replies.limit().min(self.limit() / 2)
     }
@@ -155,7 +155,7 @@ impl ClientMemory {
     }
 }
 
-/// Counts who waits, also if the wait is cancelled.
+/// A guard that counts a waiter, also if the wait is cancelled.
 struct Waiting<'a>(&'a AtomicUsize);
 
 impl<'a> Waiting<'a> {
@@ -171,13 +171,13 @@ impl Drop for Waiting<'_> {
     }
 }
 
-/// What a connection holds of its client's commands, if that is more than [`SMALL_COMMAND`]. It is free again when this is dropped.
+/// Memory reserved for a connection's commands beyond [`SMALL_COMMAND`]. Released on drop.
 pub(crate) struct InputReservation {
     memory: Arc<ClientMemory>,
     counted: usize,
-    /// It holds more than is counted.
+    /// Held while the connection uses more than `counted`.
     beyond: Option<OwnedSemaphorePermit>,
-    /// When the client has to have sent or read more.
+    /// The deadline for the client to make progress.
     until: Instant,
 }
 
@@ -186,7 +186,7 @@ impl InputReservation {
         Self { memory, counted: 0, beyond: None, until: Instant::now() + MAX_STALL }
     }
 
-    /// Makes room for this many bytes in all, if there is some at once.
+    /// Tries to grow the reservation to `bytes` in total, without waiting.
     pub(crate) fn try_grow(&mut self, bytes: usize) -> bool {
         let more = bytes.saturating_sub(self.counted);
         if more == 0 || self.beyond.is_some() {
@@ -201,7 +201,7 @@ impl InputReservation {
         false
     }
 
-    /// Waits until there is room for this many bytes in all.
+    /// Grows the reservation to `bytes` in total, waiting for memory if necessary.
     pub(crate) async fn grow(&mut self, bytes: usize) {
         if self.try_grow(bytes) {
             return;
@@ -222,7 +222,7 @@ impl InputReservation {
         self.reset_stall_timer();
     }
 
-    /// The connection holds only this many bytes now.
+    /// Shrinks the reservation to `bytes`.
     pub(crate) fn shrink(&mut self, bytes: usize) {
         if bytes < self.counted {
             let before = mem::replace(&mut self.counted, bytes);
@@ -231,13 +231,13 @@ impl InputReservation {
         }
     }
 
-    /// The client has sent or read this many bytes.
+    /// Extends the deadline after the client has sent or read `bytes`.
     pub(crate) fn on_client_progress(&mut self, bytes: usize) {
         let more = Duration::from_secs(1).mul_f64(bytes as f64 / SLOWEST as f64);
         self.until = (self.until + more).min(Instant::now() + MAX_STALL);
     }
 
-    /// The node has caused the delay, not the client.
+    /// Restarts the deadline after a delay that the node caused.
     pub(crate) fn reset_stall_timer(&mut self) {
         self.until = Instant::now() + MAX_STALL;
     }
@@ -279,7 +279,7 @@ mod tests {
         assert_eq!((memory.replies.limit(), memory.window()), (MAX_UNREAD_WHEN_FULL, WINDOW.0));
         memory.replies.charge(&mut one, 0);
         assert_eq!((memory.replies.limit(), memory.replies.bytes.load(Ordering::Relaxed)), (MAX_UNREAD, STEP));
-        // Those who write don't cost others their replies.
+        // A full request account does not limit replies.
         let mut requests = 0;
         memory.requests.charge(&mut requests, LIMIT);
         assert_eq!((memory.requests.limit(), memory.replies.limit()), (MAX_SENT_WHEN_FULL, MAX_UNREAD));
@@ -300,7 +300,7 @@ mod tests {
         assert!(third.try_grow(LIMIT / 8));
         assert_eq!(memory.sent(), LIMIT / 8 * 7);
         assert!(!third.is_wanted());
-        // One of them continues in any case, and the next one waits for it.
+        // One connection may always overdraw, and the next waits for it.
         assert!(one.grow(8 * LIMIT).now_or_never().is_some() && one.try_grow(9 * LIMIT));
         {
             let mut next = Box::pin(other.grow(LIMIT));

@@ -8,20 +8,20 @@ use mizuya_store::{
     partition::Partition,
 };
 
-/// No further step begins after this time, so that timers and heartbeats of the same thread are not delayed.
+/// Length of a time slice. Short, so that timers and heartbeats on the same thread are not delayed.
 const TIME_SLICE: Duration = Duration::from_millis(2);
 /// Blocks are moved only if sparse pages waste this fraction of the entries' bytes, and at least [`MIN_WASTE`].
 const WASTE_SHARE: u64 = 32;
 const MIN_WASTE: u64 = 1 << 20;
-/// After a round that found too little waste, the next one waits this multiple of the time that the round has worked,
-/// and at least [`MIN_PAUSE`]. So a process whose memory is taken by connections spends at most 2 % of a core here.
+/// After a round that found too little waste, the next round waits this multiple of the round's working time, and at
+/// least [`MIN_PAUSE`]. So futile scans cost at most 2 % of a core.
 const PAUSE_FACTOR: u32 = 50;
 const MIN_PAUSE: Duration = Duration::from_secs(1);
 
 pub(super) struct Defrag {
     round: Option<Round>,
     paused_until: Instant,
-    /// The waste that the last round with moves had found.
+    /// The waste found by the last round that moved blocks.
     former_waste: u64,
 }
 
@@ -73,7 +73,8 @@ impl Defrag {
     }
 }
 
-/// `former_waste`: what the last round with moves had found; none while any freed byte counts.
+/// Decides whether to move blocks. `former_waste` is the waste that the last moving round found, or `None` while memory
+/// is short.
 fn is_worth_moving(waste: u64, former_waste: Option<u64>, entry_bytes: u64) -> bool {
     // Some pages look sparse because other data shares them. Moving their entries again and again frees nothing.
     let is_futile = former_waste.is_some_and(|former| waste.abs_diff(former) < MIN_WASTE / 4);
@@ -81,7 +82,7 @@ fn is_worth_moving(waste: u64, former_waste: Option<u64>, entry_bytes: u64) -> b
 }
 
 impl Round {
-    /// Returns whether the pass is complete.
+    /// Continues the pass for one time slice. Returns whether the pass is complete.
     fn continue_pass(&mut self, node: &Node) -> bool {
         let began = Instant::now();
         let partitions = node.config().partitions;
@@ -90,7 +91,7 @@ impl Round {
             self.partition += u16::from(next.is_none());
             self.cursor = next.unwrap_or_default();
         }
-        // The rest of a longer slice was spent waiting for a core or a lock.
+        // Cap the measurement: anything longer was spent waiting for a core or a lock.
         self.worked += began.elapsed().min(2 * TIME_SLICE);
         self.partition == partitions
     }

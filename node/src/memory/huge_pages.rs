@@ -1,11 +1,11 @@
-//! Turns huge pages off while they cost more than they bring.
+//! Disables transparent huge pages while they do more harm than good.
 //!
-//! They make lookups faster. But the kernel clears a huge page while whoever touched it first waits: milliseconds, where a
-//! virtual machine has to get the memory from its host. So new copies are built in small pages, which the kernel joins in the
-//! background afterwards (`khugepaged`).
+//! They speed up lookups. But the first access to a huge page blocks while the kernel zeroes it, for milliseconds if a
+//! virtual machine must get the memory from its host. So new copies are built in small pages, which the kernel merges
+//! in the background later (`khugepaged`).
 //!
-//! A huge page also takes 2 MiB where a few bytes are used, and its unused parts count for the container until the kernel splits it. So a
-//! process with little free memory grows in small pages.
+//! A huge page also counts as 2 MiB for the container even if only a few bytes are used. So a process with little free
+//! memory grows in small pages.
 
 /// Whether this process gets huge pages.
 pub(super) struct HugePages {

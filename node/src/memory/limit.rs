@@ -1,5 +1,4 @@
-//! How much memory this process may use and does use: the container's limit (control groups, version 1 and 2) and the
-//! kernel's counters (`proc(5)`).
+//! Reads the process's memory limit and usage: from cgroups v1 and v2, and from `proc(5)`.
 
 use std::{
     collections::BTreeSet,
@@ -11,11 +10,11 @@ use std::{
 
 use mizuya_wire::memory::{ENTRIES_PERCENT, entries_budget};
 
-/// Minimum that a process may take beside its entries where only their budget is known; an idle node takes 30 MiB.
+/// Minimum allowance for memory other than entries when there is no container limit. An idle node uses 30 MiB.
 const MIN_BESIDE_ENTRIES: u64 = 128 << 20;
 /// Budget of the entries where no limit is known.
 const DEFAULT_BUDGET: u64 = 1 << 30;
-/// Version 1 of control groups writes a huge number where there is no limit.
+/// Values from here upward mean "unlimited", which cgroups v1 writes as a huge number.
 const NO_LIMIT: u64 = 1 << 60;
 
 /// The memory limits that follow from the setting `max_memory` and the container's limit, in bytes.
@@ -60,9 +59,8 @@ impl MemoryLimits {
     }
 }
 
-/// What this process may take in all when its entries may take `max_bytes`: the container's limit, or without one a limit
-/// that leaves at least 128 MiB beside the entries. A budget far below the container's limit does not lower it: then the
-/// container has memory for other things.
+/// Returns the limit for the whole process, given `max_bytes` for entries: the container's limit, or without one a
+/// limit that leaves at least 128 MiB for everything else. A small `max_bytes` does not lower the container's limit.
 pub fn process_limit(max_bytes: u64) -> u64 {
     MemoryLimits::read(Some(max_bytes)).process
 }
@@ -119,12 +117,12 @@ impl CgroupLimit {
     }
 }
 
-/// Bytes that this process holds, program and mapped files included (resident set).
+/// Returns the resident set size in bytes, including the executable and mapped files.
 pub(crate) fn resident() -> u64 {
     status_line("VmRSS:")
 }
 
-/// Bytes that only the process itself can return: no program, no files. Takes about 5 µs.
+/// Returns the anonymous resident memory in bytes, which the kernel can't reclaim. Takes about 5 µs.
 pub(crate) fn resident_anonymous() -> u64 {
     status_line("RssAnon:")
 }

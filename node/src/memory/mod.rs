@@ -1,10 +1,9 @@
 //! Keeps the process under its memory limit.
 //!
-//! Entries have a budget, but connections, buffers and gaps in the allocator's pages take memory too. The [`watch`] compares
-//! what the process holds with its [`limit`]. When it comes near, the [`allocator`] returns free pages, the budget of the
-//! entries shrinks, and the [`read_throttle`] slows clients that send much. [`defrag`] closes the gaps.
-//! What connections hold for their clients has an account
-//! of its own, the [`client_memory`].
+//! Entries have a budget, but connections, buffers and fragmentation use memory too. The [`watch`] compares the
+//! resident memory with the [`limit`]. Near the limit, the [`allocator`] returns free pages, the entries' budget
+//! shrinks, and the [`read_throttle`] slows heavy writers. [`defrag`] reduces fragmentation. Client buffers have their
+//! own accounts in [`client_memory`].
 
 pub mod allocator;
 pub mod client_memory;

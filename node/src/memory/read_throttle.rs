@@ -1,8 +1,8 @@
-//! Slows clients that send much while the process is near its memory limit.
+//! Throttles heavy writers while the process is near its memory limit.
 //!
-//! Evicting small entries for large ones frees memory only when whole pages become free, and large values arrive faster
-//! than that. So all connections together may then read about 64 MB/s: for each 256 KiB that it has read, a connection
-//! waits 4 ms, one connection after the other.
+//! Evicting small entries for large ones frees memory only when whole pages become free, and large values can arrive
+//! faster than that. So all connections together may then read about 64 MB/s: a connection waits 4 ms for each 256 KiB
+//! that it has read, and the waits are serialized.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
@@ -18,10 +18,10 @@ use tokio::{
 const BYTES_PER_PAUSE: usize = 256 << 10;
 const PAUSE: Duration = Duration::from_millis(4);
 
-/// Shared by all connections of clients.
+/// The throttle that all client connections share.
 pub struct ReadThrottle {
     is_on: watch::Sender<bool>,
-    /// Bytes that were read and are not enough for a pause yet.
+    /// Bytes read that don't yet add up to a pause.
     unpaid: Mutex<usize>,
     waits: AtomicU64,
 }
@@ -38,7 +38,7 @@ impl ReadThrottle {
         *self.is_on.borrow()
     }
 
-    /// Returns whether that is a change.
+    /// Switches the throttle on or off. Returns whether that changed its state.
     pub(super) fn set(&self, on: bool) -> bool {
         self.is_on.send_if_modified(|is_on| std::mem::replace(is_on, on) != on)
     }
@@ -48,7 +48,7 @@ impl ReadThrottle {
         self.waits.load(Ordering::Relaxed)
     }
 
-    /// Waits as long as `bytes` that were read cost, or until the throttle is off. A wait that is cancelled costs nothing.
+    /// Waits for the pause that reading `bytes` incurs, or until the throttle is off. A cancelled wait is not charged.
     pub(crate) async fn wait(&self, bytes: usize) {
         let mut unpaid = self.unpaid.lock().await;
         let (pause, rest) = pause(*unpaid + bytes);
@@ -60,7 +60,7 @@ impl ReadThrottle {
     }
 }
 
-/// How long this many bytes cost, and how many bytes are left over for the next pause.
+/// Returns the pause for `bytes`, and the remainder to carry over.
 fn pause(bytes: usize) -> (Duration, usize) {
     (PAUSE * (bytes / BYTES_PER_PAUSE) as u32, bytes % BYTES_PER_PAUSE)
 }
@@ -79,7 +79,7 @@ mod tests {
         let order = std::sync::Mutex::new(Vec::new());
         timeout(LIMIT, throttle.wait(HOURS)).await.unwrap();
         throttle.set(true);
-        // A few bytes are paid together with the next ones.
+        // A remainder is carried over to the next wait.
         assert_eq!(throttle.wait(BYTES_PER_PAUSE - 1).now_or_never(), Some(()));
         assert_eq!(throttle.wait(1).now_or_never(), None);
         let waits = async |bytes: usize| {

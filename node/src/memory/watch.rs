@@ -21,15 +21,16 @@ use super::{
 use crate::{engine::Engine, log::LogLimit, threads::Threads};
 
 const CHECK_EVERY: Duration = Duration::from_millis(20);
-/// Instead, while the process is short of memory.
+/// Check interval while the process is short of memory.
 const CHECK_EVERY_WHEN_SHORT: Duration = Duration::from_millis(5);
 /// Free memory is returned this often while the process does not grow much.
 const RETURN_EVERY: Duration = Duration::from_millis(200);
-/// The same while the process is not short of memory, but holds much more than it needs, such as after `FLUSHALL`.
+/// Interval for returning free memory while the process is not short of it, but holds far more than it needs, such as
+/// after `FLUSHALL`.
 const RETURN_SPARE_EVERY: Duration = Duration::from_secs(20);
 /// How long threads may take to return free memory before the budget is computed.
 const RETURN_TIMEOUT: Duration = Duration::from_millis(5);
-/// Between two lines of one kind in the log.
+/// Minimum interval between log messages of one kind.
 const LOG_EVERY: Duration = Duration::from_mins(10);
 
 /// The settings `max_memory` and `memory_limit`.
@@ -45,7 +46,7 @@ impl MemorySettings {
     }
 }
 
-/// Watches the memory of a process that has no other purpose than the node.
+/// The memory watcher of a process that runs only the node.
 pub(crate) struct Watch {
     engine: Arc<Engine>,
     threads: Arc<Threads>,
@@ -56,7 +57,7 @@ pub(crate) struct Watch {
     headroom: Headroom,
     huge_pages: HugePages,
     defrag: Defrag,
-    /// What the process held after free memory was last returned, and when that was.
+    /// Resident memory after free memory was last returned. `returned` is the time of that.
     held: u64,
     returned: Millis,
     logs: LogLimits,
@@ -94,7 +95,7 @@ impl Watch {
         }
     }
 
-    /// `drop_unread_replies` returns whether a client has lost its connection. Never returns.
+    /// Runs the checks forever. `drop_unread_replies` returns whether it has disconnected a client.
     pub(crate) async fn run(mut self, drop_unread_replies: impl Fn() -> bool) {
         loop {
             let pause = self.check(&drop_unread_replies).await;
@@ -102,7 +103,7 @@ impl Watch {
         }
     }
 
-    /// Returns when to check again.
+    /// Runs one check, and returns the delay until the next.
     async fn check(&mut self, drop_unread_replies: impl Fn() -> bool) -> Duration {
         let now = self.engine.clock().now;
         let mut resident = resident_anonymous();
@@ -172,7 +173,8 @@ impl Watch {
         let node = self.engine.node();
         let entries = node.bytes();
         let before = node.budget();
-        // What is on its way is limited and soon gone. Entries that were evicted for it would be missed for much longer.
+        // Discount in-flight data, which is bounded and short-lived. Entries evicted for it would be missed for much
+        // longer.
         let on_its_way = (self.clients.sent() + node.log_bytes()) as u64;
         let lasting =
             if self.headroom.is_near_limit(resident) { resident } else { resident.saturating_sub(on_its_way) };
