@@ -1,6 +1,6 @@
-//! Where to send a member's datagrams: the addresses that DNS has for its name, and the one that it last sent from.
+//! Resolves a member's name to UDP addresses: those from DNS, and the address that it last sent from.
 //!
-//! A restarted pod has a new address, which its own datagrams show before DNS does.
+//! A restarted pod has a new address, which its own datagrams reveal before DNS does.
 
 use std::{
     collections::HashMap,
@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 
 /// A name is looked up again after this time.
 const RESOLVE_EVERY: Duration = Duration::from_secs(3);
-/// Datagrams for further names are not sent.
+/// Maximum number of cached names. Datagrams to further names are not sent.
 const MAX_NAMES: usize = 4096;
 
 #[derive(Default)]
@@ -31,7 +31,7 @@ struct Known {
 }
 
 impl Addresses {
-    /// All addresses that are known now. Starts a lookup of the name when one is due.
+    /// Returns all known addresses of a host without waiting, and starts a DNS lookup if one is due.
     pub(super) fn of(&mut self, host: &str, port: u16, now: Millis) -> Vec<SocketAddr> {
         if let Ok(ip) = host.parse::<IpAddr>() {
             return vec![SocketAddr::new(ip, port)];
@@ -53,23 +53,23 @@ impl Addresses {
         all
     }
 
-    /// This member was removed.
+    /// Drops the addresses of a removed member.
     pub(super) fn forget(&mut self, host: &str) {
         self.known.remove(host);
     }
 
-    /// A member sent a datagram from this address.
+    /// Records the source address of a member's datagram.
     pub(super) fn set_seen(&mut self, host: &str, from: SocketAddr) {
         if let Some(known) = self.known(host) {
             known.seen = Some(from);
         }
     }
 
-    /// Waits for the next lookup to end and stores its result. A name without an address keeps its last ones, because DNS may
-    /// lack it for a moment while its pod restarts.
+    /// Waits for the next lookup to end and stores its result. A name without an address keeps its last ones, because
+    /// DNS may lack it for a moment while its pod restarts.
     pub(super) async fn resolved(&mut self) {
         let Some(Ok((host, addresses))) = self.lookups.join_next().await else {
-            // Nothing is being looked up.
+            // No lookup is in progress.
             return std::future::pending().await;
         };
         if let Some(known) = self.known.get_mut(&host) {

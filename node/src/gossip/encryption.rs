@@ -23,7 +23,7 @@ pub(super) enum Rejected {
     Foreign,
     #[error("it is encrypted with another gossip key; every member needs the same gossip.key")]
     OtherKey,
-    /// Changed on its way, or forged.
+    /// Authentication failed: the datagram is corrupt or forged.
     #[error("it is damaged")]
     Damaged,
 }
@@ -59,7 +59,7 @@ impl Cipher {
         Some(datagram.freeze())
     }
 
-    /// Returns the text of a received datagram.
+    /// Returns the plaintext of a received datagram.
     pub(super) fn decrypt(&self, datagram: &[u8]) -> Result<Vec<u8>, Rejected> {
         let (format, rest) = datagram.split_first().ok_or(Rejected::Foreign)?;
         match (self.0.is_empty(), *format) {
@@ -79,7 +79,7 @@ impl Cipher {
     }
 }
 
-/// Four bytes that differ between keys and reveal nothing about them: the start of the tag of an empty text.
+/// Derives a key ID that reveals nothing about the key: the first four bytes of the tag of an empty plaintext.
 fn key_id(cipher: &ChaCha20Poly1305) -> [u8; KEY_ID] {
     let mut tag = Vec::new();
     let made = cipher.encrypt_in_place(&Nonce::from([0; NONCE]), b"name of the key", &mut tag);

@@ -1,7 +1,8 @@
-//! Runs the failure detector of `mizuya_cluster` (SWIM): sends and receives its datagrams, and gives its verdicts to the node.
+//! Runs the failure detector of `mizuya_cluster` (SWIM): sends and receives its datagrams, and gives its verdicts to
+//! the node.
 //!
-//! Datagrams are [encrypted](encryption) and travel over UDP. To a member that UDP does not reach they also go over the TCP
-//! stream (rule T10, failure detection).
+//! Datagrams are [encrypted](encryption) and travel over UDP. To a member that UDP does not reach they also go over the
+//! TCP stream (rule T10, failure detection).
 
 mod addresses;
 mod encryption;
@@ -30,19 +31,19 @@ use crate::{
     security::{Secrets, Security, refusals::Refusals},
 };
 
-/// Events from streams that may wait; more are dropped, as datagrams may be.
+/// Capacity of the queue of stream events. Further events are dropped, as datagrams can be.
 pub(crate) const MAX_EVENTS: usize = 1024;
-/// Larger datagrams are cut and so cannot be decrypted.
+/// Size of the receive buffer. Larger datagrams are truncated and fail to decrypt.
 const MAX_DATAGRAM: usize = 2048;
 /// After this many probe intervals without a datagram over UDP the stream is used as well.
 const USE_STREAM_AFTER: u32 = 5;
-/// A member that sent a datagram over the stream is answered there, too, for this many probe intervals.
+/// A member that sent a datagram over the stream is also answered over the stream, for this many probe intervals.
 const ANSWER_OVER_STREAM: u32 = 10;
 
 /// A request to announce that this member leaves. Answered when the datagrams are sent.
 pub(crate) type Leave = oneshot::Sender<()>;
 
-/// Where the failure detector gets its events from, other than the UDP socket.
+/// The failure detector's event sources other than the UDP socket.
 pub(crate) struct Inbox {
     pub(crate) streams: mpsc::Receiver<StreamEvent>,
     pub(crate) leave: mpsc::Receiver<Leave>,
@@ -63,7 +64,7 @@ struct Gossip {
     addresses: Addresses,
     /// When each member last sent a datagram over its stream, which means that it may not receive UDP.
     heard_over_stream: BTreeMap<MemberName, Millis>,
-    /// To be answered when the datagrams of this round are sent.
+    /// A leave request, answered once the current datagrams are sent.
     leaving: Option<Leave>,
 }
 
@@ -108,7 +109,7 @@ pub(crate) async fn run(
                 gossip.leaving = Some(leave);
             }
             received = gossip.socket.recv_from(&mut buffer) => if let Ok((length, from)) = received {
-                // A socket for both families shows IPv4 addresses as IPv6 ones.
+                // A dual-stack socket reports IPv4 addresses as IPv4-mapped IPv6 addresses.
                 let from = SocketAddr::new(from.ip().to_canonical(), from.port());
                 gossip.receive(&buffer[..length], Transport::Udp(from), &mut output);
             },
@@ -177,7 +178,7 @@ impl Gossip {
                 continue;
             }
             for address in self.addresses.of(host, port, now) {
-                // An error means that this datagram is lost, which may happen to any.
+                // A send error is just a lost datagram, which SWIM tolerates.
                 let _ = self.socket.send_to(&datagram, address).await;
             }
             self.send_over_stream(&name, datagram, now);
