@@ -12,8 +12,8 @@ use mizuya_pki::{Authority, CA_CERTIFICATE, CA_KEY, Files, GOSSIP_KEY, Subject, 
 use super::{HASH_SEED, SecurityError};
 
 /// Writes the secrets of a cluster to a folder, and returns the files that were written. An existing CA, gossip key and
-/// seed are kept, so that a certificate for another member can be added. The certificate is always replaced; it is valid
-/// for `localhost` and these names.
+/// seed are kept, so that a certificate for another member can be added. The certificate is always replaced; it is
+/// valid for `localhost` and these names.
 pub fn init(dir: &Path, names: &[String]) -> Result<Vec<PathBuf>, SecurityError> {
     fs::create_dir_all(dir).map_err(|source| SecurityError::Write { path: dir.to_owned(), source })?;
     let files = new_files(dir, names).map_err(SecurityError::in_folder(dir))?;
@@ -35,7 +35,7 @@ fn new_files(dir: &Path, names: &[String]) -> Result<Files, mizuya_pki::Error> {
     let others = names.iter().filter(|name| *name != "localhost").cloned();
     let subject =
         Subject { common_name: "node", names: std::iter::once("localhost".to_owned()).chain(others).collect() };
-    // Without the operator nobody renews it.
+    // Use the CA's lifetime, because without the operator nothing renews the certificate.
     files.extend(authority.issue(&subject, now, Authority::LIFETIME)?);
     for name in [GOSSIP_KEY, HASH_SEED].into_iter().filter(|name| !dir.join(name).exists()) {
         files.insert(name.to_owned(), gossip::encode(&[gossip::generate()]));

@@ -1,9 +1,9 @@
-//! How members recognize each other (rule O20, certificates): certificates of the cluster's own authority, and a shared
-//! key for gossip.
+//! Authentication between members (rule O20, certificates): mutual TLS with the cluster's own CA, and a shared key for
+//! gossip.
 //!
-//! Both are files in one folder, `security.dir`, which is read again every second. Open connections stay as they are.
-//! [`init_secrets`] creates the files, for people who run the program without the operator. [`refusals`] counts those
-//! who tried without.
+//! Both are files in the folder `security.dir`, which is reloaded every second; open connections are not affected.
+//! [`init_secrets`] creates the files for installations without the operator. [`refusals`] counts unauthenticated
+//! attempts.
 
 pub mod init_secrets;
 pub mod refusals;
@@ -42,9 +42,9 @@ pub enum SecurityError {
     /// A file is missing or invalid.
     #[error("security.dir: {dir}: {source}; `mizuya-node init-secrets DIR --name NAME` creates the files")]
     Files {
-        /// As in the settings.
+        /// The value of `security.dir`.
         dir: PathBuf,
-        /// Names the file.
+        /// The cause, which names the file.
         source: mizuya_pki::Error,
     },
     /// `init-secrets` can't write a file.
@@ -52,7 +52,7 @@ pub enum SecurityError {
     Write {
         /// The file or its folder.
         path: PathBuf,
-        /// From the file system.
+        /// The file system's error.
         source: io::Error,
     },
 }
@@ -63,24 +63,24 @@ impl SecurityError {
     }
 }
 
-/// How members recognize each other.
+/// How members authenticate each other.
 pub enum Security {
     /// Mutual TLS between members, and encrypted gossip.
     Mutual { dir: PathBuf, secrets: ArcSwap<Secrets> },
-    /// Everyone who reaches the peer port is accepted.
+    /// No authentication: anyone who can reach the peer port is accepted.
     Insecure,
 }
 
 /// The content of `security.dir`, ready for use.
 pub struct Secrets {
-    /// A caller without a certificate completes the handshake, so that the port can say why it refuses it.
+    /// Lets a caller without a certificate complete the handshake, so that the port can tell it why it is rejected.
     pub server: Arc<ServerConfig>,
     pub client: Arc<ClientConfig>,
     /// The first key encrypts.
     pub gossip_keys: Vec<gossip::Key>,
-    /// By this the operator knows that a step of a rotation has reached the node.
+    /// Identifies these files, so that the operator can tell when a rotation step has reached the node.
     pub fingerprint: Vec<u8>,
-    /// When the node's certificate and the first CA expire, in seconds since 1970.
+    /// Expiry of the node's certificate and of the first CA, as Unix times in seconds.
     pub expires_at: i64,
     pub authority_expires_at: i64,
 }
@@ -100,14 +100,14 @@ impl Security {
         }
     }
 
-    /// The newest valid secrets. None: plain TCP and UDP.
+    /// Returns the newest valid secrets, or `None` for plain TCP and UDP.
     pub fn secrets(&self) -> Option<Arc<Secrets>> {
         let Self::Mutual { secrets, .. } = self else { return None };
         Some(secrets.load_full())
     }
 
-    /// The members' common seed for the order of entries (rule T8, fixed settings). Everybody can compute that of an
-    /// insecure cluster.
+    /// Returns the hash seed that all members share (rule T8, fixed settings). In an insecure cluster, anyone can
+    /// compute it.
     pub(crate) fn hash_seed(&self, settings: &Settings) -> Result<u64, SecurityError> {
         let secret = match (self, settings.hash_seed) {
             (_, Some(seed)) => return Ok(seed),
@@ -121,7 +121,7 @@ impl Security {
         Ok(digest.iter().take(8).fold(0, |seed, byte| seed << 8 | u64::from(*byte)))
     }
 
-    /// Follows changes of the files. While they can't be used, the former secrets stay.
+    /// Reloads the files when they change. While they are invalid, the previous secrets stay in use.
     pub(crate) async fn follow_files(self: Arc<Self>) {
         let Self::Mutual { dir, secrets } = &*self else { return };
         let mut reported = String::new();
@@ -177,7 +177,7 @@ mod tests {
         init(other.path(), &[]).unwrap();
         let seed = seed_of(dir.path());
         assert_ne!(seed, seed_of(other.path()), "another cluster of the same name");
-        // A further member has another certificate, and the gossip key can be rotated.
+        // The seed survives a new member certificate and a new gossip key.
         fs::remove_file(dir.path().join(GOSSIP_KEY)).unwrap();
         init(dir.path(), &["b".to_owned()]).unwrap();
         assert_eq!(seed, seed_of(dir.path()));

@@ -1,4 +1,4 @@
-//! Counts and logs callers and gossip datagrams that did not prove that they belong to this cluster.
+//! Counts and logs peer connections and gossip datagrams that failed authentication.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
@@ -9,7 +9,7 @@ use mizuya_store::clock::Millis;
 
 use crate::log::LogLimit;
 
-/// Between two log lines of one kind.
+/// Minimum interval between log messages of one kind.
 const LOG_EVERY: Duration = Duration::from_secs(10);
 
 /// Refusals since the start, for log and metrics.
