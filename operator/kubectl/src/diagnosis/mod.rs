@@ -2,7 +2,7 @@
 //!
 //! | module | reads | finds |
 //! |---|---|---|
-//! | [`conditions`] | the CacheCluster's status, the nodes' problems | refused specs, network faults, missing quorum or copies |
+//! | [`conditions`] | status conditions, node problems | refused specs, network faults, missing quorum or copies |
 //! | [`pods`] | pods and their events | pods that don't start, or were killed |
 //! | [`counters`] | the nodes' statistics | refused values, error replies, evictions, memory pressure |
 //! | [`keys`] | `ACTIVITY` | the causes of misses, useless prefixes, hot and big keys, slow commands |
