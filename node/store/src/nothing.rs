@@ -1,6 +1,7 @@
-//! How applications and frameworks store that the database has no value. `negativeTtl` shortens the life of such entries.
+//! Recognizes negative entries: the values by which applications and frameworks cache "no such row". `negativeTtl`
+//! shortens their TTL.
 
-/// Longer values are always something.
+/// Longer values are never negative entries.
 const MAX_BYTES: usize = 200;
 const SPRING: &[u8] = b"\xac\xed\0\x05sr\0+org.springframework.cache.support.NullValue\0\0\0\0\0\0\0\x01\x02\0\0xp";
 

@@ -1,7 +1,7 @@
-//! What maps do with their keys beyond what commands say: times to live, and values that are served after they have expired.
+//! Per-prefix policies: default TTLs, stale values and stampede protection.
 //!
-//! Users write these rules in `spec.rules`. `commands/refill.rs` applies most of them, such as `serve_stale`.
-//! The cluster keeps them in its module `protection`, and gives them to each command.
+//! Users write these rules in `spec.rules`. `commands/refill.rs` applies most of them, such as `serve_stale`. The
+//! cluster keeps them in its module `protection`, and passes them to each command.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -39,16 +39,16 @@ pub struct Rules {
     /// The longest `serve_stale` and `fill_window` of all rules.
     longest_stale: Duration,
     longest_window: Duration,
-    /// Of all databases together. 0: any number.
+    /// Limit for all databases together. 0: unlimited.
     max_concurrent_fills: u32,
-    /// Some keys are not there for readers.
+    /// A rule hides some keys from readers.
     hide_keys: bool,
-    /// Readers have to wait for some keys.
+    /// A drill delays reads of some keys.
     delay_reads: bool,
     loads: LoadedKeys,
 }
 
-/// What the rules say about the memory of keys.
+/// The rules' eviction settings and memory limits.
 #[derive(Debug)]
 pub struct EvictionRules {
     /// How keys are evicted.
@@ -57,15 +57,15 @@ pub struct EvictionRules {
     pub limits: Vec<u64>,
 }
 
-/// What readers find of a key.
+/// Whether readers see a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Visibility {
     Visible,
-    /// Its value is stored, and readers find nothing.
+    /// The value is stored, but reads miss.
     Shadow,
-    /// The same, for a while.
+    /// As `Shadow`, for the duration of a drill.
     Drill,
-    /// It is not cached at all.
+    /// The key is not cached at all.
     Off,
 }
 
@@ -136,7 +136,7 @@ impl Rules {
         &self.loads
     }
 
-    /// By the prefix of their keys.
+    /// Returns the drills by key prefix.
     pub fn drills(&self) -> BTreeMap<String, Drill> {
         let rules = self.maps.iter().flat_map(|map| &map.rules);
         rules.filter_map(|rule| rule.drill.map(|drill| (rule.prefix.clone(), drill))).collect()
@@ -155,7 +155,7 @@ impl Rules {
         self
     }
 
-    /// What they say about eviction.
+    /// Extracts the eviction settings of the rules.
     pub fn eviction_rules(&self, eviction: Eviction) -> EvictionRules {
         let all = || self.maps.iter().flat_map(|map| map.rules.iter().map(move |rule| (map, rule)));
         let groups = all().map(|(map, rule)| GroupRule {
@@ -168,7 +168,7 @@ impl Rules {
         EvictionRules { groups: Groups::new(groups, eviction), limits }
     }
 
-    /// Whether readers may not find what is stored.
+    /// Whether any rule makes reads of stored keys miss.
     #[inline]
     pub fn hide_keys(&self) -> bool {
         self.hide_keys
@@ -207,7 +207,7 @@ impl Rules {
         !self.longest_stale.is_zero()
     }
 
-    /// How many clients may renew values at once, in the whole cluster. 0: any number.
+    /// Returns the cluster-wide limit on concurrent fills. 0: unlimited.
     pub fn max_concurrent_fills(&self) -> u32 {
         self.max_concurrent_fills
     }
@@ -217,7 +217,7 @@ impl Rules {
         if is_of_origin(key) { 0 } else { self.max_concurrent_fills }
     }
 
-    /// Until when a value may be served whose deadline was this.
+    /// Returns until when a value with this deadline may be served stale.
     pub fn stale_until(&self, map: &[u8], key: &[u8], deadline: Millis) -> Millis {
         match self.find(map, key) {
             (_, Some(rule)) if self.any_serves_stale() => deadline + rule.serve_stale,
@@ -225,17 +225,18 @@ impl Rules {
         }
     }
 
-    /// How long it is remembered that keys were invalidated: until none of their old values is served any more.
+    /// Returns how long invalidations are retained: until none of the invalidated values may be served stale.
     pub fn invalidation_retention(&self) -> Duration {
         self.longest_window + self.longest_stale
     }
 
-    /// How long deletions are remembered: until nothing that was written in their windows could be served any more. Zero: not at all.
+    /// Returns how long deletions are retained: until no value written in their fill windows may be served. Zero:
+    /// deletions are not tracked.
     pub fn deletion_retention(&self) -> Duration {
         if self.longest_window.is_zero() { Duration::ZERO } else { self.invalidation_retention() }
     }
 
-    /// For how long after its deletion what is written to a key doesn't stay.
+    /// Returns the fill window: the time after a key's deletion in which written values are short-lived.
     pub fn fill_window(&self, map: &[u8], key: &[u8]) -> Duration {
         self.find(map, key).1.map(|rule| rule.fill_window).unwrap_or_default()
     }
@@ -246,24 +247,23 @@ impl Rules {
         of_rule.filter(|timeout| !timeout.is_zero()).unwrap_or(DEFAULT_LEASE)
     }
 
-    /// One of this many readers of a fresh value reads the database as well. 0: nobody.
+    /// Returns N such that one in N readers of a fresh value also queries the database. 0: no sampling.
     pub fn compare_one_in(&self, map: &[u8], key: &[u8]) -> u32 {
         self.find(map, key).1.map_or(0, |rule| rule.compare_one_in)
     }
 
-    /// How long it is remembered that the database has no value for a key.
+    /// Returns the TTL of a negative entry for this key.
     pub fn negative_ttl(&self, map: &[u8], key: &[u8]) -> Option<Duration> {
         self.find(map, key).1.map(|rule| rule.negative_ttl).filter(|ttl| !ttl.is_zero())
     }
 
-    /// A time to live in milliseconds, as it is stored for this key: a little shorter, so that keys that were written together
-    /// don't end together.
+    /// Shortens a TTL in milliseconds by random jitter, so that keys written together don't expire together.
     pub fn jittered(&self, map: &[u8], key: &[u8], ttl: u64, random: u64) -> u64 {
         let jitter = self.find(map, key).1.map_or(0, |rule| rule.jitter);
         if jitter == 0 { ttl } else { shortened(ttl, jitter, random) }
     }
 
-    /// The deadline of a value that is written with this one.
+    /// Applies the rules to the deadline with which a value is written.
     pub fn deadline(
         &self,
         map: &[u8],
@@ -308,7 +308,7 @@ fn delays_reads(rule: &KeyRule) -> bool {
     rule.drill.is_some_and(|drill| !drill.delay.is_zero())
 }
 
-/// Whether a key is one of those that the drill is for. They are others than `enabled_percent` would choose.
+/// Whether the drill applies to a key. The selection is independent of the one for `enabled_percent`.
 fn concerns(drill: &Drill, key: &[u8]) -> bool {
     CRC.checksum(key) / 100 % 100 < drill.percent
 }

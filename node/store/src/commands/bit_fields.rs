@@ -58,7 +58,7 @@ impl Field {
         (number - self.min()).rem_euclid(1 << self.width) + self.min()
     }
 
-    /// What is stored for a number. None: nothing is.
+    /// Returns the value to store after overflow handling, or `None` if `OVERFLOW FAIL` rejects the number.
     fn fit(self, number: i128, overflow: Overflow) -> Option<i128> {
         let nearest = number.clamp(self.min(), self.min() + (1 << self.width) - 1);
         match overflow {
@@ -160,7 +160,7 @@ fn run(call: &mut CommandCall<'_, '_>, access: Access) -> CommandResult {
         replies.push(reply(if let Operation::Set(..) = operation { after.and(Some(before)) } else { after }));
     }
     if value != old {
-        // Only what differs goes to the replicas.
+        // Replicate only the bytes that changed.
         let first = value.iter().zip(old).position(|(new, old)| new != old).unwrap_or(old.len());
         let same_at_end = || value.iter().rev().zip(old.iter().rev()).take_while(|(new, old)| new == old).count();
         let end = value.len() - if value.len() == old.len() { same_at_end() } else { 0 };

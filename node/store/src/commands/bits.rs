@@ -10,9 +10,9 @@ use super::{
 };
 use crate::resp::{Reply, integer};
 
-/// Redis' highest one: its strings have at most 512 MiB.
+/// Redis' highest bit offset: strings have at most 512 MiB.
 const MAX_OFFSET: usize = u32::MAX as usize;
-/// The longest value of a `BITOP` times the number of its keys. The node does nothing else meanwhile.
+/// Limit on the longest `BITOP` operand times the number of keys. The command blocks the node while it runs.
 const MAX_COMBINED_BYTES: usize = 256 << 20;
 /// See [`Outcome::work`](super::Outcome::work).
 const BITS_PER_WORK: usize = 32;
@@ -59,7 +59,7 @@ pub(super) fn set_bit(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(Reply::Integer(was_set.into()))
 }
 
-/// What the positions of a range count.
+/// The unit of a range's start and end.
 #[derive(Clone, Copy)]
 enum Unit {
     Byte,

@@ -31,10 +31,11 @@ pub const STEP_OF: &[u8] = b"stepof";
 
 /// [`Outcome::work`] to read one element.
 pub(super) const WORK_OF_ELEMENT: usize = 32;
-/// The same to change elements, for each of their bytes.
+/// [`Outcome::work`] per byte of edited elements.
 const WORK_OF_EDITED_BYTE: usize = 4;
 
-/// Most elements that one command changes or combines. More would stop the node for so long that the others take it for dead.
+/// Maximum elements that one command changes or combines. More would block the node long enough for its peers to
+/// declare it dead.
 pub(super) const MAX_ELEMENTS_AT_ONCE: usize = 500_000;
 
 pub(super) fn check_elements_at_once(count: usize) -> Result<(), Reply> {
@@ -51,7 +52,7 @@ pub(super) type CommandResult = Result<Reply, Reply>;
 /// The function that implements a command.
 pub(super) type Handler = fn(&mut CommandCall<'_, '_>) -> CommandResult;
 
-/// A copy of what a lookup found.
+/// A copy of the value that a lookup found.
 #[derive(Clone, Debug)]
 pub(super) struct StoredValue {
     pub(super) data: StoredData,
@@ -89,7 +90,7 @@ impl StoredValue {
     }
 }
 
-/// What `GET` finds.
+/// The result of the lookup for `GET`.
 pub(super) enum Served {
     Value(Bytes),
     Nothing,
@@ -117,16 +118,16 @@ impl<'s> FoundCollection<'s> {
     }
 }
 
-/// What a change of a collection must know of it.
+/// The state of a collection that is needed to edit it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct CollectionState {
     version: Version,
     expires: Option<Millis>,
-    /// About how many bytes it has.
+    /// Approximate size in bytes.
     size: usize,
 }
 
-/// A value may be stored, until this time.
+/// Permission to store a value, with the deadline to use.
 struct Admitted {
     expires: Option<Millis>,
 }
@@ -145,9 +146,9 @@ pub(super) struct CommandCall<'a, 's> {
     pub(super) database: Database,
     pub(super) outcome: &'s mut Outcome<'a>,
     pub(super) writer: Option<ReplyWriter<'s>>,
-    /// What it writes was read from the database after the key was last deleted.
+    /// The value being written was read from the database after the key's last deletion.
     pub(super) is_up_to_date: bool,
-    /// Those of the values that it sets.
+    /// Tags for the values that the command sets.
     pub(super) tags: Tags,
 }
 
@@ -295,7 +296,7 @@ impl<'a> CommandCall<'a, '_> {
         })
     }
 
-    /// The command goes through all elements of this key's collection.
+    /// Accounts for the work of scanning all elements of the key's collection.
     pub(super) fn count_search_of(&mut self, key: &[u8]) {
         if let Some(Value::Collection(elements)) = self.store.peek(self.map, key, self.now()).map(|entry| entry.value())
         {
@@ -352,13 +353,13 @@ impl<'a> CommandCall<'a, '_> {
             check_elements_at_once(Elements::new(&edits).count_edits())?;
         }
         let is_long = old.map_or(0, |old| old.size) + edits.len() > self.context.max_value;
-        // What only removes is always allowed.
+        // Edits that only remove elements are always allowed.
         if is_long && Elements::new(&edits).next().is_some() {
             return Err(errors::collection_too_large(self.context.max_value));
         }
         let expires = match old {
             Some(old) => old.expires,
-            // `negativeTtl` is for strings, so this passes something that none of them means by nothing.
+            // `negativeTtl` applies only to strings, so pass a value that is never taken for a negative entry.
             None => self.context.rules.deadline(
                 self.map,
                 key,
@@ -465,15 +466,15 @@ impl<'a> CommandCall<'a, '_> {
         }
     }
 
-    /// Sets a key's value, tags and deadline, whatever times to live the rules have.
+    /// Sets a key's value, tags and deadline, bypassing the rules' TTLs.
     pub(super) fn put(&mut self, key: &'a [u8], tags: Tags, value: impl Into<NewValue<'a>>, expires: Option<Millis>) {
         let Some(Admitted { expires }) = self.admit(key, &tags, expires) else { return };
         let key = self.key(key);
         self.outcome.changes.push(Change::Put { map: self.map, key, value: value.into(), expires, tags });
     }
 
-    /// A key is about to change. Returns the deadline that its new value gets, which is earlier if it may be outdated already. None: this
-    /// key isn't kept.
+    /// Applies the rules to a key that is about to change. Returns the new value's deadline, which is shortened if the
+    /// value may already be outdated, or `None` if the key must not be stored.
     fn admit(&mut self, key: &'a [u8], tags: &Tags, expires: Option<Millis>) -> Option<Admitted> {
         if self.context.rules.visibility(self.map, key) == Visibility::Off {
             if self.store.get_including_expired(self.map, self.key(key)).is_some() {
@@ -517,7 +518,7 @@ impl<'a> CommandCall<'a, '_> {
         deleted.len() as i64
     }
 
-    /// Deletes a key that doesn't exist any more: its value may still be served, or somebody may be about to write one.
+    /// Deletes an expired or missing key, whose stale value may still be served or whose fill may be in progress.
     pub(super) fn delete_expired(&mut self, key: &'a [u8]) {
         if self.context.rules.any_serves_stale() && self.store.get_including_expired(self.map, self.key(key)).is_some()
         {
@@ -530,7 +531,7 @@ impl<'a> CommandCall<'a, '_> {
 
     /// Deletes all keys of a map, or of all maps.
     pub(super) fn clear(&mut self, map: Option<&'a [u8]>) {
-        // Unless all entries go, each has to be looked at.
+        // A partial clear has to visit every entry.
         self.outcome.work += self.store.len() * WORK_OF_ELEMENT;
         self.outcome.changes.push(Change::Clear { map });
     }

@@ -44,7 +44,7 @@ impl<'s> Source<'s> {
     }
 }
 
-/// What becomes of the result. This decides on the options, too.
+/// How the result is used, which also determines the accepted options.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Purpose {
     Reply,

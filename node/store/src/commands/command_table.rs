@@ -87,8 +87,8 @@ impl Keys {
     }
 }
 
-/// What a command does to each of its keys, for locks and for the permissions `%R~` and `%W~`. Unless its row says otherwise, a write
-/// also counts as a read: so a new command that returns data can't leak it.
+/// How a command accesses each of its keys, for locks and for the ACL permissions `%R~` and `%W~`. By default a write
+/// also counts as a read, so that a new command that returns data can't leak it.
 #[derive(Clone, Copy, Debug)]
 struct KeyUse {
     first: KeyAccess,
@@ -103,7 +103,7 @@ const READS: KeyAccess = KeyAccess { reads: true, writes: false };
 const WRITES: KeyAccess = KeyAccess { reads: false, writes: true };
 const READS_AND_WRITES: KeyAccess = KeyAccess { reads: true, writes: true };
 
-/// What a request does with the data of a key.
+/// Whether a request reads or writes a key's data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyAccess {
     pub reads: bool,
@@ -122,7 +122,7 @@ pub struct Subcommand {
 /// Which partitions execute a command, and how.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum RequestPolicy {
-    /// None: it concerns the connection or the server.
+    /// No partition: the command concerns the connection or the server.
     Connection,
     /// The partition of its key.
     SingleKey(Handler),
@@ -130,9 +130,9 @@ pub(super) enum RequestPolicy {
     OnePartition(Handler, CrossSlot),
     /// The partitions of its keys.
     EachKey(Handler, ResponsePolicy),
-    /// All of them.
+    /// Every partition.
     AllPartitions(Handler, ResponsePolicy),
-    /// One after the other, as [`scan`] explains.
+    /// Each partition in turn, as [`scan`] explains.
     Scan(Handler),
     /// The partition of its keys, if it has any. It runs other commands there.
     Script,
@@ -140,7 +140,7 @@ pub(super) enum RequestPolicy {
     Channel,
 }
 
-/// What a command that can't be split by key does if its keys are in several partitions (rule C3, several keys).
+/// How a command that can't be split by key runs when its keys span partitions (rule C3, several keys).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CrossSlot {
     /// `MSETNX` and `MSETEX`, which are of no use unless they are atomic.
@@ -189,7 +189,7 @@ impl Command {
         ptr::eq(self, &raw const ALL[FETCH])
     }
 
-    /// Whether the node of the client passes a partition's reply on without looking into it, so that a long one can go in pieces.
+    /// Whether the client's node relays the partition's reply unparsed, so that a long reply can be streamed.
     pub fn has_plain_reply(&self) -> bool {
         match self.request_policy {
             RequestPolicy::SingleKey(_) | RequestPolicy::OnePartition(..) => true,
@@ -256,13 +256,13 @@ impl Command {
             && !self.is_watch()
     }
 
-    /// Whether it works on the keys that it names, and on no others.
+    /// Whether the command accesses only the keys in its arguments.
     pub fn concerns_keys(&self) -> bool {
         use RequestPolicy::{EachKey, OnePartition, SingleKey};
         matches!(self.request_policy, SingleKey(_) | OnePartition(..) | EachKey(..))
     }
 
-    /// How it behaves in a cluster, for the documentation.
+    /// Describes the command's behaviour in a cluster, for the documentation.
     pub fn scope(&self) -> &'static str {
         match self.request_policy {
             RequestPolicy::Connection => "none",
@@ -305,7 +305,7 @@ impl Command {
         ptr::eq(self, scan())
     }
 
-    /// Where it is in [`all`].
+    /// Returns the command's index in [`all`].
     #[inline]
     pub fn index(&self) -> usize {
         let distance = ptr::from_ref(self).addr().wrapping_sub(ALL.as_ptr().addr());
@@ -378,8 +378,8 @@ impl Command {
         alone.into_iter().chain(keys.unwrap_or_default().iter().step_by(step.max(1)))
     }
 
-    /// The prefix or the tag of all keys that a request changes, if it names one. Who may use the keys of a prefix may also use tags that
-    /// begin so.
+    /// Returns the prefix or tag that selects the keys that a request changes, if any. ACL permission for a key prefix
+    /// also covers the tags with that prefix.
     pub fn prefix_in<'a>(&self, args: &Args<'a>) -> Option<&'a [u8]> {
         match self.name {
             "invalidateprefix" | "invalidatetag" => args.get(1).copied(),
@@ -592,8 +592,8 @@ const fn olric_key(name: &'static str, arity: i8, flags: Flags, category: &'stat
     Command { keys: SECOND_IS_KEY, ..of_key(name, arity, flags, category, handler) }.of_olric()
 }
 
-/// `EVAL` and its relatives. What a script does isn't known before, so all but the read-only forms count as writes. Its use of
-/// keys is checked at each of its commands.
+/// `EVAL` and its variants. A script's effects aren't known in advance, so all but the read-only forms count as writes.
+/// Key permissions are checked for each command that the script calls.
 const fn script(name: &'static str, access: Access, flags: Flags) -> Command {
     let keys = Keys { first: 3, last: BY_COUNT, step: 1 };
     Command { access, keys, request_policy: RequestPolicy::Script, ..connection(name, -3, flags, "scripting") }

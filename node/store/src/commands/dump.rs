@@ -22,7 +22,7 @@ use crate::{
 };
 
 const MAGIC: &[u8] = b"MZ\x01";
-/// Of a payload beside its tags and data.
+/// Bytes of a payload besides its tags and data.
 const FRAMING_BYTES: usize = MAGIC.len() + 1 + 2 + 4;
 /// In place of a collection's kind.
 const STRING: u8 = 0;
@@ -84,7 +84,7 @@ pub(super) fn restore(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let unix = if is_absolute { ttl } else { call.unix_now().saturating_add(ttl) };
     let expires = if ttl == 0 { None } else { Some(call.deadline(key, unix)) };
     let expires = match expires {
-        // It has passed.
+        // The deadline has passed.
         Some(None) => {
             call.delete_existing(&[key]);
             return Ok(Reply::OK);

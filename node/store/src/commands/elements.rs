@@ -1,4 +1,4 @@
-//! What the commands of several kinds of collections share: removing elements, `SCAN`s inside a value, and random elements.
+//! Shared logic of the collection commands: removing elements, scanning inside a value, and picking random elements.
 
 use std::collections::BTreeSet;
 
@@ -46,7 +46,7 @@ impl<'a> CommandCall<'a, '_> {
     }
 }
 
-/// Each name once, in the order in which they came.
+/// Removes duplicate names and keeps their order.
 pub(super) fn distinct<'n>(names: impl Iterator<Item = &'n [u8]>) -> SmallVec<[&'n [u8]; 4]> {
     let mut names: SmallVec<_> = names.collect();
     if names.len() > 1 {
@@ -127,7 +127,7 @@ pub(super) fn scan(
 
 /// The arguments of `LMPOP` and `ZMPOP`: `numkeys key [key ...] end [COUNT count]`.
 pub(super) struct MultiPop<'a, E> {
-    /// The first that has elements gives them.
+    /// Elements are popped from the first non-empty key.
     pub(super) keys: &'a [&'a [u8]],
     pub(super) end: E,
     pub(super) count: usize,
@@ -154,7 +154,7 @@ impl<'a, E> MultiPop<'a, E> {
     }
 }
 
-/// Elements by chance: different ones or, if `count` is negative, the same one maybe several times.
+/// Picks random elements: distinct ones, or with repetition if `count` is negative.
 pub(super) fn random_elements<'s>(
     elements: Option<CollectionView<'s>>,
     count: i64,

@@ -21,7 +21,7 @@ use crate::{
 /// Redis' latest deadline of a field, as Unix time in milliseconds.
 const MAX_DEADLINE: i64 = (1 << 46) - 1;
 
-// What the replies say of each field.
+// Per-field reply codes.
 const NO_FIELD: i64 = -2;
 const NO_DEADLINE: i64 = -1;
 const UNCHANGED: i64 = 0;
@@ -45,7 +45,7 @@ impl Life {
         call.deadline(call.arg(1), unix).map_or(Self::Over, Self::Until)
     }
 
-    /// The change that makes a field so.
+    /// Returns the edit that gives a field this lifetime.
     fn edit<'e>(self, name: &'e [u8], data: &'e [u8]) -> Edit<'e> {
         match self {
             Self::Forever => Edit::Put(Element { name, rank: None, data }),

@@ -1,5 +1,4 @@
-//! How many clients renew values at once, so that a database gets no more queries than it can answer (rule R4, limited
-//! fills).
+//! Limits concurrent fills to protect the database from overload (rule R4, limited fills).
 
 use std::{
     collections::BTreeMap,
@@ -10,43 +9,44 @@ use parking_lot::Mutex;
 
 use crate::clock::Millis;
 
-/// The fills that this member has allowed and that have not ended. Each member allows its share of the limit.
+/// The fills in progress that this member has granted. Each member enforces its share of the cluster-wide limit.
 #[derive(Debug, Default)]
 pub struct FillBudget {
-    /// By their tokens: when each ends at the latest.
+    /// The deadline of each fill, by token.
     running: Mutex<BTreeMap<u64, Millis>>,
-    /// Among how many the limit is shared. 0 counts as 1.
+    /// Number of members that share the limit. 0 counts as 1.
     members: AtomicU32,
     begun: AtomicU64,
 }
 
-/// A client that wants to renew a value.
+/// A client's request to fill a key.
 #[derive(Clone, Copy, Debug)]
 pub struct Fill {
-    /// Names it until it has ended.
+    /// Identifies the fill.
     pub token: u64,
     /// The present value can still be served.
     pub has_old_value: bool,
     pub begins: Millis,
-    /// It ends at this time at the latest.
+    /// When the fill times out.
     pub ends: Millis,
 }
 
 impl FillBudget {
-    /// Members that are down count, because the clients that they have told to renew values may still do so.
+    /// Members that are down still count, because the fills that they granted may still be running.
     pub fn share_among(&self, members: usize) {
         self.members.store(members as u32, Ordering::Relaxed);
     }
 
-    /// Takes one of `limit` places until the fill [ends](Self::end), or until its time is over. False: too many are running. Renewals
-    /// of values that can still be served leave a quarter of the places, and at least one, to keys that have none.
+    /// Takes one of `limit` permits until the fill [ends](Self::end) or times out. Returns false if too many fills are
+    /// running. Fills of keys with a stale value leave a quarter of the permits, and at least one, for keys without a
+    /// value.
     pub fn begin(&self, fill: Fill, limit: u32) -> bool {
         let may_begin = limit == 0 || self.take_place(fill, limit);
         self.begun.fetch_add(may_begin.into(), Ordering::Relaxed);
         may_begin
     }
 
-    /// The fills that have begun since the start.
+    /// Returns the number of fills granted since startup.
     pub fn begun(&self) -> u64 {
         self.begun.load(Ordering::Relaxed)
     }
@@ -66,15 +66,15 @@ impl FillBudget {
         is_free
     }
 
-    /// Keeps the place of a renewed fill until `ends`. A fill that a former primary allowed takes a place even above the limit,
-    /// because its query is running already.
+    /// Extends a renewed fill's permit until `ends`. A fill granted by a former primary gets a permit even above the
+    /// limit, because its query is already running.
     pub fn extend(&self, token: u64, ends: Millis, limit: u32) {
         if limit > 0 {
             self.running.lock().insert(token, ends);
         }
     }
 
-    /// Frees the place of a fill that has ended.
+    /// Releases the permit of a finished fill.
     pub fn end(&self, token: u64) {
         self.running.lock().remove(&token);
     }

@@ -64,7 +64,7 @@ pub(super) fn pf_merge(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(Reply::OK)
 }
 
-/// Of all keys of the command.
+/// Merges the registers of all the command's keys.
 fn union(call: &mut CommandCall<'_, '_>) -> Result<Registers, Reply> {
     let keys = &call.args[1..];
     if keys.len() > MAX_KEYS {

@@ -193,10 +193,10 @@ pub(super) fn db_size(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(Reply::Integer(call.store.map_len(call.map) as i64))
 }
 
-/// `RANDOMKEY` in one partition: a lot and a key, or nil.
+/// `RANDOMKEY` in one partition: replies with a random draw and a key, or nil.
 ///
-/// The lot is exponentially distributed, with the number of keys as its rate. So a partition has the lowest of all in proportion to its keys
-/// (Efraimidis and Spirakis, "Weighted random sampling with a reservoir", 2006).
+/// The draw is exponentially distributed, with the number of keys as its rate. So a partition's chance of the lowest
+/// draw is proportional to its key count (Efraimidis and Spirakis, "Weighted random sampling with a reservoir", 2006).
 pub(super) fn random_key(call: &mut CommandCall<'_, '_>) -> CommandResult {
     /// Keys are drawn from so many neighbours, because the gaps between single ones differ.
     const CANDIDATES: usize = 8;

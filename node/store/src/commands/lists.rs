@@ -1,7 +1,7 @@
-//! Lists: `LPUSH`, `LRANGE` and the like. Those that wait for an item are missing: a cache is no queue.
+//! Lists: `LPUSH`, `LRANGE` and the like. Blocking commands are not supported: a cache is not a queue.
 //!
-//! The items of a list have places, which are numbers with the first item's in the middle of their range. A push takes the next number at
-//! its end. Only `LINSERT` has to move others, those on the shorter side.
+//! Each item has a numeric position, and the first item starts in the middle of the range. A push takes the next
+//! position at its end. Only `LINSERT` has to shift items, on the shorter side.
 
 use std::ops::Range;
 
@@ -212,7 +212,7 @@ pub(super) fn l_index(call: &mut CommandCall<'_, '_>) -> CommandResult {
         .map_or(Reply::Nil, |item| Reply::Bulk(found.elements.value_of(&item))))
 }
 
-/// What a range from `start` to `stop`, inclusive, means in a collection of this length. Negative numbers count from the end.
+/// Resolves the inclusive range `start` to `stop` for a collection of this length. Negative numbers count from the end.
 pub(super) fn range_in(length: usize, start: i64, stop: i64) -> Range<usize> {
     let length = length as i64;
     let from_end = |index: i64| if index < 0 { index.saturating_add(length) } else { index };

@@ -109,11 +109,11 @@ pub struct Context<'a> {
     pub max_value: usize,
     /// Where to find the first argument in the default map, if it is a key and was hashed already.
     pub hint: Option<LookupHint>,
-    /// What maps do with their keys.
+    /// Per-prefix policies, such as default TTLs and stampede protection.
     pub rules: &'a Rules,
-    /// Whose command it is. The same if it is sent again.
+    /// Identifies the command's sender. Unchanged when the command is retried.
     pub reader: u64,
-    /// None: reads must not return changes, so nobody is told to renew a value. See `refill`.
+    /// `None`: reads must not return changes, so no fill lease is granted. See `refill`.
     pub fills: Option<&'a FillBudget>,
     pub samples: &'a Samples,
 }
@@ -121,7 +121,7 @@ pub struct Context<'a> {
 /// Whether a command can change the partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
-    /// Returns no changes, unless the reader is to renew a value: see `refill`.
+    /// Returns no changes, unless the reader is granted a fill lease: see `refill`.
     Read,
     /// May return changes.
     Write,
@@ -150,7 +150,7 @@ pub fn copy_request(command: &Command, args: &Args<'_>) -> Vec<Bytes> {
     std::iter::once(name).chain(args.iter().skip(1).map(|arg| Bytes::copy_from_slice(arg))).collect()
 }
 
-/// What a command returns besides its reply.
+/// The changes and statistics that a command returns besides its reply.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Outcome<'a> {
     /// Changes for the caller to make, in this order.
@@ -159,15 +159,16 @@ pub struct Outcome<'a> {
     pub hits: u32,
     /// Keys that were read and don't exist, for `keyspace_misses`.
     pub misses: u32,
-    /// Hits whose values were served after their end.
+    /// Hits that returned a stale value.
     pub stale: u32,
     /// Reads of keys in shadow mode that would have been hits and misses.
     pub shadow: (u32, u32),
-    /// Those that would have been hits without a drill.
+    /// Reads that missed only because of a drill.
     pub drilled: u32,
-    /// Readers that would renew a value if fewer others did.
+    /// Fills delayed by `maxConcurrentFills`.
     pub delayed_fills: u32,
-    /// About how many nanoseconds the command took to go through large values. Callers let others have their turn by it, without a clock.
+    /// Estimated nanoseconds spent on large values. Callers use the estimate to yield to other clients without reading
+    /// a clock.
     pub work: usize,
 }
 
@@ -219,7 +220,7 @@ pub fn execute<'a>(
     })
 }
 
-/// What [`write_value`] found.
+/// The result of [`write_value`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lookup {
     Hit,

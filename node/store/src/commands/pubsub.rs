@@ -8,7 +8,7 @@ use super::{
 use crate::resp::Reply;
 
 pub const MAX_MESSAGE_BYTES: usize = 1 << 20;
-/// Of a channel or a pattern.
+/// Maximum length of a channel or pattern.
 pub const MAX_NAME_BYTES: usize = 4 << 10;
 /// Steps that matching a pattern may take for each byte of the channel.
 const STEPS_PER_BYTE: usize = 32;

@@ -1,13 +1,14 @@
-//! One reader at a time refills a value (rule R1, refills): `FETCH` and `FILL`, and values that `GET` and `MGET` return
-//! after they have expired.
+//! Single-flight fills (rule R1, refills): `FETCH` and `FILL`, and the stale values that `GET` and `MGET` return.
 //!
-//! When a value expires, every client would miss it at once and ask the backing database. Instead, one of them becomes its refiller. The
-//! others get the stale value, if a rule allows it, or are told to wait. For every other command the key is gone.
+//! When a value expires, every client would miss at once and query the database. Instead, one client gets the fill
+//! lease. The others get the stale value, if a rule allows it, or are told to wait. For every other command the key is
+//! gone.
 //!
-//! `INVALIDATE` expires values early, so that the same holds for them.
+//! `INVALIDATE` expires values early, with the same protection.
 //!
-//! Who refills a key is an entry in the map [`Database::refills`]. So it is replicated before the reader has its answer, moves with the
-//! partition, and expires with its lease unless `FILLRENEW` extends that. Whatever changes the key removes it too: then a `FILL` comes too late.
+//! A fill lease is an entry in the map [`Database::refills`]. So the lease is replicated before the reader gets its
+//! reply, moves with the partition, and expires unless `FILLRENEW` extends it. Any change of the key revokes the lease,
+//! and a later `FILL` is refused.
 
 pub(super) mod loader_steps;
 
@@ -38,26 +39,26 @@ use crate::{
     version::{PartitionEpoch, Version},
 };
 
-/// How long it is remembered that the backing database has no value, if neither `FILL` nor a rule says it.
+/// TTL of a negative entry if neither `FILL` nor a rule sets one.
 const ABSENT_TTL: Duration = Duration::from_secs(5);
 /// Deletions that a partition remembers one by one. More count as a deletion of all keys.
 const MAX_DELETIONS: usize = 1000;
 /// Copies of a deadline on different members differ by less.
 const DEADLINES_DIFFER: Duration = Duration::from_secs(1);
-/// How long one `FETCH` or `FILLRENEW` holds a place among `maxConcurrentFills`, unless the rule's `fillTimeout` is longer. Nothing
-/// else frees the place of a client that has died, once its key is flushed or its partition has moved.
+/// How long one `FETCH` or `FILLRENEW` holds a `maxConcurrentFills` permit, unless the rule's `fillTimeout` is longer.
+/// Only this timeout frees the permit of a dead client once its key is flushed or its partition has moved.
 const MAX_PLACE_TIME: Duration = Duration::from_mins(1);
 /// Most bytes of prefixes whose invalidations a partition remembers: several hundred prefixes.
 const MAX_INVALIDATIONS: usize = 64 << 10;
 
-/// Time after the deletion or invalidation of a key.
+/// The period after a key's deletion or invalidation in which written values may be outdated.
 pub(super) struct FillWindow {
     pub(super) end: Millis,
-    /// It was deleted by this change: its old value must not be served any more.
+    /// The change that deleted the key. The old value must no longer be served.
     deleted: Option<Version>,
 }
 
-/// What [`Database::refills`] has for a key.
+/// A key's entry in [`Database::refills`].
 enum Marker {
     /// The backing database has no such value.
     Absent,
@@ -80,7 +81,7 @@ impl Marker {
 struct Refill {
     /// [`Context::reader`](super::Context::reader).
     by: u64,
-    /// What `FILL` has to name.
+    /// The token that `FILL` must present.
     token: u64,
     /// The change that issued the token. None until the first renewal, because it is the marker's own version.
     begun: Option<Version>,
@@ -99,7 +100,7 @@ impl Refill {
     }
 }
 
-/// What other readers get while a key is refilled.
+/// Whether other readers get a stale value during a fill.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum OldValue {
     Served,
@@ -107,9 +108,9 @@ enum OldValue {
 }
 
 enum Role {
-    /// This reader writes the new value. None: nobody can write now.
+    /// This reader fills the key, with this token. `None`: the value can't be stored now.
     Refresh(Option<u64>),
-    /// Another one does.
+    /// Another reader is filling the key.
     Wait,
 }
 
@@ -179,7 +180,7 @@ fn fetch_reply(state: &'static str, role: &'static str, token: Option<u64>, valu
     Reply::Array(vec![text(state), text(role), optional(token), optional(value)])
 }
 
-/// What `FETCH` answers while another client renews a value that is gone.
+/// Returns the reply of `FETCH` while another client fills a key that has no stale value.
 pub fn wait_reply() -> Reply {
     fetch_reply("absent", "wait", None, None)
 }
@@ -197,7 +198,7 @@ pub(super) fn fetch(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let reply = |state, role, token, value| Ok(fetch_reply(state, role, token, value));
     let visibility = call.visibility(key);
     if visibility != Visibility::Visible {
-        // Everybody asks the backing database, and one of them writes the value if there is none.
+        // Every reader queries the database, and one of them stores the value if the key has none.
         let may_write = visibility != Visibility::Off && call.lookup_write(key).is_none();
         let role = may_write.then(|| call.claim(key, OldValue::Missing, lease));
         let token = if let Some(Role::Refresh(token)) = role { token } else { None };
@@ -239,7 +240,7 @@ pub(super) fn fill(call: &mut CommandCall<'_, '_>) -> CommandResult {
         Expiry::At(time) => Some(time.to_unix(call)?),
         _ => None,
     };
-    // Its query has ended, even if it comes too late.
+    // The client's query has finished, even if the `FILL` is refused.
     if let (Some(fills), Some(token)) = (call.context.fills, token) {
         fills.end(token);
     }
@@ -253,7 +254,7 @@ pub(super) fn fill(call: &mut CommandCall<'_, '_>) -> CommandResult {
         return Ok(Reply::Nil);
     }
     call.tags = options.tags.clone();
-    // Only whoever was to compare finds a value here.
+    // The key has a value only if this fill is a sampled comparison.
     if let Some(cached) = call.lookup_write(key) {
         let is_equal = !options.absent && cached.string().is_ok_and(|cached| *cached == value);
         call.context.samples.compare(key, cached.tags, is_equal, call.now());
@@ -296,7 +297,8 @@ pub(super) fn fill_renew(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(Reply::Integer(1))
 }
 
-/// `INVALIDATE key [key ...]`: the values have ended now, in all databases. Rules may let old ones be served until they are renewed.
+/// `INVALIDATE key [key ...]`: expires the keys now, in all databases. Rules may allow serving the stale values until
+/// the keys are filled.
 pub(super) fn invalidate(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let mut ended = 0;
     for database in Database::all() {
@@ -321,7 +323,7 @@ fn invalidate_in_database(call: &mut CommandCall<'_, '_>) -> usize {
         let is_served = call.context.rules.stale_until(call.map, key, a_moment_ago) > call.now();
         match found {
             Some(_) if !ended.insert(key) => {}
-            // It may be what was deleted.
+            // The value may be the one that was deleted.
             Some(_)
                 if !is_served
                     || call.fill_windows(key).any(|window| window.deleted.is_some() && window.end > call.now()) =>
@@ -341,7 +343,7 @@ pub(super) fn invalidate_prefix(call: &mut CommandCall<'_, '_>) -> CommandResult
     invalidate_all(call, INVALIDATIONS)
 }
 
-/// `INVALIDATETAG tag`: the same for all keys with this tag.
+/// `INVALIDATETAG tag`: as `INVALIDATE`, for all keys with this tag.
 pub(super) fn invalidate_tag(call: &mut CommandCall<'_, '_>) -> CommandResult {
     invalidate_all(call, INVALIDATED_TAGS)
 }
@@ -371,12 +373,13 @@ fn invalidate_all(call: &mut CommandCall<'_, '_>, kind: &'static [u8]) -> Comman
 }
 
 impl<'a> CommandCall<'a, '_> {
-    /// Whether it is remembered who renews keys of this map, and which ones were deleted: only in numbered databases, not in the named maps of `DM.*` commands.
+    /// Whether fill leases and deletions are tracked for this map: true for numbered databases, false for the named
+    /// maps of `DM.*` commands.
     pub(super) fn tracks_refills(&self) -> bool {
         self.database != Database::SCRIPTS && self.map == self.database.map(self.context.default_map)
     }
 
-    /// Whether somebody renews a value of this map.
+    /// Whether a fill is in progress in this map.
     #[inline]
     pub(super) fn has_refills(&self) -> bool {
         self.store.map_len(self.database.refills()) > 0 && self.tracks_refills()
@@ -395,7 +398,7 @@ impl<'a> CommandCall<'a, '_> {
         found
     }
 
-    /// A value that has ended, unless this reader is the one to renew it.
+    /// Returns the key's stale value, unless this reader gets the fill lease.
     fn lookup_stale(&mut self, key: &'a [u8]) -> Option<Bytes> {
         // A reader of a loaded key must not take its token (rule G9, fresh or loaded).
         let value = self.stale_value(key).filter(|_| self.template_of(key).is_none())?;
@@ -404,7 +407,8 @@ impl<'a> CommandCall<'a, '_> {
         is_served.then_some(value)
     }
 
-    /// Whether readers find this key, or ask the backing database. Counts what they would have found.
+    /// Returns whether the key is visible to readers. For a hidden key, counts the hit or miss that the read would have
+    /// been.
     pub(super) fn visibility(&mut self, key: &'a [u8]) -> Visibility {
         let visibility = self.context.rules.visibility(self.map, key);
         if matches!(visibility, Visibility::Shadow | Visibility::Drill) {
@@ -426,7 +430,7 @@ impl<'a> CommandCall<'a, '_> {
         let windows: SmallVec<[FillWindow; 4]> = self.fill_windows(key).collect();
         let (entry, ended) = self.store.get_including_expired(self.map, self.key(key))?;
         let ended = ended?;
-        // What was written just after a deletion may be the value that was deleted.
+        // A value written just after a deletion may be the deleted value.
         let is_doubtful = |window: &FillWindow| {
             window.deleted.is_some_and(|deleted| entry.version() > deleted) && ended <= window.end + DEADLINES_DIFFER
         };
@@ -434,7 +438,7 @@ impl<'a> CommandCall<'a, '_> {
         entry.to_bytes().filter(|_| is_served)
     }
 
-    /// Now and then, a reader that has a fresh value reads the backing database as well.
+    /// Samples readers of a fresh value to query the database too, for comparison. Returns the sampled reader's token.
     fn begin_comparison(&mut self, key: &'a [u8], lease: Option<Duration>) -> Option<u64> {
         let one_in = u64::from(self.context.rules.compare_one_in(self.map, key));
         if one_in == 0 || !mix(self.context.random).is_multiple_of(one_in) {
@@ -443,13 +447,13 @@ impl<'a> CommandCall<'a, '_> {
         if let Role::Refresh(token) = self.claim(key, OldValue::Served, lease) { token } else { None }
     }
 
-    /// Makes this reader the refiller of a key, if there is none and the backing database isn't busy. The lease defaults to
-    /// the rule's.
+    /// Grants this reader the key's fill lease, unless another reader holds it or the fill limit is reached. The lease
+    /// duration defaults to the rule's.
     fn claim(&mut self, key: &'a [u8], old_value: OldValue, lease: Option<Duration>) -> Role {
         let by = self.context.reader;
         let token = mix(self.context.random ^ u64::from(CRC.checksum(key)));
         match self.marker(key) {
-            // Its answer was lost, and it asks again.
+            // The holder is retrying because its reply was lost.
             Some(Marker::Refill(refill)) if refill.by == by => Role::Refresh(Some(refill.token)),
             Some(Marker::Refill(_)) => Role::Wait,
             _ => {
@@ -476,7 +480,7 @@ impl<'a> CommandCall<'a, '_> {
         lease_ends.min(self.now() + self.context.rules.fill_timeout(self.map, key).max(MAX_PLACE_TIME))
     }
 
-    /// Frees the place of a key's former refiller. False: the key has no marker.
+    /// Releases the permit of the key's former lease holder. Returns false if the key has no marker.
     fn free_place(&mut self, key: &'a [u8]) -> bool {
         let Some((entry, _)) = self.store.get_including_expired(self.database.refills(), key) else { return false };
         if let (Some(fills), Marker::Refill(refill)) =
@@ -487,7 +491,7 @@ impl<'a> CommandCall<'a, '_> {
         true
     }
 
-    /// Whether one of these tags was invalidated since somebody began to refill the key.
+    /// Whether one of these tags was invalidated after the key's fill began.
     fn was_overtaken(&self, key: &[u8], tags: &Tags) -> bool {
         self.store.has_tag_overtaken_fill(tags, self.refill_begun(key).unwrap_or_default())
     }
@@ -515,7 +519,8 @@ impl<'a> CommandCall<'a, '_> {
         self.outcome.changes.push(change);
     }
 
-    /// A key is deleted or invalidated, maybe because its row has changed. A client may have read the old row before, and write it now.
+    /// Opens a fill window for a deleted or invalidated key: a client may have read the old row earlier and write it
+    /// now.
     pub(super) fn begin_fill_window(&mut self, key: &'a [u8], kind: &'static [u8]) {
         if self.context.rules.fill_window(self.map, key).is_zero() {
             return;
@@ -527,7 +532,7 @@ impl<'a> CommandCall<'a, '_> {
         }
     }
 
-    /// The same for all keys of a map. The empty name stands for all databases.
+    /// Opens a fill window for all keys of a map. The empty name stands for all databases.
     pub(super) fn begin_fill_window_of_all(&mut self, map: &'a [u8]) {
         self.context.samples.invalidated_prefix(b"");
         if self.tracks_refills() && !self.context.rules.deletion_retention().is_zero() {
@@ -546,7 +551,8 @@ impl<'a> CommandCall<'a, '_> {
         });
     }
 
-    /// Times in which what is written to a key doesn't stay, because it was deleted or invalidated just before. Some may be over.
+    /// Returns the key's fill windows, in which written values are short-lived because of a recent deletion or
+    /// invalidation. Some windows may have ended.
     pub(super) fn fill_windows(&self, key: &'a [u8]) -> impl Iterator<Item = FillWindow> {
         let rules = self.context.rules;
         let now = self.now();
@@ -565,14 +571,14 @@ impl<'a> CommandCall<'a, '_> {
         all.map(move |(start, deleted)| FillWindow { end: start + lasts, deleted })
     }
 
-    /// Until when what is written with these tags doesn't stay, because one of them was invalidated just before.
+    /// Returns the end of the fill window opened by the latest invalidation of one of these tags.
     pub(super) fn fill_window_of_tags(&self, key: &[u8], tags: &Tags) -> Option<Millis> {
         let (at, _) = self.store.last_invalidation_of(tags)?;
         let lasts = self.context.rules.fill_window(self.map, key);
         (!lasts.is_zero()).then_some(at + lasts)
     }
 
-    /// A key changes: who refills it comes too late.
+    /// Revokes the fill lease of a key that is changing.
     pub(super) fn end_refill(&mut self, key: &'a [u8]) {
         if !self.is_up_to_date {
             self.context.samples.invalidated(key);

@@ -46,10 +46,10 @@ pub struct Transaction {
     pub at_limit: AtLimit,
 }
 
-/// What happens to a transaction that reads, writes or computes too much.
+/// How a transaction is handled when it exceeds the limits on reads, writes or work.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AtLimit {
-    /// All of it is undone and declined.
+    /// The whole transaction is rolled back and declined.
     #[default]
     Undo,
     /// The steps so far stay, and each further step is declined.
@@ -235,7 +235,7 @@ impl Transaction {
         if self.steps.iter().any(|step| step.access() == Access::Write) { Access::Write } else { Access::Read }
     }
 
-    /// All names, keys and values in it.
+    /// Returns all command names, keys and values.
     pub fn words(&self) -> Vec<&[u8]> {
         let mut words: Vec<&[u8]> = self.watched.iter().map(|watched| &watched.key[..]).collect();
         for step in &self.steps {
@@ -277,7 +277,7 @@ impl Request {
         }
     }
 
-    /// All names, keys and values in it.
+    /// Returns all command names, keys and values.
     pub fn words(&self) -> Vec<&[u8]> {
         match self {
             Self::Command(args) => args.iter().map(Bytes::as_ref).collect(),

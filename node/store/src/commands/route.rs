@@ -36,7 +36,8 @@ pub enum Route<'a> {
     Connection,
     /// In one partition, unchanged.
     Partition(Partition),
-    /// In several partitions, each with its own arguments. One with many keys or long values is there several times.
+    /// In several partitions, each with its own arguments. A partition with many keys or long values appears several
+    /// times.
     Split(Vec<(Partition, Vec<&'a [u8]>)>, ReplyMerge),
     /// As several commands about one key each.
     CrossSlot(CrossSlot),
@@ -44,7 +45,7 @@ pub enum Route<'a> {
     AllPartitions(ReplyMerge),
     /// In one partition after the other.
     Scan(ClusterScan),
-    /// A script, which says only while it runs what it needs.
+    /// A script, whose keys are known only at run time.
     Script,
 }
 

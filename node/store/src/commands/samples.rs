@@ -1,5 +1,4 @@
-//! How often the cache has what the database has: some readers of a fresh value read the database as well (rule R5,
-//! samples).
+//! Measures staleness: a sample of the readers of fresh values also query the database and compare (rule R5, samples).
 
 use std::{
     collections::BTreeMap,
@@ -11,9 +10,10 @@ use parking_lot::Mutex;
 
 use crate::{clock::Millis, entries::Tags};
 
-/// A key whose row has just changed differs until its invalidation arrives. Only what lasts longer counts.
+/// Grace period in milliseconds. A key whose row has just changed differs until its invalidation arrives, so only
+/// longer mismatches count.
 const LATE: u64 = 2000;
-/// Differences that wait for that. Beyond it, and for longer keys, they count at once.
+/// Maximum mismatches in their grace period. Further mismatches, and those of longer keys, count at once.
 const MAX_WAITING: usize = 1000;
 const MAX_KEY: usize = 1024;
 
@@ -22,7 +22,7 @@ const MAX_KEY: usize = 1024;
 pub struct Samples {
     compared: AtomicU64,
     differed: AtomicU64,
-    /// When each was found to differ, and the tags of its value.
+    /// For each mismatched key, the time of the mismatch and the value's tags.
     waiting: Mutex<BTreeMap<Bytes, (Millis, Tags)>>,
     /// Most writes need no lock.
     is_waiting: AtomicBool,
@@ -35,7 +35,7 @@ impl Samples {
         self.differed.fetch_add(u64::from(!is_equal), Ordering::Relaxed);
     }
 
-    /// A reader has brought what the database has for a key.
+    /// Records the result of comparing a cached value with the database.
     pub(super) fn compare(&self, key: &[u8], tags: Tags, is_equal: bool, now: Millis) {
         self.compared.fetch_add(1, Ordering::Relaxed);
         if is_equal {
@@ -50,21 +50,21 @@ impl Samples {
         }
     }
 
-    /// A key was changed, deleted or invalidated.
+    /// Drops the pending mismatch of a key that was changed, deleted or invalidated.
     pub(super) fn invalidated(&self, key: &[u8]) {
         if self.is_waiting.load(Ordering::Relaxed) {
             self.waiting.lock().remove(key);
         }
     }
 
-    /// All keys that begin so were deleted or invalidated.
+    /// Drops the pending mismatches of all keys with a deleted or invalidated prefix.
     pub(super) fn invalidated_prefix(&self, prefix: &[u8]) {
         if self.is_waiting.load(Ordering::Relaxed) {
             self.waiting.lock().retain(|key, _| !key.starts_with(prefix));
         }
     }
 
-    /// All keys with a tag were invalidated.
+    /// Drops the pending mismatches of all keys with an invalidated tag.
     pub(super) fn invalidated_tag(&self, tag: &[u8]) {
         if self.is_waiting.load(Ordering::Relaxed) {
             self.waiting.lock().retain(|_, (_, tags)| tags.iter().all(|other| other != tag));

@@ -234,7 +234,7 @@ impl ClusterScan {
                 return done;
             }
             if self.partition == partition {
-                // It has more, and too few of its keys match. Those behind it are asked again later.
+                // The partition has more entries, and too few keys match. Later partitions are queried again.
                 self.step = (STEP_GROWTH * self.step).min(MAX_GROWN_STEP).max(self.step);
                 self.width = 1;
                 return None;
@@ -301,7 +301,7 @@ impl ClusterScan {
     }
 }
 
-/// What one partition replied.
+/// One partition's reply.
 struct Page {
     /// The position to continue at. None: the partition's end.
     next: Option<u64>,

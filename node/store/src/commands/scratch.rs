@@ -19,7 +19,7 @@ use crate::{
     version::Version,
 };
 
-/// What commands see of their node: see [`Context`].
+/// The node's settings that commands can read: see [`Context`].
 pub struct Scratch {
     pub clock: Clock,
     pub random: u64,
@@ -54,7 +54,7 @@ impl Scratch {
         replies.map_or(Reply::Declined(Declined::NeedsOtherPartitions), Reply::Array)
     }
 
-    /// The same for one command.
+    /// Answers one command as an empty partition would, and stores nothing.
     pub fn answer_command(&mut self, args: &[impl AsRef<[u8]>]) -> Reply {
         let reply = self.run(&borrow_args(args)).unwrap_or_else(|error| error);
         self.store = Store::new(0);

@@ -21,7 +21,7 @@ pub(super) enum OptionsOf {
     Fill,
 }
 
-/// What the key must have for `SET` to do anything.
+/// The precondition of a conditional `SET`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Condition<'a> {
     /// NX
@@ -88,7 +88,7 @@ impl TimeForm {
     }
 }
 
-/// What happens to the key's deadline.
+/// The option that determines the key's TTL.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) enum Expiry<'a> {
     /// No option: `SET` removes the deadline, `GETEX` keeps it.

@@ -213,7 +213,7 @@ impl<'a> Bound<'a> {
     fn of_score(arg: &[u8]) -> Result<Self, Reply> {
         let error = || Reply::error("ERR min or max is not a float");
         let (text, exclusive) = arg.strip_prefix(b"(").map_or((arg, false), |text| (text, true));
-        // As in Redis, nothing is 0 here.
+        // As in Redis, an empty string parses as 0.
         let score = if text.is_empty() { 0.0 } else { parse_double(text).map_err(|_| error())? };
         Ok(Self::Score { score, exclusive })
     }
@@ -229,7 +229,7 @@ impl<'a> Bound<'a> {
         }
     }
 
-    /// How many members are before a range that starts here or, as its end, in it or before it.
+    /// Returns the bound's index: the number of members before a start bound, or up to and including an end bound.
     fn place(self, members: CollectionView<'_>, side: Side) -> usize {
         let is_end = side == Side::Max;
         match self {
@@ -283,11 +283,11 @@ impl<'a> Selection<'a> {
     }
 }
 
-/// What a `ZRANGE` asks for.
+/// The parsed arguments of `ZRANGE`.
 struct RangeQuery<'a> {
     selection: Selection<'a>,
     order: Order,
-    /// How many of the range are left out, and how many follow at most.
+    /// The offset and count of `LIMIT`.
     limit: Option<(usize, usize)>,
     with_scores: bool,
 }

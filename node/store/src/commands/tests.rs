@@ -1,4 +1,4 @@
-//! Commands against what Redis answered, whatever the number of partitions, and the forms of Olric.
+//! Compares commands with recorded Redis replies, for any number of partitions, and tests Olric's commands.
 
 use std::time::Duration;
 
@@ -118,7 +118,7 @@ impl World {
         }
     }
 
-    /// What this reader finds.
+    /// Runs a read as this reader and returns the result.
     fn read(&mut self, reader: u64, line: &str) -> String {
         self.reader = reader;
         self.line(line)

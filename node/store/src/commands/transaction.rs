@@ -15,7 +15,7 @@ use crate::partition::Partition;
 /// a frame between nodes.
 pub const MAX_PROCESSED_BYTES: usize = 7 << 20;
 
-/// The same for a transaction that only reads. Longer replies go to the client in pieces.
+/// As [`MAX_PROCESSED_BYTES`], for a read-only transaction. Longer replies are streamed to the client.
 pub const MAX_READ_BYTES: usize = 256 << 10;
 
 /// Most arguments of an atomic transaction: other clients wait for the partition meanwhile (rule M3, short work).
@@ -27,7 +27,7 @@ pub struct CommandQueue {
     /// For each command the number of its arguments, and before each of those its length.
     text: BytesMut,
     commands: usize,
-    /// Of all commands together, with their names.
+    /// Total arguments of all commands, including their names.
     args: usize,
 }
 

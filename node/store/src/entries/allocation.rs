@@ -1,4 +1,4 @@
-//! What an allocation costs.
+//! Computes the real size of allocations.
 
 /// The bytes that mimalloc uses for an allocation. Its sizes are multiples of 16 up to 64 bytes, then four for each
 /// doubling, and multiples of 64 KiB from 16 MiB on.

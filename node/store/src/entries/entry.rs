@@ -245,7 +245,7 @@ pub(super) enum EntryValue<'a> {
 }
 
 impl EntryValue<'_> {
-    /// What the header says of its length.
+    /// Returns the length to store in the header.
     fn length(&self) -> usize {
         match self {
             Self::String(value) => value.len(),
@@ -254,7 +254,7 @@ impl EntryValue<'_> {
         }
     }
 
-    /// What is stored in the entry's block.
+    /// Returns the bytes to store in the entry's block.
     fn embedded(&self) -> &[u8] {
         match self {
             Self::String(value) if value.len() < MIN_SHARED_VALUE => value,
@@ -264,7 +264,7 @@ impl EntryValue<'_> {
     }
 }
 
-/// What an entry contributes to the totals of its store.
+/// An entry's contribution to its store's totals.
 #[derive(Debug, PartialEq)]
 pub(super) struct EntryStats {
     /// Accounted bytes.

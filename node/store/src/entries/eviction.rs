@@ -53,8 +53,8 @@ const BUCKETS_PER_VICTIM: usize = 8;
 /// The highest [`Evictions::regret`], and how many evictions or returns it remembers.
 const REGRET: u32 = 1 << 16;
 const REGRET_MEMORY: u32 = 64;
-/// A partition loses at least this part of what it would lose without regret, so that it is noticed when its entries don't return any
-/// more: 1/16.
+/// A partition's eviction weight is at least 1/16 of its weight without regret, so that it keeps evicting and notices
+/// when evicted keys stop returning.
 const LEAST_WEIGHT: u32 = 16;
 /// Bytes that ghosts take for each bucket, with the spare capacity for more buckets.
 #[cfg(test)]
@@ -192,8 +192,8 @@ impl Evictions {
         self.ghosts.capacity() * size_of::<Ghosts>()
     }
 
-    /// What a partition of `bytes` should lose, compared with others. Of partitions of one size, those lose less whose entries
-    /// return more often.
+    /// Returns the relative share of evictions for a partition of `bytes`. Among partitions of equal size, those whose
+    /// evicted keys return more often evict less.
     pub(super) fn weight(&self, bytes: u64) -> u64 {
         // If all return, half of all evictions and returns are returns.
         let kept = REGRET.saturating_sub(2 * self.regret).max(REGRET / LEAST_WEIGHT);

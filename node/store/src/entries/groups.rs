@@ -10,21 +10,21 @@ use super::{
     uses::Protection,
 };
 
-/// How the keys of some maps that begin with a prefix are evicted.
+/// The eviction rule for the keys with a prefix, in some maps.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupRule {
     pub maps: Vec<Bytes>,
     pub prefix: Bytes,
-    /// Their memory has a limit, so it is counted.
+    /// The group has a memory limit, so its bytes are counted.
     pub is_limited: bool,
-    /// Others go first.
+    /// The group's entries are protected: all others are evicted first.
     pub evict_last: bool,
 }
 
-/// The rules, of which one at most holds for a key.
+/// The eviction rules. At most one applies to a key.
 #[derive(Debug, Default)]
 pub struct Groups {
-    /// Those with longer prefixes first.
+    /// Sorted by prefix length, longest first.
     all: Vec<Group>,
     /// The policy is `volatile-lru`.
     is_volatile: bool,
@@ -41,7 +41,7 @@ struct Group {
     has_matched: AtomicBool,
 }
 
-/// What the rules say about an entry.
+/// An entry's eviction class under the rules.
 #[derive(Clone, Copy)]
 pub(super) struct Class {
     /// The number of the group that its bytes count for.
@@ -73,7 +73,7 @@ impl Groups {
         self.all.iter().map(|group| &group.rule)
     }
 
-    /// The prefixes of those whose bytes are counted, in the order of their numbers.
+    /// Returns the prefixes of the groups with a memory limit, ordered by group number.
     pub fn prefixes(&self) -> impl Iterator<Item = &Bytes> {
         self.rules().filter(|rule| rule.is_limited).map(|rule| &rule.prefix)
     }
@@ -110,7 +110,7 @@ impl Groups {
             // Nodes run a loaded script from their own memory, so its entry looks unused.
             !has_ttl
         } else if is_hidden(map) {
-            // Hidden maps say how to treat entries, so they stay as long as those.
+            // Hidden maps hold metadata about entries, so they must stay as long as the entries.
             self.protects || is_invalidation(map)
         } else {
             self.is_volatile && !has_ttl || group.is_some_and(|group| group.rule.evict_last)

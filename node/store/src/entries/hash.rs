@@ -32,7 +32,7 @@ impl HashOrder {
     }
 }
 
-/// What `SplitMix64` adds to its state for each number: 2^64 divided by the golden ratio.
+/// The increment of `SplitMix64`: 2^64 divided by the golden ratio.
 pub(super) const GOLDEN_GAMMA: u64 = 0x9E37_79B9_7F4A_7C15;
 
 /// Mixes a number so that each bit of the result depends on each bit of `seed`: the finaliser of `SplitMix64`. Not a

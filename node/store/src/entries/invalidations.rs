@@ -1,12 +1,12 @@
-//! Prefixes and tags whose keys were invalidated all at once (rule R3, groups of keys).
+//! Bulk invalidation by prefix or tag (rule R3, groups of keys).
 //!
-//! However many keys a prefix has, its invalidation is one entry of the hidden map [`INVALIDATIONS`](super::INVALIDATIONS). Entries that were
-//! written before it have ended, although nothing has touched them. When none of their values may be served any more, a sweep
-//! removes them. The invalidation goes when late refills need not be recognized any more either. The same holds for tags, in the map
-//! [`INVALIDATED_TAGS`].
+//! Invalidating a prefix writes one entry to the hidden map [`INVALIDATIONS`](super::INVALIDATIONS), however many keys
+//! match. Entries with older versions count as expired without being touched. Once none of them may be served stale, a
+//! sweep removes them. The invalidation itself is removed when it is no longer needed to refuse late fills. Tags work
+//! the same way, in the map [`INVALIDATED_TAGS`].
 //!
-//! What is invalidated again and again keeps the times at which older entries have ended. Invalidations that follow soon count as one,
-//! at the time of the first, so entries may end a little early, but never late.
+//! A repeated invalidation keeps the times at which older entries expired. Invalidations in quick succession are merged
+//! at the time of the first, so entries may expire a little early, but never late.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -21,17 +21,17 @@ use super::{
 };
 use crate::{clock::Millis, version::Version};
 
-/// Accounted bytes of each beside its prefix.
+/// Accounted bytes of an invalidation besides its prefix.
 const OVERHEAD: usize = 64;
 
-/// Times that are kept for each, and the part of its duration within which two count as one.
+/// Maximum expiry times kept per invalidation. Two times within this fraction of its retention are merged.
 const MAX_ENDS: usize = 8;
 
 pub(super) struct Invalidation {
-    /// When entries below a version have ended, from the oldest to the newest. Entries above the last one are valid.
+    /// The expiry times of entries below each version, oldest first. Entries above the last version are valid.
     ends: SmallVec<[(Version, Millis); 1]>,
     last: Millis,
-    /// How long after those times it matters.
+    /// How long the invalidation is retained after those times.
     lasts: Duration,
 }
 
@@ -44,7 +44,7 @@ impl Invalidation {
         self.ends.last().map_or_else(Version::default, |(version, _)| *version)
     }
 
-    /// When the oldest entries have ended that may still be here.
+    /// Returns the expiry time of the oldest invalidated entries that may still be stored.
     fn first(&self) -> Millis {
         self.ends.first().map_or(self.last, |(_, at)| *at)
     }
@@ -55,7 +55,7 @@ impl Invalidation {
         self.ends.iter().find(|(below, _)| is_older(*below)).map(|(_, at)| *at)
     }
 
-    /// The same is invalidated again.
+    /// Records another invalidation of the same prefix or tag.
     fn repeat(&mut self, version: Version, at: Millis, lasts: Duration) {
         self.last = at;
         self.lasts = lasts;
@@ -70,7 +70,7 @@ impl Invalidation {
     }
 }
 
-/// Where a sweep is, and when it began. It removes what was over then.
+/// A sweep's position and start time. The sweep removes the entries that could no longer be served at that time.
 #[derive(Clone, Copy)]
 pub(super) struct Sweep {
     pub(super) position: u64,
@@ -111,10 +111,10 @@ impl Invalidated {
     }
 }
 
-/// Those of a store's prefixes, or of its tags, read from their entries.
+/// A store's prefix invalidations or tag invalidations, indexed from their entries.
 #[derive(Default)]
 pub(super) struct Invalidations {
-    /// The default map. They are about its keys, and those of the other databases.
+    /// The default map. Invalidations apply to its keys and to those of the other databases.
     map: Bytes,
     by_name: BTreeMap<Bytes, Invalidation>,
     /// How many prefixes have each length.
@@ -152,13 +152,14 @@ impl Invalidations {
         self.by_name.is_empty()
     }
 
-    /// Whoever is refused can take a shorter prefix, for which there is twice the room, or the empty one, which is always accepted.
+    /// Whether another invalidation fits. A refused client can use a shorter prefix, which gets twice the space, or the
+    /// empty prefix, which is always accepted.
     pub(super) fn has_room(&self, prefix: &[u8], most: usize) -> bool {
         let is_shorter_than_most = (OVERHEAD + prefix.len()) * self.by_name.len() < self.bytes;
         prefix.is_empty() || self.bytes < if is_shorter_than_most { 2 * most } else { most }
     }
 
-    /// An entry was written.
+    /// Indexes an invalidation entry that was written.
     pub(super) fn add(&mut self, prefix: &[u8], value: &[u8], expires: Millis, version: Version) {
         let (numbers, _) = value.as_chunks::<8>();
         let ([lasts, since_first, ..], Some(map)) = (numbers, value.get(16..)) else { return };
@@ -180,7 +181,7 @@ impl Invalidations {
         }
     }
 
-    /// An entry was removed.
+    /// Drops an invalidation whose entry was removed.
     pub(super) fn remove(&mut self, prefix: &[u8]) {
         if self.by_name.remove(prefix).is_none() {
             return;
@@ -194,12 +195,13 @@ impl Invalidations {
         }
     }
 
-    /// When the oldest entries ended that may still be here, if a prefix was invalidated before.
+    /// Returns the expiry time of the oldest entries that may still be stored, if the prefix was invalidated before.
     pub(super) fn began(&self, prefix: &[u8]) -> Option<Millis> {
         self.by_name.get(prefix).map(Invalidation::first)
     }
 
-    /// Some of them may be missing here, and entries may have returned behind the sweep.
+    /// Resets the history after a rebuild: invalidations may have been missed, and entries may have reappeared behind
+    /// the sweep.
     pub(super) fn forget_details(&mut self) {
         self.sweep = None;
         for known in self.by_name.values_mut() {
@@ -217,12 +219,12 @@ impl Invalidations {
         self.by_name.get(tag).map(|known| (known.last, known.version()))
     }
 
-    /// Those of tags.
+    /// Returns the invalidations of these tags.
     pub(super) fn of_tags<'t>(&self, tags: impl Iterator<Item = &'t [u8]>) -> impl Iterator<Item = &Invalidation> {
         tags.filter_map(|tag| self.by_name.get(tag))
     }
 
-    /// Those of a key's prefixes.
+    /// Returns the invalidations of a key's prefixes.
     pub(super) fn of(&self, map: &[u8], key: &[u8]) -> impl Iterator<Item = &Invalidation> {
         let is_about = !self.is_empty() && (self.map == map || is_refills(map) || is_numbered(map));
         let lengths = if is_about { self.lengths.range(..=key.len()) } else { self.lengths.range(0..0) };
@@ -237,8 +239,8 @@ impl Invalidations {
         })
     }
 
-    /// A sweep continues at a position, or has come to its end. Then the prefixes are returned whose invalidation is not needed any
-    /// more.
+    /// Records a sweep's progress. At the end of the sweep, returns the prefixes whose invalidations are no longer
+    /// needed.
     pub(super) fn swept_to(&mut self, sweep: Sweep, next: Option<u64>) -> Vec<Bytes> {
         self.sweep = next.map(|position| Sweep { position, ..sweep });
         if self.sweep.is_some() {
@@ -263,7 +265,7 @@ impl Invalidations {
 }
 
 impl Sweep {
-    /// Whether it removes an entry that these are about.
+    /// Whether the sweep removes an entry to which these invalidations apply.
     pub(super) fn removes<'i>(
         self,
         mut invalidations: impl Iterator<Item = &'i Invalidation>,

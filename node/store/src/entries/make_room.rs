@@ -41,8 +41,7 @@ impl Store {
         self.protected_bytes
     }
 
-    /// How much of what all partitions lose should come from this one, compared with others. 0 only if it has no
-    /// such victims.
+    /// Returns this partition's relative share of the node's evictions. 0 only if the partition has no such victims.
     pub fn eviction_weight(&self, victims: Victims) -> u64 {
         self.evictions.weight(self.evictable_bytes(victims))
     }
@@ -91,10 +90,10 @@ impl Store {
         evicted
     }
 
-    /// Evicts entries of each group until as many of its bytes are free as `wanted` says, or until `searched` entries were looked at.
-    /// Lowers both. Returns the number of entries, and passes map and key of each to `removed`.
+    /// Evicts entries until each group has freed its bytes in `wanted`, or until `searched` entries were examined, and
+    /// decrements both. Returns the number of evicted entries, and passes each map and key to `removed`.
     ///
-    /// The search passes through the buckets from a random one on. What was used since the last time gets a second chance.
+    /// The search starts at a random bucket. Entries used since the last search get a second chance.
     pub fn evict_groups(
         &mut self,
         wanted: &mut [u64],

@@ -1,8 +1,8 @@
-//! The maps that have a meaning: Redis' numbered databases, and hidden maps, whose entries say how to treat others.
+//! Reserved map names: Redis' numbered databases, and the hidden maps that hold metadata about entries.
 
 /// A hidden map: keys that were deleted a moment ago, in whichever database (rule R2, writes after deletions).
 pub const DELETIONS: &[u8] = b"\0deletions";
-/// What it has for a key: whether that was deleted or invalidated.
+/// The value in [`DELETIONS`] says whether the key was deleted or invalidated.
 pub const DELETED: &[u8] = b"";
 pub const INVALIDATED: &[u8] = b"i";
 /// A hidden map: databases that were emptied a moment ago, by their maps' names. The empty name stands for all.
@@ -13,7 +13,7 @@ pub const INVALIDATIONS: &[u8] = b"\0invalidations";
 pub const INVALIDATED_TAGS: &[u8] = b"\0invalidated-tags";
 /// A hidden map: the texts of scripts.
 pub const SCRIPTS: &[u8] = b"\0scripts";
-/// Hidden maps, one for each database: who renews the value of each key (rule R1, refills).
+/// Hidden maps, one per database: the fill leases by key (rule R1, refills).
 const REFILLS: [&str; COUNT] = [
     "\0refills",
     "\0refills1",
@@ -42,23 +42,24 @@ const COUNT: usize = Database::COUNT as usize;
 pub struct Database(u8);
 
 impl Database {
-    /// A hidden one: the texts of scripts, by the names that `EVALSHA` uses. As entries, they are on every node and outlive restarts.
+    /// The hidden database of script sources, keyed by the SHA that `EVALSHA` uses. As entries, scripts are replicated
+    /// and survive restarts.
     pub const SCRIPTS: Self = Self(u8::MAX);
 
     /// As many as Redis has by default.
     pub const COUNT: u8 = 16;
 
-    /// One that clients can select.
+    /// Returns the database with this number, if clients can select it.
     pub fn new(number: u8) -> Option<Self> {
         (number < Self::COUNT).then_some(Self(number))
     }
 
-    /// All that clients can select.
+    /// Returns all databases that clients can select.
     pub fn all() -> impl Iterator<Item = Self> {
         (0..Self::COUNT).map(Self)
     }
 
-    /// Also the hidden one.
+    /// As [`Database::new`], but also accepts the hidden database.
     pub fn of_member(number: u8) -> Option<Self> {
         if number == Self::SCRIPTS.0 { Some(Self::SCRIPTS) } else { Self::new(number) }
     }
@@ -90,7 +91,7 @@ impl Database {
         Self::all().skip(1).any(|database| database.map(b"") == map)
     }
 
-    /// The hidden map that says who renews its values.
+    /// Returns the hidden map with this database's fill leases.
     #[inline]
     pub fn refills(self) -> &'static [u8] {
         REFILLS[usize::from(self.0) % COUNT].as_bytes()

@@ -37,7 +37,7 @@ pub(super) struct Maps {
     #[allow(clippy::struct_field_names)] // they are the maps
     maps: Vec<Option<Map>>,
     free: Vec<MapId>,
-    /// How many are hidden. Each write asks for some of those, and mostly there are none.
+    /// The number of hidden maps. Every write looks some up, and usually none exist.
     hidden: usize,
     bytes: u64,
 }

@@ -194,7 +194,8 @@ enum Written {
 }
 
 impl Written {
-    /// What counts for the window of new entries. One changed field of a huge hash must not flush the window.
+    /// Returns the bytes that count towards the window of new entries. One changed field of a huge hash must not flush
+    /// the window.
     fn bytes(self, before: u64, after: u64) -> u64 {
         match self {
             Self::Whole => after,
@@ -203,11 +204,11 @@ impl Written {
     }
 }
 
-/// What became of a change.
+/// The result of applying a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Applied {
     Whole,
-    /// It is for a collection that this copy has in another version, or not at all. Nothing has changed (rule W10, changes of
+    /// The change was ignored: this copy lacks the collection or has another version of it (rule W10, changes of
     /// elements).
     NotForThisCopy,
 }
@@ -341,8 +342,8 @@ impl Store {
         Some(entry)
     }
 
-    /// As [`Store::get`], also if the entry has ended and is still here. With the time when it did, if it has a deadline or was
-    /// invalidated.
+    /// As [`Store::get`], but also returns an expired entry that is still stored, with its deadline or invalidation
+    /// time, if any.
     pub fn get_including_expired<'k>(
         &mut self,
         map: &[u8],
@@ -468,7 +469,7 @@ impl Store {
         Some(SavedEntry { value: entry.clone_value(), tags, expires: entry.expires(), version: entry.version() })
     }
 
-    /// Gives a key what [`Store::save`] has returned.
+    /// Restores a key to the state that [`Store::save`] returned.
     pub fn restore(&mut self, map: &[u8], key: &[u8], saved: Option<SavedEntry>) {
         let Some(SavedEntry { value, tags, expires, version }) = saved else {
             return self.remove(map, key.into(), Cause::Deleted);
@@ -513,7 +514,7 @@ impl Store {
         self.stored(map, key).map(EntryBox::version)
     }
 
-    /// The change that gives a key what it has now, even if that is nothing.
+    /// Returns the change that recreates a key's current state, including its absence.
     pub fn recreating(&self, map: &Bytes, key: &Bytes) -> Op {
         let removal = || Op::Remove { map: map.clone(), key: key.clone(), cause: Cause::Deleted };
         self.stored(map, key).map_or_else(removal, |entry| self.record_of(entry).op)
@@ -587,7 +588,7 @@ impl Store {
         'search: for (tick, hash) in self.deadlines.due(self.next_expired, now) {
             let expired = |entry: &&EntryBox| {
                 let is_due = !entry.is_live(now) && deadlines::tick(entry.expires()) == tick;
-                // What an invalidation is about goes first.
+                // Invalidated entries must be removed before their invalidation.
                 is_due && !is_invalidation(self.maps.name(entry.map()))
             };
             for entry in self.with_hash(hash).filter(expired) {
@@ -742,7 +743,7 @@ impl Store {
         self.maps.named_sizes()
     }
 
-    /// Whether it is remembered that keys were deleted or invalidated.
+    /// Whether any recent deletions or invalidations of keys are recorded.
     #[inline]
     pub fn has_deletions(&self) -> bool {
         let has_invalidations = !self.invalidated.is_empty();
@@ -836,7 +837,7 @@ impl Store {
         }
     }
 
-    /// The entry at this position doesn't have its collection any more.
+    /// Cleans up after the entry at this position has lost its collection.
     fn collection_removed(&mut self, hash: u64, large: Option<Collection>) {
         self.field_deadlines.remove(hash);
         if let Some(large) = large.filter(|large| large.bytes() > MAX_FREED_AT_ONCE) {

@@ -1,8 +1,8 @@
-//! A large collection goes to another node or into a snapshot piece by piece (rule W10, changes of elements).
+//! Transfers a large collection to another node or into a snapshot in pieces (rule W10, changes of elements).
 //!
-//! The collection may change between two pieces. The receiver makes those changes in what it has so far, and each piece names the
-//! version at which it was read. So all elements before the next piece are always those of the sender. Until the last piece they stay
-//! outside of the store, where no command, digest or snapshot sees them.
+//! The collection may change between pieces. The receiver applies those changes to its partial copy, and each piece
+//! names the version at which it was read. So the elements before the next piece always equal the sender's. The partial
+//! copy stays outside the store, invisible to commands, digests and snapshots, until the last piece arrives.
 
 use std::sync::Arc;
 
@@ -87,7 +87,7 @@ impl Store {
         Some(LargeEntry { map: map.clone(), key: key.clone(), version: first.version, expires: *expires, collection })
     }
 
-    /// All of its pieces have arrived.
+    /// Inserts a collection whose pieces have all arrived.
     pub fn insert_large_entry(&mut self, entry: LargeEntry) {
         let LargeEntry { map, key, version, expires, collection } = entry;
         let value = EntryValue::Collection(Edited::Large(Arc::new(collection)));

@@ -34,7 +34,7 @@ pub(super) enum Access {
     Delete,
 }
 
-/// What a miniature knows of a value.
+/// The metadata that a miniature keeps about a value.
 #[derive(Clone, Copy)]
 pub(super) struct Contents {
     pub(super) bytes: u32,

@@ -1,4 +1,4 @@
-//! Tags of a key: what its value depends on, such as `user:7`.
+//! A key's tags: labels for invalidation, such as `user:7`.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ pub const MAX_TAGS: usize = 64;
 pub const MAX_TAG_BYTES: usize = 512;
 const LENGTH: usize = size_of::<u16>();
 
-/// The tags of one key, in one piece as entries have them: each after its length, and at the end the length of all.
+/// The tags of one key in their stored form: each tag prefixed by its length, followed by the total length.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tags(Option<Arc<[u8]>>);
 
@@ -28,7 +28,7 @@ impl Tags {
         Self(Some(bytes.into()))
     }
 
-    /// From what [`Tags::as_bytes`] returned. None of them, if it is something else.
+    /// Parses the output of [`Tags::as_bytes`]. Malformed input gives no tags.
     pub fn from_bytes(bytes: &[u8]) -> Self {
         Self((!bytes.is_empty() && length_at_end(bytes) == bytes.len()).then(|| bytes.into()))
     }
@@ -55,7 +55,7 @@ pub(super) fn iter(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     (!bytes.is_empty()).then_some(EVERY_TAG).into_iter().chain(tags)
 }
 
-/// How many bytes are tags, if these end with some.
+/// Returns the length of the tags at the end of `bytes`, which must end with tags.
 pub(super) fn length_at_end(bytes: &[u8]) -> usize {
     bytes.last_chunk().map_or(0, |length| usize::from(u16::from_be_bytes(*length)) + LENGTH)
 }

@@ -63,7 +63,7 @@ pub enum Protocol {
     Resp3,
 }
 
-/// What decides how a type is written.
+/// Determines how reply types are encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Dialect {
     Resp2,
@@ -157,7 +157,7 @@ impl Aggregate {
     }
 }
 
-/// Before each of [`Reply::Pairs`].
+/// Writes the header of one pair of [`Reply::Pairs`].
 pub(super) fn begin_pair(dialect: Dialect, out: &mut (impl Sink + ?Sized)) {
     if dialect == Dialect::Resp3 {
         out.put(b"*2\r\n");

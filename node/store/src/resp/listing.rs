@@ -7,7 +7,7 @@ use crate::entries::collection::Excerpt;
 const STRING_OVERHEAD: usize = 8;
 const SCORE_BYTES: usize = 32;
 
-/// What a [`Listing`] shows of each element, and in which type of reply.
+/// Selects the parts of each element that a [`Listing`] includes, and the reply type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shape {
     /// An array of fields or members.

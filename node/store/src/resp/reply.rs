@@ -163,7 +163,7 @@ impl Reply {
 }
 
 impl Listing {
-    /// The same as an ordinary reply, for those who look into it.
+    /// Converts the listing to an ordinary reply, for callers that inspect it.
     pub fn to_reply(&self) -> Reply {
         let bulk = |bytes: &[u8]| Reply::Bulk(Bytes::copy_from_slice(bytes));
         let mut items = Vec::new();

@@ -75,7 +75,7 @@ pub enum ProtocolError {
     Unbalanced,
 }
 
-/// What the parser found at the start of the buffer.
+/// The request at the start of the buffer.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Request {
     /// A request as an array of bulk strings. The caller has received its arguments.

@@ -17,7 +17,7 @@ pub(super) struct Sorted<'a> {
 }
 
 impl<'a> Sorted<'a> {
-    /// What is left after these changes. Those with the same key and name are about the same element.
+    /// Returns the elements that remain after these edits. Edits with the same key and name refer to the same element.
     pub(super) fn new(packed: &'a [u8], key_of: impl Fn(&Element<'_>) -> u64) -> Self {
         let mut index = Vec::new();
         let mut edits = Elements::new(packed);
@@ -32,7 +32,7 @@ impl<'a> Sorted<'a> {
         sorted
     }
 
-    /// Those that have a rank, in that order.
+    /// Keeps the elements that have a rank, sorted by rank.
     pub(super) fn by_rank(mut self) -> Self {
         self.index.retain_mut(|(key, start)| {
             let rank = element_at(self.packed, *start).and_then(|element| element.rank);
@@ -80,7 +80,7 @@ impl<'a> Sorted<'a> {
     }
 }
 
-/// None: a removal is there.
+/// Returns `None` for a removal.
 fn element_at(packed: &[u8], start: usize) -> Option<Element<'_>> {
     if let Edit::Put(element) = Elements::new(&packed[start..]).next_edit()? { Some(element) } else { None }
 }

@@ -22,7 +22,7 @@ const SIGN: u64 = 1 << 63;
 pub struct Element<'a> {
     /// The field of a hash or the member of a set. Items of a list have none.
     pub name: &'a [u8],
-    /// By what a collection orders its elements: the score of a member, the place of an item, or the deadline of a field.
+    /// The sort key: a member's score, an item's position, or a field's deadline.
     pub rank: Option<u64>,
     /// The value of a field or an item.
     pub data: &'a [u8],
@@ -36,7 +36,7 @@ impl Element<'_> {
         if bits & SIGN == 0 { bits | SIGN } else { !bits }
     }
 
-    /// Of a member of a sorted set.
+    /// Returns the score of a sorted set's member.
     pub fn score(&self) -> f64 {
         let rank = self.rank.unwrap_or(SIGN);
         f64::from_bits(if rank & SIGN == 0 { !rank } else { rank & !SIGN })
@@ -99,7 +99,7 @@ pub fn pack<'a>(edits: impl IntoIterator<Item = Edit<'a>>) -> Vec<u8> {
     packed
 }
 
-/// Reads packed elements. What is malformed ends them.
+/// Iterates over packed elements. Stops at malformed input.
 #[derive(Clone, Debug)]
 pub struct Elements<'a> {
     bytes: &'a [u8],

@@ -49,7 +49,7 @@ const MIN_REBUILT: usize = 100;
 /// Accounted bytes of a [`Collection`] without its pages.
 const FIXED_BYTES: usize = 192;
 
-/// What a collection is. The numbers are stored and sent.
+/// The type of a collection. The discriminants are part of the snapshot and wire formats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Kind {
@@ -141,7 +141,7 @@ impl Collection {
 
     /// Makes packed changes.
     pub(super) fn apply(&mut self, edits: &[u8]) {
-        // Not if few long values would be copied for that.
+        // Don't rebuild if that would copy a few long values.
         if edits.len() > MAX_PACKED.max(self.bytes() / 64)
             && Elements::new(edits).count_edits() > (self.len() / REBUILT_FROM).max(MIN_REBUILT)
         {
@@ -211,7 +211,7 @@ impl Collection {
         discarded.add(self.by_rank.pages);
     }
 
-    /// Those that have all elements.
+    /// Returns the page tree that contains every element.
     fn pages(&self) -> &PageTree {
         if self.kind == Kind::List { &self.by_rank.pages } else { &self.by_name.pages }
     }

@@ -12,7 +12,7 @@ use crate::entries::{allocation::allocated_size, page_usage::PageUsage};
 
 /// A page with more bytes is split. Each lookup searches one, and each change copies one.
 pub(super) const MAX_PAGE: usize = 1 << 10;
-/// One with fewer is joined with a neighbour.
+/// A page with fewer bytes is merged with a neighbour.
 const MIN_PAGE: usize = MAX_PAGE / 4;
 /// A branch with this many is split. Few in tests, so that their trees are deep.
 const MAX_CHILDREN: usize = if cfg!(test) { 4 } else { 32 };
@@ -168,7 +168,7 @@ enum Fate {
     IsFollowedBy(Node),
 }
 
-/// A page, and all that is before it.
+/// A page, with the totals of the pages before it.
 #[derive(Clone, Copy)]
 pub(super) struct Found<'a> {
     pub(super) page: &'a Page,
@@ -229,7 +229,8 @@ impl PageTree {
         if places.is_empty() { Self::default() } else { Self { root: self.root.slice(places), bytes: 0 } }
     }
 
-    /// The last page that `starts_before` accepts, or the first one. It must accept a first part of the pages.
+    /// Returns the last page that `starts_before` accepts, or else the first page. The accepted pages must form a
+    /// prefix.
     pub(super) fn search(&self, starts_before: impl Fn(&Page) -> bool) -> Found<'_> {
         self.descend(|children, _| children[1..].partition_point(|child| starts_before(child.first_page())))
     }

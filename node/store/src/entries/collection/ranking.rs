@@ -54,7 +54,7 @@ impl Ranking {
         self.pages.shrink(before.pages, new);
     }
 
-    /// How many elements `is_before` accepts. It must accept a first part of the order.
+    /// Counts the elements that `is_before` accepts. The accepted elements must form a prefix of the order.
     pub(super) fn count(&self, is_before: impl Fn(&Element<'_>) -> bool) -> usize {
         let Found { page, before } = self.search(&is_before);
         before.elements as usize + page.iter().take_while(is_before).count()

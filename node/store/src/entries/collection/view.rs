@@ -13,7 +13,7 @@ use super::{
 };
 use crate::clock::Millis;
 
-/// What a command sees of a collection.
+/// A read-only view of a collection, for commands.
 #[derive(Clone, Copy)]
 pub struct CollectionView<'a> {
     kind: Kind,
@@ -125,7 +125,7 @@ impl<'a> CollectionView<'a> {
         from_start.take(places.len())
     }
 
-    /// How many elements of a sorted set or list `is_before` accepts. It must accept a first part of them.
+    /// Counts the elements of a sorted set or list that `is_before` accepts. The accepted elements must form a prefix.
     pub fn count(self, is_before: impl Fn(&Element<'_>) -> bool) -> usize {
         match self.stored {
             Stored::Packed(bytes) => Elements::new(bytes).take_while(is_before).count(),
@@ -150,7 +150,8 @@ impl<'a> CollectionView<'a> {
         Excerpt::new(self.share(Collection::pages), Order::Ascending).without_expired(self.now, self.len())
     }
 
-    /// The same, if only the names are wanted. They are copied where the excerpt would keep much longer values in memory.
+    /// As [`Self::excerpt_of_all`], for the names only. Copies the names if sharing pages would keep much longer values
+    /// in memory.
     pub fn excerpt_of_names(self) -> Excerpt {
         let names = || self.elements().map(|field| Element { rank: None, data: &[], ..field });
         if names().map(|name| name.size()).sum::<usize>() > self.size() / 8 {

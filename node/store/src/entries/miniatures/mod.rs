@@ -95,7 +95,7 @@ pub struct Counts {
     pub variances: [u64; SIZES],
 }
 
-/// What decides the miniatures' budgets.
+/// The inputs for the miniatures' memory budgets.
 #[derive(Clone, Copy, Debug)]
 pub struct Capacity {
     pub scale: Scale,
@@ -119,7 +119,7 @@ pub struct Miniatures {
     threshold: u64,
     /// The partitions whose entries the miniatures have.
     partitions: BTreeSet<Partition>,
-    /// Those whose entries are to be dropped, and what is to be added and replayed afterwards.
+    /// Partitions whose entries must be dropped, followed by the entries to add and the accesses to replay.
     outdated: BTreeSet<Partition>,
     seeds: Vec<Seed>,
     samples: Vec<(Partition, Sample)>,
