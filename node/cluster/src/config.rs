@@ -1,4 +1,4 @@
-//! What a node is started with.
+//! A node's startup configuration.
 
 use std::time::Duration;
 
@@ -15,13 +15,12 @@ use crate::{
 #[derive(Clone, Debug)]
 pub struct Config {
     pub identity: Identity,
-    /// Decides the hash order of entries: the same for every member of a cluster, also before it has a topology (rule
-    /// T8, fixed settings; rule C2, cursors). Clients must not know it, or they could send keys that all fall into one
-    /// list.
+    /// Seeds the hash order of entries. Equal on all members of a cluster, even before it has a topology (rule T8,
+    /// fixed settings; rule C2, cursors). Must be secret, or clients could flood one hash bucket.
     pub hash_seed: u64,
-    /// For a new cluster; an existing one keeps its number.
+    /// Partition count of a new cluster. An existing cluster keeps its count.
     pub partitions: u16,
-    /// For a new cluster; later ones come with the topology.
+    /// Initial settings of a new cluster. Later settings arrive with the topology.
     pub live: LiveSettings,
     pub max_voters: MaxVoters,
     pub timing: Timing,
@@ -29,19 +28,19 @@ pub struct Config {
     pub peers: Vec<(String, u16)>,
     /// Budget of all entries at the start. [`Node::max_bytes`](crate::Node::max_bytes) returns the current value.
     pub max_bytes: u64,
-    /// Which entries are evicted when it is used up.
+    /// The eviction policy, applied when the budget is used up.
     pub eviction: Eviction,
     /// How long the first peer waits for others before it starts a cluster alone.
     pub bootstrap_timeout: Duration,
-    /// How long a member that left for a restart is waited for before its copies are built elsewhere.
+    /// How long the cluster waits for a restarting member before it rebuilds the member's copies elsewhere.
     pub rejoin_timeout: Duration,
     /// Which snapshots may be used; none: there is no volume.
     pub restore: Option<Restore>,
-    /// See rule C4, mirrors.
+    /// Near cache settings (rule C4, mirrors).
     pub mirroring: Mirroring,
-    /// Bytes of other members' replies for which there is room at any time: see rule M1, long replies.
+    /// Bytes always reserved for replies from other members (rule M1, long replies).
     pub reply_room: u64,
-    /// Highest rate, in bytes a second, at which entries are sent to one peer while a partition only moves.
+    /// Rate limit per peer, in bytes per second, for transferring partitions that are only being moved.
     pub move_rate: u64,
     /// See rule X10, limits of isolation.
     pub isolation: Isolation,
@@ -56,7 +55,7 @@ impl Config {
         names.filter(|name| *name != self.identity.name).collect()
     }
 
-    /// For the failure detector of this generation; `wall` in milliseconds.
+    /// Builds the failure detector's setup for this generation. `wall` is Unix time in milliseconds.
     pub fn detector(&self, wall: u64, seed: u64) -> Setup {
         Setup {
             name: self.identity.name.clone(),
@@ -99,16 +98,17 @@ impl Identity {
     }
 }
 
-/// Whether and which keys are mirrored.
+/// Near cache settings.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Mirroring {
-    /// How long a mirror lives; zero: there are none.
+    /// TTL of a near cache entry. Zero disables the near cache.
     pub lasts: Duration,
-    /// A key is hot from this many reads on in this window and the one before.
+    /// A key is hot once it has this many reads in the current and the previous window.
     pub hot_reads: u32,
 }
 
 impl Mirroring {
-    /// Fewer than 50 reads a second are no burden for a primary, and a mirror would take 10 of them a second all the same.
+    /// Fewer than 50 reads per second don't burden a primary, and refreshing the near cache would still cost 10 per
+    /// second.
     pub const HOT_READS: u32 = 10;
 }

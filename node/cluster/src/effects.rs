@@ -1,4 +1,4 @@
-//! What a call of the node asks the server to do.
+//! The side effects that a call into the node asks the server to perform.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -7,14 +7,14 @@ use mizuya_store::{entries::Discarded, resp::Reply};
 
 use crate::{membership::member::MemberName, origin::RequestId, topology::Topology};
 
-/// Work after which other clients of the thread go first: about a millisecond, in nanoseconds.
+/// Work, in nanoseconds, after which the thread yields to its other clients.
 pub(crate) const MAX_WORK_AT_ONCE: usize = 1_000_000;
 
 #[derive(Debug, Default)]
 pub struct Effects {
     /// To be written to clients.
     pub replies: Vec<(RequestId, Reply)>,
-    /// What became of replies that are fetched piece by piece.
+    /// Progress of long replies, which are fetched in pieces.
     pub long_replies: Vec<(RequestId, LongReply)>,
     /// Peers that have messages waiting: see [`Node::take_messages`](crate::Node::take_messages).
     pub wake: BTreeSet<MemberName>,
@@ -32,7 +32,7 @@ pub struct Effects {
     pub persist: Option<Persist>,
     /// The snapshot on the volume is to be deleted (rule S2, writes to the volume).
     pub erase: bool,
-    /// Entries that were dropped all at once. Freeing them in small steps doesn't hold a core for long.
+    /// Entries that were dropped in bulk. The server frees them in small steps, so that no core is blocked for long.
     pub discarded: Vec<Discarded>,
     /// The sum of what commands report as their [`work`](mizuya_store::commands::Outcome::work).
     pub work: usize,
@@ -56,12 +56,12 @@ impl Effects {
     }
 }
 
-/// A reply that another member holds, because it is longer than the room that this member had for it (rule M1, long
+/// Progress of a reply that another member buffers because it exceeds this member's reply credit (rule M1, long
 /// replies).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LongReply {
-    /// It has this many bytes, to be asked for by [`Node::fetch_reply`](crate::Node::fetch_reply) with this id. A second one for
-    /// the same request, with a higher id, replaces the first.
+    /// The peer buffers this many bytes; request them with [`Node::fetch_reply`](crate::Node::fetch_reply) and this id.
+    /// A later `Held` for the same request, with a higher id, replaces this one.
     Held { id: u64, bytes: u64 },
     /// The next bytes, in RESP3.
     Piece { id: u64, bytes: Bytes },
@@ -84,8 +84,9 @@ pub enum Level {
     Error,
 }
 
-/// A topology that the server is to write and fsync. It then calls [`Node::topology_written`](crate::Node::topology_written).
-/// It may skip one when it has written a higher number.
+/// A topology for the server to write and fsync before it calls
+/// [`Node::topology_written`](crate::Node::topology_written). The server may skip a request once it has written one
+/// with a higher number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Persist {
     /// Rises with each request.

@@ -1,10 +1,10 @@
-//! Who sent a request, so that its reply finds the way back.
+//! Identifies the sender of a request, for routing its reply.
 
 use mizuya_store::entries::mix;
 
 use crate::membership::member::{Generation, MemberName};
 
-/// Names a client's request. The server chooses it; here it is only handed back with the reply.
+/// Identifies a client's request. Chosen by the server, and returned unchanged with the reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId {
     pub connection: u64,
@@ -21,24 +21,24 @@ pub enum Origin {
     /// Another member, which forwarded a command.
     Peer {
         name: MemberName,
-        /// Of the forward.
+        /// The id of the forwarded request.
         id: u64,
         /// How often the command was forwarded.
         hops: u8,
-        /// The member asks whether it may mirror the value.
+        /// The member asks whether it may keep the value in its near cache.
         mirrors: bool,
-        /// Bytes of the reply that the member has room for.
+        /// The member's reply credit: the bytes of the reply that it can accept.
         room: u32,
-        /// Names the command, also if it is sent again.
+        /// Identifies the command. Unchanged when the command is resent.
         request: u64,
         /// Names the client's connection.
         connection: u64,
-        /// Its reads don't count as uses.
+        /// The connection's reads don't count as uses (`CLIENT NO-TOUCH`).
         no_touch: bool,
     },
 }
 
-/// Whose requests keep their order (rule F2, order of commands).
+/// A sender whose requests keep their order (rule F2, order of commands).
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) enum Sender {
     Connection(u64),
@@ -47,7 +47,7 @@ pub(crate) enum Sender {
 }
 
 impl Origin {
-    /// Names the command in the whole cluster, also if it is sent again. `generation`: of this member.
+    /// Returns a cluster-wide id of the command that is stable across resends. `generation` is this member's.
     pub(crate) fn request(&self, generation: Generation) -> u64 {
         match self {
             Self::Client(id) => mix(generation.0 ^ mix(id.connection ^ mix(id.request))),
@@ -55,7 +55,7 @@ impl Origin {
         }
     }
 
-    /// Names the client's connection in the whole cluster. `generation`: of this member.
+    /// Returns a cluster-wide id of the client's connection. `generation` is this member's.
     pub(crate) fn connection(&self, generation: Generation) -> u64 {
         match self {
             Self::Client(id) => mix(generation.0 ^ mix(id.connection)),

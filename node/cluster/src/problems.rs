@@ -1,4 +1,4 @@
-//! Faults that a person should know of, each with how to fix it.
+//! Diagnoses problems that need a person's attention, each with its remedy.
 
 use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 
@@ -19,7 +19,7 @@ const LOST_AFTER: Duration = Duration::from_mins(10);
 /// How long the eviction of a protected entry is reported.
 const EVICTION_REPORTED_FOR: Duration = Duration::from_mins(10);
 
-/// Who must reach each other.
+/// Describes the members that must reach each other for a quorum.
 pub(crate) fn needed(topology: &Topology) -> String {
     match topology.members_needed() {
         0 if topology.all_vote() => format!("{} members", topology.quorum),
@@ -44,7 +44,7 @@ fn quorum_remedy(silent: &[&str], seconds_left: Option<u64>) -> String {
     }
 }
 
-/// What this member knows without asking anybody.
+/// Returns the problems that this member can diagnose locally.
 pub(crate) fn of_this_member(shared: &Shared, control: &Control, now: Millis) -> Vec<Problem> {
     let name = shared.config.identity.name.as_str();
     let refused = |(subject, refusal): (&MemberName, &crate::message::Refusal)| Problem {
@@ -115,8 +115,8 @@ fn of_the_volume(name: &str, volume: &Volume) -> Vec<Problem> {
     problems
 }
 
-/// Members that have been down for long and still count for the quorum: somebody has to know whether they will return.
-/// `last_heard` says when this member last heard of one.
+/// Reports members that have been down for a long time and still count for the quorum: a person must decide whether
+/// they will return. `last_heard` returns when a member was last heard from.
 pub(crate) fn lost_members(
     topology: &Topology,
     last_heard: impl Fn(&MemberName) -> Millis,
@@ -161,8 +161,8 @@ pub(crate) fn misdirected_peers(shared: &Shared, control: &Control) -> Vec<Probl
     shared.config.peers.iter().filter_map(judge).collect()
 }
 
-/// Members whose copies of this member's partitions don't come into sync because they are silent. A copy that waits for its turn
-/// while others on its member are built is not one of them.
+/// Reports unresponsive members whose replicas of this member's partitions don't get in sync. Excludes replicas that
+/// are only queued behind other builds on their member.
 pub(crate) fn stalled_copies(shared: &Shared, clock: Clock) -> Vec<Problem> {
     let mut stalled: BTreeMap<MemberName, usize> = BTreeMap::new();
     for replica in shared.partitions.iter() {

@@ -19,7 +19,7 @@ use crate::message::MemberReport;
 
 /// A window stays open until it has this many sampled reads, so an idle cache closes none.
 const MIN_SAMPLED_READS: u64 = 1000;
-/// Counters that don't suffice yet are looked at again after this time.
+/// Interval for rechecking counters that don't have enough samples yet.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// CPU usage is the mean over this many windows.
 const CPU_WINDOWS: usize = 2;
@@ -34,7 +34,7 @@ pub(crate) struct Windows {
     next_try: Millis,
     /// The oldest first, each with its end.
     closed: VecDeque<(SizingWindow, Millis)>,
-    /// At least a window's length apart, the oldest first. CPU usage counts also if nobody reads.
+    /// Readings at least one window apart, oldest first. CPU usage is measured even without reads.
     cpu_readings: VecDeque<Reading>,
 }
 

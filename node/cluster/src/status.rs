@@ -35,7 +35,7 @@ pub struct Backlog {
 pub struct ProcessUsage {
     /// Open connections of clients.
     pub connections: u64,
-    /// Calls to the peer port without a certificate of this cluster.
+    /// Connections to the peer port that had no certificate of this cluster.
     pub rejected_callers: u64,
     /// Of all threads, in user and kernel mode.
     pub cpu_time: Duration,
@@ -59,8 +59,8 @@ pub(crate) fn ready(shared: &Shared, control: &Control, clock: Clock) -> Result<
     if without_lease > READY_WITHOUT_LEASE || control.reachability.is_cut_off(topology, clock.now) {
         return Err(format!("it reaches fewer than the {} that the quorum needs", problems::needed(topology)));
     }
-    // A primary that was heard lately should have a stream. One that is silent is the failure detector's business. But a new member
-    // without a vote can't expect to hear everybody.
+    // A primary that was recently heard from should have a stream; a silent one is left to the failure detector. But a
+    // new non-voting member can't expect to hear from every member.
     let seems_up = |owner: &Member| {
         let reachability = &control.reachability;
         let is_new = clock.now < control.started + NEW_FOR;
@@ -111,7 +111,7 @@ fn why_not_a_member(shared: &Shared, control: &Control, clock: Clock) -> String 
 pub struct ClientConnections {
     /// On this member.
     pub own: u64,
-    /// On each other one, and since when it runs.
+    /// The connection count and start time of each other member.
     pub others: Vec<(u64, Millis)>,
 }
 

@@ -49,7 +49,7 @@ impl Reservation {
         Self { pool, bytes: 0, has_overdraft: false }
     }
 
-    /// Makes room for this many bytes in all. False: other tasks have to end first.
+    /// Grows the reservation to this total size. Returns false if other tasks must finish first.
     pub(crate) fn try_grow(&mut self, bytes: usize) -> bool {
         if bytes <= self.bytes.max(FREE_BYTES) || self.has_overdraft {
             return true;

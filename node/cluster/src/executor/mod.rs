@@ -26,7 +26,7 @@ use parking_lot::Mutex;
 use self::{known_scripts::KnownScripts, memory::MemoryPool, report::Report, running_scripts::RunningScripts};
 use crate::{config::Config, origin::RequestId};
 
-/// CPU time of a script that keeps other clients from its partition or its keys.
+/// CPU time limit of a script that blocks other clients from its partition or keys.
 pub(crate) const MAX_ATOMIC_SCRIPT_TIME: Duration = Duration::from_millis(100);
 
 /// The server's callbacks for scripts.
@@ -52,7 +52,7 @@ pub struct Executor {
     pub report: Report,
     /// Requested while a change of the topology needs the locks of partitions (rule T13, heartbeats first).
     pub(crate) interrupt: Interrupt,
-    /// Tasks that can continue because another one has ended.
+    /// Tasks that can continue because another task has finished.
     pub(crate) woken: Mutex<Vec<RequestId>>,
     host: OnceLock<ScriptHost>,
     last_time: AtomicU64,
@@ -114,7 +114,7 @@ impl Executor {
 
     /// Unix time for `TIME`. No two calls return the same, because rate limiters use it as the member of a sorted set.
     pub fn time_in_micros(&self, clock: Clock) -> u64 {
-        /// A clock that is set back further than this is followed.
+        /// If the clock is set back by more than this many microseconds, `TIME` follows it.
         const MAX_AHEAD: u64 = 1_000_000;
         let now = self.host.get().map_or(clock.wall * 1000, |host| (host.read_time)());
         let next = |last: u64| if (now..now + MAX_AHEAD).contains(&last) { last + 1 } else { now };

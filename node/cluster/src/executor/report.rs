@@ -30,9 +30,9 @@ impl Kind {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Ending {
     Isolated,
-    /// It ran without isolation, or was refused.
+    /// The command ran without isolation, or was refused.
     TooLarge,
-    /// It was not executed.
+    /// The command was not executed.
     TimedOut,
     OutcomeUnknown,
 }
@@ -46,7 +46,7 @@ impl Ending {
     ];
 }
 
-/// Since the start of the process.
+/// Counters since the process started.
 #[derive(Default)]
 pub struct Report {
     endings: [[AtomicU64; Ending::ALL.len()]; Kind::ALL.len()],
@@ -71,12 +71,12 @@ impl Report {
         self.endings[kind as usize][ending as usize].load(Ordering::Relaxed)
     }
 
-    /// Attempts after the first one of their command.
+    /// Returns the number of retries, excluding each command's first attempt.
     pub fn retries(&self) -> u64 {
         self.retries.load(Ordering::Relaxed)
     }
 
-    /// How long commands have waited for locks before those attempts.
+    /// Returns the total time that commands waited for locks before retries.
     pub fn waited(&self) -> Duration {
         Duration::from_millis(self.waited_millis.load(Ordering::Relaxed))
     }

@@ -1,4 +1,4 @@
-//! The owner's record of one attempt of an isolated command: where it has locks, and why it has failed.
+//! The owner's state for one attempt of an isolated command: where the attempt holds locks, and why it failed.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -18,7 +18,7 @@ use super::mailbox::Outgoing;
 const MAX_KEYS: usize = 1024;
 const MAX_ROUND_TRIPS: usize = 200;
 
-/// What makes a command too large for isolation.
+/// The limit that makes a command too large for isolation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Limit {
     Keys,
@@ -29,7 +29,7 @@ pub(super) enum Limit {
 }
 
 impl Limit {
-    /// Completes "because it".
+    /// Returns the text that completes "because it …" in a message.
     pub(super) fn text(self) -> &'static str {
         match self {
             Self::Keys => "uses more than 1,024 keys",
@@ -51,13 +51,13 @@ pub(super) enum Failure {
     /// The next attempt reserves this many bytes before it locks (rule X5, no waiting with locks).
     NeedsMemory(usize),
     TooLarge(Limit),
-    /// There is no further attempt: this is the reply.
+    /// The command is not retried and gets this reply.
     Final(Reply),
 }
 
 /// A partition that has executed commands of the attempt.
 pub(super) struct Participant {
-    /// Half of its lease is over then (rule X8, leases).
+    /// The time at which half of the lease has elapsed (rule X8, leases).
     pub(super) is_stale_at: Millis,
     pub(super) needs_commit: bool,
 }
@@ -66,7 +66,7 @@ pub(super) struct Attempt {
     pub(super) id: AttemptId,
     pub(super) participants: BTreeMap<Partition, Participant>,
     pub(super) failure: Option<Failure>,
-    /// Of all requests and replies.
+    /// Total size of all requests and replies.
     pub(super) bytes: usize,
     keys: KeySet,
     round_trips: usize,
@@ -77,7 +77,8 @@ impl Attempt {
         Self { id, participants: BTreeMap::new(), failure: None, bytes: 0, keys: KeySet::default(), round_trips: 0 }
     }
 
-    /// The first failure counts, except that conflicts add up, and that no retry follows a final one.
+    /// Records a failure. The first failure wins, except that conflicts accumulate and a final failure prevents any
+    /// retry.
     pub(super) fn fail(&mut self, failure: Failure) {
         match (&mut self.failure, failure) {
             (Some(Failure::Conflict(known)), Failure::Conflict(more)) => known.extend(more),
@@ -120,7 +121,7 @@ impl Attempt {
             {
                 Failure::Final(error)
             }
-            // Whatever was lost, nothing is written yet.
+            // Whichever message was lost, nothing has been written yet.
             Err(_) => Failure::NotNow,
         };
         self.fail(failure);

@@ -74,7 +74,7 @@ pub(super) async fn eval(
 
 /// `SCRIPT LOAD | EXISTS | FLUSH | KILL | HELP`
 pub(super) async fn control_scripts(router: &mut Router, args: &Args<'_>) -> CommandResult {
-    /// Names that `SCRIPT EXISTS` asks for at a time.
+    /// Script SHAs that `SCRIPT EXISTS` looks up per batch.
     const AT_ONCE: usize = 256;
     let executor = router.executor.clone();
     let all = (0..executor.partitions).map(Partition);
@@ -141,7 +141,8 @@ pub(super) async fn watch(
     let watched = |(position, key): (usize, &Bytes)| {
         let version = match versions.get(position) {
             Some(Reply::Bulk(version)) => Bytes::copy_from_slice(version),
-            // No key ever has it. A client that pipelines doesn't see the error in time, so its `EXEC` must execute nothing.
+            // No key ever has this version. A pipelining client doesn't see the error in time, so its `EXEC` must
+            // execute nothing.
             _ => Bytes::from_static(b"unknown"),
         };
         WatchedKey { database, key: key.clone(), version }
@@ -150,7 +151,8 @@ pub(super) async fn watch(
     reply.map(|_| Reply::OK)
 }
 
-/// An `MGET` with many keys, as fast as its client reads. `steps` has one `MGET` for each part of the `length` keys.
+/// Streams an `MGET` with many keys, with backpressure from its client. `steps` has one `MGET` for each part of the
+/// `length` keys.
 pub(super) async fn long_list(router: &mut Router, mut steps: CommandQueue, length: usize) -> CommandResult {
     for (_, args) in steps.iter() {
         args[1..].iter().try_for_each(|key| partition(key, router.executor.partitions).map(drop))?;

@@ -30,10 +30,10 @@ use crate::{
     replica::MAX_QUEUE_WAIT,
 };
 
-/// Between two attempts while a partition is being handed over (rule X9, handovers).
+/// Pause between attempts while a partition is being handed over (rule X9, handovers).
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// What takes effect at one moment.
+/// The work that runs atomically.
 #[derive(Clone, Copy)]
 pub(super) enum Body<'a> {
     Command(Database, &'static Command, &'a [Bytes]),
@@ -58,7 +58,7 @@ impl Body<'_> {
         }
     }
 
-    /// For problems and errors. It has no keys or values.
+    /// Returns a name for problems and errors, without keys or values.
     fn name(self) -> String {
         match self {
             Self::Command(_, command, _) => command.name.to_ascii_uppercase(),
@@ -83,7 +83,7 @@ impl Body<'_> {
     }
 }
 
-/// What happens under `isolation: auto` to a command that is too large for isolation.
+/// How `isolation: auto` handles a command that is too large for isolation.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fallback {
     StepByStep,
@@ -91,10 +91,11 @@ pub(super) enum Fallback {
     Refuse,
 }
 
-/// Runs a command so that it takes effect at one moment, or not at all.
+/// Runs a command atomically.
 ///
 /// # Errors
-/// The limit that it has passed. Nothing is written then.
+///
+/// Returns the limit that the command exceeded. Nothing is written in that case.
 pub(super) async fn isolated(router: &mut Router, body: Body<'_>) -> Result<Reply, Limit> {
     let executor = router.executor.clone();
     let mut deadline = router.clock() + MAX_QUEUE_WAIT;
@@ -153,7 +154,7 @@ pub(super) async fn isolated(router: &mut Router, body: Body<'_>) -> Result<Repl
     }
 }
 
-/// Waits for the keys that earlier attempts were refused, in ascending order of their partitions (rule X3, retries).
+/// Waits for the keys on which earlier attempts conflicted, in ascending partition order (rule X3, retries).
 async fn lock_in_order(router: &mut Router, refused: &BTreeMap<Partition, KeySet>) {
     let mut refused: Vec<_> = refused.iter().collect();
     if mutant!("locks_are_taken_in_any_order") && router.random().is_multiple_of(2) {

@@ -46,7 +46,7 @@ pub(super) async fn random_key(router: &mut Router, database: Database, readable
     Ok(Reply::Nil)
 }
 
-/// Asks some partitions after the other, until the reply is complete.
+/// Scans partitions in batches until the reply is complete.
 async fn run(
     router: &mut Router,
     database: Database,

@@ -1,4 +1,4 @@
-//! Executes any command about keys, in the partitions that it needs.
+//! Executes any key command in the partitions that it needs.
 
 use bytes::Bytes;
 use mizuya_store::{
@@ -16,7 +16,7 @@ use super::{
     router::{CommandResult, Part, Router},
 };
 
-/// A command that takes one round: its parts, and how their replies become one.
+/// A single-round command: its parts, and how to merge their replies.
 pub(super) struct Scatter {
     pub(super) parts: Vec<Part>,
     /// None: there is one part.
@@ -24,7 +24,7 @@ pub(super) struct Scatter {
 }
 
 impl Scatter {
-    /// None: the command has another route than to the partitions of its keys.
+    /// Returns `None` if the command isn't routed by its keys.
     pub(super) fn of(route: Route<'_>, database: Database, args: &[Bytes]) -> Option<Self> {
         match route {
             Route::Partition(partition) => {
@@ -46,7 +46,7 @@ impl Scatter {
     }
 }
 
-/// One reply from those to the parts of a [`Scatter`].
+/// Merges the replies to the parts of a [`Scatter`].
 pub(super) fn merge(merge: Option<ReplyMerge>, mut replies: Vec<Reply>) -> Reply {
     match merge {
         Some(merge) => merge.merge(replies),

@@ -1,7 +1,7 @@
-//! What a command's future and the driver of its task exchange.
+//! The mailbox between a command's future and the driver of its task.
 //!
-//! The future sends requests in rounds, and waits until all of a round are answered. The numbers of their parts go on from round to round,
-//! so a late reply is never taken for another one.
+//! The future sends requests in rounds, and waits until all requests of a round are answered. Part numbers keep rising
+//! across rounds, so a late reply is never mistaken for another.
 
 use std::collections::VecDeque;
 
@@ -18,7 +18,7 @@ use mizuya_store::{
 
 use crate::effects::LongReply;
 
-/// What a task gives its connection before it ends.
+/// Output that a task passes to its connection before finishing.
 #[derive(Debug)]
 pub enum Output {
     /// A part of the command's reply.
@@ -31,7 +31,7 @@ pub enum Output {
     Watched(Vec<WatchedKey>),
 }
 
-/// Work that would keep other clients of a thread waiting.
+/// CPU-heavy work that would block a thread's other clients.
 pub type Job = Box<dyn FnOnce() + Send>;
 
 /// Why the future is pending, apart from its requests.
@@ -56,7 +56,7 @@ impl Outgoing {
     }
 }
 
-/// What has become of a request.
+/// The state of a request.
 pub(super) enum Slot {
     Unanswered,
     Here(Reply),
@@ -75,7 +75,7 @@ pub(super) enum Slot {
 
 #[derive(Default)]
 pub(super) struct Mailbox {
-    /// When the future is polled.
+    /// The time of the current poll.
     pub(super) clock: Clock,
     /// With the numbers of their parts.
     pub(super) unsent: VecDeque<(u32, Outgoing)>,
@@ -87,7 +87,7 @@ pub(super) struct Mailbox {
     /// Where the task may hold locks. They are released if it is abandoned.
     pub(super) locked: Vec<(Partition, AttemptId)>,
     pub(super) round: Vec<Slot>,
-    /// Slots of the round that wait for something.
+    /// Number of the round's slots that are still waiting.
     pub(super) pending: usize,
     /// The connection is closing, so the task should stop waiting for other clients.
     pub(super) is_interrupted: bool,
@@ -168,7 +168,7 @@ impl Slot {
         }
     }
 
-    /// About the memory of the reply once it is here.
+    /// Estimates the reply's memory once it has arrived.
     pub(super) fn bytes(&self) -> usize {
         match self {
             Self::Unanswered => 0,

@@ -22,7 +22,8 @@ pub(super) async fn acquire(router: &mut Router, args: &Args<'_>, timeout: Durat
         }
         router.sleep_until(deadline.min(router.clock() + pause)).await;
         pause = MAX_PAUSE.min(2 * pause);
-        // A client that is gone would never release the lock. One whose node shuts down retries after this error, on another node.
+        // A disconnected client would never release the lock. A client whose node is shutting down retries on another
+        // node after this error.
         if router.mailbox.lock().is_interrupted {
             return Err(Reply::error("TRYAGAIN lock not acquired: the connection is closing"));
         }

@@ -1,7 +1,8 @@
-//! All that a command with several steps can do: send requests to partitions, reserve memory, wait, and give output to its connection.
+//! The operations available to a multi-step command: send requests to partitions, reserve memory, wait, and emit output
+//! to the connection.
 //!
-//! During an [`Attempt`], [`Router::scatter`] sends commands as `Run`s, which lock their keys. So a command's function is the same with and
-//! without isolation.
+//! During an [`Attempt`], [`Router::scatter`] sends commands as `Run`s, which lock their keys. So a command's
+//! implementation is the same with and without isolation.
 
 use std::{collections::BTreeMap, future::poll_fn, pin::pin, sync::Arc, task::Poll, time::Duration};
 
@@ -30,7 +31,7 @@ use crate::{
     origin::RequestId,
 };
 
-/// How often a task asks for memory that other tasks have, and for how long.
+/// Poll interval and timeout of a task that waits for memory held by other tasks.
 const MEMORY_POLL: Duration = Duration::from_millis(5);
 const MAX_MEMORY_WAIT: Duration = Duration::from_secs(30);
 /// The replies of one round may be as long as two values, and this many bytes more.
@@ -207,7 +208,7 @@ impl Router {
         self.attempt.as_ref().is_some_and(|attempt| attempt.failure.is_some())
     }
 
-    /// The next step is beyond a limit of isolation. Fails during an attempt.
+    /// Reports that the next step exceeds a limit of isolation. Fails during an attempt.
     pub(super) fn exceed(&mut self, limit: Limit) -> Result<(), Reply> {
         self.fail(Failure::TooLarge(limit));
         if self.has_failed() { Err(ABORTED) } else { Ok(()) }
@@ -261,9 +262,9 @@ impl Router {
         replies
     }
 
-    /// Returns the bytes of the remaining ones.
+    /// Drops replies beyond `max_bytes`, and returns the total size of the remaining replies.
     fn drop_replies_beyond(&self, max_bytes: usize, accesses: &[Access]) -> usize {
-        /// Such as `OK`, numbers and errors.
+        /// Replies up to this size, such as `OK`, numbers and errors, are never dropped.
         const ALWAYS_KEPT: usize = 1 << 10;
         let mut mailbox = self.mailbox.lock();
         let Mailbox { round, fetches, .. } = &mut *mailbox;
@@ -317,7 +318,7 @@ impl Router {
         self.until(time, std::future::pending::<()>()).await;
     }
 
-    /// None: the time has come first.
+    /// Awaits `future`. Returns `None` if `time` is reached first.
     pub(super) async fn until<T>(&self, time: Millis, future: impl Future<Output = T>) -> Option<T> {
         let mut future = pin!(future);
         poll_fn(|context| {
@@ -335,7 +336,7 @@ impl Router {
         .await
     }
 
-    /// Lets other clients of the thread go first.
+    /// Yields to the thread's other clients.
     pub(super) async fn pause(&self) {
         self.suspend(Intent::Yield).await;
     }
@@ -353,7 +354,8 @@ impl Router {
         result.lock().take().ok_or_else(|| Reply::error("ERR the command failed"))
     }
 
-    /// Continues when the connection can take more. That may depend on its client, so the task's memory counts as the connection's.
+    /// Emits output and waits until the connection can take more. That may depend on the client, so the task's memory
+    /// is accounted to the connection.
     pub(super) async fn emit(&mut self, output: Output) {
         self.memory.release();
         self.suspend(Intent::Emit(output)).await;

@@ -1,4 +1,4 @@
-//! The commands of a transaction: what each needs, and how they run in an isolated attempt.
+//! Plans the commands of a transaction, and runs them in an isolated attempt.
 
 use bytes::Bytes;
 use mizuya_store::{
@@ -23,7 +23,7 @@ use super::{
 pub(super) struct Step {
     pub(super) command: &'static Command,
     pub(super) args: Vec<Bytes>,
-    /// As the `SELECT`s before it have left it.
+    /// The database selected by the preceding `SELECT`s.
     pub(super) database: Database,
     pub(super) work: Work,
     /// The partition of its keys, if they are in one.
@@ -31,9 +31,9 @@ pub(super) struct Step {
 }
 
 pub(super) enum Work {
-    /// Its connection answers it.
+    /// The connection answers the command.
     Connection,
-    /// It fails without running, such as `EVALSHA` of an unknown script.
+    /// The command fails without running, such as `EVALSHA` of an unknown script.
     Failed(Reply),
     Keys,
     Script(Script),
@@ -55,7 +55,7 @@ pub(super) async fn plan(router: &mut Router, mut queue: CommandQueue, caller: &
         let work = match route(command, args, partitions) {
             Err(error) => Work::Failed(error),
             Ok(Route::Connection) => {
-                // It runs last, but a later `EVALSHA` of the transaction needs the script.
+                // `SCRIPT LOAD` runs last, but a later `EVALSHA` of the transaction needs the script.
                 if command.name == "script" && args[1].eq_ignore_ascii_case(b"load") {
                     router.executor.known_scripts.remember(args[2]);
                 }
@@ -83,7 +83,7 @@ pub(super) async fn plan(router: &mut Router, mut queue: CommandQueue, caller: &
 #[derive(Default)]
 struct Round {
     parts: Vec<Part>,
-    /// For each command its number of parts, and how their replies become one.
+    /// For each command, its number of parts and how to merge their replies.
     merges: Vec<(usize, Option<ReplyMerge>)>,
     watched: Vec<(Partition, WatchedKey)>,
 }

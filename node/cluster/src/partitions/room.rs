@@ -28,18 +28,18 @@ use crate::{
     replica::{Replica, ServingState},
 };
 
-/// What an argument takes beside its bytes, if it becomes an entry.
+/// Bytes that an argument needs beyond its length if it becomes an entry.
 const ARG_OVERHEAD: u64 = 32;
-/// Sizes of the allocator are up to a quarter apart.
+/// The allocator's size classes are up to a quarter apart.
 const ROUNDING: u64 = 4;
 /// Writes leave 1/1024 of the budget free, for commands that add more than their arguments have.
 const SPARE: u64 = 1024;
 /// Bytes that a write frees beyond what it adds while entries are over their budget.
 const WRITE_FREES: u64 = 16 << 10;
-/// What is evicted comes from about this many draws. Bytes that each of them frees, at least and at most.
+/// An eviction is spread over about this many draws. The next constants bound the bytes that each draw frees.
 const DRAWS: u64 = 64;
 const DRAW_FREES: (u64, u64) = (2 << 10, 64 << 10);
-/// After this many draws in a row without anything to evict, a write gives up, and a tick.
+/// Consecutive draws without a victim after which a write, or a tick, gives up.
 const MAX_EMPTY_DRAWS_OF_WRITE: usize = 4;
 const MAX_EMPTY_DRAWS_OF_TICK: usize = 16;
 /// Bytes that one tick frees at most while entries are over their budget.
@@ -49,17 +49,17 @@ const MOST_EVICTED: usize = 4096;
 /// Bytes that are evicted in one step, and entries after which no further step begins.
 const EVICTED_AT_ONCE: u64 = 2 << 10;
 const MAX_EVICTED: usize = 192;
-/// A partition evicts only what a write needs while its copies lack more changes than this. The removal of a small entry takes four times
-/// the memory that it frees, here and there, until they have confirmed it.
+/// While its replicas lag by more changes than this, a partition evicts only what a write needs. Until confirmed, the
+/// removal of a small entry takes four times the memory that it frees, on both the primary and the replica.
 const MAX_UNCONFIRMED: u64 = 192;
-/// Bytes that a primary evicts when one of its copies asks for room.
+/// Bytes that a primary evicts when a replica asks it to free memory.
 const ROOM_FOR_COPY: u64 = 16 << 10;
-/// Primaries that are asked for room at a time, at most.
+/// Maximum number of primaries that are asked to free memory at a time.
 const MAX_ASKED: u64 = 64;
 /// The golden ratio as a part of 2^64. Steps of this length reach all tickets of a lottery evenly.
 const GOLDEN_STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 
-/// When room is made, and where others learn of it.
+/// The context of an eviction, such as the current time and where to report effects.
 pub(crate) struct RoomContext<'a> {
     pub(crate) clock: Clock,
     pub(crate) random: u64,
@@ -78,7 +78,7 @@ struct Freed {
 impl Partitions {
     // ---- writes
 
-    /// What a command may add, and a little more.
+    /// Estimates the bytes that a command may add, with a margin.
     fn needed(&self, args: &Args<'_>) -> u64 {
         let bytes: u64 = args.iter().map(|arg| arg.len() as u64).sum();
         bytes + bytes / ROUNDING + ARG_OVERHEAD * args.len() as u64 + self.max_bytes() / SPARE
@@ -90,7 +90,7 @@ impl Partitions {
         self.account.missing(self.needed(args)) == 0 && !self.eviction.is_deal_due(self.account.bytes())
     }
 
-    /// Evicts what a write needs, unless it would never fit. To be called while no partition is locked.
+    /// Evicts enough for a write, unless the write could never fit. Call this without holding a partition lock.
     #[cold]
     pub(crate) fn evict_for_write(&self, args: &Args<'_>, cx: &mut RoomContext<'_>) {
         let needed = self.needed(args);
@@ -108,10 +108,10 @@ impl Partitions {
         self.free(missing, MAX_EMPTY_DRAWS_OF_WRITE, cx);
     }
 
-    /// Makes a command's changes and returns the sequence of the last one. What they add is charged only if it fits beside what
-    /// other threads have charged: until then entries of this partition are evicted. Mostly it fits, because
-    /// [`Partitions::evict_for_write`] has made room. If the plan allows no entry of this partition to go, the budget is passed
-    /// until the next write or tick.
+    /// Applies a command's changes and returns the last change's sequence number. The added bytes are charged only once
+    /// they fit beside other threads' charges; until then this partition evicts. Usually they fit, because
+    /// [`Partitions::evict_for_write`] has freed memory. If the plan allows no victim in this partition, the budget is
+    /// exceeded until the next write or tick.
     pub(crate) fn apply_within_budget(&self, replica: &mut Replica, changes: Changes<'_>, random: u64) -> u64 {
         if replica.is_undoable() {
             // An eviction could not be undone. The next write makes room.
@@ -137,8 +137,8 @@ impl Partitions {
 
     // ---- victims
 
-    /// What a plan's `victims` allow now. Protected entries may pass the budget a little, so that a burst of other
-    /// writes, which a later tick evicts again, costs none of them.
+    /// Returns which of the plan's `victims` may be evicted now. Protected entries may exceed the budget slightly, so
+    /// that they survive a burst of other writes that a later tick evicts.
     fn allowed(&self, victims: Victims) -> Option<Victims> {
         (victims != Victims::Any || self.far_over_budget()).then_some(victims)
     }
@@ -220,7 +220,7 @@ impl Partitions {
             evicted.entries += step.entries;
             evicted.protected += step.protected;
         }
-        // A copy that is being built may start again, but not keep a long log.
+        // The build of a new replica may restart, but must not retain a long log.
         replica.has_log_room(self.log_limit());
         self.eviction.count(evicted.entries, before - replica.store.bytes());
         evicted
@@ -228,12 +228,12 @@ impl Partitions {
 
     // ---- copies
 
-    /// Copies here take memory, too, and only their primaries can evict. Asks some of them, so that in the long run they free their
-    /// share of these bytes.
+    /// Asks some primaries to evict. Replicas on this node use memory too, and only their primaries can evict. On
+    /// average they free their share of these bytes.
     fn ask_for_room(&self, bytes: u64, cx: &mut RoomContext<'_>) {
         let Some(victims) = self.allowed(self.eviction.plan().asked) else { return };
         let mut place = mix(cx.random ^ GOLDEN_STEP);
-        // They evict more at a time than most writes need.
+        // A primary evicts more per request than most writes need.
         let asked = (bytes + place % ROOM_FOR_COPY) / ROOM_FOR_COPY;
         for _ in 0..asked.min(MAX_ASKED) {
             place = place.wrapping_add(GOLDEN_STEP);
@@ -245,8 +245,8 @@ impl Partitions {
         }
     }
 
-    /// Frees a little in this partition if one of its copies has asked for room. Called after each confirmation: the copy that makes
-    /// evictions wait may be another one than the copy that needs them.
+    /// Evicts a little from this partition if a replica has asked for memory. Called after each confirmation, because
+    /// the replica that delays evictions may not be the one that needs them.
     pub(crate) fn make_room_for_copies(&self, replica: &mut Replica, cx: &mut RoomContext<'_>) {
         if !may_remove_more(replica) {
             return;
@@ -258,11 +258,12 @@ impl Partitions {
 
     // ---- in each tick
 
-    /// Brings entries back into their budget, which may have been cut, or passed by copies.
+    /// Evicts until entries fit their budget, which may have been lowered or exceeded by replicas.
     pub(crate) fn evict_excess(&self, cx: &mut RoomContext<'_>) {
         let mut history = self.eviction.history.lock();
         history.observe(self.account.bytes(), self.account.budget(), cx.clock.now);
-        // Even a node with much room moves its window on now and then, because its replicas may ask for old entries.
+        // Even a node with plenty of free memory advances its window occasionally, because its replicas may ask it to
+        // evict old entries.
         if self.account.bytes() < self.account.budget() / 2 && !history.is_window_due(cx.clock.now) {
             return;
         }
@@ -291,8 +292,8 @@ impl Partitions {
         self.eviction.deal(&weights.collect::<Vec<_>>(), history.relief(cx.clock.now), cx.random);
     }
 
-    /// Brings groups of keys back below their limits. A write doesn't: its partition may have no other entry of the group. `held`: how
-    /// many partitions have entries here.
+    /// Evicts until each group of keys is below its limit. Writes don't do this, because their partition may have no
+    /// other entry of the group. `held` is the number of partitions with entries on this node.
     pub(crate) fn keep_quotas(&self, held: usize, cx: &mut RoomContext<'_>) {
         let quotas = self.protection.quotas();
         let mut searched = TICK_LOOKS_AT;

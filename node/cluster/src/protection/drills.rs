@@ -1,8 +1,8 @@
-//! Drills: for a while readers don't find a part of the keys, or wait for them, so that people see what their database and
-//! applications do then.
+//! Drills: for a limited time, reads of some keys miss or are delayed, to show how the database and the applications
+//! cope.
 //!
-//! They are a part of the rules. Each ends at its time, or when more reads find nothing because of it than it allows. Members decide
-//! this alone: each allows its share.
+//! Drills are part of the rules. A drill ends at its end time, or when it causes more misses than it allows. Each
+//! member decides this locally, for its share of the limit.
 
 use std::collections::BTreeMap;
 
@@ -14,9 +14,9 @@ pub(super) type Running = BTreeMap<String, Drill>;
 
 #[derive(Default)]
 pub(super) struct Drills {
-    /// When the present second began, and the reads before it.
+    /// The start of the current second, and the count of drill misses at that time.
     second: (Millis, u64),
-    /// Those that are over. They don't begin again when the settings are read again.
+    /// Drills that have ended. They don't restart when the settings are reloaded.
     ended: BTreeMap<String, (Drill, End)>,
 }
 
@@ -28,7 +28,7 @@ pub(super) enum End {
 }
 
 impl Drills {
-    /// The drills that end now. `reads`: how many have found nothing because of a drill since this member started.
+    /// Returns the drills that end now. `reads` counts the misses that drills have caused since this member started.
     pub(super) fn ending(&mut self, running: &Running, reads: u64, members: usize, clock: Clock) -> Vec<(String, End)> {
         if clock.now.since(self.second.0) >= 1000 {
             self.second = (clock.now, reads);
@@ -48,13 +48,13 @@ impl Drills {
         ending
     }
 
-    /// The settings were read. Returns the drills of them that are over.
+    /// Returns which drills of the reloaded settings have already ended.
     pub(super) fn over(&mut self, wanted: &Running) -> Vec<String> {
         self.ended.retain(|prefix, (drill, _)| wanted.get(prefix) == Some(drill));
         self.ended.keys().cloned().collect()
     }
 
-    /// Those that ended because they cost too many reads.
+    /// Returns the drills that were aborted for causing too many misses.
     pub(super) fn stopped(&self) -> Running {
         let stopped = self.ended.iter().filter(|(_, (_, end))| *end == End::TooManyReads);
         stopped.map(|(prefix, (drill, _))| (prefix.clone(), *drill)).collect()

@@ -45,54 +45,54 @@ use crate::{
     replica::Replica,
 };
 
-/// The rules and everything that this member remembers for them.
+/// The rules, and this member's state for enforcing them.
 pub struct Protection {
     /// Map of the commands that name none, such as `GET`.
     default_map: Bytes,
     eviction: Eviction,
     rules: ArcSwap<Rules>,
-    /// False: nothing in here has to be asked when a command runs.
+    /// False lets commands skip all checks of rules.
     has_rules: AtomicBool,
-    /// Clients that renew values now.
+    /// The fills in progress.
     pub(crate) fills: FillBudget,
     pub(crate) samples: Samples,
-    /// Whoever replaces the rules has this lock, because a drill may end just when new rules come.
+    /// Held while the rules are replaced, because a drill may end just when new rules arrive.
     drills: Mutex<Drills>,
     quotas: ArcSwap<Quotas>,
     reads: ReadCounters,
 }
 
-/// Reads that were answered otherwise than without rules.
+/// Counts the reads whose result was changed by a rule.
 #[derive(Default)]
 struct ReadCounters {
     stale_hits: AtomicU64,
     delayed_fills: AtomicU64,
     shadow_hits: AtomicU64,
     shadow_misses: AtomicU64,
-    /// Those that would have been hits without a drill.
+    /// Reads that missed only because of a drill.
     drilled: AtomicU64,
 }
 
-/// What happened because of the rules since this member started.
+/// Counters of the rules' effects since this member started.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Metrics {
-    /// Reads that were answered with a value after its end (rule R1, refills).
+    /// Reads that returned a stale value (rule R1, refills).
     pub stale_hits: u64,
-    /// Reads whose clients may not ask the database yet, because too many others do (rule R4, limited fills).
+    /// Fills delayed by `maxConcurrentFills` (rule R4, limited fills).
     pub delayed_fills: u64,
     /// Reads of keys in shadow mode that would have been hits.
     pub shadow_hits: u64,
-    /// And those that would have been misses.
+    /// Reads of keys in shadow mode that would have been misses.
     pub shadow_misses: u64,
     /// Cached values that were compared with the database (rule R5, samples).
     pub compared_values: u64,
-    /// Those of them that differed.
+    /// Compared values that differed from the database.
     pub differing_values: u64,
-    /// Bytes of the keys whose memory has a limit, by their prefix. These are the present ones.
+    /// Current bytes of the keys with a memory limit, by prefix.
     pub limited_bytes: BTreeMap<String, u64>,
 }
 
-/// The rules at one moment. Without any, nothing had to be read for them.
+/// A snapshot of the rules. Costs no load of the shared pointer if there are no rules.
 pub struct CurrentRules(Option<Guard<Arc<Rules>>>);
 
 impl Deref for CurrentRules {
@@ -121,13 +121,13 @@ impl Protection {
 
     // ---- when commands run
 
-    /// To be asked before a command runs.
+    /// Returns the rules for a command that is about to run.
     #[inline]
     pub fn rules(&self) -> CurrentRules {
         CurrentRules(self.has_rules.load(Ordering::Relaxed).then(|| self.rules.load()))
     }
 
-    /// To be called after a command that ran with these rules.
+    /// Counts the outcome of a command that ran with these rules.
     #[inline]
     pub(crate) fn count(&self, rules: &CurrentRules, done: &Outcome<'_>) {
         if rules.0.is_some() {
@@ -140,7 +140,7 @@ impl Protection {
         self.rules.load_full()
     }
 
-    /// Whether [`Self::read_delay`] has to be asked.
+    /// Whether a drill delays reads, so that callers must check [`Self::read_delay`].
     #[inline]
     pub fn delays_reads(&self) -> bool {
         self.rules().delay_reads()
@@ -174,14 +174,14 @@ impl Protection {
 
     // ---- new rules, and rules that end
 
-    /// What maps do with their keys from now on.
+    /// Replaces the rules.
     pub fn set_rules(&self, rules: Rules) {
         let mut drills = self.drills.lock();
         let over = drills.over(&rules.drills());
         self.replace_rules(rules.without_drills(&over));
     }
 
-    /// To be called with the lock of `drills`.
+    /// The caller must hold the lock of `drills`.
     fn replace_rules(&self, rules: Rules) {
         let has_rules = rules != rules::NONE;
         // Set before there are quotas and until there are none, so that no change of an entry that they count is missed.
@@ -193,7 +193,7 @@ impl Protection {
         self.has_rules.store(has_rules, Ordering::Relaxed);
     }
 
-    /// `members`: among how many the limits of drills are shared.
+    /// `members` is the number of members that share the drills' limits.
     pub(crate) fn tick(&self, members: usize, clock: Clock, effects: &mut Effects) {
         for key in self.samples.settle(clock.now) {
             let key = key.escape_ascii();
@@ -223,9 +223,9 @@ impl Protection {
         }
     }
 
-    // ---- what people see
+    // ---- reporting
 
-    /// Drills that cost more reads than they may, by the prefix of their keys.
+    /// Returns the drills that were aborted for causing too many misses, by key prefix.
     pub(crate) fn stopped_drills(&self) -> BTreeMap<String, Drill> {
         self.drills.lock().stopped()
     }
@@ -245,7 +245,7 @@ impl Protection {
         }
     }
 
-    /// A value was compared with that of an HTTP service, and not by a client's command.
+    /// Counts a comparison of a cached response with its origin, which doesn't pass through a client's command.
     pub fn count_sample(&self, is_equal: bool) {
         self.samples.count(is_equal);
     }

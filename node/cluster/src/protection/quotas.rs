@@ -56,7 +56,7 @@ impl Quotas {
         unmatched.map(|(_, (prefix, _))| String::from_utf8_lossy(prefix).into_owned()).collect()
     }
 
-    /// Counts the groups of a partition that doesn't yet. Returns how many entries it has looked at.
+    /// Starts counting the groups in a partition that doesn't count them yet. Returns the number of entries visited.
     pub(crate) fn enter(&self, store: &mut Store) -> usize {
         if self.are_counted_by(store) {
             return 0;
@@ -98,15 +98,15 @@ impl Quotas {
         self.accounts.iter().any(|account| account.excess() > 0)
     }
 
-    /// What a partition has to free of each group, as one of `held` that have entries here. It keeps its share of the limit: the excess
-    /// may be in copies, which only their primaries can evict.
+    /// Returns the bytes that a partition must free in each group, as one of `held` partitions on this node. The
+    /// partition keeps its share of the limit: the excess may be in replicas, which only their primaries can evict.
     pub(crate) fn surplus(&self, store: &Store, held: usize) -> GroupBytes {
         let share = |account: &Account| account.budget() / held.max(1) as u64;
         let of_group = |(account, bytes): (&Account, &u64)| account.excess().min(bytes.saturating_sub(share(account)));
         self.accounts.iter().zip(store.group_bytes()).map(of_group).collect()
     }
 
-    /// Bytes of the groups, by their prefix. Several maps may have the same.
+    /// Returns the bytes of the groups by prefix. Several maps may share a prefix.
     pub(super) fn bytes(&self) -> BTreeMap<String, u64> {
         let mut bytes = BTreeMap::new();
         for (prefix, account) in self.groups.prefixes().zip(&self.accounts) {

@@ -33,27 +33,28 @@ const UNCOUNTED_BYTES: usize = 16 << 10;
 #[derive(Default)]
 pub(crate) struct Locks {
     attempts: BTreeMap<AttemptId, Attempt>,
-    /// A handover waits for them, so no attempt may begin (rule X9, handovers).
+    /// A handover is waiting for the locks, so no new attempt may begin (rule X9, handovers).
     pub(crate) is_closing: bool,
 }
 
-/// What an attempt has in one partition.
+/// An attempt's state in one partition.
 pub(crate) struct Attempt {
     pub(crate) keys: KeySet,
     /// When its lease ends.
     pub(crate) until: Millis,
-    /// The time of its first `Run`, which all of its commands see: no key expires halfway. None: it has only locked.
+    /// The time of the attempt's first `Run`. All its commands use this time, so no key expires halfway. `None`: the
+    /// attempt has only locked keys.
     pub(crate) clock: Option<Clock>,
-    /// It has executed a write, even if that changed nothing.
+    /// The attempt has executed a write, even if the write changed nothing.
     pub(crate) has_written: bool,
     /// By map and key.
     copies: BTreeMap<(Bytes, Bytes), PrivateCopy>,
     changes: Vec<Op>,
-    /// They are sent only after the commit.
+    /// Events to send after the commit.
     pub(super) events: Vec<AddressedEvent>,
     /// Bytes of `changes`, which are part of `uncommitted`.
     counted: usize,
-    /// Of all attempts on this node.
+    /// Uncommitted bytes of all attempts on this node.
     uncommitted: Arc<AtomicUsize>,
 }
 
@@ -135,7 +136,7 @@ impl Attempt {
         self.changes.iter().map(Op::size).chain(copies).chain(self.events.iter().map(AddressedEvent::weight)).sum()
     }
 
-    /// The same for the other large attempts on this node.
+    /// Returns the uncommitted bytes of the other large attempts on this node.
     pub(crate) fn uncommitted_by_others(&self) -> usize {
         self.uncommitted.load(Ordering::Relaxed) - self.counted
     }

@@ -1,4 +1,5 @@
-//! The members that may mirror keys of this partition, and which of them have to be told of a change (rule C4, mirrors).
+//! Tracks which members may keep this partition's keys in their near cache, and which must be notified of a change
+//! (rule C4, mirrors).
 
 use std::time::Duration;
 
@@ -7,13 +8,13 @@ use mizuya_store::{clock::Millis, entries::mix};
 
 use crate::membership::member::MemberName;
 
-/// The oldest grant beyond these is not told of changes: its mirror ends by itself.
+/// Beyond this many grants, the oldest gets no more notifications: its near cache entry simply expires.
 const MAX_GRANTS: usize = 64;
 
 #[derive(Default)]
 pub(crate) struct MirrorGrants {
     grants: Vec<Grant>,
-    /// The longest life of a mirror.
+    /// The longest TTL of a near cache entry.
     lasts: Duration,
     /// Keys with a grant that have changed since the members were told. None stands for all keys.
     changed: Vec<Option<Bytes>>,
@@ -23,7 +24,8 @@ struct Grant {
     hash: u64,
     to: MemberName,
     until: Millis,
-    /// Until then the member is not told of a change again: a key that is written all the time would never be mirrored otherwise.
+    /// No further change is reported to the member before this time. Otherwise a constantly written key would never
+    /// stay in the near cache.
     quiet: Millis,
 }
 

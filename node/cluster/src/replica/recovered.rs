@@ -12,7 +12,7 @@ use super::{
 };
 use crate::membership::member::MemberId;
 
-/// What is known of entries that no topology has given a role yet.
+/// Metadata of restored entries that no topology has assigned a role yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Recovered {
     /// The last change that they contain.
@@ -63,7 +63,7 @@ impl Replica {
         self.recovered = Some(recovered);
     }
 
-    /// None once a topology has given this member a role, or none for the partition.
+    /// Returns `None` once a topology has assigned the partition's roles.
     pub fn recovered(&self) -> Option<Recovered> {
         self.recovered
     }
@@ -125,7 +125,8 @@ impl Replica {
         Some(snapshot)
     }
 
-    /// A topology gives this member a role. Returns whether its entries are exactly those at `last`.
+    /// Adopts the restored entries when a topology gives this member a role. Returns whether they are exactly the
+    /// entries at `last`.
     pub(super) fn adopt_recovered(&mut self) -> bool {
         self.recovered.take().is_none_or(|recovered| recovered.exact)
     }

@@ -26,13 +26,13 @@ use crate::{
     },
 };
 
-/// A call with what the primary knows of it.
+/// A call with its routing information on the primary.
 #[derive(Clone, Copy)]
 pub(super) struct RoutedCall<'a> {
     pub(super) origin: &'a Origin,
     pub(super) partition: Partition,
     pub(super) call: &'a Call,
-    /// The keys that requests before it wait for.
+    /// The keys that earlier requests are waiting for.
     pub(super) wanted: &'a KeySet,
 }
 
@@ -106,7 +106,7 @@ impl Requests {
         }
         attempt.keys.extend(&keys);
         attempt.has_written |= commands.access() == Access::Write;
-        // Nobody is kept waiting by a longer lease, so slow attempts get one.
+        // A longer lease blocks no other request, so slow attempts get one.
         let is_closing = replica.locks_mut().is_some_and(|locks| locks.is_closing);
         if !is_closing && (attempt.clock.is_none() || !wanted.conflicts_with(&attempt.keys)) {
             attempt.until = now + LOCK_LEASE;
@@ -170,7 +170,8 @@ fn keep(replica: &mut Replica, id: AttemptId, attempt: Attempt) {
     }
 }
 
-/// Checks now what an ordinary write would wait for or fail on, because a commit must do neither.
+/// Checks up front the conditions that an ordinary write would wait for or fail on, because a commit must neither wait
+/// nor fail.
 fn refusal(replica: &mut Replica, attempt: &Attempt, commands: &Transaction, cx: &CallContext<'_>) -> Option<Reply> {
     if commands.access() == Access::Read {
         return replica.refuses_read();

@@ -12,7 +12,7 @@ use crate::origin::Origin;
 #[derive(Default)]
 pub(crate) struct NoTouch {
     connections: Mutex<BTreeSet<u64>>,
-    /// Whether there are any, to be read without the lock.
+    /// Whether any connection has set `NO-TOUCH`. Readable without the lock.
     is_used: AtomicBool,
 }
 

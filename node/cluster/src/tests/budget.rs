@@ -1,4 +1,4 @@
-//! Entries give way when their budget is cut.
+//! Entries are evicted when their budget is lowered.
 
 use mizuya_store::{entries::mix, rules::Rules};
 use mizuya_wire::settings::{KeyRule, MapSettings};
@@ -165,14 +165,14 @@ fn keys_with_a_limit_make_room_for_each_other_only() {
     let noisy = |net: &Net| net.nodes[0].0.bytes() - others;
     write(&mut net, 200);
     assert!(noisy(&net) > 3 * limit);
-    // What is there counts, too.
+    // Existing entries count too.
     net.nodes[0].0.protection().set_rules(rules(&rule));
     for _ in 0..20 {
         net.step();
     }
     assert!((limit / 2..=limit).contains(&noisy(&net)), "{}", noisy(&net));
     write(&mut net, 500);
-    // What was used gets further chances.
+    // Recently used entries get a second chance.
     for _ in 0..20 {
         net.step();
     }

@@ -8,7 +8,7 @@ use super::*;
 use crate::{effects::Level, origin::RequestId, replica::COMPARE_EVERY, topology::LiveSettings};
 
 impl Net {
-    /// An entry goes from one node's memory, as no change of the protocol would do it.
+    /// Removes an entry from one node's memory, bypassing replication.
     fn damage(&self, number: usize, partition: Partition) {
         let mut replica = self.nodes[number].0.shared.partitions.lock(partition);
         let version = replica.last();
@@ -26,7 +26,7 @@ impl Net {
         self.nodes[number].0.shared.counters.diverged_copies.load(Ordering::Relaxed)
     }
 
-    /// Lets time pass; what was said as an error.
+    /// Advances time and returns the logged errors.
     fn errors_within(&mut self, time: Duration) -> Vec<String> {
         let end = self.clock.now + time;
         let mut errors = Vec::new();

@@ -1,5 +1,4 @@
-//! Mirrors of hot remote keys (rule C4, mirrors). Two reads make a key hot here, so the second one's answer becomes a
-//! mirror.
+//! The near cache (rule C4, mirrors). Two reads make a key hot here, so the second reply is cached.
 
 use std::sync::Arc;
 
@@ -15,14 +14,14 @@ impl Net {
         self.call(through, partition, &["GET", "key"])
     }
 
-    /// What a node answers to a read at once.
+    /// Returns the reply from a node's near cache, if any.
     fn mirrored(&self, through: usize, partition: Partition) -> Option<Reply> {
         let request_id = RequestId { connection: 9, request: 0, part: 0 };
         let args = [Bytes::from_static(b"GET"), Bytes::from_static(b"key")];
         self.nodes[through].0.submit(request_id, partition, &args, self.clock, 1, &mut Effects::default())
     }
 
-    /// A command whose answer is not waited for.
+    /// Sends a command without waiting for its reply.
     fn send(&self, through: usize, partition: Partition, args: &[&str]) {
         let args: Vec<Bytes> = args.iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
         let request_id = RequestId { connection: 3, request: 0, part: 0 };

@@ -16,7 +16,7 @@ fn live(factor: u32, write_quorum: u32, read_quorum: u32, member_quorum: MemberQ
 }
 
 impl Net {
-    /// A member's process is gone, and the others know it.
+    /// Kills a member's process and lets the others notice.
     fn kill(&mut self, number: usize) {
         for other in 0..self.nodes.len() {
             if other != number {
@@ -56,7 +56,7 @@ impl Net {
     }
 }
 
-/// Milliseconds of an answer that waits for nobody: a tick or two of these tests.
+/// Latency in milliseconds of a reply that waits for no peer: one or two ticks of these tests.
 const SOON: u64 = 60;
 const SET: [&str; 3] = ["SET", "key", "value"];
 
@@ -75,7 +75,7 @@ fn a_copy_that_cannot_be_reached_delays_a_write_until_a_topology_removes_it_and_
         assert_eq!(answer, format!("{:?}", Reply::OK));
         assert!((timeout..timeout * 2).contains(&took), "{took} ms");
         assert_eq!(net.in_sync(0, partition), factor as usize - 1);
-        // From then on nothing waits for it.
+        // From then on no write waits for that replica.
         assert!(net.timed(0, partition, &SET).1 <= SOON);
     }
 }
@@ -209,7 +209,7 @@ fn a_value_goes_straight_to_the_client_only_where_this_member_may_answer_alone()
     assert_eq!(net.set(0, own), Reply::OK);
     assert_eq!(writer(&net, own), (true, Bytes::from_static(b"*1\r\n$5\r\nvalue\r\n")));
     assert_eq!(writer(&net, other), (false, Bytes::new()));
-    // Without a lease nobody does (rule W7, leases).
+    // Without a lease no node answers (rule W7, leases).
     net.cut(0, 1);
     net.cut(0, 2);
     net.pass(Environment::Local.timing().lease * 2);

@@ -1,4 +1,4 @@
-//! Who renews a value that has ended (rule R1, refills).
+//! Single-flight fills of expired values (rule R1, refills).
 
 use mizuya_store::rules::Rules;
 use mizuya_wire::settings::{KeyRule, MapSettings};
@@ -65,7 +65,7 @@ fn a_reader_can_wait_for_the_value_that_another_one_fills_in() {
     for through in [0, 1] {
         assert_eq!(submit(&net, through, 7 + through as u64, partition, "FETCH key WAIT 5000"), None);
     }
-    // Its client may be gone, so it must not become the one that renews the value.
+    // The waiting client may be gone, so it must not get the fill lease.
     assert_eq!(submit(&net, 0, 9, partition, "FETCH key WAIT 5000"), None);
     let mut effects = Effects::default();
     net.nodes[0].0.unblock_fetches_of(9, net.clock, &mut effects);
@@ -82,7 +82,7 @@ fn a_reader_can_wait_for_the_value_that_another_one_fills_in() {
     let mut found: Vec<_> = replies.iter().map(|(id, reply)| (id.connection, words(reply)[3].clone())).collect();
     found.sort();
     assert_eq!(found, [(7, "row".to_owned()), (8, "row".to_owned())]);
-    // Nobody fills this one, and the time ends.
+    // No client fills this key, so the wait times out.
     net.call(0, partition, &["FETCH", "other"]);
     assert_eq!(words(&net.call(1, partition, &["FETCH", "other", "WAIT", "100"]))[1], "wait");
     assert_eq!(net.call(0, partition, &["FETCH", "key", "WAIT"]), Reply::error("ERR syntax error"));
