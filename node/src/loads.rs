@@ -18,7 +18,8 @@ use tokio::{runtime::Handle, time::sleep};
 use crate::engine::{Engine, local_client::LocalClient, problems::FoundBy};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Checks in a row that find the change stream too old before that is a problem. It is too old whenever a node starts.
+/// Consecutive checks that must find the change stream too far behind before a problem is reported. The stream is
+/// always behind when a node starts.
 const TOLERATED_CHECKS: u32 = 10;
 
 pub(crate) struct Loads {

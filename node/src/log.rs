@@ -70,7 +70,7 @@ pub fn start(filter: &str, format: Format) -> LogFilter {
         Format::Json => false,
     };
     let log = tracing_subscriber::fmt().with_env_filter(parsed).with_writer(std::io::stderr).with_ansi(terminal);
-    // The log may be on a full disk. An error about that would go to stderr, too, and end the thread.
+    // The log may be on a full disk. Reporting that error on stderr would fail too, and end the thread.
     let log = log.log_internal_errors(false);
     // `try_init` fails when a program that embeds the node has started its own log, which stays.
     let replace: Arc<dyn Fn(EnvFilter) -> Result<(), reload::Error> + Send + Sync> = if text {

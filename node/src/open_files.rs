@@ -2,9 +2,9 @@
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
-/// Files that clients don't get, because health checks, other members and the volume need them. With a very low limit it is a quarter.
+/// File descriptors reserved for health checks, peers and the volume. With a very low limit, a quarter is reserved.
 const RESERVED: u64 = 256;
-/// Cached HTTP services get this part of all files. A request there may take two.
+/// The HTTP cache gets this fraction of all file descriptors. Each of its requests may need two.
 const HTTP_SERVICES_SHARE: u64 = 16;
 
 /// Raises the limit of this process as far as it may. Containers often begin with 1,024.

@@ -1,11 +1,12 @@
-//! Sends clients to other nodes where that is better for them.
+//! Rebalances client connections across nodes.
 //!
-//! Many clients keep their connections in a pool, and connect through one address, which spreads only new connections. So:
+//! Many clients pool their connections and connect through one address, which balances only new connections.
 //!
-//! - A node that is cut off from the others closes its connections, and accepts none until it can answer again.
-//! - When another node has started, the nodes that have more than their share close some, each together with the reply to its
-//!   next command (rule L3, closed connections). This ends after a while: clients that know the address of one node
-//!   always come back to it. Only connections of libraries that are known to reconnect without an error are closed.
+//! A node that is cut off from its peers closes its connections, and accepts none until it can serve again.
+//!
+//! After a new node has started, nodes with more than their share close some connections, each together with the reply
+//! to its next command (rule L3, closed connections). Rebalancing stops after a while, because clients that use one
+//! node's address always return to it. Only connections of libraries known to reconnect without an error are closed.
 
 use std::{ops::Range, time::Duration};
 
@@ -18,7 +19,8 @@ use super::port::{ClientPort, PortContext};
 const CHECK_EVERY: Duration = Duration::from_millis(200);
 /// The connections are counted again after this many checks, 10 s: clients need a moment to connect again.
 const CHECKS_PER_COUNT: u64 = 50;
-/// How long ago another node has started if it attracts connections, in milliseconds. Before that it may not get any yet.
+/// The uptime, in milliseconds, during which a new node attracts connections. A younger node may not receive traffic
+/// yet.
 const NEW: Range<u64> = 10_000..120_000;
 
 /// Never returns.
@@ -40,7 +42,7 @@ pub(crate) async fn run(port: ClientPort) {
     }
 }
 
-/// How many connections this node has beyond its share, if that is much and a node is new.
+/// Returns this node's connections beyond its share, if the excess is significant and another node is new.
 fn excess(connections: &ClientConnections, now: Millis) -> usize {
     let ClientConnections { own, others } = connections;
     if !others.iter().any(|(_, since)| NEW.contains(&now.since(*since))) {

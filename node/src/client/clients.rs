@@ -29,7 +29,7 @@ const MIN_AGE_TO_MOVE: Duration = Duration::from_secs(1);
 /// Bytes of a name in the list of the busiest clients.
 const MAX_LISTED_LABEL: usize = 64;
 
-/// What a client has set with `CLIENT SETNAME`, `CLIENT SETINFO` or `HELLO`.
+/// The names that a client has set with `CLIENT SETNAME`, `CLIENT SETINFO` or `HELLO`.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Labels {
     pub(super) name: String,
@@ -43,14 +43,14 @@ pub(super) struct Labels {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Socket {
-    /// `CLIENT KILL` shuts it down, which wakes the connection whatever it waits for.
+    /// `CLIENT KILL` shuts this socket down, which wakes the connection from any wait.
     pub(super) descriptor: RawFd,
     pub(super) peer: SocketAddr,
     pub(super) local: SocketAddr,
     pub(super) transport: Transport,
 }
 
-/// What `CLIENT LIST` shows of a connection, which updates it without a lock.
+/// A connection's fields for `CLIENT LIST`. The connection updates them without a lock.
 #[derive(Debug)]
 pub(super) struct Client {
     /// The connection's number on this node.
@@ -69,7 +69,7 @@ pub(super) struct Client {
     /// `CLIENT NO-EVICT` and `NO-TOUCH`.
     pub(super) no_evict: AtomicBool,
     pub(super) no_touch: AtomicBool,
-    /// The number that it has selected.
+    /// The selected database.
     pub(super) database: AtomicU8,
     /// Bytes that were read and not processed yet, and bytes of replies that were not written yet.
     buffered: (AtomicUsize, AtomicUsize),
@@ -138,7 +138,7 @@ impl Client {
         self.buffered.1.store(output, Ordering::Relaxed);
     }
 
-    /// Whether its connection ends with the reply to its next command, because other nodes have fewer.
+    /// Whether the connection closes after its next reply, for rebalancing.
     pub(super) fn should_move(&self) -> bool {
         // A pool that tests a connection with PING sends its real command without another check.
         self.should_move.load(Ordering::Relaxed) && !self.has_just_pinged()
@@ -250,7 +250,7 @@ impl Clients {
         self.bytes_written.fetch_add(written as u64, Ordering::Relaxed);
     }
 
-    /// Without commands and errors.
+    /// Returns the traffic counters, except for commands and errors.
     pub(super) fn traffic(&self) -> ClientTraffic {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         ClientTraffic {
@@ -273,7 +273,8 @@ impl Clients {
         }
     }
 
-    /// The connection whose client leaves most replies unread, if those are more than `most` bytes. Those with `NO-EVICT` come last.
+    /// Returns the connection with the most unread replies, if they exceed `most` bytes. Connections with `NO-EVICT`
+    /// are chosen last.
     pub(super) fn slowest_reader(&self, most: usize) -> Option<u64> {
         let open = self.open.lock();
         let unread = |client: &Client| client.buffered.1.load(Ordering::Relaxed);

@@ -19,8 +19,8 @@ use mizuya_wire::admin::{CommandStatistics, Histogram};
 use parking_lot::Mutex;
 use thread_local::ThreadLocal;
 
-/// Commands that a thread times in a second, besides those that are always timed. Two readings of the clock are too
-/// much for each command of a busy thread.
+/// Commands that a thread samples per second, besides those that are always timed. Reading the clock twice for every
+/// command would be too slow on a busy thread.
 const SAMPLES_PER_SECOND: u64 = 200;
 /// The sampling period is adapted after this many samples, or at the first sample after [`ADAPT_EVERY`].
 const ADAPT_AFTER_SAMPLES: u64 = 32;
@@ -75,7 +75,7 @@ pub(super) struct CommandStats {
     oversized_values: AtomicU64,
 }
 
-/// Only its own thread writes to it, so counting needs no atomic addition.
+/// One thread's counters. Only that thread writes them, so counting needs no atomic addition.
 struct ThreadStats {
     /// In the order of the command table.
     commands: Box<[CallCount]>,

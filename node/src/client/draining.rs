@@ -23,7 +23,7 @@ const SILENCE: Duration = Duration::from_millis(30);
 /// A burst is over after this time at the latest: some clients send without waiting for replies.
 const LONGEST_BURST: Duration = Duration::from_millis(100);
 
-/// One connection that ends.
+/// The state of a draining connection.
 pub(super) struct Draining {
     deadline: Instant,
     /// When the first and the last bytes of the burst arrived.
@@ -35,7 +35,7 @@ impl Draining {
         Self { deadline: now + LAST_BURST, burst: None }
     }
 
-    /// The client sent something, or has commands that are unanswered from the beginning.
+    /// Records that the client sent data, or had unanswered commands when draining began.
     pub(super) fn received(&mut self, now: Instant) {
         let first = self.burst.map_or(now, |(first, _)| first);
         self.burst = Some((first, now));

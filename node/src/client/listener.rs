@@ -11,7 +11,7 @@ use tokio::{
 
 use super::{clients::Clients, connection, port::ClientPort};
 
-/// After an error of accepting, such as no free file descriptors.
+/// Pause after an accept error, such as running out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// How long connections may take to end after the port was closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -1,5 +1,4 @@
-//! A reply of which other members hold a part. It goes to the client piece by piece, as fast as the client reads (rule
-//! M1, long replies).
+//! Streams a reply, parts of which other members buffer, to the client with backpressure (rule M1, long replies).
 
 use std::vec;
 
@@ -13,7 +12,7 @@ use mizuya_store::{
 #[derive(Debug)]
 pub(super) enum PartReply {
     Here(Reply),
-    /// Another member holds it.
+    /// Another member buffers the reply.
     Held(HeldReply),
 }
 
@@ -27,7 +26,7 @@ impl PartReply {
     }
 }
 
-/// What another member holds, and the pieces of it that are here.
+/// A reply that another member buffers, and the pieces received so far.
 #[derive(Debug)]
 pub(super) struct HeldReply {
     id: u64,
@@ -36,7 +35,7 @@ pub(super) struct HeldReply {
     under_way: u64,
     received: BytesMut,
     relay: Relay,
-    /// The line with the length of the list is still to come.
+    /// The list's header has not arrived yet.
     has_list_header: bool,
     is_lost: bool,
 }
@@ -58,7 +57,7 @@ impl HeldReply {
         Self { is_lost: true, ..Self::new(0, 0) }
     }
 
-    /// Writes as much of the next value as is here. Returns whether that was all of it.
+    /// Writes the received part of the next value. Returns whether the value is complete.
     fn write_value(&mut self, protocol: Protocol, out: &mut OutputBuffer) -> bool {
         if self.has_list_header && self.take_line().is_none() {
             return false;
@@ -84,18 +83,18 @@ impl HeldReply {
     }
 }
 
-/// What to do next for a long reply.
+/// The next step for a long reply.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Progress {
-    /// All of it is written.
+    /// The whole reply is written.
     Done,
-    /// Until more has arrived.
+    /// Wait for more data from the peer.
     Wait,
-    /// Until the client has read more.
+    /// Wait for the client to read.
     Full,
-    /// Ask for more.
+    /// Request more bytes from the peer.
     Fetch { id: u64, bytes: u64 },
-    /// The rest can't be had, and the client has a part: only closing its connection tells it so.
+    /// The rest is lost after the client received a part. Closing the connection is the only way to signal that.
     Broken,
 }
 
@@ -117,7 +116,8 @@ enum Source {
 }
 
 impl LongReply {
-    /// All parts are answered. If one has failed, its error is the whole reply, unless the client has a part of it already.
+    /// Builds the reply once all parts are answered. A failed part's error becomes the whole reply, unless the client
+    /// has already received some of it.
     pub(super) fn new(parts: impl IntoIterator<Item = PartReply>, merge: Option<&ReplyMerge>) -> Result<Self, Reply> {
         let mut order = vec![0];
         if let Some(positions) = merge.and_then(ReplyMerge::positions) {
@@ -146,7 +146,7 @@ impl LongReply {
         self.parts.iter().map(held).sum()
     }
 
-    /// Another answer to a part, because the member that held the first one is gone.
+    /// Replaces a part's reply, because the member that buffered the first reply is gone.
     pub(super) fn replace(&mut self, part: usize, reply: PartReply) {
         let is_list = self.is_list;
         if let Some(source @ Source::Held(_)) = self.parts.get_mut(part) {
@@ -180,7 +180,7 @@ impl LongReply {
         })
     }
 
-    /// Writes what is here, until about `window` bytes wait for the client.
+    /// Writes the received data until about `window` bytes are queued for the client.
     pub(super) fn write(&mut self, protocol: Protocol, out: &mut OutputBuffer, window: usize) -> Progress {
         use bytes::Buf;
         while let Some(part) = self.order.get(self.written) {
@@ -235,7 +235,7 @@ mod tests {
 
     use super::*;
 
-    /// Plays the members that hold replies, and a client that reads `step` bytes at a time.
+    /// Simulates the members that buffer replies, and a client that reads `step` bytes at a time.
     fn read(mut reply: LongReply, held: &[(u64, Bytes)], protocol: Protocol, step: usize) -> (String, usize) {
         let mut out = OutputBuffer::default();
         let mut read = Vec::new();

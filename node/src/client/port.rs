@@ -1,4 +1,4 @@
-//! What the client port needs from the server, and what its connections share.
+//! The client port's dependencies, and the state that its connections share.
 
 use std::{
     collections::HashMap,
@@ -44,21 +44,21 @@ pub struct ClientPort {
     pub(super) context: Arc<PortContext>,
 }
 
-/// What each connection needs. It doesn't have the threads, because those have the connections.
+/// State shared by all connections. Excludes the threads, because the threads own the connections.
 pub(super) struct PortContext {
     pub(super) engine: Arc<Engine>,
     pub(super) throttle: Arc<ReadThrottle>,
     pub(super) memory: Arc<ClientMemory>,
     pub(super) access: Arc<Access>,
     pub(super) admission: Admission,
-    /// Its counters change all the time, so it isn't beside what all threads only read.
+    /// A separate allocation, so that its frequently written counters don't share cache lines with read-only fields.
     pub(super) clients: Arc<Clients>,
     pub(super) command_stats: Arc<CommandStats>,
     pub(super) slow_log: SlowLog,
     pub(super) pushes: Arc<Pushes>,
     pub(super) loads: Arc<Loads>,
     peers: Peers,
-    /// One report of this node's activity is made at a time.
+    /// Limits this node to one activity report at a time.
     report_permit: Arc<Semaphore>,
 }
 
@@ -181,8 +181,8 @@ impl ClientPort {
         self.threads.count()
     }
 
-    /// The process is at its memory limit. If clients leave many replies unread, ends the connection of the one that leaves most,
-    /// and drops what this node holds for clients of others. Returns whether a connection was ended.
+    /// Frees memory when the process is at its limit. If clients leave many replies unread, closes the slowest reader's
+    /// connection and drops the replies buffered for other nodes' clients. Returns whether a connection was closed.
     pub(crate) fn drop_unread_replies(&self) -> bool {
         let PortContext { engine, memory, clients, .. } = &*self.context;
         engine.drop_held_replies();
@@ -200,9 +200,9 @@ impl ClientPort {
 /// Whether clients may connect.
 #[derive(Default)]
 pub(super) struct Admission {
-    /// The port is closed for good.
+    /// The port is closed permanently.
     pub(super) closed: CancellationToken,
-    /// For the connections that are open now.
+    /// The drain signal of the currently open connections.
     connections: Mutex<Arc<DrainSignal>>,
 }
 
@@ -223,7 +223,7 @@ impl Admission {
         }
     }
 
-    /// For a new connection.
+    /// Returns the drain signal for a new connection.
     pub(super) fn drain_signal(&self) -> Arc<DrainSignal> {
         self.connections.lock().clone()
     }
@@ -232,9 +232,9 @@ impl Admission {
 /// Tells connections to end: see [`draining`](super::draining).
 #[derive(Default)]
 pub(super) struct DrainSignal {
-    /// Connections wait for it while they have nothing else to do.
+    /// Idle connections wait on this token.
     pub(super) token: CancellationToken,
-    /// The same, to be read after each batch of commands: the token takes a lock for that.
+    /// Mirrors `token` for the check after each batch of commands, because reading the token takes a lock.
     is_given: AtomicBool,
 }
 

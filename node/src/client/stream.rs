@@ -92,7 +92,7 @@ impl Writer {
     #[inline]
     pub(super) fn try_write(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         match self {
-            // The kernel handles a single one faster.
+            // A plain write is faster than a vectored write of one slice.
             Self::Plain(writer) => match slices {
                 [one] => writer.try_write(one),
                 _ => writer.try_write_vectored(slices),
@@ -103,7 +103,7 @@ impl Writer {
         }
     }
 
-    /// Lets the socket take what TLS holds, as far as it can at once.
+    /// Flushes buffered TLS data to the socket without blocking.
     #[inline]
     pub(super) fn try_flush(&mut self) -> io::Result<()> {
         if !self.is_unflushed() {
@@ -115,7 +115,8 @@ impl Writer {
         }
     }
 
-    /// Writes a part of the output, or without one what TLS holds. Returns how many bytes of the output were taken.
+    /// Writes part of the output, or flushes buffered TLS data if there is no output. Returns the bytes consumed from
+    /// the output.
     pub(super) async fn send(&mut self, output: Option<&mut OutputBuffer>) -> io::Result<Option<usize>> {
         match output {
             Some(output) => self.write_buf(output).await.map(Some),
@@ -129,7 +130,7 @@ impl Writer {
         matches!(self, Self::Tls { is_unflushed: true, .. })
     }
 
-    /// Without TLS, which has something to say at the end.
+    /// Whether the connection is plaintext. TLS must send `close_notify` before closing.
     pub(super) fn is_plain(&self) -> bool {
         matches!(self, Self::Plain(_))
     }

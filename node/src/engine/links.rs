@@ -1,7 +1,8 @@
-//! What the server knows about reaching other members.
+//! The state of the links to other members.
 //!
-//! There is one [`Link`] for each stream that this member keeps to a peer. The engine wakes a link when messages wait for
-//! its peer, `peer::outgoing` sends them, gossip uses it where UDP is blocked, and the diagnosis reads its state.
+//! There is one [`Link`] for each stream that this member keeps to a peer. The engine wakes a link when messages wait
+//! for its peer, `peer::outgoing` sends them, gossip uses the link where UDP is blocked, and the diagnosis reads its
+//! state.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -23,7 +24,7 @@ use tokio::sync::Notify;
 /// Gossip datagrams that wait for one peer's stream; beyond that the oldest is dropped.
 const MAX_DATAGRAMS: usize = 64;
 
-/// Peers whose addresses are remembered, and addresses of one.
+/// Limits on remembered peers, and on addresses per peer.
 const MAX_PEERS_WITH_ADDRESSES: usize = 4096;
 const MAX_ADDRESSES: usize = 3;
 
@@ -134,8 +135,8 @@ impl Link {
 pub struct Links {
     by_peer: RwLock<BTreeMap<MemberName, Arc<Link>>>,
     heard_over_udp: RwLock<BTreeMap<MemberName, Millis>>,
-    /// Where each peer was reached, or sent from; the newest is the last. DNS may have no answer, for example after the machine
-    /// with the only DNS server was lost.
+    /// The addresses at which each peer was reached or seen, newest last. A fallback for when DNS fails, for example
+    /// after the machine with the only DNS server was lost.
     addresses: RwLock<BTreeMap<MemberName, Vec<IpAddr>>>,
     peers_changed: Notify,
     started: Millis,
@@ -157,7 +158,7 @@ impl Links {
         self.by_peer.read().get(peer).cloned()
     }
 
-    /// Messages wait for these peers.
+    /// Wakes the links of peers that have messages waiting.
     pub(super) fn wake<'a>(&self, peers: impl IntoIterator<Item = &'a MemberName>, lane: Lane) {
         let links = self.by_peer.read();
         for link in peers.into_iter().filter_map(|peer| links.get(peer)) {
@@ -168,7 +169,7 @@ impl Links {
         }
     }
 
-    /// A peer gave a sign of life: if there is no stream to it, one is tried at once.
+    /// Reconnects at once to a peer that was just heard from, if its stream is down.
     pub(crate) fn peer_is_alive(&self, peer: &MemberName) {
         if let Some(link) = self.get(peer).filter(|link| !link.is_up()) {
             link.peer_is_alive.notify_one();

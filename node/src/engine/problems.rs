@@ -11,13 +11,13 @@ use parking_lot::Mutex;
 
 /// A problem that stays is logged again after this time.
 const LOG_AGAIN_AFTER: Duration = Duration::from_mins(5);
-/// Beyond that, new problems are not recorded until others are solved.
+/// Beyond this limit, new problems are not recorded until others are resolved.
 const MAX_PROBLEMS: usize = 256;
 
-/// Who found a problem. The node logs its own problems the first time and lists them in its status.
+/// The component that found a problem. The node logs its own problems the first time and lists them in its status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FoundBy {
-    /// `mizuya_cluster`, from what members sent each other.
+    /// `mizuya_cluster`, from the messages between members.
     Node,
     /// The checks of this server.
     Server,
@@ -25,7 +25,7 @@ pub(crate) enum FoundBy {
     Loader,
 }
 
-/// What is wrong now, by code and subject.
+/// The current problems, by code and subject.
 #[derive(Default)]
 pub struct Problems {
     known: Mutex<BTreeMap<(String, String), Known>>,
@@ -43,7 +43,8 @@ impl Problems {
         known.values().filter(|known| known.found_by != FoundBy::Node).map(|known| known.problem.clone()).collect()
     }
 
-    /// Replaces all problems that `found_by` reported earlier, and logs what is new, solved, or long unsolved.
+    /// Replaces all problems that `found_by` reported earlier, and logs those that are new, resolved or long
+    /// unresolved.
     pub(crate) fn update(&self, found: Vec<Problem>, found_by: FoundBy, now: Millis) {
         let mut known = self.known.lock();
         let keys: BTreeSet<(String, String)> = found.iter().map(key).collect();

@@ -1,4 +1,4 @@
-//! What waits to be written to the volume. The threads of `volume` take it from here, so that nobody else waits for a disk.
+//! The queue of writes to the volume. The threads of `volume` consume it, so that no other thread blocks on the disk.
 
 use std::sync::{
     atomic::{AtomicU64, Ordering},
@@ -23,11 +23,11 @@ pub struct VolumeStats {
     last_bytes: AtomicU64,
 }
 
-/// For the thread that writes snapshots.
+/// A job for the thread that writes snapshots.
 pub(crate) enum SnapshotJob {
-    /// Write one now, while the node serves.
+    /// Write a snapshot now, while the node serves.
     Write,
-    /// Write what this member leaves behind, and confirm it: the node has stopped serving.
+    /// Write the final snapshot and confirm it. The node has stopped serving.
     WriteFinal(oneshot::Sender<()>),
     /// Remove the snapshot (rule S2, writes to the volume).
     Erase,

@@ -37,13 +37,13 @@ pub(super) struct Values {
     /// All zero without `loads`.
     pub(super) loads: mizuya_loader::Statistics,
     pub(super) are_rows_too_old: bool,
-    /// By service: requests, and those that were sent on to it.
+    /// For each origin: its name, all requests, and the requests forwarded to it.
     pub(super) http: Vec<(String, u64, u64)>,
     /// When each certificate expires, in seconds since 1970.
     pub(super) certificates: BTreeMap<String, u64>,
 }
 
-/// What came from callers who may not send it.
+/// Counters of refused requests.
 pub(super) struct Refused {
     peers: u64,
     datagrams: u64,

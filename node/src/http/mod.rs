@@ -24,7 +24,7 @@ use crate::{
     security::{Security, refusals::Refusals},
 };
 
-/// What the pages are made of.
+/// The state shared by the HTTP handlers.
 #[derive(Clone)]
 pub(crate) struct HttpPort {
     pub(crate) engine: Arc<Engine>,

@@ -1,4 +1,4 @@
-//! Ports at which this node answers in place of HTTP services (`origins`).
+//! The ports of the HTTP cache, which answers in place of origins (`origins`).
 
 mod storage;
 
@@ -26,12 +26,12 @@ use crate::{
 
 /// Connections to all of these ports, if the process may open enough files. Further clients wait.
 const MAX_CONNECTIONS: usize = 1000;
-/// Part of the entries' budget that bodies may take while they are on their way, and its limits, in KiB.
+/// The fraction of the entries' budget that in-flight bodies may use, and its bounds in KiB.
 const MEMORY_SHARE: u64 = 16;
 const MEMORY: (u64, u64) = (MIN_MEMORY as u64, 128 << 10);
-/// The kernel ends a connection whose client takes nothing for this long.
+/// The kernel closes a connection whose client accepts no data for this long.
 const SILENCE: Duration = Duration::from_mins(1);
-/// After an error of listening or accepting.
+/// Pause after a bind or accept error.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// The reply to a plain request on a port that requires TLS.
@@ -43,7 +43,7 @@ const NO_TLS: &[u8] = b"HTTP/1.1 400 Bad Request\r\nconnection: close\r\ncontent
 pub(crate) struct Origins(Mutex<BTreeMap<String, Arc<Proxy>>>);
 
 impl Origins {
-    /// Takes over a new `max_concurrent_requests`, so that this alone ends no connection.
+    /// Applies a new `max_concurrent_requests` in place, so that this change alone closes no connection.
     fn change_limit(&self, origin: &mut Origin, wanted: &[Origin]) {
         let limit_of = |new: &Origin| Origin { max_concurrent_requests: new.max_concurrent_requests, ..origin.clone() };
         let changed = wanted.iter().find(|new| limit_of(new) == **new);
@@ -53,7 +53,7 @@ impl Origins {
         }
     }
 
-    /// By name: how many requests there were, and how many of them were sent on.
+    /// Returns for each origin its name, all requests, and the requests forwarded to it.
     pub(crate) fn requests(&self) -> Vec<(String, u64, u64)> {
         let count = |(name, proxy): (&String, &Arc<Proxy>)| (name.clone(), proxy.requests(), proxy.origin_requests());
         self.0.lock().iter().map(count).collect()
@@ -98,7 +98,7 @@ pub(crate) async fn run(
             running.push((origin, stop));
         }
         if wanted.changed().await.is_err() {
-            // The settings are not read again.
+            // The settings are never reloaded.
             std::future::pending::<()>().await;
         }
     }

@@ -41,7 +41,7 @@ use crate::{
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(3);
 const CHECK_TOPOLOGY_EVERY: Duration = Duration::from_millis(20);
 
-/// How long status has a problem that a caller has reported.
+/// How long a problem that a caller has reported stays in the status.
 const REPORTED_FOR: Duration = Duration::from_mins(1);
 /// Partitions that are changed at the same time.
 const CONCURRENT_CHANGES: usize = 64;
@@ -54,7 +54,7 @@ const INVALIDATE_TAG: usize = position("invalidatetag");
 pub(super) struct AdminService {
     engine: Arc<Engine>,
     client: LocalClient,
-    /// By callers, and when.
+    /// The problems that callers have reported, with the time of the report.
     reported: Mutex<Option<(Instant, Vec<Problem>)>>,
     refusals: Arc<Refusals>,
     access: Arc<Access>,

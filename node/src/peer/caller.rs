@@ -1,4 +1,4 @@
-//! Who is at the other end of a connection to the peer port, and whether it may use it (rule O20, certificates).
+//! Authenticates callers of the peer port (rule O20, certificates).
 
 use std::net::SocketAddr;
 
@@ -10,13 +10,13 @@ use crate::security::refusals::Refusals;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Caller {
     pub(super) address: SocketAddr,
-    /// It has a certificate of this cluster, or the cluster runs without certificates.
+    /// The caller has a certificate of this cluster, or the cluster runs without certificates.
     pub(super) is_member: bool,
 }
 
 impl Caller {
-    /// Refuses, counts and logs a caller without a certificate. One with a certificate of another authority fails earlier, in
-    /// the TLS handshake.
+    /// Refuses, counts and logs a caller without a certificate. A certificate of another CA fails earlier, in the TLS
+    /// handshake.
     pub(super) fn check(self, refusals: &Refusals, now: Millis) -> Result<(), &'static str> {
         if self.is_member {
             return Ok(());

@@ -25,7 +25,7 @@ use crate::engine::{
 const CHECK_EVERY: Duration = Duration::from_secs(2);
 /// A peer must be unreachable for this long before that is reported.
 const GRACE: Duration = Duration::from_secs(5);
-/// Between two checks of the client port while the stream to the peer works.
+/// Interval between checks of a peer's client port while the stream to the peer works.
 const CHECK_CLIENT_PORT_EVERY: Duration = Duration::from_secs(30);
 /// Silence over UDP is reported after so many probe intervals, or after [`GRACE`] if that is longer.
 const UDP_SILENCE: u32 = 10;
@@ -40,7 +40,7 @@ struct ClientPort {
     problem: Option<Problem>,
 }
 
-/// What one round found out about a peer.
+/// The results of one check of a peer.
 struct Findings {
     peer: MemberName,
     problems: Vec<Problem>,
@@ -48,7 +48,7 @@ struct Findings {
     client_port: Option<ClientPort>,
 }
 
-/// Checks every peer again and again. Never returns.
+/// Checks every peer periodically. Never returns.
 pub(crate) async fn run(engine: Arc<Engine>) {
     let mut client_ports: BTreeMap<MemberName, ClientPort> = BTreeMap::new();
     loop {
@@ -229,7 +229,7 @@ async fn connect(addresses: &[SocketAddr], limit: Duration) -> io::Result<TcpStr
     }
 }
 
-/// Whether the other end is a Redis server or a client port. A node's peer port answers `PING` with something else or not.
+/// Whether the other end is a Redis server or a client port. A peer port answers `PING` differently or not at all.
 async fn speaks_resp(mut stream: TcpStream) -> bool {
     let mut answer = [0; 16];
     let ping = async {

@@ -32,11 +32,11 @@ pub(super) type Socket = Either<TlsStream<TcpStream>, TcpStream>;
 
 pub(super) type Frames = Framed<Socket, FrameCodec>;
 
-/// Bytes that the kernel may hold on top of those that are on their way.
+/// Unsent bytes that the kernel may buffer beyond those in flight.
 const MAX_UNSENT: u32 = 128 << 10;
 
-/// Sets the socket to send small frames at once, and to break when the peer confirms no data, or no keep-alive probe, for
-/// `silence`. A peer that only stops reading counts as broken, too.
+/// Configures the socket to send small frames at once, and to fail when the peer acknowledges no data or keepalive
+/// probe for `silence`. A peer that only stops reading also counts as failed.
 pub(super) fn prepare(socket: &TcpStream, silence: Duration) -> io::Result<()> {
     socket.set_nodelay(true)?;
     let socket = SockRef::from(socket);
@@ -54,7 +54,7 @@ pub(super) fn frames(socket: Socket) -> Frames {
     Framed::new(socket, FrameCodec(lengths))
 }
 
-/// Registers the socket with the runtime that calls this. Otherwise its former thread would still have to notice that data has come.
+/// Registers the socket with the calling runtime. Otherwise the former thread would still have to poll it.
 pub(super) fn move_to_this_thread(frames: &mut Frames) -> io::Result<()> {
     let socket = match frames.get_mut() {
         Either::Left(tls) => tls.get_mut().0,
@@ -64,7 +64,7 @@ pub(super) fn move_to_this_thread(frames: &mut Frames) -> io::Result<()> {
     Ok(())
 }
 
-/// To be called when the peer is known.
+/// Lifts the limit on frame size. Call this once the peer is identified.
 pub(super) fn allow_large_frames(frames: &mut Frames) {
     frames.codec_mut().0.set_max_frame_length(MAX_FRAME_BYTES);
 }

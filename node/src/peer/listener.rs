@@ -38,7 +38,7 @@ use crate::security::Security;
 
 /// Connections whose purpose is not known yet. Beyond that, new ones are closed at once.
 const MAX_UNIDENTIFIED: usize = 1024;
-/// Connections to the admin service, from callers with a certificate and from those without, who only get an error.
+/// Limits on admin connections, for callers with a certificate and for those without, who only get an error.
 const MAX_ADMIN_CONNECTIONS: usize = 256;
 const MAX_ADMIN_CONNECTIONS_OF_STRANGERS: usize = 16;
 /// Concurrent requests on one connection to the admin service.
@@ -50,7 +50,7 @@ const SILENCE: Duration = Duration::from_secs(20);
 /// After this long without a request a caller of the admin service is pinged, and dropped if it does not answer in time.
 const ADMIN_PING_AFTER: Duration = Duration::from_secs(10);
 const ADMIN_PING_TIMEOUT: Duration = Duration::from_secs(10);
-/// After an error of accepting, such as no free file descriptors.
+/// Pause after an accept error, such as running out of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Serves the peer port until `stop`.
@@ -119,7 +119,7 @@ struct Acceptor {
 }
 
 impl Acceptor {
-    /// Finds out what a connection is for, and serves it. `place` is its place among the unidentified ones.
+    /// Detects a connection's protocol and serves it. `place` is its permit among the unidentified connections.
     async fn identify(self: Arc<Self>, socket: TcpStream, address: SocketAddr, place: OwnedSemaphorePermit) {
         let (socket, caller, first) = match timeout(OPENING_TIMEOUT, self.read_preface(socket, address)).await {
             Ok(Ok(identified)) => identified,
@@ -133,7 +133,7 @@ impl Acceptor {
                 }
             }
             HTTP2 => {
-                // Strangers must not take the places of members.
+                // Unauthenticated callers must not use up the permits of members.
                 let places = if caller.is_member { &self.admin_places } else { &self.admin_places_of_strangers };
                 let Ok(place) = places.clone().try_acquire_owned() else {
                     return tracing::debug!(%address, "too many connections to the admin service");

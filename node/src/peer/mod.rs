@@ -34,7 +34,7 @@ const MAX_FRAME_BYTES: usize = 72 << 20;
 /// The code with which a member refuses a stream to itself.
 const OURSELVES: &str = "Ourselves";
 
-/// What streams to and from other members share.
+/// State shared by the streams to and from other members.
 #[derive(Clone)]
 pub(crate) struct PeerPort {
     pub(crate) engine: Arc<Engine>,
@@ -47,7 +47,7 @@ pub(crate) struct PeerPort {
     pub(crate) events: mpsc::Sender<StreamEvent>,
 }
 
-/// What the failure detector learns from streams.
+/// A stream event for the failure detector.
 #[derive(Debug)]
 pub(crate) enum StreamEvent {
     /// The stream to a member is open.

@@ -1,7 +1,7 @@
-//! Streams that this member opens: one task per peer keeps two of them open and sends on them what the node has for that peer.
+//! Outgoing streams: one task per peer keeps two streams open and sends the node's messages for that peer.
 //!
-//! Heartbeats, leases and votes have a stream of their own, which a thread without clients sends, so that they never wait behind
-//! a large value (rule T13, heartbeats first). The two open and end together.
+//! Heartbeats, leases and votes have their own stream, sent by a thread without clients, so that they never wait behind
+//! a large value (rule T13, heartbeats first). The two streams open and close together.
 
 use std::{
     collections::BTreeMap,
@@ -50,7 +50,7 @@ const MAX_BACKOFF: Duration = Duration::from_secs(1);
 const OWN_ADDRESS_PAUSE: Duration = Duration::from_mins(1);
 /// If DNS takes longer, the peer's earlier addresses are tried in the meantime.
 const SLOW_LOOKUP: Duration = Duration::from_millis(500);
-/// A frame is sent after this many rounds of the thread's other tasks, or earlier if two in a row brought no message for it.
+/// A frame is sent after yielding this many times, or earlier if two consecutive yields added no message.
 const MAX_ROUNDS: usize = 16;
 const QUIET_ROUNDS: usize = 2;
 /// A task that slept this much longer than it wanted had to wait for a core. Timers have a resolution of a millisecond.
@@ -205,7 +205,7 @@ impl PeerStreams {
         Ok(found.map_err(late)??.collect())
     }
 
-    /// Tries one address after the other, within the timeout for one.
+    /// Tries the addresses in turn, all within a single connect timeout.
     async fn connect_to_one_of(&self, addresses: &[SocketAddr]) -> io::Result<TcpStream> {
         let timing = self.port.engine.timing();
         let mut last = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
@@ -223,7 +223,7 @@ impl PeerStreams {
         Err(last)
     }
 
-    /// Sends this member's name and generation, and receives the peer's.
+    /// Performs the handshake: sends this member's name and generation, and receives the peer's.
     async fn introduce(&self, socket: TcpStream, lane: Lane) -> io::Result<(Frames, Opening)> {
         let socket = match self.port.security.secrets() {
             Some(secrets) => {
@@ -268,7 +268,7 @@ impl PeerStreams {
     /// node, where their memory is accounted.
     async fn send_messages(&self, mut frames: SplitSink<Frames, Frame>) -> StreamError {
         loop {
-            // While a copy is built for the peer, other connections of this thread go first between two chunks.
+            // While a replica is being built on the peer, yield to this thread's other connections between chunks.
             if self.port.engine.node().is_building_copies_for(&self.name) {
                 yield_now().await;
             }
@@ -311,8 +311,8 @@ impl PeerStreams {
         }
     }
 
-    /// Lets other connections run until they add no more messages, so that one frame carries those of all. A frame costs more
-    /// than the messages in it.
+    /// Yields until other connections add no more messages, so that one frame batches them all. A frame costs more than
+    /// the messages in it.
     async fn until_quiet(&self) {
         let mut quiet = 0;
         for _ in 0..MAX_ROUNDS {
@@ -382,13 +382,15 @@ impl ControlStream {
     }
 }
 
-/// After a bug in one message, the streams are opened again. Otherwise this member would never send to that peer again.
+/// Turns a panic into a stream error, so that the streams are reopened. Otherwise a bug in one message would stop all
+/// sending to that peer.
 async fn unless_it_panics(streams: impl Future<Output = StreamError>) -> StreamError {
     let ended = AssertUnwindSafe(streams).catch_unwind().await;
     ended.unwrap_or_else(|_| StreamError::Ended("this member failed to send; its log says why".to_owned()))
 }
 
-/// A peer that closes at once skips the end of TLS, which is no error worth a confusing text.
+/// Describes an IO error. A peer that closes abruptly skips TLS's `close_notify`, which doesn't deserve a confusing
+/// message.
 fn describe(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::UnexpectedEof => "the peer closed the connection".to_owned(),

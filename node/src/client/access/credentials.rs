@@ -1,11 +1,11 @@
-//! Passwords, as hashes: the node has no use for the text.
+//! Stores passwords as hashes: the node never needs the plaintext.
 
 use mizuya_wire::credentials::hash_in_acl;
 use sha2::{Digest, Sha256};
 
 type Hash = [u8; 32];
 
-/// The valid passwords of one user. There are two while clients change from one to the other.
+/// The valid passwords of one user. There are two during a rotation.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Passwords(Vec<Hash>);
 
@@ -30,7 +30,7 @@ impl Passwords {
     }
 
     pub(super) fn contain(&self, password: &[u8]) -> bool {
-        // How long this takes tells something about the hash, which tells nothing about the password.
+        // The comparison's timing can leak only the hash, which reveals nothing about the password.
         self.0.contains(&hash(password))
     }
 }

@@ -11,11 +11,11 @@ use parking_lot::Mutex;
 
 use crate::log::LogLimit;
 
-/// As many as Redis keeps.
+/// The same limit as in Redis.
 const MAX_DENIALS: usize = 128;
-/// Longer names and keys are cut.
+/// Longer names and keys are truncated.
 const MAX_TEXT: usize = 128;
-/// The same again within this time is counted, not added.
+/// A repeat of a denial within this time increments its count instead of adding an entry.
 const GROUP_FOR: Duration = Duration::from_mins(1);
 const LOG_EVERY: Duration = Duration::from_secs(10);
 
@@ -69,7 +69,7 @@ impl Denials {
         self.latest.lock().clear();
     }
 
-    /// The newest first. `wall` is the time of day now.
+    /// Lists the denials, newest first. `wall` is the current Unix time.
     pub(in crate::client) fn list(&self, count: usize, now: Millis, wall: u64) -> Reply {
         let text = |text: &str| Reply::text(text);
         let at = |time: Millis| Reply::Integer(wall.saturating_sub(now.since(time)) as i64);

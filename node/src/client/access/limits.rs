@@ -1,7 +1,6 @@
-//! What clients may use of this node: how many connections, for how long they may be idle, and how many commands a second
-//! each user may send.
+//! Client limits on this node: connection count, idle timeout, and commands per second for each user.
 //!
-//! A user above its rate is not refused: the node reads its next commands later.
+//! A user above its rate limit gets backpressure, not errors: the node delays reading its next commands.
 
 use std::{
     sync::{
@@ -18,7 +17,7 @@ use parking_lot::Mutex;
 use super::addresses::Addresses;
 use crate::open_files;
 
-/// Limits of all connections together, which a change of the settings changes.
+/// Limits for all connections, updated when the settings are reloaded.
 pub(in crate::client) struct ConnectionLimits {
     most: AtomicUsize,
     /// In milliseconds; 0: none.
@@ -45,7 +44,7 @@ impl ConnectionLimits {
         self.addresses.lock().clone()
     }
 
-    /// Most connections at a time: what the settings say, or fewer if the process may not open this many files.
+    /// Returns the connection limit: the configured value, or less if the open file limit is lower.
     pub(in crate::client) fn limit(&self) -> usize {
         self.most.load(Ordering::Relaxed)
     }
@@ -59,18 +58,18 @@ impl ConnectionLimits {
 }
 
 const SECOND: u64 = 1_000_000_000;
-/// How long a user's commands may be ahead of its rate, in nanoseconds.
+/// The burst allowance: how far a user may run ahead of its rate, in nanoseconds.
 const BURST: u64 = SECOND;
 
-/// The commands that all connections of one user have sent.
+/// The rate limiter that all connections of one user share.
 #[derive(Debug)]
 pub(in crate::client) struct CommandRate {
     per_second: u64,
-    /// When the commands so far would end if they came evenly, in nanoseconds since boot.
+    /// The time at which the commands so far would finish at exactly the allowed rate, in nanoseconds since boot.
     used_until: AtomicU64,
 }
 
-/// Reads that had to wait for the limit of a user, for the metrics.
+/// Counts the socket reads that a user's rate limit delayed, for the metrics.
 #[derive(Default)]
 pub(in crate::client) struct LimitedReads(AtomicU64);
 
@@ -115,7 +114,7 @@ mod tests {
         assert!(rate.count(50, start));
         assert_eq!(rate.pause(start), Duration::from_millis(500));
         assert_eq!(rate.pause(Millis(5_500)), Duration::ZERO);
-        // What was not used for a while is not saved up.
+        // Unused rate-limit tokens do not accumulate.
         assert!(!rate.count(100, Millis(60_000)));
         assert!(rate.count(1, Millis(60_000)));
         assert_eq!(rate.pause(Millis(60_000)), Duration::from_millis(10));

@@ -1,8 +1,8 @@
-//! Who may use the client port, and what they may do there.
+//! Authentication and authorization on the client port.
 //!
-//! Users, their passwords and the port's certificate come from folders, because Kubernetes mounts Secrets so and updates them
-//! while the node runs. [`reload`] notices changes. Connections compare a version number before each batch of commands, so a
-//! change also reaches those that are open.
+//! Users, passwords and the port's certificate are read from directories, because Kubernetes mounts Secrets that way
+//! and updates them while the node runs. [`reload`] detects changes. Connections compare a version number before each
+//! batch of commands, so changes also apply to open connections.
 
 pub(super) mod addresses;
 mod credentials;
@@ -46,26 +46,26 @@ use super::stream::Stream;
 #[derive(Debug)]
 pub(super) struct User {
     pub(super) name: String,
-    /// None: any password is right.
+    /// `None`: any password is accepted.
     passwords: Option<Passwords>,
     /// None: everything is allowed.
     pub(super) permissions: Option<Permissions>,
-    /// None: it may send as many commands as it likes.
+    /// `None`: no rate limit.
     rate: Option<Arc<CommandRate>>,
 }
 
-/// The users at one time.
+/// A snapshot of the configured users.
 #[derive(Debug)]
 pub(super) struct Users {
     by_name: BTreeMap<String, Arc<User>>,
-    /// Whom a client is before it has authenticated.
+    /// The user of a client that has not authenticated.
     anonymous: Option<Arc<User>>,
     /// Whether there are passwords at all.
     are_configured: bool,
 }
 
 impl Users {
-    /// Everybody may do everything.
+    /// Returns a configuration without authentication or restrictions.
     fn everybody(rate: Option<Arc<CommandRate>>) -> Self {
         let user = Arc::new(User { name: DEFAULT_USER.to_owned(), passwords: None, permissions: None, rate });
         let by_name = BTreeMap::from([(user.name.clone(), user.clone())]);
@@ -85,9 +85,9 @@ impl Users {
 pub(crate) struct Access {
     users: ArcSwap<Users>,
     tls: ArcSwap<Option<tls::Tls>>,
-    /// Of the files that both come from.
+    /// Fingerprint of the files that the users and the certificate were loaded from.
     fingerprint: ArcSwap<Vec<u8>>,
-    /// Of the settings file that the rules come from.
+    /// Revision of the settings file that the rules were loaded from.
     revision: ArcSwap<String>,
     /// Why no client may connect yet: the files were unusable when the node started.
     closed: ArcSwapOption<String>,
@@ -120,7 +120,7 @@ impl Access {
         self.tls.load().is_some() || self.closed.load().is_some()
     }
 
-    /// Begins TLS with a client that wants it. If TLS is required, other clients get `refusal`.
+    /// Starts TLS if the client asks for it. If TLS is required, plaintext clients get `refusal`.
     pub(crate) async fn accept(&self, stream: TcpStream, refusal: &[u8]) -> io::Result<Stream> {
         self.ready().map_err(io::Error::other)?;
         match &*self.tls.load_full() {
@@ -146,7 +146,7 @@ impl Access {
         }
     }
 
-    /// Adds what this port knows to the status of the node.
+    /// Adds the client port's fields to the node's status.
     pub(crate) fn complete(&self, mut status: StatusReply) -> StatusReply {
         status.credentials = self.fingerprint().into();
         status.settings_revision.clone_from(&self.revision.load());
@@ -167,7 +167,7 @@ impl Access {
         self.denials.count()
     }
 
-    /// How many reads had to wait for the limit of a user.
+    /// Returns the number of socket reads that a user's rate limit delayed.
     pub(crate) fn limited_reads(&self) -> u64 {
         self.limited_reads.count()
     }
@@ -178,12 +178,12 @@ impl Access {
     }
 }
 
-/// Whom a connection belongs to.
+/// The authentication state of a connection.
 pub(super) struct Login {
     version: u64,
-    /// None: it has to authenticate.
+    /// `None`: the client must authenticate.
     user: Option<Arc<User>>,
-    /// It is the anonymous user because it has not authenticated.
+    /// The client uses the anonymous user because it has not authenticated.
     is_anonymous: bool,
 }
 
@@ -193,7 +193,7 @@ impl Login {
         Self { version, user: access.users().anonymous.clone(), is_anonymous: true }
     }
 
-    /// Follows a change of the users. False: this one does not exist any more.
+    /// Picks up changed users. Returns false if the connection's user no longer exists.
     #[inline]
     pub(super) fn refresh(&mut self, access: &Access) -> bool {
         self.version == access.version.load(Ordering::Acquire) || self.refresh_slow(access)
@@ -217,7 +217,7 @@ impl Login {
         matches!(&self.user, Some(user) if user.permissions.is_none())
     }
 
-    /// What the user may do, if that isn't everything.
+    /// Returns the user's ACL rules, or `None` if everything is allowed.
     pub(super) fn permissions(&self) -> Option<Bytes> {
         let permissions = self.user.as_ref()?.permissions.as_ref()?;
         Some(Bytes::copy_from_slice(permissions.text.as_bytes()))
@@ -237,7 +237,7 @@ impl Login {
         self.user.as_ref().map_or(DEFAULT_USER, |user| &user.name)
     }
 
-    /// Why this request is not allowed, if it isn't.
+    /// Checks a request against the user's ACL. Returns the error if it is denied.
     pub(super) fn refuses(
         &self,
         command: &Command,

@@ -1,4 +1,4 @@
-//! What one user may do, by the rules of [`mizuya_wire::permissions`].
+//! Evaluates one user's ACL rules, as parsed by [`mizuya_wire::permissions`].
 
 use std::cell::RefCell;
 
@@ -17,10 +17,10 @@ const FILL: usize = command_table::position("fill");
 
 #[derive(Debug)]
 pub(in crate::client) struct Permissions {
-    /// Its rules, without words that have no effect.
+    /// The user's rules, without words that have no effect.
     pub(in crate::client) text: String,
     rules: Vec<Rule>,
-    /// For each command of the table, whether it is allowed. Those with subcommands are looked up in the rules.
+    /// Whether each command of the table is allowed. Commands with subcommands are looked up in the rules instead.
     commands: Vec<bool>,
     keys: Vec<KeyPattern>,
     /// Patterns of the channels that are allowed.
@@ -46,12 +46,12 @@ pub(in crate::client) enum Refusal {
     Channel(Vec<u8>),
     /// The reply could name keys that the user may not read.
     KeyNames,
-    /// With its number.
+    /// Holds the database's number.
     Database(String),
 }
 
 impl Refusal {
-    /// As Redis says it to a client that has sent this command.
+    /// Returns Redis' error reply for this command.
     pub(in crate::client) fn reply_to(&self, command: &str) -> Reply {
         match self {
             Self::NotAuthenticated if command == "hello" => Reply::error(
@@ -103,7 +103,7 @@ impl Permissions {
         Ok(Self { text: permissions::to_text(&rules), rules, commands, keys, channels, databases })
     }
 
-    /// None: it is allowed.
+    /// Returns why the request is denied, or `None` if it is allowed.
     pub(in crate::client) fn refuse(
         &self,
         command: &Command,
@@ -140,7 +140,7 @@ impl Permissions {
         if reveals_keys(command, args) && !self.reads_all_keys() {
             return Some(Refusal::KeyNames);
         }
-        // One pattern has to allow both, as in Redis.
+        // As in Redis, a single pattern must allow both the read and the write.
         let is_allowed = |key: &[u8], KeyAccess { reads, writes }| {
             let allows = |pattern: &&KeyPattern| (pattern.reads || !reads) && (pattern.writes || !writes);
             self.keys.iter().filter(allows).any(|pattern| glob::matches(pattern.pattern.as_bytes(), key))
@@ -180,7 +180,7 @@ impl Permissions {
         self.databases.is_none() && self.keys.iter().any(|key| key.reads && key.pattern == "*")
     }
 
-    /// Whether a pattern allows writing to every key that begins so.
+    /// Whether a pattern allows writing to every key with this prefix.
     fn allows_prefix(&self, prefix: &[u8]) -> bool {
         let is_open = |pattern: &str| pattern.ends_with('*') && !pattern.ends_with("\\*");
         let allows =
@@ -210,7 +210,7 @@ fn databases_of(command: &Command, args: &Args<'_>, selected: Database) -> Vec<D
         "copy" => and_selected(CopyOptions::parse(&args[3..], selected).ok().map(|options| options.database)),
         "flushall" | "invalidate" | "invalidateprefix" | "invalidatetag" => Database::all().collect(),
         "publish" | "spublish" => Vec::new(),
-        // Named maps lie beside database 0.
+        // Named maps count as database 0.
         _ if command.names_map() => vec![Database::default()],
         _ if command.is_for_scripts() || command.is_watch() || command.is_fetch() => vec![selected],
         _ => Vec::new(),
@@ -218,11 +218,11 @@ fn databases_of(command: &Command, args: &Args<'_>, selected: Database) -> Vec<D
 }
 
 thread_local! {
-    /// Those of the last script that asked.
+    /// Caches the parsed permissions of the last script on this thread.
     static LAST: RefCell<Option<(Vec<u8>, Permissions)>> = const { RefCell::new(None) };
 }
 
-/// Why a script whose user has these permissions may not give a command, if it may not.
+/// Authorizes a `redis.call` against the permissions of the script's user.
 pub(in crate::client) fn authorize_script(
     permissions: &[u8],
     command: &Command,

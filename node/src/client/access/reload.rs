@@ -22,7 +22,7 @@ use super::{
     Access, DEFAULT_USER, User, Users, credentials::Passwords, limits::CommandRate, permissions::Permissions, tls,
 };
 
-/// Between two looks at the files.
+/// Poll interval for the files.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why the client port can't be opened with these settings.
@@ -38,7 +38,7 @@ pub enum AccessError {
         /// From the file system.
         source: io::Error,
     },
-    /// Nobody could log in.
+    /// No user is configured, so no client could log in.
     #[error("auth.dir: {0} has no users; write a file with the name of a user and its password on one line")]
     NoUsers(PathBuf),
     /// This user could never log in.
@@ -46,18 +46,18 @@ pub enum AccessError {
     NoPassword {
         /// As in the settings.
         dir: PathBuf,
-        /// Its name.
+        /// The user's name.
         user: String,
     },
-    /// The files are neither those of users nor those of one login.
+    /// The files match neither the layout for several users nor the layout for a single login.
     #[error("auth.dir: {dir} {problem}")]
     Users {
         /// As in the settings.
         dir: PathBuf,
-        /// What is wrong with them.
+        /// Describes the fault.
         problem: String,
     },
-    /// The rules of a user are not those of Redis.
+    /// A user's rules are not valid Redis ACL rules.
     #[error("auth.permissions: {0}")]
     Permissions(String),
     /// The certificate or its key can't be used.
@@ -70,7 +70,7 @@ pub enum AccessError {
     },
 }
 
-/// Everything that the rules of the port are made of.
+/// The inputs from which the port's access rules are built.
 #[derive(PartialEq, Eq)]
 struct Sources {
     auth: Auth,
@@ -120,7 +120,7 @@ impl Sources {
         let logins = logins(files).map_err(|problem| AccessError::Users { dir: dir.into(), problem })?;
         let permissions = |name: &str| {
             let all = &self.auth.permissions;
-            // A name that was mistyped there must not give its user every right.
+            // A mistyped name in the rules must not give the user full access.
             let rules = all.get(name).map_or(NOTHING, String::as_str);
             let parsed = (!all.is_empty()).then(|| Permissions::parse(name, rules)).transpose();
             parsed.map_err(|error| AccessError::Permissions(format!("{name}: {error}")))
@@ -153,8 +153,8 @@ impl Sources {
 }
 
 impl Access {
-    /// Reads the folders that the settings name. In Kubernetes a Secret may be wrong at the moment when a pod restarts. Its node starts
-    /// all the same, because the others need its copies, and lets clients in when the Secret is right.
+    /// Reads the directories that the settings name. In Kubernetes a Secret may be invalid just when a pod restarts.
+    /// The node starts anyway, because its peers need its copies, and accepts clients once the Secret is fixed.
     pub(crate) fn load(settings: &Settings) -> Result<Self, AccessError> {
         let access = Self::default();
         let sources = Sources::read(&settings.auth, &settings.tls, &settings.clients);
@@ -181,7 +181,7 @@ impl Access {
     }
 }
 
-/// Follows changes of the folders, and of the settings in this file, which `on_load` gets too. Never returns.
+/// Watches the directories and the settings file, and passes reloaded settings to `on_load`. Never returns.
 pub(crate) async fn run(access: Arc<Access>, settings: Settings, file: Option<PathBuf>, on_load: impl Fn(&Settings)) {
     let mut auth = settings.auth;
     let mut tls = settings.tls;

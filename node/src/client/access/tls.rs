@@ -17,18 +17,19 @@ use crate::client::stream::Stream;
 
 /// The first byte of a TLS handshake.
 const HANDSHAKE: u8 = 0x16;
-/// How long the first byte of a connection may take, and then a handshake. Only a client without TLS may say nothing for longer.
+/// Timeout for a connection's first byte, and again for the handshake. Only plaintext clients may stay silent for
+/// longer.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 thread_local! {
-    /// Whoever holds it may compute the keys of a handshake on this thread.
+    /// The permit to compute a handshake's keys on this thread.
     static TURN: Arc<Semaphore> = Arc::new(Semaphore::new(1));
 }
 
 pub(in crate::client) struct Tls {
     config: Arc<ServerConfig>,
     is_optional: bool,
-    /// Of the certificate, in seconds since 1970.
+    /// The certificate's expiry, in Unix seconds.
     pub(super) expires_at: i64,
 }
 
@@ -42,7 +43,7 @@ impl Tls {
         Ok(Self { config: Arc::new(config), is_optional: settings.optional, expires_at })
     }
 
-    /// Waits for the client's first byte, and begins TLS if it wants that.
+    /// Waits for the client's first byte, and starts TLS if it begins a handshake.
     pub(in crate::client) async fn accept(&self, mut stream: TcpStream, refusal: &[u8]) -> io::Result<Stream> {
         let mut first = [0];
         let is_silent = match timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut first)).await {
@@ -50,7 +51,7 @@ impl Tls {
             Err(_) => true,
         };
         if !is_silent && first[0] == HANDSHAKE {
-            // In a box, because the connection keeps the memory of this call until its end.
+            // Boxed, because the connection's future would otherwise keep this call's memory until it closes.
             let secured = Box::pin(timeout(HANDSHAKE_TIMEOUT, handshake(stream, self.config.clone()))).await;
             return Ok(Stream::Tls(Box::new(secured.map_err(io::Error::from)??)));
         }

@@ -20,7 +20,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::{engine::Engine, security::Security};
 
-/// Many clients send `INFO` when they connect, and wait for this long while a member hangs.
+/// Timeout for other members' counters. Many clients send `INFO` on connect, and wait this long if a member hangs.
 const COUNTERS_TIMEOUT: Duration = Duration::from_secs(1);
 const DETAILS_TIMEOUT: Duration = Duration::from_secs(5);
 /// The least time from one round of requests to the next. It bounds the load that clients can cause on all nodes.

@@ -18,7 +18,7 @@ pub(in crate::client) const SLOWER_THAN: Duration = Duration::from_millis(10);
 const MAX_ARGS: usize = 8;
 const MAX_ARG_BYTES: usize = 64;
 
-/// The beginning of a command's arguments.
+/// A truncated copy of a command's arguments.
 pub(in crate::client) struct ShortArgs {
     /// The kept bytes of all arguments, one after the other.
     bytes: SmallVec<[u8; 128]>,
@@ -38,7 +38,7 @@ impl ShortArgs {
         Self { bytes, lengths: kept.iter().map(|arg| arg.len() as u32).collect(), left_out: args.len() - kept.len() }
     }
 
-    /// With Redis' notes on what was left out.
+    /// Formats the arguments, with Redis' notes on truncation.
     fn to_text(&self) -> Vec<String> {
         let mut rest = &self.bytes[..];
         let mut args = Vec::new();

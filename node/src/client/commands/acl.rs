@@ -1,5 +1,4 @@
-//! `ACL`: shows users, permissions, and what was refused. Users are changed in the settings, not here, so that all nodes have
-//! the same.
+//! `ACL`: shows users, permissions and denials. Users are changed only in the settings, so that all nodes agree.
 
 use bytes::Bytes;
 use mizuya_store::{

@@ -1,4 +1,4 @@
-//! `SLOWLOG`, `HOTKEYS`, `LATENCY` and `ACTIVITY`: what the clients of all nodes do.
+//! `SLOWLOG`, `HOTKEYS`, `LATENCY` and `ACTIVITY`: client activity across all nodes.
 
 use std::collections::BTreeSet;
 
@@ -29,7 +29,7 @@ const LATENCY_HELP: &[&str] = &[
     "LATEST",
     "    Return the latest and the highest latency in the slowlog, as the event 'command'.",
 ];
-/// `HOTKEYS GET` has amounts where nodes measure rates. This is the time that the amounts are for.
+/// `HOTKEYS GET` reports totals, but nodes measure rates. The rates are converted to totals over this period.
 const HOTKEYS_SECONDS: f64 = 10.0;
 
 fn number(value: u64) -> Reply {

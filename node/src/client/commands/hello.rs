@@ -22,7 +22,7 @@ impl CommandContext<'_> {
         result
     }
 
-    /// For `CLIENT LIST`.
+    /// Updates the user that `CLIENT LIST` shows.
     pub(super) fn show_user(&self) {
         let name = self.login.user_name();
         self.client.labels.lock().user = (name != DEFAULT_USER).then(|| name.into());

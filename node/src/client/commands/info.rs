@@ -72,7 +72,7 @@ fn lines<V: ToString>(fields: impl IntoIterator<Item = (&'static str, V)>) -> Li
     fields.into_iter().map(|(name, value)| (name.to_owned(), value.to_string())).collect()
 }
 
-/// None if the section needs the nodes' counters.
+/// Returns a section that this node can fill alone, or `None` if it needs all nodes' counters.
 fn known_here(title: &str, engine: &Engine) -> Option<Lines> {
     Some(match title {
         "Server" => server(engine),

@@ -29,24 +29,24 @@ use super::{
 };
 use crate::engine::Engine;
 
-/// The version of Redis whose commands are answered alike, or refused by name. Clients read it to find out what they may use: redis-py
-/// and Jedis allow their client-side caches from 7.4 on (rule I7, version).
+/// The Redis version whose commands are supported or explicitly refused. Clients use it for feature detection: redis-py
+/// and Jedis enable client-side caching from 7.4 on (rule I7, version).
 const REDIS_VERSION: &str = "7.4.0";
 
 /// Bytes of the patterns in one `CONFIG GET` or `COMMAND LIST`. Each is matched against every name.
 const MAX_PATTERN_BYTES: usize = 16 << 10;
 
-/// What such a command may read, and what it may change of its connection.
+/// The server and connection state that a connection command can read or change.
 pub(super) struct CommandContext<'a> {
     pub(super) engine: &'a Engine,
-    /// The one that sent the command.
+    /// The client that sent the command.
     pub(super) client: &'a Client,
     pub(super) access: &'a Access,
-    /// Whom the connection belongs to.
+    /// The connection's authentication state.
     pub(super) login: &'a mut Login,
-    /// Of this reply and all later ones.
+    /// The protocol version of this reply and all later ones.
     pub(super) protocol: Protocol,
-    /// Of all later commands.
+    /// The database of all later commands.
     pub(super) database: Database,
     /// Set to close the connection after this reply.
     pub(super) is_over: bool,
@@ -88,7 +88,7 @@ impl From<Reply> for Answer {
 }
 
 impl Answer {
-    /// For a reply that says itself which nodes it lacks.
+    /// Builds a query that tolerates unreachable nodes, for a reply that names the missing nodes itself.
     fn of_reachable_nodes(
         request: ActivityRequest,
         reply: impl FnOnce(CacheActivity) -> Reply + Send + 'static,
@@ -96,7 +96,8 @@ impl Answer {
         Self::OfNodes(Box::new(Query { request, reply: Box::new(reply) }))
     }
 
-    /// Replies with an error if a node does not answer, because the client would take a part for the whole.
+    /// Builds a query that fails if any node does not answer, because the client would mistake a partial result for the
+    /// total.
     fn of_all_nodes(request: ActivityRequest, reply: impl FnOnce(CacheActivity) -> Reply + Send + 'static) -> Self {
         Self::of_reachable_nodes(request, |cache| match &cache.unreachable[..] {
             [] => reply(cache),

@@ -15,7 +15,7 @@ use super::{Answer, CommandContext};
 
 /// Clients derive the member's id from its name and birthdate, so all nodes must report the same.
 const BIRTHDATE: i64 = 0;
-/// The version of Olric whose commands are answered alike.
+/// The Olric version that these commands are compatible with.
 const OLRIC_VERSION: &str = "0.7.3";
 
 fn member_name(context: &CommandContext<'_>) -> String {

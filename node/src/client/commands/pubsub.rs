@@ -22,7 +22,7 @@ const HELP: &[&str] = &[
     "    As NUMSUB, for shard channels.",
 ];
 
-/// Each is looked up in the interests of every member.
+/// Limit on channels per request: each is looked up in every member's subscriptions.
 const MAX_COUNTED_CHANNELS: usize = 1 << 14;
 
 /// PUBSUB subcommand [argument ...]

@@ -1,7 +1,7 @@
 //! Reads of keys whose rows the node loads from the database (rule G1, where rows are loaded).
 //!
-//! Such a read takes the way of every other, so hits cost nothing extra. If a part of it comes back as `NOTLOADED`, that reply is held
-//! back. Once all parts are back, the keys of those that missed go to the loader together, and its rows answer them. Meanwhile the
+//! These reads take the normal path, so hits cost nothing extra. A part that returns `NOTLOADED` is held back. Once all
+//! parts have returned, the missed keys go to the loader together, and the loaded rows answer them. Meanwhile the
 //! connection executes later commands.
 
 use std::{collections::HashMap, sync::Arc};
@@ -24,7 +24,7 @@ use crate::{client::port::PortContext, engine::reply_router::LateReply};
 pub(super) struct PendingLoads {
     /// By their number on the connection.
     reads: HashMap<u64, Read>,
-    /// They are aborted when the connection closes.
+    /// The running loads. Aborted when the connection closes.
     tasks: JoinSet<()>,
 }
 
@@ -100,7 +100,7 @@ impl Session {
             .insert(part, copy_request(command, args));
     }
 
-    /// Keeps the reply to a part that has missed. Gives any other reply back.
+    /// Holds back the reply of a part that missed. Returns any other reply unchanged.
     #[inline]
     pub(super) fn receive_miss(&mut self, id: RequestId, reply: LateReply) -> Option<LateReply> {
         let Some(PendingLoads { reads, tasks }) = self.backlog.loads.as_deref_mut() else { return Some(reply) };

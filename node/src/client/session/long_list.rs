@@ -1,4 +1,4 @@
-//! An `MGET` with many keys: they are read in steps, as fast as the client reads their values.
+//! Streams an `MGET` with many keys: the keys are read in steps, with backpressure from the client.
 
 use std::{collections::BTreeMap, iter};
 
@@ -17,7 +17,8 @@ use crate::engine::Batch;
 
 const MGET: usize = command_table::position("mget");
 
-/// A longer `MGET` continues when the client has read the first values. Those may be in memory twice.
+/// Whether an `MGET` is long enough to be read in steps. Its values may be in memory twice, so it continues only after
+/// the client has read the first ones.
 pub(super) fn is_long_list(command: &Command, args: usize) -> bool {
     args > MAX_KEYS_AT_ONCE + 1 && command.is_mget()
 }
@@ -30,7 +31,7 @@ impl Session {
             return Outcome::MustWait;
         }
         if let Some(length) = length {
-            // Permissions may have changed while it waited.
+            // Permissions may have changed while the command waited.
             if !self.login.may_do_everything() && self.refuses(batch, command, args) {
                 self.abandon_top_task();
                 return Outcome::Accepted;

@@ -1,4 +1,4 @@
-//! Refuses what the user may not do, before a command is executed or added to a transaction.
+//! Checks the user's ACL before a command is executed or queued in a transaction.
 
 use mizuya_store::commands::{Args, Database, command_table::Command};
 
@@ -6,7 +6,8 @@ use super::Session;
 use crate::{client::access::Refusal, engine::Batch};
 
 impl Session {
-    /// Whether a request was answered without being executed: the user may not make it, it writes a loaded key, or it belongs to a transaction.
+    /// Returns whether the request was answered without being executed: the ACL denies it, it writes a loaded key, or
+    /// it was queued in a transaction.
     #[cold]
     pub(super) fn refuses_or_queues(&mut self, batch: &Batch, command: &'static Command, args: &Args<'_>) -> bool {
         if !self.login.may_do_everything() && self.refuses_in(self.next_database(), batch, command, args)
@@ -24,7 +25,7 @@ impl Session {
         is_queued
     }
 
-    /// Answers a request that the user may not make.
+    /// Replies with an error if the ACL denies the request, and returns whether it did.
     pub(super) fn refuses(&mut self, batch: &Batch, command: &'static Command, args: &Args<'_>) -> bool {
         self.refuses_in(self.database, batch, command, args)
     }

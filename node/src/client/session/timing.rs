@@ -22,7 +22,7 @@ use crate::client::{
 pub(super) struct Timings {
     /// Oldest first. A connection has at most [`super::MAX_IN_FLIGHT`] commands without a reply.
     commands: VecDeque<Timed>,
-    /// When the last of them was answered. The slow log doesn't blame a command for the wait behind a slow one.
+    /// When the last timed command was answered. The slow log doesn't blame a command for waiting behind a slow one.
     last_reply: Option<Instant>,
 }
 
@@ -34,7 +34,7 @@ struct Timed {
     /// None for a command that asks all nodes: a monitor would fill the slow log with its own commands.
     args: Option<ShortArgs>,
     route: Route,
-    /// The number of calls that it stands for.
+    /// The number of calls that this sample represents.
     weight: u64,
 }
 

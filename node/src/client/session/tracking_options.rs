@@ -17,7 +17,7 @@ pub(super) enum TrackingMode {
     AllReads,
     OptIn,
     OptOut,
-    /// No reads: it is told of all keys with its prefixes.
+    /// Reads are not tracked: the connection is notified of all keys with its prefixes.
     Broadcast,
 }
 

@@ -15,13 +15,13 @@ use mizuya_store::{
 use super::{Session, parsing::limits};
 use crate::engine::Batch;
 
-/// So that the whole transaction fits a frame between nodes.
+/// Limit on queued bytes, so that the whole transaction fits into one frame between nodes.
 const MAX_QUEUED_BYTES: usize = 64 << 20;
-/// Of the keys that one client watches, with this many more for each.
+/// Limit on the keys that one client watches. The next constant is the overhead counted per key.
 const MAX_WATCHED_BYTES: usize = 256 << 10;
 const WATCHED_KEY_OVERHEAD: usize = 100;
 
-/// Boxed, because nearly all connections have neither.
+/// A connection's queued commands and watched keys. Both are boxed, because most connections have neither.
 #[derive(Default)]
 pub(super) struct TransactionState {
     open: Option<Box<Transaction>>,
@@ -32,7 +32,7 @@ pub(super) struct TransactionState {
 #[derive(Default)]
 struct Watch {
     keys: Watched,
-    /// Some of them were refused, so `EXEC` fails.
+    /// Some `WATCH` was refused, so `EXEC` fails.
     is_incomplete: bool,
 }
 
@@ -40,9 +40,9 @@ struct Watch {
 #[derive(Default)]
 struct Transaction {
     queue: CommandQueue,
-    /// One of its commands was refused, so none will be executed.
+    /// A queued command was refused, so none will be executed.
     is_refused: bool,
-    /// By its last `SELECT`.
+    /// The database of the transaction's last `SELECT`.
     database: Option<Database>,
 }
 
@@ -86,7 +86,7 @@ impl Session {
         }
     }
 
-    /// Keeps a command until `EXEC`. False: it has to be executed now.
+    /// Queues a command until `EXEC`. Returns false if the command must be executed now.
     #[cold]
     pub(super) fn queue(&mut self, command: &Command, args: &Args<'_>) -> bool {
         let most = limits(&self.login, &self.port).request.min(MAX_QUEUED_BYTES);

@@ -1,4 +1,4 @@
-//! The topology, what members recovered from their volumes, and requested changes.
+//! Converts topologies, recovery reports and topology change requests to and from protobuf.
 
 use std::sync::Arc;
 
