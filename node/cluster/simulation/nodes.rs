@@ -1,4 +1,4 @@
-//! The node processes that run now, and what can be seen of them from outside.
+//! The running node processes, and their externally visible state.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -29,9 +29,9 @@ pub(crate) struct Process {
     /// The real failure detector. None: the simulated one reports who is up.
     pub(crate) failure_detector: Option<Box<FailureDetector>>,
     pub(crate) is_paused: bool,
-    /// What arrived while it was paused.
+    /// Input that arrived while the process was paused.
     pub(crate) inbox: Vec<Arrival>,
-    /// What has come of replies that other nodes hold, and how many bytes they have, by request.
+    /// The received bytes and the total size of each long reply, by request.
     pub(crate) long_replies: BTreeMap<u64, (BytesMut, u64)>,
     pub(crate) pipelines: Pipelines,
     pub(crate) tasks: Tasks,
@@ -46,10 +46,10 @@ pub(crate) struct Tasks {
     pub(crate) watched: Watched,
 }
 
-/// What the server knows of clients that don't wait for answers.
+/// The server's state for pipelining clients.
 #[derive(Default)]
 pub(crate) struct Pipelines {
-    /// By connection: what it waits for, and commands that must not be sent yet.
+    /// By connection: the partitions that it waits for, and the commands that must not be sent yet.
     pub(crate) connections: BTreeMap<u64, (AwaitedPartitions, VecDeque<Command>)>,
     /// Connection and partition of each request that has no answer yet.
     pub(crate) unanswered: BTreeMap<u64, (u64, Partition)>,
@@ -122,7 +122,7 @@ impl Nodes {
         self.process(host).is_some_and(|process| process.is_paused)
     }
 
-    /// What the clocks of a host's process show when simulated time is `now`.
+    /// Returns the clock readings of a host's process at simulated time `now`.
     pub(crate) fn clock(&self, host: usize, now: u64) -> Clock {
         self.process(host).map_or_else(Clock::default, |process| process.clock.read(now))
     }

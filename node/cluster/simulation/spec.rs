@@ -1,5 +1,5 @@
-//! What is drawn before a history begins: the size and the quorums of its cluster, and which faults it may have. What a
-//! cluster promises depends on both.
+//! The random parameters of a history: the cluster's size and quorums, and the fault model. The cluster's guarantees
+//! depend on both.
 
 use mizuya_cluster::topology::electorate::MaxVoters;
 use mizuya_wire::{
@@ -10,7 +10,7 @@ use rand::{RngExt, rngs::StdRng};
 
 use crate::world::PARTITIONS;
 
-/// How long a mirrored value may be served, in milliseconds.
+/// TTL of a near cache entry, in milliseconds.
 pub(crate) const MIRROR_LIFETIME: u64 = 100;
 
 /// Memory budgets that no history reaches.
@@ -20,7 +20,7 @@ const ENOUGH_FOR_LARGE_VALUES: u64 = 128 << 20;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ClusterSpec {
     pub(crate) members: usize,
-    /// The keys of clients are in the first ones.
+    /// The partition count. Clients' keys are in the first partitions.
     pub(crate) partitions: u16,
     /// Copies of each partition, the primary included.
     pub(crate) factor: u32,
@@ -34,16 +34,17 @@ pub(crate) struct ClusterSpec {
     pub(crate) max_bytes: u64,
     /// About how many bytes of messages fit into one frame. If few, a copy is built in many chunks.
     pub(crate) frame_bytes: usize,
-    /// Room for replies of other nodes, in bytes. If little, values are fetched afterwards.
+    /// Reply credit for other nodes' replies, in bytes. If it is small, values are fetched separately.
     pub(crate) reply_room: u64,
     pub(crate) variation: Variation,
 }
 
-/// What a history has beside its cluster.
+/// An optional feature of a history, besides the cluster's parameters.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Variation {
     None,
-    /// Nodes mirror remote keys after the first read. Messages that end mirrors early may be lost, so that only time ends them.
+    /// Nodes put remote keys into their near cache after the first read. Invalidation messages may be lost, so that
+    /// only the TTL removes an entry.
     Mirrors {
         lose_invalidations: bool,
     },
@@ -52,7 +53,7 @@ pub(crate) enum Variation {
     /// Blocked links may carry streams but no datagrams, or the other way round, and may stay blocked for longer.
     PartialCuts,
     HashSeed(u64),
-    /// Some values have a megabyte, so that few of them fill what copies may be behind.
+    /// Some values have a megabyte, so that a few of them reach the limit on replication lag.
     LargeValues,
     /// Three of at least four members vote for all.
     FewVoters,
@@ -164,14 +165,14 @@ impl ClusterSpec {
         self.max_bytes < ENOUGH_FOR_LARGE_VALUES
     }
 
-    /// Whether reads may be answered by a mirror, and so with a value that is a little old.
+    /// Whether the near cache may answer reads, with slightly stale values.
     pub(crate) fn is_mirrored(&self) -> bool {
         matches!(self.variation, Variation::Mirrors { .. }) && self.read_quorum == 1
     }
 }
 
-/// Which faults a history may have, and so what its cluster must keep. M is the quorum of members, R and W are the quorums
-/// of copies that reads and writes wait for.
+/// The faults that a history may have, which determine the cluster's guarantees. M is the member quorum; R and W are
+/// the read and write quorums.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FaultModel {
     /// Planned restarts, joins and departures, and a network that is slow at times. Nothing is lost and no key is missed,

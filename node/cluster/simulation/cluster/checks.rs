@@ -1,4 +1,4 @@
-//! Where the invariants are checked: on each answer to a client, on each new topology, and when all faults are over.
+//! Checks the invariants: on each reply to a client, on each new topology, and after all faults have ended.
 
 use mizuya_store::resp::Reply;
 
@@ -24,20 +24,21 @@ impl Cluster {
         one_topology::holds(&self.nodes) && copies_are_restored::holds(&self.nodes, self.spec.factor)
     }
 
-    /// To be called when the cluster has had `limit` milliseconds without faults.
+    /// Checks that the cluster has recovered. Call this after `limit` milliseconds without faults.
     pub(crate) fn check_recovered(&mut self, limit: u64) {
         let violation = one_topology::check(&self.nodes, limit)
             .or_else(|| copies_are_restored::check(&self.nodes, self.spec.factor, limit));
         self.world.report(violation);
     }
 
-    /// What must hold when clients have sent nothing for a while.
+    /// Checks the invariants that hold once clients have been idle for a while.
     pub(crate) fn check_at_rest(&self) -> Option<Violation> {
         copies_are_equal::check(&self.nodes)
             .or_else(|| memory_and_queues_are_bounded::check_at_rest(&self.nodes, self.spec.max_bytes))
     }
 
-    /// All members are in one cluster, and faults are over: whoever was on the losing side of a split knows it by now.
+    /// Records that all members are in one cluster and all faults have ended, so the losing side of a split knows that
+    /// it lost.
     pub(crate) fn reunited(&mut self) {
         self.monitor.cluster_reunited(self.world.now);
     }
@@ -111,7 +112,7 @@ impl Cluster {
         }
     }
 
-    /// Stops the clients, reads every key once more, and checks all reads again with what is known by now.
+    /// Stops the clients, reads every key once more, and rechecks all reads against the complete history.
     pub(crate) fn check_clients(&mut self) {
         self.clients.stop();
         if !self.run_until(ANSWER_TIMEOUT, |cluster| cluster.clients.are_idle()) {

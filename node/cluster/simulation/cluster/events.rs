@@ -16,7 +16,7 @@ use crate::{
 
 /// Marks the requests of publishers. The other bits are the payload.
 const OF_PUBLISHER: u64 = 1 << 63;
-/// Above those of other clients.
+/// Publishers' connection ids start here, above those of other clients.
 const PUBLISHER_CONNECTION: u64 = 1 << 20;
 /// A publisher pauses while so many requests wait on its node.
 const MAX_WAITING: usize = 8;
@@ -61,7 +61,7 @@ impl Cluster {
         }
     }
 
-    /// At each tick of a node.
+    /// Advances the publishers and subscribers on each tick of a node.
     pub(super) fn step_pubsub(&mut self, host: usize) {
         let clock = self.clock(host);
         let Some((pubsub, process)) = self.pubsub.as_mut().zip(self.nodes.process(host)) else { return };

@@ -22,7 +22,7 @@ use crate::{
 };
 
 impl Cluster {
-    // ---- the real one
+    // ---- the real failure detector
 
     pub(super) fn new_failure_detector(&mut self, config: &Config, clock: Clock) -> Box<FailureDetector> {
         let setup = config.detector(clock.wall, self.world.rng.random());
@@ -90,7 +90,7 @@ impl Cluster {
         }
     }
 
-    // ---- the simulated one
+    // ---- the simulated failure detector
 
     /// Every node learns that a generation of a host is up or down, each at its own time in the range `after`.
     pub(super) fn detector_notifies_all(&mut self, about: usize, generation: Generation, up: bool, after: Range<u64>) {

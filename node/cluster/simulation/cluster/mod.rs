@@ -28,12 +28,12 @@ use crate::{
     world::{Event, HOSTS, Trace, World},
 };
 
-/// Milliseconds between two looks at whether a condition holds, and between two steps of faults.
+/// Milliseconds between checks of a condition, and between steps of faults.
 const STEP: u64 = 20;
 /// Bytes per millisecond of a network where a large value takes half a second.
 pub(crate) const SLOW_NETWORK: usize = 8 << 10;
 
-/// The request of a command that no client has sent.
+/// The request id of commands that a scenario sends directly.
 pub(crate) const OF_A_SCENARIO: u64 = u64::MAX;
 
 pub(crate) struct Cluster {
@@ -46,14 +46,15 @@ pub(crate) struct Cluster {
     pub(crate) faults: Faults,
     /// Newest peer protocol of the processes that start now.
     pub(crate) newest_protocol: u32,
-    /// Of the same.
+    /// The isolation setting of the processes that start now.
     pub(crate) isolation: Isolation,
-    /// To commands of scenarios.
+    /// The replies to the scenario's commands.
     pub(crate) answers: Vec<Reply>,
     /// The events of the hosts that a scenario has entered here.
     pub(crate) recorded_deliveries: BTreeMap<usize, Vec<Delivery>>,
     monitor: Monitor,
-    /// Until then a former primary may not know yet that it is one, so this is checked at every tick.
+    /// Until this time a former primary may not know that it was replaced, so former primaries are checked on every
+    /// tick.
     topology_settles_at: u64,
 }
 

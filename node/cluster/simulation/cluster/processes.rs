@@ -23,7 +23,7 @@ use crate::{
 
 /// Milliseconds between two ticks of a node.
 const TICK: u64 = 20;
-/// About how many milliseconds pass until a node looks again for streams that it misses.
+/// Approximate interval, in milliseconds, at which a node reopens missing streams.
 const STREAM_CHECK: u64 = 60;
 const PEER_PORT: u16 = 3322;
 
@@ -129,7 +129,7 @@ impl Cluster {
         self.world.schedule(now + TICK + late, Event::Tick(host, generation));
     }
 
-    /// Ends a process at once. What it had in memory is lost.
+    /// Kills a process, which loses its memory.
     pub(crate) fn crash(&mut self, host: usize) {
         let Some(process) = self.nodes.remove(host) else { return };
         self.world.log(|| format!("end node-{host} {:x}", process.generation.0));
@@ -147,7 +147,7 @@ impl Cluster {
         self.monitor.process_ended(&self.nodes);
     }
 
-    /// Stops a process for a while, as a slow machine or a frozen container does. What arrives meanwhile waits.
+    /// Pauses a process, as a slow machine or a frozen container does. Incoming messages are queued meanwhile.
     pub(crate) fn pause(&mut self, host: usize, millis: u64) {
         let Some(process) = self.nodes.process_mut(host).filter(|process| !process.is_paused) else { return };
         process.is_paused = true;
@@ -167,7 +167,7 @@ impl Cluster {
         self.flush_now(host);
     }
 
-    /// Sends all that a process has for others.
+    /// Sends all of a process's outgoing messages.
     pub(crate) fn flush_now(&mut self, host: usize) {
         for other in 0..HOSTS {
             self.flush(host, other);

@@ -11,7 +11,7 @@ use crate::{
 };
 
 impl Cluster {
-    /// A node opens the streams that it misses.
+    /// Lets a node open its missing streams.
     pub(super) fn check_streams(&mut self, host: usize, generation: Generation) {
         let Some(process) = self.nodes.generation(host, generation) else { return };
         let clock = process.clock.read(self.world.now);
@@ -113,7 +113,7 @@ impl Cluster {
         }
     }
 
-    /// Ends one fault that blocks a link. What had stalled is on its way again.
+    /// Ends one fault that blocks a link, and resumes the stalled traffic.
     pub(crate) fn unblock(&mut self, from: usize, to: usize, cut: Cut) {
         let world = &mut self.world;
         for (from, _, frame) in world.network.unblock(from, to, cut, world.now, &mut world.rng) {

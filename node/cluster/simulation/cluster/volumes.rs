@@ -25,7 +25,7 @@ impl Cluster {
         self.monitor.members_have_volumes();
     }
 
-    /// Gives a node that starts what is on its volume.
+    /// Loads a starting node's volume.
     pub(super) fn restore(&mut self, host: usize, node: &Node, clock: Clock) {
         if self.world.disks.restore.is_none() {
             return;
@@ -48,7 +48,7 @@ impl Cluster {
         }
     }
 
-    /// Writes or erases what a node asks for.
+    /// Performs a node's writes and erasures on its volume.
     pub(super) fn write(&mut self, host: usize, persist: Option<Persist>, erase: bool) {
         if self.world.disks.restore.is_none() {
             return;
@@ -155,7 +155,7 @@ impl Cluster {
         self.apply_effects(host, effects);
     }
 
-    /// There is room again on a disk, and its node finds that out.
+    /// Frees space on a full disk, and lets its node notice.
     pub(crate) fn free_disk(&mut self, host: usize) {
         self.world.disks.hosts[host].is_full = false;
         let clock = self.clock(host);

@@ -89,7 +89,7 @@ fn inject_faults(cluster: &mut Cluster) {
     }
 }
 
-/// The operator repeats its requests until the cluster is healthy: one that was late may have undone a newer one.
+/// Repeats the operator's requests until the cluster is healthy: a delayed request may have undone a newer one.
 fn become_healthy(cluster: &mut Cluster, limit: u64) {
     let end = cluster.world.now + limit;
     while cluster.world.violation.is_none() && cluster.world.now < end && !cluster.is_healthy() {

@@ -12,7 +12,7 @@ use crate::{
     world::{Statistics, Violation},
 };
 
-/// What a violation means for a client.
+/// The effect of a violation on clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
     Lost,
@@ -41,7 +41,7 @@ pub(crate) struct Run {
     pub(super) total: Statistics,
     /// Fewest commands and fewest faults in one history.
     pub(super) fewest: Option<(u64, u64)>,
-    /// Of all histories together, whatever their order. See [`Run::summary`].
+    /// A digest of all histories, independent of their order. See [`Run::summary`].
     digest: u64,
     /// By seed.
     pub(crate) violations: BTreeMap<u64, Violation>,
@@ -65,7 +65,7 @@ impl Run {
         }
     }
 
-    /// How many histories lost something, read something wrong, and read something old.
+    /// Counts the histories with lost writes, with wrong reads and with stale reads.
     fn violations_by_kind(&self) -> [String; 3] {
         let count = |kind| self.violations.values().filter(|violation| Kind::of(violation) == kind).count();
         [Kind::Lost, Kind::Wrong, Kind::Stale].map(|kind| count(kind).to_string())

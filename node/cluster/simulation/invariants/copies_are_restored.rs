@@ -22,7 +22,7 @@ pub(crate) fn holds(nodes: &Nodes, factor: u32) -> bool {
     incomplete_partition(nodes, factor).is_none()
 }
 
-/// To be called when the cluster has had `limit` milliseconds without faults.
+/// Checks the invariant. Call this after `limit` milliseconds without faults.
 pub(crate) fn check(nodes: &Nodes, factor: u32, limit: u64) -> Option<Violation> {
     incomplete_partition(nodes, factor)
         .map(|partition| Violation::new(NAME, format!("{limit} ms after the last fault: {partition}")))

@@ -10,7 +10,7 @@ pub(crate) const NAME: &str = "memory_and_queues_are_bounded";
 
 /// Bytes that copies may hold beyond the budget until their primaries have evicted something.
 const TOLERATED_EXCESS: u64 = 2_000;
-/// The same as a part of the budget: 1/32.
+/// The tolerated excess as a fraction of the budget: 1/32.
 const TOLERATED_PART: u64 = 32;
 /// More requests than these clients can ever have waiting on one node.
 const MAX_WAITING: usize = 200;
@@ -29,7 +29,7 @@ pub(crate) fn reply_without_room(bytes: usize, room: u32) -> Violation {
     Violation::new(NAME, format!("a reply of {bytes} bytes was sent to a node that has room for {room}"))
 }
 
-/// To be called when clients have sent nothing for a while.
+/// Checks that all queues are empty. Call this once clients have been idle for a while.
 pub(crate) fn check_at_rest(nodes: &Nodes, budget: u64) -> Option<Violation> {
     nodes.processes().find_map(|process| {
         let backlog = process.node.backlog();

@@ -1,5 +1,5 @@
-//! What must never happen, whatever the faults: one file for each invariant, with the reason why it matters. Some are
-//! checked on every answer and every message while a history runs, others when its cluster has recovered.
+//! The invariants that must hold under any faults, one per file, each with the reason why it matters. Some are checked
+//! on every reply and message during a history, others once the cluster has recovered.
 
 pub(crate) mod copies_are_equal;
 pub(crate) mod copies_are_restored;
@@ -27,10 +27,10 @@ use crate::{
     world::{EntryKey, Violation},
 };
 
-/// Checks one read of a client against everything that is known about its key.
+/// Checks a client's read against the history of its key.
 ///
-/// `reunited` is set for a cluster that split, or forgot its topology: until then both sides were right in their own way,
-/// so that reads before say nothing but whose value they found.
+/// `reunited` is set for a cluster that split or forgot its topology. Before that time each side had its own valid
+/// history, so earlier reads are only checked for foreign values.
 pub(crate) fn check_read(
     key: EntryKey,
     entry: &Entry,

@@ -1,5 +1,5 @@
-//! A read never returns the value of another key or map, nor one whose write was refused. This holds whatever fails: a client
-//! may show what it reads to a person, and it must not be somebody else's data.
+//! A read never returns the value of another key or map, nor a value whose write was refused. This holds under any
+//! faults: a client may show the value to a person, who must not see somebody else's data.
 
 use crate::{
     workload::{Entry, Found, Outcome, Read},

@@ -10,7 +10,7 @@ use crate::world::Violation;
 
 pub(crate) const NAME: &str = "one_primary_per_epoch";
 
-/// Who acted as primary, by cluster, partition and epoch.
+/// The process that acted as primary, by cluster, partition and epoch.
 #[derive(Default)]
 pub(super) struct Primaries {
     seen: BTreeMap<(u128, usize, PartitionEpoch), Generation>,

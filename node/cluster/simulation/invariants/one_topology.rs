@@ -22,7 +22,7 @@ pub(crate) fn holds(nodes: &Nodes) -> bool {
     topology.live().count() == running && topology.members.iter().all(|member| member.state == State::Active)
 }
 
-/// To be called when the cluster has had `limit` milliseconds without faults.
+/// Checks the invariant. Call this after `limit` milliseconds without faults.
 pub(crate) fn check(nodes: &Nodes, limit: u64) -> Option<Violation> {
     (!holds(nodes)).then(|| Violation::new(NAME, format!("no common topology {limit} ms after the last fault")))
 }

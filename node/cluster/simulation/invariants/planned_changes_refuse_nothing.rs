@@ -5,8 +5,9 @@ use crate::world::Violation;
 
 pub(crate) const NAME: &str = "planned_changes_refuse_nothing";
 
-/// Errors with another cause: a stream broke under the command, fewer members run than a quorum needs, or the node is not a
-/// member yet. Or it has waited for the locks of a node that ended with commands under way; a scenario checks handovers without that.
+/// Errors with other causes: a stream broke during the command, too few members run for a quorum, the node is not a
+/// member yet, or the command waited for the locks of a node that stopped mid-command. A scenario checks handovers
+/// without that last case.
 const OTHER_CAUSES: [&str; 7] = [
     "OUTCOMEUNKNOWN",
     "UNAVAILABLE not executed: a stream broke",
@@ -17,7 +18,7 @@ const OTHER_CAUSES: [&str; 7] = [
     "UNAVAILABLE not executed: other commands keep its keys",
 ];
 
-/// To be called for each refusal while only planned changes happen.
+/// Checks a refusal that occurred while only planned changes happen.
 pub(crate) fn check(request: &str, error: &str) -> Option<Violation> {
     let has_other_cause = OTHER_CAUSES.iter().any(|cause| error.starts_with(cause));
     (!has_other_cause).then(|| Violation::new(NAME, format!("{request} is refused: {error}")))

@@ -21,7 +21,7 @@ enum Vertex {
     Time(u64),
 }
 
-/// To be called after a final read of every key.
+/// Checks the invariant. Call this after a final read of every key.
 pub(crate) fn check(logs: &Logs) -> Option<Violation> {
     let edges = match edges(logs) {
         Ok(edges) => edges,

@@ -29,7 +29,7 @@ fn a_crash_loses_no_acknowledged_write_and_the_others_soon_answer() {
     }
 }
 
-/// Its peer port is cut off, but datagrams still pass, so the failure detector finds nothing wrong.
+/// The member's peer port is cut off, but datagrams still pass, so the failure detector sees no fault.
 #[test]
 fn a_member_that_answers_only_datagrams_is_replaced() {
     for seed in 70..80 {
@@ -187,7 +187,7 @@ fn a_late_confirmation_of_a_removed_copy_does_not_count_for_the_new_one() {
     cluster.break_stream(replica, primary);
     cluster.drain(replica);
     cluster.wait_until_empty(replica);
-    // So that its new copy is built slowly.
+    // Slows down the build of the new replica.
     cluster.world.network.extra_delay[primary][replica] = 300;
     cluster.cancel_drain(replica);
     cluster.wait_until("a new copy is being built", |c| {

@@ -1,4 +1,4 @@
-//! Much work for one partition, copy or client delays no other.
+//! Heavy load on one partition, replica or client doesn't delay the others.
 
 use bytes::Bytes;
 use mizuya_store::{entries::mix, partition::partition_of, resp::Reply};
@@ -10,7 +10,7 @@ use crate::{
     world::HOSTS,
 };
 
-/// How long a command may take that has to wait for no other, in milliseconds.
+/// Latency limit, in milliseconds, of a command that waits for no other.
 const SOON: u64 = 250;
 
 fn words(words: &[&str]) -> Vec<Bytes> {

@@ -16,7 +16,7 @@ use crate::{
     world::{Cut, PARTITIONS},
 };
 
-/// For how long members that are present wait for others.
+/// How long the present members wait for missing ones, in milliseconds.
 const SILENCE_LIMIT: u64 = 30_000;
 
 impl Cluster {
@@ -30,7 +30,7 @@ impl Cluster {
         (0..PARTITIONS).all(serves)
     }
 
-    /// Returns after how many milliseconds it does.
+    /// Waits until the cluster serves, and returns the elapsed milliseconds.
     #[track_caller]
     pub(super) fn wait_until_it_answers(&mut self) -> u64 {
         let began = self.world.now;
@@ -38,7 +38,7 @@ impl Cluster {
         self.world.now - began
     }
 
-    /// A node ends, and nobody starts it again.
+    /// Stops a node permanently.
     fn lose(&mut self, host: usize) {
         self.faults.no_automatic_restarts = true;
         self.crash(host);
@@ -164,7 +164,7 @@ fn a_cluster_starts_with_whom_it_has_and_the_others_join_later() {
     }
 }
 
-/// Two nodes with a fixed quorum of two. One leaves in order, and somebody says that it will not return.
+/// Two nodes with a fixed quorum of two. One leaves gracefully, and is then declared permanently gone.
 #[test]
 fn the_last_node_goes_on_when_the_others_are_forgotten() {
     let spec = ClusterSpec { members: 2, member_quorum: MemberQuorum::Fixed(2), ..ClusterSpec::THREE_NODES };
@@ -189,7 +189,7 @@ fn a_minority_starts_no_cluster() {
     assert!(cluster.nodes.topology().is_none(), "{}", cluster.trace());
 }
 
-/// Two of four can't know whether the others run on.
+/// Two of four nodes can't know whether the others are still running.
 #[test]
 fn half_of_a_cluster_does_not_go_on() {
     let mut cluster = Cluster::healthy(ClusterSpec { members: 4, ..ClusterSpec::THREE_NODES }, 951);
@@ -244,7 +244,7 @@ fn two_nodes_that_do_not_reach_each_other_start_no_two_clusters_with_a_third() {
     }
 }
 
-/// Node 2 is cut off when a key is deleted. Then the nodes that know of it end, and return without a memory.
+/// Node 2 is cut off when a key is deleted. Then the nodes that saw the deletion stop, and return empty.
 #[test]
 fn a_deleted_key_does_not_return_with_a_node_that_was_cut_off() {
     for seed in 0..8 {

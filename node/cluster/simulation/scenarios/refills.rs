@@ -1,4 +1,4 @@
-//! A value that has ended is missed by one reader, who renews it; the others get the old one (rule R1, refills).
+//! Single-flight: one reader misses an expired value and fills it; the others get the stale value (rule R1, refills).
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -16,7 +16,7 @@ use crate::{
 const OLD: Reply = Reply::Bulk(Bytes::from_static(b"old"));
 
 impl Cluster {
-    /// Values are served for a minute after their end.
+    /// Adds a rule that serves stale values for a minute.
     pub(super) fn any_serves_stale(&mut self) {
         let rule =
             KeyRule { serve_stale: Duration::from_mins(1), fill_window: Duration::from_secs(10), ..KeyRule::default() };
@@ -31,7 +31,7 @@ impl Cluster {
     }
 }
 
-/// A cluster with a value that has just ended. Returns its partition.
+/// Returns a cluster with a value that has just expired, and the value's partition.
 fn with_ended_value(seed: u64) -> (Cluster, usize) {
     let mut cluster = Cluster::healthy(ClusterSpec::THREE_NODES, seed);
     cluster.any_serves_stale();
@@ -70,7 +70,7 @@ fn a_new_primary_knows_of_a_deletion() {
     }
 }
 
-/// What a `FETCH` says that makes its client read the database.
+/// Returns the token of a `FETCH` reply that grants the fill lease.
 fn token(answer: &Reply) -> String {
     let Reply::Array(parts) = answer else { panic!("{answer:?}") };
     let [_, Reply::Bulk(role), Reply::Bulk(token), _] = &parts[..] else { panic!("{answer:?}") };

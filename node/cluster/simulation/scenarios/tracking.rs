@@ -1,4 +1,5 @@
-//! A client keeps what it reads through one node, while other clients write and the other nodes fail (rules I1 to I5, tracking).
+//! A client caches its reads from one node, while other clients write and the other nodes fail (rules I1 to I5,
+//! tracking).
 
 use std::collections::BTreeMap;
 
@@ -32,7 +33,7 @@ const MAX_DIFFERENT: u64 = MAX_STALE + 800;
 struct Cached {
     value: Reply,
     read_at: u64,
-    /// Since when the primary has another value.
+    /// Since when the primary's value has differed from the cached value.
     differs_since: Option<u64>,
 }
 
@@ -45,7 +46,7 @@ struct PendingRead {
 
 #[derive(Default)]
 struct CachingClient {
-    /// Of its node.
+    /// The generation of the client's node.
     generation: Option<Generation>,
     tracking: Tracking,
     cached: BTreeMap<EntryKey, Cached>,
@@ -83,7 +84,7 @@ impl CachingClient {
         }
     }
 
-    /// Does what the server's dispatcher and timer do.
+    /// Acts as the server's dispatcher and timer.
     fn receive(&mut self, cluster: &mut Cluster) {
         let mut invalidations = Invalidations::default();
         let node = cluster.nodes.node(HOST).unwrap();

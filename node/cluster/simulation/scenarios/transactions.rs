@@ -19,7 +19,7 @@ fn an_answered_transaction_survives_its_primary() {
         let mut cluster = Cluster::healthy(ClusterSpec::THREE_NODES, seed);
         let (primary, replica) = hosts_of(&cluster, partition_of(b"visits", PARTITIONS).index());
         cluster.faults.no_automatic_restarts = true;
-        // From the primary itself, and from one that has to forward it.
+        // Sends from the primary itself, and from a node that has to forward.
         let asked =
             if seed % 2 == 0 { primary } else { (0..3).find(|host| ![primary, replica].contains(host)).unwrap() };
         cluster.begin(asked, &words("MULTI SET visits 5 ; INCR visits ; GET visits"));
@@ -35,7 +35,8 @@ fn an_answered_transaction_survives_its_primary() {
     }
 }
 
-/// The first value alone fills a frame between nodes, and the primary crashes after that frame. The same for a script.
+/// The first value alone fills a frame between nodes, and the primary crashes after that frame. Also tested with a
+/// script.
 #[test]
 fn a_replica_that_takes_over_has_all_of_a_transaction_or_nothing() {
     let mut found = BTreeSet::new();
@@ -82,7 +83,7 @@ fn a_replica_that_takes_over_has_a_moved_member_in_one_of_the_sets() {
     }
 }
 
-/// It would pass the budget, and its changes would not fit one message to a copy (rule W11, batches).
+/// The script would exceed the budget, and its changes would not fit into one message to a replica (rule W11, batches).
 #[test]
 fn a_script_that_writes_much_more_than_it_was_sent_is_undone() {
     let mut cluster = Cluster::healthy(ClusterSpec::THREE_NODES, 650);
@@ -93,7 +94,7 @@ fn a_script_that_writes_much_more_than_it_was_sent_is_undone() {
     assert_eq!(cluster.ask(primary, "EXISTS {t}1"), Reply::Integer(0));
 }
 
-/// Somebody else writes the key through another node, after the client has read its version.
+/// Another client writes the key through another node, after this client has read its version.
 #[test]
 fn a_transaction_does_nothing_once_a_watched_key_has_changed() {
     for seed in 700..710 {
@@ -106,7 +107,7 @@ fn a_transaction_does_nothing_once_a_watched_key_has_changed() {
     }
 }
 
-/// It runs again on the node of its client, so it would count twice (rule C6, scripts).
+/// The script runs again on its client's node, so a leftover change would count twice (rule C6, scripts).
 #[test]
 fn a_script_that_needs_another_partition_leaves_no_trace() {
     let mut cluster = Cluster::healthy(ClusterSpec::THREE_NODES, 720);

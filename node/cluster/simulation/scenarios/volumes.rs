@@ -184,7 +184,7 @@ fn a_lost_volume_loses_nothing_after_a_shutdown_of_all_nodes() {
     }
 }
 
-/// The time of an invalidation is over before the entries are removed that it is about.
+/// The invalidation's retention ends before the invalidated entries are removed.
 #[test]
 fn invalidated_keys_do_not_return_after_all_nodes_were_down() {
     for seed in 0..10 {

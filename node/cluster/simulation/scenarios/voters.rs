@@ -82,7 +82,7 @@ fn heal(cluster: &mut Cluster, side: &[usize], others: &[usize]) {
     links(side, others).for_each(|(from, to)| cluster.unblock(from, to, Cut::Everything));
 }
 
-/// It reaches one voter of three. If it counted itself, it would continue while the other side replaces it.
+/// The member reaches one voter of three. If it counted itself, it would keep serving while the other side replaces it.
 #[test]
 fn a_member_without_a_vote_does_not_count_itself() {
     for seed in 91..96 {
@@ -118,7 +118,7 @@ fn a_quorum_above_the_votes_counts_members() {
     cluster.check();
 }
 
-/// It reaches only voters that are about to lose their votes. Then the network splits.
+/// The member reaches only voters that are about to lose their votes. Then the network splits.
 #[test]
 fn former_voters_give_no_lease() {
     for seed in 100..110 {

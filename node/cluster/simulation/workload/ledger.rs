@@ -1,4 +1,4 @@
-//! Everything that clients sent and were answered, key by key: what a test of this kind can judge a cluster by.
+//! The history of requests and replies for each key, against which the invariants are checked.
 
 use std::collections::BTreeMap;
 
@@ -14,11 +14,11 @@ const MAX_NETWORK_DELAY: u64 = 10_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Pending,
-    /// At this time.
+    /// Acknowledged at this time.
     Acknowledged(u64),
-    /// It may have been executed, or may still be.
+    /// The write may have been executed, or may still be.
     Unknown,
-    /// It was not executed.
+    /// The write was not executed.
     Refused,
 }
 
@@ -41,13 +41,13 @@ impl Write {
         }
     }
 
-    /// Until when it may have taken effect.
+    /// Returns the latest time at which the write may have taken effect.
     pub(crate) fn latest(&self) -> u64 {
         self.acknowledged().unwrap_or(u64::MAX)
     }
 }
 
-/// What a read found.
+/// The result of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Found {
     Nothing,
@@ -65,11 +65,11 @@ pub(crate) struct Read {
     pub(crate) found: Found,
     pub(crate) invoked: u64,
     pub(crate) completed: u64,
-    /// It was sent after the end of all faults, to see what is left.
+    /// The read was sent after all faults had ended, to check the final state.
     pub(crate) is_final: bool,
 }
 
-/// All that happened to one key.
+/// The history of one key.
 #[derive(Default)]
 pub(crate) struct Entry {
     pub(crate) writes: Vec<Write>,
@@ -152,7 +152,7 @@ impl Ledger {
     }
 }
 
-/// What a cluster may do to entries by its settings, beside what clients sent.
+/// The cluster's settings that may affect entries, apart from clients' commands.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rules {
     /// Copies that confirm a read. With 1, a value may be read before it is acknowledged, and then be lost (rule Q1,
@@ -163,7 +163,7 @@ pub(crate) struct Rules {
     /// How much longer than its time to live an entry may stay: as long as the network held its change back (rule W9,
     /// time left).
     pub(crate) extra_lifetime: u64,
-    /// How old the answer of a mirror may be (rule C4, mirrors).
+    /// Maximum staleness of a reply from the near cache (rule C4, mirrors).
     staleness: u64,
 }
 
@@ -178,7 +178,8 @@ impl Rules {
         }
     }
 
-    /// Whether a read must take into account what another command, sent `via` some process, showed at the time `known`.
+    /// Whether a read must reflect the state that another command, sent `via` some process, observed at the time
+    /// `known`.
     pub(crate) fn must_see(&self, read: &Read, known: u64, via: Via) -> bool {
         let staleness = if via == read.via { 0 } else { self.staleness };
         known + staleness < read.invoked

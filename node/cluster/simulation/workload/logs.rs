@@ -30,7 +30,7 @@ pub(crate) struct Access {
 
 #[derive(Debug)]
 pub(crate) enum Result {
-    /// It may have taken effect in some partitions, at any later time.
+    /// The operation may take effect in some partitions, at any later time.
     Unknown,
     NotExecuted,
     /// When, and how many appends each key had after each access.

@@ -1,5 +1,5 @@
-//! Clients. Each sends one command at a time to any node and waits for the answer; in some histories they send many without
-//! waiting. What they sent and were answered is recorded here; the invariants judge it.
+//! The simulated clients. Each sends one command at a time to a random node and waits for the reply; in some histories
+//! they pipeline. Requests and replies are recorded here for the invariants.
 
 mod ledger;
 pub(crate) mod logs;
@@ -26,13 +26,13 @@ use crate::{
 
 const CLIENTS: usize = 6;
 const KEYS: u32 = 14;
-/// A client that doesn't wait for answers sends this many commands at a time, and none while more than this are unanswered.
+/// A pipelining client sends this many commands at a time, and none while more than this are unanswered.
 const MAX_BURST: usize = 3;
 const MAX_IN_FLIGHT: usize = 4;
 const LARGE_VALUE: usize = 1 << 20;
 /// Longest pause of a client between two commands, in milliseconds.
 const MAX_PAUSE: u64 = 250;
-/// The same where there must be many commands in the lifetime of a mirror or a lock.
+/// The longest pause in histories that need many commands within the lifetime of a near cache entry or a lock.
 const MAX_SHORT_PAUSE: u64 = 60;
 /// How long a refused final read is tried again, in milliseconds.
 const FINAL_READ_TIMEOUT: u64 = 12_000;
@@ -58,7 +58,7 @@ enum Kind {
     Logs(usize),
 }
 
-/// Where a client that doesn't wait for answers sends its commands.
+/// The connection of a pipelining client.
 #[derive(Clone, Copy)]
 struct Connection {
     id: u64,
@@ -67,7 +67,7 @@ struct Connection {
     last_arrival: u64,
 }
 
-/// An answer that an invariant has something to say about.
+/// A reply that an invariant must check.
 pub(crate) enum Completion {
     Read(EntryKey, Read),
     Refused { request: String, error: String, is_final: bool },
@@ -363,7 +363,7 @@ impl Clients {
         matches!(request.kind, Kind::Write(_)).then(|| request.key.partition().index())
     }
 
-    /// Records an answer, and lets the client think about its next command.
+    /// Records a reply, and schedules the client's next command.
     pub(crate) fn receive(&mut self, request: u64, reply: &Reply, world: &mut World) -> Option<Completion> {
         let request = self.requests.remove(&request)?;
         let host = request.via.0;

@@ -15,7 +15,7 @@ use crate::world::PARTITIONS;
 
 /// Few, so that commands for one key overlap.
 const KEYS: u32 = 4;
-/// Keys of clients that don't wait for answers. Each pair of them has one partition.
+/// Keys of pipelining clients. Each pair shares a partition.
 const PAIRS: Range<u32> = KEYS..KEYS + 4;
 /// Fields of two hashes.
 const FIELDS: Range<u32> = PAIRS.end..PAIRS.end + 4;
@@ -46,7 +46,7 @@ pub(crate) enum Command {
 pub(crate) type Value = Option<i64>;
 
 impl Command {
-    /// What the key holds afterwards, and the answer.
+    /// Returns the key's new value and the reply.
     pub(crate) fn execute(self, before: Value) -> (Value, Value) {
         match self {
             Self::Get => (before, before),
@@ -72,7 +72,7 @@ pub(crate) struct Operation {
     pub(crate) command: Command,
     pub(crate) invoked: u64,
     pub(crate) completed: Option<(u64, Value)>,
-    /// Of a client that doesn't wait for answers. Operations of one connection take effect in their order.
+    /// The connection of a pipelining client. Operations of one connection take effect in order.
     pub(crate) connection: Option<u64>,
 }
 
@@ -110,7 +110,7 @@ impl Registers {
         (self.invoke(key, command, now), command)
     }
 
-    /// A command of a client that doesn't wait for answers; some have several keys.
+    /// Invokes a command of a pipelining client. Some commands have several keys.
     pub(super) fn invoke_in_pipeline(
         &mut self,
         connection: u64,
@@ -202,9 +202,9 @@ impl Registers {
                         Some(i64::from(matches!(keys, Reply::Array(keys) if keys.contains(&name))))
                     })
                 }
-                // Of a transaction.
+                // The reply of a transaction.
                 (_, Reply::Array(replies)) if replies.len() == 1 => return self.complete(ids, now, &replies[0]),
-                // Of a script.
+                // The reply of a script.
                 (Command::Set(_), Reply::Status(status)) if status == "OK" => None,
                 // The number of new fields.
                 (Command::Set(_), Reply::Integer(0 | 1)) if FIELDS.contains(&id.0) => None,
@@ -233,7 +233,7 @@ pub(super) fn partition(key: u32) -> Partition {
     partition_of(&name(key), PARTITIONS)
 }
 
-/// All keys of clients that don't wait for answers in the partition of this one.
+/// Returns all keys of pipelining clients that share this key's partition.
 fn keys_beside(key: u32) -> impl Iterator<Item = u32> {
     PAIRS.filter(move |other| partition(*other) == partition(key))
 }

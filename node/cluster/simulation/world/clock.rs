@@ -1,4 +1,4 @@
-//! Clocks that are wrong, as real ones are.
+//! Simulates clock offset and drift.
 
 use mizuya_store::clock::{Clock, Millis};
 use rand::{RngExt, rngs::StdRng};
@@ -23,7 +23,7 @@ impl ClockSkew {
         }
     }
 
-    /// What the process reads when simulated time is `now`.
+    /// Returns the process's clock readings at simulated time `now`.
     pub(crate) fn read(self, now: u64) -> Clock {
         let drift = now as i64 * self.rate / 1_000_000;
         let since = |origin: u64, more: i64| origin.saturating_add_signed(now as i64 + more);

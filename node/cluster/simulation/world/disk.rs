@@ -1,4 +1,4 @@
-//! Disks, one for each host. What was written outlives the process; a write that was not finished is lost with it.
+//! One simulated disk per host. Finished writes outlive the process; unfinished writes are lost.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ pub(crate) struct Disks {
     pub(crate) restore: Option<Restore>,
     pub(crate) hosts: [Disk; HOSTS],
     pub(crate) writes: u64,
-    /// At the write with this number all hosts lose power; and whether it still reaches the disk.
+    /// The number of the write at which all hosts lose power, and whether that write still reaches the disk.
     pub(crate) power_cut: Option<(u64, bool)>,
     /// Longest time that a write takes, in milliseconds.
     pub(crate) max_write_time: u64,

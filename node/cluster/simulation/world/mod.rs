@@ -1,5 +1,5 @@
-//! What surrounds the nodes: time, chance, the network, the disks. Everything random in a history is drawn from
-//! [`World::rng`], in the order of events: that is why a seed always gives the same history.
+//! The nodes' environment: time, randomness, network and disks. All randomness in a history comes from [`World::rng`],
+//! in event order, so a seed always gives the same history.
 
 mod clock;
 mod disk;

@@ -1,7 +1,8 @@
-//! The nemesis: draws faults at random and injects them. [`FAULTS`] lists them all.
+//! The nemesis: injects randomly chosen faults. [`FAULTS`] lists them all.
 //!
-//! What a fault changes for a while is an [`ActiveFault`], which ends at a later step. Before a fault hits a member, it asks
-//! whether that many may fail at once in this history ([`Cluster::may_fail`]): the invariants depend on that limit.
+//! A fault with a duration is an [`ActiveFault`], which ends at a later step. Before a fault hits a member,
+//! [`Cluster::may_fail`] checks that the history allows that many concurrent failures: the invariants depend on that
+//! limit.
 
 mod crashes;
 mod network;
@@ -20,10 +21,10 @@ use crate::{
     world::{Cut, HOSTS},
 };
 
-/// Returns false if it is impossible now, or more than this history allows.
+/// Injects a fault. Returns false if the fault is impossible now or exceeds the history's fault model.
 type Inject = fn(&mut Cluster) -> bool;
 
-/// Planned changes, and trouble that every network has: part of every history.
+/// Planned changes and ordinary network trouble, which every history has.
 const FAULTS: [(&str, Inject); 7] = [
     ("planned restart", Cluster::planned_restart),
     ("departure", Cluster::departure),
@@ -33,12 +34,12 @@ const FAULTS: [(&str, Inject); 7] = [
     ("short pause", Cluster::short_pause),
     ("slow link", Cluster::slow_link),
 ];
-/// Not in histories of planned changes only.
+/// Failures, which histories with only planned changes exclude.
 const FAILURES: [(&str, Inject); 15] = [
     ("crash", Cluster::slow_restart),
     ("crash and fast restart", Cluster::fast_restart),
     ("crash at a message", Cluster::crash_at_message),
-    // Twice, as it finds the most.
+    // Listed twice, because this fault finds the most bugs.
     ("crash at a message", Cluster::crash_at_message),
     ("crash behind slow links", Cluster::crash_behind_slow_links),
     ("crash after partial isolation", Cluster::crash_after_partial_isolation),
@@ -52,7 +53,7 @@ const FAILURES: [(&str, Inject); 15] = [
     ("false failure detection", Cluster::false_detection),
     ("out of memory", Cluster::shortage),
 ];
-/// Only where any number of members may fail.
+/// Faults that need a fault model in which any number of members may fail.
 const DISASTERS: [(&str, Inject); 3] = [
     ("all members restarted", Cluster::restart_all),
     ("killed while leaving", Cluster::kill_while_leaving),
@@ -74,9 +75,9 @@ enum ActiveFault {
     /// A process crashes at a message, if it sends that one before this time.
     CrashPoint(u64),
     Crash(u64, usize),
-    /// A member drops the replies that it holds, until then.
+    /// A member drops the replies that it buffers, until then.
     Shortage(u64, usize),
-    /// Until then late messages and late reports of the failure detector may still follow from a fault that has ended.
+    /// Until then an ended fault may still cause late messages and late failure detector reports.
     Aftermath(u64),
 }
 
@@ -116,7 +117,7 @@ impl Faults {
         self.expected.insert(host, None);
     }
 
-    /// The peers that a node is configured with when it starts. It is one of them itself.
+    /// Returns the peers that a starting node is configured with, including the node itself.
     pub(super) fn peers_of(&self, host: usize) -> impl Iterator<Item = usize> {
         let others = self.expected.keys().copied().filter(move |other| *other != host);
         others.chain([host])
@@ -145,7 +146,7 @@ impl Faults {
         })
     }
 
-    /// Whether a command that waits since a planned change may be answered now.
+    /// Whether a planned change ended so recently that a command delayed by it may be answered now.
     pub(crate) fn has_changed_lately(&self, now: u64) -> bool {
         const MAX_ANSWER_DELAY: u64 = 2500;
         now < self.last_change + MAX_ANSWER_DELAY

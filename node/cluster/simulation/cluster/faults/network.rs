@@ -93,7 +93,7 @@ impl Cluster {
         }
         let links = if self.world.rng.random_bool(0.5) { vec![(a, b), (b, a)] } else { vec![(a, b)] };
         if self.block(links) == Cut::Everything && self.world.rng.random_bool(0.5) {
-            // Each takes the other for dead, although all others can reach both.
+            // Each suspects the other, although all other members can reach both.
             for (observer, about) in [(a, b), (b, a)] {
                 let Some(generation) = self.nodes.generation_of(about) else { continue };
                 self.detector_notifies(observer, about, generation, false, 400..1100);
@@ -176,7 +176,7 @@ impl Cluster {
 
     /// A member is reported as down although it runs, and as up again later.
     pub(super) fn false_detection(&mut self) -> bool {
-        // It counts as failed: a node that was taken for dead restarts with empty memory.
+        // The victim counts as failed: a node that was declared dead restarts with empty memory.
         let Some(victim) = (!self.spec.gossip).then(|| self.random_victim()).flatten() else { return false };
         let Some(generation) = self.nodes.generation_of(victim) else { return false };
         self.detector_notifies_all(victim, generation, false, 0..500);

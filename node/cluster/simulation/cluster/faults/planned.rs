@@ -21,9 +21,9 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct Restart {
     pub(super) host: usize,
-    /// It leaves then even if it still has primaries.
+    /// At this time the node leaves even if it still has primaries.
     deadline: u64,
-    /// Since when it is leaving, after it has handed its primaries over.
+    /// When the node began to leave, after handing over its primaries.
     leaving_since: Option<u64>,
 }
 
@@ -42,7 +42,7 @@ impl Cluster {
         self.restart_within(20_000..20_001)
     }
 
-    /// As when Kubernetes loses its patience and kills a pod that still moves its data.
+    /// Kills a node that is still moving its data, as Kubernetes does when the grace period ends.
     pub(super) fn kill_while_leaving(&mut self) -> bool {
         self.restart_within(20..900)
     }
@@ -109,7 +109,7 @@ impl Cluster {
         true
     }
 
-    /// Sends a change to a random node, as the operator does; if possible to another one than it concerns.
+    /// Sends a change to a random node, as the operator does, preferably not to the node that the change is about.
     pub(crate) fn request_change(&mut self, about: usize, change: Change) {
         let mut running = self.nodes.running();
         running.retain(|host| !self.nodes.is_paused(*host));
@@ -208,8 +208,8 @@ impl Cluster {
         topology.members.iter().all(|member| member.name == name_of(host) || member.state == State::Active)
     }
 
-    /// What the operator repeats until the cluster is healthy: it cancels drains that are no longer wanted, and
-    /// removes members that will not return.
+    /// Acts as the operator until the cluster is healthy: cancels unwanted drains, and removes members that will not
+    /// return.
     pub(crate) fn reconcile(&mut self) {
         let Some(topology) = self.nodes.topology() else { return };
         for member in &topology.members {

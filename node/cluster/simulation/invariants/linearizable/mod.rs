@@ -1,5 +1,5 @@
-//! With factor 3 and R = W = 2, every key behaves as if there were one copy of it: some order of its operations explains all
-//! answers, and keeps operations in order that did not overlap. Who takes a lock with `SETNX` relies on it.
+//! With factor 3 and R = W = 2, every key is linearizable: some order of its operations explains all replies and
+//! respects the real-time order of non-overlapping operations. Locks taken with `SETNX` rely on this.
 
 mod search;
 
