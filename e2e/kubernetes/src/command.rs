@@ -1,4 +1,4 @@
-//! Running other programs to their end.
+//! Runs other programs to completion.
 
 use anyhow::{Context, Result, bail};
 use std::io::Write;

@@ -28,8 +28,8 @@ pub(crate) fn down(state: &StateFolder) -> Result<Vec<String>> {
 /// As [`down`], for callers that hold the lock.
 pub(crate) fn clean(state: &StateFolder) -> Result<()> {
     let original = OriginalState::load();
-    // Kubelets, containerds and shims carry the mark. They would start new processes, so they have to die first. One
-    // may be starting another at that moment: that is why there are several rounds.
+    // Kubelets, containerds and shims carry the mark. They would start new processes, so they are killed first, in
+    // several rounds because one may be starting another at that moment.
     for _ in 0..3 {
         kill_all(&marked(state))?;
     }
@@ -65,11 +65,11 @@ fn leftovers(state: &StateFolder, original: &OriginalState) -> Vec<String> {
     left
 }
 
-/// The next cluster has the same addresses. A translation that the kernel still remembers would lead to a pod of this
-/// one.
+/// Flushes conntrack entries. The next cluster has the same addresses, and a leftover NAT entry would lead to a pod of
+/// this cluster.
 fn forget_connections() {
     for (side, range) in [("--orig-src", POD_RANGE), ("--orig-dst", POD_RANGE), ("--orig-dst", SERVICE_RANGE)] {
-        // It fails when there is nothing to forget.
+        // conntrack fails when there is nothing to delete.
         let _ = command::run(Command::new("conntrack").args(["--delete", side, range]));
     }
 }

@@ -1,4 +1,4 @@
-//! Failures that tests cause in the local cluster, and their end. Nodes are named as in `kubectl get nodes`.
+//! Injects faults into the local cluster, and ends them. Nodes are named as in `kubectl get nodes`.
 
 use crate::addresses::{NODES, Node};
 use crate::folders::StateFolder;
@@ -68,8 +68,8 @@ pub fn heal_partitions() -> Result<()> {
     change(&["-F", PARTITION_CHAIN])
 }
 
-/// Silences the addresses of a lost node's pods. Otherwise this machine would refuse connections to them, which a dead
-/// machine doesn't.
+/// Drops packets to a lost node's pods. Otherwise this machine would refuse connections to them, whereas a dead machine
+/// stays silent.
 fn cut_off(node: Node) -> Result<()> {
     let range = node.pod_range();
     change(&["-A", LOST_CHAIN, "-s", &range, "-j", "DROP"])?;

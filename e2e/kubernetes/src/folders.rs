@@ -1,4 +1,5 @@
-//! Where files are kept: the state folder holds everything of a running cluster, the cache folder what outlives it.
+//! File locations: the state folder holds a running cluster's files, and the cache folder holds files that outlive the
+//! cluster.
 
 use crate::addresses::Node;
 use anyhow::{Context, Result, bail};
@@ -6,7 +7,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 const DEFAULT_ROOT: &str = "/var/lib/mizuya-kubernetes";
-/// Bytes. The path of a Unix socket has at most 107, and the longest one below the folder needs the rest.
+/// Maximum length of the root, in bytes. A Unix socket's path has at most 107, and the longest one below the root needs
+/// the rest.
 const LONGEST_ROOT: usize = 60;
 
 /// The state folder of a cluster. It may not exist yet.

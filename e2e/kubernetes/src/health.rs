@@ -1,4 +1,4 @@
-//! Whether the cluster works.
+//! Health checks of the cluster.
 
 use crate::addons::dns;
 use crate::addresses::{NODES, Node};

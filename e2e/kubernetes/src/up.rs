@@ -20,7 +20,7 @@ use std::time::Instant;
 /// About how long one core takes to build Kubernetes.
 const BUILD_MINUTES: usize = 25;
 
-/// Starts a cluster unless a healthy one is running. What is left of a broken one is removed first.
+/// Starts a cluster unless a healthy one is running. Removes the remains of a broken cluster first.
 pub(crate) fn up(state: &StateFolder) -> Result<()> {
     access::require_root()?;
     let _lock = access::lock()?;
@@ -77,7 +77,7 @@ fn refuse_other_cluster() -> Result<()> {
     Ok(())
 }
 
-/// Installs and builds what the cluster needs, and returns the archives of the images that its nodes need.
+/// Installs and builds the cluster's dependencies, and returns the image archives that its nodes need.
 fn install_and_build() -> Result<Vec<PathBuf>> {
     if KUBERNETES.needs_compiling()? {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);

@@ -1,4 +1,4 @@
-//! A client that sends what it wants and reads when it wants.
+//! A raw client with full control over what it sends and when it reads.
 
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
@@ -31,7 +31,7 @@ impl RawClient {
         Ok(())
     }
 
-    /// An error if the node has closed the connection. That is its right, so most attacks ignore it.
+    /// Fails if the node has closed the connection. The node may do that, so most attacks ignore the error.
     pub(super) async fn send(&mut self, bytes: &[u8]) -> Result<()> {
         Ok(self.0.write_all(bytes).await?)
     }

@@ -13,14 +13,15 @@ const HUGE: usize = 100_000;
 /// Elements that one command adds.
 const AT_ONCE: usize = 1000;
 const ELEMENT_BYTES: usize = 16;
-/// How long to wait for scripts or a transaction. Shorter than an attack may take, because one that is stopped passes.
+/// Timeout for scripts or a transaction. Shorter than an attack's time limit, because an attack that hits that limit
+/// passes.
 const WORK_LIMIT: Duration = Duration::from_secs(35);
 
 pub(super) const ENDLESS: &str = "while true do pcall(function() while true do end end) end";
-/// All of its time passes within one call of a library.
+/// Spends all its time inside one library call.
 pub(super) const BACKTRACKING: &str = "return string.find(string.rep('a', 200), string.rep('.*', 12) .. 'b')";
 pub(super) const HUNGRY: &str = "local all = {} for n = 1, 1e9 do all[n] = string.rep('x', 65536) .. n end";
-/// Its tables are small, because each has the one before it ten times. Only the reply is large.
+/// The script's tables are small, because each references the previous one ten times. Only the reply is large.
 pub(super) const HUGE_REPLY: &str =
     "local all = {'x'} for n = 1, 12 do all = {all, all, all, all, all, all, all, all, all, all} end return all";
 
@@ -164,7 +165,7 @@ pub(super) async fn scripts(target: &Target, script: &str, keys: ScriptKeys) -> 
     Ok(())
 }
 
-/// With one key and a write, the transaction is atomic: nobody else can use its partition while it runs.
+/// With one key and a write, the transaction is atomic: it blocks its partition while it runs.
 pub(super) async fn slow_transaction(target: &Target) -> Result<()> {
     const COMMANDS: usize = 5000;
     let mut client = RawClient::open(target.addresses[0]).await?;

@@ -1,4 +1,4 @@
-//! The attacks, from the worst to the silliest.
+//! The attacks, most severe first.
 
 use super::client::{RawClient, command};
 use super::collections::{self, Collection, ScriptKeys};
@@ -148,8 +148,8 @@ async fn store(target: &Target, name: &str, count: usize, size: usize) -> Result
     Ok(keys)
 }
 
-/// Writes small values and then values of 1 KiB, until the cache evicts. A small one that gives way frees little, and others keep its
-/// page in use.
+/// Writes small values and then values of 1 KiB, until the cache evicts. Evicting a small value frees little, because
+/// others keep its page in use.
 pub(super) async fn fill(target: &Target, bytes: usize) -> Result<()> {
     const SMALL: usize = 800_000;
     let clients = RawClient::open_many(&target.addresses, 2 * target.addresses.len()).await?;
@@ -287,7 +287,7 @@ async fn repeated_mget(target: &Target) -> Result<()> {
     ended.map(drop)
 }
 
-/// Whoever holds the replies keeps every version of the value.
+/// A node that buffers the replies keeps every version of the value in memory.
 async fn old_values(target: &Target) -> Result<()> {
     let mut clients = RawClient::open_many(&target.addresses, 64).await?;
     let get = command(&[b"GET", b"old"]);
@@ -320,7 +320,7 @@ async fn pipelined_writes(target: &Target) -> Result<()> {
     ended
 }
 
-/// Each is too small to need a place, and travels to the pod that has its key.
+/// Each write is too small to need a memory permit, and is forwarded to the key's pod.
 async fn small_writes(target: &Target) -> Result<()> {
     let clients = RawClient::open_many(&target.addresses, 200).await?;
     join_all(clients.into_iter().enumerate().map(async |(number, mut client)| {
@@ -460,7 +460,7 @@ async fn handshakes(target: &Target) -> Result<()> {
     shake_hands(&target.addresses[0]).await
 }
 
-/// `SCAN` shows the order of the hashes. Keys that follow each other in it share a list, once the others are gone.
+/// `SCAN` reveals the hash order. Adjacent keys share a bucket once the other keys are deleted.
 async fn one_hash_list(target: &Target) -> Result<()> {
     const WRITTEN: usize = 200_000;
     write_small(RawClient::open_many(&target.addresses, 10).await?, "{list}", WRITTEN).await?;

@@ -31,7 +31,7 @@ const NAMESPACE: &str = "mizuya-attack";
 const NAME: &str = "attacked";
 const OTHER: &str = "flushed";
 const MIB: usize = 1 << 20;
-/// How long clients hold what they have.
+/// How long the attacking clients keep their connections and buffers.
 const HOLD: Duration = Duration::from_secs(5);
 /// How long one attack may go on.
 const ATTACK_LIMIT: Duration = Duration::from_secs(40);
@@ -64,9 +64,9 @@ enum Fullness {
 /// Which attacks to run.
 #[derive(Clone, Copy, Debug)]
 pub enum Selection<'a> {
-    /// Those whose name contains this.
+    /// The attacks whose name contains this text.
     Named(&'a str),
-    /// One, which this number chooses, and not with a full cache.
+    /// One attack, chosen by this number, on an empty cache only.
     One(usize),
 }
 
@@ -96,7 +96,7 @@ fn names() -> String {
     kinds::ALL.iter().map(|attack| attack.name).collect::<Vec<_>>().join("\n")
 }
 
-/// Creates a cache whose clients may give a password and use TLS. Returns what they need for that.
+/// Creates a cache with optional passwords and TLS, and returns a TLS connector for it.
 async fn start_attacked(cache: &Cache, memory: &str) -> Result<TlsConnector> {
     let authority = Authority::new()?;
     let certificate = authority.sign(NAME)?;
@@ -202,8 +202,8 @@ async fn attack_under_load(
     Ok(failed)
 }
 
-/// Runs an attack on a thread of its own. Hostile clients run on other machines, so this thread only gets what the pods and the checked load
-/// leave of the CPU. An attack that is stopped by its time has done what it could.
+/// Runs an attack on its own low-priority thread. Real attackers run on other machines, so the thread gets only the CPU
+/// that the pods and the checked load leave. Reaching the time limit is not a failure.
 fn run_alone(attack: &Attack, target: &Target) -> Result<Result<()>> {
     let run = || {
         rustix::process::nice(ATTACK_NICENESS)?;

@@ -30,7 +30,7 @@ pub fn spec() -> Value {
     })
 }
 
-/// The cache, its readers, and what was seen so far.
+/// The cache, its readers, and the samples so far.
 struct Run {
     cache: Cache,
     readers: Readers,

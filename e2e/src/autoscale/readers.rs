@@ -14,7 +14,7 @@ pub const VALUE_BYTES: usize = 2000;
 /// Reads in one pipeline, and the time between two pipelines: 2,500 reads a second.
 const BATCH: usize = 100;
 const INTERVAL: Duration = Duration::from_millis(40);
-/// Stands for a working set without end.
+/// Stands for an unbounded working set.
 const READ_ONCE: u64 = u64::MAX;
 
 #[derive(Debug, Default)]

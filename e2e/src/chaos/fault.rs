@@ -204,7 +204,7 @@ impl<'a> FaultInjector<'a> {
         }
     }
 
-    /// Waits until the others go on without a lost pod, and have all copies, as one of them sees it.
+    /// Waits until `pod` reports that the cluster has removed the lost pod and restored all copies.
     async fn wait_until_given_up(&self, lost: &str, pod: &str) -> Result<()> {
         Wait::new("the others to have all copies", super::RECOVERY_LIMIT)
             .by_polling(async || {

@@ -1,4 +1,4 @@
-//! What the demo prints.
+//! Formats the demo's output.
 
 use anyhow::{Context, Result};
 use std::time::Instant;

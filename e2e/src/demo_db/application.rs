@@ -18,10 +18,10 @@ pub(super) enum Strategy {
     Database,
     GetAndSet,
     Rules,
-    /// The cache learns from the database what has changed.
+    /// The database's change stream invalidates the cache.
     Invalidation,
     FetchAndFill,
-    /// The cache reads the rows by itself.
+    /// The cache loads the rows itself (read-through).
     Loads,
 }
 
@@ -100,7 +100,7 @@ impl Application {
                         // An old version is better than an error.
                         (Err(_), Some(old)) => return Ok(old.parse()?),
                         (Err(error), None) => {
-                            // Those who wait need not wait any longer.
+                            // Releases the clients that wait for this fill.
                             cache.call(&["DEL", key]).await?;
                             return Err(error);
                         }
@@ -116,7 +116,7 @@ impl Application {
         }
     }
 
-    /// Changes a product, and then tells the cache if nobody else does.
+    /// Changes a product, and invalidates its key unless the change stream does.
     pub(super) async fn change(&self, cache: &mut Connection, product: usize) -> Result<()> {
         self.database.change(product).await?;
         let command = match self.strategy {

@@ -1,4 +1,4 @@
-//! A real PostgreSQL, and who knows which version of a row was committed when.
+//! A real PostgreSQL, with a record of when each row version was committed.
 
 use crate::load::row_versions::RowVersions;
 use crate::testbed::Postgres;

@@ -7,7 +7,7 @@ use std::time::Duration;
 const CACHE_FRONT: &str =
     "https://www.uber.com/blog/how-uber-serves-over-40-million-reads-per-second-using-an-integrated-cache/";
 
-/// What clients and the database saw.
+/// The measurements of one strategy, on the clients and the database.
 #[derive(Clone, Debug)]
 pub(super) struct Figures {
     strategy: Strategy,
@@ -17,7 +17,7 @@ pub(super) struct Figures {
     /// Most queries at once for one product. Unknown if the cache runs the queries.
     pub(super) at_once: Option<u32>,
     pub(super) duration: Duration,
-    /// Reads that failed while the database was down, and all of that time.
+    /// The failed reads and all reads during the database outage.
     pub(super) outage: (u64, u64),
 }
 
@@ -45,7 +45,7 @@ impl Figures {
         self.waits.sort_unstable();
     }
 
-    /// In milliseconds. `part` of the requests were at least as fast.
+    /// Returns the latency quantile in milliseconds, for `part` between 0 and 1.
     fn quantile(&self, part: f64) -> f64 {
         let index = (self.waits.len() as f64 * part) as usize;
         self.waits.get(index.min(self.waits.len().saturating_sub(1))).map_or(0.0, |wait| wait.as_secs_f64() * 1e3)
@@ -56,7 +56,7 @@ impl Figures {
     }
 }
 
-/// As Markdown.
+/// Formats the results as a Markdown table.
 pub(super) fn table(all: &[Figures]) -> String {
     let mut text = String::from(
         "| | requests/s | queries/s | at once for one row | P75 | P99.9 | stale reads | errors while the database is down |\n\

@@ -1,5 +1,5 @@
-//! What a cache does for the database behind it. An application reads products from a real PostgreSQL whose query is slow: without a
-//! cache, with one as most applications use it, and with what Mizuya adds.
+//! Shows how a cache protects its database. An application reads products from a real PostgreSQL with a slow query:
+//! without a cache, with plain cache-aside, and with Mizuya's protections.
 
 mod application;
 mod database;
@@ -32,7 +32,7 @@ const CHANGES_PER_CONNECTION: u32 = 100;
 /// Requests in the first seconds don't count, because the cache is empty then.
 const WARM_UP: Duration = Duration::from_secs(3);
 
-/// What to show.
+/// The demo's options.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// How long each strategy is measured.

@@ -1,4 +1,5 @@
-//! Many caches that wait, and what the operator needs for them. A quota stands in for missing machines: it allows no pods.
+//! Measures the operator's resource usage with many pending caches. A quota that allows no pods stands in for missing
+//! machines.
 
 mod usage;
 
@@ -24,7 +25,7 @@ const CONCURRENCY: usize = 16;
 const CREATION_LIMIT: Duration = Duration::from_mins(20);
 /// After five minutes without its pods a cache is reported as stalled. The operator writes nothing after that.
 const REST_LIMIT: Duration = Duration::from_mins(20);
-/// What the operator may ever have used: 128 MB.
+/// Limit on the operator's peak memory: 128 MB.
 const MAX_MEBIBYTES: u64 = 122;
 
 /// One part of the measurement.

@@ -1,4 +1,4 @@
-//! What the operator's process has used, as the kernel and its own metrics count it. Only on the local cluster.
+//! The operator's resource usage, from the kernel and its own metrics. Only on the local cluster.
 
 use crate::testbed::processes::processes_of;
 use crate::testbed::{Kubernetes, operator};
@@ -13,7 +13,7 @@ use std::time::Instant;
 /// The kernel's unit of CPU time in `/proc`.
 const TICKS_PER_SECOND: f64 = 100.0;
 
-/// Since the start of the process, or since another observation.
+/// Usage since the process started, or since another observation.
 pub(super) struct Usage {
     at: Instant,
     seconds: f64,
@@ -51,7 +51,7 @@ impl Usage {
         })
     }
 
-    /// What was used since `before`. Memory is that of now.
+    /// Returns the usage since `before`. Memory is the current value.
     pub(super) fn since(self, before: &Self) -> Self {
         Self {
             seconds: (self.at - before.at).as_secs_f64(),

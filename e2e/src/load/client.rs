@@ -25,7 +25,7 @@ pub(super) struct Client {
     connection: Connection,
 }
 
-/// What a command is for, and so what to do with its reply.
+/// The purpose of a command, which determines how its reply is handled.
 #[derive(Debug)]
 enum Purpose {
     Write(Key),

@@ -38,7 +38,7 @@ pub struct Key(pub u32);
 /// The position of a change among the changes of its key, from 1.
 pub type Number = u64;
 
-/// What a command does to its key.
+/// A command's effect on its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
     /// Writes a value that doesn't expire.
@@ -90,7 +90,7 @@ struct History {
     newest_removal: Number,
 }
 
-/// What was known about a key when a read of it was sent.
+/// The known state of a key when a read was sent.
 #[derive(Clone, Copy, Debug)]
 pub struct Expectation {
     key: Key,
@@ -98,7 +98,7 @@ pub struct Expectation {
     sent: Millis,
 }
 
-/// What is wrong with the result of a read.
+/// A consistency violation that a read has found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Violation {
     /// The key is absent, but has an acknowledged value.
@@ -182,12 +182,12 @@ impl Ledger {
         history.unanswered.extend(history.pending.take());
     }
 
-    /// Notes what is known when a read is sent, for [`Self::check`].
+    /// Captures the key's known state when a read is sent, for [`Self::check`].
     pub fn expect(&self, key: Key, now: Millis) -> Expectation {
         Expectation { key, acknowledged: self.history(key).acknowledged, sent: now }
     }
 
-    /// Checks what a read has found. The first violation of each key is kept.
+    /// Checks a read's result. Keeps the first violation of each key.
     pub fn check(&mut self, expected: Expectation, found: Option<&[u8]>, now: Millis) -> Option<Violation> {
         let violation = match found {
             None => self.check_absence(expected, now),

@@ -1,8 +1,8 @@
-//! What a load sends, and where.
+//! The options of a load.
 
 use std::net::SocketAddr;
 
-/// What a client does when a command fails.
+/// How a client handles a failed command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Retries {
     /// Counts an error. For planned changes, which clients must not notice.
@@ -26,7 +26,7 @@ pub struct Options {
     pub connections: u32,
     /// Minimum length of a value in bytes.
     pub value_length: usize,
-    /// What clients do when a command fails.
+    /// How clients handle failed commands.
     pub retries: Retries,
     /// The group of each key, for [`Report::downtimes`](super::Report::downtimes). If empty, all keys are in group 0.
     pub groups: Vec<usize>,

@@ -1,4 +1,4 @@
-//! What the clients of a load share: its options, its clock, and everything that was sent and found.
+//! State shared by a load's clients: options, clock, and the record of requests and results.
 
 use super::connection::{Command, Reply, args};
 use super::downtime::Downtime;
@@ -35,7 +35,7 @@ pub(super) struct Counts {
 }
 
 impl Progress {
-    /// Its clock starts now.
+    /// Starts the load's clock.
     pub(super) fn new(options: Options) -> Self {
         let groups = options.groups.iter().max().map_or(1, |most| most + 1);
         let counts = Counts {
@@ -64,7 +64,7 @@ impl Progress {
         self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A GET for each key, with what it may find.
+    /// Returns a `GET` for each key, with its expected results.
     pub(super) fn expectations(&self, keys: &[Key]) -> Vec<(Expectation, Command)> {
         let now = self.now();
         let ledger = &self.counts().ledger;

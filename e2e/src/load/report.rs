@@ -3,7 +3,7 @@
 use super::ledger::Millis;
 use std::fmt;
 
-/// What a load has sent and found.
+/// A load's counters and findings.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Report {
     /// Acknowledged changes, including deletes.

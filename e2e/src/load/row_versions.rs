@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 #[derive(Debug)]
 struct Commit {
     version: i64,
-    /// When the database acknowledged it.
+    /// When the database acknowledged the commit.
     at: Instant,
 }
 

@@ -33,7 +33,7 @@ pub struct RecordedLoad {
 /// The result of a [`RecordedLoad`].
 #[derive(Debug)]
 pub struct Outcome {
-    /// What the load has found.
+    /// The load's results.
     pub report: Report,
     ready_pods: Vec<Snapshot>,
     deleted_pods: Vec<Snapshot>,
@@ -89,13 +89,13 @@ impl fmt::Display for Outcome {
 }
 
 impl Outcome {
-    /// No read has found lost, wrong, stale or resurrected data.
+    /// Fails if a read has found lost, wrong, stale or resurrected data.
     pub fn require_correct(&self) -> Result<()> {
         ensure!(self.report.is_correct(), "{}\n{}", self.report, self.report.examples.join("\n"));
         Ok(())
     }
 
-    /// As [`Self::require_correct`], and no command has failed. Only useful with [`Retries::Off`].
+    /// As [`Self::require_correct`], and fails if any command has failed. Only useful with [`Retries::Off`].
     pub fn require_no_errors(&self) -> Result<()> {
         self.require_correct()?;
         ensure!(self.report.errors == 0, "{}\n{}", self.report, self.report.examples.join("\n"));
@@ -103,26 +103,26 @@ impl Outcome {
         Ok(())
     }
 
-    /// At least `pods` - 1 pods were up at any time.
+    /// Fails unless at least `pods` - 1 pods were up at all times.
     pub fn require_at_most_one_down(&self, pods: usize) -> Result<()> {
         let fewest = watch::fewest_members(&self.ready_pods);
         ensure!(fewest + 1 >= pods, "only {fewest} of {pods} pods were up at one time");
         Ok(())
     }
 
-    /// The client Service led to at least this many pods at any time.
+    /// Fails unless the client Service had at least this many endpoints at all times.
     pub fn require_service_addresses(&self, least: usize) -> Result<()> {
         let fewest = watch::fewest_members(&self.service);
         ensure!(fewest >= least, "the Service had only {fewest} addresses at one time");
         Ok(())
     }
 
-    /// Each of these pods had handed over its partitions before it was deleted.
+    /// Fails unless each of these pods had handed over its partitions before it was deleted.
     pub fn require_handover(&self, pods: &[String]) -> Result<()> {
         self.require_before_deletion(pods, "had not handed over", members::handed_over)
     }
 
-    /// None of these pods had a copy of any partition when it was deleted.
+    /// Fails if any of these pods still had a copy of a partition when it was deleted.
     pub fn require_empty(&self, pods: &[String]) -> Result<()> {
         self.require_before_deletion(pods, "still had partitions", members::was_empty)
     }

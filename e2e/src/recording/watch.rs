@@ -1,4 +1,5 @@
-//! What a watch shows over time, for example which pods are up. So a test can check afterwards that never too few were.
+//! Records a watch over time, for example which pods are up, so that a test can check afterwards that enough always
+//! were.
 
 use crate::testbed::pods::is_up;
 use crate::testbed::wait::{self, Objects};

@@ -1,4 +1,4 @@
-//! Who has written which object, from the local cluster's audit log: one JSON event a line.
+//! Reads the API writes from the local cluster's audit log, which has one JSON event per line.
 
 use super::operator;
 use anyhow::{Context, Result};
@@ -13,9 +13,9 @@ use std::path::PathBuf;
 pub struct Write {
     /// `create`, `update`, `patch`, `delete` or `deletecollection`.
     pub verb: String,
-    /// Who has sent the request.
+    /// The sender of the request.
     pub user: User,
-    /// What was written.
+    /// The object that was written.
     pub object_ref: Object,
     /// The API server's response.
     pub response_status: Status,
@@ -60,7 +60,7 @@ pub struct AuditLog {
 }
 
 impl AuditLog {
-    /// Leaves out what was written before this call.
+    /// Starts at the current end of the log.
     pub fn from_now() -> Result<Self> {
         let path = mizuya_local_kubernetes::audit_log()?;
         let from = std::fs::metadata(&path)
@@ -86,7 +86,7 @@ impl AuditLog {
 }
 
 impl Write {
-    /// Whether the operator's service account has sent it.
+    /// Whether the operator's service account sent the request.
     pub fn is_by_operator(&self) -> bool {
         self.user.username == format!("system:serviceaccount:{0}:mizuya-operator", operator::NAMESPACE)
     }

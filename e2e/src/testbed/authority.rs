@@ -1,23 +1,23 @@
-//! An authority that signs certificates for the clients' port.
+//! A test CA that signs certificates for the client port.
 
 use anyhow::Result;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair, KeyUsagePurpose};
 use serde_json::{Value, json};
 
-/// With a new key.
+/// A CA with a fresh key.
 pub struct Authority(CertifiedIssuer<'static, KeyPair>);
 
 impl Authority {
     pub fn new() -> Result<Self> {
         let mut request = CertificateParams::default();
-        // Otherwise it would have the same name as the certificates that it signs, which would look as if they signed themselves.
+        // Otherwise the CA would have the same subject as the certificates that it signs, which would look self-signed.
         request.distinguished_name.push(DnType::CommonName, "authority");
         request.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         request.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         Ok(Self(CertifiedIssuer::self_signed(request, KeyPair::generate()?)?))
     }
 
-    /// Its own certificate, which clients trust.
+    /// Returns the CA's certificate, which clients trust.
     pub fn pem(&self) -> String {
         self.0.pem()
     }

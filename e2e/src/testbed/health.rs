@@ -52,7 +52,7 @@ const CHECKED_ALERTS: [&str; 7] = [
     "MizuyaInvalidationDelayed",
 ];
 
-/// Something that isn't as it should be.
+/// A sign of bad health: an abnormal condition, a problem or a firing alert.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Sign {
     /// Type of a condition, code of a problem, or name of a metric.
@@ -66,7 +66,7 @@ impl fmt::Display for Sign {
     }
 }
 
-/// What an alert compares: a metric with a number or with another metric.
+/// An alert's comparison of a metric with a number or another metric.
 #[derive(Clone, Debug, PartialEq)]
 struct Alert {
     metric: String,
@@ -74,8 +74,8 @@ struct Alert {
     limit: String,
 }
 
-/// Waits until all caches of a namespace are well, and then fails if one isn't before it is certain that no alarm will follow.
-/// `accepted` has the names of signs that don't count.
+/// Waits until all caches of a namespace are healthy, then fails if one turns unhealthy before the time in which late
+/// alarms can fire has passed. Signs named in `accepted` are ignored.
 pub async fn require_health(kubernetes: &Kubernetes, namespace: &str, accepted: &BTreeSet<&'static str>) -> Result<()> {
     let alerts = alerts()?;
     let end = Instant::now() + SETTLED_LIMIT;
@@ -151,7 +151,7 @@ fn signs_in_status(cache: &DynamicObject) -> Vec<Sign> {
             signs.push(Sign { name: kind, text: format!("{} for {name}: {message}", condition["status"]) });
         }
     }
-    // The condition `Degraded` has the same.
+    // The condition `Degraded` reports the same problems.
     for problem in status["problems"].as_array().into_iter().flatten() {
         signs.push(Sign { name: text(&problem["code"]), text: format!("{name}: {problem}") });
     }

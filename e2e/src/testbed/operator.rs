@@ -16,7 +16,7 @@ pub const NAMESPACE: &str = "mizuya-system";
 pub const DEPLOYMENT: &str = "mizuya-operator";
 /// The label selector of its pods.
 pub const PODS: &str = "app.kubernetes.io/name=mizuya-operator";
-/// What users apply to install it.
+/// The manifest that users apply to install the operator.
 const MANIFEST: &str = "manifests/install.yaml";
 /// How long the operator may take to become available.
 const AVAILABLE_LIMIT: Duration = Duration::from_mins(2);

@@ -9,7 +9,7 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use tokio::process::Command;
 
-/// Ends with everything that the page has started in the background.
+/// Makes the script fail fast, and kill its background jobs on exit.
 const PREFACE: &str = "set -euxo pipefail\ntrap 'kill $(jobs -p) 2>/dev/null || true' EXIT\n";
 /// A reader waits some seconds for a forwarded port. On a busy machine it may take longer.
 const WAIT: &str = "sleep 3\n";

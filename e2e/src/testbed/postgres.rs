@@ -21,9 +21,9 @@ const START_LIMIT: Duration = Duration::from_secs(20);
 /// The password has characters that an address must escape.
 const PASSWORD: (&str, &str) = ("p@ss/word", "p%40ss%2Fword");
 
-/// Ends with all of its data when it is dropped.
+/// A server that is stopped, and whose data is deleted, on drop.
 pub struct Postgres {
-    /// None while it is down.
+    /// `None` while the server is down.
     server: Mutex<Option<Child>>,
     pub port: u16,
     folder: TempDir,
@@ -39,15 +39,15 @@ impl Drop for Postgres {
 pub struct Standby(Child);
 
 impl Standby {
-    /// What the server calls it.
+    /// The standby's name on the server.
     pub const NAME: &str = "standby";
 
-    /// Lets it confirm nothing more.
+    /// Pauses the standby, so that it confirms nothing.
     pub fn pause(&self) -> Result<()> {
         Ok(kill(Pid::from_raw(self.0.id() as i32), Signal::SIGSTOP)?)
     }
 
-    /// Lets it go on.
+    /// Resumes the standby.
     pub fn resume(&self) -> Result<()> {
         Ok(kill(Pid::from_raw(self.0.id() as i32), Signal::SIGCONT)?)
     }
@@ -109,7 +109,7 @@ impl Postgres {
         self.folder.path().join("data")
     }
 
-    /// Adds lines to one of its files.
+    /// Appends lines to one of the server's files.
     fn append(&self, file: &str, text: &str) -> Result<()> {
         let mut file = fs::OpenOptions::new().append(true).open(self.data().join(file))?;
         Ok(writeln!(file, "{text}")?)
@@ -126,7 +126,7 @@ impl Postgres {
         Ok(())
     }
 
-    /// Ends it with all of its connections.
+    /// Stops the server and closes its connections.
     pub fn stop(&self) {
         self.end_with(Signal::SIGINT);
     }
@@ -138,7 +138,7 @@ impl Postgres {
         }
     }
 
-    /// Starts it, and waits until it answers.
+    /// Starts the server, and waits until it answers.
     pub async fn restart(&self) -> Result<()> {
         self.stop();
         let mut server = command("postgres")?;
@@ -152,8 +152,8 @@ impl Postgres {
         Ok(())
     }
 
-    /// Lets pods connect over TLS, as a user who may read changes. `host`: their way to this machine. Returns the data of a Secret
-    /// with the address.
+    /// Lets pods connect over TLS as a user who may read changes. `host` is this machine's address as pods see it.
+    /// Returns the data of a Secret with the database's address.
     pub async fn admit_pods(&self, host: IpAddr) -> Result<Value> {
         let authority = Authority::new()?;
         let certificate = authority.sign(&host.to_string())?;
@@ -237,7 +237,7 @@ impl Postgres {
         self.restart().await
     }
 
-    /// Commits wait for it if `synchronous_standby_names` has its name.
+    /// Starts a standby. Commits wait for it if `synchronous_standby_names` has its name.
     pub fn start_standby(&self) -> Result<Standby> {
         let folder = self.folder.path().join(Standby::NAME);
         fs::create_dir(&folder)?;
@@ -250,7 +250,7 @@ impl Postgres {
         Ok(Standby(receiver.spawn()?))
     }
 
-    /// As its owner.
+    /// Connects as the database's owner.
     pub async fn connect(&self) -> Result<Client> {
         let address = format!("host=127.0.0.1 port={} user=demo dbname=postgres", self.port);
         let (client, connection) = tokio_postgres::connect(&address, NoTls).await?;

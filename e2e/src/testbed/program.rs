@@ -1,4 +1,4 @@
-//! Running other programs to their end.
+//! Runs other programs to completion.
 
 use anyhow::{Context, Result, ensure};
 use std::path::{Path, PathBuf};
@@ -20,7 +20,7 @@ pub fn built_node() -> Result<PathBuf> {
     Ok(file)
 }
 
-/// What a program printed.
+/// A program's output and exit status.
 #[derive(Clone, Debug)]
 pub struct Output {
     /// Whether its exit code was 0.

@@ -1,4 +1,4 @@
-//! The frame of each test: its own namespace, a look at the caches' health at its end, and diagnostics when it fails.
+//! The harness of each test: its own namespace, a health check at the end, and diagnostics on failure.
 
 use super::cache::Cache;
 use super::health::require_health;
@@ -31,7 +31,7 @@ pub struct Scenario {
     /// Only this test uses it. It is deleted when the test ends.
     pub namespace: String,
     start: Instant,
-    /// What may be wrong at the end. None: everything.
+    /// The signs of bad health that are accepted at the end. `None`: all are accepted.
     accepted: Mutex<Option<BTreeSet<&'static str>>>,
 }
 
@@ -102,8 +102,8 @@ impl Scenario {
         self.kubectl(&["get", "secret", name, "--output=jsonpath={.metadata.resourceVersion}"]).await
     }
 
-    /// The test has caused this on purpose, and it is still visible at the end: types of conditions, codes of problems, or metrics
-    /// that an alert looks at.
+    /// Accepts signs that the test causes on purpose and leaves visible: condition types, problem codes, or metrics
+    /// that an alert checks.
     pub fn ends_with(&self, signs: &[&'static str]) {
         let mut accepted = self.accepted.lock().unwrap_or_else(PoisonError::into_inner);
         accepted.iter_mut().for_each(|accepted| accepted.extend(signs));

@@ -73,7 +73,7 @@ impl<'a> Wait<'a> {
         self.for_objects(api, selection, |objects| check(objects.get(name))).await
     }
 
-    /// Calls `check` ten times a second until it returns a value: for what can't be watched.
+    /// Calls `check` ten times a second until it returns a value. Use this for state that can't be watched.
     pub async fn by_polling<T>(self, mut check: impl AsyncFnMut() -> Result<Option<T>>) -> Result<T> {
         const INTERVAL: Duration = Duration::from_millis(100);
         let poll = async {

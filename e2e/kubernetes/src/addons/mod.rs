@@ -1,4 +1,4 @@
-//! What is applied to the cluster once it runs, as in any other Kubernetes.
+//! The add-ons that are applied once the cluster runs: DNS and storage.
 
 pub(crate) mod dns;
 pub(crate) mod storage;

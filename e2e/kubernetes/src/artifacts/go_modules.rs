@@ -118,7 +118,7 @@ impl Module {
         if !cached.exists() {
             let parent = cached.parent().context("the cache folder has a parent")?;
             fs::create_dir_all(parent).with_context(|| format!("can't create {}", parent.display()))?;
-            // Renamed only when it is complete, so that a folder with the right name always is.
+            // Renamed only when complete, so that a folder with the final name is never partial.
             let unfinished = tempfile::Builder::new().prefix(".building-").tempdir_in(parent)?;
             self.download_or_compile(&unfinished.path().join("bin"))?;
             fs::set_permissions(unfinished.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755))?;

@@ -13,7 +13,7 @@ use std::process::Command;
 /// The image that keeps a pod's namespaces open.
 pub(crate) const PAUSE_IMAGE: &str = "localhost/mizuya/pause:1";
 pub(crate) const COREDNS_IMAGE: &str = "localhost/mizuya/coredns:1";
-/// Most bytes of one of Mizuya's images. They must stay small, because users' nodes have to pull them.
+/// Size limit of a Mizuya image. Images must stay small, because users' Kubernetes nodes have to pull them.
 const LARGEST: u64 = 40_000_000;
 /// Folders that buildah creates, whatever folders it is told to use.
 const BUILDAH_FOLDERS: [&str; 4] = ["/etc/cni", "/etc/containers/networks", "/run/containers", "/var/lib/containers"];
@@ -69,7 +69,7 @@ pub(crate) fn build(containerfile: &Path, binary: &Path, reference: &str) -> Res
         let new_folders: Vec<_> = BUILDAH_FOLDERS.iter().filter(|folder| !Path::new(folder).exists()).collect();
         let built = run_buildah(unfinished.path(), containerfile, binary, reference);
         for folder in new_folders {
-            // It doesn't exist if buildah failed early.
+            // The folder doesn't exist if buildah failed early.
             let _ = fs::remove_dir_all(folder);
         }
         let built = built?;

@@ -1,4 +1,4 @@
-//! Who may change the machine: root, and one command at a time.
+//! Restricts changes of the machine to root, and to one command at a time.
 
 use crate::folders::cache_folder;
 use anyhow::{Context, Result, bail};

@@ -40,7 +40,7 @@ pub(crate) fn remove() -> Result<()> {
     for bridge in existing() {
         let ports = fs::read_dir(format!("{LINKS}/{bridge}/brif")).into_iter().flatten().flatten();
         for port in ports {
-            // It fails if the link vanishes with its pod's namespace at this very moment.
+            // Fails if the link vanishes with its pod's namespace at this moment.
             let _ = command::run(Command::new("ip").args(["link", "delete"]).arg(port.file_name()));
         }
         command::run(Command::new("ip").args(["link", "delete", &bridge]))?;

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 const MOUNT: &str = "/sys/fs/cgroup";
 /// The parent of all our cgroups.
 pub(crate) const ROOT: &str = "mizuya";
-/// Containers may start new processes while we kill theirs, so we look again this often.
+/// Containers may start new processes while theirs are being killed, so the kill is repeated this many times.
 const KILL_ROUNDS: usize = 20;
 
 /// The cgroup of a node's containers.
@@ -115,7 +115,7 @@ fn remove_folder(folder: &Path) {
     for child in children(folder) {
         remove_folder(&child);
     }
-    // What can't be removed is reported through `existing`.
+    // Cgroups that can't be removed are reported through `existing`.
     let _ = fs::remove_dir(folder);
 }
 

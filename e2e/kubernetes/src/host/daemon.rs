@@ -11,7 +11,8 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-/// Environment variable of every process that we start, and of all that those start. Its value is the state folder.
+/// An environment variable that marks every process that we start, and their descendants. Its value is the state
+/// folder.
 const MARK: &str = "MIZUYA_KUBERNETES_MARK";
 /// How long the kernel may take to end a killed process.
 const KILL_LIMIT: Duration = Duration::from_secs(20);
@@ -25,7 +26,7 @@ pub(crate) struct Daemon<'a> {
     name: String,
 }
 
-/// Identifies a process even when another one has got its number since.
+/// Identifies a process even after its pid has been reused.
 #[derive(Debug, Serialize, Deserialize)]
 struct PidFile {
     pid: i32,
@@ -43,7 +44,7 @@ impl<'a> Daemon<'a> {
         &self.name
     }
 
-    /// Starts it in its own session, with its output in its log. Does nothing if it is running.
+    /// Starts the daemon in its own session, with output to its log. Does nothing if the daemon is running.
     pub(crate) fn start(&self, command: &Command) -> Result<()> {
         self.start_with(command, |_| {})
     }
@@ -56,7 +57,7 @@ impl<'a> Daemon<'a> {
         self.state.folder("logs")?;
         self.state.folder("pids")?;
         let log = File::options().create(true).append(true).open(self.log())?;
-        // setsid replaces itself with the daemon, which so has the child's id.
+        // setsid execs the daemon, so the daemon has the child's pid.
         let mut child = Command::new("setsid");
         child.arg(command.get_program()).args(command.get_args());
         for (key, value) in command.get_envs() {
@@ -72,14 +73,14 @@ impl<'a> Daemon<'a> {
         fs::write(self.pid_file(), file).with_context(|| format!("can't write {}", self.pid_file().display()))
     }
 
-    /// Its process id, if it is running.
+    /// Returns the daemon's pid, if it is running.
     pub(crate) fn pid(&self) -> Option<i32> {
         let file: PidFile = serde_json::from_str(&fs::read_to_string(self.pid_file()).ok()?).ok()?;
         let same = boot_id().ok()? == file.boot_id && start_time(file.pid)? == file.started;
         same.then_some(file.pid)
     }
 
-    /// Fails with the end of its log unless it is running.
+    /// Fails with the tail of the log unless the daemon is running.
     pub(crate) fn check(&self) -> Result<()> {
         if self.pid().is_none() {
             bail!("{} is not running; its log {} ends with:\n{}", self.name, self.log().display(), self.log_tail());
@@ -99,7 +100,7 @@ impl<'a> Daemon<'a> {
         self.kill()
     }
 
-    /// Sends SIGKILL and waits for its end.
+    /// Sends SIGKILL and waits for the daemon to exit.
     pub(crate) fn kill(&self) -> Result<()> {
         if let Some(pid) = self.pid() {
             kill_all(&[pid])?;
@@ -140,11 +141,11 @@ pub(crate) fn marked_with_argument(state: &StateFolder, argument: &str) -> Vec<i
     marked(state).into_iter().filter(has).collect()
 }
 
-/// Sends SIGKILL to all of them and waits until they have ended.
+/// Sends SIGKILL to these processes and waits until they have exited.
 pub(crate) fn kill_all(pids: &[i32]) -> Result<()> {
     let alive: Vec<_> = pids.iter().filter_map(|pid| Some((*pid, start_time(*pid)?))).collect();
     for (pid, _) in &alive {
-        // Fails if it has ended by itself meanwhile.
+        // Fails if the process has already exited.
         let _ = kill(Pid::from_raw(*pid), Signal::SIGKILL);
     }
     let deadline = Instant::now() + KILL_LIMIT;

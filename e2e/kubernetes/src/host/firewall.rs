@@ -69,7 +69,7 @@ impl<'a> Table<'a> {
     }
 }
 
-/// The tables of what `iptables-save` prints.
+/// Parses the tables in the output of `iptables-save`.
 fn tables(saved: &str) -> impl Iterator<Item = Table<'_>> {
     saved.split("\n*").filter_map(|part| {
         let mut lines = part.trim_start_matches('*').lines();

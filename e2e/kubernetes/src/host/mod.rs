@@ -1,4 +1,4 @@
-//! What a cluster changes on this machine, and how it is restored.
+//! Makes the cluster's changes to this machine, and reverts them.
 
 pub(crate) mod access;
 pub(crate) mod bridges;

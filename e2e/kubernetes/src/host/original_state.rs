@@ -1,4 +1,4 @@
-//! What the machine was like before the cluster started, so that `down` can restore it.
+//! Records the machine's state before the cluster started, so that `down` can restore it.
 
 use super::firewall;
 use super::sysctl::{self, boot_id};
@@ -69,13 +69,13 @@ impl OriginalState {
         fs::write(Self::file()?, serde_json::to_string_pretty(&original)?).context("can't save the machine's state")
     }
 
-    /// What was saved last; empty if no cluster got that far.
+    /// Loads the saved state. Empty if no cluster has saved one.
     pub(crate) fn load() -> Self {
         let saved = Self::file().ok().and_then(|file| fs::read_to_string(file).ok());
         saved.and_then(|saved| serde_json::from_str(&saved).ok()).unwrap_or_default()
     }
 
-    /// Deletes what was saved, once everything is restored.
+    /// Deletes the saved state, once everything is restored.
     pub(crate) fn delete() -> Result<()> {
         match fs::remove_file(Self::file()?) {
             Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error.into()),

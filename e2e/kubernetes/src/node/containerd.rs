@@ -30,12 +30,12 @@ impl<'a> Containerd<'a> {
         Daemon::new(self.state, format!("{}-containerd", self.node.name()))
     }
 
-    /// Where kubelet and ctr find it.
+    /// Returns the socket that kubelet and ctr connect to.
     pub(crate) fn socket(&self) -> PathBuf {
         self.state.path(&format!("{}/containerd.sock", self.node.name()))
     }
 
-    /// Starts it. Images from an earlier run are still there.
+    /// Starts containerd. Images from an earlier run are kept.
     pub(crate) fn start(&self) -> Result<()> {
         self.write_network()?;
         let config = self.state.write(&format!("{}/containerd.toml", self.node.name()), &self.config()?)?;

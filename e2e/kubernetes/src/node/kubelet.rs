@@ -71,7 +71,8 @@ impl<'a> Kubelet<'a> {
     }
 
     fn settings(&self, authority: &Path) -> Result<Value> {
-        // Pods get this file's content besides the cluster's DNS settings. It is empty to keep this machine's out.
+        // Pods get this file's content besides the cluster's DNS settings. It is empty, to keep this machine's settings
+        // out.
         let resolver = self.state.write("resolv.conf", "")?;
         Ok(json!({
             "apiVersion": "kubelet.config.k8s.io/v1beta1",

@@ -1,8 +1,8 @@
-//! A hash, a set, a sorted set and a counter with one hash tag, and what they must contain.
+//! A hash, a set, a sorted set and a counter with one hash tag, and their expected contents.
 //!
-//! Each element is added once and removed at most once, and no change is sent twice. So a change without a reply leaves only its own
-//! element in doubt, however late it arrives. A script or transaction changes an element in all three collections and counts it: in doubt
-//! or not, that element is in all of them or in none, and the counter agrees.
+//! Each element is added once and removed at most once, and no change is sent twice. So a change without a reply leaves
+//! only its own element in doubt, however late it arrives. A script or transaction changes an element in all three
+//! collections and counts it: in doubt or not, that element is in all of them or in none, and the counter agrees.
 
 use crate::load::connection::{Command, Reply, args};
 use anyhow::{Context, Result, bail, ensure};
@@ -44,7 +44,7 @@ pub(super) enum Change {
 
 #[derive(Debug)]
 pub(super) struct Group {
-    /// Of the hash, the set, the sorted set and the counter.
+    /// The keys of the hash, the set, the sorted set and the counter.
     keys: [String; 4],
     /// With so many elements, the oldest one is removed before another is added.
     size: usize,
@@ -53,7 +53,7 @@ pub(super) struct Group {
     in_doubt: BTreeSet<Element>,
 }
 
-/// What the cache had at one moment.
+/// The group's contents in the cache at one moment.
 #[derive(Debug)]
 struct Snapshot {
     collections: [BTreeSet<Element>; 3],

@@ -1,4 +1,5 @@
-//! A checked load of hashes, sets, sorted sets, scripts and transactions. [`group`] knows what is right; this module has the clients.
+//! A checked load of hashes, sets, sorted sets, scripts and transactions. [`group`] models the expected contents; this
+//! module has the clients.
 
 mod group;
 
@@ -90,7 +91,7 @@ impl Client {
         while !stop.is_cancelled() {
             self.groups.rotate_left(1);
             let group = &mut self.groups[0];
-            // First, because the next changes may remove an element that was lost.
+            // Read first, because the next changes may remove an element that was lost.
             let Ok(reply) = connection.call(&group.read()).await else { return Ok(()) };
             group.check(&reply)?;
             for _ in 0..CHANGES_BETWEEN_READS {

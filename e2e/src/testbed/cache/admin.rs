@@ -1,4 +1,4 @@
-//! What a cache's nodes report through their admin service.
+//! Queries the admin service of a cache's nodes.
 
 use super::Cache;
 use anyhow::{Context, Result};

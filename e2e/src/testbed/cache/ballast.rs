@@ -23,8 +23,8 @@ pub struct Ballast {
 }
 
 impl Ballast {
-    /// Adds to a spec what a full cache needs: little memory, `evictLast` for all keys but the ballast, and the
-    /// permission to scale down.
+    /// Extends a spec for a full cache: little memory, `evictLast` for all keys but the ballast, and permission to
+    /// scale down.
     pub fn spec(mut spec: Value) -> Value {
         spec["memory"] = json!({ "maxMemory": "48Mi" });
         spec["rules"] = json!([{ "prefix": "", "evictLast": true }, { "prefix": PREFIX }]);

@@ -40,11 +40,11 @@ impl Cache {
     pub async fn hang_threads(&self, pod: &str, name: &str, limit: Duration) -> Result<()> {
         let tasks = self.processes(pod).await?.into_iter().flat_map(threads_of);
         let threads: Vec<Pid> = tasks.filter(|(_, found)| found == name).map(|(thread, _)| thread).collect();
-        // A tracer is a thread, and what it has stopped goes on when it ends.
+        // A tracer is a thread, and its stopped tracees resume when it exits.
         tokio::task::spawn_blocking(move || {
             let mut stopped = Vec::new();
             for thread in threads {
-                // It may have ended.
+                // The thread may have exited.
                 if ptrace::seize(thread, ptrace::Options::empty()).is_ok() {
                     ptrace::interrupt(thread)?;
                     stopped.push(thread);

@@ -31,10 +31,10 @@ const SERVICE_LIMIT: Duration = Duration::from_secs(15);
 /// How long three nodes may take to become ready on a busy machine.
 pub const READY_LIMIT: Duration = Duration::from_mins(3);
 
-/// What the API server answers to an eviction.
+/// The API server's answer to a pod eviction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Eviction {
-    /// No disruption budget objects.
+    /// The disruption budgets allow the eviction.
     Allowed,
     /// `kubectl drain` would wait.
     Refused,
