@@ -1,4 +1,4 @@
-//! Whatever strangers send, nothing panics: the kept inputs of the fuzzer, and random changes of them.
+//! No input causes a panic: replays the fuzzer's corpus, and random mutations of it.
 
 #![allow(missing_docs, unreachable_pub, clippy::unwrap_used, clippy::expect_used)]
 
@@ -14,13 +14,13 @@ use std::{
 
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
-/// For each target; together they take about a minute.
+/// Time per target. Together the targets take about a minute.
 const LASTS: Duration = Duration::from_secs(10);
-/// Also in threads of a node.
+/// Counts panics, including those in a node's threads.
 static PANICS: AtomicUsize = AtomicUsize::new(0);
 const LONGEST: usize = 4 << 10;
 
-/// As `scripts/fuzz` packs them.
+/// Reads a target's corpus, in the format of `scripts/fuzz`.
 fn kept(target: &str) -> Vec<Vec<u8>> {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus").join(target);
     let packed = fs::read(file).unwrap();
@@ -34,7 +34,7 @@ fn kept(target: &str) -> Vec<Vec<u8>> {
     inputs
 }
 
-/// A few bytes are changed, repeated, removed, or taken from another input.
+/// Mutates an input: changes, repeats or removes a few bytes, or splices in bytes of another input.
 fn change(input: &mut Vec<u8>, other: &[u8], random: &mut StdRng) {
     for _ in 0..random.random_range(1..6) {
         let at = random.random_range(0..=input.len());

@@ -33,7 +33,7 @@ const MOST: usize = 2 << 10;
 
 const TICKS: Duration = Duration::from_millis(200);
 
-/// Connects so often, sends each time all requests one after the other, and takes replies of so many bytes.
+/// Opens the connections. On each, sends all requests in order and reads replies of the given sizes.
 async fn connect(address: SocketAddr, requests: Vec<(Vec<u8>, usize)>) -> Vec<TcpStream> {
     let connected = move |_| {
         let stream = TcpStream::connect(address).unwrap();
@@ -63,17 +63,17 @@ fn command(args: &[&[u8]]) -> Vec<u8> {
     frame(&args.iter().map(|word| word.to_vec().into()).collect::<Vec<_>>())
 }
 
-/// Connections that have asked for this, and have their replies, take little. There are `earlier` ones that stay; each
-/// takes less than `most`.
+/// Checks that connections use little memory after these requests were answered: less than `most` bytes each, beside
+/// the `earlier` connections that stay open.
 ///
-/// What connections share, such as the buffers between two nodes, grows with the largest burst so far, and a busy machine has
-/// larger ones. So this connects again until nothing shared has grown meanwhile.
+/// Shared memory, such as the buffers between two nodes, grows with the largest burst so far, and a busy machine has
+/// larger bursts. So the check repeats until no shared memory has grown meanwhile.
 async fn check(port: &Port, (earlier, most): (u64, usize), what: &str, requests: Vec<(Vec<u8>, usize)>) {
     let connection_count = || port.engine().replies().connection_count();
     let began = Instant::now();
     loop {
         until("the earlier ones are closed", || connection_count() == earlier).await;
-        // Their tasks end a little later, and what the node has discarded is freed in its next ticks.
+        // The connections' tasks end a little later, and the node frees discarded entries in its next ticks.
         sleep(TICKS).await;
         let before = HEAP.current_usage();
         let streams = connect(port.address, requests.clone()).await;
@@ -89,7 +89,7 @@ async fn check(port: &Port, (earlier, most): (u64, usize), what: &str, requests:
     }
 }
 
-/// Before a client of a port with TLS has said who it is.
+/// Measures connections to a TLS port before their handshake is complete.
 async fn handshakes_take_little() {
     let dir = tempfile::tempdir().unwrap();
     init_secrets::init(dir.path(), &["127.0.0.1".to_owned()]).unwrap();

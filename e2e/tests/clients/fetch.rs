@@ -16,7 +16,7 @@ const LIMIT: Duration = Duration::from_mins(10);
 struct Program {
     language: &'static str,
     example: &'static str,
-    /// What the file has before the function and after it.
+    /// The file's text before and after the function.
     around: [&'static str; 2],
 }
 

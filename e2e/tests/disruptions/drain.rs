@@ -11,7 +11,7 @@ use serde_json::json;
 use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_mins(8);
-/// Shorter, so that the node can be used again after a failure.
+/// Shorter than the test's timeout, so that the node can be uncordoned after a failure.
 const STEP_LIMIT: Duration = Duration::from_mins(2);
 
 #[test]

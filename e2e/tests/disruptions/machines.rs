@@ -56,7 +56,7 @@ fn machine_that_is_lost_with_another_pod_has_to_be_given_up_before_the_last_one_
             scenario.log(&message);
             ensure!(message.contains("set replicas to 3 again"), "{message}");
             ensure!(cache.pod_uid(&cache.pod(2)).await? == last, "the last pod was removed");
-            // What the message says.
+            // Applies the fix that the message recommends.
             scenario.kubernetes.kubectl(&["taint", "node", &node, &format!("{TAINT}=nodeshutdown:NoExecute")]).await?;
             let removed = async {
                 cache.wait_for_pods(2, LIMIT).await?;
@@ -71,8 +71,8 @@ fn machine_that_is_lost_with_another_pod_has_to_be_given_up_before_the_last_one_
     });
 }
 
-/// Two of three pods end at once, and no Kubernetes node takes one of them again. The others can't know that it has ended, and would wait
-/// for 30 s. But the operator knows.
+/// Two of three pods stop at once, and no Kubernetes node can run one of them again. Its peers can't know that it has
+/// stopped, and would wait for 30 s, but the operator knows.
 #[test]
 fn machines_without_room_for_an_ended_pod_are_not_waited_for() {
     scenario("ended", LIMIT, async |scenario| {
@@ -145,7 +145,7 @@ async fn without_node(scenario: &Scenario, node: &str, body: impl AsyncFnOnce() 
     result
 }
 
-/// Otherwise it is lost, too, and replaced only after five minutes.
+/// Moves the operator off this node. Otherwise the operator is lost too, and replaced only after five minutes.
 async fn move_operator_away(scenario: &Scenario, node: &str) -> Result<()> {
     let kubernetes = &scenario.kubernetes;
     let pods: Api<Pod> = Api::namespaced(kubernetes.client.clone(), operator::NAMESPACE);

@@ -163,7 +163,7 @@ fn operator_that_is_down_leaves_a_command_on_the_budget_that_unblocks_a_drain() 
         cache.wait_until_ready(READY_LIMIT).await?;
         operator::scale(kubernetes, 0).await?;
         let unblocked = async {
-            // As the operator leaves it in the middle of a roll.
+            // The state in which the operator leaves the budget during a roll.
             scenario.kubectl(&["patch", "pdb", &cache.name, "-p", r#"{"spec":{"maxUnavailable":0}}"#]).await?;
             cache.wait_for_eviction(&cache.pod(0), Eviction::Refused, READY_LIMIT).await?;
             let annotation = r"-o=jsonpath={.metadata.annotations.cache\.mizuya\.dev/if-the-operator-is-down}";

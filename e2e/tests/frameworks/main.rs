@@ -79,7 +79,8 @@ fn frameworks_work_unchanged_also_while_pods_are_replaced() {
         ensure!(!programs.is_empty(), "ONLY={only} matches no program");
 
         let mut failed = run_all(scenario, &programs, service).await?;
-        // Each side goes on until the other has had its turn: no program runs with a quiet cache, and no pod goes without clients.
+        // The programs and the roll each continue until the other has finished: no program runs against a quiet cache,
+        // and no pod is replaced without clients.
         let all_replaced = Cell::new(false);
         let all_ran = Cell::new(false);
         let clients = async {

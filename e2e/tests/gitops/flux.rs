@@ -122,7 +122,7 @@ impl<'a> Flux<'a> {
         self.scenario.kubectl(&["patch", "kustomization", "caches", "--type=merge", "-p", &patch]).await.map(drop)
     }
 
-    /// How often Flux has found an object that it did not have to write, and one that it had to.
+    /// Counts the objects that Flux found unchanged, and those that it had to write.
     pub(crate) fn comparisons(&self) -> Result<Comparisons> {
         let log = fs::read_to_string(self.files.path().join("controller.log"))?;
         let count = |result: &str| log.matches(&format!(":\"{result}\"")).count();

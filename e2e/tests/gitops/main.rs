@@ -28,7 +28,7 @@ fn block(language: &str) -> Result<String> {
     Ok(blocks("gitops.md", language)?.swap_remove(0))
 }
 
-/// What kstatus and Argo CD say about a cache, such as `Current Healthy`.
+/// Returns the health that kstatus and Argo CD report for a cache, such as `Current Healthy`.
 async fn health(cache: &Cache) -> Result<String> {
     let folder = tempfile::tempdir()?;
     let check = folder.path().join("check.lua");

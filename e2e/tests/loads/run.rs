@@ -71,7 +71,7 @@ pub(crate) async fn check(scenario: &Scenario, options: &Options) -> Result<()> 
         violations.extend((reads == 0 || changes == 0).then(|| format!("{name}: the load has stopped")));
     }
     ensure!(violations.is_empty(), "{}", violations.join("; "));
-    // The database ends with this function.
+    // The database stops when this function returns.
     scenario.ends_with_a_broken_cache();
     Ok(())
 }

@@ -39,7 +39,7 @@ ip netns exec 0 $program invalidate --config none --http-addr 0.0.0.0:8099 &
 wait
 ";
 
-/// Three nodes. They end when it is dropped.
+/// Three nodes, which are stopped on drop.
 struct Network {
     shell: Child,
     prefix: &'static str,

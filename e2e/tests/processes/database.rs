@@ -1,5 +1,5 @@
-//! A node, the program that reads the changes of a real PostgreSQL, and clients that ask again as soon as a value has ended: none of
-//! them may keep the old row (rule R6, visible commits). The programs are those in the target folder.
+//! A node, the change stream of a real PostgreSQL, and clients that refill a key as soon as it is invalidated: the old
+//! row must never stay cached (rule R6, visible commits). Uses the programs in the target folder.
 
 use super::program::{Program, admin_client};
 use anyhow::{Context, Result, bail, ensure};
@@ -22,7 +22,7 @@ const LIMIT: Duration = Duration::from_mins(1);
 /// Name of the slot, of the publication and of the stream.
 const NAME: &str = "mizuya_shop";
 const ROWS: i64 = 3000;
-/// Its change is the last.
+/// The row that is changed last.
 const MARKER: i64 = ROWS;
 
 /// The change stream's lag, compared with `maxAge`.
@@ -35,19 +35,19 @@ enum StreamAge {
 /// A shop whose products are cached, each as its version.
 struct Shop {
     database: Postgres,
-    /// As the application.
+    /// The application's database session.
     client: Client,
     cache: Connection,
     address: IpAddr,
     folder: TempDir,
-    /// The node, and what reads the changes.
+    /// The node and the change stream reader.
     programs: Vec<Program>,
     /// The node's setting of this name, or null.
     loads: Value,
 }
 
 impl Shop {
-    /// Changes are read.
+    /// Opens a shop with a running change stream.
     async fn open() -> Result<Self> {
         let mut shop = Self::without_reader().await?;
         shop.read_changes().await?;
@@ -58,7 +58,7 @@ impl Shop {
         Self::with_loads(Value::Null).await
     }
 
-    /// Changes are not read yet.
+    /// Opens a shop whose change stream is not running yet.
     async fn with_loads(mut loads: Value) -> Result<Self> {
         static NUMBER: AtomicU8 = AtomicU8::new(1);
         let process = (std::process::id() % 250) as u8;
@@ -147,13 +147,14 @@ impl Shop {
         Wait::new("the names of the standbys", LIMIT).by_polling(is_set).await
     }
 
-    /// Until a client that has changed nothing finds this value ended, and fills it again.
+    /// Waits until a client finds this product invalidated, and fills it again.
     async fn refill(&mut self, product: i64, reader: &Client) -> Result<i64> {
         let refill = refill(&mut self.cache, product, reader);
         timeout(LIMIT, refill).await.with_context(|| format!("product {product} has not ended"))?
     }
 
-    /// Changes these products one by one, while a client asks for each until it has ended. Returns those whose old row stays.
+    /// Changes these products one by one, while a client polls each until it is invalidated. Returns the products whose
+    /// old row stays cached.
     async fn change_and_refill(&mut self, products: std::ops::Range<i64>) -> Result<Vec<i64>> {
         let reader = self.database.connect().await?;
         let mut versions = Vec::new();
@@ -170,7 +171,7 @@ impl Shop {
             };
             try_join(changed, refilled).await?;
         }
-        // What is known of it is known of all others.
+        // Once the marker is invalidated, all earlier changes have been too.
         self.cache.call(&["DEL", &key(MARKER)]).await?;
         self.refill(MARKER, &reader).await?;
         self.client.execute(&update, &[&MARKER]).await?;
@@ -199,7 +200,7 @@ async fn version(client: &Client, product: i64) -> Result<i64> {
     Ok(client.query_one("SELECT version FROM products WHERE id = $1", &[&product]).await?.get(0))
 }
 
-/// Asks for a product until it has to be read from the database, and stores what is there, for ever.
+/// Polls a product until it misses, then stores the database's row without a TTL.
 async fn refill(cache: &mut Connection, product: i64, reader: &Client) -> Result<i64> {
     let key = key(product);
     loop {
@@ -269,7 +270,7 @@ async fn a_commit_that_is_held_back_ends_its_key_when_it_is_visible_and_delays_n
         ensure!(shop.cache.get(&key(product)).await?.is_some(), "{product} has ended before its change is visible");
     }
 
-    // If the reader starts anew, it gets them again, although the nodes know of a later one.
+    // A restarted reader gets these changes again, although the nodes know of a later one.
     let confirmed = format!("SELECT count(*) FROM pg_replication_slots WHERE confirmed_flush_lsn >= '{begin}'");
     wait_for_count(&reader, 1, &confirmed).await?;
     let process = shop.wait_until_reading(0).await?;
@@ -281,7 +282,7 @@ async fn a_commit_that_is_held_back_ends_its_key_when_it_is_visible_and_delays_n
         ensure!(shop.refill(product, &reader).await? == 2);
     }
 
-    // Changes are also read after the session that asks what is visible has ended.
+    // The stream continues after the session that checks visibility was terminated.
     let observer = "SELECT pg_terminate_backend(a.pid) FROM pg_stat_activity a
                     LEFT JOIN pg_replication_slots s ON s.active_pid = a.pid
                     WHERE a.usename = 'mizuya' AND s.active_pid IS NULL";

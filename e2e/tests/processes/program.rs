@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
-/// Ends when it is dropped.
+/// A process that is killed on drop.
 pub(super) struct Program(Child);
 
 impl Program {

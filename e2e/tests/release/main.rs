@@ -1,5 +1,5 @@
-//! What a stranger does with a release: build it, push it into a registry, and install, update and remove it with Helm.
-//! The registry and Helm are the real ones. An operator that is installed is removed first, with its caches.
+//! Tests a release as a user would: builds it, pushes it to a registry, and installs, updates and removes it with Helm.
+//! Uses a real registry and Helm. First removes an installed operator, with its caches.
 
 mod programs;
 
@@ -113,7 +113,7 @@ async fn values_of_the_chart_reach_the_operators_pod() -> Result<()> {
     Ok(())
 }
 
-/// As Helm renders the chart of this tree.
+/// Returns the Deployment that Helm renders from this tree's chart.
 async fn deployment_with(values: &Value) -> Result<Value> {
     let mut helm = Command::new(test_program("helm")?);
     helm.args(["template", "mizuya", "operator/chart", "--values", "-"]).current_dir(source_tree());

@@ -127,7 +127,7 @@ impl Helm {
         run_successfully(self.command(&arguments), "").await.map(drop)
     }
 
-    /// What Helm says when it refuses something.
+    /// Runs a Helm command that must fail, and returns its error.
     pub(crate) async fn refused(&self, arguments: &[&str]) -> Result<String> {
         let output = run(self.command(&[arguments, &["--plain-http"]].concat()), "").await?;
         ensure!(!output.success, "helm {} was accepted", arguments.join(" "));

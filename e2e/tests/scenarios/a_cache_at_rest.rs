@@ -43,7 +43,7 @@ fn a_cache_at_rest_is_not_written_to_for_five_minutes() {
         watch_for(AT_REST, &cache).await?;
         let mut lines = written()?;
         if !lines.is_empty() {
-            // A busy machine may have given it a reason once.
+            // On a busy machine the operator may have had one legitimate reason to write.
             scenario.log(format!("watching once more, because of {}", lines.join(", ")));
             let known = lines.len();
             watch_for(AT_REST, &cache).await?;

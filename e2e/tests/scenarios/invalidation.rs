@@ -1,4 +1,4 @@
-//! `spec.invalidation`: keys end when their rows change in a real PostgreSQL.
+//! `spec.invalidation`: keys are invalidated when their rows change in a real PostgreSQL.
 
 use anyhow::{Context, Result, bail, ensure};
 use k8s_openapi::api::core::v1::Pod;
@@ -38,7 +38,7 @@ fn invalidation_ends_keys_when_their_rows_change() {
         ensure!(missing.message.contains("the Secret mistyped does not exist"), "{}", missing.message);
         cache.patch(&json!({ "invalidation": { "postgres": { "secretName": "database" } } })).await?;
 
-        // It would keep changes until the disk is full if this cache is down.
+        // Without this limit, PostgreSQL would retain WAL until its disk is full while the cache is down.
         wait_for_problem(&cache, "max_slot_wal_keep_size").await?;
         client.batch_execute("ALTER SYSTEM SET max_slot_wal_keep_size = '1GB'").await?;
         client.batch_execute("SELECT pg_reload_conf()").await?;
@@ -47,7 +47,7 @@ fn invalidation_ends_keys_when_their_rows_change() {
         ends_the_keys_of_a_changed_row(&mut connection, &client).await?;
         log_delays(scenario, &mut connection, &client).await?;
 
-        // What is committed while nobody reads is not missed.
+        // Commits made while no reader runs are not missed.
         write(&mut connection, &["product:3"]).await?;
         let before = end_reader(&cache, &client).await?;
         let has_ended = async || Ok((reader(&client).await? != before).then_some(()));
@@ -65,7 +65,7 @@ fn invalidation_ends_keys_when_their_rows_change() {
         let reads = async || Ok(reader(&client).await?.filter(|now| Some(*now) != before).map(drop));
         Wait::new("a new reader", STEP_LIMIT).by_polling(reads).await?;
 
-        // Without its slot, nobody knows what has changed.
+        // Without the slot, the changes are unknown.
         write(&mut connection, &["product:4", "other"]).await?;
         client.batch_execute("SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots").await?;
         let drop = async || {
@@ -109,7 +109,7 @@ async fn reader(client: &Client) -> Result<Option<i32>> {
     Ok(client.query_opt(query, &[]).await?.map(|row| row.get(0)))
 }
 
-/// Returns its process of PostgreSQL, which may notice this later.
+/// Stops the reader, and returns its PostgreSQL backend's pid. The backend may notice only later.
 async fn end_reader(cache: &Cache, client: &Client) -> Result<Option<i32>> {
     let process = reader(client).await?;
     let pods: Api<Pod> = cache.api();
@@ -120,7 +120,7 @@ async fn end_reader(cache: &Cache, client: &Client) -> Result<Option<i32>> {
     Ok(process)
 }
 
-/// Writes values that stay. What is written just after an invalidation ends by itself.
+/// Writes values that persist. A value written just after an invalidation would expire on its own.
 async fn write(connection: &mut Connection, keys: &[&str]) -> Result<()> {
     for key in keys {
         let begun = Instant::now();
@@ -169,7 +169,7 @@ async fn ends_the_keys_of_a_changed_row(connection: &mut Connection, client: &Cl
     Ok(())
 }
 
-/// From the commit to the end of the value.
+/// Logs the delay from a commit to the invalidation of its key.
 async fn log_delays(scenario: &Scenario, connection: &mut Connection, client: &Client) -> Result<()> {
     let mut delays = Vec::new();
     for id in 20..70 {

@@ -193,7 +193,7 @@ async fn log_in(cache: &Cache, ordinal: u32, password: &str) -> Result<Option<Co
     Ok(reply.is_ok().then_some(connection))
 }
 
-/// Of the pods, in the order of their ordinals. Empty while one is replaced.
+/// Returns the pods' images, in ordinal order. Empty while a pod is being replaced.
 async fn images(cache: &Cache) -> Result<Vec<String>> {
     let pods: Api<Pod> = cache.api();
     let mut images = Vec::new();

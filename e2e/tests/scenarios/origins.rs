@@ -22,11 +22,11 @@ const LIMIT: Duration = Duration::from_mins(8);
 const CHANGE_LIMIT: Duration = Duration::from_mins(3);
 const PORT: u16 = 8090;
 
-/// Ends with its log when it is dropped.
+/// An nginx that is stopped, and whose log is deleted, on drop.
 struct Nginx {
     server: Child,
     port: u16,
-    /// For the same over TLS, with a certificate of this authority.
+    /// The HTTPS port, whose certificate is signed by the test's CA.
     tls_port: u16,
     authority: Authority,
     folder: TempDir,
@@ -86,7 +86,7 @@ impl Nginx {
         Ok(Self { server, port, tls_port, authority, folder })
     }
 
-    /// How often it was asked for an address.
+    /// Counts the matching requests that nginx has received.
     fn asked(&self, request: &str) -> usize {
         let log = std::fs::read_to_string(self.folder.path().join("access.log")).unwrap_or_default();
         log.lines().filter(|line| *line == request).count()
@@ -145,7 +145,7 @@ fn origins_are_asked_once_for_what_their_answers_allow_to_keep() {
         }
         ensure!(asks[0] == asks[1] && asks[1] != asks[2], "{asks:?}");
 
-        // What has ended is confirmed, and is still there when nginx is not.
+        // An expired response is revalidated, and is still served when nginx is down.
         get(nodes[0], "/file", &[]).await?;
         let old = get(nodes[0], "/old", &[]).await?;
         let renewed = get(nodes[0], "/old?renewed", &[]).await?;
@@ -196,7 +196,7 @@ fn origins_warm_other_caches_and_are_compared_with_what_is_cached() {
             let asked_twice = async || Ok((nginx.asked(&request) == 2).then_some(()));
             Wait::new("the other cache to ask again", CHANGE_LIMIT).by_polling(asked_twice).await?;
             ensure!(get(nodes[1], path, &[]).await?.status.contains("hit"), "{path} is not there");
-            // The response that is there is compared with what nginx has now.
+            // The cached response is compared with nginx's current one.
             ensure!(get(nodes[0], path, &[]).await?.status.contains("hit"));
         }
         let accuracy = |object: &DynamicObject| {
@@ -220,7 +220,7 @@ fn origins_warm_other_caches_and_are_compared_with_what_is_cached() {
     });
 }
 
-/// A service of its own, which notices how many requests it gets at once, and is overloaded when it is told to be.
+/// A custom origin that tracks its concurrent requests, and reports overload on command.
 const SERVICE: &str = r#"
 import http.server, sys, threading, time
 lock, running, most, busy, refused, pause = threading.Lock(), 0, 0, False, 0, 0.1
@@ -285,14 +285,14 @@ fn origins_get_only_so_many_requests_at_once_and_rest_when_they_are_busy() {
         ensure!((3..=AT_ONCE).contains(&most), "{most} at once");
 
         sleep(Duration::from_secs(2)).await;
-        // A service that takes much longer than usual is as good as one that fails.
+        // An origin that takes much longer than usual is treated as failed.
         get(nodes[0], "/hang", &[]).await?;
         for (fails, path) in [(false, "/0"), (true, "/1")] {
             ensure!(!fails || get(nodes[0], "/fail", &[]).await.is_err());
             let old = get(nodes[0], path, &[]).await?;
             ensure!(old.body == path && old.status.contains("stale"), "{} {}", old.status, old.body);
         }
-        // A busy service is not asked for what only warms the cache.
+        // An overloaded origin gets no requests that only warm the cache.
         let refused = async || Ok::<_, anyhow::Error>(get((host, port).into(), "/refused", &[]).await?.body);
         let before = refused().await?;
         ensure!(get(nodes[0], "/warm", &["-H", "Sec-Purpose: prefetch"]).await.is_err(), "a busy service was asked");
@@ -363,13 +363,13 @@ fn origins_use_tls_and_stay_reachable_through_their_service_without_a_quorum() {
     });
 }
 
-/// Those of RFC 9111 that concern more than one request.
+/// Checks the rules of RFC 9111 that span several requests.
 async fn keeps_the_rules_of_http(nodes: &[SocketAddr]) -> Result<()> {
     let only_cached = ["-H", "Cache-Control: only-if-cached"];
     ensure!(get(nodes[0], "/changed", &only_cached).await.is_err(), "nginx was asked");
     let first = get(nodes[0], "/changed", &[]).await?.body;
     ensure!(get(nodes[1], "/changed", &only_cached).await?.body == first);
-    // Only a change that succeeds ends what is there.
+    // Only a successful unsafe request invalidates the cached response.
     ensure!(get(nodes[1], "/changed", &["-X", "DELETE"]).await.is_err());
     ensure!(get(nodes[2], "/changed", &[]).await?.body == first, "a change that failed has ended the response");
     get(nodes[1], "/changed", &["-X", "PUT", "-d", "new"]).await?;

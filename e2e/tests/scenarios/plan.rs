@@ -101,7 +101,7 @@ fn with(spec: &Value, fields: &Value) -> Value {
     fields.map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
-/// Lists what changes with a write to any object of a cache, but not with its status.
+/// Lists the versions of a cache's objects, which change with any write except to the status.
 async fn versions(scenario: &Scenario) -> Result<String> {
     let list = async |kinds, field| {
         let output = format!("--output=custom-columns=NAME:.metadata.name,VERSION:.metadata.{field}");

@@ -207,7 +207,7 @@ async fn top_finds_what_was_planted(scenario: &Scenario) -> Result<()> {
     Ok(())
 }
 
-/// A tmux server of its own, which ends with this value.
+/// A private tmux server, which is killed on drop.
 struct Tmux(TempDir);
 
 impl Tmux {

@@ -53,8 +53,8 @@ fn pod_loss_of_two_voters_among_seven_nodes_loses_nothing() {
     });
 }
 
-/// First only the thread that serves connections stops, while the rest of the process still answers gossip. Then the timer
-/// stops, which would have noticed.
+/// First stops only the thread that serves connections, while the rest of the process still answers gossip. Then stops
+/// the timer, which would have noticed.
 #[test]
 fn pod_loss_by_a_hung_thread_loses_nothing_and_ends_with_a_restart() {
     scenario("hung-thread", LIMIT, async |scenario| {

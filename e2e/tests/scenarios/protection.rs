@@ -1,4 +1,4 @@
-//! `spec.rules`: what protects the database behind a cache, without a change of its clients.
+//! `spec.rules`: protection of the database behind a cache, without changes to its clients.
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use mizuya_e2e::load::connection::{Connection, Reply};
@@ -129,7 +129,7 @@ fn protection_makes_a_cold_start_cost_one_query_for_each_key_and_few_at_once() {
         scenario.kubectl(&[&["delete", "pods", "--force", "--grace-period=0"], &names[..]].concat()).await?;
         let (queries, at_once) = start_cold(service).await?;
         scenario.log(format!("after all pods were lost: {queries} queries, up to {at_once} at once"));
-        // A client whose node is killed before the reply leaves a place taken.
+        // A client whose node is killed before the reply leaks a fill permit.
         ensure!(queries >= ROWS as u64 / 2 && queries <= ROWS as u64 * 12 / 10 && at_once <= QUERIES_AT_ONCE * 12 / 10);
         cache.wait_until_ready(READY_LIMIT).await?;
         compares_values(&cache).await?;
@@ -261,7 +261,7 @@ async fn metric(cache: &Cache, name: &str) -> Result<usize> {
     Ok(sum)
 }
 
-/// Some clients ask the database although there is a value. Half of the rows have changed, and nobody has told the cache.
+/// Sampled clients query the database despite a hit. Half of the rows have changed without an invalidation.
 async fn compares_values(cache: &Cache) -> Result<()> {
     const READS: usize = 120;
     let mut connection = Connection::open(cache.service_address().await?).await?;
@@ -425,7 +425,7 @@ async fn fill(cache: &Cache) -> Result<()> {
     Ok(())
 }
 
-/// Returns when all nodes serve values after their end.
+/// Returns when all nodes serve stale values.
 async fn wait_for_rules(cache: &Cache) -> Result<()> {
     let mut connection = Connection::open(cache.service_address().await?).await?;
     let keys: Vec<String> = (0..30).map(|number| format!("page:probe-{number}")).collect();

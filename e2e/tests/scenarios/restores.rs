@@ -172,7 +172,7 @@ async fn require_independence(copy: &Cache, original: &Cache) -> Result<()> {
     check(original, |_| false).await
 }
 
-/// What a restore does with `ownerReferences`.
+/// How a restore handles `ownerReferences`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Owners {
     Removed,

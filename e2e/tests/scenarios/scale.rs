@@ -108,7 +108,7 @@ fn scale_by_an_autoscaler_is_followed_and_a_restored_default_is_not() {
         cache.apply_as_gitops_agent(&json!({})).await?;
         let condition = cache.wait_for_condition("ReplicasUnmanaged", "True", READY_LIMIT).await?;
         scenario.log(condition.message);
-        // What an autoscaler reads.
+        // Reads the scale subresource, as an autoscaler does.
         let scale = cache.clusters().get_scale(&cache.name).await?.spec.and_then(|spec| spec.replicas);
         ensure!(scale == Some(2), "the cache has 2 nodes, but /scale says {scale:?}");
         wait_for_size(&cache, 2).await?;
@@ -117,7 +117,7 @@ fn scale_by_an_autoscaler_is_followed_and_a_restored_default_is_not() {
     });
 }
 
-/// What `kubectl apply` does by default.
+/// Client-side apply is the default of `kubectl apply`.
 #[test]
 fn scale_stays_when_replicas_are_removed_by_a_client_side_apply() {
     scenario("scale-client-side", LIMIT, async |scenario| {

@@ -113,7 +113,7 @@ fn storage_without_a_size_follows_the_memory_of_a_new_cache() {
     });
 }
 
-/// What the StatefulSet asks for.
+/// Returns the volume size that the StatefulSet requests.
 pub(crate) async fn claimed(cache: &Cache) -> Result<String> {
     let set = cache.api::<StatefulSet>().get(&cache.name).await?;
     let claims = set.spec.and_then(|spec| spec.volume_claim_templates).unwrap_or_default();

@@ -131,7 +131,7 @@ fn validation_refuses_invalid_specs_and_says_how_to_fix_them() {
             wrong.extend(check(what, words, &apply(scenario, "valid", spec).await?));
         }
         ensure!(wrong.is_empty(), "{}", wrong.join("\n"));
-        // The way that the messages name: a stopped cache takes each of these changes.
+        // The remedy that the messages name: a stopped cache accepts each of these changes.
         let stopped = scenario.cache("valid");
         stopped.scale(0).await?;
         for (_, mut spec, _) in immutable() {

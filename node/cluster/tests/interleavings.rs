@@ -1,8 +1,8 @@
-//! Lock-free code under every order in which threads can meet (loom).
+//! Tests lock-free code under every thread interleaving, with loom.
 
 #![allow(missing_docs, clippy::unwrap_used, clippy::expect_used)]
 
-// What `account.rs` takes from the module above it is loom's here.
+// `account.rs` imports its atomics from its parent module, so here it gets loom's.
 use loom::sync::atomic;
 
 #[allow(dead_code)]

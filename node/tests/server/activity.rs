@@ -26,7 +26,7 @@ async fn start() -> Nodes {
     nodes
 }
 
-/// What the real `redis-cli` prints.
+/// Runs the real `redis-cli` and returns its output.
 fn redis_cli(nodes: &Nodes, member: u8, args: &[&str]) -> String {
     let host = nodes.place.address(member, 3320).ip().to_string();
     let output = Command::new("redis-cli").args(["-h", &host, "-p", "3320"]).args(args).output().unwrap();

@@ -1,4 +1,4 @@
-//! Clients keep their connections, and the nodes see to it that those lead to where clients are served well.
+//! Nodes rebalance long-lived client connections towards nodes that can serve them well.
 
 use std::{
     io::{ErrorKind, Read, Write},

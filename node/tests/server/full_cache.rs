@@ -1,4 +1,4 @@
-//! A full cache keeps what it has promised to keep, and knows what other sizes would bring.
+//! A full cache keeps its protected entries, and estimates the miss ratio at other sizes.
 
 use std::time::Duration;
 

@@ -98,7 +98,7 @@ async fn a_node_follows_the_limit_of_its_cgroup_down_and_up() {
         assert!(!accepts_value(&place, 12 * MIB), "the longest value is derived from the limit");
 
         cgroup.set_limit(256);
-        // The budget also depends on what the process holds beside its entries.
+        // The budget also depends on the process's memory besides its entries.
         until_memory_info(&mut client, "mizuya_memory_budget", |bytes| bytes > initial / 10 * 9);
         write(&mut client, &["SET", "page"], 8000..14_000, PAGE_BYTES);
         assert!(memory_info(&mut client, "used_memory") > 128 * MIB);

@@ -1,4 +1,4 @@
-//! What `/metrics` says about the commands of clients.
+//! Tests the metrics of client commands in `/metrics`.
 
 use std::collections::BTreeMap;
 

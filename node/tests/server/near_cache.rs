@@ -1,4 +1,4 @@
-//! A node answers reads of another member's hot key from a mirror, for as long as the settings allow (rule C4,
+//! A node answers reads of another member's hot key from its near cache, for as long as the settings allow (rule C4,
 //! mirrors).
 
 use std::time::{Duration, Instant};
@@ -22,7 +22,7 @@ fn remote_key(member: &Member) -> String {
     (0..1000).map(|number| format!("key-{number}")).find(is_remote).unwrap()
 }
 
-/// Reads a key until a mirror answers. Returns the last value.
+/// Reads a key until the near cache answers. Returns the last value.
 async fn read_until_mirrored(member: &Member, client: &mut Client, key: &str) -> Vec<u8> {
     let began = Instant::now();
     let before = member.engine().node().mirror_hits();
@@ -52,7 +52,7 @@ async fn a_hot_key_is_answered_by_the_node_that_received_the_read() {
         let value = format!("${}\r\n{number}\r\n", number.to_string().len());
         assert_eq!(second.ask(&format!("GET {key}")).await, value.as_bytes());
         assert_eq!(read_until_mirrored(&members[0], &mut client, &key).await, value.as_bytes());
-        // One through another node when a mirror's life is over.
+        // A write through another node is seen once the near cache entry expires.
         assert_eq!(other.ask(&format!("SET {key} elsewhere")).await, b"+OK\r\n");
         tokio::time::sleep(MAX_NEAR_CACHE_TTL).await;
         assert_eq!(client.ask(&format!("GET {key}")).await, b"$9\r\nelsewhere\r\n");
@@ -71,7 +71,7 @@ async fn a_mirror_does_not_outlive_its_value() {
     let key = remote_key(&members[0]);
     let port = Port::of(members[0].server()).await;
     let mut client = port.client().await;
-    // It is hot before it has a time to live.
+    // The key is hot before it has a TTL.
     assert_eq!(client.ask(&format!("SET {key} value")).await, b"+OK\r\n");
     read_until_mirrored(&members[0], &mut client, &key).await;
     let before = members[0].engine().node().mirror_hits();
@@ -84,7 +84,7 @@ async fn a_mirror_does_not_outlive_its_value() {
             if client.ask(&format!("GET {key}")).await == b"$-1\r\n" {
                 break;
             }
-            // It lives to the end of its last millisecond.
+            // A key lives until the end of its last millisecond.
             late += usize::from(asked > LIFE + Duration::from_millis(1));
         }
     }

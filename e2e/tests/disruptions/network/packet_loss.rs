@@ -11,9 +11,10 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 const LIMIT: Duration = Duration::from_mins(5);
-/// Seconds, unless `CUT_SECONDS` says another number. Longer than any timeout of the nodes, so that what works then works for ever.
+/// Seconds of packet loss, unless `CUT_SECONDS` is set. Longer than any timeout of the nodes, so that the test reaches
+/// a steady state.
 const CUT: u64 = 20;
-/// How long the condition `Available` may say what is no longer true.
+/// How long the condition `Available` may be out of date.
 const CONDITION_LIMIT: Duration = Duration::from_secs(20);
 /// Keys whose primary was the pod that is cut off, as in [`Cache::load_options_by_primary`].
 const CUT_OFF: usize = 1;
@@ -49,7 +50,7 @@ fn network_that_loses_some_packets_makes_no_key_unavailable() {
     });
 }
 
-/// Returns when its keys are written again, while the packets are still lost.
+/// Cuts off a pod, and returns when its keys are writable again while the packet loss continues.
 async fn cut_off(scenario: &Scenario, cache: &Cache, load: &Load, protocol: &str, direction: Direction) -> Result<()> {
     let pod = address(cache, 1).await?;
     load.wait_for_write_in(CUT_OFF).await?;

@@ -103,7 +103,7 @@ async fn under_default_deny(scenario: &Scenario, other_namespace: &str) -> Resul
     stranger.wait_for(Connections::Accepted, peer_port).await?;
     let left = scenario.kubectl(&["get", "networkpolicies", "-o", "name"]).await?;
     ensure!(left.trim() == "networkpolicy.networking.k8s.io/application", "policies are left: {left}");
-    // The database ends with this function.
+    // The database stops when this function returns.
     cache.patch(&json!({ "invalidation": null })).await?;
     cache.wait_until_ready(READY_LIMIT).await
 }

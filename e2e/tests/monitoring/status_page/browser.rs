@@ -75,7 +75,7 @@ impl Browser {
             .context("can't start chromedriver: `apt-get install chromium chromium-driver` installs it")?;
         let driver = Driver { process, _profile: profile };
         Wait::new("chromedriver", LIMIT).by_polling(async || Ok(TcpStream::connect(address).await.ok())).await?;
-        // The sandbox refuses to run as root, which the local Kubernetes needs.
+        // The sandbox refuses to run as root, and the local Kubernetes needs root.
         let arguments = ["--headless", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage", "--hide-scrollbars"];
         let capabilities = serde_json::from_value(json!({
             "goog:chromeOptions": { "args": arguments },
@@ -139,7 +139,7 @@ impl Browser {
         self.devtools("Emulation.setEmulatedMedia", media).await.map(drop)
     }
 
-    /// The roles of what a screen reader would announce without a name, although the role needs one.
+    /// Returns the roles of the controls that need an accessible name and lack one.
     pub(super) async fn unnamed_controls(&self) -> Result<Vec<String>> {
         let tree = self.devtools("Accessibility.getFullAXTree", json!({})).await?;
         let nodes = tree["nodes"].as_array().context("no accessibility tree")?;

@@ -23,7 +23,7 @@ async fn while_the_database_is_down_hits_and_stale_rows_are_served_and_misses_fa
     assert!(cache.metric("mizuya_load_failures_total").await? <= 2 * (stopped.elapsed().as_secs() + 2));
     cache.wait_for_problems(|problems| problems.contains("LoadsFailing")).await?;
     shop.database.restart().await?;
-    // No client has to ask for the problem to end.
+    // The problem clears without any client request.
     cache.wait_for_problems(|problems| !problems.contains("LoadsFailing")).await?;
     assert_eq!(send(&mut client, "GET user:3").await?, user(3, 1));
     Ok(())

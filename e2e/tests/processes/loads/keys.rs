@@ -149,7 +149,7 @@ async fn hidden_keys_are_read_from_the_database_and_hits_are_compared_with_it() 
     let mut cache = shop.cache(1, json!({ "maps": [{ "rules": rules }] })).await?;
     let mut client = cache.connect(0).await?;
     send(&mut client, "MGET user:1 user:2 user:3 user:4").await?;
-    // Nobody follows changes.
+    // No change stream is running.
     shop.sql("UPDATE users SET version = 2 WHERE id < 5").await?;
     let reply = send(&mut client, "MGET user:1 user:2 user:4").await?;
     assert_eq!(reply, Reply::Array(vec![user(1, 2), user(2, 2), user(4, 1)]));

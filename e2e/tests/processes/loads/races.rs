@@ -151,7 +151,7 @@ async fn a_near_cache_does_not_outlast_max_age() -> Result<()> {
     let shop = Shop::open().await?;
     let cache = shop.cache(2, json!({ "near_cache_ttl": "100ms", "loads": { "max_age": "1s" } })).await?;
     for version in 1.. {
-        // The test is the change stream: it confirms one reading, and then stands still.
+        // The test acts as the change stream: it confirms one clock reading, and then stalls.
         for node in [0, 1] {
             let mut admin = admin_client(cache.address(node).ip(), cache.folder.path()).await?;
             let confirmed = Some(admin.confirm_changes(ConfirmChangesRequest::default()).await?.into_inner());

@@ -1,4 +1,4 @@
-//! Stands between the nodes and PostgreSQL: counts their connections, and delays replies.
+//! A proxy between the nodes and PostgreSQL that counts connections and delays replies.
 
 use anyhow::Result;
 use std::net::Ipv4Addr;

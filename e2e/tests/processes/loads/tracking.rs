@@ -71,7 +71,7 @@ async fn rows_that_change_in_the_database_leave_the_memory_of_applications() -> 
         }
     }
 
-    // Without the change stream, only `max_age` ends what an application keeps.
+    // Without the change stream, only `max_age` invalidates an application's local copy.
     drop(stream);
     shop.sql("INSERT INTO users (id, version) VALUES (9000, 3)").await?;
     let has_row = async || Ok(applications[0].read().await?.contains(r#""version":3"#).then_some(()));

@@ -30,7 +30,7 @@ impl Caller {
         Self(TlsConnector::from(tls).connect(host, socket).await.unwrap())
     }
 
-    /// Without a certificate.
+    /// Connects without a certificate.
     async fn stranger(place: &Place) -> Self {
         let mut roots = RootCertStore::empty();
         let authority = std::fs::read(place.secrets.path().join("ca.crt")).unwrap();
@@ -43,7 +43,7 @@ impl Caller {
         Self::new(place, Arc::new(tls)).await
     }
 
-    /// With the certificate of a member.
+    /// Connects with a member's certificate.
     async fn member(place: &Place) -> Self {
         let security = Security::load(&place.settings(1, 1)).unwrap();
         let mut caller = Self::new(place, security.secrets().unwrap().client.clone()).await;

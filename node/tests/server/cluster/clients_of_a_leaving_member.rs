@@ -23,7 +23,7 @@ const CLIENTS: usize = 24;
 /// Commands that each client has had answered before the node leaves.
 const WARM: usize = 20;
 
-/// What a client does between an answer and its next command.
+/// A client's behaviour between a reply and its next command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Manner {
     /// Checks first whether the connection is still open, as libraries do that take it from a pool.
@@ -77,7 +77,7 @@ fn count(address: SocketAddr, number: usize, warm: &AtomicUsize) -> Seen {
             }
             stream.write_all(rest.as_bytes())
         });
-        // The node waits 30 ms for the rest. Whoever needs longer may lose it.
+        // The node waits 30 ms for the rest of a burst. A slower client may lose it.
         let is_late = begin.elapsed() > Duration::from_millis(25);
         for command in 0..manner.burst() {
             let mut line = String::new();

@@ -1,4 +1,4 @@
-//! Values that are longer than the room for a reply go through any node, and cost nothing there when nobody reads them.
+//! Values larger than the reply credit pass through any node, and use no memory there while no client reads them.
 
 use std::{net::SocketAddr, thread, time::Duration};
 
@@ -130,7 +130,7 @@ async fn long_values_are_read_through_any_node_and_forgotten_when_the_client_goe
     };
     tokio::task::spawn_blocking(read).await.unwrap();
 
-    // These clients ask for much, read a little, and go.
+    // These clients request a lot, read a little, and disconnect.
     let impatient = addresses.into_iter().map(|address| {
         thread::spawn(move || {
             let mut client = Client::open(address);
