@@ -1,7 +1,7 @@
 //! The Mizuya cache node: the program that pods run. The crate `mizuya_cache` embeds the same server in other programs.
 //!
-//! This crate is the server around the replication protocol in `mizuya_cluster`, which does no IO. Events come in through
-//! sockets and timers; [`engine`] gives them to the protocol and passes on what it wants done.
+//! This crate is the server around the replication protocol in `mizuya_cluster`, which does no IO. Events come in
+//! through sockets and timers; [`engine`] gives them to the protocol and passes on what it wants done.
 //!
 //! ```text
 //!  applications ── client ──┐             ┌── replies ── client
@@ -11,13 +11,13 @@
 //!
 //! # Where a request goes
 //!
-//! A `SET` arrives at the [`client`] port, whose page lists the steps from the socket to the engine. If this member has the
-//! partition's primary, the protocol changes the entry and the [`peer`] streams carry the change to the replicas; when they
-//! have confirmed it, the reply goes back to the connection. If another member has the primary, the same command travels to
-//! it over the peer stream.
+//! A `SET` arrives at the [`client`] port, whose page lists the steps from the socket to the engine. If this member has
+//! the partition's primary, the protocol changes the entry and the [`peer`] streams carry the change to the replicas;
+//! when they have confirmed it, the reply goes back to the connection. If another member has the primary, the same
+//! command travels to it over the peer stream.
 //!
-//! In `mizuya_cluster` the way is `requests/execute.rs` → `replica/acknowledge.rs` → `replica/stream.rs`, and on the replica
-//! `replica/following.rs`. Confirmations come back to `Replica::on_confirm`, which releases the reply.
+//! In `mizuya_cluster` the way is `requests/execute.rs` → `replica/acknowledge.rs` → `replica/stream.rs`, and on the
+//! replica `replica/following.rs`. Confirmations come back to `Replica::on_confirm`, which releases the reply.
 //!
 //! # Where to look
 //!

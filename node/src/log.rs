@@ -57,7 +57,8 @@ impl LogFilter {
     }
 }
 
-/// Starts the log with a filter such as `info` or `mizuya_node=debug`. An invalid filter is reported and replaced by `info`.
+/// Starts the log with a filter such as `info` or `mizuya_node=debug`. An invalid filter is reported and replaced by
+/// `info`.
 pub fn start(filter: &str, format: Format) -> LogFilter {
     let (parsed, invalid) = match EnvFilter::try_new(filter) {
         Ok(parsed) => (parsed, None),

@@ -1,4 +1,5 @@
-//! The limit of open files. Each connection takes one, and a node that has none left can't answer the kubelet or another member.
+//! The limit of open files. Each connection takes one, and a node that has none left can't answer the kubelet or
+//! another member.
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 

@@ -1,5 +1,5 @@
-//! An idle client connection takes less than 2 KiB of heap. This test has a process of its own, because it measures all of
-//! the heap.
+//! An idle client connection takes less than 2 KiB of heap. This test has a process of its own, because it measures all
+//! of the heap.
 
 #![allow(missing_docs, clippy::unwrap_used, clippy::expect_used)]
 

@@ -1,7 +1,8 @@
 //! Hostile and clumsy clients against a cache with little memory, while a checked load uses it.
 //!
-//! Each attack runs for a few seconds. No pod may restart, and no acknowledged key may be lost or wrong. The attacks run on
-//! an empty cache and again on a full one, where `evictLast` protects the load's keys. `make test` runs one of them.
+//! Each attack runs for a few seconds. No pod may restart, and no acknowledged key may be lost or wrong. The attacks
+//! run on an empty cache and again on a full one, where `evictLast` protects the load's keys. `make test` runs one of
+//! them.
 
 mod client;
 mod collections;

@@ -4,8 +4,8 @@ use anyhow::Result;
 use clap::Parser;
 use mizuya_e2e::attack::{self, Selection};
 
-/// Sends a cache what hostile and clumsy clients send, while a checked load uses it. Prints for each attack how long the
-/// load had to wait and how much memory a pod used. Fails if a pod restarted or a key was lost.
+/// Sends a cache what hostile and clumsy clients send, while a checked load uses it. Prints for each attack how long
+/// the load had to wait and how much memory a pod used. Fails if a pod restarted or a key was lost.
 #[derive(Debug, Parser)]
 struct Arguments {
     /// Memory limit of the pods.

@@ -6,8 +6,8 @@ use mizuya_e2e::demo_db::{Options, show};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Lets an application read from a real PostgreSQL without a cache, with one, and with what Mizuya adds. The cache runs on the
-/// Kubernetes that CLUSTER selects.
+/// Lets an application read from a real PostgreSQL without a cache, with one, and with what Mizuya adds. The cache runs
+/// on the Kubernetes that CLUSTER selects.
 #[derive(Debug, Parser)]
 struct Arguments {
     /// Seconds for each measurement.

@@ -5,8 +5,8 @@ use clap::Parser;
 use mizuya_e2e::fleet::{self, Part};
 use std::time::Duration;
 
-/// Creates caches in a namespace whose quota allows no pods, so that all of them wait. Prints what the operator needs meanwhile, and how long
-/// a new cache in another namespace takes. Removes everything in the end.
+/// Creates caches in a namespace whose quota allows no pods, so that all of them wait. Prints what the operator needs
+/// meanwhile, and how long a new cache in another namespace takes. Removes everything in the end.
 #[derive(Debug, Parser)]
 struct Arguments {
     /// Number of caches that wait.

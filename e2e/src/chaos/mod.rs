@@ -1,8 +1,9 @@
-//! Injects faults into a full cache, sometimes two at once, while clients write, delete and read strings and collections.
+//! Injects faults into a full cache, sometimes two at once, while clients write, delete and read strings and
+//! collections.
 //!
 //! At most one copy of a key is lost at a time, which a cache with `factor: 2, writeQuorum: 2` must survive. So the
-//! next fault is only injected when the cache has recovered. After a power cut of all pods the cache may be empty, but must
-//! answer again: then the load begins anew.
+//! next fault is only injected when the cache has recovered. After a power cut of all pods the cache may be empty, but
+//! must answer again: then the load begins anew.
 
 mod collections;
 mod fault;

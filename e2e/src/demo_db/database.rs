@@ -39,7 +39,8 @@ impl Database {
             running: (0..products).map(|_| AtomicU32::new(0)).collect(),
             at_once: AtomicU32::new(0),
         };
-        // A load has no SQL that could sleep. So it reads a column whose conversion to JSON takes as long, for each row.
+        // A load has no SQL that could sleep. So it reads a column whose conversion to JSON takes as long, for each
+        // row.
         let create = format!(
             "CREATE TYPE slow AS ENUM ('slow');
              CREATE FUNCTION slow_json(slow) RETURNS json LANGUAGE sql AS 'SELECT to_json(0) FROM pg_sleep({QUERY})';

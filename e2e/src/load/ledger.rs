@@ -27,8 +27,8 @@ impl Millis {
     }
 }
 
-/// How early or late a key may expire. Nodes send each other the remaining time to live (rule W9, time left), and tests share two
-/// cores with a Kubernetes.
+/// How early or late a key may expire. Nodes send each other the remaining time to live (rule W9, time left), and tests
+/// share two cores with a Kubernetes.
 pub const EXPIRY_SLACK: Millis = Millis(1_000);
 
 /// A key of the load. [`name`] gives its name in the cache.

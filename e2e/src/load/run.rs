@@ -135,7 +135,8 @@ impl Load {
                     answered = first + index + 1;
                 };
                 let Err(error) = connection.exchange(&commands[first..], take).await else { break };
-                // A node may close a connection between two commands, so that its client finds one that has just started.
+                // A node may close a connection between two commands, so that its client finds one that has just
+                // started.
                 if was_closed && answered == first {
                     return Err(error);
                 }

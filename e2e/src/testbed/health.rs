@@ -1,4 +1,5 @@
-//! Checks the end of a scenario: its caches have no problem, all conditions are normal, and no alert of docs/alerts.md would fire.
+//! Checks the end of a scenario: its caches have no problem, all conditions are normal, and no alert of docs/alerts.md
+//! would fire.
 
 use super::cache::{Cache, is_current, resource};
 use super::kubernetes::Kubernetes;

@@ -1,4 +1,5 @@
-//! A pod that stands for an application: tests run this machine's programs in its network namespace. Needs the local cluster.
+//! A pod that stands for an application: tests run this machine's programs in its network namespace. Needs the local
+//! cluster.
 
 use super::cache::READY_LIMIT;
 use super::pods::is_up;

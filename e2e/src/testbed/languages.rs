@@ -30,8 +30,8 @@ pub struct Programs {
 }
 
 impl Programs {
-    /// Downloads the packages and compiles the programs in `e2e/tests/SUITE/LANGUAGE`. The packages of PHP and Ruby are Debian's, and
-    /// the Makefile installs them.
+    /// Downloads the packages and compiles the programs in `e2e/tests/SUITE/LANGUAGE`. The packages of PHP and Ruby are
+    /// Debian's, and the Makefile installs them.
     pub async fn install(language: Language, suite: &str) -> Result<Self> {
         let path = Path::new(suite).join(format!("{language:?}").to_lowercase());
         let sources = source_tree().join("e2e/tests").join(&path);
@@ -47,8 +47,8 @@ impl Programs {
         Ok(Self { language, sources, folder })
     }
 
-    /// Returns the command that runs a program with the arguments `HOST PORT`. `name` is the file without its ending. The programs of Go
-    /// are one binary, which gets the name as its first argument.
+    /// Returns the command that runs a program with the arguments `HOST PORT`. `name` is the file without its ending.
+    /// The programs of Go are one binary, which gets the name as its first argument.
     pub fn command(&self, name: &str, address: SocketAddr) -> Command {
         let Self { language, sources, folder } = self;
         let with_argument = |program: PathBuf, argument: PathBuf| {

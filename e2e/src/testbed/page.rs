@@ -30,8 +30,8 @@ fn forwarded_port(script: &str) -> Option<&str> {
     command.split_whitespace().find_map(|word| word.split(':').next().filter(|port| port.parse::<u16>().is_ok()))
 }
 
-/// Runs all blocks of `sh` in a page below `docs/`, one after the other. `replace` has texts that differ here, such as the
-/// address of the registry; `programs` are on the path, beside kubectl.
+/// Runs all blocks of `sh` in a page below `docs/`, one after the other. `replace` has texts that differ here, such as
+/// the address of the registry; `programs` are on the path, beside kubectl.
 pub async fn run_page(
     kubernetes: &Kubernetes,
     namespace: &str,

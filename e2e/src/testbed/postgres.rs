@@ -172,8 +172,8 @@ impl Postgres {
         Ok(json!({ "uri": uri, "ca.crt": authority.pem() }))
     }
 
-    /// Creates the user `reader` for `spec.loads`, who may read all tables that are created later. `stream` is the result of
-    /// [`Self::admit_pods`]. Returns the data of a Secret with the reader's address.
+    /// Creates the user `reader` for `spec.loads`, who may read all tables that are created later. `stream` is the
+    /// result of [`Self::admit_pods`]. Returns the data of a Secret with the reader's address.
     pub async fn admit_reader(&self, stream: &Value) -> Result<Value> {
         self.append("pg_hba.conf", "hostssl all reader all scram-sha-256")?;
         self.append(

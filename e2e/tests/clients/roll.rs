@@ -1,9 +1,10 @@
 //! Measures the table in `docs/clients.md`: how many commands each library fails during a rolling restart.
 //!
-//! A program in `roll/` gets `HOST PORT AUTHORITY FILE`. For each of its clients, such as `jedis/tls`, three workers send `INCR` to the
-//! keys `jedis/tls/0` to `jedis/tls/2` until the file is gone. Each worker then prints the client's name and its number of failures.
-//! Workers send five commands in a row and then pause for 50 ms: the command right after a connection's last reply is the one at risk.
-//! A failure is an error, or a reply that shows that a command was executed twice or lost.
+//! A program in `roll/` gets `HOST PORT AUTHORITY FILE`. For each of its clients, such as `jedis/tls`, three workers
+//! send `INCR` to the keys `jedis/tls/0` to `jedis/tls/2` until the file is gone. Each worker then prints the client's
+//! name and its number of failures. Workers send five commands in a row and then pause for 50 ms: the command right
+//! after a connection's last reply is the one at risk. A failure is an error, or a reply that shows that a command was
+//! executed twice or lost.
 
 use anyhow::{Result, ensure};
 use futures::future::try_join_all;

@@ -1,8 +1,9 @@
-//! Real frameworks from package registries, each in a small program that does what an application does: it caches values, keeps
-//! sessions, takes locks and counts requests. Programs named `replay-…` only send the commands of a framework.
+//! Real frameworks from package registries, each in a small program that does what an application does: it caches
+//! values, keeps sessions, takes locks and counts requests. Programs named `replay-…` only send the commands of a
+//! framework.
 //!
-//! A program gets the address of the cache. It prints what failed and how many checks passed. All run with a quiet cache, and again
-//! while one pod after the other is replaced.
+//! A program gets the address of the cache. It prints what failed and how many checks passed. All run with a quiet
+//! cache, and again while one pod after the other is replaced.
 
 use anyhow::{Result, ensure};
 use mizuya_e2e::testbed::cache::READY_LIMIT;

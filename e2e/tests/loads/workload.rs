@@ -1,4 +1,5 @@
-//! Writers change rows in PostgreSQL, readers read them through the cache, and an observer counts the cache's connections.
+//! Writers change rows in PostgreSQL, readers read them through the cache, and an observer counts the cache's
+//! connections.
 
 use anyhow::{Context, Result, bail};
 use mizuya_e2e::load::connection::Connection;

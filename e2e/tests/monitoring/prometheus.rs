@@ -1,7 +1,8 @@
 //! A Prometheus on this machine with the `PodMonitor`s and the rules of `manifests/monitoring.yaml`.
 //!
-//! The Prometheus Operator does not run. This module takes its part: it finds the pods that the `PodMonitor`s select, and
-//! passes their relabelings on. All durations are divided by [`SPEEDUP`], so that an alert fires within a minute or two.
+//! The Prometheus Operator does not run. This module takes its part: it finds the pods that the `PodMonitor`s select,
+//! and passes their relabelings on. All durations are divided by [`SPEEDUP`], so that an alert fires within a minute or
+//! two.
 
 use crate::manifest::{Manifest, items, text};
 use anyhow::{Context, Result, ensure};

@@ -1,5 +1,5 @@
-//! Programs with the settings of a pod, each node in a network namespace of its own that has addresses of one family only. They are those
-//! in the target folder. It needs root.
+//! Programs with the settings of a pod, each node in a network namespace of its own that has addresses of one family
+//! only. They are those in the target folder. It needs root.
 
 use anyhow::{Result, ensure};
 use mizuya_e2e::testbed::Wait;

@@ -1,5 +1,5 @@
-//! The alerts in the rule engine of Prometheus: each fires when it should, and none while all is well. `make monitoring`
-//! tests them with real caches.
+//! The alerts in the rule engine of Prometheus: each fires when it should, and none while all is well.
+//! `make monitoring` tests them with real caches.
 
 use anyhow::{Context, Result, ensure};
 use mizuya_e2e::source_tree;

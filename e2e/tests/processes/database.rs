@@ -292,8 +292,8 @@ async fn a_commit_that_is_held_back_ends_its_key_when_it_is_visible_and_delays_n
     Ok(())
 }
 
-/// PostgreSQL waits for some transactions when it creates a slot, but not for all: one that commits at the end is neither in the slot nor
-/// visible.
+/// PostgreSQL waits for some transactions when it creates a slot, but not for all: one that commits at the end is
+/// neither in the slot nor visible.
 #[tokio::test]
 async fn a_commit_that_a_new_slot_lacks_ends_its_key_when_it_is_visible() -> Result<()> {
     let mut shop = Shop::without_reader().await?;
@@ -343,7 +343,8 @@ async fn commits_go_on_if_the_cache_counts_as_a_standby_and_the_status_says_so()
         timeout(LIMIT, change).await.context("the commit hangs")??;
         anyhow::Ok(())
     };
-    // This client reads the old row, because the commit waits until the nodes were told. They are told again when it is visible.
+    // This client reads the old row, because the commit waits until the nodes were told. They are told again when it is
+    // visible.
     try_join(changed, refill(cache, 1, &reader)).await?;
     let has_ended = async || Ok((cache.get(&key(1)).await?.as_deref() != Some("1")).then_some(()));
     Wait::new("the old row to end", LIMIT).by_polling(has_ended).await?;
@@ -356,7 +357,8 @@ async fn commits_go_on_if_the_cache_counts_as_a_standby_and_the_status_says_so()
     Ok(())
 }
 
-/// Each table's name, how it is created, and words of its refusal. All are loaded by their column `id`, with the column `name`.
+/// Each table's name, how it is created, and words of its refusal. All are loaded by their column `id`, with the column
+/// `name`.
 const REFUSED_TABLES: [(&str, &str, &str); 12] = [
     ("a_view", "CREATE VIEW a_view AS SELECT id, 'a' AS name FROM products", "is a view"),
     ("fast", "CREATE UNLOGGED TABLE fast (id int PRIMARY KEY, name text)", "ALTER TABLE fast SET LOGGED"),

@@ -1,4 +1,4 @@
-//! What users do with `CacheCluster`s, on a real Kubernetes. Each test has its own namespace, so they run in parallel.
+//! User scenarios with `CacheCluster`s, on a real Kubernetes. Each test has its own namespace, so they run in parallel.
 //!
 //! Tests start in alphabetical order, so the longest one comes first: it watches an idle cache for five minutes.
 

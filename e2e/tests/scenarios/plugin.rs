@@ -134,8 +134,8 @@ async fn wasteful_application(cache: &Cache) -> Result<Infallible> {
             ]
         });
         connection.exchange(&commands.collect::<Vec<RedisCommand>>(), |_, _| {}).await?;
-        // The script ends at its limit of CPU time, so it is slow on every machine. On a busy machine other commands are
-        // slow too, and would push a single call out of the slow log.
+        // The script ends at its limit of CPU time, so it is slow on every machine. On a busy machine other commands
+        // are slow too, and would push a single call out of the slow log.
         if first == 0 {
             connection.exchange(&[args(["EVAL", SLOW_SCRIPT, "1", "stock"])], |_, _| {}).await?;
         }

@@ -1,4 +1,4 @@
-//! What users add to the pods, and nodes that stay while their CacheCluster is replaced.
+//! Customized pods, and nodes that stay while their CacheCluster is replaced.
 
 use anyhow::{Result, ensure};
 use k8s_openapi::api::core::v1::{Pod, Secret};

@@ -1,10 +1,10 @@
-//! The simulation: whole clusters of the replication protocol in one process and in simulated time. It runs the code that
-//! ships, and simulates what surrounds it: clocks, network, disks, clients, and everything that can fail.
+//! The simulation: whole clusters of the replication protocol in one process and in simulated time. It runs the code
+//! that ships, and simulates what surrounds it: clocks, network, disks, clients, and everything that can fail.
 //!
-//! **A history** follows from one number, its seed. The seed decides the cluster, the commands of its clients, and the faults.
-//! Every step is an event in a queue, and all chance comes from one generator, so a seed always gives the same history.
-//! Invariants are checked all the time. When the faults are over the cluster must recover, every key is read once more,
-//! and all answers are checked against each other.
+//! **A history** follows from one number, its seed. The seed decides the cluster, the commands of its clients, and the
+//! faults. Every step is an event in a queue, and all chance comes from one generator, so a seed always gives the same
+//! history. Invariants are checked all the time. When the faults are over the cluster must recover, every key is read
+//! once more, and all answers are checked against each other.
 //!
 //! | module | what is there |
 //! |---|---|
@@ -20,8 +20,8 @@
 //!
 //! Each module uses only those above it.
 //!
-//! **Replay.** A history that fails prints its seed. `make sim SEED=n` replays it with a trace. `KEY=k` adds the commands for
-//! one key to the trace; 100 and more are the keys of the second map.
+//! **Replay.** A history that fails prints its seed. `make sim SEED=n` replays it with a trace. `KEY=k` adds the
+//! commands for one key to the trace; 100 and more are the keys of the second map.
 //!
 //! **Refactoring.** `make sim` prints a digest of all histories. As long as it stays the same, nodes behave the same.
 //!
@@ -31,9 +31,9 @@
 //! - a fault: a function in `cluster/faults/` that returns whether it was possible, and its row in the tables of
 //!   `cluster/faults/mod.rs`. This changes what each seed gives.
 //! - a scenario: a test in `scenarios/`.
-//! - a mutant: `mutant!("what_is_wrong")` where the code would be wrong, and a row in `mutants/list.rs` with the invariant or the
-//!   scenario that must catch it. Each rule of the protocol should have one: it shows that the simulation would notice if the
-//!   rule were broken.
+//! - a mutant: `mutant!("what_is_wrong")` where the code would be wrong, and a row in `mutants/list.rs` with the
+//!   invariant or the scenario that must catch it. Each rule of the protocol should have one: it shows that the
+//!   simulation would notice if the rule were broken.
 
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 

@@ -27,8 +27,8 @@ pub(crate) struct ClusterSpec {
     pub(crate) read_quorum: u32,
     pub(crate) write_quorum: u32,
     pub(crate) member_quorum: MemberQuorum,
-    /// Nodes run the real failure detector, over datagrams that get lost. Otherwise a simulated one reports who is up, late
-    /// and sometimes wrongly.
+    /// Nodes run the real failure detector, over datagrams that get lost. Otherwise a simulated one reports who is up,
+    /// late and sometimes wrongly.
     pub(crate) gossip: bool,
     /// Memory budget of each member.
     pub(crate) max_bytes: u64,
@@ -117,8 +117,8 @@ impl ClusterSpec {
         }
     }
 
-    /// The variation depends on the seed alone. So the other histories stay as they are when one is added, and find the same
-    /// mutants.
+    /// The variation depends on the seed alone. So the other histories stay as they are when one is added, and find the
+    /// same mutants.
     pub(crate) fn vary(&mut self, seed: u64, fault_model: FaultModel) {
         let keeps_all = matches!(fault_model, FaultModel::PlannedOnly | FaultModel::Linearizable);
         self.variation = match seed % 5 {
@@ -175,8 +175,8 @@ impl ClusterSpec {
 /// the read and write quorums.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FaultModel {
-    /// Planned restarts, joins and departures, and a network that is slow at times. Nothing is lost and no key is missed,
-    /// whatever the quorums.
+    /// Planned restarts, joins and departures, and a network that is slow at times. Nothing is lost and no key is
+    /// missed, whatever the quorums.
     PlannedOnly,
     /// At most W − 1 members fail at once, and M is a majority. No acknowledged write is lost.
     Tolerated,

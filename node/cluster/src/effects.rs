@@ -21,7 +21,8 @@ pub struct Effects {
     /// Peers that have messages of the control lane waiting: see
     /// [`Node::take_control_messages`](crate::Node::take_control_messages).
     pub wake_control: BTreeSet<MemberName>,
-    /// Events, a gap or a confirmation wait for this member's clients: see [`Node::take_events`](crate::Node::take_events).
+    /// Events, a gap or a confirmation wait for this member's clients: see
+    /// [`Node::take_events`](crate::Node::take_events).
     pub has_events: bool,
     /// Log lines.
     pub notices: Vec<Notice>,

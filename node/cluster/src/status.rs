@@ -1,4 +1,4 @@
-//! What a node reports about itself and its cluster: readiness, and the admin service's status and topology.
+//! A node's reports about itself and its cluster: readiness, and the admin service's status and topology.
 
 use std::{collections::BTreeMap, sync::atomic::Ordering, time::Duration};
 

@@ -1,15 +1,16 @@
 //! How a connection ends when the node closes it, so that its client loses no command (rule L3, closed connections).
 //! That is when the node shuts down, and when the client should use another node.
 //!
-//! TCP has no way to ask a client to stop sending, other than closing the connection. Clients that take connections from a
-//! pool check for that before they send, so the end of the stream must arrive together with the reply that the client waits
-//! for. Example:
+//! TCP has no way to ask a client to stop sending, other than closing the connection. Clients that take connections
+//! from a pool check for that before they send, so the end of the stream must arrive together with the reply that the
+//! client waits for. Example:
 //!
 //! 1. The node closes while a client is idle. The connection stays open for up to 600 ms.
 //! 2. The client sends one more burst of commands. They are executed, and their replies are held back.
 //! 3. After 30 ms of silence all replies and the end of the stream go out in one segment.
 //!
-//! Commands that arrive later are not executed. A burst that is only a `PING` gets no reply, so that a pool's health check fails.
+//! Commands that arrive later are not executed. A burst that is only a `PING` gets no reply, so that a pool's health
+//! check fails.
 
 use std::time::Duration;
 
@@ -17,8 +18,8 @@ use tokio::time::Instant;
 
 /// How long a client has to send one more burst of commands, or the rest of one.
 const LAST_BURST: Duration = Duration::from_millis(600);
-/// A burst is over after this silence. Its commands may come in several segments, and on a busy machine the client may have to
-/// wait for a processor between them.
+/// A burst is over after this silence. Its commands may come in several segments, and on a busy machine the client may
+/// have to wait for a processor between them.
 const SILENCE: Duration = Duration::from_millis(30);
 /// A burst is over after this time at the latest: some clients send without waiting for replies.
 const LONGEST_BURST: Duration = Duration::from_millis(100);

@@ -19,8 +19,8 @@ use mizuya_wire::{fill::Fetched, settings::Mode};
 
 use crate::engine::{Engine, local_client::LocalClient};
 
-/// For this long after the node has lost its lease, commands wait for it to return. Most losses are that short, and must not turn
-/// all hits into requests to the origin.
+/// For this long after the node has lost its lease, commands wait for it to return. Most losses are that short, and
+/// must not turn all hits into requests to the origin.
 const GRACE_PERIOD: Duration = Duration::from_secs(2);
 const HAS_LEASE: u64 = u64::MAX;
 

@@ -124,8 +124,8 @@ impl AdminService {
         Ok(Response::new(ChangeReply { epoch: node.routing().epoch }))
     }
 
-    /// New settings whose quorums need more copies take effect in two steps: first the number of copies, then, when those are
-    /// built, the quorums and the generation. The caller need not wait for the second step.
+    /// New settings whose quorums need more copies take effect in two steps: first the number of copies, then, when
+    /// those are built, the quorums and the generation. The caller need not wait for the second step.
     fn waits_for_copies(&self, change: &Change) -> bool {
         let present = self.topology().map(|topology| topology.live);
         matches!((change, present), (Change::Settings(wanted), Ok(present))

@@ -1,8 +1,8 @@
 //! Finds out why a peer cannot be reached, and says how to fix it.
 //!
-//! Members need three ports of each other: clients over TCP, peers over TCP, and gossip over UDP. Every two seconds each is
-//! checked on its own, so that a firewall that blocks only one of them is named. The node itself finds what members disagree
-//! about, such as another partition count.
+//! Members need three ports of each other: clients over TCP, peers over TCP, and gossip over UDP. Every two seconds
+//! each is checked on its own, so that a firewall that blocks only one of them is named. The node itself finds what
+//! members disagree about, such as another partition count.
 
 use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc, time::Duration};
 

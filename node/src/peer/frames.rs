@@ -1,7 +1,7 @@
 //! A stream between members on the wire: eight bytes that tell it from gRPC, then frames, over TCP or TLS.
 //!
-//! A frame is its length (four bytes, big-endian) and a protobuf [`Frame`]. The first one in each direction names the sender;
-//! the others carry messages and gossip datagrams.
+//! A frame is its length (four bytes, big-endian) and a protobuf [`Frame`]. The first one in each direction names the
+//! sender; the others carry messages and gossip datagrams.
 
 use std::{io, os::fd::AsFd, time::Duration};
 

@@ -47,7 +47,8 @@ const MAX_ADMIN_REQUESTS: u32 = 64;
 const HTTP2: [u8; 8] = *b"PRI * HT";
 /// The kernel closes a connection whose other end confirms nothing for this long.
 const SILENCE: Duration = Duration::from_secs(20);
-/// After this long without a request a caller of the admin service is pinged, and dropped if it does not answer in time.
+/// After this long without a request a caller of the admin service is pinged, and dropped if it does not answer in
+/// time.
 const ADMIN_PING_AFTER: Duration = Duration::from_secs(10);
 const ADMIN_PING_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause after an accept error, such as running out of file descriptors.

@@ -1,9 +1,9 @@
 //! The peer port: streams between members, and the admin service of the operator.
 //!
-//! Each member opens two streams to every other one ([`outgoing`]) and only sends on them; what it receives comes over the
-//! streams that the others opened ([`incoming`]). The [`listener`] accepts connections, which are streams or calls of the
-//! [`admin_service`]. [`frames`] is how a stream looks on the wire, [`convert`] turns messages into protobuf and back, and
-//! [`diagnosis`] finds out why a peer cannot be reached.
+//! Each member opens two streams to every other one ([`outgoing`]) and only sends on them; what it receives comes over
+//! the streams that the others opened ([`incoming`]). The [`listener`] accepts connections, which are streams or calls
+//! of the [`admin_service`]. [`frames`] is how a stream looks on the wire, [`convert`] turns messages into protobuf and
+//! back, and [`diagnosis`] finds out why a peer cannot be reached.
 
 mod admin_service;
 mod caller;

@@ -178,7 +178,8 @@ impl PeerStreams {
         Ok((frames, answer))
     }
 
-    /// Connects to an address that DNS has for the name. While DNS has no answer, the addresses that worked before are tried.
+    /// Connects to an address that DNS has for the name. While DNS has no answer, the addresses that worked before are
+    /// tried.
     async fn connect(&self) -> io::Result<TcpStream> {
         let mut lookup = pin!(self.look_up());
         let found = timeout(SLOW_LOOKUP, &mut lookup).await.ok();
@@ -198,7 +199,8 @@ impl PeerStreams {
     }
 
     async fn look_up(&self) -> io::Result<Vec<SocketAddr>> {
-        // The system repeats a lost DNS query after five seconds; with this timeout the next attempt repeats it earlier.
+        // The system repeats a lost DNS query after five seconds; with this timeout the next attempt repeats it
+        // earlier.
         let limit = connect_timeout(&self.port.engine.timing());
         let found = timeout(limit, lookup_host((self.name.as_str(), self.peer_port))).await;
         let late = |_| io::Error::new(io::ErrorKind::TimedOut, "DNS did not answer in time");
@@ -264,8 +266,8 @@ impl PeerStreams {
         }
     }
 
-    /// Sends one frame after the other. The next one is built only when the last one is on its way, so messages wait in the
-    /// node, where their memory is accounted.
+    /// Sends one frame after the other. The next one is built only when the last one is on its way, so messages wait in
+    /// the node, where their memory is accounted.
     async fn send_messages(&self, mut frames: SplitSink<Frames, Frame>) -> StreamError {
         loop {
             // While a replica is being built on the peer, yield to this thread's other connections between chunks.

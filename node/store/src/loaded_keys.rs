@@ -1,4 +1,5 @@
-//! The keys whose rows the nodes load from the database themselves, and how long their cached rows may be used (rule G11, maximum age).
+//! The keys whose rows the nodes load from the database themselves, and how long their cached rows may be used
+//! (rule G11, maximum age).
 
 use std::{
     sync::{

@@ -1,8 +1,8 @@
 //! Named points at which the code can be made wrong, so that tests can be tested.
 //!
-//! `mutant!("no_lease_needed")` is `false`, and the compiler removes it. Only `make sim-mutants` builds with `--cfg mutants`:
-//! then it is `true` in a process whose environment has `MUTANT=no_lease_needed`. So a condition shows beside the right
-//! behaviour what a mistake would look like:
+//! `mutant!("no_lease_needed")` is `false`, and the compiler removes it. Only `make sim-mutants` builds with
+//! `--cfg mutants`: then it is `true` in a process whose environment has `MUTANT=no_lease_needed`. So a condition shows
+//! beside the right behaviour what a mistake would look like:
 //!
 //! ```text
 //! quorum <= 1 || mutant!("no_lease_needed")

@@ -75,7 +75,7 @@ struct Map {
     names: Vec<Bytes>,
     /// In milliseconds; 0: none.
     default_ttl: u64,
-    /// Those with longer prefixes first.
+    /// Sorted by prefix length, longest first.
     rules: Vec<KeyRule>,
 }
 
@@ -212,7 +212,8 @@ impl Rules {
         self.max_concurrent_fills
     }
 
-    /// Returns the limit of concurrent fills that applies to a key. 0: none, as for `origins`, which have limits of their own.
+    /// Returns the limit of concurrent fills that applies to a key. 0: none, as for `origins`, which have limits of
+    /// their own.
     pub(crate) fn fill_limit(&self, key: &[u8]) -> u32 {
         if is_of_origin(key) { 0 } else { self.max_concurrent_fills }
     }

@@ -1,4 +1,5 @@
-//! The statistics of keys stay small whatever the keys are. This test has a process of its own, because it measures the heap.
+//! The statistics of keys stay small whatever the keys are. This test has a process of its own, because it measures the
+//! heap.
 
 #![allow(missing_docs)]
 

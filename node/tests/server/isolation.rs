@@ -1,5 +1,6 @@
-//! Commands with keys in several partitions give Redis' answers while other clients use the same keys. The cache is full and evicts
-//! meanwhile. Each invariant is checked on a real Redis first, so that it demands no more than Redis gives.
+//! Commands with keys in several partitions give Redis' answers while other clients use the same keys. The cache is
+//! full and evicts meanwhile. Each invariant is checked on a real Redis first, so that it demands no more than Redis
+//! gives.
 
 use std::{
     sync::{

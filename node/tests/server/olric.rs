@@ -69,8 +69,8 @@ async fn olric_clients_are_told_one_address_that_they_can_reach() {
     }
 }
 
-/// In Olric, a node that doesn't own the key answers `DM.DEL` with 0, and turns `DM.EXPIRE` into a write of an empty value. With replicas,
-/// `DM.EXPIRE` and `DM.LOCKLEASE` lose the value even on the owner.
+/// In Olric, a node that doesn't own the key answers `DM.DEL` with 0, and turns `DM.EXPIRE` into a write of an empty
+/// value. With replicas, `DM.EXPIRE` and `DM.LOCKLEASE` lose the value even on the owner.
 #[tokio::test]
 async fn olric_commands_work_through_every_node_and_their_changes_survive_the_loss_of_one() {
     let mut nodes = Nodes::new(3).patient().started().await;

@@ -1,4 +1,4 @@
-//! What ordinary clients do, and what hung, was refused or went wrong silently because nobody had thought of it.
+//! Regression tests for ordinary client behaviour that once hung, was refused or failed silently.
 
 use std::{
     collections::BTreeSet,
@@ -199,7 +199,7 @@ fn random_command(random: &mut StdRng) -> (Vec<u8>, Vec<u8>) {
     (frame(&command), resp2(&reply).into_bytes())
 }
 
-/// Sends and reads by turns, each time as much as it likes, and never both at once.
+/// Alternates between sending and reading random amounts, never both at once.
 async fn random_client(port: &Port, seed: u64) {
     let mut random = StdRng::seed_from_u64(seed);
     let mut requests = Vec::new();
@@ -218,7 +218,7 @@ async fn random_client(port: &Port, seed: u64) {
         let more = random.random_range(0..=requests.len() - sent);
         client.stream.write_all(&requests[sent..sent + more]).await.unwrap();
         sent += more;
-        // What the commands so far have as replies.
+        // The reply bytes owed for the commands sent so far.
         let owed = ends.iter().take_while(|(request, _)| *request <= sent).last().map_or(0, |(_, reply)| *reply);
         let more = random.random_range(0..=owed - read);
         assert!(client.take(more).await == replies[read..read + more], "client {seed}");

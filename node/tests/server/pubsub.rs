@@ -70,7 +70,8 @@ fn until_reply(connection: &mut Connection, line: &str, expected: &str) -> Strin
     }
 }
 
-/// `S` is the subscriber and `P` the publisher. The digit is the number of replies and messages that the subscriber then gets.
+/// `S` is the subscriber and `P` the publisher. The digit is the number of replies and messages that the subscriber
+/// then gets.
 const CONVERSATION: &str = r#"
 S1 UNSUBSCRIBE
 S1 PUNSUBSCRIBE none

@@ -1,5 +1,5 @@
-//! The client port answers as Redis does, over real sockets: recorded replies of Redis 7, long pipelines, commands cut into
-//! pieces, malformed input, slow readers, whole clusters, and Redis' own programs where they are installed.
+//! The client port answers as Redis does, over real sockets: recorded replies of Redis 7, long pipelines, commands cut
+//! into pieces, malformed input, slow readers, whole clusters, and Redis' own programs where they are installed.
 
 use std::{collections::BTreeSet, thread, time::Duration};
 
@@ -435,7 +435,8 @@ async fn writes_from_several_threads_stay_within_the_budget() {
     let most = thread::scope(|scope| {
         threads.map(|thread| scope.spawn(move || write_through(engine, thread))).map(|thread| thread.join().unwrap())
     });
-    // If the other thread has taken the room and a partition has only new entries, each thread may pass it by one write.
+    // If the other thread has taken the room and a partition has only new entries, each thread may pass it by one
+    // write.
     assert!(most.iter().all(|most| *most <= BUDGET + 2 * 2048), "{most:?} of {BUDGET}");
     assert!(most.iter().all(|most| *most > BUDGET / 2), "{most:?} of {BUDGET}");
 }

@@ -1,5 +1,5 @@
-//! A cluster of three nodes and a real Redis get the same commands, and must reply the same. `SEED=n` sends other random ones, and
-//! `PIPELINES=n` more of them.
+//! A cluster of three nodes and a real Redis get the same commands, and must reply the same. `SEED=n` sends other
+//! random ones, and `PIPELINES=n` more of them.
 
 use std::{
     env,
@@ -39,7 +39,7 @@ fn compare_random(suite: Suite, pipelines: u64, nodes: &Nodes, redis: &Redis) {
         theirs.ask(&hello);
         if let Err(difference) = (0..50).try_for_each(|_| compare(&generator.pipeline(), &mut ours, &mut theirs)) {
             different.push(difference);
-            // What differs may have changed the keys.
+            // A command with differing replies may have changed the keys differently.
             compare(&parse("FLUSHALL"), &mut ours, &mut theirs).unwrap();
         }
     }
@@ -190,7 +190,7 @@ async fn hyperloglogs_count_as_in_redis() {
     compare_written(&(added + rest), &Nodes::new(3).started().await, &reference::redis());
 }
 
-/// What cluster clients ask for, to find the keys of a command.
+/// Cluster clients use `COMMAND` to find a command's keys.
 #[tokio::test]
 async fn commands_are_described_as_in_redis() {
     let nodes = Nodes::new(1).started().await;
@@ -290,7 +290,7 @@ async fn what_a_cache_leaves_out_is_refused_with_advice() {
     assert!(names.len() > 300 && unexplained.is_empty(), "{unexplained:#?}");
 }
 
-/// What random commands rarely do.
+/// Sequences that random commands rarely produce.
 const SEQUENCES: &str = "
 RPUSH {l}1 a b c d e f g
 LREM {l}1 1 f

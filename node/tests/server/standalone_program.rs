@@ -48,7 +48,8 @@ impl Node {
         )
     }
 
-    /// Starts the program with a file in cc-relay's layout, which names neither the member nor, in every mode, its address.
+    /// Starts the program with a file in cc-relay's layout, which names neither the member nor, in every mode, its
+    /// address.
     fn with_cc_relay_file(place: &Place, text: &str, member: u8) -> Self {
         let address = if text.contains("bind_addr") { "" } else { "bind_addr: 0.0.0.0:3320\n" };
         Self::with_settings(place, &format!("{text}{address}name: cc-relay-{member}\n"), member)

@@ -1,4 +1,4 @@
-//! Faults of a volume cost no more than they have to, and end by themselves (rules S1 and S2, volumes). On real
+//! Nodes lose as little as possible to volume faults, and recover on their own (rules S1 and S2, volumes). On real
 //! processes.
 
 use std::{fs, path::Path, process::Stdio, time::Duration};
@@ -147,7 +147,7 @@ async fn a_node_starts_on_a_volume_that_has_become_read_only_and_brings_nothing_
     assert_eq!(Client::open(place.address(1, 3320)).call(&[b"DEL", b"key-0"]), Answer::Line(":1"));
     node.kill();
 
-    // What is on the volume is out of date now, and it could not be changed.
+    // The volume's contents are outdated now, and could not be updated.
     let node = start(&place, &settings).await;
     assert_eq!(Client::open(place.address(1, 3320)).call(&[b"GET", b"key-0"]), Answer::Line("$-1"));
     volume.set_access(Access::ReadWrite);

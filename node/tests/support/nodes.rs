@@ -18,7 +18,7 @@ use super::{
     process::{NameService, Process},
 };
 
-/// Nobody waits longer for a silent member than 30 s.
+/// Nodes wait at most 30 s for a silent member.
 const LIMIT: Duration = Duration::from_mins(1);
 
 /// Nodes of one cluster, of which any may be missing.
@@ -140,7 +140,7 @@ impl Nodes {
         self.processes[usize::from(member)].as_mut().expect("it was started").ended().await;
     }
 
-    /// What a supervisor does: a node that ends because its cluster has gone on without it starts again.
+    /// Acts as a supervisor: restarts a node that exits because its cluster has continued without it.
     pub async fn restarted_by_itself(&mut self, member: u8) {
         self.ended(member).await;
         self.start(member);

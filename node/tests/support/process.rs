@@ -77,7 +77,7 @@ impl Process {
         Self::start_in_group(settings, log, nix::unistd::getgid().as_raw())
     }
 
-    /// Of a user group of its own, by which its packets can be told from those of others.
+    /// Starts a node in its own user group, which distinguishes its packets from other nodes'.
     pub fn start_in_group(settings: &Settings, log: Stdio, group: u32) -> Self {
         let mut command = Command::new(NODE);
         command.args(THREADS);
@@ -223,7 +223,7 @@ impl Drop for Process {
 }
 
 impl Place {
-    /// Waits until a member that answers the admin service says what is wanted.
+    /// Waits until a member's admin status satisfies `wanted`.
     pub async fn until(&self, member: u8, what: &str, wanted: impl Fn(&StatusReply) -> bool) -> StatusReply {
         self.until_within(LIMIT, member, what, wanted).await
     }

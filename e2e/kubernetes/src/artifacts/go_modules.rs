@@ -1,5 +1,5 @@
-//! The cluster's programs. They are compiled from Go modules and cached under a hash of their sources. Where `micromamba` is
-//! installed, Kubernetes and Helm come prebuilt from conda-forge instead.
+//! The cluster's programs. They are compiled from Go modules and cached under a hash of their sources. Where
+//! `micromamba` is installed, Kubernetes and Helm come prebuilt from conda-forge instead.
 
 use crate::command;
 use crate::folders::cache_folder;

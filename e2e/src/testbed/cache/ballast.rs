@@ -76,7 +76,8 @@ async fn keep_writing(address: SocketAddr, mut next: usize) {
 }
 
 impl Cache {
-    /// Applies a spec from [`Ballast::spec`] or [`Ballast::small_spec`], and returns when the cache is ready and evicts.
+    /// Applies a spec from [`Ballast::spec`] or [`Ballast::small_spec`], and returns when the cache is ready and
+    /// evicts.
     pub async fn create_full(&self, spec: &Value) -> Result<Ballast> {
         self.apply(spec).await?;
         self.wait_until_ready(READY_LIMIT).await?;

@@ -74,7 +74,8 @@ impl Shop {
         Ok(self.owner.batch_execute(statements).await?)
     }
 
-    /// Returns how many queries for rows the database has run since [`Shop::reset_queries`], and how many rows they have returned.
+    /// Returns how many queries for rows the database has run since [`Shop::reset_queries`], and how many rows they
+    /// have returned.
     pub(super) async fn queries(&self) -> Result<Queries> {
         let sums = "SELECT coalesce(sum(calls), 0)::bigint, coalesce(sum(rows), 0)::bigint FROM pg_stat_statements
                     WHERE query LIKE 'SELECT pg_is_in_recovery(), found%'";
@@ -91,7 +92,8 @@ impl Shop {
         self.sql("SELECT pg_stat_statements_reset()").await
     }
 
-    /// Starts nodes that load users. `changes` are merged into their settings. Returns when each node has probed the database.
+    /// Starts nodes that load users. `changes` are merged into their settings. Returns when each node has probed the
+    /// database.
     pub(super) async fn cache(&self, nodes: usize, changes: Value) -> Result<Cache> {
         let mut cache = self.stopped_cache(changes)?;
         self.reset_queries().await?;

@@ -14,8 +14,8 @@ pub(super) const MIN_COMMANDS: u64 = 200;
 pub(super) const MIN_FAULTS: u64 = 3;
 /// How long a cluster may take to recover from the last fault, in milliseconds.
 const RECOVERY_TIMEOUT: u64 = 60_000;
-/// How long queues may take to become empty after the last command, in milliseconds: longer than a node holds a command or
-/// waits for another node that executes it.
+/// How long queues may take to become empty after the last command, in milliseconds: longer than a node holds a command
+/// or waits for another node that executes it.
 const DRAIN_TIMEOUT: u64 = 8500;
 
 pub(crate) struct Played {

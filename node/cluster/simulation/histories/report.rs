@@ -71,7 +71,8 @@ impl Run {
         [Kind::Lost, Kind::Wrong, Kind::Stale].map(|kind| count(kind).to_string())
     }
 
-    /// The digest at the end stays the same as long as nodes behave the same: compare it before and after a refactoring.
+    /// The digest at the end stays the same as long as nodes behave the same: compare it before and after a
+    /// refactoring.
     pub(super) fn summary(&self) -> String {
         let mut lines = vec![format!(
             "{:<28}{:>10}{:>10}{:>14}{:>10}{:>10}{:>8}{:>8}{:>8}{:>16}",

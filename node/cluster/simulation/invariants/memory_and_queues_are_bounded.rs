@@ -1,5 +1,5 @@
-//! A node stays within its memory budget, and its queues stay short. Otherwise the kernel kills it under load, which is when
-//! it is needed most. At rest nothing may be left in a queue: that would be a command that nobody answers.
+//! A node stays within its memory budget, and its queues stay short. Otherwise the kernel kills it under load, which is
+//! when it is needed most. At rest nothing may be left in a queue: that would be a command that nobody answers.
 
 use crate::{
     nodes::{Nodes, Process},

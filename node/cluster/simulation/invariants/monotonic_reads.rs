@@ -1,5 +1,6 @@
-//! A read that begins after another one has ended never finds something older. Otherwise a client that reloads a page sees its
-//! last change disappear. After a split, in which both sides continued, this holds from the time when the cluster is one again.
+//! A read that begins after another one has ended never finds something older. Otherwise a client that reloads a page
+//! sees its last change disappear. After a split, in which both sides continued, this holds from the time when the
+//! cluster is one again.
 
 use crate::{
     workload::{Entry, Found, Read, Rules, Write},

@@ -1,5 +1,5 @@
-//! An acknowledged write is never lost, as long as at most W − 1 members fail at once and M is a majority of the members.
-//! This is what the write quorum W is for: a client that was told "OK" relies on it.
+//! An acknowledged write is never lost, as long as at most W − 1 members fail at once and M is a majority of the
+//! members. This is what the write quorum W is for: a client that was told "OK" relies on it.
 
 use std::collections::BTreeSet;
 
@@ -40,9 +40,9 @@ pub(super) fn is_emptied(before: &Assignment, now: &Assignment) -> bool {
     !before.copies.is_empty() && (before.empty_since < now.empty_since || now.copies.is_empty())
 }
 
-/// Members that certainly have every acknowledged write of a partition: they were in sync in the last topology under which
-/// writes could be acknowledged, still run, and were not told to drop their copy. As long as there is one, the partition
-/// must not start empty, however many others failed.
+/// Members that certainly have every acknowledged write of a partition: they were in sync in the last topology under
+/// which writes could be acknowledged, still run, and were not told to drop their copy. As long as there is one, the
+/// partition must not start empty, however many others failed.
 #[derive(Default)]
 pub(super) struct CompleteCopies {
     members: Vec<BTreeSet<MemberId>>,

@@ -1,5 +1,5 @@
-//! While members join, leave, drain and restart as planned, a read never misses a key that is there. A cache that seems empty
-//! during every rollout sends all of its load to the database behind it.
+//! While members join, leave, drain and restart as planned, a read never misses a key that is there. A cache that seems
+//! empty during every rollout sends all of its load to the database behind it.
 
 use crate::{
     workload::{Entry, Read, Rules},

@@ -1,5 +1,5 @@
-//! After planned changes every acknowledged write is still there, even with a single copy of each partition. Otherwise nobody
-//! could update or resize a cluster without losing data.
+//! After planned changes every acknowledged write is still there, even with a single copy of each partition. Otherwise
+//! nobody could update or resize a cluster without losing data.
 
 use crate::{
     workload::{Entry, Read, Rules},

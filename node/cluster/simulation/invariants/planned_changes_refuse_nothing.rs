@@ -1,5 +1,5 @@
-//! While members join, leave and restart as planned, no command is refused. Commands for a partition that moves wait, and are
-//! answered in time: users must not notice a rollout.
+//! While members join, leave and restart as planned, no command is refused. Commands for a partition that moves wait,
+//! and are answered in time: users must not notice a rollout.
 
 use crate::world::Violation;
 

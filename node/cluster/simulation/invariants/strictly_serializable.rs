@@ -1,8 +1,9 @@
-//! Scripts and transactions take effect at one moment between request and reply, on whichever keys (rules X1 to X9, isolation). Locks,
-//! rate limiters and counters on two keys rely on it.
+//! Scripts and transactions take effect at one moment between request and reply, on whichever keys (rules X1 to X9,
+//! isolation). Locks, rate limiters and counters on two keys rely on it.
 //!
-//! The check builds the graph of which operation must come before which: by the order of each key's appends, by what reads have seen, and
-//! by real time. A history is strictly serializable exactly if that graph has no cycle (Adya, "Weak consistency", 1999).
+//! The check builds the graph of which operation must come before which: by the order of each key's appends, by what
+//! reads have seen, and by real time. A history is strictly serializable exactly if that graph has no cycle (Adya,
+//! "Weak consistency", 1999).
 
 use std::collections::BTreeMap;
 

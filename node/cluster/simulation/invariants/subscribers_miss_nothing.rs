@@ -1,5 +1,6 @@
-//! A subscriber that is still connected has every message that was published after its subscription was answered (rule P5, at most once).
-//! No subscriber has a message twice, and all see one order of a channel while its partition stays (rule P1, order of messages).
+//! A subscriber that is still connected has every message that was published after its subscription was answered
+//! (rule P5, at most once). No subscriber has a message twice, and all see one order of a channel while its partition
+//! stays (rule P1, order of messages).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,7 +36,8 @@ pub(crate) fn check(pubsub: &PubSub, runs: impl Fn(&Subscriber) -> bool) -> Opti
     text.map(|text| Violation::new(NAME, text))
 }
 
-/// Finds two messages that a subscriber has in another order than they were published in, or than another subscriber has at `places`.
+/// Finds two messages that a subscriber has in another order than they were published in, or than another subscriber
+/// has at `places`.
 fn disorder(pubsub: &PubSub, subscriber: &Subscriber, places: &BTreeMap<&Bytes, usize>) -> Option<String> {
     let mut last = BTreeMap::new();
     subscriber.received.iter().find_map(|payload| {

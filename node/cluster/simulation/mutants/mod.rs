@@ -1,10 +1,10 @@
 //! `make sim-mutants`: wrong versions of the protocol, each of which the simulation must catch. This tests the tests.
 //!
 //! A mutant is a named point in the code that ships, such as `quorum <= 1 || mutant!("no_lease_needed")`, and a row in
-//! [`list`]. The macro is explained in [`mizuya_store::mutant`]: it is `false`, except in a build with `--cfg mutants` if the
-//! environment variable `MUTANT` has this name. `make sim-mutants` makes that build of this program, in a target folder of its
-//! own. There the program starts itself again for each mutant. It plays histories until the invariant that is meant for the
-//! mutant is violated, or runs the scenario that must fail.
+//! [`list`]. The macro is explained in [`mizuya_store::mutant`]: it is `false`, except in a build with `--cfg mutants`
+//! if the environment variable `MUTANT` has this name. `make sim-mutants` makes that build of this program, in a target
+//! folder of its own. There the program starts itself again for each mutant. It plays histories until the invariant
+//! that is meant for the mutant is violated, or runs the scenario that must fail.
 
 mod list;
 
@@ -43,8 +43,8 @@ fn points(folder: &Path) -> Vec<String> {
     names
 }
 
-/// Plays histories on a mutant until its invariant is violated, or runs its scenario. Returns whether the mutant was caught,
-/// and its line for the table.
+/// Plays histories on a mutant until its invariant is violated, or runs its scenario. Returns whether the mutant was
+/// caught, and its line for the table.
 fn catch(mutant: &Mutant) -> (bool, String) {
     let mut program = Command::new(env::current_exe().expect("the path of this program"));
     program.env("MUTANT", mutant.name);

@@ -142,8 +142,8 @@ fn a_copy_is_not_promoted_once_writes_are_acknowledged_without_it() {
     }
 }
 
-/// A cluster in which a partition's primary and its replica cannot reach each other, so that the replica is out of sync.
-/// Returns the hosts of both.
+/// A cluster in which a partition's primary and its replica cannot reach each other, so that the replica is out of
+/// sync. Returns the hosts of both.
 fn with_replica_out_of_sync(partition: usize, seed: u64) -> (Cluster, usize, usize) {
     let spec = ClusterSpec { write_quorum: 2, ..ClusterSpec::THREE_NODES };
     let mut cluster = Cluster::healthy(spec, seed + partition as u64);
@@ -169,8 +169,8 @@ fn primary_crashes_and_returns(cluster: &mut Cluster, primary: usize, replica: u
     cluster.check();
 }
 
-/// A replica is removed, emptied and added again. What it confirmed before that arrives only now, when its new copy is not
-/// complete yet.
+/// A replica is removed, emptied and added again. What it confirmed before that arrives only now, when its new copy is
+/// not complete yet.
 #[test]
 fn a_late_confirmation_of_a_removed_copy_does_not_count_for_the_new_one() {
     let mut cluster = Cluster::healthy(ClusterSpec { members: 2, ..ClusterSpec::THREE_NODES }, 70);

@@ -281,7 +281,8 @@ fn a_deleted_key_does_not_return_with_a_node_that_was_cut_off() {
     }
 }
 
-/// Node 1 restarts, can't reach node 0, and starts a cluster of its own: with two nodes one is enough. Node 0 serves all the time.
+/// Node 1 restarts, can't reach node 0, and starts a cluster of its own: with two nodes one is enough. Node 0 serves
+/// all the time.
 #[test]
 fn two_clusters_become_one_with_the_keys_of_the_node_that_ran_on() {
     for seed in 0..8 {
@@ -316,8 +317,8 @@ fn two_clusters_become_one_with_the_keys_of_the_node_that_ran_on() {
     }
 }
 
-/// Both sides of a divided pair continue. Then a third node joins one of them, restarts, and reaches only the other one, which takes it
-/// in as well. Neither side may raise the quorum without the other (rule T3, quorum changes).
+/// Both sides of a divided pair continue. Then a third node joins one of them, restarts, and reaches only the other
+/// one, which takes it in as well. Neither side may raise the quorum without the other (rule T3, quorum changes).
 #[test]
 fn the_quorum_is_not_raised_without_a_voter_that_may_run() {
     for seed in 0..8 {

@@ -1,5 +1,5 @@
-//! The real failure detector, over datagrams that get lost: a node that stands still for less than the suspicion time is not
-//! declared down (rule T10, failure detection).
+//! The real failure detector, over datagrams that get lost: a node that stands still for less than the suspicion time
+//! is not declared down (rule T10, failure detection).
 
 use std::sync::Mutex;
 
@@ -19,7 +19,8 @@ fn suspicion_time() -> u64 {
     Environment::Local.timing().suspicion.as_millis() as u64
 }
 
-/// Nodes pause, also several at once, each for less than `longest` milliseconds. Returns the trace if one was declared down.
+/// Nodes pause, also several at once, each for less than `longest` milliseconds. Returns the trace if one was declared
+/// down.
 fn pause_nodes(seed: u64, longest: u64, trace: Trace) -> Option<String> {
     let mut rng = StdRng::seed_from_u64(seed);
     let members = rng.random_range(3..=5);

@@ -187,8 +187,8 @@ fn a_joining_node_whose_cluster_ended_joins_the_next_one() {
     }
 }
 
-/// Node 2 joins a cluster of two, whose members restart and begin a new one. `early`: how many milliseconds before node 0
-/// wakes up node 1 is back.
+/// Node 2 joins a cluster of two, whose members restart and begin a new one. `early`: how many milliseconds before node
+/// 0 wakes up node 1 is back.
 fn join_while_the_cluster_is_replaced(early: u64) {
     let mut cluster = Cluster::healthy(ClusterSpec { members: 2, ..ClusterSpec::THREE_NODES }, 9);
     // Node 0 is taken for dead, and does not know of node 2.

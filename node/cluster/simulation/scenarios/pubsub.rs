@@ -1,4 +1,5 @@
-//! Subscribers see one order, and lose their connection if they may have missed a message (rules E1 to E6, events; P1 to P6, pub/sub).
+//! Subscribers see one order, and lose their connection if they may have missed a message (rules E1 to E6, events; P1
+//! to P6, pub/sub).
 
 use std::sync::Mutex;
 

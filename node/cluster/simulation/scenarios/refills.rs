@@ -42,7 +42,8 @@ fn with_ended_value(seed: u64) -> (Cluster, usize) {
     (cluster, partition_of(b"ended", PARTITIONS).index())
 }
 
-/// A client reads a row just before it is changed, and writes it just after the key was deleted. Meanwhile the primary crashes.
+/// A client reads a row just before it is changed, and writes it just after the key was deleted. Meanwhile the primary
+/// crashes.
 #[test]
 fn a_new_primary_knows_of_a_deletion() {
     for seed in 300..320 {
@@ -78,8 +79,8 @@ fn token(answer: &Reply) -> String {
     String::from_utf8(token.to_vec()).unwrap()
 }
 
-/// A client reads a row just before it is changed, and its `FILL` comes when another member is primary and another client has begun to
-/// read the new row (rule R1, refills).
+/// A client reads a row just before it is changed, and its `FILL` comes when another member is primary and another
+/// client has begun to read the new row (rule R1, refills).
 #[test]
 fn a_new_primary_refuses_a_fill_that_was_overtaken() {
     for seed in 500..520 {
@@ -97,7 +98,8 @@ fn a_new_primary_refuses_a_fill_that_was_overtaken() {
     }
 }
 
-/// Two clients renew their tokens for 20 seconds, during which the primary crashes. A tag of one of them is invalidated at the start.
+/// Two clients renew their tokens for 20 seconds, during which the primary crashes. A tag of one of them is invalidated
+/// at the start.
 #[test]
 fn a_renewed_token_outlives_its_primary_but_not_the_invalidation_of_its_tag() {
     for seed in 700..705 {
@@ -180,7 +182,8 @@ fn it_is_still_known_who_renews_a_value_after_its_partition_has_moved() {
     }
 }
 
-/// The database can answer three queries at once, and twenty keys are missing. Then a member crashes, and others answer for its keys.
+/// The database can answer three queries at once, and twenty keys are missing. Then a member crashes, and others answer
+/// for its keys.
 #[test]
 fn only_so_many_readers_renew_values_at_once() {
     for seed in 400..420 {

@@ -78,8 +78,8 @@ impl Cluster {
         self.run_for(millis);
     }
 
-    /// Deletes the keys of [`Cluster::write_keys`] through a node, and lets all nodes crash as soon as that is acknowledged. None of the keys may
-    /// come back.
+    /// Deletes the keys of [`Cluster::write_keys`] through a node, and lets all nodes crash as soon as that is
+    /// acknowledged. None of the keys may come back.
     fn delete_keys_and_crash(&mut self, keys: Range<u64>, host: usize) {
         let delete = |number| [Bytes::from_static(b"DEL"), Bytes::from(format!("filled:{number}"))];
         // Writes are refused while a partition lacks a copy.

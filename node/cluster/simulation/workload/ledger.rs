@@ -101,8 +101,8 @@ impl Entry {
             || self.writes.iter().filter(after).any(|w| w.value.is_none() || expired(w))
     }
 
-    /// If a read found nothing: the first write that it should have found, as it was acknowledged before and nothing can
-    /// have removed it.
+    /// If a read found nothing: the first write that it should have found, as it was acknowledged before and nothing
+    /// can have removed it.
     pub(crate) fn missed_write(&self, read: &Read, rules: &Rules) -> Option<&Write> {
         if read.found != Found::Nothing {
             return None;

@@ -1,8 +1,9 @@
-//! The workload of histories that must be strictly serializable: scripts, transactions and plain commands that read and append to a few
-//! strings.
+//! The workload of histories that must be strictly serializable: scripts, transactions and plain commands that read and
+//! append to a few strings.
 //!
-//! Each append adds its operation's number. So the final value of a key is the order of its writes, and the length that a read has found
-//! says which of them it has seen. This is the list-append workload of Kingsbury and Alvaro, "Elle" (2020).
+//! Each append adds its operation's number. So the final value of a key is the order of its writes, and the length that
+//! a read has found says which of them it has seen. This is the list-append workload of Kingsbury and Alvaro, "Elle"
+//! (2020).
 
 use bytes::Bytes;
 use mizuya_store::{

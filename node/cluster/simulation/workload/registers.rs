@@ -1,5 +1,5 @@
-//! The workload of histories that must be linearizable: keys that hold numbers, and commands whose answers say much about
-//! their order.
+//! The workload of histories that must be linearizable: keys that hold numbers, and commands whose answers say much
+//! about their order.
 
 use std::{collections::BTreeMap, ops::Range};
 
@@ -65,8 +65,8 @@ impl Command {
     }
 }
 
-/// A command with the time when it was invoked, and the time and the answer with which it completed. Without an answer it
-/// may take effect at any time after it was invoked, or never.
+/// A command with the time when it was invoked, and the time and the answer with which it completed. Without an answer
+/// it may take effect at any time after it was invoked, or never.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Operation {
     pub(crate) command: Command,

@@ -1,7 +1,8 @@
 //! One limit for the values that all tasks of a node hold (rule M5, memory of tasks).
 //!
-//! Tasks share as many bytes as the longest value has. A task learns only step by step how much it needs, so two of them could each wait
-//! for the other's share. Therefore one task at a time may overdraw the pool: it never waits, ends, and frees its share.
+//! Tasks share as many bytes as the longest value has. A task learns only step by step how much it needs, so two of
+//! them could each wait for the other's share. Therefore one task at a time may overdraw the pool: it never waits,
+//! ends, and frees its share.
 
 use std::sync::Arc;
 

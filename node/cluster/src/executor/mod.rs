@@ -1,4 +1,5 @@
-//! State shared by all [tasks](crate::multi) of a node: known scripts, limits on running scripts and on memory, and counters.
+//! State shared by all [tasks](crate::multi) of a node: known scripts, limits on running scripts and on memory, and
+//! counters.
 
 pub(crate) mod known_scripts;
 pub(crate) mod memory;
@@ -98,7 +99,8 @@ impl Executor {
         self.memory.set_capacity(bytes);
     }
 
-    /// Without a host, scripts of users with restricted permissions may do nothing, and `TIME` counts from the caller's clock.
+    /// Without a host, scripts of users with restricted permissions may do nothing, and `TIME` counts from the caller's
+    /// clock.
     pub fn set_script_host(&self, host: ScriptHost) {
         self.host.get_or_init(|| host);
     }

@@ -11,7 +11,8 @@ use parking_lot::Mutex;
 
 /// Isolated scripts that run at a time. Each has an interpreter and a stack.
 const MAX_ISOLATED: usize = 64;
-/// Scripts without isolation that run at a time. They have separate slots, because they take seconds and wait for locks.
+/// Scripts without isolation that run at a time. They have separate slots, because they take seconds and wait for
+/// locks.
 const MAX_UNISOLATED: usize = 16;
 
 const KILLABLE: u8 = 0;
@@ -63,7 +64,8 @@ impl RunningScripts {
         script
     }
 
-    /// Stops the slow scripts that have not written. Returns true if there were any, false if all have written, and nil if none runs.
+    /// Stops the slow scripts that have not written. Returns true if there were any, false if all have written, and nil
+    /// if none runs.
     pub(crate) fn kill(&self) -> Reply {
         let slow = self.slow.lock();
         let killed = slow.iter().filter_map(Weak::upgrade).map(|script| script.leave_killable(KILLED) == KILLED);

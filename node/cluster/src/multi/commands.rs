@@ -47,7 +47,8 @@ async fn isolate_if_possible(router: &mut Router, body: Body<'_>, fallback: Fall
     body.run(router).await.map_err(|error| if router.has_written { error.after_writes() } else { error })
 }
 
-/// `EVAL` and its relatives. A script runs in the partition of its `KEYS` if that is all it needs, and on this node otherwise.
+/// `EVAL` and its relatives. A script runs in the partition of its `KEYS` if that is all it needs, and on this node
+/// otherwise.
 pub(super) async fn eval(
     router: &mut Router,
     caller: &Caller,

@@ -1,7 +1,9 @@
-//! The owner's side of isolation: lock on first use, write at the end, retry on a conflict (rules X1 to X10, isolation).
+//! The owner's side of isolation: lock on first use, write at the end, retry on a conflict (rules X1 to X10,
+//! isolation).
 //!
-//! This is two-phase locking with the "no wait" policy, and private copies instead of an undo log. A command that was refused waits for the
-//! refused keys in partition order before its next attempt, so nobody starves and nobody deadlocks.
+//! This is two-phase locking with the "no wait" policy, and private copies instead of an undo log. A command that was
+//! refused waits for the refused keys in partition order before its next attempt, so nobody starves and nobody
+//! deadlocks.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -67,7 +69,8 @@ impl Body<'_> {
         }
     }
 
-    /// Counts a command that is too large for isolation. Fails if it must not run without (rule X10, limits of isolation).
+    /// Counts a command that is too large for isolation. Fails if it must not run without (rule X10, limits of
+    /// isolation).
     pub(super) fn allow_unisolated(self, router: &Router, limit: Limit, fallback: Fallback) -> Result<(), Reply> {
         let report = &router.executor.report;
         report.count(self.kind(), Ending::TooLarge);
@@ -175,7 +178,8 @@ async fn lock_in_order(router: &mut Router, refused: &BTreeMap<Partition, KeySet
 
 /// Commits the attempt if it still has all of its locks. Returns the client's reply.
 async fn finish(router: &mut Router, reply: Reply) -> Result<(Reply, Ending), Failure> {
-    // A `Run` without commands shows that the primary still knows the attempt, and returns a new lease (rule X8, leases).
+    // A `Run` without commands shows that the primary still knows the attempt, and returns a new lease (rule X8,
+    // leases).
     let renewals: Vec<_> =
         stale_partitions(router).into_iter().map(|partition| (partition, Transaction::default())).collect();
     if !renewals.is_empty() {

@@ -126,7 +126,8 @@ impl Mailbox {
         self.round.get_mut(part.wrapping_sub(self.first_part) as usize)
     }
 
-    /// Replaces a slot that has no reply yet. The node sends a read again if its primary is lost, so this may happen twice.
+    /// Replaces a slot that has no reply yet. The node sends a read again if its primary is lost, so this may happen
+    /// twice.
     fn fill(&mut self, part: u32, new: Slot) -> bool {
         let Some(slot) = self.slot(part).filter(|slot| !matches!(slot, Slot::Here(_))) else { return false };
         let was_pending = slot.is_pending();

@@ -1,7 +1,8 @@
 //! Commands with several steps: scripts, transactions, `SCAN`, and commands whose keys are in several partitions.
 //!
-//! Each is an `async fn` against a [`Router`](router::Router), and runs as a [`Task`]. A task does no IO and needs no runtime: the server
-//! and the simulation call [`Node::advance`](crate::Node::advance), and hand it the replies to its requests. From the bottom up:
+//! Each is an `async fn` against a [`Router`](router::Router), and runs as a [`Task`]. A task does no IO and needs no
+//! runtime: the server and the simulation call [`Node::advance`](crate::Node::advance), and hand it the replies to its
+//! requests. From the bottom up:
 //!
 //! | module | what it does |
 //! |---|---|

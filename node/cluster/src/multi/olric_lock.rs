@@ -1,4 +1,5 @@
-//! Waits for a lock of Olric's `DM.LOCK`, by polling its partition with exponential backoff. Waiters are not served in order.
+//! Waits for a lock of Olric's `DM.LOCK`, by polling its partition with exponential backoff. Waiters are not served in
+//! order.
 
 use std::time::Duration;
 

@@ -142,7 +142,8 @@ impl Router {
         self.exchange(parts.into_iter().map(request).collect()).await
     }
 
-    /// Sends one `Run` to each partition (rule X1, locks). The attempt ends with a nil array if a watched key has changed.
+    /// Sends one `Run` to each partition (rule X1, locks). The attempt ends with a nil array if a watched key has
+    /// changed.
     pub(super) async fn scatter_in_attempt(
         &mut self,
         parts: Vec<Part>,
@@ -228,7 +229,8 @@ impl Router {
         self.exchange(vec![Outgoing { partition, database, request }]).await.pop().unwrap_or_else(unexpected_reply)
     }
 
-    /// Sends requests, and returns a reply for each. A read whose reply doesn't fit in memory is [`Declined::TooLarge`].
+    /// Sends requests, and returns a reply for each. A read whose reply doesn't fit in memory is
+    /// [`Declined::TooLarge`].
     pub(super) async fn exchange(&mut self, requests: Vec<Outgoing>) -> Vec<Reply> {
         if self.executor.keeps_nothing {
             return requests.iter().map(|outgoing| self.answer_without_store(outgoing)).collect();
@@ -295,7 +297,8 @@ impl Router {
 
     // ---- memory and time
 
-    /// Waits until the task may hold this many bytes in all. An attempt fails instead of waiting (rule X5, no waiting with locks).
+    /// Waits until the task may hold this many bytes in all. An attempt fails instead of waiting (rule X5, no waiting
+    /// with locks).
     pub(super) async fn reserve(&mut self, bytes: usize) -> Result<(), Reply> {
         let mut deadline = None;
         while !self.memory.try_grow(bytes) {

@@ -87,7 +87,8 @@ fn for_partition(step: &Step) -> request::Step {
     }
 }
 
-/// Each partition runs its commands with nothing in between. Those beyond its limits are [`TOO_LARGE`], and not executed.
+/// Each partition runs its commands with nothing in between. Those beyond its limits are [`TOO_LARGE`], and not
+/// executed.
 async fn batches(router: &mut Router, steps: &[Step]) -> Reply {
     let keyed = || steps.iter().filter(|step| step.uses_keys()).filter_map(|step| Some((step.partition?, step)));
     let mut batches: BTreeMap<Partition, Vec<request::Step>> = BTreeMap::new();
@@ -111,7 +112,8 @@ async fn batches(router: &mut Router, steps: &[Step]) -> Reply {
     Reply::Array(keyed().map(reply).collect())
 }
 
-/// Completes the replies of the steps that use keys. The connection executes the other steps, and those that were too large.
+/// Completes the replies of the steps that use keys. The connection executes the other steps, and those that were too
+/// large.
 async fn answer(router: &mut Router, steps: Vec<Step>, replies: Vec<Reply>) -> CommandResult {
     let is_cut_short = replies.contains(&TOO_LARGE);
     if !is_cut_short && steps.iter().all(Step::uses_keys) {

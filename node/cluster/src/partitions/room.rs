@@ -1,7 +1,8 @@
 //! Makes room for new entries (rule W4, expiry and eviction).
 //!
-//! The budget is one for all partitions, and so is the search for entries to evict. Otherwise a partition that was small when memory
-//! filled up would stay small, however much its keys are used. The node's [`Plan`] says which kind of entries may go.
+//! The budget is one for all partitions, and so is the search for entries to evict. Otherwise a partition that was
+//! small when memory filled up would stay small, however much its keys are used. The node's [`Plan`] says which kind of
+//! entries may go.
 //!
 //! | who is short of room | what it does |
 //! |---|---|

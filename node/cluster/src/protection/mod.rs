@@ -1,4 +1,5 @@
-//! What the rules of maps (`spec.maps`) do to protect the database behind the cache. Users read of it in `docs/protection.md`.
+//! Enforces the rules of maps (`spec.maps`) that protect the database behind the cache. The user guide is
+//! `docs/protection.md`.
 //!
 //! Commands know of it in two places, and pay one branch in each on a node without rules:
 //!
@@ -184,7 +185,8 @@ impl Protection {
     /// The caller must hold the lock of `drills`.
     fn replace_rules(&self, rules: Rules) {
         let has_rules = rules != rules::NONE;
-        // Set before there are quotas and until there are none, so that no change of an entry that they count is missed.
+        // Set before there are quotas and until there are none, so that no change of an entry that they count is
+        // missed.
         self.has_rules.store(true, Ordering::Relaxed);
         if let Some(quotas) = self.quotas.load().changed(rules.eviction_rules(self.eviction)) {
             self.quotas.store(Arc::new(quotas));

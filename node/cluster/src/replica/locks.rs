@@ -1,7 +1,8 @@
 //! Key locks and private copies of commands that are isolated across partitions (rules X1, X2, X7 and X8, isolation).
 //!
-//! Only the primary knows them, and they end with its role. An attempt's writes are invisible until it commits: each `Run` puts the
-//! attempt's private copies into the store, executes, saves them again, and undoes all of it under one lock of the partition.
+//! Only the primary knows them, and they end with its role. An attempt's writes are invisible until it commits: each
+//! `Run` puts the attempt's private copies into the store, executes, saves them again, and undoes all of it under one
+//! lock of the partition.
 
 use std::{
     collections::BTreeMap,
@@ -180,7 +181,8 @@ impl Attempt {
         self.uncommitted.fetch_sub(std::mem::replace(&mut self.counted, counted), Ordering::Relaxed);
     }
 
-    /// The changes to commit. An entry that eviction or expiry has changed meanwhile is stored whole (rule X7, eviction).
+    /// The changes to commit. An entry that eviction or expiry has changed meanwhile is stored whole (rule X7,
+    /// eviction).
     pub(super) fn into_changes(mut self, store: &mut Store) -> Vec<Op> {
         let mut changes = std::mem::take(&mut self.changes);
         for (name, copy) in std::mem::take(&mut self.copies) {

@@ -75,8 +75,8 @@ impl Replica {
         }
     }
 
-    /// Ends this member's role: nothing is executed or confirmed any more, and the entries stay as they will be written to the
-    /// volume. A copy that was not complete is dropped.
+    /// Ends this member's role: nothing is executed or confirmed any more, and the entries stay as they will be written
+    /// to the volume. A copy that was not complete is dropped.
     pub fn retire(&mut self, me: MemberId, due: &mut Vec<ReadyReply>) {
         if self.recovered.is_some() {
             return;
@@ -96,7 +96,8 @@ impl Replica {
         }
     }
 
-    /// Reads about `max_bytes` of a snapshot, after the pages that were read before. None if this member has no complete copy.
+    /// Reads about `max_bytes` of a snapshot, after the pages that were read before. None if this member has no
+    /// complete copy.
     pub fn snapshot_page(&self, before: Option<PartitionSnapshot>, max_bytes: usize) -> Option<PartitionSnapshot> {
         let state = match (self.recovered, &self.role) {
             (Some(recovered), _) => recovered,

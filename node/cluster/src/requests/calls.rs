@@ -1,6 +1,8 @@
-//! The primary's side of commands that are isolated across partitions: `Run`, `Lock`, `Commit` and `Release` (rules X1 to X9, isolation).
+//! The primary's side of commands that are isolated across partitions: `Run`, `Lock`, `Commit` and `Release` (rules X1
+//! to X9, isolation).
 //!
-//! Only `Lock` ever waits. Every other call is executed or declined at once, because its attempt may hold locks that others wait for.
+//! Only `Lock` ever waits. Every other call is executed or declined at once, because its attempt may hold locks that
+//! others wait for.
 
 use mizuya_store::{
     commands::{
@@ -78,7 +80,8 @@ impl Requests {
         }
     }
 
-    /// Locks the keys of these commands, and executes them on private copies. An attempt that is declined loses its locks here.
+    /// Locks the keys of these commands, and executes them on private copies. An attempt that is declined loses its
+    /// locks here.
     fn run(
         &self,
         replica: &mut Replica,
@@ -144,7 +147,8 @@ impl Requests {
         Execution::of(reply)
     }
 
-    /// Neither a full log nor the memory budget stops a commit: `Run` has checked both (rule X5, no waiting with locks).
+    /// Neither a full log nor the memory budget stops a commit: `Run` has checked both (rule X5, no waiting with
+    /// locks).
     fn commit(replica: &mut Replica, origin: &Origin, attempt: Attempt, cx: &mut CallContext<'_>) -> Execution {
         let before = replica.last().sequence;
         cx.effects.work += attempt.changed_bytes() / 4;

@@ -1,4 +1,5 @@
-//! `CLIENT NO-TOUCH`: connections whose reads don't count as uses, so that a tool which reads all keys doesn't decide what is evicted.
+//! `CLIENT NO-TOUCH`: connections whose reads don't count as uses, so that a tool which reads all keys doesn't decide
+//! what is evicted.
 
 use std::{
     collections::BTreeSet,

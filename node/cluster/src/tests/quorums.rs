@@ -192,7 +192,7 @@ fn requests_that_wait_are_kept_within_a_bound_and_then_refused() {
     assert!(text.starts_with("OVERLOADED not executed: "), "{text}");
 }
 
-/// What a list of one key of this partition answers straight at this node.
+/// Returns this node's local reply to a list read with one key of this partition.
 fn writer(net: &Net, partition: Partition) -> (bool, Bytes) {
     let node = &net.nodes[0].0;
     let mut output = bytes::BytesMut::new();

@@ -201,7 +201,8 @@ fn reveals_keys(command: &Command, args: &Args<'_>) -> bool {
     }
 }
 
-/// The databases that a command reads, changes or selects. An invalid number counts as none: the command fails because of it.
+/// The databases that a command reads, changes or selects. An invalid number counts as none: the command fails because
+/// of it.
 fn databases_of(command: &Command, args: &Args<'_>, selected: Database) -> Vec<Database> {
     let and_selected = |other: Option<Database>| other.into_iter().chain([selected]).collect();
     match command.name {

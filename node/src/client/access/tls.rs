@@ -1,5 +1,5 @@
-//! TLS of the client port and the ports of `origins`. Clients with and without it may share a port, because a TLS handshake
-//! begins with a byte that no command or HTTP request begins with.
+//! TLS of the client port and the ports of `origins`. Clients with and without it may share a port, because a TLS
+//! handshake begins with a byte that no command or HTTP request begins with.
 
 use std::{io, sync::Arc, task::Poll, time::Duration};
 
@@ -63,8 +63,8 @@ impl Tls {
     }
 }
 
-/// Computing the keys takes as long as a hundred commands. So each thread does it for one client at a time, and serves other clients
-/// before the next one.
+/// Computing the keys takes as long as a hundred commands. So each thread does it for one client at a time, and serves
+/// other clients before the next one.
 async fn handshake(stream: TcpStream, config: Arc<ServerConfig>) -> io::Result<TlsStream<TcpStream>> {
     let hello = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
     let turn = TURN.with(Arc::clone).acquire_owned().await;

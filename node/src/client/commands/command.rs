@@ -85,8 +85,8 @@ fn keys(args: &[Bytes]) -> Reply {
     Reply::Array(found.keys_in(args).cloned().map(Reply::Bulk).collect())
 }
 
-/// In the format of Redis 7: name, arity, flags, first key, last key, step, access categories, tips, key specifications and
-/// subcommands. Tips and key specifications are empty.
+/// In the format of Redis 7: name, arity, flags, first key, last key, step, access categories, tips, key specifications
+/// and subcommands. Tips and key specifications are empty.
 fn details(command: &Command) -> Reply {
     let status = |texts: &mut dyn Iterator<Item = String>| Reply::Set(texts.map(Reply::Status).collect());
     let [first, last, step] = command.keys_in_redis();

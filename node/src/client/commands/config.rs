@@ -1,4 +1,5 @@
-//! `CONFIG GET`: settings under the names that they have in Redis. `CONFIG SET` can only change `notify-keyspace-events`.
+//! `CONFIG GET`: settings under the names that they have in Redis. `CONFIG SET` can only change
+//! `notify-keyspace-events`.
 
 use bytes::Bytes;
 use mizuya_cluster::events::Events;

@@ -178,8 +178,9 @@ fn ping(args: &[Bytes]) -> Reply {
 
 /// WAIT replicas timeout
 ///
-/// A write is acknowledged only when its replicas have it (rule W2, acknowledged writes), and the session has waited for the connection's
-/// earlier writes. So this returns at once, with the number of in-sync replicas that every partition has.
+/// A write is acknowledged only when its replicas have it (rule W2, acknowledged writes), and the session has waited
+/// for the connection's earlier writes. So this returns at once, with the number of in-sync replicas that every
+/// partition has.
 fn wait(args: &[Bytes], engine: &Engine) -> Reply {
     match (integer::parse(&args[1]), integer::parse(&args[2])) {
         (None, _) => Reply::error("ERR value is not an integer or out of range"),

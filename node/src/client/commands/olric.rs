@@ -1,7 +1,9 @@
-//! Olric's commands about the cluster: `CLUSTER.MEMBERS`, `CLUSTER.ROUTINGTABLE` and `STATS` (rule C1, commands of Olric).
+//! Olric's commands about the cluster: `CLUSTER.MEMBERS`, `CLUSTER.ROUTINGTABLE` and `STATS` (rule C1, commands of
+//! Olric).
 //!
-//! Any node answers for any key, so the whole cache appears as one member that owns one partition. The member's name is the address of
-//! the Service. Clients therefore never learn a pod's address, and their routing table stays valid while pods come and go.
+//! Any node answers for any key, so the whole cache appears as one member that owns one partition. The member's name is
+//! the address of the Service. Clients therefore never learn a pod's address, and their routing table stays valid while
+//! pods come and go.
 
 use std::collections::BTreeMap;
 

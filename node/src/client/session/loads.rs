@@ -57,7 +57,8 @@ impl Session {
         loads_rows(command) && command.map_in(args).map_or(database.is_default(), |map| map == default_map)
     }
 
-    /// Answers a command that would write a loaded key (rule G7, no writes). Otherwise picks some of its keys for `compareOneIn`.
+    /// Answers a command that would write a loaded key (rule G7, no writes). Otherwise picks some of its keys for
+    /// `compareOneIn`.
     pub(super) fn refuses_because_of_loads(&mut self, command: &Command, args: &Args<'_>) -> bool {
         let rules = self.port.engine.node().protection().rules();
         if rules.loads().is_empty() {

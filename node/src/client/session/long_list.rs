@@ -24,7 +24,8 @@ pub(super) fn is_long_list(command: &Command, args: usize) -> bool {
 }
 
 impl Session {
-    /// Reads the next keys of a long `MGET`, once the values before them are written. With `length`, these are its first keys.
+    /// Reads the next keys of a long `MGET`, once the values before them are written. With `length`, these are its
+    /// first keys.
     pub(super) fn read_items(&mut self, batch: &mut Batch, args: &Args<'_>, length: Option<usize>) -> Outcome {
         let command = &command_table::all()[MGET];
         if !self.replies.is_empty() {
@@ -57,7 +58,8 @@ impl Session {
     ) -> Result<Outcome, Reply> {
         let command = &command_table::all()[MGET];
         let keys = &args[1..];
-        // A part with loaded keys may be read again later. Other keys must be read now, before the connection's next write.
+        // A part with loaded keys may be read again later. Other keys must be read now, before the connection's next
+        // write.
         let mut parts: BTreeMap<(Partition, bool), Vec<usize>> = BTreeMap::new();
         for (position, key) in keys.iter().enumerate() {
             let partition = commands::partition(key, self.port.engine.partitions())?;

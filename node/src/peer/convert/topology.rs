@@ -190,7 +190,8 @@ fn assignment_in(assignment: wire::Assignment) -> Assignment {
         (false, true) => SyncState::Eligible,
         (false, false) => SyncState::Building,
     };
-    // Older versions do not send `empty_since`: then the partition started empty in this epoch if its primary's copy was added in it.
+    // Older versions do not send `empty_since`: then the partition started empty in this epoch if its primary's copy
+    // was added in it.
     let started_with_epoch = || assignment.copies.first().is_some_and(|primary| primary.since == assignment.epoch);
     let empty_since = assignment.empty_since.unwrap_or_else(|| if started_with_epoch() { assignment.epoch } else { 0 });
     let copy = |copy: wire::Copy| Copy { member: MemberId(copy.member), sync_state: mark(&copy), since: copy.since };

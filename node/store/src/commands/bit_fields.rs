@@ -1,4 +1,5 @@
-//! `BITFIELD`: integers of any width at any bit of a string. Libraries build Bloom filters and compact counters with it.
+//! `BITFIELD`: integers of any width at any bit of a string. Libraries build Bloom filters and compact counters with
+//! it.
 
 use bytes::BytesMut;
 
@@ -118,7 +119,8 @@ fn parse(mut args: &Args<'_>, access: Access) -> Result<Vec<(Field, Operation)>,
     Ok(operations)
 }
 
-/// `BITFIELD key [GET encoding offset | OVERFLOW WRAP | SAT | FAIL | SET encoding offset value | INCRBY encoding offset increment ...]`
+/// `BITFIELD key [GET encoding offset | OVERFLOW WRAP | SAT | FAIL | SET encoding offset value | INCRBY encoding offset
+/// increment ...]`
 pub(super) fn bit_field(call: &mut CommandCall<'_, '_>) -> CommandResult {
     run(call, Access::Write)
 }

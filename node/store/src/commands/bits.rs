@@ -1,4 +1,5 @@
-//! Strings as arrays of bits, of which the first is the highest one of the first byte: `SETBIT`, `BITCOUNT` and the like.
+//! Strings as arrays of bits, of which the first is the highest one of the first byte: `SETBIT`, `BITCOUNT` and the
+//! like.
 
 use std::ops::Range;
 

@@ -1,4 +1,4 @@
-//! What a command's implementation works with: its arguments, lookups, and the changes that it wants.
+//! The API for command handlers: arguments, lookups, and requested changes.
 //!
 //! The lookups differ in what they count, as in Redis:
 //!
@@ -26,7 +26,8 @@ use crate::{
     version::Version,
 };
 
-/// An option of `RESTORE` and `DELEX` that names the command of which they are a step, when its keys are in several partitions.
+/// An option of `RESTORE` and `DELEX` that names the command of which they are a step, when its keys are in several
+/// partitions.
 pub const STEP_OF: &[u8] = b"stepof";
 
 /// [`Outcome::work`] to read one element.
@@ -215,7 +216,8 @@ impl<'a> CommandCall<'a, '_> {
         found
     }
 
-    /// Counts a command that may write for the statistics of the key in argument `index`, whether or not it changed anything.
+    /// Counts a command that may write for the statistics of the key in argument `index`, whether or not it changed
+    /// anything.
     #[inline]
     pub(super) fn sample_write(&mut self, index: usize) {
         if let Some(key) = self.args.get(index) {
@@ -449,7 +451,8 @@ impl<'a> CommandCall<'a, '_> {
         }
     }
 
-    /// Writes `bytes` at `offset` of a string, which is padded with zeros as needed. The cost doesn't depend on the length of a long one.
+    /// Writes `bytes` at `offset` of a string, which is padded with zeros as needed. The cost doesn't depend on the
+    /// length of a long one.
     pub(super) fn overwrite(&mut self, key: &'a [u8], old: Option<&StoredValue>, offset: usize, bytes: &[u8]) {
         let value = old.and_then(|old| old.string().ok()).map_or(&[][..], |value| value);
         // Much padding is stored whole, so that limits on growth count it.

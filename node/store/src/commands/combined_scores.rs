@@ -1,4 +1,5 @@
-//! `ZUNION`, `ZINTER` and `ZDIFF`: members of several sorted sets, with scores made of theirs. A set counts as one whose scores are 1.
+//! `ZUNION`, `ZINTER` and `ZDIFF`: members of several sorted sets, with scores made of theirs. A set counts as one
+//! whose scores are 1.
 
 use std::collections::BTreeMap;
 

@@ -28,7 +28,7 @@ pub struct Command {
     pub keys: Keys,
     /// ACL category of what it works on, without the `@`. [`Command::categories`] has all.
     category: &'static str,
-    /// What the second argument may be. Empty if the command has no subcommands.
+    /// The valid subcommands. Empty if the command has no subcommands.
     pub subcommands: &'static [Subcommand],
     pub(super) request_policy: RequestPolicy,
     pub cost: Cost,
@@ -49,8 +49,8 @@ enum Dialect {
 pub enum Cost {
     /// About proportional.
     Small,
-    /// A short request can take long, or store much more than it contains. So such a read is not repeated after its primary has died
-    /// (rule F1, repeated commands), and such a write waits for memory (rule M4, growth).
+    /// A short request can take long, or store much more than it contains. So such a read is not repeated after its
+    /// primary has died (rule F1, repeated commands), and such a write waits for memory (rule M4, growth).
     Large,
 }
 
@@ -66,8 +66,8 @@ impl PartialEq for Command {
 pub struct Keys {
     /// Index of the first key; 0 if there is none.
     pub first: usize,
-    /// Index of the last key; -1 is the last argument. [`BY_COUNT`]: the argument before the first key says how many there are.
-    /// [`ONE_AND_BY_COUNT`]: as if the first key were not there, which is the destination of the others.
+    /// Index of the last key; -1 is the last argument. [`BY_COUNT`]: the argument before the first key says how many
+    /// there are. [`ONE_AND_BY_COUNT`]: as if the first key were not there, which is the destination of the others.
     pub last: i8,
     /// Distance between keys.
     pub step: usize,
@@ -448,7 +448,8 @@ pub fn find(name: &[u8]) -> Option<&'static Command> {
     NAMES.find(name).and_then(|index| ALL.get(index))
 }
 
-/// Where a command is in [`all`], for names that are known at compile time: in a `const`, an unknown one does not compile.
+/// Where a command is in [`all`], for names that are known at compile time: in a `const`, an unknown one does not
+/// compile.
 pub const fn position(name: &str) -> usize {
     match INDEX.find(name.as_bytes()) {
         Some(index) => index,

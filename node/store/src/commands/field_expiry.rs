@@ -1,4 +1,5 @@
-//! Deadlines of single fields of a hash: `HEXPIRE`, `HTTL`, `HGETEX` and the like, as in Redis 8 (rule C11, field expiry).
+//! Deadlines of single fields of a hash: `HEXPIRE`, `HTTL`, `HGETEX` and the like, as in Redis 8 (rule C11, field
+//! expiry).
 //!
 //! A field's deadline is its rank. All of these commands end with `FIELDS count field [field ...]`.
 
@@ -201,7 +202,8 @@ fn read_and_change(call: &mut CommandCall<'_, '_>, args: &Args<'_>, new: Option<
     Ok(Reply::Array(values))
 }
 
-/// `HSETEX key [FNX | FXX] [EX s | PX ms | EXAT unix-s | PXAT unix-ms | KEEPTTL] FIELDS count field value [field value ...]`
+/// `HSETEX key [FNX | FXX] [EX s | PX ms | EXAT unix-s | PXAT unix-ms | KEEPTTL] FIELDS count field value [field value
+/// ...]`
 pub(super) fn h_set_ex(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.arg(1);
     let SetFields { condition, life, pairs } = SetFields::parse(call)?;

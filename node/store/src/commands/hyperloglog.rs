@@ -1,7 +1,8 @@
 //! `PFADD`, `PFCOUNT` and `PFMERGE`: HyperLogLog with 16,384 registers, in Redis' string format and with Redis' counts.
 //!
-//! The estimator is from Ertl, "New cardinality estimation algorithms for HyperLogLog sketches" (2017), algorithm 6. A value is a header
-//! of 16 bytes (`HYLL`, the encoding, three unused bytes, a cached count) and the registers in one of two encodings:
+//! The estimator is from Ertl, "New cardinality estimation algorithms for HyperLogLog sketches" (2017), algorithm 6. A
+//! value is a header of 16 bytes (`HYLL`, the encoding, three unused bytes, a cached count) and the registers in one of
+//! two encodings:
 //!
 //! | encoding | registers |
 //! |---|---|

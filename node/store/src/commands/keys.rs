@@ -79,7 +79,7 @@ pub fn parse_database(arg: &[u8]) -> Result<Database, Reply> {
     u8::try_from(number).ok().and_then(Database::new).ok_or_else(|| Reply::error("ERR DB index is out of range"))
 }
 
-/// What follows the keys of `COPY`.
+/// The options of `COPY`.
 #[derive(Clone, Copy, Debug)]
 pub struct CopyOptions {
     /// Of the destination.

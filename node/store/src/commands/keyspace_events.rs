@@ -1,7 +1,7 @@
 //! Names the keyspace events of a change as Redis does (rule Y1, keyspace events).
 //!
-//! Events are derived from a command and the changes that it returned, so commands know nothing of them. `LPOP` that removes the last
-//! item returns one change, the removal of the key, which is the events `lpop` and `del`.
+//! Events are derived from a command and the changes that it returned, so commands know nothing of them. `LPOP` that
+//! removes the last item returns one change, the removal of the key, which is the events `lpop` and `del`.
 
 use mizuya_wire::keyspace_flags::KeyspaceFlags as Class;
 use smallvec::{SmallVec, smallvec};

@@ -264,8 +264,8 @@ pub(super) fn l_insert(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(Reply::Integer(length as i64))
 }
 
-/// The changes that insert an item before the one at this index. On the shorter side, others make room: up to the next free place, each
-/// moves by one.
+/// The changes that insert an item before the one at this index. On the shorter side, others make room: up to the next
+/// free place, each moves by one.
 fn inserted(items: CollectionView<'_>, index: usize, new: &[u8]) -> Result<Vec<u8>, Reply> {
     let length = items.len();
     let place = |item: &Element<'_>| item.rank.unwrap_or(MIDDLE);

@@ -1,7 +1,7 @@
 //! Commands on keys whose rows the nodes load themselves (rules G7 to G11, loads).
 //!
-//! A read of such a key that misses fails with `NOTLOADED`. The client's node takes that error as the signal to load the row, so only
-//! transactions and scripts ever see it. The loader then sends [`LoaderStep`]s and `FILL`.
+//! A read of such a key that misses fails with `NOTLOADED`. The client's node takes that error as the signal to load
+//! the row, so only transactions and scripts ever see it. The loader then sends [`LoaderStep`]s and `FILL`.
 
 use bytes::Bytes;
 
@@ -62,7 +62,8 @@ pub fn loads_rows(command: &Command) -> bool {
     command.is_get() || command.is_mget() || command.is_fetch() || command.is_prefetch() || command.is_olric_get()
 }
 
-/// Checks a client's command before any part of it runs. [`execute`] refuses all writes too, but only partition by partition.
+/// Checks a client's command before any part of it runs. [`execute`] refuses all writes too, but only partition by
+/// partition.
 pub fn check_client_command(
     command: &Command,
     args: &Args<'_>,

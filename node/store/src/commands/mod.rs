@@ -4,8 +4,8 @@
 //!
 //! 1. [`command_table::lookup`] finds the command by name and checks the number of its arguments.
 //! 2. [`route()`] finds the partition that has its key. `MGET`, `DEL` and the like may need several partitions, and
-//!    [`ReplyMerge`] combines their replies. `SUNION` may need [`scratch`]. Commands about the connection or the server (`PING`, `HELLO`, `INFO`) are
-//!    only listed in the command table; the server implements them.
+//!    [`ReplyMerge`] combines their replies. `SUNION` may need [`scratch`]. Commands about the connection or the server
+//!    (`PING`, `HELLO`, `INFO`) are only listed in the command table; the server implements them.
 //! 3. [`execute`] runs it on one partition.
 //!
 //! A command doesn't change the partition. It returns its reply and the changes that it wants: `INCR n`, where `n` is
@@ -94,7 +94,7 @@ pub fn max_value_bytes(max_bytes: u64) -> usize {
     (max_bytes / 8).clamp(MIN_MAX_VALUE_BYTES, MAX_VALUE_BYTES as u64) as usize
 }
 
-/// What a command can read besides its arguments and the partition.
+/// A command's inputs besides its arguments and the partition.
 #[derive(Clone, Copy, Debug)]
 pub struct Context<'a> {
     /// Time of this execution.
@@ -229,8 +229,8 @@ pub enum Lookup {
     WrongKind,
 }
 
-/// Writes a key's value from the entry to `writer` without a [`Reply`] in between, and counts as a use of the entry. Writes nothing unless
-/// it is a hit.
+/// Writes a key's value from the entry to `writer` without a [`Reply`] in between, and counts as a use of the entry.
+/// Writes nothing unless it is a hit.
 #[inline]
 pub fn write_value(store: &mut Store, map: &[u8], key: Key<'_>, now: Millis, writer: &mut ReplyWriter<'_>) -> Lookup {
     match store.read(map, key, now).map(|entry| entry.value()) {

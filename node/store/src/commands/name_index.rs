@@ -1,8 +1,9 @@
 //! Finds a command by its name, in any case, without a loop over bytes or names: every request does this.
 //!
-//! Nearly every name has at most 16 bytes, so it fits two integers, and eight bytes are made lower case by a few instructions. The
-//! two integers are hashed by one multiplication. The compiler tries multipliers until no two commands hash to the same
-//! slot (a perfect hash), so one comparison decides: `gEt` → `get` → slot 417 → command 45, whose name is `get`.
+//! Nearly every name has at most 16 bytes, so it fits two integers, and eight bytes are made lower case by a few
+//! instructions. The two integers are hashed by one multiplication. The compiler tries multipliers until no two
+//! commands hash to the same slot (a perfect hash), so one comparison decides: `gEt` → `get` → slot 417 → command 45,
+//! whose name is `get`.
 
 /// Of a longer name, only the first and the last eight bytes are packed.
 const MAX_PACKED: usize = 2 * size_of::<u64>();
@@ -85,8 +86,8 @@ impl PackedName {
     }
 }
 
-/// Names of the same length, up to [`MAX_PACKED`], are equal exactly if these integers are. Short ones are read by overlapping loads, which
-/// need no loop.
+/// Names of the same length, up to [`MAX_PACKED`], are equal exactly if these integers are. Short ones are read by
+/// overlapping loads, which need no loop.
 #[inline]
 const fn pack(name: &[u8]) -> [u64; 2] {
     if let (Some(first), Some(last)) = (name.first_chunk(), name.last_chunk()) {

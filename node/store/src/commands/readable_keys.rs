@@ -1,5 +1,5 @@
-//! Decides which keys `SCAN`, `KEYS`, `RANDOMKEY` and `DM.SCAN` may show to a user. Redis shows all keys to everybody who may use
-//! these commands, which tells one tenant the key names of the others.
+//! Decides which keys `SCAN`, `KEYS`, `RANDOMKEY` and `DM.SCAN` may show to a user. Redis shows all keys to everybody
+//! who may use these commands, which tells one tenant the key names of the others.
 
 use mizuya_wire::permissions::{self, Rule};
 
@@ -31,7 +31,8 @@ impl ReadableKeys {
     }
 }
 
-/// Returns the name by which ACL patterns match a key: `map/key` in a named map, so that a pattern for Redis keys doesn't allow it.
+/// Returns the name by which ACL patterns match a key: `map/key` in a named map, so that a pattern for Redis keys
+/// doesn't allow it.
 pub fn acl_name(named_map: Option<&[u8]>, key: &[u8]) -> Vec<u8> {
     named_map.map_or_else(|| key.to_vec(), |map| [map, b"/", key].concat())
 }

@@ -159,7 +159,8 @@ pub fn fetch_patience(args: &Args<'_>) -> Option<Duration> {
     FetchOptions::parse(args).ok()?.wait
 }
 
-/// Whether a `FETCH` asks for more than the default lease. Its client could block the key for an hour, so it has to be allowed to `FILL`.
+/// Whether a `FETCH` asks for more than the default lease. Its client could block the key for an hour, so it has to be
+/// allowed to `FILL`.
 pub fn asks_for_long_lease(args: &Args<'_>) -> bool {
     FetchOptions::parse(args).is_ok_and(|options| options.lease.is_some_and(|lease| lease > DEFAULT_LEASE))
 }
@@ -338,7 +339,8 @@ fn invalidate_in_database(call: &mut CommandCall<'_, '_>) -> usize {
     ended.len()
 }
 
-/// `INVALIDATEPREFIX prefix`: as `INVALIDATE`, for all keys with this prefix. It takes as long for a million keys as for one.
+/// `INVALIDATEPREFIX prefix`: as `INVALIDATE`, for all keys with this prefix. It takes as long for a million keys as
+/// for one.
 pub(super) fn invalidate_prefix(call: &mut CommandCall<'_, '_>) -> CommandResult {
     invalidate_all(call, INVALIDATIONS)
 }
@@ -349,7 +351,8 @@ pub(super) fn invalidate_tag(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 fn invalidate_all(call: &mut CommandCall<'_, '_>, kind: &'static [u8]) -> CommandResult {
-    // A `FILL` may come with tags that nobody has named before. For fills that take longer, see `entries/retired_tags.rs`.
+    // A `FILL` may come with tags that nobody has named before. For fills that take longer, see
+    // `entries/retired_tags.rs`.
     let least = if kind == INVALIDATED_TAGS { DEFAULT_LEASE } else { Duration::ZERO };
     let name = call.arg(1);
     let lasts = call.context.rules.invalidation_retention().max(least);

@@ -37,8 +37,8 @@ pub struct Script {
     pub permissions: Option<Bytes>,
 }
 
-/// Commands that run with nothing in between. The reply is an array with a reply for each step, or a nil array if a watched key has
-/// changed.
+/// Commands that run with nothing in between. The reply is an array with a reply for each step, or a nil array if a
+/// watched key has changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Transaction {
     pub watched: Vec<WatchedKey>,
@@ -86,7 +86,8 @@ pub struct Call {
 pub enum CallAction {
     /// The attempt's first [`CallAction::Run`] in this partition, which starts its lease.
     Begin(Transaction),
-    /// Locks the keys of these commands and executes them on private copies, or is declined at once. The reply is a [`RunReply`].
+    /// Locks the keys of these commands and executes them on private copies, or is declined at once. The reply is a
+    /// [`RunReply`].
     Run(Transaction),
     /// Waits until it has locked these keys.
     Lock(KeySet),

@@ -90,7 +90,8 @@ fn is_long(args: &Args<'_>) -> bool {
     size_of_args(args) > MAX_REPEATED_BYTES
 }
 
-/// The partition of the key, if the command takes exactly one and that is not too long. [`route`] handles all other commands.
+/// The partition of the key, if the command takes exactly one and that is not too long. [`route`] handles all other
+/// commands.
 #[inline]
 pub fn partition_of_only_key(command: &Command, args: &Args<'_>, partitions: u16) -> Option<Partition> {
     let RequestPolicy::SingleKey(_) = command.request_policy else { return None };

@@ -5,7 +5,8 @@
 //! table grows and shrinks.
 //!
 //! [`ClusterScan`] serves a client's `SCAN`. It sends a `SCAN` with the bare position to one partition after the other
-//! until it has `COUNT` keys; the handler `scan` executes these. For example, with cursor 0 and three keys in partition 0:
+//! until it has `COUNT` keys; the handler `scan` executes these. For example, with cursor 0 and three keys in partition
+//! 0:
 //!
 //! ```text
 //! client: SCAN 0 COUNT 10  →  partition 0: SCAN 0 COUNT 10  →  [0, 3 keys, 3]    0 is the end of the partition
@@ -165,8 +166,8 @@ impl ClusterScan {
         Ok(Self { purpose: Purpose::AllKeys { bytes: 0 }, width: MAX_WIDTH, ..Self::begin(&args, partitions)? })
     }
 
-    /// Returns two scans that together cover all keys, and each end at their first keys: one from a random place to the end, and one
-    /// for the keys before that place.
+    /// Returns two scans that together cover all keys, and each end at their first keys: one from a random place to the
+    /// end, and one for the keys before that place.
     pub fn from_random_place(random: u64, partitions: u16) -> [Self; 2] {
         let partition = (mix(random) % u64::from(partitions.max(1))) as u16;
         let scan = |cursor, partitions| Self {
@@ -208,8 +209,8 @@ impl ClusterScan {
         }
     }
 
-    /// The next partitions, each with its request. They may be asked at the same time. None: the client's cursor is beyond the last
-    /// partition. Then [`ClusterScan::reply`] has the reply.
+    /// The next partitions, each with its request. They may be asked at the same time. None: the client's cursor is
+    /// beyond the last partition. Then [`ClusterScan::reply`] has the reply.
     pub fn next_requests(&self) -> Vec<(Partition, Vec<Bytes>)> {
         let end = self.partition.saturating_add(self.width).min(self.partitions);
         let request = |partition: u16| {
@@ -223,8 +224,8 @@ impl ClusterScan {
         (self.partition..end).map(request).collect()
     }
 
-    /// Adds the replies to the last requests, in their order, without the keys that `is_shown` rejects. Returns the client's reply once it
-    /// is complete.
+    /// Adds the replies to the last requests, in their order, without the keys that `is_shown` rejects. Returns the
+    /// client's reply once it is complete.
     pub fn on_replies(&mut self, replies: Vec<Reply>, is_shown: impl Fn(&[u8]) -> bool) -> Option<Reply> {
         let keys = self.keys.len();
         for reply in replies {
@@ -323,8 +324,8 @@ fn parse_page(reply: Reply) -> Result<Page, Reply> {
     Ok(Page { next: (next > 0).then_some(next), keys, examined: usize::try_from(examined).unwrap_or(MAX_EXAMINED) })
 }
 
-/// `SCAN position [MATCH pattern] [COUNT n] [TYPE type]`, in one partition. Replies with position 0 at its end, and with the
-/// number of entries that were examined.
+/// `SCAN position [MATCH pattern] [COUNT n] [TYPE type]`, in one partition. Replies with position 0 at its end, and
+/// with the number of entries that were examined.
 pub(super) fn scan(call: &mut CommandCall<'_, '_>) -> CommandResult {
     scan_partition(call, &call.args[1..])
 }

@@ -1,7 +1,7 @@
 //! A store for one command whose keys are in several partitions (rule C3, several keys).
 //!
-//! `SUNIONSTORE c a b` gets copies of `a` and `b` here, and runs as it would in a partition. So it has the same replies and errors, and no
-//! command is written twice. The caller reads `c` afterwards, and writes it to its partition.
+//! `SUNIONSTORE c a b` gets copies of `a` and `b` here, and runs as it would in a partition. So it has the same replies
+//! and errors, and no command is written twice. The caller reads `c` afterwards, and writes it to its partition.
 
 use std::sync::Arc;
 

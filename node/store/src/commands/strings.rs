@@ -187,7 +187,8 @@ pub(super) fn m_set(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(Reply::OK)
 }
 
-/// The arguments of `MSETNX key value [key value ...]` and of `MSETEX count key value [key value ...] [NX | XX] [TTL option]`.
+/// The arguments of `MSETNX key value [key value ...]` and of
+/// `MSETEX count key value [key value ...] [NX | XX] [TTL option]`.
 pub struct MultiSet<'a> {
     pub pairs: &'a [[&'a [u8]; 2]],
     /// Whether all keys must exist, or none.
@@ -240,7 +241,8 @@ pub(super) fn get_range(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let end = call.integer(3)?;
     let found = call.lookup_read(call.arg(1));
     let Some(value) = found.as_ref().map(StoredValue::string).transpose()? else { return Ok(Reply::text("")) };
-    // As in Redis, an end before the first byte means the first byte, unless both are counted from the end and the wrong way round.
+    // As in Redis, an end before the first byte means the first byte, unless both are counted from the end and the
+    // wrong way round.
     let is_empty = start < 0 && end < 0 && start > end;
     let end = if end < -(value.len() as i64) || end + (value.len() as i64) < 0 { 0 } else { end };
     Ok(Reply::Bulk(if is_empty { Bytes::new() } else { value.slice(range_in(value.len(), start, end)) }))

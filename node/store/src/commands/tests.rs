@@ -1066,7 +1066,8 @@ proptest::proptest! {
 }
 
 impl World {
-    /// Each line has a command, an arrow, and the lines of the reply. Or it selects a database, or lets milliseconds pass.
+    /// Each line has a command, an arrow, and the lines of the reply. Or it selects a database, or lets milliseconds
+    /// pass.
     #[track_caller]
     fn play(&mut self, story: &str) {
         for line in story.lines().map(str::trim).filter(|line| !line.is_empty()) {

@@ -11,8 +11,8 @@ use super::{
 };
 use crate::partition::Partition;
 
-/// After this many bytes of replies and rewritten values, the remaining commands are refused. One more value of the longest size still fits
-/// a frame between nodes.
+/// After this many bytes of replies and rewritten values, the remaining commands are refused. One more value of the
+/// longest size still fits a frame between nodes.
 pub const MAX_PROCESSED_BYTES: usize = 7 << 20;
 
 /// As [`MAX_PROCESSED_BYTES`], for a read-only transaction. Longer replies are streamed to the client.
@@ -88,8 +88,8 @@ impl CommandQueue {
         })
     }
 
-    /// The partition of all commands, if they write and each is fast. Such a transaction needs no task, and holds up no later command of a
-    /// pipeline.
+    /// The partition of all commands, if they write and each is fast. Such a transaction needs no task, and holds up no
+    /// later command of a pipeline.
     pub fn partition_of_short_writes(&self, partitions: u16) -> Option<Partition> {
         let mut common = None;
         let mut writes = false;

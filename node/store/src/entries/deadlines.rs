@@ -45,8 +45,8 @@ impl Deadlines {
         self.entries
     }
 
-    /// Ticks and hashes of all expired entries from one on, the longest expired first, and of some that expire within the present
-    /// tick.
+    /// Ticks and hashes of all expired entries from one on, the longest expired first, and of some that expire within
+    /// the present tick.
     pub(super) fn due(&self, from: Option<TickAndHash>, now: Millis) -> impl Iterator<Item = (u32, u64)> {
         let number = |parts: &[u16]| parts.iter().fold(0, |number, part| number << 16 | u64::from(*part));
         let last = tick_and_hash(now.0, (1 << HASH_BITS) - 1);

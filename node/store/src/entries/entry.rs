@@ -30,9 +30,9 @@
 //!
 //! [`Tags`](super::Tags) follow the key and count as a part of it. The flag [`TAGGED`] says that there are some.
 //!
-//! A [collection](super::collection) has [`COLLECTION`] in its flags, in place of the size of its deadline, which always has eight
-//! bytes there. A small one is packed in the place of the value. A large one has an `Arc` in the place of the handle, and its accounted
-//! bytes in that of the value's length.
+//! A [collection](super::collection) has [`COLLECTION`] in its flags, in place of the size of its deadline, which
+//! always has eight bytes there. A small one is packed in the place of the value. A large one has an `Arc` in the place
+//! of the handle, and its accounted bytes in that of the value's length.
 //!
 //! # Safety
 //!
@@ -43,8 +43,8 @@
 //! 2. Its address needs 48 bits, as all addresses do that the supported systems give to a process that doesn't ask
 //!    for others.
 //! 3. The lengths in the header are those that were written, because nothing else writes to the block.
-//! 4. There is a handle at [`HANDLE_OFFSET`] exactly if the flag [`SHARED_VALUE`] is set: an `Arc<Collection>` if the flags also have
-//!    [`COLLECTION`], otherwise a `Bytes`.
+//! 4. There is a handle at [`HANDLE_OFFSET`] exactly if the flag [`SHARED_VALUE`] is set: an `Arc<Collection>` if the
+//!    flags also have [`COLLECTION`], otherwise a `Bytes`.
 
 #![allow(unsafe_code)] // an owner of eight bytes for a block whose size is in the block: no safe type is that small
 
@@ -398,7 +398,8 @@ impl EntryBox {
         Value::Shared(unsafe { &*handle(self.block()) })
     }
 
-    /// Takes out a string of at least [`MIN_SHARED_VALUE`] bytes. The caller then has to [`EntryBox::replace`] the contents.
+    /// Takes out a string of at least [`MIN_SHARED_VALUE`] bytes. The caller then has to [`EntryBox::replace`] the
+    /// contents.
     pub(super) fn take_long_string(&mut self) -> Option<Bytes> {
         self.long_string_mut().map(std::mem::take)
     }
@@ -612,8 +613,8 @@ impl EntryBox {
 impl Drop for EntryBox {
     fn drop(&mut self) {
         let header = self.header();
-        // SAFETY: the block is this entry's own and is freed with it (1), and so does the handle in it (4); the layout is
-        // the one that it was made with, because it follows from the header (3).
+        // SAFETY: the block is this entry's own and is freed with it (1), and so does the handle in it (4); the layout
+        // is the one that it was made with, because it follows from the header (3).
         unsafe {
             if header.flags & SHARED_VALUE != 0 {
                 if is_collection(header.flags) {

@@ -123,8 +123,8 @@ pub(super) struct Invalidations {
     sweep: Option<Sweep>,
 }
 
-/// Invalidates the keys of a map that begin with a prefix or have a tag, as `kind` says: the hidden map for it. `first`:
-/// [`Invalidations::began`].
+/// Invalidates the keys of a map that begin with a prefix or have a tag, as `kind` says: the hidden map for it.
+/// `first`: [`Invalidations::began`].
 pub(crate) fn invalidation<'a>(
     kind: &'static [u8],
     name: &'a [u8],

@@ -21,7 +21,7 @@ pub(super) const MIN_EVICTION: u64 = 1 << 10;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Evicted {
     pub entries: usize,
-    /// Those of them that were protected.
+    /// The number of evicted entries that were protected.
     pub protected: usize,
 }
 

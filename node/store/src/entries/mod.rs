@@ -7,11 +7,12 @@
 //!   seed only, so a position in this order means the same on every node. `SCAN` cursors (rule C2, cursors) and the
 //!   synchronisation of replicas are such positions;
 //! - one block of memory for each entry (`entry`), and the maps' names (`maps`);
-//! - the deadlines in order (`deadlines`, `field_deadlines`), prefixes whose keys were invalidated (`invalidations`), and what eviction
-//!   remembers (`eviction`, `window`);
+//! - the deadlines in order (`deadlines`, `field_deadlines`), prefixes whose keys were invalidated (`invalidations`),
+//!   and what eviction remembers (`eviction`, `window`);
 //! - a sample of its accesses (`sampler`), from which a node estimates the miss-ratio curve (`miniatures`);
 //! - a sample of its keys' events (`key_events`) and its largest entries (`largest`), for statistics (`activity`);
-//! - the accounted bytes, also those of keys whose memory has a limit (`groups`), and a digest by which two stores are compared (`digest`).
+//! - the accounted bytes, also those of keys whose memory has a limit (`groups`), and a digest by which two stores are
+//!   compared (`digest`).
 
 pub mod activity;
 mod allocation;
@@ -92,8 +93,8 @@ use self::{
 };
 use crate::{clock::Millis, version::Version};
 
-/// A scan can continue at positions whose lower bits, this many, are zero. Entries between two of them are found together: more than one
-/// are there only in a partition with millions.
+/// A scan can continue at positions whose lower bits, this many, are zero. Entries between two of them are found
+/// together: more than one are there only in a partition with millions.
 pub const SCAN_STEP_BITS: u32 = 24;
 
 /// Entries that a search for invalidated ones looks at.
@@ -105,8 +106,8 @@ const ELEMENTS: &[u8] = b"\0elements";
 /// A collection of more bytes is freed in steps.
 const MAX_FREED_AT_ONCE: usize = 256 << 10;
 
-/// The entries of a store that was cleared, or a large collection, to be freed in steps (Redis' lazy freeing). Freeing a million at
-/// once would block other commands.
+/// The entries of a store that was cleared, or a large collection, to be freed in steps (Redis' lazy freeing). Freeing
+/// a million at once would block other commands.
 pub struct Discarded {
     entries: HashTable<EntryBox>,
     pages: DiscardedPages,
@@ -370,7 +371,8 @@ impl Store {
         self.invalidated.of_kind(kind).began(name)
     }
 
-    /// Call this when a copy was rebuilt from entries instead of changes: it may have missed invalidations up to the change `last`.
+    /// Call this when a copy was rebuilt from entries instead of changes: it may have missed invalidations up to the
+    /// change `last`.
     pub fn forget_details_of_invalidations(&mut self, last: Version) {
         self.invalidated.retired_tags.mark_incomplete_through(last);
         self.invalidated.prefixes.forget_details();
@@ -542,9 +544,9 @@ impl Store {
         Record { version, op: Op::Put { map, key, value, expires, tags } }
     }
 
-    /// One step of a `SCAN`: examines `count` entries of all maps from a position on, and visits the live ones of this map. It ends soon
-    /// after `visit` breaks. Returns the next position, or none at the end, and how many entries were examined. A key that exists during
-    /// the whole scan is never missed, whatever changes meanwhile.
+    /// One step of a `SCAN`: examines `count` entries of all maps from a position on, and visits the live ones of this
+    /// map. It ends soon after `visit` breaks. Returns the next position, or none at the end, and how many entries were
+    /// examined. A key that exists during the whole scan is never missed, whatever changes meanwhile.
     pub fn scan(
         &self,
         map: &[u8],
@@ -573,8 +575,9 @@ impl Store {
         (None, seen)
     }
 
-    /// Up to `limit` expired entries to remove, as (map, key). Cheap if there are none. `is_kept` tells by map, key and deadline
-    /// whether an entry stays for now. A call looks at a limited number of those, and the next one continues behind them.
+    /// Up to `limit` expired entries to remove, as (map, key). Cheap if there are none. `is_kept` tells by map, key and
+    /// deadline whether an entry stays for now. A call looks at a limited number of those, and the next one continues
+    /// behind them.
     pub fn expired(
         &mut self,
         now: Millis,
@@ -607,7 +610,8 @@ impl Store {
         removed
     }
 
-    /// The changes that remove expired fields of hashes: at most `limit` of them, with about `max_bytes` (rule C11, field expiry).
+    /// The changes that remove expired fields of hashes: at most `limit` of them, with about `max_bytes` (rule C11,
+    /// field expiry).
     pub fn expired_fields(&self, now: Millis, limit: usize, mut max_bytes: usize) -> Vec<Op> {
         let mut changes = Vec::new();
         for entry in self.field_deadlines.due(now).flat_map(|position| self.with_hash(position)).take(limit) {
@@ -632,7 +636,8 @@ impl Store {
         changes
     }
 
-    /// As [`Store::expired`], for entries that were invalidated with their prefix or tag, and at last for the invalidation itself.
+    /// As [`Store::expired`], for entries that were invalidated with their prefix or tag, and at last for the
+    /// invalidation itself.
     pub fn swept(&mut self, now: Millis, limit: usize) -> Vec<(Bytes, Bytes)> {
         let mut removed = self.swept_by(INVALIDATIONS, now, limit);
         removed.append(&mut self.swept_by(INVALIDATED_TAGS, now, limit));

@@ -46,7 +46,8 @@ impl LargeEntry {
         (Record { version: self.version, op }, Piece { from, next, length: self.collection.len() as u64 })
     }
 
-    /// Where the piece after this one starts. None: all elements are here, maybe by changes. A list can grow faster than its pieces travel.
+    /// Where the piece after this one starts. None: all elements are here, maybe by changes. A list can grow faster
+    /// than its pieces travel.
     pub fn needs_after(&self, piece: Piece) -> Option<u64> {
         piece.next.filter(|_| (self.collection.len() as u64) < piece.length)
     }

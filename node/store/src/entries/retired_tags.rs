@@ -1,11 +1,12 @@
 //! Tag invalidations that were swept while a fill was in progress (rule R3, groups of keys).
 //!
-//! A `FILL` must be refused if one of its tags was invalidated after its token was issued. A token can be renewed without end, and
-//! keeping each invalidation for that long would let one slow client use up the space for invalidations. So a swept invalidation
-//! leaves only a checksum of its tag here. Each copy derives this history from the changes that it applies; nothing is replicated.
+//! A `FILL` must be refused if one of its tags was invalidated after its token was issued. A token can be renewed
+//! without end, and keeping each invalidation for that long would let one slow client use up the space for
+//! invalidations. So a swept invalidation leaves only a checksum of its tag here. Each copy derives this history from
+//! the changes that it applies; nothing is replicated.
 //!
-//! Where the history is incomplete, because it overflowed or the copy was rebuilt, every older token counts as overtaken if its
-//! `FILL` has tags. That costs a miss, and never stores an outdated value.
+//! Where the history is incomplete, because it overflowed or the copy was rebuilt, every older token counts as
+//! overtaken if its `FILL` has tags. That costs a miss, and never stores an outdated value.
 
 use std::collections::VecDeque;
 

@@ -325,7 +325,7 @@ proptest! {
         prop_assert_eq!(evictable, Victims::ALL.map(|victims| store.evictable_bytes(victims)));
         let before = others(&store);
         let mut removed = Vec::new();
-        // What was used goes after several times.
+        // Used entries are evicted after several passes.
         for _ in 0..6 {
             let removed = |map: &Bytes, key: &[u8]| removed.push((map.clone(), key.to_vec()));
             store.evict_groups(&mut [u64::MAX, 0], &mut 1000, random, removed);

@@ -360,8 +360,8 @@ fn line(kind: u8, text: &str, out: &mut (impl Sink + ?Sized)) {
     out.put(b"\r\n");
 }
 
-/// Formats a number as Redis does: `inf`, `-inf`, `nan`, or the shortest decimal that parses to the same number, with an exponent
-/// if that is much shorter.
+/// Formats a number as Redis does: `inf`, `-inf`, `nan`, or the shortest decimal that parses to the same number, with
+/// an exponent if that is much shorter.
 pub fn double(n: f64) -> String {
     if n.is_nan() {
         "nan".to_owned()

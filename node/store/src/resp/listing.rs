@@ -1,5 +1,5 @@
-//! A reply with elements of a collection, such as that of `HGETALL`. It is encoded straight from the collection's pages, and a long one
-//! only as fast as its client reads (rule M3, short work).
+//! A reply with elements of a collection, such as that of `HGETALL`. It is encoded straight from the collection's
+//! pages, and a long one only as fast as its client reads (rule M3, short work).
 
 use crate::entries::collection::Excerpt;
 

@@ -1,4 +1,5 @@
-//! Passes a long reply of another node on to a client while it arrives, in the client's protocol version (rule M1, long replies).
+//! Passes a long reply of another node on to a client while it arrives, in the client's protocol version (rule M1, long
+//! replies).
 
 use bytes::{Buf, Bytes, BytesMut};
 

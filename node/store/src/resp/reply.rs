@@ -29,7 +29,8 @@ pub enum Reply {
     Boolean(bool),
     /// `*`, with any replies as items.
     Array(Vec<Reply>),
-    /// Data that no command waits for, such as a pub/sub message: `>` in RESP3, an array in RESP2. Never sent between nodes.
+    /// Data that no command waits for, such as a pub/sub message: `>` in RESP3, an array in RESP2. Never sent between
+    /// nodes.
     Push(Vec<Reply>),
     /// The length of an array. The next replies are its items.
     ArrayHeader(usize),
@@ -49,7 +50,8 @@ pub enum Reply {
     Declined(Declined),
 }
 
-/// Why a request was not executed. Unlike an error's text, no script or value can imitate it. The numbers are sent between nodes.
+/// Why a request was not executed. Unlike an error's text, no script or value can imitate it. The numbers are sent
+/// between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Declined {
@@ -126,8 +128,8 @@ impl Reply {
         PREFIXES.iter().any(|prefix| self.starts_with(prefix))
     }
 
-    /// For a command of which other parts have written: an error that promises no effect becomes `OUTCOMEUNKNOWN`. Otherwise clients
-    /// would repeat the command.
+    /// For a command of which other parts have written: an error that promises no effect becomes `OUTCOMEUNKNOWN`.
+    /// Otherwise clients would repeat the command.
     #[must_use]
     pub fn after_writes(self) -> Self {
         match &self {

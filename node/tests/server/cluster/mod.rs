@@ -1,5 +1,5 @@
-//! Whole clusters in one process: writes are seen by all members, no data is lost when one leaves or dies, strangers are
-//! refused, and the admin service changes members and settings.
+//! Whole clusters in one process: writes are seen by all members, no data is lost when one leaves or dies, strangers
+//! are refused, and the admin service changes members and settings.
 
 mod callers_without_certificate;
 mod clients_of_a_leaving_member;

@@ -20,9 +20,9 @@ use crate::support::LIMIT;
 /// Spaces at the end of the body, for paths that begin with `/large`.
 pub const LARGE: usize = 100_000;
 
-/// The query describes the response: `?status=500&retry-after=1` sets the status and a header. The body is the number of
-/// requests for this path so far, so a new body shows a new request. Paths that begin with `/held` wait for [`Self::release`],
-/// and those that end with `/chunked` get no `Content-Length`.
+/// The query describes the response: `?status=500&retry-after=1` sets the status and a header. The body is the number
+/// of requests for this path so far, so a new body shows a new request. Paths that begin with `/held` wait for
+/// [`Self::release`], and those that end with `/chunked` get no `Content-Length`.
 pub struct Service {
     pub url: String,
     state: Arc<ServiceState>,

@@ -21,7 +21,8 @@ async fn start(dir: &Path, tls: Tls) -> Setup {
     Setup::start_with(1, Origin::default(), |settings| Settings { tls: tls.clone(), ..settings }).await
 }
 
-/// Whether curl gets a response over HTTPS when it trusts the CA in `dir`. File names in `options` are relative to `dir`.
+/// Whether curl gets a response over HTTPS when it trusts the CA in `dir`. File names in `options` are relative to
+/// `dir`.
 async fn curl(address: SocketAddr, dir: &Path, options: &[&str]) -> bool {
     let mut curl = Command::new("curl");
     curl.current_dir(dir).args(["--silent", "--fail", "--noproxy", "*", "--max-time", "20", "--cacert", "ca.crt"]);

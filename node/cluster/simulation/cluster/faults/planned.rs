@@ -71,8 +71,8 @@ impl Cluster {
     fn begin_departure(&mut self, cancelled_after: Option<u64>) -> bool {
         let spec = &self.spec;
         let running = self.nodes.running().len();
-        // Where only tolerated faults are allowed, enough members must stay for all copies, even if a late request drains
-        // another node too.
+        // Where only tolerated faults are allowed, enough members must stay for all copies, even if a late request
+        // drains another node too.
         let needed =
             if self.fault_model.is_tolerated() { spec.factor + 1 } else { spec.read_quorum.max(spec.write_quorum) };
         let is_harmless = cancelled_after.is_some() && running > 1 && !self.fault_model.is_tolerated();

@@ -1,11 +1,12 @@
 //! Searches an order of one key's operations that explains every answer.
 //!
-//! Of the operations that are left, only one that was invoked before the first of them completed can come next. The search
-//! tries each of these whose answer fits the value so far, and goes back where none fits (Wing and Gong, "Testing and
-//! verifying concurrent objects", 1993). It remembers which sets of operations led to which value, so that no state is
-//! tried twice (Lowe, "Testing for linearizability", 2017).
+//! Of the operations that are left, only one that was invoked before the first of them completed can come next. The
+//! search tries each of these whose answer fits the value so far, and goes back where none fits (Wing and Gong,
+//! "Testing and verifying concurrent objects", 1993). It remembers which sets of operations led to which value, so that
+//! no state is tried twice (Lowe, "Testing for linearizability", 2017).
 //!
-//! Example: a `GET` that overlaps `SET 1` may find nothing or 1. After a `GET` that found 1, the next one must find it too.
+//! Example: a `GET` that overlaps `SET 1` may find nothing or 1. After a `GET` that found 1, the next one must find it
+//! too.
 
 use std::collections::HashSet;
 
@@ -82,8 +83,8 @@ pub(super) fn search(operations: &[Operation]) -> Verdict {
     Verdict::Refuted
 }
 
-/// The place in `order` of the answered operation that the same connection sent before this one. One without an answer may
-/// take effect late, also after those that were sent later.
+/// The place in `order` of the answered operation that the same connection sent before this one. One without an answer
+/// may take effect late, also after those that were sent later.
 fn earlier(operations: &[Operation], at: usize, order: &[usize]) -> Option<usize> {
     let connection = operations[at].connection?;
     let is_earlier =

@@ -92,7 +92,8 @@ pub(super) struct WriteOptions {
 }
 
 impl WriteOptions {
-    /// A time of zero counts as not given. Of several times, `EX` wins, then `PX`, `EXAT` and `PXAT`. `NX` wins over `XX`.
+    /// A time of zero counts as not given. Of several times, `EX` wins, then `PX`, `EXAT` and `PXAT`. `NX` wins over
+    /// `XX`.
     pub(super) fn parse(args: &Args<'_>, accepted: &[&str], unix_now: i64) -> Result<Self, Reply> {
         let mut options = Self::default();
         let mut times = [None; 4];

@@ -38,8 +38,8 @@ impl Format {
     fn miss(self) -> Reply {
         match self {
             Self::Value => key_not_found(),
-            // Olric sends its error here, too. But in a process that runs no Olric server, the Go client only turns nil into
-            // `ErrKeyNotFound`.
+            // Olric sends its error here, too. But in a process that runs no Olric server, the Go client only turns nil
+            // into `ErrKeyNotFound`.
             Self::Entry => Reply::Nil,
         }
     }
@@ -119,7 +119,8 @@ pub(in crate::commands) fn get(call: &mut CommandCall<'_, '_>) -> CommandResult 
     }
 }
 
-/// Returns the reply to a `DM.GET` whose row the node has just loaded. The row may not be stored, so the entry has no expiry.
+/// Returns the reply to a `DM.GET` whose row the node has just loaded. The row may not be stored, so the entry has no
+/// expiry.
 pub(in crate::commands) fn loaded_reply(args: &Args<'_>, row: Option<Bytes>) -> CommandResult {
     Ok(match (Format::parse(&args[3..])?, row) {
         (format, None) => format.miss(),
@@ -140,8 +141,8 @@ pub(in crate::commands) fn get_put(call: &mut CommandCall<'_, '_>) -> CommandRes
     Ok(reply)
 }
 
-/// `DM.CAS map key expected new [EX s | PX ms | EXAT unix-s | PXAT unix-ms]`. An empty `expected` means that the key must be absent.
-/// Replies with 1 and nil, or with 0 and the entry that is there instead.
+/// `DM.CAS map key expected new [EX s | PX ms | EXAT unix-s | PXAT unix-ms]`. An empty `expected` means that the key
+/// must be absent. Replies with 1 and nil, or with 0 and the entry that is there instead.
 pub(in crate::commands) fn compare_and_swap(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = select_key(call)?;
     let options = WriteOptions::parse(&call.args[5..], &["EX", "PX", "EXAT", "PXAT"], call.unix_now())?;

@@ -1,4 +1,5 @@
-//! Olric's locks. A lock is an ordinary entry with 16 random bytes as its value, and its token is that value in hexadecimal.
+//! Olric's locks. A lock is an ordinary entry with 16 random bytes as its value, and its token is that value in
+//! hexadecimal.
 //!
 //! A partition tries to take a lock once. The client's node repeats the request until [`lock_timeout`] is over.
 

@@ -1,6 +1,7 @@
 //! Commands about all keys of a map: `DM.SCAN` and `DM.DESTROY`.
 //!
-//! Olric's clients are told that there is one partition, so `DM.SCAN 0` walks all real partitions, with the cursors of `SCAN`.
+//! Olric's clients are told that there is one partition, so `DM.SCAN 0` walks all real partitions, with the cursors of
+//! `SCAN`.
 
 use bytes::Bytes;
 use regex_automata::{
@@ -55,7 +56,8 @@ impl<'a> ScanOptions<'a> {
     }
 }
 
-/// Parses a client's `DM.SCAN partition map cursor [MATCH expression] [COUNT n] [RC]`. The caller applies the [`KeyExpression`].
+/// Parses a client's `DM.SCAN partition map cursor [MATCH expression] [COUNT n] [RC]`. The caller applies the
+/// [`KeyExpression`].
 pub(in crate::commands) fn begin_scan(args: &Args<'_>, partitions: u16) -> Result<ClusterScan, Reply> {
     if args[1] != b"0" {
         return Err(Reply::error("INVALIDARGUMENT the routing table has one partition; scan partition 0"));
@@ -85,8 +87,8 @@ pub(in crate::commands) fn destroy(call: &mut CommandCall<'_, '_>) -> CommandRes
     Ok(Reply::OK)
 }
 
-/// The `MATCH` of `DM.SCAN`: a regular expression that may match anywhere in a key's bytes. It is a DFA, so matching takes one step
-/// for each byte, whatever the expression.
+/// The `MATCH` of `DM.SCAN`: a regular expression that may match anywhere in a key's bytes. It is a DFA, so matching
+/// takes one step for each byte, whatever the expression.
 pub struct KeyExpression(dense::DFA<Vec<u32>>);
 
 impl KeyExpression {

@@ -1,7 +1,8 @@
 //! Olric's `DM.*` commands, with the replies and error texts that its clients expect (rule C1, commands of Olric).
 //!
-//! Each command names its map, which Olric calls a `DMap`. The default map is the one that Redis commands use in database 0.
-//! The server answers the commands that need no partition: `CLUSTER.MEMBERS`, `CLUSTER.ROUTINGTABLE` and `STATS`.
+//! Each command names its map, which Olric calls a `DMap`. The default map is the one that Redis commands use in
+//! database 0. The server answers the commands that need no partition: `CLUSTER.MEMBERS`, `CLUSTER.ROUTINGTABLE` and
+//! `STATS`.
 
 mod arguments;
 pub(super) mod counters;

@@ -1,4 +1,5 @@
-//! The primary's side of loading a row: `FETCH key LOADER step …`, which uses the tokens of every other refill (rules G8 to G11, loads).
+//! The primary's side of loading a row: `FETCH key LOADER step …`, which uses the tokens of every other refill
+//! (rules G8 to G11, loads).
 
 use std::time::Duration;
 
@@ -18,7 +19,8 @@ use crate::{
 
 /// Most keys of one `PREFETCH`.
 const MAX_PREFETCHED: usize = 1000;
-/// Longer values are only returned by [`LoaderStep::PeekLarge`], so that the replies to a batch of steps take little memory.
+/// Longer values are only returned by [`LoaderStep::PeekLarge`], so that the replies to a batch of steps take little
+/// memory.
 pub const MAX_SMALL_ROW: usize = 16 << 10;
 pub(in crate::commands) const LOADER: &[u8] = b"loader";
 
@@ -213,8 +215,8 @@ fn query_reply(token: Option<u64>) -> Reply {
     fetch_reply("absent", "refresh", token, None)
 }
 
-/// Decodes as [`LoaderReply::Wait`]. The role is `serve`, because a reply with the role `wait` is sent before the step's changes
-/// have reached the replicas.
+/// Decodes as [`LoaderReply::Wait`]. The role is `serve`, because a reply with the role `wait` is sent before the
+/// step's changes have reached the replicas.
 fn nothing_reply() -> Reply {
     fetch_reply("absent", "serve", None, None)
 }

@@ -1,5 +1,5 @@
-//! Builds the pages of a collection from many changes at once, as `RENAME` and `ZUNIONSTORE` need it. To sort the elements is several
-//! times faster than to put each into its page.
+//! Builds the pages of a collection from many changes at once, as `RENAME` and `ZUNIONSTORE` need it. To sort the
+//! elements is several times faster than to put each into its page.
 
 use super::{
     elements::{Edit, Element, Elements, push},

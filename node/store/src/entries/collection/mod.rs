@@ -1,7 +1,7 @@
 //! Values that consist of elements: hashes, sets, sorted sets and lists.
 //!
-//! All four are made of the same [`Element`]s, so that replication, snapshots, digests, eviction and expiry need not know which is
-//! which. Only the commands do:
+//! All four are made of the same [`Element`]s, so that replication, snapshots, digests, eviction and expiry need not
+//! know which is which. Only the commands do:
 //!
 //! | kind | name | rank | data |
 //! |---|---|---|---|
@@ -10,10 +10,10 @@
 //! | sorted set | member | its score | |
 //! | list | | its place | the item |
 //!
-//! A small collection is one piece of packed elements in the entry's own block, as Redis' listpacks are: it needs less memory than
-//! anything with pointers, and to search it is faster. A larger one is a [`Collection`] of pages, so that a change copies one page of
-//! about 1 KiB, whatever the size of the whole. It is copied to another node, saved, sent to a client and freed a few pages at a time
-//! (rule M3, short work).
+//! A small collection is one piece of packed elements in the entry's own block, as Redis' listpacks are: it needs less
+//! memory than anything with pointers, and to search it is faster. A larger one is a [`Collection`] of pages, so that a
+//! change copies one page of about 1 KiB, whatever the size of the whole. It is copied to another node, saved, sent to
+//! a client and freed a few pages at a time (rule M3, short work).
 
 mod bulk;
 mod elements;
@@ -188,8 +188,8 @@ impl Collection {
         }
     }
 
-    /// Packs about `max_bytes` of elements from a position on, and returns the next position. An element keeps its position, and has the
-    /// same one on every node: the hash of its name, or its rank in a list.
+    /// Packs about `max_bytes` of elements from a position on, and returns the next position. An element keeps its
+    /// position, and has the same one on every node: the hash of its name, or its rank in a list.
     pub(super) fn read_from(&self, position: u64, max_bytes: usize) -> (Vec<u8>, Option<u64>) {
         let mut packed = Vec::new();
         let mut add = |element| {

@@ -1,7 +1,8 @@
 //! The pages of a large collection, in a B-tree that counts their elements.
 //!
-//! Finding a page by its contents or by the place of an element takes logarithmic time. Branches are shared and copied on write, so a
-//! clone takes no time at all: replies, snapshots and the undo log of a script keep one while the collection continues changing.
+//! Finding a page by its contents or by the place of an element takes logarithmic time. Branches are shared and copied
+//! on write, so a clone takes no time at all: replies, snapshots and the undo log of a script keep one while the
+//! collection continues changing.
 
 use std::{ops::Range, sync::Arc};
 

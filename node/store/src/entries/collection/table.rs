@@ -1,7 +1,8 @@
 //! The elements of a large collection by name.
 //!
-//! They are in pages of packed elements, in the order of the names' hashes, which is the same on all nodes. A page has the hashes from
-//! its first one up to the next page's, and its elements are in any order. A change copies one page, never the whole.
+//! They are in pages of packed elements, in the order of the names' hashes, which is the same on all nodes. A page has
+//! the hashes from its first one up to the next page's, and its elements are in any order. A change copies one page,
+//! never the whole.
 
 use super::{
     elements::{Element, spliced},
@@ -65,8 +66,8 @@ impl Table {
         (!low.is_empty()).then(|| (half(page.first_hash, low), half(middle, high)))
     }
 
-    /// Visits the elements from a hash on, up to the end of the page in which `visit` returns false. Returns the hash to continue with.
-    /// None: these were the last.
+    /// Visits the elements from a hash on, up to the end of the page in which `visit` returns false. Returns the hash
+    /// to continue with. None: these were the last.
     pub(super) fn scan<'a>(&'a self, from: u64, mut visit: impl FnMut(Element<'a>) -> bool) -> Option<u64> {
         let first = self.pages.search(|page| page.first_hash <= from).before.pages;
         let mut wants_more = true;

@@ -18,7 +18,8 @@ use crate::clock::Millis;
 pub struct CollectionView<'a> {
     kind: Kind,
     stored: Stored<'a>,
-    /// Fields of a hash that have expired by then are hidden (rule C11, field expiry). 0 for other kinds, whose ranks are no deadlines.
+    /// Fields of a hash that have expired by then are hidden (rule C11, field expiry). 0 for other kinds, whose ranks
+    /// are no deadlines.
     now: Millis,
 }
 
@@ -133,8 +134,8 @@ impl<'a> CollectionView<'a> {
         }
     }
 
-    /// Visits the elements of a hash or set from a position in hash order on, until soon after `visit` has returned false. Returns where to
-    /// continue. A small collection comes as a whole.
+    /// Visits the elements of a hash or set from a position in hash order on, until soon after `visit` has returned
+    /// false. Returns where to continue. A small collection comes as a whole.
     pub fn scan(self, from: u64, mut visit: impl FnMut(Element<'a>) -> bool) -> Option<u64> {
         if let Stored::Large(collection) = self.stored {
             return collection.by_name.scan(from, |element| !element.is_live(self.now) || visit(element));

@@ -44,7 +44,8 @@ const MIN_THRESHOLD: u64 = ALL_KEYS >> 24;
 const GROWTH_INTERVAL: Duration = Duration::from_secs(10);
 /// Each miniature drops its expired entries this often.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
-/// `auto` switches when the other policy has had this many misses fewer. The lead of the present one is capped here, too.
+/// `auto` switches when the other policy has had this many misses fewer. The lead of the present one is capped here,
+/// too.
 const SWITCH_LEAD: i32 = 128;
 
 /// Decides which cluster sizes are simulated.
