@@ -3,7 +3,7 @@
 //! | transaction | how it runs |
 //! |---|---|
 //! | all keys in one partition | as one request, under that partition's lock |
-//! | no `WATCH`, and each command stays in one partition | as one batch for each partition, all at once and without locks |
+//! | no `WATCH`, and each command stays in one partition | as one batch per partition, concurrently and without locks |
 //! | any other; with `isolation: strict` also the former | isolated |
 //! | too large for that | command by command; refused with `WATCH` or `strict` |
 

@@ -6,7 +6,7 @@
 //!
 //! | who is short of room | what it does |
 //! |---|---|
-//! | a write | before it locks its partition, it evicts what it needs in partitions that a [`Lottery`] draws. Nobody takes a second partition's lock for that, so two writes never wait for each other |
+//! | a write | evicts in partitions that a [`Lottery`] draws, before it locks its own; so writes never deadlock |
 //! | a write for which that was not enough | evicts from its own partition |
 //! | a member that is over its budget | evicts wherever it is primary, in each tick |
 //! | both, if copies that are here take the room | ask the primaries of copies that the lottery draws |

@@ -5,7 +5,7 @@
 //!
 //! | when | hook | what it does |
 //! |---|---|---|
-//! | before a command runs | [`Protection::rules`] | gives it the rules: times to live, values that are served after their end, hidden keys |
+//! | before a command runs | [`Protection::rules`] | passes it the rules: TTLs, stale values, hidden keys |
 //! | after it | [`Protection::count`] | counts what readers got because of the rules |
 //!
 //! The commands themselves apply the rules: see `commands/refill.rs` in the store. The rest happens beside them:

@@ -7,7 +7,7 @@
 //! | encoding | registers |
 //! |---|---|
 //! | dense | six bits each, from the lowest bit of each byte |
-//! | sparse | runs: `00llllll` is l + 1 zeros; `01llllll llllllll` the same with 14 bits; `1vvvvvll` is l + 1 times v + 1 |
+//! | sparse | runs: `00llllll` or `01llllll llllllll` is l + 1 zeros; `1vvvvvll` is l + 1 times v + 1 |
 
 use bytes::Bytes;
 
