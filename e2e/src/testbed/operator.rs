@@ -16,7 +16,7 @@ pub const NAMESPACE: &str = "mizuya-system";
 pub const DEPLOYMENT: &str = "mizuya-operator";
 /// The label selector of its pods.
 pub const PODS: &str = "app.kubernetes.io/name=mizuya-operator";
-/// What users apply to install it.
+/// The manifest that users apply to install the operator.
 const MANIFEST: &str = "manifests/install.yaml";
 /// How long the operator may take to become available.
 const AVAILABLE_LIMIT: Duration = Duration::from_mins(2);
@@ -26,8 +26,8 @@ pub async fn install(kubernetes: &Kubernetes) -> Result<()> {
     install_from(kubernetes, &source_tree().join(MANIFEST)).await
 }
 
-/// Installs the operator of this manifest. If one is installed already, it is restarted, because a new image of a tree has the
-/// same tag as the old one.
+/// Installs the operator of this manifest. If one is installed already, it is restarted, because a new image of a tree
+/// has the same tag as the old one.
 pub async fn install_from(kubernetes: &Kubernetes, manifest: &Path) -> Result<()> {
     let deployments: Api<Deployment> = Api::namespaced(kubernetes.client.clone(), NAMESPACE);
     let installed = deployments.get_opt(DEPLOYMENT).await?.is_some();

@@ -9,7 +9,7 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use tokio::process::Command;
 
-/// Ends with everything that the page has started in the background.
+/// Makes the script fail fast, and kill its background jobs on exit.
 const PREFACE: &str = "set -euxo pipefail\ntrap 'kill $(jobs -p) 2>/dev/null || true' EXIT\n";
 /// A reader waits some seconds for a forwarded port. On a busy machine it may take longer.
 const WAIT: &str = "sleep 3\n";
@@ -30,8 +30,8 @@ fn forwarded_port(script: &str) -> Option<&str> {
     command.split_whitespace().find_map(|word| word.split(':').next().filter(|port| port.parse::<u16>().is_ok()))
 }
 
-/// Runs all blocks of `sh` in a page below `docs/`, one after the other. `replace` has texts that differ here, such as the
-/// address of the registry; `programs` are on the path, beside kubectl.
+/// Runs all blocks of `sh` in a page below `docs/`, one after the other. `replace` has texts that differ here, such as
+/// the address of the registry; `programs` are on the path, beside kubectl.
 pub async fn run_page(
     kubernetes: &Kubernetes,
     namespace: &str,

@@ -1,8 +1,9 @@
-//! Real frameworks from package registries, each in a small program that does what an application does: it caches values, keeps
-//! sessions, takes locks and counts requests. Programs named `replay-…` only send the commands of a framework.
+//! Real frameworks from package registries, each in a small program that does what an application does: it caches
+//! values, keeps sessions, takes locks and counts requests. Programs named `replay-…` only send the commands of a
+//! framework.
 //!
-//! A program gets the address of the cache. It prints what failed and how many checks passed. All run with a quiet cache, and again
-//! while one pod after the other is replaced.
+//! A program gets the address of the cache. It prints what failed and how many checks passed. All run with a quiet
+//! cache, and again while one pod after the other is replaced.
 
 use anyhow::{Result, ensure};
 use mizuya_e2e::testbed::cache::READY_LIMIT;
@@ -79,7 +80,8 @@ fn frameworks_work_unchanged_also_while_pods_are_replaced() {
         ensure!(!programs.is_empty(), "ONLY={only} matches no program");
 
         let mut failed = run_all(scenario, &programs, service).await?;
-        // Each side goes on until the other has had its turn: no program runs with a quiet cache, and no pod goes without clients.
+        // The programs and the roll each continue until the other has finished: no program runs against a quiet cache,
+        // and no pod is replaced without clients.
         let all_replaced = Cell::new(false);
         let all_ran = Cell::new(false);
         let clients = async {

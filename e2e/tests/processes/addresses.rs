@@ -1,5 +1,5 @@
-//! Programs with the settings of a pod, each node in a network namespace of its own that has addresses of one family only. They are those
-//! in the target folder. It needs root.
+//! Programs with the settings of a pod, each node in a network namespace of its own that has addresses of one family
+//! only. They are those in the target folder. It needs root.
 
 use anyhow::{Result, ensure};
 use mizuya_e2e::testbed::Wait;
@@ -39,7 +39,7 @@ ip netns exec 0 $program invalidate --config none --http-addr 0.0.0.0:8099 &
 wait
 ";
 
-/// Three nodes. They end when it is dropped.
+/// Three nodes, which are stopped on drop.
 struct Network {
     shell: Child,
     prefix: &'static str,

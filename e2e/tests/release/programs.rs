@@ -48,7 +48,7 @@ impl Registry {
 /// `make release` and `make push`, for this machine's architecture and with the programs that the tests use.
 pub(crate) async fn publish(registry: &Registry, version: &str) -> Result<()> {
     for script in ["release", "push"] {
-        let mut command = Command::new(source_tree().join(".ci").join(script));
+        let mut command = Command::new(source_tree().join("scripts").join(script));
         command.env("VERSION", version).env("REGISTRY", format!("{}/mizuya", registry.address));
         command.env("PROFILE", "ci").env("ARCHITECTURES", "amd64").env("HELM", test_program("helm")?);
         // Libraries are built again if these variables of `cargo test` reach their build scripts.
@@ -127,7 +127,7 @@ impl Helm {
         run_successfully(self.command(&arguments), "").await.map(drop)
     }
 
-    /// What Helm says when it refuses something.
+    /// Runs a Helm command that must fail, and returns its error.
     pub(crate) async fn refused(&self, arguments: &[&str]) -> Result<String> {
         let output = run(self.command(&[arguments, &["--plain-http"]].concat()), "").await?;
         ensure!(!output.success, "helm {} was accepted", arguments.join(" "));

@@ -1,5 +1,5 @@
-//! The cluster's programs. They are compiled from Go modules and cached under a hash of their sources. Where `micromamba` is
-//! installed, Kubernetes and Helm come prebuilt from conda-forge instead.
+//! The cluster's programs. They are compiled from Go modules and cached under a hash of their sources. Where
+//! `micromamba` is installed, Kubernetes and Helm come prebuilt from conda-forge instead.
 
 use crate::command;
 use crate::folders::cache_folder;
@@ -118,7 +118,7 @@ impl Module {
         if !cached.exists() {
             let parent = cached.parent().context("the cache folder has a parent")?;
             fs::create_dir_all(parent).with_context(|| format!("can't create {}", parent.display()))?;
-            // Renamed only when it is complete, so that a folder with the right name always is.
+            // Renamed only when complete, so that a folder with the final name is never partial.
             let unfinished = tempfile::Builder::new().prefix(".building-").tempdir_in(parent)?;
             self.download_or_compile(&unfinished.path().join("bin"))?;
             fs::set_permissions(unfinished.path(), std::os::unix::fs::PermissionsExt::from_mode(0o755))?;

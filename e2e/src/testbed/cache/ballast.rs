@@ -23,8 +23,8 @@ pub struct Ballast {
 }
 
 impl Ballast {
-    /// Adds to a spec what a full cache needs: little memory, `evictLast` for all keys but the ballast, and the
-    /// permission to scale down.
+    /// Extends a spec for a full cache: little memory, `evictLast` for all keys but the ballast, and permission to
+    /// scale down.
     pub fn spec(mut spec: Value) -> Value {
         spec["memory"] = json!({ "maxMemory": "48Mi" });
         spec["rules"] = json!([{ "prefix": "", "evictLast": true }, { "prefix": PREFIX }]);
@@ -76,7 +76,8 @@ async fn keep_writing(address: SocketAddr, mut next: usize) {
 }
 
 impl Cache {
-    /// Applies a spec from [`Ballast::spec`] or [`Ballast::small_spec`], and returns when the cache is ready and evicts.
+    /// Applies a spec from [`Ballast::spec`] or [`Ballast::small_spec`], and returns when the cache is ready and
+    /// evicts.
     pub async fn create_full(&self, spec: &Value) -> Result<Ballast> {
         self.apply(spec).await?;
         self.wait_until_ready(READY_LIMIT).await?;

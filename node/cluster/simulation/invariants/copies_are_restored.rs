@@ -1,5 +1,5 @@
-//! After a failure every partition gets back as many copies in sync as its factor asks for, if there are enough members.
-//! Otherwise the next failure loses data although the cluster had time to prevent it.
+//! After a failure every partition gets back as many copies in sync as its factor asks for, if there are enough
+//! members. Otherwise the next failure loses data although the cluster had time to prevent it.
 
 use mizuya_cluster::topology::Assignment;
 
@@ -22,7 +22,7 @@ pub(crate) fn holds(nodes: &Nodes, factor: u32) -> bool {
     incomplete_partition(nodes, factor).is_none()
 }
 
-/// To be called when the cluster has had `limit` milliseconds without faults.
+/// Checks the invariant. Call this after `limit` milliseconds without faults.
 pub(crate) fn check(nodes: &Nodes, factor: u32, limit: u64) -> Option<Violation> {
     incomplete_partition(nodes, factor)
         .map(|partition| Violation::new(NAME, format!("{limit} ms after the last fault: {partition}")))

@@ -78,8 +78,8 @@ impl Cluster {
         self.run_for(millis);
     }
 
-    /// Deletes the keys of [`Cluster::write_keys`] through a node, and lets all nodes crash as soon as that is acknowledged. None of the keys may
-    /// come back.
+    /// Deletes the keys of [`Cluster::write_keys`] through a node, and lets all nodes crash as soon as that is
+    /// acknowledged. None of the keys may come back.
     fn delete_keys_and_crash(&mut self, keys: Range<u64>, host: usize) {
         let delete = |number| [Bytes::from_static(b"DEL"), Bytes::from(format!("filled:{number}"))];
         // Writes are refused while a partition lacks a copy.
@@ -184,7 +184,7 @@ fn a_lost_volume_loses_nothing_after_a_shutdown_of_all_nodes() {
     }
 }
 
-/// The time of an invalidation is over before the entries are removed that it is about.
+/// The invalidation's retention ends before the invalidated entries are removed.
 #[test]
 fn invalidated_keys_do_not_return_after_all_nodes_were_down() {
     for seed in 0..10 {

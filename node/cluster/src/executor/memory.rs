@@ -1,7 +1,8 @@
 //! One limit for the values that all tasks of a node hold (rule M5, memory of tasks).
 //!
-//! Tasks share as many bytes as the longest value has. A task learns only step by step how much it needs, so two of them could each wait
-//! for the other's share. Therefore one task at a time may overdraw the pool: it never waits, ends, and frees its share.
+//! Tasks share as many bytes as the longest value has. A task learns only step by step how much it needs, so two of
+//! them could each wait for the other's share. Therefore one task at a time may overdraw the pool: it never waits,
+//! ends, and frees its share.
 
 use std::sync::Arc;
 
@@ -49,7 +50,7 @@ impl Reservation {
         Self { pool, bytes: 0, has_overdraft: false }
     }
 
-    /// Makes room for this many bytes in all. False: other tasks have to end first.
+    /// Grows the reservation to this total size. Returns false if other tasks must finish first.
     pub(crate) fn try_grow(&mut self, bytes: usize) -> bool {
         if bytes <= self.bytes.max(FREE_BYTES) || self.has_overdraft {
             return true;

@@ -1,7 +1,9 @@
-//! The owner's side of isolation: lock on first use, write at the end, retry on a conflict (rules X1 to X10, isolation).
+//! The owner's side of isolation: lock on first use, write at the end, retry on a conflict (rules X1 to X10,
+//! isolation).
 //!
-//! This is two-phase locking with the "no wait" policy, and private copies instead of an undo log. A command that was refused waits for the
-//! refused keys in partition order before its next attempt, so nobody starves and nobody deadlocks.
+//! This is two-phase locking with the "no wait" policy, and private copies instead of an undo log. A command that was
+//! refused waits for the refused keys in partition order before its next attempt, so nobody starves and nobody
+//! deadlocks.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -30,10 +32,10 @@ use crate::{
     replica::MAX_QUEUE_WAIT,
 };
 
-/// Between two attempts while a partition is being handed over (rule X9, handovers).
+/// Pause between attempts while a partition is being handed over (rule X9, handovers).
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// What takes effect at one moment.
+/// The work that runs atomically.
 #[derive(Clone, Copy)]
 pub(super) enum Body<'a> {
     Command(Database, &'static Command, &'a [Bytes]),
@@ -58,7 +60,7 @@ impl Body<'_> {
         }
     }
 
-    /// For problems and errors. It has no keys or values.
+    /// Returns a name for problems and errors, without keys or values.
     fn name(self) -> String {
         match self {
             Self::Command(_, command, _) => command.name.to_ascii_uppercase(),
@@ -67,7 +69,8 @@ impl Body<'_> {
         }
     }
 
-    /// Counts a command that is too large for isolation. Fails if it must not run without (rule X10, limits of isolation).
+    /// Counts a command that is too large for isolation. Fails if it must not run without (rule X10, limits of
+    /// isolation).
     pub(super) fn allow_unisolated(self, router: &Router, limit: Limit, fallback: Fallback) -> Result<(), Reply> {
         let report = &router.executor.report;
         report.count(self.kind(), Ending::TooLarge);
@@ -83,7 +86,7 @@ impl Body<'_> {
     }
 }
 
-/// What happens under `isolation: auto` to a command that is too large for isolation.
+/// How `isolation: auto` handles a command that is too large for isolation.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Fallback {
     StepByStep,
@@ -91,10 +94,11 @@ pub(super) enum Fallback {
     Refuse,
 }
 
-/// Runs a command so that it takes effect at one moment, or not at all.
+/// Runs a command atomically.
 ///
 /// # Errors
-/// The limit that it has passed. Nothing is written then.
+///
+/// Returns the limit that the command exceeded. Nothing is written in that case.
 pub(super) async fn isolated(router: &mut Router, body: Body<'_>) -> Result<Reply, Limit> {
     let executor = router.executor.clone();
     let mut deadline = router.clock() + MAX_QUEUE_WAIT;
@@ -153,7 +157,7 @@ pub(super) async fn isolated(router: &mut Router, body: Body<'_>) -> Result<Repl
     }
 }
 
-/// Waits for the keys that earlier attempts were refused, in ascending order of their partitions (rule X3, retries).
+/// Waits for the keys on which earlier attempts conflicted, in ascending partition order (rule X3, retries).
 async fn lock_in_order(router: &mut Router, refused: &BTreeMap<Partition, KeySet>) {
     let mut refused: Vec<_> = refused.iter().collect();
     if mutant!("locks_are_taken_in_any_order") && router.random().is_multiple_of(2) {
@@ -174,7 +178,8 @@ async fn lock_in_order(router: &mut Router, refused: &BTreeMap<Partition, KeySet
 
 /// Commits the attempt if it still has all of its locks. Returns the client's reply.
 async fn finish(router: &mut Router, reply: Reply) -> Result<(Reply, Ending), Failure> {
-    // A `Run` without commands shows that the primary still knows the attempt, and returns a new lease (rule X8, leases).
+    // A `Run` without commands shows that the primary still knows the attempt, and returns a new lease (rule X8,
+    // leases).
     let renewals: Vec<_> =
         stale_partitions(router).into_iter().map(|partition| (partition, Transaction::default())).collect();
     if !renewals.is_empty() {

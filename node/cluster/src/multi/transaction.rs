@@ -3,7 +3,7 @@
 //! | transaction | how it runs |
 //! |---|---|
 //! | all keys in one partition | as one request, under that partition's lock |
-//! | no `WATCH`, and each command stays in one partition | as one batch for each partition, all at once and without locks |
+//! | no `WATCH`, and each command stays in one partition | as one batch per partition, concurrently and without locks |
 //! | any other; with `isolation: strict` also the former | isolated |
 //! | too large for that | command by command; refused with `WATCH` or `strict` |
 
@@ -87,7 +87,8 @@ fn for_partition(step: &Step) -> request::Step {
     }
 }
 
-/// Each partition runs its commands with nothing in between. Those beyond its limits are [`TOO_LARGE`], and not executed.
+/// Each partition runs its commands with nothing in between. Those beyond its limits are [`TOO_LARGE`], and not
+/// executed.
 async fn batches(router: &mut Router, steps: &[Step]) -> Reply {
     let keyed = || steps.iter().filter(|step| step.uses_keys()).filter_map(|step| Some((step.partition?, step)));
     let mut batches: BTreeMap<Partition, Vec<request::Step>> = BTreeMap::new();
@@ -111,7 +112,8 @@ async fn batches(router: &mut Router, steps: &[Step]) -> Reply {
     Reply::Array(keyed().map(reply).collect())
 }
 
-/// Completes the replies of the steps that use keys. The connection executes the other steps, and those that were too large.
+/// Completes the replies of the steps that use keys. The connection executes the other steps, and those that were too
+/// large.
 async fn answer(router: &mut Router, steps: Vec<Step>, replies: Vec<Reply>) -> CommandResult {
     let is_cut_short = replies.contains(&TOO_LARGE);
     if !is_cut_short && steps.iter().all(Step::uses_keys) {

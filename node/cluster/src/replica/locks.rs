@@ -1,7 +1,8 @@
 //! Key locks and private copies of commands that are isolated across partitions (rules X1, X2, X7 and X8, isolation).
 //!
-//! Only the primary knows them, and they end with its role. An attempt's writes are invisible until it commits: each `Run` puts the
-//! attempt's private copies into the store, executes, saves them again, and undoes all of it under one lock of the partition.
+//! Only the primary knows them, and they end with its role. An attempt's writes are invisible until it commits: each
+//! `Run` puts the attempt's private copies into the store, executes, saves them again, and undoes all of it under one
+//! lock of the partition.
 
 use std::{
     collections::BTreeMap,
@@ -33,27 +34,28 @@ const UNCOUNTED_BYTES: usize = 16 << 10;
 #[derive(Default)]
 pub(crate) struct Locks {
     attempts: BTreeMap<AttemptId, Attempt>,
-    /// A handover waits for them, so no attempt may begin (rule X9, handovers).
+    /// A handover is waiting for the locks, so no new attempt may begin (rule X9, handovers).
     pub(crate) is_closing: bool,
 }
 
-/// What an attempt has in one partition.
+/// An attempt's state in one partition.
 pub(crate) struct Attempt {
     pub(crate) keys: KeySet,
     /// When its lease ends.
     pub(crate) until: Millis,
-    /// The time of its first `Run`, which all of its commands see: no key expires halfway. None: it has only locked.
+    /// The time of the attempt's first `Run`. All its commands use this time, so no key expires halfway. `None`: the
+    /// attempt has only locked keys.
     pub(crate) clock: Option<Clock>,
-    /// It has executed a write, even if that changed nothing.
+    /// The attempt has executed a write, even if the write changed nothing.
     pub(crate) has_written: bool,
     /// By map and key.
     copies: BTreeMap<(Bytes, Bytes), PrivateCopy>,
     changes: Vec<Op>,
-    /// They are sent only after the commit.
+    /// Events to send after the commit.
     pub(super) events: Vec<AddressedEvent>,
     /// Bytes of `changes`, which are part of `uncommitted`.
     counted: usize,
-    /// Of all attempts on this node.
+    /// Uncommitted bytes of all attempts on this node.
     uncommitted: Arc<AtomicUsize>,
 }
 
@@ -135,7 +137,7 @@ impl Attempt {
         self.changes.iter().map(Op::size).chain(copies).chain(self.events.iter().map(AddressedEvent::weight)).sum()
     }
 
-    /// The same for the other large attempts on this node.
+    /// Returns the uncommitted bytes of the other large attempts on this node.
     pub(crate) fn uncommitted_by_others(&self) -> usize {
         self.uncommitted.load(Ordering::Relaxed) - self.counted
     }
@@ -179,7 +181,8 @@ impl Attempt {
         self.uncommitted.fetch_sub(std::mem::replace(&mut self.counted, counted), Ordering::Relaxed);
     }
 
-    /// The changes to commit. An entry that eviction or expiry has changed meanwhile is stored whole (rule X7, eviction).
+    /// The changes to commit. An entry that eviction or expiry has changed meanwhile is stored whole (rule X7,
+    /// eviction).
     pub(super) fn into_changes(mut self, store: &mut Store) -> Vec<Op> {
         let mut changes = std::mem::take(&mut self.changes);
         for (name, copy) in std::mem::take(&mut self.copies) {

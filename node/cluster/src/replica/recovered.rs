@@ -12,7 +12,7 @@ use super::{
 };
 use crate::membership::member::MemberId;
 
-/// What is known of entries that no topology has given a role yet.
+/// Metadata of restored entries that no topology has assigned a role yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Recovered {
     /// The last change that they contain.
@@ -63,7 +63,7 @@ impl Replica {
         self.recovered = Some(recovered);
     }
 
-    /// None once a topology has given this member a role, or none for the partition.
+    /// Returns `None` once a topology has assigned the partition's roles.
     pub fn recovered(&self) -> Option<Recovered> {
         self.recovered
     }
@@ -75,8 +75,8 @@ impl Replica {
         }
     }
 
-    /// Ends this member's role: nothing is executed or confirmed any more, and the entries stay as they will be written to the
-    /// volume. A copy that was not complete is dropped.
+    /// Ends this member's role: nothing is executed or confirmed any more, and the entries stay as they will be written
+    /// to the volume. A copy that was not complete is dropped.
     pub fn retire(&mut self, me: MemberId, due: &mut Vec<ReadyReply>) {
         if self.recovered.is_some() {
             return;
@@ -96,7 +96,8 @@ impl Replica {
         }
     }
 
-    /// Reads about `max_bytes` of a snapshot, after the pages that were read before. None if this member has no complete copy.
+    /// Reads about `max_bytes` of a snapshot, after the pages that were read before. None if this member has no
+    /// complete copy.
     pub fn snapshot_page(&self, before: Option<PartitionSnapshot>, max_bytes: usize) -> Option<PartitionSnapshot> {
         let state = match (self.recovered, &self.role) {
             (Some(recovered), _) => recovered,
@@ -125,7 +126,8 @@ impl Replica {
         Some(snapshot)
     }
 
-    /// A topology gives this member a role. Returns whether its entries are exactly those at `last`.
+    /// Adopts the restored entries when a topology gives this member a role. Returns whether they are exactly the
+    /// entries at `last`.
     pub(super) fn adopt_recovered(&mut self) -> bool {
         self.recovered.take().is_none_or(|recovered| recovered.exact)
     }

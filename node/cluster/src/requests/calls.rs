@@ -1,6 +1,8 @@
-//! The primary's side of commands that are isolated across partitions: `Run`, `Lock`, `Commit` and `Release` (rules X1 to X9, isolation).
+//! The primary's side of commands that are isolated across partitions: `Run`, `Lock`, `Commit` and `Release` (rules X1
+//! to X9, isolation).
 //!
-//! Only `Lock` ever waits. Every other call is executed or declined at once, because its attempt may hold locks that others wait for.
+//! Only `Lock` ever waits. Every other call is executed or declined at once, because its attempt may hold locks that
+//! others wait for.
 
 use mizuya_store::{
     commands::{
@@ -26,13 +28,13 @@ use crate::{
     },
 };
 
-/// A call with what the primary knows of it.
+/// A call with its routing information on the primary.
 #[derive(Clone, Copy)]
 pub(super) struct RoutedCall<'a> {
     pub(super) origin: &'a Origin,
     pub(super) partition: Partition,
     pub(super) call: &'a Call,
-    /// The keys that requests before it wait for.
+    /// The keys that earlier requests are waiting for.
     pub(super) wanted: &'a KeySet,
 }
 
@@ -78,7 +80,8 @@ impl Requests {
         }
     }
 
-    /// Locks the keys of these commands, and executes them on private copies. An attempt that is declined loses its locks here.
+    /// Locks the keys of these commands, and executes them on private copies. An attempt that is declined loses its
+    /// locks here.
     fn run(
         &self,
         replica: &mut Replica,
@@ -106,7 +109,7 @@ impl Requests {
         }
         attempt.keys.extend(&keys);
         attempt.has_written |= commands.access() == Access::Write;
-        // Nobody is kept waiting by a longer lease, so slow attempts get one.
+        // A longer lease blocks no other request, so slow attempts get one.
         let is_closing = replica.locks_mut().is_some_and(|locks| locks.is_closing);
         if !is_closing && (attempt.clock.is_none() || !wanted.conflicts_with(&attempt.keys)) {
             attempt.until = now + LOCK_LEASE;
@@ -144,7 +147,8 @@ impl Requests {
         Execution::of(reply)
     }
 
-    /// Neither a full log nor the memory budget stops a commit: `Run` has checked both (rule X5, no waiting with locks).
+    /// Neither a full log nor the memory budget stops a commit: `Run` has checked both (rule X5, no waiting with
+    /// locks).
     fn commit(replica: &mut Replica, origin: &Origin, attempt: Attempt, cx: &mut CallContext<'_>) -> Execution {
         let before = replica.last().sequence;
         cx.effects.work += attempt.changed_bytes() / 4;
@@ -170,7 +174,8 @@ fn keep(replica: &mut Replica, id: AttemptId, attempt: Attempt) {
     }
 }
 
-/// Checks now what an ordinary write would wait for or fail on, because a commit must do neither.
+/// Checks up front the conditions that an ordinary write would wait for or fail on, because a commit must neither wait
+/// nor fail.
 fn refusal(replica: &mut Replica, attempt: &Attempt, commands: &Transaction, cx: &CallContext<'_>) -> Option<Reply> {
     if commands.access() == Access::Read {
         return replica.refuses_read();

@@ -1,4 +1,5 @@
-//! `CLIENT NO-TOUCH`: connections whose reads don't count as uses, so that a tool which reads all keys doesn't decide what is evicted.
+//! `CLIENT NO-TOUCH`: connections whose reads don't count as uses, so that a tool which reads all keys doesn't decide
+//! what is evicted.
 
 use std::{
     collections::BTreeSet,
@@ -12,7 +13,7 @@ use crate::origin::Origin;
 #[derive(Default)]
 pub(crate) struct NoTouch {
     connections: Mutex<BTreeSet<u64>>,
-    /// Whether there are any, to be read without the lock.
+    /// Whether any connection has set `NO-TOUCH`. Readable without the lock.
     is_used: AtomicBool,
 }
 

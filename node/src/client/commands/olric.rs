@@ -1,7 +1,9 @@
-//! Olric's commands about the cluster: `CLUSTER.MEMBERS`, `CLUSTER.ROUTINGTABLE` and `STATS` (rule C1, commands of Olric).
+//! Olric's commands about the cluster: `CLUSTER.MEMBERS`, `CLUSTER.ROUTINGTABLE` and `STATS` (rule C1, commands of
+//! Olric).
 //!
-//! Any node answers for any key, so the whole cache appears as one member that owns one partition. The member's name is the address of
-//! the Service. Clients therefore never learn a pod's address, and their routing table stays valid while pods come and go.
+//! Any node answers for any key, so the whole cache appears as one member that owns one partition. The member's name is
+//! the address of the Service. Clients therefore never learn a pod's address, and their routing table stays valid while
+//! pods come and go.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +17,7 @@ use super::{Answer, CommandContext};
 
 /// Clients derive the member's id from its name and birthdate, so all nodes must report the same.
 const BIRTHDATE: i64 = 0;
-/// The version of Olric whose commands are answered alike.
+/// The Olric version that these commands are compatible with.
 const OLRIC_VERSION: &str = "0.7.3";
 
 fn member_name(context: &CommandContext<'_>) -> String {

@@ -1,4 +1,4 @@
-//! An `MGET` with many keys: they are read in steps, as fast as the client reads their values.
+//! Streams an `MGET` with many keys: the keys are read in steps, with backpressure from the client.
 
 use std::{collections::BTreeMap, iter};
 
@@ -17,20 +17,22 @@ use crate::engine::Batch;
 
 const MGET: usize = command_table::position("mget");
 
-/// A longer `MGET` continues when the client has read the first values. Those may be in memory twice.
+/// Whether an `MGET` is long enough to be read in steps. Its values may be in memory twice, so it continues only after
+/// the client has read the first ones.
 pub(super) fn is_long_list(command: &Command, args: usize) -> bool {
     args > MAX_KEYS_AT_ONCE + 1 && command.is_mget()
 }
 
 impl Session {
-    /// Reads the next keys of a long `MGET`, once the values before them are written. With `length`, these are its first keys.
+    /// Reads the next keys of a long `MGET`, once the values before them are written. With `length`, these are its
+    /// first keys.
     pub(super) fn read_items(&mut self, batch: &mut Batch, args: &Args<'_>, length: Option<usize>) -> Outcome {
         let command = &command_table::all()[MGET];
         if !self.replies.is_empty() {
             return Outcome::MustWait;
         }
         if let Some(length) = length {
-            // Permissions may have changed while it waited.
+            // Permissions may have changed while the command waited.
             if !self.login.may_do_everything() && self.refuses(batch, command, args) {
                 self.abandon_top_task();
                 return Outcome::Accepted;
@@ -56,7 +58,8 @@ impl Session {
     ) -> Result<Outcome, Reply> {
         let command = &command_table::all()[MGET];
         let keys = &args[1..];
-        // A part with loaded keys may be read again later. Other keys must be read now, before the connection's next write.
+        // A part with loaded keys may be read again later. Other keys must be read now, before the connection's next
+        // write.
         let mut parts: BTreeMap<(Partition, bool), Vec<usize>> = BTreeMap::new();
         for (position, key) in keys.iter().enumerate() {
             let partition = commands::partition(key, self.port.engine.partitions())?;

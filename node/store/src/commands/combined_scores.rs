@@ -1,4 +1,5 @@
-//! `ZUNION`, `ZINTER` and `ZDIFF`: members of several sorted sets, with scores made of theirs. A set counts as one whose scores are 1.
+//! `ZUNION`, `ZINTER` and `ZDIFF`: members of several sorted sets, with scores made of theirs. A set counts as one
+//! whose scores are 1.
 
 use std::collections::BTreeMap;
 
@@ -44,7 +45,7 @@ impl<'s> Source<'s> {
     }
 }
 
-/// What becomes of the result. This decides on the options, too.
+/// How the result is used, which also determines the accepted options.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Purpose {
     Reply,

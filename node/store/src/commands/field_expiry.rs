@@ -1,4 +1,5 @@
-//! Deadlines of single fields of a hash: `HEXPIRE`, `HTTL`, `HGETEX` and the like, as in Redis 8 (rule C11, field expiry).
+//! Deadlines of single fields of a hash: `HEXPIRE`, `HTTL`, `HGETEX` and the like, as in Redis 8 (rule C11, field
+//! expiry).
 //!
 //! A field's deadline is its rank. All of these commands end with `FIELDS count field [field ...]`.
 
@@ -21,7 +22,7 @@ use crate::{
 /// Redis' latest deadline of a field, as Unix time in milliseconds.
 const MAX_DEADLINE: i64 = (1 << 46) - 1;
 
-// What the replies say of each field.
+// Per-field reply codes.
 const NO_FIELD: i64 = -2;
 const NO_DEADLINE: i64 = -1;
 const UNCHANGED: i64 = 0;
@@ -45,7 +46,7 @@ impl Life {
         call.deadline(call.arg(1), unix).map_or(Self::Over, Self::Until)
     }
 
-    /// The change that makes a field so.
+    /// Returns the edit that gives a field this lifetime.
     fn edit<'e>(self, name: &'e [u8], data: &'e [u8]) -> Edit<'e> {
         match self {
             Self::Forever => Edit::Put(Element { name, rank: None, data }),
@@ -201,7 +202,8 @@ fn read_and_change(call: &mut CommandCall<'_, '_>, args: &Args<'_>, new: Option<
     Ok(Reply::Array(values))
 }
 
-/// `HSETEX key [FNX | FXX] [EX s | PX ms | EXAT unix-s | PXAT unix-ms | KEEPTTL] FIELDS count field value [field value ...]`
+/// `HSETEX key [FNX | FXX] [EX s | PX ms | EXAT unix-s | PXAT unix-ms | KEEPTTL] FIELDS count field value [field value
+/// ...]`
 pub(super) fn h_set_ex(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.arg(1);
     let SetFields { condition, life, pairs } = SetFields::parse(call)?;

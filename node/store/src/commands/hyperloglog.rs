@@ -1,12 +1,13 @@
 //! `PFADD`, `PFCOUNT` and `PFMERGE`: HyperLogLog with 16,384 registers, in Redis' string format and with Redis' counts.
 //!
-//! The estimator is from Ertl, "New cardinality estimation algorithms for HyperLogLog sketches" (2017), algorithm 6. A value is a header
-//! of 16 bytes (`HYLL`, the encoding, three unused bytes, a cached count) and the registers in one of two encodings:
+//! The estimator is from Ertl, "New cardinality estimation algorithms for HyperLogLog sketches" (2017), algorithm 6. A
+//! value is a header of 16 bytes (`HYLL`, the encoding, three unused bytes, a cached count) and the registers in one of
+//! two encodings:
 //!
 //! | encoding | registers |
 //! |---|---|
 //! | dense | six bits each, from the lowest bit of each byte |
-//! | sparse | runs: `00llllll` is l + 1 zeros; `01llllll llllllll` the same with 14 bits; `1vvvvvll` is l + 1 times v + 1 |
+//! | sparse | runs: `00llllll` or `01llllll llllllll` is l + 1 zeros; `1vvvvvll` is l + 1 times v + 1 |
 
 use bytes::Bytes;
 
@@ -64,7 +65,7 @@ pub(super) fn pf_merge(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(Reply::OK)
 }
 
-/// Of all keys of the command.
+/// Merges the registers of all the command's keys.
 fn union(call: &mut CommandCall<'_, '_>) -> Result<Registers, Reply> {
     let keys = &call.args[1..];
     if keys.len() > MAX_KEYS {

@@ -37,8 +37,8 @@ pub struct Script {
     pub permissions: Option<Bytes>,
 }
 
-/// Commands that run with nothing in between. The reply is an array with a reply for each step, or a nil array if a watched key has
-/// changed.
+/// Commands that run with nothing in between. The reply is an array with a reply for each step, or a nil array if a
+/// watched key has changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Transaction {
     pub watched: Vec<WatchedKey>,
@@ -46,10 +46,10 @@ pub struct Transaction {
     pub at_limit: AtLimit,
 }
 
-/// What happens to a transaction that reads, writes or computes too much.
+/// How a transaction is handled when it exceeds the limits on reads, writes or work.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AtLimit {
-    /// All of it is undone and declined.
+    /// The whole transaction is rolled back and declined.
     #[default]
     Undo,
     /// The steps so far stay, and each further step is declined.
@@ -86,7 +86,8 @@ pub struct Call {
 pub enum CallAction {
     /// The attempt's first [`CallAction::Run`] in this partition, which starts its lease.
     Begin(Transaction),
-    /// Locks the keys of these commands and executes them on private copies, or is declined at once. The reply is a [`RunReply`].
+    /// Locks the keys of these commands and executes them on private copies, or is declined at once. The reply is a
+    /// [`RunReply`].
     Run(Transaction),
     /// Waits until it has locked these keys.
     Lock(KeySet),
@@ -235,7 +236,7 @@ impl Transaction {
         if self.steps.iter().any(|step| step.access() == Access::Write) { Access::Write } else { Access::Read }
     }
 
-    /// All names, keys and values in it.
+    /// Returns all command names, keys and values.
     pub fn words(&self) -> Vec<&[u8]> {
         let mut words: Vec<&[u8]> = self.watched.iter().map(|watched| &watched.key[..]).collect();
         for step in &self.steps {
@@ -277,7 +278,7 @@ impl Request {
         }
     }
 
-    /// All names, keys and values in it.
+    /// Returns all command names, keys and values.
     pub fn words(&self) -> Vec<&[u8]> {
         match self {
             Self::Command(args) => args.iter().map(Bytes::as_ref).collect(),

@@ -34,7 +34,8 @@ pub enum Route<'a> {
     Connection,
     /// In one partition, unchanged.
     Partition(Partition),
-    /// In several partitions, each with its own arguments. One with many keys or long values is there several times.
+    /// In several partitions, each with its own arguments. A partition with many keys or long values appears several
+    /// times.
     Split(Vec<(Partition, Vec<&'a [u8]>)>, ReplyMerge),
     /// As several commands about one key each.
     CrossSlot(CrossSlot),
@@ -42,7 +43,7 @@ pub enum Route<'a> {
     AllPartitions(ReplyMerge),
     /// In one partition after the other.
     Scan(ClusterScan),
-    /// A script, which says only while it runs what it needs.
+    /// A script, whose keys are known only at run time.
     Script,
 }
 
@@ -87,7 +88,8 @@ fn is_long(args: &Args<'_>) -> bool {
     size_of_args(args) > MAX_REPEATED_BYTES
 }
 
-/// The partition of the key, if the command takes exactly one and that is not too long. [`route`] handles all other commands.
+/// The partition of the key, if the command takes exactly one and that is not too long. [`route`] handles all other
+/// commands.
 #[inline]
 pub fn partition_of_only_key(command: &Command, args: &Args<'_>, partitions: u16) -> Option<Partition> {
     let RequestPolicy::SingleKey(_) = command.request_policy else { return None };

@@ -1,7 +1,7 @@
 //! A store for one command whose keys are in several partitions (rule C3, several keys).
 //!
-//! `SUNIONSTORE c a b` gets copies of `a` and `b` here, and runs as it would in a partition. So it has the same replies and errors, and no
-//! command is written twice. The caller reads `c` afterwards, and writes it to its partition.
+//! `SUNIONSTORE c a b` gets copies of `a` and `b` here, and runs as it would in a partition. So it has the same replies
+//! and errors, and no command is written twice. The caller reads `c` afterwards, and writes it to its partition.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use crate::{
     version::Version,
 };
 
-/// What commands see of their node: see [`Context`].
+/// The node's settings that commands can read: see [`Context`].
 pub struct Scratch {
     pub clock: Clock,
     pub random: u64,
@@ -54,7 +54,7 @@ impl Scratch {
         replies.map_or(Reply::Declined(Declined::NeedsOtherPartitions), Reply::Array)
     }
 
-    /// The same for one command.
+    /// Answers one command as an empty partition would, and stores nothing.
     pub fn answer_command(&mut self, args: &[impl AsRef<[u8]>]) -> Reply {
         let reply = self.run(&borrow_args(args)).unwrap_or_else(|error| error);
         self.store = Store::new(0);

@@ -7,11 +7,12 @@
 //!   seed only, so a position in this order means the same on every node. `SCAN` cursors (rule C2, cursors) and the
 //!   synchronisation of replicas are such positions;
 //! - one block of memory for each entry (`entry`), and the maps' names (`maps`);
-//! - the deadlines in order (`deadlines`, `field_deadlines`), prefixes whose keys were invalidated (`invalidations`), and what eviction
-//!   remembers (`eviction`, `window`);
+//! - the deadlines in order (`deadlines`, `field_deadlines`), prefixes whose keys were invalidated (`invalidations`),
+//!   and what eviction remembers (`eviction`, `window`);
 //! - a sample of its accesses (`sampler`), from which a node estimates the miss-ratio curve (`miniatures`);
 //! - a sample of its keys' events (`key_events`) and its largest entries (`largest`), for statistics (`activity`);
-//! - the accounted bytes, also those of keys whose memory has a limit (`groups`), and a digest by which two stores are compared (`digest`).
+//! - the accounted bytes, also those of keys whose memory has a limit (`groups`), and a digest by which two stores are
+//!   compared (`digest`).
 
 pub mod activity;
 mod allocation;
@@ -92,8 +93,8 @@ use self::{
 };
 use crate::{clock::Millis, version::Version};
 
-/// A scan can continue at positions whose lower bits, this many, are zero. Entries between two of them are found together: more than one
-/// are there only in a partition with millions.
+/// A scan can continue at positions whose lower bits, this many, are zero. Entries between two of them are found
+/// together: more than one are there only in a partition with millions.
 pub const SCAN_STEP_BITS: u32 = 24;
 
 /// Entries that a search for invalidated ones looks at.
@@ -105,8 +106,8 @@ const ELEMENTS: &[u8] = b"\0elements";
 /// A collection of more bytes is freed in steps.
 const MAX_FREED_AT_ONCE: usize = 256 << 10;
 
-/// The entries of a store that was cleared, or a large collection, to be freed in steps (Redis' lazy freeing). Freeing a million at
-/// once would block other commands.
+/// The entries of a store that was cleared, or a large collection, to be freed in steps (Redis' lazy freeing). Freeing
+/// a million at once would block other commands.
 pub struct Discarded {
     entries: HashTable<EntryBox>,
     pages: DiscardedPages,
@@ -194,7 +195,8 @@ enum Written {
 }
 
 impl Written {
-    /// What counts for the window of new entries. One changed field of a huge hash must not flush the window.
+    /// Returns the bytes that count towards the window of new entries. One changed field of a huge hash must not flush
+    /// the window.
     fn bytes(self, before: u64, after: u64) -> u64 {
         match self {
             Self::Whole => after,
@@ -203,11 +205,11 @@ impl Written {
     }
 }
 
-/// What became of a change.
+/// The result of applying a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Applied {
     Whole,
-    /// It is for a collection that this copy has in another version, or not at all. Nothing has changed (rule W10, changes of
+    /// The change was ignored: this copy lacks the collection or has another version of it (rule W10, changes of
     /// elements).
     NotForThisCopy,
 }
@@ -341,8 +343,8 @@ impl Store {
         Some(entry)
     }
 
-    /// As [`Store::get`], also if the entry has ended and is still here. With the time when it did, if it has a deadline or was
-    /// invalidated.
+    /// As [`Store::get`], but also returns an expired entry that is still stored, with its deadline or invalidation
+    /// time, if any.
     pub fn get_including_expired<'k>(
         &mut self,
         map: &[u8],
@@ -369,7 +371,8 @@ impl Store {
         self.invalidated.of_kind(kind).began(name)
     }
 
-    /// Call this when a copy was rebuilt from entries instead of changes: it may have missed invalidations up to the change `last`.
+    /// Call this when a copy was rebuilt from entries instead of changes: it may have missed invalidations up to the
+    /// change `last`.
     pub fn forget_details_of_invalidations(&mut self, last: Version) {
         self.invalidated.retired_tags.mark_incomplete_through(last);
         self.invalidated.prefixes.forget_details();
@@ -468,7 +471,7 @@ impl Store {
         Some(SavedEntry { value: entry.clone_value(), tags, expires: entry.expires(), version: entry.version() })
     }
 
-    /// Gives a key what [`Store::save`] has returned.
+    /// Restores a key to the state that [`Store::save`] returned.
     pub fn restore(&mut self, map: &[u8], key: &[u8], saved: Option<SavedEntry>) {
         let Some(SavedEntry { value, tags, expires, version }) = saved else {
             return self.remove(map, key.into(), Cause::Deleted);
@@ -513,7 +516,7 @@ impl Store {
         self.stored(map, key).map(EntryBox::version)
     }
 
-    /// The change that gives a key what it has now, even if that is nothing.
+    /// Returns the change that recreates a key's current state, including its absence.
     pub fn recreating(&self, map: &Bytes, key: &Bytes) -> Op {
         let removal = || Op::Remove { map: map.clone(), key: key.clone(), cause: Cause::Deleted };
         self.stored(map, key).map_or_else(removal, |entry| self.record_of(entry).op)
@@ -541,9 +544,9 @@ impl Store {
         Record { version, op: Op::Put { map, key, value, expires, tags } }
     }
 
-    /// One step of a `SCAN`: examines `count` entries of all maps from a position on, and visits the live ones of this map. It ends soon
-    /// after `visit` breaks. Returns the next position, or none at the end, and how many entries were examined. A key that exists during
-    /// the whole scan is never missed, whatever changes meanwhile.
+    /// One step of a `SCAN`: examines `count` entries of all maps from a position on, and visits the live ones of this
+    /// map. It ends soon after `visit` breaks. Returns the next position, or none at the end, and how many entries were
+    /// examined. A key that exists during the whole scan is never missed, whatever changes meanwhile.
     pub fn scan(
         &self,
         map: &[u8],
@@ -572,8 +575,9 @@ impl Store {
         (None, seen)
     }
 
-    /// Up to `limit` expired entries to remove, as (map, key). Cheap if there are none. `is_kept` tells by map, key and deadline
-    /// whether an entry stays for now. A call looks at a limited number of those, and the next one continues behind them.
+    /// Up to `limit` expired entries to remove, as (map, key). Cheap if there are none. `is_kept` tells by map, key and
+    /// deadline whether an entry stays for now. A call looks at a limited number of those, and the next one continues
+    /// behind them.
     pub fn expired(
         &mut self,
         now: Millis,
@@ -587,7 +591,7 @@ impl Store {
         'search: for (tick, hash) in self.deadlines.due(self.next_expired, now) {
             let expired = |entry: &&EntryBox| {
                 let is_due = !entry.is_live(now) && deadlines::tick(entry.expires()) == tick;
-                // What an invalidation is about goes first.
+                // Invalidated entries must be removed before their invalidation.
                 is_due && !is_invalidation(self.maps.name(entry.map()))
             };
             for entry in self.with_hash(hash).filter(expired) {
@@ -606,7 +610,8 @@ impl Store {
         removed
     }
 
-    /// The changes that remove expired fields of hashes: at most `limit` of them, with about `max_bytes` (rule C11, field expiry).
+    /// The changes that remove expired fields of hashes: at most `limit` of them, with about `max_bytes` (rule C11,
+    /// field expiry).
     pub fn expired_fields(&self, now: Millis, limit: usize, mut max_bytes: usize) -> Vec<Op> {
         let mut changes = Vec::new();
         for entry in self.field_deadlines.due(now).flat_map(|position| self.with_hash(position)).take(limit) {
@@ -631,7 +636,8 @@ impl Store {
         changes
     }
 
-    /// As [`Store::expired`], for entries that were invalidated with their prefix or tag, and at last for the invalidation itself.
+    /// As [`Store::expired`], for entries that were invalidated with their prefix or tag, and at last for the
+    /// invalidation itself.
     pub fn swept(&mut self, now: Millis, limit: usize) -> Vec<(Bytes, Bytes)> {
         let mut removed = self.swept_by(INVALIDATIONS, now, limit);
         removed.append(&mut self.swept_by(INVALIDATED_TAGS, now, limit));
@@ -742,7 +748,7 @@ impl Store {
         self.maps.named_sizes()
     }
 
-    /// Whether it is remembered that keys were deleted or invalidated.
+    /// Whether any recent deletions or invalidations of keys are recorded.
     #[inline]
     pub fn has_deletions(&self) -> bool {
         let has_invalidations = !self.invalidated.is_empty();
@@ -836,7 +842,7 @@ impl Store {
         }
     }
 
-    /// The entry at this position doesn't have its collection any more.
+    /// Cleans up after the entry at this position has lost its collection.
     fn collection_removed(&mut self, hash: u64, large: Option<Collection>) {
         self.field_deadlines.remove(hash);
         if let Some(large) = large.filter(|large| large.bytes() > MAX_FREED_AT_ONCE) {

@@ -64,7 +64,7 @@ pub enum Protocol {
     Resp3,
 }
 
-/// What decides how a type is written.
+/// Determines how reply types are encoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Dialect {
     Resp2,
@@ -158,7 +158,7 @@ impl Aggregate {
     }
 }
 
-/// Before each of [`Reply::Pairs`].
+/// Writes the header of one pair of [`Reply::Pairs`].
 pub(super) fn begin_pair(dialect: Dialect, out: &mut (impl Sink + ?Sized)) {
     if dialect == Dialect::Resp3 {
         out.put(b"*2\r\n");
@@ -362,8 +362,8 @@ fn line(kind: u8, text: &str, out: &mut (impl Sink + ?Sized)) {
     out.put(b"\r\n");
 }
 
-/// Formats a number as Redis does: `inf`, `-inf`, `nan`, or the shortest decimal that parses to the same number, with an exponent
-/// if that is much shorter.
+/// Formats a number as Redis does: `inf`, `-inf`, `nan`, or the shortest decimal that parses to the same number, with
+/// an exponent if that is much shorter.
 pub fn double(n: f64) -> String {
     if n.is_nan() {
         "nan".to_owned()

@@ -1,5 +1,5 @@
-//! A reply with elements of a collection, such as that of `HGETALL`. It is encoded straight from the collection's pages, and a long one
-//! only as fast as its client reads (rule M3, short work).
+//! A reply with elements of a collection, such as that of `HGETALL`. It is encoded straight from the collection's
+//! pages, and a long one only as fast as its client reads (rule M3, short work).
 
 use crate::entries::collection::Excerpt;
 
@@ -7,7 +7,7 @@ use crate::entries::collection::Excerpt;
 const STRING_OVERHEAD: usize = 8;
 const SCORE_BYTES: usize = 32;
 
-/// What a [`Listing`] shows of each element, and in which type of reply.
+/// Selects the parts of each element that a [`Listing`] includes, and the reply type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shape {
     /// An array of fields or members.

@@ -1,7 +1,7 @@
 //! Values that consist of elements: hashes, sets, sorted sets and lists.
 //!
-//! All four are made of the same [`Element`]s, so that replication, snapshots, digests, eviction and expiry need not know which is
-//! which. Only the commands do:
+//! All four are made of the same [`Element`]s, so that replication, snapshots, digests, eviction and expiry need not
+//! know which is which. Only the commands do:
 //!
 //! | kind | name | rank | data |
 //! |---|---|---|---|
@@ -10,10 +10,10 @@
 //! | sorted set | member | its score | |
 //! | list | | its place | the item |
 //!
-//! A small collection is one piece of packed elements in the entry's own block, as Redis' listpacks are: it needs less memory than
-//! anything with pointers, and to search it is faster. A larger one is a [`Collection`] of pages, so that a change copies one page of
-//! about 1 KiB, whatever the size of the whole. It is copied to another node, saved, sent to a client and freed a few pages at a time
-//! (rule M3, short work).
+//! A small collection is one piece of packed elements in the entry's own block, as Redis' listpacks are: it needs less
+//! memory than anything with pointers, and to search it is faster. A larger one is a [`Collection`] of pages, so that a
+//! change copies one page of about 1 KiB, whatever the size of the whole. It is copied to another node, saved, sent to
+//! a client and freed a few pages at a time (rule M3, short work).
 
 mod bulk;
 mod elements;
@@ -49,7 +49,7 @@ const MIN_REBUILT: usize = 100;
 /// Accounted bytes of a [`Collection`] without its pages.
 const FIXED_BYTES: usize = 192;
 
-/// What a collection is. The numbers are stored and sent.
+/// The type of a collection. The discriminants are part of the snapshot and wire formats.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Kind {
@@ -141,7 +141,7 @@ impl Collection {
 
     /// Makes packed changes.
     pub(super) fn apply(&mut self, edits: &[u8]) {
-        // Not if few long values would be copied for that.
+        // Don't rebuild if that would copy a few long values.
         if edits.len() > MAX_PACKED.max(self.bytes() / 64)
             && Elements::new(edits).count_edits() > (self.len() / REBUILT_FROM).max(MIN_REBUILT)
         {
@@ -188,8 +188,8 @@ impl Collection {
         }
     }
 
-    /// Packs about `max_bytes` of elements from a position on, and returns the next position. An element keeps its position, and has the
-    /// same one on every node: the hash of its name, or its rank in a list.
+    /// Packs about `max_bytes` of elements from a position on, and returns the next position. An element keeps its
+    /// position, and has the same one on every node: the hash of its name, or its rank in a list.
     pub(super) fn read_from(&self, position: u64, max_bytes: usize) -> (Vec<u8>, Option<u64>) {
         let mut packed = Vec::new();
         let mut add = |element| {
@@ -211,7 +211,7 @@ impl Collection {
         discarded.add(self.by_rank.pages);
     }
 
-    /// Those that have all elements.
+    /// Returns the page tree that contains every element.
     fn pages(&self) -> &PageTree {
         if self.kind == Kind::List { &self.by_rank.pages } else { &self.by_name.pages }
     }

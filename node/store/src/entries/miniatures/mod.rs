@@ -44,7 +44,8 @@ const MIN_THRESHOLD: u64 = ALL_KEYS >> 24;
 const GROWTH_INTERVAL: Duration = Duration::from_secs(10);
 /// Each miniature drops its expired entries this often.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
-/// `auto` switches when the other policy has had this many misses fewer. The lead of the present one is capped here, too.
+/// `auto` switches when the other policy has had this many misses fewer. The lead of the present one is capped here,
+/// too.
 const SWITCH_LEAD: i32 = 128;
 
 /// Decides which cluster sizes are simulated.
@@ -95,7 +96,7 @@ pub struct Counts {
     pub variances: [u64; SIZES],
 }
 
-/// What decides the miniatures' budgets.
+/// The inputs for the miniatures' memory budgets.
 #[derive(Clone, Copy, Debug)]
 pub struct Capacity {
     pub scale: Scale,
@@ -119,7 +120,7 @@ pub struct Miniatures {
     threshold: u64,
     /// The partitions whose entries the miniatures have.
     partitions: BTreeSet<Partition>,
-    /// Those whose entries are to be dropped, and what is to be added and replayed afterwards.
+    /// Partitions whose entries must be dropped, followed by the entries to add and the accesses to replay.
     outdated: BTreeSet<Partition>,
     seeds: Vec<Seed>,
     samples: Vec<(Partition, Sample)>,
