@@ -119,36 +119,36 @@ spec:
             description: 'A partitioned, replicated in-memory cache for Redis clients. `spec: {}` is valid: three nodes with two copies of each key.'
             properties:
               auth:
-                description: Users with passwords and permissions. If it is unset, everybody who can connect may do everything. Adding or removing it restarts the nodes one by one; other changes take effect within a minute, without a restart.
+                description: Passwords and ACLs. If unset, anyone who can connect has all permissions. Adding or removing it causes a rolling restart; other changes take effect within a minute, without a restart.
                 properties:
                   allowAnonymous:
                     default: false
-                    description: 'Accept clients without a password, as the user `default`. Use it while your clients get their passwords. Default: `false`.'
+                    description: 'Accepts clients without a password, as the user `default`. Use it while you roll out passwords. Default: `false`.'
                     type: boolean
                   permissions:
                     additionalProperties:
                       maxLength: 1024
                       type: string
-                    description: 'What users may do, by name, as ACL rules of Redis: `~app:* +@read +set` allows reading and `SET` for keys that begin with `app:`. Pub/sub needs a rule for its channels, such as `&app:*`. Once one user has rules, those without may do nothing. If it is unset, all may do everything.'
+                    description: Redis ACL rules by user name. `~app:* +@read +set` allows reads and `SET` on keys with the prefix `app:`. Pub/sub needs a channel rule, such as `&app:*`. If unset, every user has all permissions; otherwise users without an entry have none.
                     maxProperties: 64
                     type: object
                   secretName:
-                    description: 'Secret with the passwords: each key is the name of a user, and its value the password. A second line is a second valid password, for the time in which clients change from one to the other. Clients that send only a password are the user `default`. A Secret with the keys `username` and `password` has one user.'
+                    description: 'Name of the Secret with the passwords: each key is a user name, and its value is the password. A second line is a second valid password, for rotation. Clients that send only a password log in as the user `default`. A Secret with the keys `username` and `password` defines a single user.'
                     maxLength: 1024
                     type: string
                 required:
                 - secretName
                 type: object
               autoscaling:
-                description: 'Lets the cache choose its number of nodes: the size at which more memory would spare the database little. If `resources` has a CPU request or limit, it also keeps the mean usage below 70 % of that. `replicas` is then ignored, unless it is `0`. Only in mode `ha`.'
+                description: Enables the built-in autoscaler, which picks the size at which more memory would avoid few further misses. If `resources` sets a CPU request or limit, it also keeps mean CPU usage below 70 % of that. `replicas` is then ignored, unless it is `0`. Only in mode `ha`.
                 properties:
                   maxReplicas:
-                    description: Most nodes.
+                    description: Maximum number of nodes. At most 256, and at most `partitions`.
                     format: int32
                     type: integer
                   minReplicas:
                     default: 3
-                    description: 'Fewest nodes. At least `replication.factor`. Default: `3`.'
+                    description: 'Minimum number of nodes. At least `replication.factor`. Default: `3`.'
                     format: int32
                     type: integer
                 required:
@@ -157,23 +157,23 @@ spec:
               clientLimits:
                 default:
                   maxConnections: 10000
-                description: What clients may use of each node. A change takes effect within seconds, without a restart.
+                description: Per-node limits for clients. A change takes effect within seconds, without a restart.
                 properties:
                   commandsPerSecond:
                     additionalProperties:
                       format: int32
                       minimum: 1.0
                       type: integer
-                    description: Commands a second, by the name of the user; `default` if you have not set `auth`. All connections of a user share them. Clients that send more are slowed, not refused.
+                    description: Rate limit in commands per second and node, by user name (`default` without `auth`). All connections of a user share the limit. Clients above it are throttled, not rejected.
                     maxProperties: 1000
                     type: object
                   idleTimeout:
-                    description: Close connections that have sent nothing for this long, such as `10m`. If it is unset, they stay open. A change counts for a connection from its next command on.
+                    description: Closes connections that have sent nothing for this long, such as `10m`. If unset, idle connections stay open. A change applies to an open connection from its next command.
                     maxLength: 1024
                     type: string
                   maxConnections:
                     default: 10000
-                    description: 'Connections at a time. A node refuses more. Default: `10000`.'
+                    description: 'Maximum number of client connections per node. Further connections are rejected. Default: `10000`.'
                     format: int32
                     type: integer
                 type: object
@@ -185,16 +185,16 @@ spec:
                   message: clientLimits.idleTimeout must be a duration such as 10m; leave it out to keep idle connections
                   rule: '!has(self.idleTimeout) || self.idleTimeout.matches(''^[0-9]{1,6}(ms|s|m|h)$'')'
               defaultMap:
-                description: Name of the map that Redis commands read and write. Only Olric commands need it. The default is `cc-relay`. Can only change while the cache is stopped and has no volumes.
+                description: Name of the Olric map that Redis commands read and write. Only relevant to Olric clients. The default is `cc-relay`. Can only change while the cache is stopped and has no volumes.
                 maxLength: 1024
                 type: string
               defaultTtl:
-                description: TTL of keys that Redis clients write without one, such as `1h`. If it is unset, they stay until they are evicted.
+                description: TTL of keys that Redis clients write without one, such as `1h`. If unset, such keys never expire. A change takes effect without a restart.
                 maxLength: 16
                 type: string
               environment:
                 default: lan
-                description: 'How far apart the nodes are: `local` on one host, `lan` in one data center, `wan` in several. It sets the timeouts of the failure detector. A change replaces each pod twice, one by one. Default: `lan`.'
+                description: 'Network distance between the nodes, which selects the failure detector''s timeouts: `local` (one host), `lan` (one data center) or `wan` (several). A change causes two rolling restarts. Default: `lan`.'
                 enum:
                 - local
                 - lan
@@ -202,10 +202,10 @@ spec:
                 type: string
               hotKeys:
                 default: {}
-                description: Optimization for keys that are read much more often than others.
+                description: Near caching of keys that are read far more often than others. A change causes a rolling restart.
                 properties:
                   nearCacheTtl:
-                    description: How long a node may cache the value of a hot key that another node owns, at most `100ms`. A `GET` can then return a value that is this old, but never one older than what the client wrote or read through the same node. It has no effect if `readQuorum` is above 1. If it is unset, nodes do not cache such values.
+                    description: How long a node may serve a hot key that another node owns from its near cache, from `1ms` to `100ms`. A `GET` can then return a value that is this stale, but never older than what the client wrote or read through the same node. Ignored if `readQuorum` is above 1. If unset, there is no near cache.
                     maxLength: 1024
                     type: string
                 type: object
@@ -214,11 +214,11 @@ spec:
                   message: hotKeys.nearCacheTtl must be a duration from 1ms to 100ms; leave it out to turn it off
                   rule: '!has(self.nearCacheTtl) || self.nearCacheTtl.matches(''^([1-9][0-9]?|100)ms$'')'
               image:
-                description: Image of the nodes. If it is unset, a new cluster gets the operator's default image, and an existing one keeps its image; see `update`.
+                description: Container image of the nodes. If unset, a new cache gets the operator's default image, and an existing cache keeps its image; see `update`. A change causes a rolling restart.
                 maxLength: 1024
                 type: string
               imagePullSecrets:
-                description: Secrets with passwords of registries, as in a pod.
+                description: Secrets with registry credentials, as in a pod. A change causes a rolling restart.
                 items:
                   description: LocalObjectReference contains enough information to let you locate the referenced object inside the same namespace.
                   properties:
@@ -235,34 +235,34 @@ spec:
                 description: Invalidates keys when the rows that they depend on change in PostgreSQL. Only in mode `ha`.
                 properties:
                   postgres:
-                    description: A PostgreSQL database. A separate pod reads committed changes from a replication slot.
+                    description: Streams committed changes from a PostgreSQL logical replication slot, in a separate pod.
                     properties:
                       secretName:
-                        description: Secret with the database's address in `uri`, such as `postgresql://user:password@host:5432/database`. The user must have the attribute REPLICATION. If the Secret also has the certificate of the database's authority in `ca.crt`, the server is verified.
+                        description: Name of the Secret with the database URI in the key `uri`, such as `postgresql://user:password@host:5432/database`. The user needs the REPLICATION attribute. If the Secret has a CA certificate in `ca.crt`, the server's certificate is verified.
                         maxLength: 1024
                         type: string
                       slotName:
-                        description: Name of the publication in the database, and beginning of the replication slot's name. By default each CacheCluster has its own.
+                        description: 'Name of the publication, and prefix of the replication slot''s name: up to 50 lower-case letters, digits or `_`. The default is unique to this CacheCluster.'
                         maxLength: 1024
                         type: string
                       tables:
-                        description: Tables to watch. Those in `spec.loads` are watched without being listed here.
+                        description: Tables to watch. Tables in `spec.loads` are watched without being listed here.
                         items:
                           description: A table, and the keys and tags that depend on its rows.
                           properties:
                             keys:
-                              description: 'Keys to invalidate when a row changes, with columns in braces: `user:{id}`. A `*` at the end stands for all keys that begin so, which costs more: use it for tables that change rarely.'
+                              description: 'Keys to invalidate when a row changes, with column names in braces: `user:{id}`. A trailing `*` invalidates a whole prefix, which is more expensive: use it for tables that rarely change.'
                               items:
                                 maxLength: 1024
                                 type: string
                               maxItems: 32
                               type: array
                             name:
-                              description: Its name, with the schema if that is not in the user's search path, such as `public.users`.
+                              description: Table name, with the schema unless that is in the user's search path, such as `public.users`.
                               maxLength: 1024
                               type: string
                             tags:
-                              description: 'Invalidates all keys that have this tag when a row changes, such as `category:{id}`. Clients write the tags of a key with its value: `SET key value TAGS category:7`. It costs as much as a key with `*`.'
+                              description: 'Tags to invalidate when a row changes, such as `category:{id}`. Clients tag a key when they write it: `SET key value TAGS category:7`. As expensive as a key with `*`.'
                               items:
                                 maxLength: 1024
                                 type: string
@@ -281,44 +281,44 @@ spec:
                 type: object
               isolation:
                 default: auto
-                description: 'Which commands with keys in several partitions take effect at one moment, as in Redis. `auto`: scripts, `MULTI` with `WATCH`, and commands such as `RENAME`; one with more than 1,024 keys, 7 MiB or 100 ms of CPU time runs without isolation, and is reported. `strict`: also every other `MULTI`, which is much slower on popular keys; a command that is too large is refused. A change restarts the nodes one by one. Default: `auto`.'
+                description: 'Which commands with keys in several partitions are atomic, as in Redis. `auto`: scripts, `MULTI` with `WATCH`, and commands such as `RENAME`; a command above 1,024 keys, 7 MiB or 100 ms of CPU time runs without isolation and is reported. `strict`: also every other `MULTI`, which is much slower on hot keys; a command above the limits is rejected. A change causes a rolling restart. Default: `auto`.'
                 enum:
                 - auto
                 - strict
                 type: string
               keyspaceEvents:
-                description: 'Keyspace events that are published, in the letters of Redis'' `notify-keyspace-events`: `K` or `E`, and event classes. `Egx` publishes deletions and expirations to `__keyevent@0__:del` and `:expired`. Clients can add more with `CONFIG SET`. A change takes effect without a restart.'
+                description: 'Keyspace notifications to publish, in the syntax of Redis'' `notify-keyspace-events`: `K` or `E`, plus event classes. `Egx` publishes deletions and expirations to `__keyevent@0__:del` and `:expired`. Clients can add more with `CONFIG SET`. A change takes effect without a restart.'
                 maxLength: 32
                 pattern: ^[Ag$lshzxetdn]*[KE][Ag$lshzxetdnKE]*$
                 type: string
               leaveTimeout:
                 default: 5s
-                description: 'How long a node may take to hand over its data when it is stopped, such as `5s`. Default: `5s`.'
+                description: 'Timeout for a stopping node to hand over its partitions, at most `4m`. A change causes a rolling restart. Default: `5s`.'
                 maxLength: 1024
                 type: string
               loads:
-                description: Reads a row from PostgreSQL when its key misses, once for the whole cache. Needs `invalidation`, which keeps the rows up to date. Adding or removing it, or naming another Secret, restarts the nodes one by one; other changes need no restart.
+                description: 'Read-through caching: on a miss, the cache loads the row from PostgreSQL, with single-flight across all nodes. Needs `invalidation`, which keeps the rows current. Adding or removing it, or naming another Secret, causes a rolling restart; other changes need no restart.'
                 properties:
                   maxAge:
-                    description: Guarantees that a reply includes every change that was committed at least this long before, such as `1s`. While the change stream lags by more, all reads of loaded keys go to the database. If it is unset, cached rows are served while the stream is down, until their `ttl` ends.
+                    description: 'Upper bound on staleness, at least `1s`: a reply includes every change committed at least this long ago. While the change stream lags by more, all reads of loaded keys query the database. Needs a majority member quorum. If unset, cached rows are served until their `ttl` ends, even while the stream is down.'
                     maxLength: 16
                     type: string
                   maxConnections:
                     default: 12
-                    description: 'Connections to the database from all nodes together. Each node may open at least one; `status.loads` has the resulting limit. Default: `12`.'
+                    description: 'Maximum number of database connections of all nodes together, from 1 to 1000. Each node may open at least one; `status.loads` shows the effective limit. Default: `12`.'
                     format: int32
                     type: integer
                   public:
                     default: false
-                    description: 'Allows loads although clients need no password. Everybody who can connect can then read these columns of all rows. Default: `false`.'
+                    description: 'Allows loads on a cache that accepts clients without a password. Anyone who can connect can then read the listed columns of all rows. Default: `false`.'
                     type: boolean
                   rows:
-                    description: The keys to load, each from one table.
+                    description: The key templates to load, each from one table.
                     items:
                       description: The rows of one table, each cached as a JSON object.
                       properties:
                         columns:
-                          description: The columns that become the fields of the JSON object. To change them, add another key, such as `v2:user:{id}`.
+                          description: 'Columns that become the fields of the JSON object. Immutable: to change them, use a new key, such as `v2:user:{id}`.'
                           items:
                             maxLength: 63
                             minLength: 1
@@ -331,11 +331,11 @@ spec:
                           maxLength: 256
                           type: string
                         table:
-                          description: The table with its schema, such as `public.users`. Views, unlogged tables and tables with row security are refused.
+                          description: Table name with its schema, such as `public.users`. Views, unlogged tables and tables with row-level security are rejected.
                           maxLength: 127
                           type: string
                         ttl:
-                          description: How long a row is cached, such as `1h`. This limits how long a change stays unnoticed that PostgreSQL does not stream, such as `ALTER TABLE`.
+                          description: TTL of a cached row, such as `1h`. It bounds the staleness after changes that PostgreSQL does not stream, such as `ALTER TABLE`.
                           maxLength: 16
                           type: string
                       required:
@@ -358,11 +358,11 @@ spec:
                     minItems: 1
                     type: array
                   secretName:
-                    description: Secret with the address of the primary in `uri`, such as `postgresql://reader:password@host:5432/database`, and optionally its CA certificate in `ca.crt`. Name the same database as `invalidation`, and a user who may only SELECT.
+                    description: Name of the Secret with the URI of the PostgreSQL primary in the key `uri`, such as `postgresql://reader:password@host:5432/database`, and optionally a CA certificate in `ca.crt`. Use the same database as `invalidation`, and a user that may only SELECT.
                     maxLength: 1024
                     type: string
                   warmCachesSecretName:
-                    description: Secret with the addresses of other caches, such as one in another region. Each value is an address such as `rediss://user:password@host:3320`; the optional key `ca.crt` has their CA certificates. This cache sends them the keys that it loads, and they read the rows from their own database.
+                    description: Name of a Secret with the addresses of other caches to keep warm, such as a cache in another region. Each value is an address such as `rediss://user:password@host:3320`; the optional key `ca.crt` has their CA certificates. This cache sends them the keys that it loads, and they load the rows from their own database.
                     maxLength: 1024
                     type: string
                 required:
@@ -382,11 +382,11 @@ spec:
               logging:
                 default:
                   level: info
-                description: What the nodes write to their logs. A change takes effect within seconds, without a restart.
+                description: Log settings of the nodes. A change takes effect within seconds, without a restart.
                 properties:
                   level:
                     default: info
-                    description: 'How much detail the nodes log: `error`, `warn`, `info`, `debug` or `trace`, each with all before it. `debug` shows how nodes agree on members and copies. Default: `info`.'
+                    description: 'Minimum severity that is logged: `error`, `warn`, `info`, `debug` or `trace`. `debug` shows membership and replication decisions. Default: `info`.'
                     enum:
                     - error
                     - warn
@@ -401,7 +401,7 @@ spec:
                   description: Policies for one map of Olric clients.
                   properties:
                     defaultTtl:
-                      description: TTL of keys that are written without one, such as `1h`. If it is unset, they stay until they are evicted.
+                      description: TTL of keys that are written without one, such as `1h`. If unset, such keys never expire.
                       maxLength: 16
                       type: string
                     name:
@@ -411,29 +411,29 @@ spec:
                     rules:
                       description: As `spec.rules`, without `database`, `serveStale`, `fillWindow`, `fillTimeout` and `drill.delay`.
                       items:
-                        description: The policy for keys that begin with a prefix.
+                        description: The policy for all keys with a prefix.
                         properties:
                           compareOneIn:
-                            description: Measures how accurate the cache is. With 1000, one in 1,000 clients that `FETCH` a value also reads the database. `status.statistics.accuracy` counts the values that differ.
+                            description: 'Measures cache accuracy: for one in this many `FETCH` hits, the client also reads the database. `status.statistics.accuracy` counts the mismatches.'
                             format: int32
                             type: integer
                           database:
-                            description: Restricts the rule to one Redis database, from 0 to 15. It wins over a rule with the same prefix for all databases.
+                            description: Restricts the rule to one Redis database, from 0 to 15. Takes precedence over a rule with the same prefix and no database.
                             format: int32
                             type: integer
                           drill:
-                            description: 'Rehearses a failure: for a while, reads of some keys miss or are slow, so that you see what your database and applications do.'
+                            description: 'Fault injection: for a limited time, reads of some keys miss or are delayed, to test your database and applications.'
                             properties:
                               delay:
-                                description: Instead of hiding the keys, delays replies by up to this time, such as `200ms`. At most `10s`.
+                                description: Delays replies by up to this time instead of causing misses, such as `200ms`. At most `10s`.
                                 maxLength: 16
                                 type: string
                               maxReadsPerSecond:
-                                description: Aborts the drill if it causes more than this many misses per second. The limit is for all nodes together, and each node allows its share.
+                                description: Aborts the drill if it causes more than this many misses per second. The limit is for the whole cache; each node enforces its share.
                                 format: int32
                                 type: integer
                               percent:
-                                description: Percentage of the keys, from 1 to 100.
+                                description: Percentage of the keys that are affected, from 1 to 100.
                                 format: int32
                                 type: integer
                               until:
@@ -445,42 +445,42 @@ spec:
                             - until
                             type: object
                           enabledPercent:
-                            description: Caches only this percentage of the keys, such as 10. Reads of other keys miss, so clients ask the database. Raise it step by step to introduce a cache.
+                            description: Caches only this percentage of the keys (0 to 100); reads of the other keys miss. Raise it step by step to introduce a cache. If unset, all keys are cached.
                             format: int32
                             type: integer
                           evictLast:
-                            description: Evicts these entries only when their node has no other. For what your application can't load again, such as sessions.
+                            description: Evicts these entries only when their node has no others. Use it for data that cannot be reloaded, such as sessions.
                             type: boolean
                           fillTimeout:
-                            description: 'How long a client may take to load a missing or stale key before another client takes over, such as `45s`; at most `1h`. A later `FILL` stores nothing. Default: 5 seconds. `FETCH … LEASE` overrides it.'
+                            description: 'Duration of the fill lease: how long a client may take to fill a key before another client takes over, at most `1h`. A later `FILL` stores nothing. `FETCH … LEASE` overrides it. Default: `5s`.'
                             maxLength: 16
                             type: string
                           fillWindow:
-                            description: Keeps old values from coming back after a deletion. With `5s`, a value that is written within 5 seconds after its key was deleted expires when those 5 seconds end, because its client may have read the database before the change.
+                            description: Limits stale writes that race with a deletion. With `5s`, a value written within 5 seconds after its key was deleted expires when those 5 seconds end, because its client may have read the database before the change.
                             maxLength: 16
                             type: string
                           jitterPercent:
-                            description: Shortens each TTL by a random amount of up to this percentage, so that keys that were written together do not expire together.
+                            description: Shortens each TTL by a random amount of up to this percentage (0 to 90), so that keys written together do not expire together.
                             format: int32
                             type: integer
                           maxMemory:
-                            description: Memory that entries with this prefix may take on each node, such as `64Mi`. Above it, some of them are evicted, so that they can't push out other entries.
+                            description: Per-node memory quota for entries with this prefix, such as `64Mi`. Above it, entries with this prefix are evicted instead of others.
                             maxLength: 16
                             type: string
                           negativeTtl:
-                            description: Longest time to live of an empty value or `null`, by which applications remember that the database has no such row. Such as `5s`.
+                            description: 'Maximum TTL of negative entries, such as `5s`: empty or `null` values by which applications cache "no such row".'
                             maxLength: 16
                             type: string
                           prefix:
-                            description: Beginning of the keys, such as `user:` or `user:*`. If it is empty, the rule is for all keys.
+                            description: Key prefix, such as `user:` or `user:*`. An empty prefix matches all keys.
                             maxLength: 1024
                             type: string
                           serveStale:
-                            description: How long an expired value may still be returned, such as `30s`. The first `GET` after the expiry misses, so that its client reads the database and writes the new value. Until then, all others get the old value. Do not use it for locks, counters and sessions.
+                            description: 'Stale-while-revalidate: how long an expired value may still be served, such as `30s`. The first `GET` after expiry misses, so that one client refills the key; all other clients get the stale value meanwhile. Do not use it for locks, counters or sessions.'
                             maxLength: 16
                             type: string
                           shadow:
-                            description: Stores values, but `GET`, `MGET` and `FETCH` miss. The metrics show how many reads would have been hits.
+                            description: 'Shadow mode: values are stored, but `GET`, `MGET` and `FETCH` miss. Metrics show how many reads would have hit.'
                             type: boolean
                         type: object
                         x-kubernetes-validations:
@@ -518,17 +518,17 @@ spec:
                 maxItems: 32
                 type: array
               maxConcurrentFills:
-                description: 'How many clients may refill values at once, such as 20: set it to what your database can answer. Above that, `GET` returns stale values as long as `serveStale` allows, and `FETCH` makes clients wait. A miss of `GET` is never delayed.'
+                description: Maximum number of concurrent fills (clients that read the database to refresh a key) in the whole cache, from 1 to 10000. Above it, `GET` returns stale values as long as `serveStale` allows, and `FETCH` makes clients wait. A `GET` miss is never delayed. If unset, there is no limit. A change takes effect without a restart.
                 format: int32
                 type: integer
               memory:
                 default:
                   eviction: auto
-                description: Memory of each node.
+                description: Memory for entries, and the eviction policy. A change causes a rolling restart.
                 properties:
                   eviction:
                     default: auto
-                    description: 'Which entries a node evicts when its memory is full: `lru` the least recently used, `lfu` the least frequently used, `auto` whichever currently has the better hit ratio. `volatile-lru` is `lru`, but keys without a time to live go last. A change restarts the nodes one by one. Default: `auto`.'
+                    description: 'Eviction policy: `lru` (least recently used), `lfu` (least frequently used), or `auto` for whichever currently has the better hit ratio. `volatile-lru` is `lru`, but evicts keys without a TTL last. Default: `auto`.'
                     enum:
                     - auto
                     - lru
@@ -536,7 +536,7 @@ spec:
                     - volatile-lru
                     type: string
                   maxMemory:
-                    description: Memory that the entries of one node may use, such as `180Mi`. The default is 70 % of the memory limit, or the limit less 96Mi if that is lower. A larger value is never stored. In mode `single`, this is the `max_cost` of cc-relay and Ristretto.
+                    description: Memory for the entries of each node, such as `180Mi`; must be below the container's memory limit. The default is 70 % of that limit, or the limit minus 96Mi if that is lower. A value larger than this is never stored. In mode `single`, this is the `max_cost` of cc-relay and Ristretto.
                     maxLength: 1024
                     type: string
                 type: object
@@ -546,7 +546,7 @@ spec:
                   rule: '!has(self.maxMemory) || self.maxMemory.matches(''^[1-9]([0-9]{0,14}(k|M|G|Ki|Mi|Gi)|[0-9]{6,14})$'')'
               mode:
                 default: ha
-                description: '`ha`: the nodes form one cluster. `single`: a local cache of one node. `disabled`: nothing is stored, and every key is absent. A change between `single` and `ha` keeps the keys; to `single` it is a scale-down. Default: `ha`.'
+                description: '`ha`: a replicated cluster. `single`: one node. `disabled`: nothing is stored, and every read misses. Switching between `single` and `ha` keeps the keys (to `single` it is a scale-down). To switch to or from `disabled`, the cache must be stopped and have no volumes. Default: `ha`.'
                 enum:
                 - single
                 - ha
@@ -559,7 +559,7 @@ spec:
                 description: The NetworkPolicy of the cache. A change takes effect without a restart.
                 properties:
                   clients:
-                    description: Further pods, namespaces or addresses that can connect, as `from` in a NetworkPolicy.
+                    description: Additional pods, namespaces or CIDRs that may connect, as `from` in a NetworkPolicy.
                     items:
                       description: NetworkPolicyPeer describes a peer to allow traffic to/from. Only certain combinations of fields are allowed
                       properties:
@@ -665,7 +665,7 @@ spec:
                     type: array
                   policy:
                     default: true
-                    description: 'Whether the operator writes NetworkPolicies. They allow all that the cache needs, also in a namespace that denies everything by default, and forbid other connections of its pods. Default: `true`.'
+                    description: 'Whether the operator creates NetworkPolicies. They allow the traffic that the cache needs, even in a default-deny namespace, and deny all other traffic of its pods. Default: `true`.'
                     type: boolean
                   sameNamespace:
                     default: true
@@ -676,20 +676,20 @@ spec:
                 - message: 'network: clients and sameNamespace have no effect without the policy: leave them out, or set policy to true'
                   rule: self.policy || self.sameNamespace && !has(self.clients)
               origins:
-                description: HTTP services whose responses are cached. Each has a port on the cache's Service, and on the Service NAME-http, which also works while the cache has no quorum. A change takes effect within seconds, without a restart.
+                description: HTTP services for which the cache is a caching reverse proxy. Each gets a port on the cache's Service and on the Service NAME-http, which also works while the cache has no quorum. A change takes effect within seconds, without a restart.
                 items:
                   description: An HTTP service whose responses are cached as their `Cache-Control` headers allow.
                   properties:
                     caCertificate:
-                      description: Certificates in PEM format of the authorities that may have signed the certificate of the service, and those of `warmCaches`. Public ones by default.
+                      description: PEM bundle of the CAs that are trusted for `url` and `warmCaches`. The default is the public CAs.
                       maxLength: 65536
                       type: string
                     compareOneIn:
-                      description: Measures how accurate the cache is. With 1000, one in 1,000 responses that the cache has is also requested from the service. `status.statistics.accuracy` counts those that differ.
+                      description: 'Measures cache accuracy: one in this many hits is also requested from the origin and compared. `status.statistics.accuracy` counts the mismatches. If unset, nothing is compared.'
                       format: int32
                       type: integer
                     defaultTtl:
-                      description: TTL of successful responses that have no `max-age`, `s-maxage` or `Expires`, such as `5m`. If it is unset, they are not cached. `no-store`, `no-cache` and `private` still apply.
+                      description: TTL of successful responses that have no `max-age`, `s-maxage` or `Expires`, such as `5m`. If unset, such responses are not cached. `no-store`, `no-cache` and `private` still apply.
                       maxLength: 16
                       type: string
                     errorTtl:
@@ -705,44 +705,44 @@ spec:
                       maxItems: 64
                       type: array
                     maxConcurrentRequests:
-                      description: How many requests the service gets at once, such as 50. Others wait for up to 10 seconds, or get an old response if its headers allow that. While the service answers with 429 or 503, it gets fewer.
+                      description: Maximum number of concurrent requests to the origin from all nodes together. Further requests wait up to 10 seconds, or get a stale response if its headers allow that. The limit is lowered while the origin returns 429 or 503. If unset, there is no limit.
                       format: int32
                       type: integer
                     name:
-                      description: Lower-case letters, digits and `-`. The keys of its responses begin with `http:` and this name.
+                      description: 'Name of the origin: lower-case letters, digits and `-`. Its responses are stored under the key prefix `http:NAME:`.'
                       maxLength: 1024
                       type: string
                     port:
-                      description: Port for HTTP clients, such as 8090. At least 1024, and no other port of the cache.
+                      description: Port on which the cache serves this origin, such as 8090. At least 1024, and distinct from the cache's other ports.
                       format: int32
                       type: integer
                     requestBodies:
-                      description: Also caches responses to `POST` requests with JSON, such as questions to a language model. Event streams are never cached.
+                      description: Enables caching of `POST` requests with a JSON body, such as prompts to a language model. Event streams are never cached.
                       properties:
                         ignoreFields:
-                          description: Top-level fields of the JSON that don't change the response, such as `metadata`.
+                          description: Top-level JSON fields that are excluded from the cache key, such as `metadata`.
                           items:
                             maxLength: 1024
                             type: string
                           maxItems: 32
                           type: array
                         ttl:
-                          description: How long a response is cached, such as `1h`.
+                          description: TTL of a cached response, such as `1h`.
                           maxLength: 16
                           type: string
                       required:
                       - ttl
                       type: object
                     timeout:
-                      description: How long the service may take to begin a response, such as `5m`. After that, clients get status 504. The default is `60s`, the maximum `1h`.
+                      description: Timeout for the origin to begin a response, after which clients get status 504. The default is `60s`, the maximum `1h`.
                       maxLength: 16
                       type: string
                     url:
-                      description: Where the service is, such as `http://catalog.default.svc:8080`.
+                      description: Base URL of the origin, such as `http://catalog.default.svc:8080`.
                       maxLength: 1024
                       type: string
                     warmCaches:
-                      description: HTTP addresses of other caches, such as one in another region. When this cache stores a response, they request the same from their own service, so that they are warm when clients come to them.
+                      description: URLs of other caches to keep warm, such as a cache in another region. When this cache stores a response, they prefetch the same request from their own origin.
                       items:
                         maxLength: 1024
                         type: string
@@ -757,19 +757,19 @@ spec:
                 type: array
               partitions:
                 default: 256
-                description: 'Number of partitions that the keys are distributed over. Can only change while the cache is stopped and has no volumes. Default: `256`.'
+                description: 'Number of partitions, the unit of placement and replication: at least `replicas`, at most 16384. Can only change while the cache is stopped and has no volumes. Default: `256`.'
                 format: int32
                 type: integer
               paused:
                 default: false
-                description: 'While true, the operator changes nothing except the disruption budget and expiring certificates. `status.plan` says what the changes that wait will do. Default: `false`.'
+                description: 'Suspends reconciliation: the operator only maintains the disruption budget and renews expiring certificates. `status.plan` previews the pending changes. Default: `false`.'
                 type: boolean
               placement:
                 default:
                   perNode: false
                   skipNodeSizeCheck: false
                   zones: auto
-                description: Which Kubernetes nodes the pods may run on.
+                description: Scheduling of the pods, and zone-aware placement of copies. Changing the scheduling causes a rolling restart.
                 properties:
                   affinity:
                     description: Affinity rules, as in a pod.
@@ -1391,7 +1391,7 @@ spec:
                     type: object
                   perNode:
                     default: false
-                    description: 'Runs an independent cache on each Kubernetes node, as a DaemonSet. The Service leads each client to the cache on its own Kubernetes node. Only in mode `single`, and without `storage` or `replication`. Can only change while the cache is stopped. Default: `false`.'
+                    description: 'Runs an independent cache on each Kubernetes node, as a DaemonSet. The Service routes each client to the pod on its own Kubernetes node. Only in mode `single`, and without `storage` or `replication`. Can only change while the cache is stopped. Default: `false`.'
                     type: boolean
                   priorityClassName:
                     description: Priority class, as in a pod.
@@ -1399,10 +1399,10 @@ spec:
                     type: string
                   skipNodeSizeCheck:
                     default: false
-                    description: 'Try `resources` that exceed every present Kubernetes node, instead of reporting `Stalled`. Set it if a node autoscaler adds larger nodes on demand. The roll then waits at its first pod until that pod runs. An operator for one namespace needs it to move a pod that has outgrown its Kubernetes node. Default: `false`.'
+                    description: 'Applies `resources` that fit no existing Kubernetes node, instead of reporting `Stalled`. Set it if a cluster autoscaler adds larger Kubernetes nodes on demand; the rolling restart then waits until its first pod runs. A namespace-scoped operator needs it to move a pod that has outgrown its Kubernetes node. Default: `false`.'
                     type: boolean
                   tolerations:
-                    description: Additional tolerations, as in a pod. Pods always tolerate the taints of a lost Kubernetes node for 30 s.
+                    description: Additional tolerations, as in a pod. Pods always tolerate an unreachable or not-ready Kubernetes node for 30 s.
                     items:
                       description: The pod this Toleration is attached to tolerates any taint that matches the triple <key,value,effect> using the matching operator <operator>.
                       properties:
@@ -1522,7 +1522,7 @@ spec:
                     maxItems: 32
                     type: array
                   zoneLabel:
-                    description: Label of the pods that has their zone. It is only needed if the operator is installed for one namespace, because it cannot read Kubernetes nodes then. Newer versions of Kubernetes set `topology.kubernetes.io/zone` on pods. Otherwise set a label yourself, for all pods in `podTemplate`. A pod without it starts 30 s later.
+                    description: Name of a pod label that holds the pod's zone. Only needed with a namespace-scoped operator, which cannot read Kubernetes nodes. Recent Kubernetes versions set `topology.kubernetes.io/zone` on pods; otherwise set a label in `podTemplate`. A pod without the label starts 30 s later.
                     maxLength: 1024
                     type: string
                   zones:
@@ -1538,28 +1538,28 @@ spec:
                   message: placement.zoneLabel must be the name of a label such as topology.kubernetes.io/zone; leave it out if the operator can read Kubernetes nodes
                   rule: '!has(self.zoneLabel) || self.zoneLabel.matches(''^([a-z0-9]([-a-z0-9.]{0,251}[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$'')'
               podTemplate:
-                description: 'What to add to the pods: labels, annotations, sidecars and more. A change restarts the nodes one by one.'
+                description: 'Additions to the pods: labels, annotations, sidecars and more. A change causes a rolling restart.'
                 properties:
                   metadata:
-                    description: Labels and annotations. The pod of `invalidation` gets them too.
+                    description: Additional labels and annotations. They also apply to the `invalidation` pod.
                     properties:
                       annotations:
                         additionalProperties:
                           maxLength: 1024
                           type: string
-                        description: Annotations, such as those of a service mesh.
+                        description: Additional pod annotations, such as those of a service mesh.
                         maxProperties: 64
                         type: object
                       labels:
                         additionalProperties:
                           maxLength: 1024
                           type: string
-                        description: Labels, such as one that a policy demands.
+                        description: Additional pod labels.
                         maxProperties: 64
                         type: object
                     type: object
                   spec:
-                    description: 'As the `spec` of a pod, with these fields: `containers`, `dnsConfig`, `dnsPolicy`, `hostAliases`, `imagePullSecrets`, `initContainers`, `runtimeClassName`, `schedulerName`, `securityContext` and `volumes`. The container `node` is the cache: it can get `env`, `securityContext` and `volumeMounts`.'
+                    description: A partial pod spec, limited to `containers`, `dnsConfig`, `dnsPolicy`, `hostAliases`, `imagePullSecrets`, `initContainers`, `runtimeClassName`, `schedulerName`, `securityContext` and `volumes`. The cache's own container is named `node` and accepts `env`, `securityContext` and `volumeMounts`.
                     type: object
                     x-kubernetes-preserve-unknown-fields: true
                 type: object
@@ -1567,20 +1567,20 @@ spec:
                 default:
                   client: 3320
                   http: 8080
-                description: 'Ports of the nodes. To give clients another port, use `service.port`: these can only change while the cache is stopped and has no volumes.'
+                description: Ports that the nodes listen on. Can only change while the cache is stopped and has no volumes. To give clients another port, use `service.port`.
                 properties:
                   client:
                     default: 3320
-                    description: 'Port for clients (TCP). Default: `3320`.'
+                    description: 'TCP port for Redis clients, from 1024 to 65533. Default: `3320`.'
                     format: int32
                     type: integer
                   gossip:
-                    description: Port for gossip (UDP) and for other nodes (TCP). It is always `client` + 2, so leave it out.
+                    description: Port for gossip (UDP) and peer connections (TCP). Always `client` + 2, so omit it.
                     format: int32
                     type: integer
                   http:
                     default: 8080
-                    description: 'Port for health, metrics and statistics (TCP). Default: `8080`.'
+                    description: 'TCP port for health checks, metrics and statistics, from 1024 to 65535. Default: `8080`.'
                     format: int32
                     type: integer
                 type: object
@@ -1596,7 +1596,7 @@ spec:
                   rule: self.http >= 1024 && self.http <= 65535 && self.http != self.client && self.http != self.client + 2
               replicas:
                 default: 3
-                description: 'Number of nodes. When it is lowered, the data of the removed nodes moves to the others first. If it is unset, an existing cluster keeps its size, and the operator writes that size here for autoscalers to read. `0` stops the cache: with `storage` its keys return when it starts again, and without they are lost. Default: `3`.'
+                description: 'Number of cache nodes (pods), at most 256. A scale-down first moves the data off the removed nodes. If unset, an existing cache keeps its size, and the operator writes that size here for autoscalers. `0` stops the cache; its keys survive only with `storage`. Default: `3`.'
                 format: int32
                 type: integer
               replication:
@@ -1605,25 +1605,25 @@ spec:
                   memberCountQuorum: auto
                   readQuorum: 1
                   writeQuorum: 1
-                description: Number of copies, and quorums.
+                description: Replication factor and quorums. A change takes effect without a restart.
                 properties:
                   factor:
                     default: 2
-                    description: 'Copies of each key. A node has at most one of them. Leave it out with `placement.perNode`, which keeps one copy. Default: `2`.'
+                    description: 'Number of copies of each key, including the primary, from 1 to 16. Each copy is on a different node. Omit it with `placement.perNode`, which keeps one copy. Default: `2`.'
                     format: int32
                     type: integer
                   memberCountQuorum:
                     default: auto
-                    description: 'Nodes that must reach each other for reads and writes: a number, or `auto` for a majority (1 if there are fewer than three nodes). With more than five nodes, five vote for all, and `auto` means a majority of those five. Default: `auto`.'
+                    description: 'Number of nodes that must reach each other to serve requests, or `auto` for a majority (1 with fewer than three nodes). A cluster has at most five voters, and `auto` is a majority of the voters. Default: `auto`.'
                     x-kubernetes-int-or-string: true
                   readQuorum:
                     default: 1
-                    description: 'Copies that must confirm a read. Default: `1`.'
+                    description: 'Number of copies that must confirm a read, from 1 to `factor`. Default: `1`.'
                     format: int32
                     type: integer
                   writeQuorum:
                     default: 1
-                    description: 'Copies that must have a write before it is acknowledged. Default: `1`.'
+                    description: 'Number of copies that must have a write before it is acknowledged, from 1 to `factor`. Default: `1`.'
                     format: int32
                     type: integer
                 type: object
@@ -1641,14 +1641,14 @@ spec:
                   message: replication.memberCountQuorum must be auto or a number from 1
                   rule: 'type(self.memberCountQuorum) == int ? self.memberCountQuorum >= 1 : self.memberCountQuorum == ''auto'''
               resources:
-                description: 'CPU and memory of each node. What you leave out has these defaults: a memory limit of 256Mi, a memory request that equals the limit, a CPU request of 50m, and no CPU limit. A change is applied without a restart where Kubernetes can resize pods in place; otherwise the nodes restart one by one.'
+                description: 'CPU and memory of each pod. Defaults: a memory limit of 256Mi, a memory request equal to the limit, a CPU request of 50m, and no CPU limit. A change is applied in place where Kubernetes can resize pods, and otherwise by a rolling restart.'
                 properties:
                   limits:
                     additionalProperties:
                       maxLength: 32
                       pattern: ^(\+|-)?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))(([KMGTPE]i)|[numkMGTPE]|([eE](\+|-)?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))))?$
                       x-kubernetes-int-or-string: true
-                    description: What a node may use at most. The memory limit determines how much it can cache.
+                    description: Resource limits, as in a container. The memory limit, at least 64Mi, determines how much a node can cache.
                     maxProperties: 16
                     type: object
                   requests:
@@ -1656,36 +1656,36 @@ spec:
                       maxLength: 32
                       pattern: ^(\+|-)?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))(([KMGTPE]i)|[numkMGTPE]|([eE](\+|-)?(([0-9]+(\.[0-9]*)?)|(\.[0-9]+))))?$
                       x-kubernetes-int-or-string: true
-                    description: What Kubernetes reserves for a node.
+                    description: Resource requests, as in a container.
                     maxProperties: 16
                     type: object
                 type: object
               rules:
-                description: 'Policies for the keys of Redis clients, by prefix: eviction, TTLs and stampede protection. If several rules match a key, only the one with the longest prefix applies. A change takes effect within seconds, without a restart.'
+                description: 'Per-prefix policies for the keys of Redis clients: eviction, TTLs and stampede protection. If several rules match a key, only the rule with the longest prefix applies. A change takes effect within seconds, without a restart.'
                 items:
-                  description: The policy for keys that begin with a prefix.
+                  description: The policy for all keys with a prefix.
                   properties:
                     compareOneIn:
-                      description: Measures how accurate the cache is. With 1000, one in 1,000 clients that `FETCH` a value also reads the database. `status.statistics.accuracy` counts the values that differ.
+                      description: 'Measures cache accuracy: for one in this many `FETCH` hits, the client also reads the database. `status.statistics.accuracy` counts the mismatches.'
                       format: int32
                       type: integer
                     database:
-                      description: Restricts the rule to one Redis database, from 0 to 15. It wins over a rule with the same prefix for all databases.
+                      description: Restricts the rule to one Redis database, from 0 to 15. Takes precedence over a rule with the same prefix and no database.
                       format: int32
                       type: integer
                     drill:
-                      description: 'Rehearses a failure: for a while, reads of some keys miss or are slow, so that you see what your database and applications do.'
+                      description: 'Fault injection: for a limited time, reads of some keys miss or are delayed, to test your database and applications.'
                       properties:
                         delay:
-                          description: Instead of hiding the keys, delays replies by up to this time, such as `200ms`. At most `10s`.
+                          description: Delays replies by up to this time instead of causing misses, such as `200ms`. At most `10s`.
                           maxLength: 16
                           type: string
                         maxReadsPerSecond:
-                          description: Aborts the drill if it causes more than this many misses per second. The limit is for all nodes together, and each node allows its share.
+                          description: Aborts the drill if it causes more than this many misses per second. The limit is for the whole cache; each node enforces its share.
                           format: int32
                           type: integer
                         percent:
-                          description: Percentage of the keys, from 1 to 100.
+                          description: Percentage of the keys that are affected, from 1 to 100.
                           format: int32
                           type: integer
                         until:
@@ -1697,42 +1697,42 @@ spec:
                       - until
                       type: object
                     enabledPercent:
-                      description: Caches only this percentage of the keys, such as 10. Reads of other keys miss, so clients ask the database. Raise it step by step to introduce a cache.
+                      description: Caches only this percentage of the keys (0 to 100); reads of the other keys miss. Raise it step by step to introduce a cache. If unset, all keys are cached.
                       format: int32
                       type: integer
                     evictLast:
-                      description: Evicts these entries only when their node has no other. For what your application can't load again, such as sessions.
+                      description: Evicts these entries only when their node has no others. Use it for data that cannot be reloaded, such as sessions.
                       type: boolean
                     fillTimeout:
-                      description: 'How long a client may take to load a missing or stale key before another client takes over, such as `45s`; at most `1h`. A later `FILL` stores nothing. Default: 5 seconds. `FETCH … LEASE` overrides it.'
+                      description: 'Duration of the fill lease: how long a client may take to fill a key before another client takes over, at most `1h`. A later `FILL` stores nothing. `FETCH … LEASE` overrides it. Default: `5s`.'
                       maxLength: 16
                       type: string
                     fillWindow:
-                      description: Keeps old values from coming back after a deletion. With `5s`, a value that is written within 5 seconds after its key was deleted expires when those 5 seconds end, because its client may have read the database before the change.
+                      description: Limits stale writes that race with a deletion. With `5s`, a value written within 5 seconds after its key was deleted expires when those 5 seconds end, because its client may have read the database before the change.
                       maxLength: 16
                       type: string
                     jitterPercent:
-                      description: Shortens each TTL by a random amount of up to this percentage, so that keys that were written together do not expire together.
+                      description: Shortens each TTL by a random amount of up to this percentage (0 to 90), so that keys written together do not expire together.
                       format: int32
                       type: integer
                     maxMemory:
-                      description: Memory that entries with this prefix may take on each node, such as `64Mi`. Above it, some of them are evicted, so that they can't push out other entries.
+                      description: Per-node memory quota for entries with this prefix, such as `64Mi`. Above it, entries with this prefix are evicted instead of others.
                       maxLength: 16
                       type: string
                     negativeTtl:
-                      description: Longest time to live of an empty value or `null`, by which applications remember that the database has no such row. Such as `5s`.
+                      description: 'Maximum TTL of negative entries, such as `5s`: empty or `null` values by which applications cache "no such row".'
                       maxLength: 16
                       type: string
                     prefix:
-                      description: Beginning of the keys, such as `user:` or `user:*`. If it is empty, the rule is for all keys.
+                      description: Key prefix, such as `user:` or `user:*`. An empty prefix matches all keys.
                       maxLength: 1024
                       type: string
                     serveStale:
-                      description: How long an expired value may still be returned, such as `30s`. The first `GET` after the expiry misses, so that its client reads the database and writes the new value. Until then, all others get the old value. Do not use it for locks, counters and sessions.
+                      description: 'Stale-while-revalidate: how long an expired value may still be served, such as `30s`. The first `GET` after expiry misses, so that one client refills the key; all other clients get the stale value meanwhile. Do not use it for locks, counters or sessions.'
                       maxLength: 16
                       type: string
                     shadow:
-                      description: Stores values, but `GET`, `MGET` and `FETCH` miss. The metrics show how many reads would have been hits.
+                      description: 'Shadow mode: values are stored, but `GET`, `MGET` and `FETCH` miss. Metrics show how many reads would have hit.'
                       type: boolean
                   type: object
                   x-kubernetes-validations:
@@ -1765,24 +1765,24 @@ spec:
                   allowEviction: false
                   extraMisses: 25
                   stabilization: 5m
-                description: How nodes are removed when `replicas` is lowered.
+                description: Safety limits for removing nodes or memory. A change restarts no pod.
                 properties:
                   allowEviction:
                     default: false
-                    description: 'Allow changes that leave too little memory, however many misses they cause: fewer nodes, less memory for each node, or a roll while a pod is lost. Default: `false`.'
+                    description: 'Allows changes that evict entries, however many misses that causes: fewer nodes, less memory per node, or a rolling restart while a pod is lost. Default: `false`.'
                     type: boolean
                   drainTimeout:
-                    description: Report a drain as stalled if it takes longer, such as `30m`. The drain continues. If it is unset, there is no limit.
+                    description: Reports `Stalled` if draining a node takes longer than this, such as `30m`. The drain continues. If unset, there is no timeout.
                     maxLength: 1024
                     type: string
                   extraMisses:
                     default: 25
-                    description: 'A full cache may lose nodes or memory if its entries with `evictLast` still fit, and misses would rise by at most this percentage, judged by the last hour. Default: `25`.'
+                    description: 'Allows a full cache to lose nodes or memory if misses would rise by at most this percentage (0 to 1000), estimated from the last hour, and its `evictLast` entries still fit. Default: `25`.'
                     format: int32
                     type: integer
                   stabilization:
                     default: 5m
-                    description: 'How long to wait after a cancelled scale-down before the next one starts, such as `5m`. Default: `5m`.'
+                    description: 'Cooldown after a cancelled scale-down before the next one starts. Default: `5m`.'
                     maxLength: 1024
                     type: string
                 type: object
@@ -1810,30 +1810,30 @@ spec:
                     maxProperties: 64
                     type: object
                   announce:
-                    description: The `host:port` at which clients outside of the Kubernetes cluster reach this Service, such as `cache.example.com:3320`. Cluster-aware clients outside of `podNetworks` are told this address for all slots; by default they keep their host and use `port`. Olric's clients are always told this address; by default the Service's DNS name.
+                    description: The external `host:port` of this Service, such as `cache.example.com:3320`. Redis Cluster clients outside `podNetworks` are given this address for all slots; if unset, they keep their host and use `port`. Olric clients are always given this address; if unset, the Service's DNS name.
                     maxLength: 259
                     pattern: ^([A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\]):[1-9][0-9]{0,4}$
                     type: string
                   externalTrafficPolicy:
-                    description: Which pods get the connections that arrive at a Kubernetes node from outside.
+                    description: Selects the pods that receive external connections arriving at a Kubernetes node.
                     enum:
                     - Local
                     - Cluster
                     type: string
                   ipFamilyPolicy:
                     default: SingleStack
-                    description: '`PreferDualStack` or `RequireDualStack` give the Service an IPv4 and an IPv6 address. Default: `SingleStack`.'
+                    description: 'As in a Service. `PreferDualStack` or `RequireDualStack` give the Service an IPv4 and an IPv6 address. Default: `SingleStack`.'
                     enum:
                     - SingleStack
                     - PreferDualStack
                     - RequireDualStack
                     type: string
                   loadBalancerClass:
-                    description: As in a Service. Only for `LoadBalancer`. Kubernetes changes it only together with the type.
+                    description: As in a Service. Only for `LoadBalancer`. Kubernetes allows changing it only together with `type`.
                     maxLength: 1024
                     type: string
                   podNetworks:
-                    description: 'Cluster-aware clients in these networks, such as `10.244.0.0/16`, are told the DNS name of every pod. With `[]` no client is. The default is the /16 (IPv6: /56) of the pod''s own address; set the field if that range also has machines that are no pods.'
+                    description: 'CIDRs from which pods are directly reachable, such as `10.244.0.0/16`. Redis Cluster clients in them are given the DNS name of every pod; with `[]` no client is. The default is the /16 (IPv6: /56) around the pod''s own address; set the field if that range also contains hosts other than pods.'
                     items:
                       maxLength: 43
                       pattern: ^[0-9a-fA-F.:]+/[0-9]{1,3}$
@@ -1841,11 +1841,11 @@ spec:
                     maxItems: 64
                     type: array
                   port:
-                    description: Port for Redis clients, such as 6379. The default is `ports.client`.
+                    description: Service port for Redis clients, such as 6379. The default is `ports.client`.
                     format: int32
                     type: integer
                   sourceRanges:
-                    description: Addresses outside of the Kubernetes cluster that may connect, such as `203.0.113.0/24`. Only for `NodePort` and `LoadBalancer`, which accept all addresses if it is empty.
+                    description: External CIDRs that may connect, such as `203.0.113.0/24`. Only for `NodePort` and `LoadBalancer`. If empty, all addresses may connect.
                     items:
                       maxLength: 1024
                       type: string
@@ -1853,7 +1853,7 @@ spec:
                     type: array
                   type:
                     default: ClusterIP
-                    description: '`ClusterIP` for clients in this Kubernetes cluster; `NodePort` or `LoadBalancer` for others too, which needs `auth`, client certificates or `sourceRanges`. Default: `ClusterIP`.'
+                    description: '`ClusterIP` serves clients inside the Kubernetes cluster. `NodePort` and `LoadBalancer` also serve external clients, and require `auth`, client certificates or `sourceRanges`. Default: `ClusterIP`.'
                     enum:
                     - ClusterIP
                     - NodePort
@@ -1870,16 +1870,16 @@ spec:
                 default:
                   extraMisses: 10
                   shrinkAfter: 24h
-                description: The goal for `autoscaling`, and for the advice in `status.sizing`.
+                description: The target for `autoscaling` and for the recommendation in `status.sizing`.
                 properties:
                   extraMisses:
                     default: 10
-                    description: 'Percentage by which misses may exceed those with `autoscaling.maxReplicas` nodes, or with four times the present nodes if that is less. Default: `10`.'
+                    description: 'Tolerated extra misses in percent (1 to 1000), relative to the misses with `autoscaling.maxReplicas` nodes, or with four times the current nodes if that is fewer. Default: `10`.'
                     format: int32
                     type: integer
                   shrinkAfter:
                     default: 24h
-                    description: 'How long a smaller size must have sufficed before nodes are removed, such as `72h` to outlast a weekend. All other times scale with it: with `24h`, the cache grows after two windows of 5 minutes. Default: `24h`.'
+                    description: 'How long a smaller size must have been sufficient before nodes are removed, such as `72h` to outlast a weekend. All other autoscaler periods scale with it: with `24h`, the cache grows after two 5-minute windows. Default: `24h`.'
                     maxLength: 1024
                     type: string
                 type: object
@@ -1891,15 +1891,15 @@ spec:
                   message: sizing.shrinkAfter must be a duration in minutes or hours, such as 24h
                   rule: self.shrinkAfter.matches('^[1-9][0-9]{0,3}(m|h)$')
               storage:
-                description: A volume for each node, from which the cache is restored after all nodes were down. If it is unset, data is only in memory. `{}` asks for volumes that are large enough for the memory limit. Adding or removing it replaces the pods one by one, and keeps the keys.
+                description: A persistent volume per pod for snapshots, which restore the cache after all nodes were down. If unset, data is only in memory. `{}` sizes the volumes from the memory limit. Adding or removing it causes a rolling restart, which keeps the keys.
                 properties:
                   encryptionSecretName:
-                    description: 'Secret whose key `key` encrypts the snapshots: a random text of at least 16 characters. To change it, write the new text above the old one. If it is unset, they are not encrypted. It can be added, but not changed or removed.'
+                    description: 'Name of the Secret whose entry `key` encrypts snapshots: a random string of at least 16 characters. To rotate it, put the new string on a line above the old one. If unset, snapshots are not encrypted. The field can be added, but not changed or removed.'
                     maxLength: 1024
                     type: string
                   restore:
                     default: strict
-                    description: 'What is restored after all nodes were down. `strict`: only snapshots that nodes wrote when they stopped. `lossy`: if there is none, the newest periodic snapshot, which lacks later writes and has keys that were deleted later. Default: `strict`.'
+                    description: 'Which snapshots are restored after all nodes were down. `strict`: only snapshots written at shutdown. `lossy`: falls back to the newest periodic snapshot, which loses later writes and brings back keys deleted since. A change causes a rolling restart. Default: `strict`.'
                     enum:
                     - strict
                     - lossy
@@ -1919,23 +1919,23 @@ spec:
                         type: string
                       whenScaled:
                         default: Delete
-                        description: '`Delete` or `Retain` the volumes of removed nodes. Their data has been moved to other nodes. `replicas: 0` always keeps the volumes. Default: `Delete`.'
+                        description: '`Delete` or `Retain` the volumes of nodes removed by a scale-down, whose data has moved to other nodes. `replicas: 0` always keeps the volumes. Default: `Delete`.'
                         enum:
                         - Delete
                         - Retain
                         type: string
                     type: object
                   size:
-                    description: 'Size of each volume, such as `12Gi`. If it is unset, a new cache gets three times the memory limit of a node, and at least `1Gi`: two snapshots must fit. A larger value enlarges the volumes without a restart, if their storage class allows it, and a value below `status.volumeSize` is refused. The volumes keep their size when you change the memory; the condition `VolumesLargeEnough` says if that is too small.'
+                    description: 'Size of each volume, such as `12Gi`. If unset, a new cache gets three times the memory limit and at least `1Gi`, because two snapshots must fit. Raising it expands the volumes without a restart, if the storage class allows that; a value below `status.volumeSize` is rejected. Volumes do not grow with the memory limit: see the condition `VolumesLargeEnough`.'
                     maxLength: 1024
                     type: string
                   snapshotInterval:
                     default: 5m
-                    description: 'Time between two snapshots, such as `5m`. With `0s` a node writes a snapshot only when it stops. Default: `5m`.'
+                    description: 'Interval between snapshots. With `0s`, a node writes a snapshot only at shutdown. A change causes a rolling restart. Default: `5m`.'
                     maxLength: 1024
                     type: string
                   storageClassName:
-                    description: Storage class of the volumes. The default is that of the Kubernetes cluster. To change it, remove `storage` and add it again.
+                    description: Storage class of the volumes. If unset, the default class is used. To change it, remove `storage` and add it again.
                     maxLength: 1024
                     type: string
                 type: object
@@ -1956,21 +1956,21 @@ spec:
                   message: storage.snapshotInterval must be a duration such as 5m; use 0s for no periodic snapshots
                   rule: self.snapshotInterval.matches('^[0-9]{1,6}(ms|s|m|h)$')
               tls:
-                description: TLS for clients. If it is unset, clients connect without TLS. Adding or removing it restarts the nodes one by one; other changes take effect within a minute, without a restart.
+                description: TLS for clients. If unset, clients connect in plaintext. Adding or removing it causes a rolling restart; other changes take effect within a minute, without a restart.
                 properties:
                   mode:
                     default: required
-                    description: '`required`: only clients with TLS can connect. `optional`: others can, too. Use that while you change your clients. Default: `required`.'
+                    description: '`required` rejects plaintext connections. `optional` accepts both, for migrating clients to TLS. Default: `required`.'
                     enum:
                     - required
                     - optional
                     type: string
                   requireClientCertificate:
                     default: false
-                    description: 'Accept only clients with a certificate that an authority in the Secret''s `ca.crt` has signed. With `mode: optional`, clients without TLS still need none. Default: `false`.'
+                    description: 'Requires mutual TLS: clients must present a certificate signed by a CA in the Secret''s `ca.crt`. With `mode: optional`, plaintext clients are still accepted. Default: `false`.'
                     type: boolean
                   secretName:
-                    description: 'Secret with `tls.crt` and `tls.key`, such as cert-manager creates. The certificate has to be valid for the name that clients connect to: NAME.NAMESPACE.svc, and with `origins` also NAME-http.NAMESPACE.svc.'
+                    description: 'Name of the Secret with `tls.crt` and `tls.key`, as cert-manager creates it. The certificate must be valid for the name that clients connect to: NAME.NAMESPACE.svc, and with `origins` also NAME-http.NAMESPACE.svc.'
                     maxLength: 1024
                     type: string
                 required:
@@ -1979,11 +1979,11 @@ spec:
               update:
                 default:
                   automatic: false
-                description: Whether an update of the operator also updates the nodes.
+                description: Whether an operator upgrade also updates the nodes' image.
                 properties:
                   automatic:
                     default: false
-                    description: 'Update the nodes whenever the operator is updated. It has no effect if `image` is set. Default: `false`.'
+                    description: 'Rolls the nodes to the operator''s default image whenever the operator is upgraded. Ignored if `image` is set. Default: `false`.'
                     type: boolean
                 type: object
             type: object
@@ -2135,13 +2135,13 @@ spec:
           status:
             default:
               observedGeneration: -1
-            description: State of the cluster when the operator last looked.
+            description: Observed state of the cache at the last reconcile.
             properties:
               certificates:
-                description: The certificates by which nodes and operator recognize each other.
+                description: Expiry and rotation of the certificates for mutual TLS between the nodes and the operator.
                 properties:
                   caExpiresAt:
-                    description: When the CA expires. It is rotated a year before.
+                    description: When the CA expires. It is rotated one year earlier.
                     format: date-time
                     type: string
                   expiresAt:
@@ -2157,7 +2157,7 @@ spec:
                 - expiresAt
                 type: object
               clusterId:
-                description: ID of the running cache. A new ID means that the cache started again without its data.
+                description: ID of the running cluster. A new ID means that the cache restarted without its data.
                 maxLength: 1024
                 type: string
               conditions:
@@ -2202,7 +2202,7 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               correctedReplicas:
-                description: The size that the operator wrote to `spec.replicas` because nobody had set it. Absent once somebody does.
+                description: The size that the operator wrote to `spec.replicas` because the field had no owner. Absent once a user or autoscaler sets it.
                 format: int32
                 type: integer
               drain:
@@ -2213,7 +2213,7 @@ spec:
                     maxLength: 1024
                     type: string
                   partitions:
-                    description: Partitions that had to move when the drain started.
+                    description: Number of partitions to move when the drain started.
                     format: int32
                     type: integer
                   pod:
@@ -2239,15 +2239,15 @@ spec:
                 maxLength: 1024
                 type: string
               lastReadyCapacity:
-                description: Bytes of entries, without their copies, that the cache could hold when it was last ready. A change that leaves at least this capacity is never blocked for lack of memory.
+                description: Capacity in bytes, not counting replicas, when the cache was last ready. A change that keeps at least this capacity is never blocked for lack of memory.
                 format: int64
                 type: integer
               lastReadyImage:
-                description: Image with which all nodes were last ready. They return to it if `spec.image` is removed and no node runs with that image.
+                description: Image with which all nodes were last ready. The cache rolls back to it if `spec.image` is removed and no node runs with the current image.
                 maxLength: 1024
                 type: string
               loads:
-                description: Limits of the connections that nodes open to the database. Absent without `spec.loads`.
+                description: Effective limits on database connections. Absent without `spec.loads`.
                 properties:
                   connectionsPerNode:
                     description: Limit for each node while all nodes run.
@@ -2269,15 +2269,15 @@ spec:
                 description: The operator that manages this cache.
                 properties:
                   namespace:
-                    description: The namespace of its pod.
+                    description: Namespace that the operator runs in.
                     maxLength: 1024
                     type: string
                   nodeImage:
-                    description: Its default image for nodes.
+                    description: The operator's default node image.
                     maxLength: 1024
                     type: string
                   readsNodes:
-                    description: Whether it may read Kubernetes nodes, for their zones and sizes.
+                    description: Whether the operator may read Kubernetes nodes, to learn their zones and sizes.
                     type: boolean
                 required:
                 - namespace
@@ -2288,11 +2288,11 @@ spec:
                 additionalProperties:
                   maxLength: 1024
                   type: string
-                description: URL of each of `spec.origins` by its name, such as `http://web-http.default.svc:8090`. These URLs also work while the cache has no quorum.
+                description: URL of each of `spec.origins` by name, such as `http://web-http.default.svc:8090`. These URLs also work while the cache has no quorum.
                 maxProperties: 64
                 type: object
               plan:
-                description: 'While `spec.paused` is set: what will happen when it is removed. Absent if nothing will.'
+                description: 'While `spec.paused` is set: a preview of the changes that unpausing will apply. Absent if there are none.'
                 items:
                   description: One effect of a change of the spec.
                   properties:
@@ -2332,7 +2332,7 @@ spec:
                       maxLength: 1024
                       type: string
                     purpose:
-                      description: Who connects to it.
+                      description: The traffic that uses the port.
                       maxLength: 1024
                       type: string
                   required:
@@ -2343,12 +2343,12 @@ spec:
                 maxItems: 32
                 type: array
               problems:
-                description: Problems that nodes report, each with how to fix it.
+                description: Problems that nodes report, each with its fix.
                 items:
                   description: A problem that a node reports.
                   properties:
                     code:
-                      description: One of the reasons in the reference, such as `EnvironmentMismatch`.
+                      description: Machine-readable reason, such as `EnvironmentMismatch`.
                       maxLength: 1024
                       type: string
                     message:
@@ -2373,7 +2373,7 @@ spec:
                 description: Effective quorums.
                 properties:
                   consistency:
-                    description: 'What reads return. `linearizable`: every command takes effect at one moment. `read-after-write`: a read sees every acknowledged write. `bounded-staleness`: except that hot keys may be `hotKeys.nearCacheTtl` old. `best-effort`: except that both sides of a network split go on.'
+                    description: 'Consistency guarantee. `linearizable`: every command takes effect atomically between request and reply. `read-after-write`: a read sees every acknowledged write. `bounded-staleness`: read-after-write, but hot keys may be stale by `hotKeys.nearCacheTtl`. `best-effort`: read-after-write, but both sides of a network split keep serving.'
                     maxLength: 1024
                     type: string
                   copies:
@@ -2381,7 +2381,7 @@ spec:
                     format: int32
                     type: integer
                   members:
-                    description: Nodes that must reach each other for reads and writes.
+                    description: Number of nodes that must reach each other to serve requests.
                     format: int32
                     type: integer
                 required:
@@ -2399,7 +2399,7 @@ spec:
                 format: int32
                 type: integer
               rejectedCallers:
-                description: Connections that nodes refused on their peer port, because the caller had no certificate of this cluster.
+                description: Number of connections rejected on the peer port because the caller had no certificate of this cache.
                 format: int64
                 type: integer
               replicas:
@@ -2409,14 +2409,14 @@ spec:
                 type: integer
               replicasFrom:
                 default: default
-                description: 'Who set `spec.replicas`: a user in the `spec`, an autoscaler through `scale`, or nobody (`default`).'
+                description: 'Source of `spec.replicas`: the manifest (`spec`), the scale subresource (`scale`), or nobody (`default`).'
                 enum:
                 - default
                 - spec
                 - scale
                 type: string
               restartingPod:
-                description: The pod that a roll has taken away. The roll goes on when this pod is ready again.
+                description: The pod that a rolling restart is replacing. The rolling restart continues when this pod is ready again.
                 maxLength: 1024
                 type: string
               scaleDownCancelledAt:
@@ -2428,42 +2428,42 @@ spec:
                 maxLength: 1024
                 type: string
               sizing:
-                description: Whether the cache has the right size, and why. Absent unless the mode is `ha`.
+                description: Recommended number of nodes, and the autoscaler's state. Only in mode `ha`.
                 properties:
                   acceptableCapacity:
-                    description: Bytes of entries, without their copies, down to which the cache may shrink by `scaleDown.extraMisses`.
+                    description: Smallest capacity in bytes, not counting replicas, that `scaleDown.extraMisses` allows.
                     format: int64
                     type: integer
                   advice:
-                    description: Which size would give 80 % hits, and from which size on more nodes would not help.
+                    description: The size that would reach an 80 % hit ratio, and the size above which more nodes would not help.
                     maxLength: 1024
                     type: string
                   at:
-                    description: When the message was written.
+                    description: When `message` was last updated.
                     format: date-time
                     type: string
                   message:
                     default: ''
-                    description: Why, in one sentence.
+                    description: Human-readable explanation of the recommendation.
                     maxLength: 1024
                     type: string
                   neededReplicas:
                     default: 0
-                    description: The number of nodes that the cache needs when it is full. It has fewer while they would stay empty.
+                    description: Number of nodes that the cache needs when it is full. It runs fewer while the memory would stay unused.
                     format: int32
                     type: integer
                   observedReplicas:
                     default: 0
-                    description: The number of nodes for which this was decided.
+                    description: Number of nodes when the recommendation was made.
                     format: int32
                     type: integer
                   oversizedSince:
-                    description: Since when fewer nodes would have sufficed.
+                    description: Start of the period in which fewer nodes would have met the miss target.
                     format: date-time
                     type: string
                   reason:
                     default: TooFewReads
-                    description: Why, in one word.
+                    description: Machine-readable reason for the recommendation.
                     enum:
                     - TooFewReads
                     - RightSized
@@ -2479,19 +2479,19 @@ spec:
                     type: string
                   recommendedReplicas:
                     default: 0
-                    description: The number of nodes that `spec.autoscaling` follows. Without it, this is advice.
+                    description: Recommended number of nodes. With `spec.autoscaling` the cache follows it; otherwise it is only advice.
                     format: int32
                     type: integer
                   shrunkAt:
-                    description: When the cache last lost a node. For a while after that, it takes more misses to make it grow.
+                    description: Time of the last scale-down. While the cache refills after it, the threshold for growing is higher.
                     format: date-time
                     type: string
                   sufficientReplicas:
-                    description: The fewest nodes that would have sufficed during all of that time.
+                    description: Smallest number of nodes that would have met the miss target ever since `oversizedSince`.
                     format: int32
                     type: integer
                   underusedSince:
-                    description: Since when the entries would fit easily into one node less.
+                    description: Start of the period in which the entries would have fit comfortably with one node fewer.
                     format: date-time
                     type: string
                 type: object
@@ -2499,18 +2499,18 @@ spec:
                 description: Keys, memory and hit ratio. Updated after a change of 5 %, at most once a minute.
                 properties:
                   accuracy:
-                    description: How many cached values match the database or HTTP service. Absent without `compareOneIn`.
+                    description: Results of comparing cached values with the database or origin. Absent without `compareOneIn`.
                     properties:
                       atLeastPercent:
-                        description: At least this percentage of the values that clients read match, with a confidence of 95 %. Such as `99.998`.
+                        description: Lower bound, at 95 % confidence, on the percentage of reads that match the source, such as `99.998`.
                         maxLength: 1024
                         type: string
                       compared:
-                        description: Cached values that were compared.
+                        description: Number of cached values that were compared.
                         format: int64
                         type: integer
                       differing:
-                        description: Those of them that differed.
+                        description: Number of compared values that differed from their source.
                         format: int64
                         type: integer
                     required:
@@ -2519,31 +2519,31 @@ spec:
                     - differing
                     type: object
                   at:
-                    description: Time of these statistics.
+                    description: When these statistics were collected.
                     format: date-time
                     type: string
                   bytes:
-                    description: Memory of all entries and their copies, in bytes.
+                    description: Memory used by all entries, including replicas, in bytes.
                     format: int64
                     type: integer
                   evictions:
-                    description: Entries that were evicted since the nodes started.
+                    description: Number of entries evicted since the nodes started.
                     format: int64
                     type: integer
                   hitPercent:
-                    description: Percentage of reads that hit in the last five minutes. Absent if there were none.
+                    description: Hit ratio of the last five minutes, in percent. Absent if there were no reads.
                     format: int32
                     type: integer
                   keys:
-                    description: Number of keys. Copies do not count.
+                    description: Number of keys, not counting replicas.
                     format: int64
                     type: integer
                   maxBytes:
-                    description: Memory that entries and copies may use, in bytes.
+                    description: Memory available for entries, including replicas, in bytes.
                     format: int64
                     type: integer
                   memory:
-                    description: Both in readable units, such as `12Mi of 480Mi`.
+                    description: '`bytes` and `maxBytes` in readable units, such as `12Mi of 480Mi`.'
                     maxLength: 1024
                     type: string
                 required:
@@ -2567,7 +2567,7 @@ spec:
                 format: int32
                 type: integer
               volumeSize:
-                description: Size that each volume was asked for, such as `12Gi`. Absent without `spec.storage`.
+                description: Requested size of each volume, such as `12Gi`. Absent without `spec.storage`.
                 maxLength: 1024
                 type: string
             type: object
