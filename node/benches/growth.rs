@@ -324,7 +324,10 @@ impl Cluster {
                         | Message::Commit { .. }
                 );
                 let took = on_cpu(|| {
-                    self.with(to, |node, clock, effects| node.receive(&name, start, message, clock, random, effects));
+                    // No client sends commands here, so no message is left half done.
+                    self.with(to, |node, clock, effects| {
+                        drop(node.receive(&name, start, message, clock, random, effects))
+                    });
                 });
                 if is_topology {
                     self.topology_times.push(took);

@@ -117,7 +117,9 @@ mod tests {
                 match_pattern(&pattern.name, channel, &mut steps);
             }
             assert!((steps / 2..steps * 2).contains(&table.matching_work(channel)), "{form}: {steps}");
-            patterns.iter().for_each(|pattern| table.decrement(pattern));
+            for pattern in &patterns {
+                table.decrement(pattern);
+            }
             assert!(table.is_empty() && table.matching_work(channel) == 0);
         }
     }

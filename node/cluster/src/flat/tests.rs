@@ -124,7 +124,9 @@ fn encode(appends: &[Sent], now: Millis) -> Appends {
 
 fn encode_confirms(confirms: &[Confirm]) -> Confirms {
     let mut writer = ConfirmsWriter::default();
-    confirms.iter().for_each(|confirm| writer.push(confirm));
+    for confirm in confirms {
+        writer.push(confirm);
+    }
     writer.finish().unwrap()
 }
 
