@@ -10,8 +10,8 @@ use mizuya_store::{clock::Millis, partition::Partition, resp::OutputBuffer};
 use parking_lot::Mutex;
 
 use super::pacing::{Frame, Pace};
-use crate::forward_batch::{FULL_BATCH_BYTES, ReplyBatchWriter};
 use crate::{
+    forward_batch::{FULL_BATCH_BYTES, ReplyBatchWriter},
     message::{Forwarded, Lane, Message},
     send_queue::SendQueue,
 };
@@ -52,6 +52,13 @@ struct Inner {
 }
 
 impl Inner {
+    fn drop_messages(&mut self) {
+        self.messages.clear();
+        self.replies = ReplyBatchWriter::default();
+        self.control_messages.clear();
+        self.held.clear();
+    }
+
     fn seal_replies(&mut self) {
         if !self.replies.is_empty() {
             self.messages.push_back(Message::Replies(std::mem::take(&mut self.replies).finish()));
@@ -66,10 +73,7 @@ impl Outbox {
 
     pub(crate) fn open(&self) {
         let mut inner = self.inner.lock();
-        inner.messages.clear();
-        inner.replies = ReplyBatchWriter::default();
-        inner.control_messages.clear();
-        inner.held.clear();
+        inner.drop_messages();
         inner.open = true;
         self.send_queue.open();
     }
@@ -78,10 +82,7 @@ impl Outbox {
         let mut inner = self.inner.lock();
         inner.open = false;
         inner.heard = false;
-        inner.messages.clear();
-        inner.replies = ReplyBatchWriter::default();
-        inner.control_messages.clear();
-        inner.held.clear();
+        inner.drop_messages();
         self.send_queue.close();
         inner.building.clear();
         inner.pace = Pace::default();

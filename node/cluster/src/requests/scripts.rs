@@ -77,7 +77,7 @@ impl Requests {
         words.extend_from_slice(arguments.args);
         let needs = Needs { access, may_grow: true, words: &words };
         let scope = Scope { origin: &Origin::Client(request_id), partition, database };
-        let cx = &mut CallContext { shared, clock: batch.clock, random: batch.next_random(), effects };
+        let cx = &mut batch.call(shared, effects);
         let execution = Self::execute_atomically(scope, needs, cx.clock + MAX_QUEUE_WAIT, cx, |replica, cx| {
             replica.begin_undoable();
             self.run_script(replica, scope, invocation, &mut Allowance::new(size_of_args(&words), cx), cx)
