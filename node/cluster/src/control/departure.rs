@@ -20,7 +20,7 @@ pub(crate) struct Departure {
     pub(super) removed: bool,
 }
 
-/// What a leaving member still holds.
+/// The progress of a leaving member in handing over its partitions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LeaveProgress {
     /// Number of partitions whose primary it still is.

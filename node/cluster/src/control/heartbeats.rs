@@ -36,7 +36,7 @@ pub(crate) fn sent_at(stamp: u64, generation: Generation) -> Option<Millis> {
         .then_some(Millis(stamp & TIME))
 }
 
-/// What is known about a peer from its heartbeats and its answers to ours.
+/// A peer's state, from its heartbeats and from its acknowledgements of this member's heartbeats.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Contact {
     pub(crate) generation: Generation,

@@ -200,8 +200,8 @@ impl Reachability {
         self.lease_lost = without.into_iter().map(|member| (member.clone(), since(&member))).collect();
     }
 
-    /// Returns the members to declare down: those that the failure detector reports and whose streams are silent too,
-    /// those without a lease for the suspicion time, and never-seen members after a long silence.
+    /// Returns the members to declare down. A member is down if the failure detector reports it and its streams are
+    /// silent too, if it has had no lease for the suspicion time, or if it was never seen and has long been silent.
     pub(super) fn down(
         &mut self,
         topology: &Topology,

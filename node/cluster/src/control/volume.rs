@@ -35,7 +35,7 @@ pub(crate) struct Volume {
     last_asked: Option<Arc<Topology>>,
     /// When the pending topology write began.
     writing: Option<Millis>,
-    /// What the previous generation left on the volume.
+    /// The state that the previous generation saved on the volume.
     pub(crate) saved: SavedState,
     retired: bool,
 }

@@ -16,7 +16,8 @@
 //! A record has no sequence, because the log has no gaps. Data of [`LONG_DATA`] bytes or more is not part of the record: it travels
 //! beside the flat bytes, so that log and message share it instead of copying it.
 //!
-//! The encoding has no room for unknown fields. A change of it needs a new protocol version (rule T12, protocol versions).
+//! A decoder cannot skip unknown fields, so any change to the encoding needs a new protocol version (rule T12, protocol
+//! versions).
 
 mod appends;
 mod confirms;

@@ -47,7 +47,7 @@ pub struct Limit {
     pub chunk: Option<usize>,
 }
 
-/// What a partition still has for a peer.
+/// The kinds of data that a partition has not yet sent to a peer.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Unsent {
     /// More changes or usage are waiting.

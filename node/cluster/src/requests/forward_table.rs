@@ -65,7 +65,7 @@ pub(super) struct Commands {
     pub(super) first_order: u64,
 }
 
-/// What the sender needs to know about a command of a batch without decoding it.
+/// The sender's metadata for a batched command, so that routing its reply needs no decoding.
 pub(super) struct CommandEntry {
     pub(super) request_id: RequestId,
     pub(super) command: &'static Command,

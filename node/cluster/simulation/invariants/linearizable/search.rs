@@ -5,8 +5,8 @@
 //! "Testing and verifying concurrent objects", 1993). It remembers which sets of operations led to which value, so that
 //! no state is tried twice (Lowe, "Testing for linearizability", 2017).
 //!
-//! Example: a `GET` that overlaps `SET 1` may find nothing or 1. After a `GET` that found 1, the next one must find it
-//! too.
+//! Example: a `GET` that overlaps `SET 1` may miss or return 1. Once a `GET` has returned 1, every later `GET` must
+//! return 1 too.
 
 use std::collections::HashSet;
 
