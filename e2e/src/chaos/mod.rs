@@ -11,7 +11,7 @@ mod summary;
 
 use crate::load::{Load, Retries};
 use crate::testbed::cache::Ballast;
-use crate::testbed::{Cache, Kubernetes, Wait, operator};
+use crate::testbed::{Cache, Kubernetes, operator};
 use anyhow::{Context, Result, bail, ensure};
 use collections::CollectionLoad;
 use fault::{Fault, FaultInjector};
@@ -116,26 +116,9 @@ async fn finish(cache: &Cache, load: Load, collections: CollectionLoad) -> Resul
 /// Injects a fault, waits for the cache to recover, and returns a description of the fault.
 async fn inject_and_recover(cache: &Cache, injector: &mut FaultInjector<'_>, fault: Fault) -> Result<String> {
     let description = injector.inject(fault).await.with_context(|| format!("can't inject: {}", fault.name()))?;
-    let recovered = wait_for_recovery(cache, injector.replicas).await;
+    let recovered = cache.wait_for_recovery(injector.replicas as usize, RECOVERY_LIMIT).await;
     recovered.with_context(|| format!("the cache did not recover from: {description}"))?;
     Ok(description)
-}
-
-/// Waits until the cache is ready, all its pods are up, and all nodes report that no copy is missing.
-async fn wait_for_recovery(cache: &Cache, replicas: u32) -> Result<()> {
-    cache.wait_for_pods(replicas as usize, RECOVERY_LIMIT).await?;
-    cache.wait_until_ready(RECOVERY_LIMIT).await?;
-    Wait::new("all copies to be complete", RECOVERY_LIMIT)
-        .by_polling(async || {
-            let Ok(statuses) = cache.node_statuses().await else { return Ok(None) };
-            let complete = statuses.iter().all(|status| {
-                status.partitions_short_of_copies == 0
-                    && status.partitions_unavailable == 0
-                    && status.members.len() == replicas as usize
-            });
-            Ok((complete && statuses.len() == replicas as usize).then_some(()))
-        })
-        .await
 }
 
 /// For runs without a given seed.

@@ -106,7 +106,7 @@ async fn disrupt(scenario: &Scenario, cache: &Cache, listeners: &Listeners) -> R
             scenario.log(format!("a crash of {pod}"));
             cache.kill_pod(&pod).await?;
             cache.wait_for_restart(&pod, 0, READY_LIMIT).await?;
-            cache.wait_until_ready(READY_LIMIT).await?;
+            cache.wait_for_recovery(3, READY_LIMIT).await?;
         }
         execute(service, &[args(["SET", "round", &value])]).await?;
         listeners.wait_for(&recovering(), round.into()).await?;

@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use mizuya_e2e::testbed::cache::READY_LIMIT;
 use mizuya_e2e::testbed::examples::paused_examples;
 use mizuya_e2e::testbed::page::run_page;
-use mizuya_e2e::testbed::scenario;
+use mizuya_e2e::testbed::{Wait, scenario};
 use serde_json::{Value, json};
 use std::time::Duration;
 
@@ -55,7 +55,12 @@ fn documents_examples_are_accepted_and_leave_no_difference_for_gitops_tools() {
             let stored = &cache.object().await?.data["spec"];
             ensure!(includes(stored, &example["spec"]), "{example} is stored as {stored}");
         }
-        let diff = scenario.kubernetes.try_kubectl(&server_side("diff"), &list).await?;
+        // kubectl reads each object twice, so a status that the operator writes in between appears as a difference.
+        let without_status_change = async || {
+            let diff = scenario.kubernetes.try_kubectl(&server_side("diff"), &list).await?;
+            Ok((!diff.stdout.contains("+  resourceVersion:")).then_some(diff))
+        };
+        let diff = Wait::new("the statuses to settle", READY_LIMIT).by_polling(without_status_change).await?;
         ensure!(diff.success && diff.stdout.is_empty(), "{}{}", diff.stdout, diff.stderr);
         scenario.log(format!("{} examples", examples.len()));
         Ok(())

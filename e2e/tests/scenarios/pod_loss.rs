@@ -62,7 +62,7 @@ fn pod_loss_by_a_hung_thread_loses_nothing_and_ends_with_a_restart() {
             for (restarts, thread) in [(0, "connections-0"), (1, "tokio-rt-worker")] {
                 let restarted = cache.wait_for_restart(pod, restarts, READY_LIMIT);
                 tokio::try_join!(cache.hang_threads(pod, thread, READY_LIMIT), restarted)?;
-                cache.wait_until_ready(READY_LIMIT).await?;
+                cache.wait_for_recovery(3, READY_LIMIT).await?;
             }
             Ok(())
         };
@@ -144,8 +144,7 @@ async fn lose_pod(
     let victim = cache.pod(VICTIM);
     let load = RecordedLoad::start_with(&cache, cache.load_options_by_primary(&victim).await?).await?;
     kill(&cache, &victim).await?;
-    cache.wait_for_pods(replicas as usize, READY_LIMIT).await?;
-    cache.wait_until_ready(READY_LIMIT).await?;
+    cache.wait_for_recovery(replicas as usize, READY_LIMIT).await?;
     let outcome = load.finish(&cache).await?;
     scenario.log(&outcome);
     let downtimes = &outcome.report.downtimes;
@@ -163,8 +162,9 @@ async fn crash(cache: &Cache, pod: &str) -> Result<()> {
 
 /// Before the second crash the cache rebuilds its copies by itself.
 async fn crash_two(cache: &Cache, pod: &str) -> Result<()> {
+    let pods = cache.pod_names().await?.len();
     crash(cache, pod).await?;
-    cache.wait_until_ready(READY_LIMIT).await?;
+    cache.wait_for_recovery(pods, READY_LIMIT).await?;
     crash(cache, &cache.pod(OTHER)).await
 }
 

@@ -80,6 +80,25 @@ impl Cache {
             .await
     }
 
+    /// Waits until the cache has this many pods, is ready, and every partition has all its replicas in sync.
+    ///
+    /// Asks the nodes, because the condition `Ready` may be older than the fault: a container can restart faster than a
+    /// busy operator reconciles.
+    pub async fn wait_for_recovery(&self, pods: usize, limit: Duration) -> Result<()> {
+        self.wait_for_pods(pods, limit).await?;
+        let is_replicated = async || {
+            let Ok(statuses) = self.node_statuses().await else { return Ok(None) };
+            let is_complete = statuses.iter().all(|status| {
+                status.ready
+                    && status.members.len() == pods
+                    && status.partitions_short_of_copies + status.partitions_unavailable == 0
+            });
+            Ok((is_complete && statuses.len() == pods).then_some(()))
+        };
+        Wait::new("all replicas to be in sync", limit).by_polling(is_replicated).await?;
+        self.wait_until_ready(limit).await
+    }
+
     pub(super) async fn processes(&self, pod: &str) -> Result<Vec<Pid>> {
         let container = self.container(pod).await?;
         let id = container.container_id.with_context(|| format!("{pod} has no container"))?;
