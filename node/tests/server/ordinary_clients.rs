@@ -48,7 +48,7 @@ async fn a_scan_whose_client_counts_in_floating_point_finds_every_key() {
     assert_eq!(keys.len(), 5000);
 }
 
-/// The replies to one read are written together, but not at any price.
+/// The replies to one read are written together, but a blocked command must not delay earlier ones (dragonfly#6738).
 #[tokio::test]
 async fn a_reply_is_sent_while_a_later_command_of_its_pipeline_waits() {
     let port = Port::single().await;

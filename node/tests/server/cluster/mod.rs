@@ -6,6 +6,7 @@ mod clients_of_a_leaving_member;
 mod long_values;
 mod many_keys;
 mod members_that_leave_together;
+mod pipelines;
 
 use std::time::{Duration, Instant};
 
