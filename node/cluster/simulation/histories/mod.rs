@@ -102,7 +102,8 @@ fn replay(seed: u64) -> (Option<Violation>, String) {
 fn play_until_violated(invariant: &str, histories: u64) {
     let run = play_all(0..histories, |violation| violation.invariant == invariant);
     let is_caught = run.violations.values().any(|violation| violation.invariant == invariant);
-    println!("{} {}", if is_caught { "CAUGHT" } else { "NOT CAUGHT" }, run.mutant_line());
+    // With a single test thread, the harness has printed the test's name without ending its line.
+    println!("\n{} {}", if is_caught { "CAUGHT" } else { "NOT CAUGHT" }, run.mutant_line());
     let mut found: BTreeMap<&str, usize> = BTreeMap::new();
     run.violations.values().for_each(|violation| *found.entry(violation.invariant).or_default() += 1);
     println!("found: {found:?}");
