@@ -6,7 +6,7 @@
 //! - [`demo`], [`demo_db`], [`autoscale`], [`chaos`], [`attack`], [`fleet`] and [`bench`] are what `make demo`,
 //!   `make demo-db`, `make demo-autoscale`, `make chaos`, `make attack`, `make scale` and `make bench` run.
 //!
-//! The cluster itself is the package `mizuya-local-kubernetes` in `e2e/kubernetes`.
+//! The cluster itself is the package `mizuya-local-kubernetes` in `tools/kubernetes`.
 
 pub mod attack;
 pub mod autoscale;

@@ -55,10 +55,11 @@ pub async fn run_successfully(command: Command, input: &str) -> Result<String> {
     Ok(output.stdout)
 }
 
-/// Where Go keeps the sources of a module that a folder of `e2e/kubernetes` requires.
+/// Where Go keeps the sources of a module that a folder of `tools/kubernetes` requires.
 pub async fn go_module_folder(folder: &str, module: &str) -> Result<PathBuf> {
     let mut go = Command::new("go");
-    go.current_dir(crate::source_tree().join("e2e/kubernetes").join(folder)).args(["mod", "download", "-json", module]);
+    go.current_dir(crate::source_tree().join("tools/kubernetes").join(folder))
+        .args(["mod", "download", "-json", module]);
     let found: serde_json::Value = serde_json::from_str(&run_successfully(go, "").await?)?;
     Ok(found["Dir"].as_str().context("Go names no folder")?.into())
 }

@@ -34,7 +34,7 @@ const ALLOWED: &[(&str, &[&str])] = &[
     ("operator/api/Cargo.toml", &["mizuya-wire"]),
     ("operator/Cargo.toml", &["mizuya-wire", "mizuya-pki", "mizuya-api", "mizuya-http-port"]),
     ("operator/kubectl/Cargo.toml", &["mizuya-wire", "mizuya-pki", "mizuya-api", "mizuya-operator"]),
-    ("e2e/kubernetes/Cargo.toml", &[]),
+    ("tools/kubernetes/Cargo.toml", &[]),
     // End-to-end tests use the node and the operator only from outside, as users do.
     ("e2e/Cargo.toml", &["mizuya-wire", "mizuya-pki", "mizuya-local-kubernetes"]),
 ];
