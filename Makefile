@@ -8,9 +8,10 @@ export CLUSTER REGISTRY VERSION
 
 CI_PROFILE := --profile ci
 # Always the whole workspace. For a single package cargo would choose other features of libraries, and build them twice.
-BUILD := cargo build $(CI_PROFILE) --workspace --bins
-BIN := $${CARGO_TARGET_DIR:-target}/x86_64-unknown-linux-gnu/ci
-RELEASE := $${CARGO_TARGET_DIR:-target}/x86_64-unknown-linux-gnu/release
+BUILD := scripts/cargo build $(CI_PROFILE) --workspace --bins
+STATIC_BUILDS = $${CARGO_TARGET_DIR:-target}/$(shell . scripts/static-build.sh && echo "$$CARGO_BUILD_TARGET")
+BIN = $(STATIC_BUILDS)/ci
+RELEASE = $(STATIC_BUILDS)/release
 # Debian's packages that are no programs, each with the folder by which it is recognised.
 FRAMEWORKS := /usr/share/doc/php-redis=php-redis /usr/share/doc/ruby-activesupport=ruby-activesupport \
 	$(foreach part,cache redis session,/usr/share/doc/php-illuminate-$(part)=php-illuminate-$(part)) \
@@ -36,7 +37,7 @@ test: ## Run the lints, unit tests, simulation and Kubernetes scenarios. Suites 
 	@.ci/test
 
 sim: ## Simulate random cluster histories. HISTORIES=n (10000); SEED=n replays one with a trace; KEY=k limits the trace to one key.
-	@cargo test --quiet $(CI_PROFILE) --workspace --test simulation -- --nocapture histories::
+	@scripts/cargo test --quiet $(CI_PROFILE) --workspace --test simulation -- --nocapture histories::
 
 sim-porcupine: ## Check simulated histories for linearizability with Porcupine. HISTORIES=n (3000).
 	@rm -f target/histories.jsonl
@@ -47,7 +48,7 @@ sim-mutants: ## Check that the simulation finds deliberate bugs in the logic. ON
 	@# In a target folder of its own, because the dependencies are built with the same flags. Without the code's own assertions: the
 	@# simulation must find each bug by what clients would notice.
 	@RUSTFLAGS="--cfg mutants -C debug-assertions=off" CARGO_TARGET_DIR="$${CARGO_TARGET_DIR:-target}/mutants" \
-		cargo test --quiet $(CI_PROFILE) --package mizuya-cluster --test simulation -- --nocapture mutants::
+		scripts/cargo test --quiet $(CI_PROFILE) --package mizuya-cluster --test simulation -- --nocapture mutants::
 
 cluster-up: build ## Start the Kubernetes cluster. CLUSTER=local (needs root), kind or current.
 	@$(BIN)/local-kubernetes up
@@ -73,14 +74,14 @@ generate: build ## Regenerate the CRD, the manifests, the Helm chart and the ref
 	@$(BIN)/mizuya-operator alert-table docs/alerts.md
 	@$(BIN)/mizuya-operator chart operator/chart
 	@$(BIN)/mizuya-operator reference > docs/reference.md.new && mv docs/reference.md.new docs/reference.md
-	@GENERATE=1 cargo test --quiet $(CI_PROFILE) --workspace --test command_reference >/dev/null
+	@GENERATE=1 scripts/cargo test --quiet $(CI_PROFILE) --workspace --test command_reference >/dev/null
 
 picture: images ## Run the demo, and render its output to docs/demo.svg.
 	@$(BIN)/demo show | scripts/picture docs/demo.svg
 
 picture-top: install ## Inject faults into a cache, and render `kubectl mizuya top` to docs/top.svg.
 	@.ci/tools tmux >&2
-	@TOP_SCREEN=$(CURDIR)/target/top.txt cargo test $(CI_PROFILE) --workspace --test scenarios plugin::
+	@TOP_SCREEN=$(CURDIR)/target/top.txt scripts/cargo test $(CI_PROFILE) --workspace --test scenarios plugin::
 	@scripts/picture docs/top.svg "kubectl mizuya top" < target/top.txt
 
 release: ## Build the images and the kubectl plugin (Linux, amd64 and arm64), the Helm chart and the install manifest. REGISTRY=host/path, VERSION=x.
@@ -93,15 +94,15 @@ compose: ## Test the Docker Compose examples with the image that `make release` 
 	@scripts/compose
 
 gitops: install ## Test deployment with Flux, and the health checks for Flux and Argo CD. Builds Flux first.
-	@cargo test $(CI_PROFILE) --workspace --test gitops -- --test-threads=1 --nocapture --skip keda
+	@scripts/cargo test $(CI_PROFILE) --workspace --test gitops -- --test-threads=1 --nocapture --skip keda
 
 keda: install ## Test that KEDA scales a cache to its recommended size. Builds KEDA first.
 	@.ci/tools prometheus >&2
-	@cargo test $(CI_PROFILE) --workspace --test gitops -- --nocapture keda
+	@scripts/cargo test $(CI_PROFILE) --workspace --test gitops -- --nocapture keda
 
 monitoring: install ## Test alerts and dashboard with Prometheus, the status page with Chromium, and redis_exporter. ONLY=part of a name.
 	@.ci/tools prometheus curl initdb=postgresql chromium chromedriver=chromium-driver $(if $(PICTURES),pngquant /usr/share/doc/fonts-inter=fonts-inter) >&2
-	@cargo test $(CI_PROFILE) --workspace --test monitoring -- --test-threads=1 --nocapture $(ONLY)
+	@scripts/cargo test $(CI_PROFILE) --workspace --test monitoring -- --test-threads=1 --nocapture $(ONLY)
 
 update: images ## Test compatibility with an earlier version, and the upgrade from it under load. FROM=tag or commit (the last release).
 	@scripts/update
@@ -112,18 +113,18 @@ demo-db: install ## Show what a cache does for a slow PostgreSQL: without one, w
 
 loads: install ## Test that spec.loads respects maxAge and its connection limit during faults. CHANGES=n a second (1000), READERS=n (200), NODES=n (9), MAX_AGE=seconds (1; 0 for none), PHASE=seconds (20), ONLY=part of a fault's name.
 	@.ci/tools initdb=postgresql >&2
-	@cargo test $(CI_PROFILE) --workspace --test loads -- --nocapture
+	@scripts/cargo test $(CI_PROFILE) --workspace --test loads -- --nocapture
 
 demo-autoscale: install ## Show a cache that sizes itself while its working set doubles and halves. PLOT=FILE.svg.
 	@$(BIN)/demo-autoscale $(if $(PLOT),--plot "$(PLOT)")
 
 clients: install ## Test clients of several languages: failed commands in a rolling restart, subscribers and client-side caches that reconnect, changes of their password and certificate, the documented functions for FETCH, and Olric's Go client.
 	@.ci/tools java=default-jdk-headless mvn=maven npm=npm php=php-cli ruby=ruby-redis /usr/share/doc/php-redis=php-redis
-	@cargo test $(CI_PROFILE) --workspace --test clients -- --nocapture
+	@scripts/cargo test $(CI_PROFILE) --workspace --test clients -- --nocapture
 
 frameworks: install ## Test the caches, sessions, locks and rate limits of real frameworks, also while pods are replaced. ONLY=parts of names, with commas.
 	@.ci/tools java=default-jdk-headless mvn=maven npm=npm php=php-cli ruby=ruby-redis $(FRAMEWORKS)
-	@cargo test $(CI_PROFILE) --workspace --test frameworks -- --nocapture
+	@scripts/cargo test $(CI_PROFILE) --workspace --test frameworks -- --nocapture
 
 chaos: install ## Inject faults into a cache for MINUTES (10) and check its data. SEED=n repeats a run, ONLY=part of a fault's name.
 	@$(BIN)/chaos --minutes $(or $(MINUTES),10) $(if $(SEED),--seed $(SEED)) $(if $(ONLY),--only "$(ONLY)")
@@ -144,7 +145,7 @@ kind-check: build ## Test the demo on kind without Docker: builds kind and its n
 	@$(BIN)/local-kubernetes kind-check
 
 # The node as it is released, because without link-time optimization its crates can't inline each other's functions. Profiles need its symbols.
-BUILD_MEASURED_NODE := CARGO_PROFILE_RELEASE_STRIP=false cargo build --release --package mizuya-node --bin mizuya-node
+BUILD_MEASURED_NODE := CARGO_PROFILE_RELEASE_STRIP=false scripts/cargo build --release --package mizuya-node --bin mizuya-node
 BENCH_OPTIONS = --node $(RELEASE)/mizuya-node $(if $(BEFORE),--before "$(BEFORE)") $(if $(ONLY),--only "$(ONLY)") $(if $(JSON),--json)
 
 bench: ## Compare Mizuya with Valkey, Redis, their proxies and memcached. ONLY="part of a name|another", ROUNDS=n (7), MILLIS=length of a round (1000), BEFORE=an earlier mizuya-node, JSON=1, PLOT=FILE.svg.
@@ -173,10 +174,11 @@ audit: ## Check spelling, shell scripts, workflows and dependencies, including s
 fmt: ## Format the code.
 	@cargo fmt --all
 
-lint: ## Check formatting and clippy, and also spelling and dependencies if typos and cargo-deny are installed.
+lint: ## Check formatting, clippy and the API documentation, and also spelling and dependencies if typos and cargo-deny are installed.
 	@cargo fmt --all --check
 	@if command -v typos >/dev/null; then typos; else echo "skipped: typos is not installed"; fi
 	@if command -v cargo-deny >/dev/null; then cargo deny check licenses bans sources; else echo "skipped: cargo-deny is not installed"; fi
-	@cargo clippy $(CI_PROFILE) --workspace --all-targets -- --deny warnings
+	@scripts/cargo clippy $(CI_PROFILE) --workspace --all-targets -- --deny warnings
 	@# `--all-targets` leaves these out, because they need a cluster.
-	@cargo clippy $(CI_PROFILE) --workspace --test scenarios --test disruptions --test release --test gitops --test monitoring --test clients --test frameworks --test loads --test update -- --deny warnings
+	@scripts/cargo clippy $(CI_PROFILE) --workspace --test scenarios --test disruptions --test release --test gitops --test monitoring --test clients --test frameworks --test loads --test update -- --deny warnings
+	@scripts/check-api-docs

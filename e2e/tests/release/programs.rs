@@ -47,10 +47,11 @@ impl Registry {
 
 /// `make release` and `make push`, for this machine's architecture and with the programs that the tests use.
 pub(crate) async fn publish(registry: &Registry, version: &str) -> Result<()> {
+    let architecture = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
     for script in ["release", "push"] {
         let mut command = Command::new(source_tree().join("scripts").join(script));
         command.env("VERSION", version).env("REGISTRY", format!("{}/mizuya", registry.address));
-        command.env("PROFILE", "ci").env("ARCHITECTURES", "amd64").env("HELM", test_program("helm")?);
+        command.env("PROFILE", "ci").env("ARCHITECTURES", architecture).env("HELM", test_program("helm")?);
         // Libraries are built again if these variables of `cargo test` reach their build scripts.
         let of_cargo = std::env::vars().map(|(name, _)| name).filter(|name| name.starts_with("CARGO_"));
         for name in of_cargo.filter(|name| name != "CARGO_TARGET_DIR" && name != "CARGO_HOME") {

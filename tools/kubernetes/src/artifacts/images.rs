@@ -27,17 +27,20 @@ pub(crate) fn of_cluster(reference: &str) -> Result<PathBuf> {
     build(&module.sources().join("Containerfile"), &binary, reference)
 }
 
-/// Builds the archives of `localhost/mizuya/node:<tag>` and `localhost/mizuya/operator:<tag>`, from the binaries that
-/// cargo built with profile `ci`.
+/// Builds the archives of `localhost/mizuya/node:<tag>` and `localhost/mizuya/operator:<tag>`, from the binaries in
+/// this program's folder.
 pub(crate) fn of_mizuya(tag: &str) -> Result<Vec<PathBuf>> {
     let workspace =
         Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).context("the package is in a workspace")?;
-    let target = std::env::var_os("CARGO_TARGET_DIR").map_or_else(|| workspace.join("target"), PathBuf::from);
-    let built = target.join("x86_64-unknown-linux-gnu/ci");
+    // The binaries next to this program were linked in the same way.
+    if !cfg!(target_feature = "crt-static") {
+        bail!("images need static binaries, but this build is linked dynamically: run `make images`");
+    }
+    let this_program = std::env::current_exe().context("can't find this program's folder")?;
     let archive = |(folder, program): (&str, &str)| {
-        let binary = built.join(program);
+        let binary = this_program.with_file_name(program);
         if !binary.exists() {
-            bail!("{} is missing: `cargo build --profile ci --workspace --bins` builds it", binary.display());
+            bail!("{} is missing: `make build` builds it", binary.display());
         }
         let reference = format!("localhost/mizuya/{folder}:{tag}");
         let archive = build(&workspace.join(folder).join("Containerfile"), &binary, &reference)?;
