@@ -37,7 +37,7 @@ pub enum Error {
     InvalidUri(InvalidUri),
     #[error("the Secret's 'uri' must begin with postgresql://")]
     Scheme,
-    #[error("sslmode={0} needs the database's authority in the Secret's 'ca.crt'")]
+    #[error("sslmode={0} needs the database's CA certificate in the Secret's 'ca.crt'")]
     NoAuthority(String),
     #[error(transparent)]
     Certificates(#[from] mizuya_pki::Error),
@@ -125,7 +125,7 @@ impl Database {
     /// Connects to the server and negotiates TLS.
     pub async fn open(&self) -> Result<Stream, Error> {
         let opened = timeout(CONNECT_TIMEOUT, self.handshake()).await;
-        let opened = opened.unwrap_or_else(|_| Err(io::Error::other("it does not answer")));
+        let opened = opened.unwrap_or_else(|_| Err(io::Error::other("timed out")));
         opened.map_err(|cause| Error::Connect { host: self.host.clone(), port: self.port, cause })
     }
 
@@ -134,6 +134,7 @@ impl Database {
         server.set_nodelay(true)?;
         // Keepalives detect a dead server, even while a query waits for long transactions.
         let socket = SockRef::from(&server);
+        #[cfg(target_os = "linux")]
         socket.set_tcp_user_timeout(Some(SILENCE))?;
         socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(SILENCE / 3).with_interval(SILENCE / 3))?;
         let Some(tls) = &self.tls else { return Ok(Either::Left(server)) };
@@ -144,9 +145,9 @@ impl Database {
                 let stream = TlsConnector::from(tls.clone()).connect(name, server).await;
                 stream.map(Either::Right).map_err(|error| io::Error::other(format!("TLS: {error}")))
             }
-            _ if self.needs_tls => {
-                Err(io::Error::other("the server has no TLS, and sslmode or the Secret's 'ca.crt' asks for it"))
-            }
+            _ if self.needs_tls => Err(io::Error::other(
+                "the server does not support TLS, but sslmode or the Secret's 'ca.crt' requires it",
+            )),
             _ => Ok(Either::Left(server)),
         }
     }

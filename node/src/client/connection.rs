@@ -68,6 +68,7 @@ const MEMORY_CHECK: Duration = Duration::from_millis(100);
 const DISCARDED_AT_ONCE: usize = 16 << 10;
 /// Bytes that the kernel may hold for a client on top of those that are on their way. Its own limit is 4 MiB, which count for the
 /// container.
+#[cfg(target_os = "linux")]
 const MAX_UNSENT: u32 = 128 << 10;
 /// After this long without data the kernel checks whether the client is still there.
 const KEEPALIVE: Duration = Duration::from_mins(5);
@@ -97,7 +98,7 @@ pub(super) fn run(stream: TcpStream, port: Arc<PortContext>) -> impl Future<Outp
         }
         if let Err(error) = result {
             let peer = open.session.client().peer();
-            tracing::debug!(%peer, %error, "a client's connection broke");
+            tracing::debug!(%peer, %error, "a client connection failed");
         }
         drop(connection.take());
     }
@@ -122,7 +123,7 @@ async fn begin_tls(stream: TcpStream, port: Arc<PortContext>) -> Option<Connecti
     match accepted.and_then(|stream| Connection::open(stream, port)) {
         Ok(connection) => Some(connection),
         Err(error) => {
-            tracing::debug!(%error, "a client did not connect");
+            tracing::debug!(%error, "cannot set up a client connection");
             None
         }
     }
@@ -286,6 +287,7 @@ impl Connection {
         socket.set_nodelay(true)?;
         let options = SockRef::from(socket);
         options.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE))?;
+        #[cfg(target_os = "linux")]
         options.set_tcp_notsent_lowat(MAX_UNSENT)?;
         // A socket for both families shows IPv4 addresses as IPv6 ones.
         let canonical = |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port());
@@ -478,8 +480,10 @@ impl Connection {
             return Ok(());
         }
         let text = match intake {
-            Intake::Open if share.is_wanted() => "others wait for memory that its commands or replies take",
-            Intake::Full(_) => "it has sent more commands than may wait until it reads their replies",
+            Intake::Open if share.is_wanted() => {
+                "the client stalled while holding buffer memory that other clients need"
+            }
+            Intake::Full(_) => "the client pipelined too many commands without reading the replies",
             Intake::Open | Intake::Paused => return Ok(()),
         };
         if Instant::now() < share.until() { Ok(()) } else { Err(io::Error::new(io::ErrorKind::TimedOut, text)) }
@@ -494,7 +498,7 @@ impl Connection {
             if session.is_over() { bytes.len() } else { taken }
         });
         if self.session.is_broken() {
-            return Err(io::Error::other("a push or the rest of a reply is lost"));
+            return Err(io::Error::other("a push message or part of a reply was lost"));
         }
         if let Some(share) = &mut self.backpressure.share {
             let held = self.input.len() + self.session.kept_bytes();
@@ -622,6 +626,7 @@ impl Connection {
             self.session.invalidate_before_close();
         }
         if self.session.has_output() && !withholds_pong {
+            #[cfg(target_os = "linux")]
             self.writer.cork()?;
             self.write_last_replies().await?;
         }

@@ -9,6 +9,7 @@ use std::{
 
 use mizuya_store::resp::OutputBuffer;
 use parking_lot::Mutex;
+#[cfg(target_os = "linux")]
 use socket2::SockRef;
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf},
@@ -136,6 +137,7 @@ impl Writer {
     }
 
     /// Lets the kernel collect what is written until the connection is closed, TLS's `close_notify` included.
+    #[cfg(target_os = "linux")]
     pub(super) fn cork(&self) -> io::Result<()> {
         match self {
             Self::Plain(writer) => SockRef::from(writer.as_ref()).set_tcp_cork(true),

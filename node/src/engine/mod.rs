@@ -426,7 +426,12 @@ pub fn read_clock() -> nix::Result<Clock> {
     /// Nanoseconds by which the monotonic clock is read ahead.
     static PHASE: OnceLock<u128> = OnceLock::new();
     const MILLISECOND: u128 = 1_000_000;
-    let boot = Duration::from(clock_gettime(ClockId::CLOCK_BOOTTIME)?).as_nanos();
+    #[cfg(target_os = "linux")]
+    const SINCE_BOOT: ClockId = ClockId::CLOCK_BOOTTIME;
+    // On macOS, this clock includes sleep.
+    #[cfg(not(target_os = "linux"))]
+    const SINCE_BOOT: ClockId = ClockId::CLOCK_MONOTONIC;
+    let boot = Duration::from(clock_gettime(SINCE_BOOT)?).as_nanos();
     let wall = since_unix_epoch().as_nanos();
     // Both begin each millisecond together. Otherwise a TTL that was given as a Unix time would come back a millisecond off.
     let boot = boot + PHASE.get_or_init(|| wall.saturating_sub(boot) % MILLISECOND);

@@ -30,6 +30,7 @@ const MAX_CONNECTIONS: usize = 1000;
 const MEMORY_SHARE: u64 = 16;
 const MEMORY: (u64, u64) = (MIN_MEMORY as u64, 128 << 10);
 /// The kernel closes a connection whose client accepts no data for this long.
+#[cfg(target_os = "linux")]
 const SILENCE: Duration = Duration::from_mins(1);
 /// Pause after a bind or accept error.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -168,7 +169,9 @@ impl OriginPorts {
                     let proxy = proxy.clone();
                     let access = self.access.clone();
                     let socket = SockRef::from(&stream);
-                    let _ = socket.set_tcp_user_timeout(Some(SILENCE)).and(socket.set_send_buffer_size(SOCKET_BUFFER));
+                    #[cfg(target_os = "linux")]
+                    let _ = socket.set_tcp_user_timeout(Some(SILENCE));
+                    let _ = socket.set_send_buffer_size(SOCKET_BUFFER);
                     let serve = |stream| async move { serve_client(stream, &access, proxy, permit).await };
                     self.threads.serve(&mut connections, stream, serve).await;
                 }
@@ -186,6 +189,6 @@ async fn serve_client(stream: TcpStream, access: &Access, proxy: Arc<Proxy>, per
     match access.accept(stream, NO_TLS).await {
         Ok(Stream::Plain(stream)) => serve_connection(stream, proxy, permit).await,
         Ok(Stream::Tls(stream)) => serve_connection(stream, proxy, permit).await,
-        Err(error) => tracing::debug!(%error, "an HTTP client did not connect"),
+        Err(error) => tracing::debug!(%error, "cannot set up an HTTP client connection"),
     }
 }

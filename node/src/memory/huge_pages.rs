@@ -7,6 +7,15 @@
 //! A huge page also counts as 2 MiB for the container even if only a few bytes are used. So a process with little free
 //! memory grows in small pages.
 
+#[cfg(target_os = "linux")]
+use nix::sys::prctl::set_thp_disable;
+
+/// Only Linux has transparent huge pages.
+#[cfg(not(target_os = "linux"))]
+fn set_thp_disable(_: bool) -> nix::Result<()> {
+    Err(nix::Error::ENOTSUP)
+}
+
 /// Whether this process gets huge pages.
 pub(super) struct HugePages {
     are_allowed: bool,
@@ -21,7 +30,7 @@ impl Default for HugePages {
 impl HugePages {
     pub(super) fn allow(&mut self, allowed: bool) {
         if std::mem::replace(&mut self.are_allowed, allowed) != allowed
-            && let Err(error) = nix::sys::prctl::set_thp_disable(!allowed)
+            && let Err(error) = set_thp_disable(!allowed)
         {
             tracing::debug!(%error, allowed, "cannot change whether the process uses huge pages");
         }

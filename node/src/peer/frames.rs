@@ -33,6 +33,7 @@ pub(super) type Socket = Either<TlsStream<TcpStream>, TcpStream>;
 pub(super) type Frames = Framed<Socket, FrameCodec>;
 
 /// Unsent bytes that the kernel may buffer beyond those in flight.
+#[cfg(target_os = "linux")]
 const MAX_UNSENT: u32 = 128 << 10;
 
 /// Configures the socket to send small frames at once, and to fail when the peer acknowledges no data or keepalive
@@ -43,9 +44,12 @@ pub(super) fn prepare(socket: &TcpStream, silence: Duration) -> io::Result<()> {
     // The kernel counts in seconds.
     let pause = Duration::from_secs(1).max(silence / 2);
     // The next frame has the newest heartbeat, which must not wait behind data that the kernel can't send yet.
+    #[cfg(target_os = "linux")]
     socket.set_tcp_notsent_lowat(MAX_UNSENT)?;
     socket.set_tcp_keepalive(&TcpKeepalive::new().with_time(pause).with_interval(Duration::from_secs(1)))?;
-    socket.set_tcp_user_timeout(Some(silence))
+    #[cfg(target_os = "linux")]
+    socket.set_tcp_user_timeout(Some(silence))?;
+    Ok(())
 }
 
 /// Frames of a connection after its preface. Only small ones are accepted until [`allow_large_frames`].

@@ -84,7 +84,8 @@ pub(super) fn make_room(folder: &Path, sections: impl Iterator<Item = Section>, 
         other => other?.len(),
     };
     let volume = statvfs(folder)?;
-    let free = volume.blocks_available() * volume.fragment_size();
+    #[allow(clippy::useless_conversion)] // the count has 32 bits on macOS
+    let free = u64::from(volume.blocks_available()) * volume.fragment_size();
     if (free..free + old).contains(&needed) { atomic_file::remove(folder, FILE) } else { Ok(()) }
 }
 
@@ -259,7 +260,7 @@ mod tests {
         let (found, given) = load(folder.path());
         let aside = folder.path().join("partitions.snapshot.unreadable");
         let reason = Unreadable::Damaged(bytes.len() as u64);
-        assert_eq!(found, Found::Unusable(format!("{reason}; it was renamed to {}", aside.display())));
+        assert_eq!(found, Found::Unusable(format!("{reason}; the file was renamed to {}", aside.display())));
         assert_eq!(given, vec![]);
         assert_eq!(fs::read(&aside).unwrap(), bytes);
         assert_eq!(load(folder.path()).0, Found::Nothing);
@@ -335,7 +336,7 @@ mod tests {
         }
         write(folder.path(), &Keys::default(), foreign.into_iter(), CLOCK).unwrap();
         let aside = folder.path().join("partitions.snapshot.unreadable");
-        let reason = format!("it is foreign; it was renamed to {}", aside.display());
+        let reason = format!("it is foreign; the file was renamed to {}", aside.display());
         assert_eq!(load(folder.path()), (Found::Unusable(reason), vec![]));
         assert_eq!(load(folder.path()).0, Found::Nothing);
     }
