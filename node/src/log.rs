@@ -51,8 +51,10 @@ impl LogFilter {
             .map_err(|error| error.to_string())
             .and_then(|parsed| (self.replace)(parsed).map_err(|error| error.to_string()));
         match replaced {
-            Ok(()) => tracing::info!(filter, "the log uses a new filter"),
-            Err(error) => tracing::warn!(error, filter, "the setting 'log' is not a valid filter; the old one stays"),
+            Ok(()) => tracing::info!(filter, "changed the log filter"),
+            Err(error) => {
+                tracing::warn!(error, filter, "the setting 'log' is not a valid filter; keeping the previous filter")
+            }
         }
     }
 }

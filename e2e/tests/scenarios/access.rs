@@ -143,7 +143,7 @@ async fn has_a_wrong_key_for_a_while(
     let running = cache.pod(0);
     // A change of the pod makes the kubelet update its files at once.
     scenario.kubectl(&["annotate", "pod", &running, "example.com/changed=yes"]).await?;
-    let look = async || Ok(scenario.kubectl(&["logs", &running]).await?.contains("the old ones stay").then_some(()));
+    let look = async || Ok(scenario.kubectl(&["logs", &running]).await?.contains("keeping the previous").then_some(()));
     Wait::new("a node to see the wrong key", CHANGE_LIMIT).by_polling(look).await?;
     let reply = call(cache.pod_addresses().await?[0], Some(authority), "default:first", &["PING"]).await?;
     ensure!(reply.trim() == "PONG", "{running} has not kept the old certificate: {reply}");

@@ -47,7 +47,7 @@ const KEYS_IN_ONE_DELETION: usize = 1000;
 /// The connection to the cluster. Every method that sends a command returns `None` while no node is reachable.
 pub(crate) struct Connection {
     clients: Vec<Client>,
-    state: watch::Sender<State>,
+    state: watch::Sender<ConnectionState>,
     broken: Notify,
     /// The fallback cache, used while no node is reachable.
     pub(crate) local: Single,
@@ -57,7 +57,7 @@ pub(crate) struct Connection {
 }
 
 #[derive(Clone)]
-enum State {
+enum ConnectionState {
     Connecting,
     Connected {
         number: u64,
@@ -121,7 +121,7 @@ impl Connection {
         };
         Ok(Self {
             clients: settings.addresses.iter().map(client).collect::<RedisResult<_>>()?,
-            state: watch::Sender::new(State::Connecting),
+            state: watch::Sender::new(ConnectionState::Connecting),
             broken: Notify::new(),
             local: Single::new(settings),
             near: settings.near_cache_size.map(|bytes| Arc::new(NearCache::new(bytes))),
@@ -146,7 +146,7 @@ impl Connection {
                 return Ok(Some(reply));
             }
             let mut changed = self.changed.lock();
-            if matches!(*self.state.borrow(), State::Away) {
+            if matches!(*self.state.borrow(), ConnectionState::Away) {
                 changed.add(key);
                 return Ok(None);
             }
@@ -154,7 +154,7 @@ impl Connection {
     }
 
     pub(crate) fn close(&self) {
-        self.state.send_replace(State::Closed);
+        self.state.send_replace(ConnectionState::Closed);
         self.near.iter().for_each(|near| near.clear());
     }
 
@@ -164,9 +164,9 @@ impl Connection {
         let mut failure = CacheError::Closed;
         for limit in timeouts {
             let (number, mut connection) = match self.state().await {
-                State::Connected { number, connection } => (number, connection),
-                State::Away | State::Connecting => return Ok(None),
-                State::Closed => return Err(CacheError::Closed),
+                ConnectionState::Connected { number, connection } => (number, connection),
+                ConnectionState::Away | ConnectionState::Connecting => return Ok(None),
+                ConnectionState::Closed => return Err(CacheError::Closed),
             };
             let error = match timeout(limit, command.query_async(&mut connection)).await {
                 Ok(Ok(reply)) => return Ok(Some(reply)),
@@ -176,7 +176,7 @@ impl Connection {
             failure = match server_error(&error) {
                 Some(reply) if !is_unavailable(&reply) => return Err(CacheError::from_reply(reply)),
                 Some(reply) => CacheError::from_reply(reply),
-                None => CacheError::Unavailable(format!("connections to the cache break: {error}")),
+                None => CacheError::Unavailable(format!("the connection to the cache failed: {error}")),
             };
             self.mark_broken(number);
             command = retry;
@@ -185,18 +185,18 @@ impl Connection {
     }
 
     /// Returns the state, waiting while it is `Connecting`.
-    async fn state(&self) -> State {
+    async fn state(&self) -> ConnectionState {
         let mut state = self.state.subscribe();
-        let known = state.wait_for(|state| !matches!(state, State::Connecting)).await;
+        let known = state.wait_for(|state| !matches!(state, ConnectionState::Connecting)).await;
         // This can't fail, because `self` owns the sender.
-        known.map_or(State::Closed, |state| state.clone())
+        known.map_or(ConnectionState::Closed, |state| state.clone())
     }
 
     fn mark_broken(&self, connection: u64) {
         let was_in_use = self.state.send_if_modified(|state| {
-            let is_it = matches!(state, State::Connected { number, .. } if *number == connection);
+            let is_it = matches!(state, ConnectionState::Connected { number, .. } if *number == connection);
             if is_it {
-                *state = State::Connecting;
+                *state = ConnectionState::Connecting;
             }
             is_it
         });
@@ -207,11 +207,11 @@ impl Connection {
     }
 
     /// Switches to `next`, unless the cache is closed. Returns whether the previous state was `Away`.
-    fn enter(&self, next: State) -> bool {
+    fn enter(&self, next: ConnectionState) -> bool {
         let mut was_away = false;
         self.state.send_if_modified(|state| {
-            was_away = matches!(state, State::Away);
-            let is_open = !matches!(state, State::Closed);
+            was_away = matches!(state, ConnectionState::Away);
+            let is_open = !matches!(state, ConnectionState::Closed);
             if is_open {
                 *state = next;
             }
@@ -235,8 +235,8 @@ impl Connection {
                     tried_since = Instant::now();
                 }
                 Err(error) => {
-                    if tried_since.elapsed() >= FALL_BACK_AFTER && !self.enter(State::Away) {
-                        tracing::warn!(%error, "no node of the cache answers; using a small cache in this process until one does");
+                    if tried_since.elapsed() >= FALL_BACK_AFTER && !self.enter(ConnectionState::Away) {
+                        tracing::warn!(%error, "no cache node is reachable; falling back to a small in-process cache");
                     }
                     sleep(PAUSE).await;
                 }
@@ -249,7 +249,7 @@ impl Connection {
             return self.broken.notified().await;
         }
         while timeout(CHECK_INTERVAL, self.broken.notified()).await.is_err() {
-            let State::Connected { mut connection, .. } = self.state.borrow().clone() else { continue };
+            let ConnectionState::Connected { mut connection, .. } = self.state.borrow().clone() else { continue };
             let pong = timeout(CONNECT_TIMEOUT, cmd("PING").exec_async(&mut connection)).await;
             if !pong.is_ok_and(|pong| pong.err().is_none_or(|error| is_forbidden(&error))) {
                 self.mark_broken(number);
@@ -272,7 +272,7 @@ impl Connection {
             async move {
                 let connected = async {
                     let mut connection = client.get_multiplexed_async_connection_with_config(&config).await?;
-                    answers(&mut connection).await?;
+                    check_can_serve(&mut connection).await?;
                     if self.near.is_some() {
                         cmd("CLIENT").arg(&["TRACKING", "ON"]).exec_async(&mut connection).await?;
                     }
@@ -299,12 +299,12 @@ impl Connection {
             }
             let changed = self.changed.lock();
             // Leaving `Away` under the lock makes concurrent writers wait until the remaining keys are deleted too.
-            if self.enter(State::Connecting) {
-                tracing::info!("the cache answers again");
+            if self.enter(ConnectionState::Connecting) {
+                tracing::info!("the cache is reachable again");
             }
             if changed.keys.is_empty() {
                 self.local.clear();
-                self.enter(State::Connected { number, connection });
+                self.enter(ConnectionState::Connected { number, connection });
                 return Ok(());
             }
         }
@@ -312,7 +312,7 @@ impl Connection {
 }
 
 /// Checks that the node can serve keys. `NOPERM` for the probe key counts as success.
-async fn answers(connection: &mut MultiplexedConnection) -> RedisResult<()> {
+async fn check_can_serve(connection: &mut MultiplexedConnection) -> RedisResult<()> {
     match cmd("EXISTS").arg("mizuya").exec_async(connection).await {
         Err(error) if is_forbidden(&error) => Ok(()),
         answered => answered,

@@ -33,7 +33,7 @@ pub use mizuya_wire::{
     settings::{Settings, SettingsError},
 };
 
-pub use self::interface::{Cache, CacheError, Item, Outcome, Stats};
+pub use self::interface::{Cache, CacheError, Item, CacheResult, Stats};
 
 /// The error of [`open`].
 #[derive(Debug, thiserror::Error)]
@@ -42,7 +42,7 @@ pub enum OpenError {
     #[error(transparent)]
     Settings(#[from] SettingsError),
     /// An item of `addresses` is malformed.
-    #[error("addresses: {0}; write host:port, or redis://user:password@host:port")]
+    #[error("addresses: {0}; expected host:port or redis://user:password@host:port")]
     Addresses(String),
     /// The embedded cluster member failed to start.
     #[error(transparent)]

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use mizuya_store::{
     clock::{Clock, Millis},
     commands::{
-        self, Args, Context, Database, FillBudget, MAX_KEY_BYTES, MAX_VALUE_BYTES, Outcome, Samples, command_table,
+        self, Args, Context, Database, FillBudget, MAX_KEY_BYTES, MAX_VALUE_BYTES, CacheResult, Samples, command_table,
     },
     entries::{Cause, Op, Store},
     resp::Reply,
@@ -88,7 +88,7 @@ impl LocalLeases {
             fills: Some(&self.fills),
             samples: &self.samples,
         };
-        let mut outcome = Outcome::default();
+        let mut outcome = CacheResult::default();
         let reply = match command_table::lookup(words) {
             Ok(command) => commands::execute(command, words, &mut self.store, &context, None, &mut outcome),
             Err(error) => error,
@@ -103,7 +103,7 @@ impl LocalLeases {
 /// Rejects a key that is too long for the store. For remote clients, the client port does this check.
 pub(crate) fn check_key(key: &[u8]) -> Result<(), CacheError> {
     if key.len() > MAX_KEY_BYTES {
-        return Err(CacheError::Other(format!("a key has at most {MAX_KEY_BYTES} bytes; use a hash of a longer one")));
+        return Err(CacheError::Other(format!("a key can have at most {MAX_KEY_BYTES} bytes; hash longer keys")));
     }
     Ok(())
 }

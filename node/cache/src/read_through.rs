@@ -222,7 +222,8 @@ impl dyn Cache + '_ {
             let renewals = claims.iter().filter_map(|claim| Some(self.renew(&claim.key, claim.token.as_ref()?, LEASE)));
             let is_permanent = |error: &CacheError| matches!(error, CacheError::Other(_));
             if let Some(error) = join_all(renewals).await.into_iter().filter_map(Result::err).find(is_permanent) {
-                tracing::warn!(%error, "cannot renew a fill lease, so a slow load is not cached; the user needs +fillrenew");
+                tracing::warn!(%error, "cannot renew a fill lease, so slow fills are not cached; add +fillrenew to the \
+                                        user's ACL");
                 break;
             }
         }

@@ -8,7 +8,7 @@ use mizuya_wire::{Reason, admin::Problem};
 use crate::{
     call::Shared,
     control::{Control, volume::Volume},
-    membership::member::{Member, MemberName, State},
+    membership::member::{Member, MemberName, MemberState},
     topology::Topology,
 };
 
@@ -32,15 +32,18 @@ fn too_few_members(control: &Control, now: Millis) -> String {
     let needed = control.voter.committed().map(|topology| needed(topology)).unwrap_or_default();
     let (silent, left) = control.awaited(now);
     let silent: Vec<&str> = silent.into_iter().map(MemberName::as_str).collect();
-    format!("fewer than {needed} reach each other, so reads and writes are refused; {}", quorum_remedy(&silent, left))
+    format!("no quorum: {needed} must be reachable, so reads and writes are refused; {}", quorum_remedy(&silent, left))
 }
 
 /// `seconds_left` is the time until the others continue without the `silent` members, if they can.
 fn quorum_remedy(silent: &[&str], seconds_left: Option<u64>) -> String {
     match seconds_left {
-        _ if silent.is_empty() => "they are about to agree again".to_owned(),
-        Some(seconds) => format!("unless {} returns, the others go on without it in {seconds} s", silent.join(" or ")),
-        None => format!("start {} again, or repair the network between them", silent.join(" or ")),
+        _ if silent.is_empty() => "the quorum should recover shortly".to_owned(),
+        Some(seconds) => format!(
+            "unless {} returns, the remaining members continue on their own in {seconds} s",
+            silent.join(" or ")
+        ),
+        None => format!("start {} again, or repair the network between the nodes", silent.join(" or ")),
     }
 }
 
@@ -53,15 +56,15 @@ pub(crate) fn of_this_member(shared: &Shared, control: &Control, now: Millis) ->
         subject: subject.to_string(),
         message: refusal.message.clone(),
     };
-    let mut problems: Vec<Problem> = control.introductions.refusals().map(refused).collect();
+    let mut problems: Vec<Problem> = control.handshakes.refusals().map(refused).collect();
     if control.reachability.without_lease.is_some() {
         problems.push(Problem::new(Reason::TooFewMembers, name, too_few_members(control, now)));
     }
-    if let Some((other, _)) = &control.rivalry.gave_way {
+    if let Some((other, _)) = &control.cluster_merge.gave_way {
         problems.push(Problem::new(
             Reason::ClustersMerged,
             other.as_str(),
-            format!("{other} could not reach {name} and had started another cluster; what was written there is lost"),
+            format!("{other} could not reach {name} and had started another cluster; writes to that cluster are lost"),
         ));
     }
     problems.extend(of_the_volume(name, &control.volume));
@@ -71,8 +74,8 @@ pub(crate) fn of_this_member(shared: &Shared, control: &Control, now: Millis) ->
             Reason::DrillStopped,
             name,
             format!(
-                "the drill for keys with the prefix '{prefix}' was stopped on this node: it may hide values from at most {} reads a \
-                 second on all nodes together; allow more, or remove it",
+                "the drill for keys with the prefix '{prefix}' was stopped on this node: it exceeded this node's share \
+                 of the limit of {} misses per second; raise the limit, or remove the drill",
                 drill.max_reads_per_second
             ),
         ));
@@ -97,18 +100,18 @@ pub(crate) fn of_this_member(shared: &Shared, control: &Control, now: Millis) ->
 fn of_the_volume(name: &str, volume: &Volume) -> Vec<Problem> {
     let mut problems = Vec::new();
     let unwritten = match (&volume.failed, &volume.snapshot_failed) {
-        (Some(why), _) => Some(format!("the volume can't be written, and this node goes on without it: {why}")),
+        (Some(why), _) => Some(format!("the volume can't be written, so this node runs without persistence: {why}")),
         (None, Some(why)) => Some(format!("no new snapshot can be written to the volume: {why}")),
         (None, None) => None,
     };
     if let Some(what) = unwritten {
-        let fix = "free space on it, or make it writable; the node tries again by itself";
+        let fix = "free up space on the volume, or make it writable; the node retries automatically";
         problems.push(Problem::new(Reason::VolumeFailed, name, format!("{what}; {fix}")));
     }
     if let Some(what) = &volume.unreadable {
         let message = format!(
-            "{what}; this node started without it, and got its keys from other nodes, if they had them. Nothing has to be done: \
-             the next snapshot replaces it"
+            "{what}; this node started without the file, and copied the keys that other nodes still had. No action is \
+             needed: the next snapshot replaces the file"
         );
         problems.push(Problem::new(Reason::VolumeUnreadable, name, message));
     }
@@ -122,14 +125,14 @@ pub(crate) fn lost_members(
     last_heard: impl Fn(&MemberName) -> Millis,
     now: Millis,
 ) -> Vec<Problem> {
-    let is_lost = |member: &&Member| member.state == State::Down && last_heard(&member.name) + LOST_AFTER <= now;
+    let is_lost = |member: &&Member| member.state == MemberState::Down && last_heard(&member.name) + LOST_AFTER <= now;
     let report = |member: &Member| {
         let name = &member.name;
         let minutes = LOST_AFTER.as_secs() / 60;
         let message = format!(
-            "{name} has been down for more than {minutes} minutes and still counts as a member. If it will not return, run \
-             `mizuya-node forget {name}` on another node. In Kubernetes there is nothing to do: it is a member again when its \
-             pod is back"
+            "{name} has been down for more than {minutes} minutes and still counts as a member. If it will not return, \
+             run `mizuya-node forget {name}` on another node. In Kubernetes, no action is needed: the node rejoins \
+             when its pod is back"
         );
         Problem::new(Reason::MemberLost, name.as_str(), message)
     };
@@ -140,7 +143,7 @@ pub(crate) fn lost_members(
 /// but a cluster with such settings would never start.
 pub(crate) fn misdirected_peers(shared: &Shared, control: &Control) -> Vec<Problem> {
     let mut known: BTreeMap<MemberName, (u16, u16)> = BTreeMap::new();
-    let hellos = control.introductions.hellos().iter();
+    let hellos = control.handshakes.hellos().iter();
     known.extend(hellos.map(|(name, received)| (name.clone(), (received.hello.client_port, received.hello.peer_port))));
     if let Some(topology) = &shared.view.routing().topology {
         let members = topology.members.iter();
@@ -177,16 +180,16 @@ pub(crate) fn stalled_copies(shared: &Shared, clock: Clock) -> Vec<Problem> {
     stalled.retain(|name, _| !builds(name));
     let report = |(name, count): (MemberName, usize)| {
         let why = if shared.outboxes.outbox(&name).is_open() {
-            "a stream to it is open, but it confirms nothing; its log says why".to_owned()
+            "the node is connected, but acknowledges nothing; check its log".to_owned()
         } else {
             let identity = &shared.config.identity;
             format!(
-                "no stream from {} to it is open; let {}/tcp through in this direction too",
+                "{} has no connection to that node; allow {}/tcp in both directions",
                 identity.name, identity.peer_port
             )
         };
         let seconds = STALLED_AFTER.as_secs();
-        let message = format!("the copies of {count} partitions on {name} have not answered for {seconds} s: {why}");
+        let message = format!("the replicas of {count} partitions on {name} have not responded for {seconds} s: {why}");
         Problem::new(Reason::CopiesStalled, name.as_str(), message)
     };
     stalled.into_iter().map(report).collect()
@@ -203,11 +206,11 @@ mod tests {
     #[test]
     fn a_remedy_never_has_an_empty_name() {
         assert!(quorum_remedy(&["a", "b"], Some(9)).starts_with("unless a or b returns"));
-        assert_eq!([quorum_remedy(&[], Some(9)), quorum_remedy(&[], None)], ["they are about to agree again"; 2]);
+        assert_eq!([quorum_remedy(&[], Some(9)), quorum_remedy(&[], None)], ["the quorum should recover shortly"; 2]);
     }
 
-    fn topology(members: &[(&str, State)]) -> Topology {
-        let member = |(number, (name, state)): (usize, &(&str, State))| Member {
+    fn topology(members: &[(&str, MemberState)]) -> Topology {
+        let member = |(number, (name, state)): (usize, &(&str, MemberState))| Member {
             id: MemberId(number as u32),
             name: MemberName::from(*name),
             generation: Generation(1),
@@ -233,7 +236,7 @@ mod tests {
 
     #[test]
     fn a_member_that_is_down_for_ten_minutes_is_named_with_the_command_that_removes_it() {
-        let topology = topology(&[("a", State::Active), ("b", State::Down), ("c", State::Away), ("d", State::Down)]);
+        let topology = topology(&[("a", MemberState::Active), ("b", MemberState::Down), ("c", MemberState::Away), ("d", MemberState::Down)]);
         let heard = |name: &MemberName| if name.as_str() == "d" { Millis(60_000) } else { Millis(0) };
         let lost = |minutes: u64| lost_members(&topology, heard, Millis(minutes * 60_000));
         assert_eq!(lost(9), []);

@@ -74,24 +74,26 @@ impl<'a> Group<'a> {
     }
 
     /// Returns whether the primary is to be answered.
-    fn apply(&mut self, from: &MemberName, answers: &SendQueue, cx: &mut CallContext<'_>) -> bool {
+    fn apply(&mut self, from: &MemberName, send_queue: &SendQueue, cx: &mut CallContext<'_>) -> bool {
         let partitions = &cx.shared.partitions;
-        let mut is_answered = false;
+        let mut has_new_confirms = false;
         let mut charge = partitions.deferred_charge();
         self.for_each_append(|append, changes| {
             let Some(replica) = partitions.get(append.partition) else { return };
             let outcome = charge.change(&mut replica.lock(), |replica| replica.append(append, changes));
-            is_answered |= outcome.answers && answers.add(append.partition);
+            has_new_confirms |= outcome.needs_confirm && send_queue.add(append.partition);
             if outcome.differs {
                 cx.shared.counters.diverged_copies.fetch_add(1, Ordering::Relaxed);
                 let partition = append.partition.0;
                 cx.log(
                     Level::Error,
-                    format!("the copy of partition {partition} here differs from {from}'s and is rebuilt"),
+                    format!(
+                        "the local replica of partition {partition} differs from its primary {from}; rebuilding it"
+                    ),
                 );
             }
         });
-        is_answered
+        has_new_confirms
     }
 }
 
@@ -114,13 +116,13 @@ pub(crate) fn receive_appends(from: &MemberName, appends: &Appends, cx: &mut Cal
     }
 }
 
-/// Releases the replies that have waited for these confirmations, and calls `log_has_room` for each partition. Returns the
+/// Releases the replies that have waited for these confirmations, and calls `on_log_capacity` for each partition. Returns the
 /// remaining confirmations if that has taken long (rule M3, short work).
 pub(crate) fn receive_confirms(
     from: &MemberName,
     member: MemberId,
     confirms: &Confirms,
-    log_has_room: impl Fn(Partition, &mut CallContext<'_>),
+    on_log_capacity: impl Fn(Partition, &mut CallContext<'_>),
     cx: &mut CallContext<'_>,
 ) -> Option<Confirms> {
     let partitions = &cx.shared.partitions;
@@ -144,13 +146,13 @@ pub(crate) fn receive_confirms(
             outbox.pace(|pace| pace.answered(confirm.partition, cx.now()));
         }
         replica.release_events(cx.effects);
-        partitions.make_room_for_copies(&mut replica, &mut cx.room());
+        partitions.evict_for_replicas(&mut replica, &mut cx.eviction_context());
         drop(replica);
         if more && outbox.send_queue().add(confirm.partition) {
             cx.effects.wake_peer(from);
         }
-        log_has_room(confirm.partition, cx);
-        if cx.effects.took_long() {
+        on_log_capacity(confirm.partition, cx);
+        if cx.effects.exceeds_time_slice() {
             break;
         }
     }
@@ -165,7 +167,8 @@ pub(crate) fn receive_confirms(
 #[cold]
 fn report(from: &MemberName, malformed: Malformed, cx: &mut CallContext<'_>) {
     if !cx.shared.counters.has_logged_malformed.swap(true, Ordering::Relaxed) {
-        let text = format!("dropped a malformed replication message of {from}: {malformed}; later ones are not logged");
+        let text =
+            format!("dropped a malformed replication message from {from}: {malformed}; later ones are not logged");
         cx.log(Level::Error, text);
     }
 }

@@ -8,7 +8,7 @@ use mizuya_wire::admin;
 use crate::{
     call::Shared,
     control::{Control, bootstrap::Bootstrap},
-    membership::member::{Intent, Member, MemberName, State},
+    membership::member::{Intent, Member, MemberName, MemberState},
     message::MemberReport,
     problems,
     topology::{Assignment, LiveSettings, Topology, next_topology::drained},
@@ -46,18 +46,18 @@ pub struct ProcessUsage {
 /// Whether clients should be sent here, or why not (rule O10, readiness).
 pub(crate) fn ready(shared: &Shared, control: &Control, clock: Clock) -> Result<(), String> {
     if control.departure.has_begun() {
-        return Err("it is leaving".to_owned());
+        return Err("the node is leaving the cluster".to_owned());
     }
     let routing = shared.view.routing();
     let Some((topology, me)) = routing.topology.as_ref().zip(routing.me) else {
         return Err(why_not_a_member(shared, control, clock));
     };
-    if topology.member(me).is_none_or(|member| member.state == State::Joining) {
-        return Err("it is joining".to_owned());
+    if topology.member(me).is_none_or(|member| member.state == MemberState::Joining) {
+        return Err("the node is joining the cluster".to_owned());
     }
     let without_lease = control.reachability.without_lease.map_or(0, |since| clock.now.since(since));
     if without_lease > READY_WITHOUT_LEASE || control.reachability.is_cut_off(topology, clock.now) {
-        return Err(format!("it reaches fewer than the {} that the quorum needs", problems::needed(topology)));
+        return Err(format!("no quorum: {} must be reachable", problems::needed(topology)));
     }
     // A primary that was recently heard from should have a stream; a silent one is left to the failure detector. But a
     // new non-voting member can't expect to hear from every member.
@@ -71,22 +71,22 @@ pub(crate) fn ready(shared: &Shared, control: &Control, clock: Clock) -> Result<
     let mut primaries = topology.partitions.iter().filter_map(Assignment::primary).filter_map(|id| topology.member(id));
     match primaries.find(has_no_stream) {
         Some(owner) if without_lease == 0 && seems_up(owner) => {
-            Err(format!("it has no connection to {} yet, which owns keys", owner.name))
+            Err(format!("the node is not yet connected to {}, which is the primary of some partitions", owner.name))
         }
         _ => Ok(()),
     }
 }
 
 fn why_not_a_member(shared: &Shared, control: &Control, clock: Clock) -> String {
-    if let Some(refusal) = control.introductions.latest_refusal() {
-        return format!("it was refused: {}", refusal.message);
+    if let Some(refusal) = control.handshakes.latest_refusal() {
+        return format!("the node was refused: {}", refusal.message);
     }
     let own = control.hello(&shared.config, clock.now);
     let peers = shared.config.other_peers();
     let bootstrap = Bootstrap {
         own: &own,
         peers: &peers,
-        hellos: control.introductions.hellos(),
+        hellos: control.handshakes.hellos(),
         started: control.started,
         timeout: shared.config.bootstrap_timeout,
         now: clock.now,
@@ -95,12 +95,12 @@ fn why_not_a_member(shared: &Shared, control: &Control, clock: Clock) -> String 
     };
     let missing: Vec<&str> = bootstrap.missing().into_iter().map(MemberName::as_str).collect();
     if missing.is_empty() {
-        return "it waits for the cluster to take it in".to_owned();
+        return "the node is waiting to be admitted to the cluster".to_owned();
     }
-    let waits = format!("it is not a member yet and waits for an answer of {}", missing.join(", "));
+    let waits = format!("the node is not a member yet and is waiting for a response from {}", missing.join(", "));
     if bootstrap.suffice() {
         let seconds = shared.config.bootstrap_timeout.as_secs();
-        format!("{waits}; if there is none for {seconds} s, a new cluster starts without")
+        format!("{waits}; after a timeout of {seconds} s, a new cluster starts without the missing nodes")
     } else {
         format!("{waits}; more than half of the configured nodes are needed to start a cluster")
     }
@@ -118,7 +118,7 @@ pub struct ClientConnections {
 pub(crate) fn client_connections(shared: &Shared, control: &Control, now: Millis) -> ClientConnections {
     let routing = shared.view.routing();
     let members = routing.topology.iter().flat_map(|topology| &topology.members);
-    let serves = |member: &&Member| member.state == State::Active && member.name != shared.config.identity.name;
+    let serves = |member: &&Member| member.state == MemberState::Active && member.name != shared.config.identity.name;
     let reached = members.filter(serves).filter(|member| control.reachability.reaches(member, now));
     let contacts = reached.filter_map(|member| control.reachability.heartbeats.get(&member.name));
     ClientConnections {
@@ -234,10 +234,10 @@ impl ClusterView<'_> {
         let report = if is_own { Some(*self.own) } else { contact.map(|contact| contact.report) };
         let epoch =
             if is_own { self.topology.epoch.counter } else { contact.map_or(0, |known| known.committed.counter) };
-        let departs = member.state == State::Leaving(Intent::Depart);
+        let departs = member.state == MemberState::Leaving(Intent::Depart);
         let leaving = match member.state {
-            State::Leaving(Intent::Restart) => admin::Intent::Restart,
-            State::Leaving(Intent::Depart) => admin::Intent::Depart,
+            MemberState::Leaving(Intent::Restart) => admin::Intent::Restart,
+            MemberState::Leaving(Intent::Depart) => admin::Intent::Depart,
             _ => admin::Intent::Unspecified,
         };
         // A snapshot on the volume of a member that departs must be erased first (rule S2, writes to the volume).
@@ -288,14 +288,14 @@ fn copy_sets(topology: &Topology) -> Vec<admin::CopySet> {
     sets.into_iter().map(|(members, partitions)| admin::CopySet { members, partitions }).collect()
 }
 
-fn wire_state(state: State) -> admin::MemberState {
+fn wire_state(state: MemberState) -> admin::MemberState {
     match state {
-        State::Joining => admin::MemberState::Joining,
-        State::Active => admin::MemberState::Active,
-        State::Cordoned => admin::MemberState::Cordoned,
-        State::Leaving(_) => admin::MemberState::Leaving,
-        State::Away => admin::MemberState::Away,
-        State::Down => admin::MemberState::Down,
+        MemberState::Joining => admin::MemberState::Joining,
+        MemberState::Active => admin::MemberState::Active,
+        MemberState::Cordoned => admin::MemberState::Cordoned,
+        MemberState::Leaving(_) => admin::MemberState::Leaving,
+        MemberState::Away => admin::MemberState::Away,
+        MemberState::Down => admin::MemberState::Down,
     }
 }
 

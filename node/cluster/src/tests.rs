@@ -3,7 +3,7 @@ mod budget;
 mod digests;
 mod fairness;
 mod forwards;
-mod mirrors;
+mod near_cache;
 mod moves;
 mod quorums;
 mod refills;
@@ -22,7 +22,7 @@ use mizuya_wire::{
 };
 
 use crate::{
-    Mirroring, Node,
+    NearCacheConfig, Node,
     config::{Config, Identity},
     effects::Effects,
     membership::member::{Generation, MemberId, MemberName, ProtocolRange},
@@ -203,8 +203,8 @@ fn config(name: &MemberName, all: &[MemberName], live: LiveSettings, generation:
         bootstrap_timeout: Duration::from_secs(10),
         rejoin_timeout: Duration::from_mins(1),
         restore: None,
-        mirroring: Mirroring { lasts: Duration::from_millis(100), hot_reads: 2 },
-        reply_room: 1 << 20,
+        near_cache: NearCacheConfig { ttl: Duration::from_millis(100), hot_reads: 2 },
+        total_reply_credit: 1 << 20,
         isolation: Isolation::Auto,
         keeps_nothing: false,
         move_rate: 2 << 20,
@@ -294,7 +294,7 @@ fn copies_that_cannot_be_reached_in_one_direction_are_named() {
     assert!(short(&net) > 0);
     net.until("told", |net| !net.nodes[0].0.stalled_copies(net.clock).is_empty());
     let problems = net.nodes[0].0.stalled_copies(net.clock);
-    let expected = format!("no stream from {a} to it is open");
+    let expected = format!("{a} has no connection to that node");
     assert!(problems.len() == 1 && problems[0].subject == c.as_str(), "{problems:?}");
     assert!(problems[0].message.contains(&expected), "{problems:?}");
     // The way is open again.

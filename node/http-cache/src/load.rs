@@ -14,7 +14,7 @@ use tokio::{
     time::{Instant, timeout_at},
 };
 
-use super::usual_time::UsualTime;
+use super::latency_estimate::LatencyEstimate;
 
 /// How long optional requests pause after an overload: the default without `Retry-After`, and the maximum.
 const REST: Duration = Duration::from_secs(1);
@@ -27,17 +27,17 @@ const AFTER_OVERLOAD: f64 = 0.5;
 const AFTER_RESPONSE: f64 = 0.005;
 
 /// Minimum latency at which an origin counts as hung.
-const MIN_PATIENCE: Duration = Duration::from_secs(1);
+const MIN_RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// This node's in-flight requests to an origin. Each node may use its share of the limit.
 pub(crate) struct Load {
-    state: Mutex<State>,
+    state: Mutex<LoadState>,
     /// Makes waiting fair: the holder gets the next free slot.
     turn: tokio::sync::Mutex<()>,
     freed: Notify,
 }
 
-struct State {
+struct LoadState {
     /// The limit for all nodes together. `None`: unlimited.
     limit: Option<u32>,
     running: usize,
@@ -46,10 +46,10 @@ struct State {
     halved: Option<Instant>,
     rests_until: Option<Instant>,
     /// The estimated p99 of the time until a response begins.
-    usual: UsualTime,
+    latency: LatencyEstimate,
 }
 
-impl State {
+impl LoadState {
     fn places(&self, nodes: usize) -> usize {
         let Some(limit) = self.limit else { return usize::MAX };
         (f64::from(limit) / nodes.max(1) as f64 * self.accepts).ceil() as usize
@@ -62,7 +62,7 @@ pub(crate) struct Busy;
 
 impl fmt::Display for Busy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("too many requests wait for it (maxConcurrentRequests)")
+        f.write_str("too many pending requests (maxConcurrentRequests)")
     }
 }
 
@@ -81,7 +81,7 @@ impl Drop for Place {
 impl Load {
     pub(crate) fn new(limit: Option<u32>) -> Arc<Self> {
         let state =
-            State { limit, running: 0, accepts: 1.0, halved: None, rests_until: None, usual: UsualTime::default() };
+            LoadState { limit, running: 0, accepts: 1.0, halved: None, rests_until: None, latency: LatencyEstimate::default() };
         Arc::new(Self { state: Mutex::new(state), turn: tokio::sync::Mutex::default(), freed: Notify::new() })
     }
 
@@ -122,13 +122,13 @@ impl Load {
 
     /// Returns how long to wait before serving a stale response instead. `old_took` is that response's latency in
     /// milliseconds.
-    pub(crate) fn patience(&self, old_took: u64) -> Duration {
-        self.state.lock().usual.patience(Duration::from_millis(old_took)).max(MIN_PATIENCE)
+    pub(crate) fn response_timeout(&self, old_took: u64) -> Duration {
+        self.state.lock().latency.response_timeout(Duration::from_millis(old_took)).max(MIN_RESPONSE_TIMEOUT)
     }
 
     /// Records the time until a response began.
     pub(crate) fn took(&self, time: Duration) {
-        self.state.lock().usual.took(time);
+        self.state.lock().latency.took(time);
     }
 
     /// Adjusts the effective limit to a response's status.
@@ -215,11 +215,11 @@ mod tests {
                 let is_slow = number % 50 == 0;
                 load.took(Duration::from_millis(milliseconds[usize::from(is_slow)]));
             }
-            load.patience(0).as_millis()
+            load.response_timeout(0).as_millis()
         };
-        assert_eq!([load.patience(0), load.patience(2000)].map(|time| time.as_secs()), [1, 6]);
-        let usual = respond([100, 2000], 20_000);
-        assert!((5000..=7000).contains(&usual), "{usual} ms");
+        assert_eq!([load.response_timeout(0), load.response_timeout(2000)].map(|time| time.as_secs()), [1, 6]);
+        let latency = respond([100, 2000], 20_000);
+        assert!((5000..=7000).contains(&latency), "{latency} ms");
         let slower = respond([10_000, 10_000], 100);
         assert!((30_000..=34_000).contains(&slower), "{slower} ms");
     }

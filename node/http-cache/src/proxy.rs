@@ -65,7 +65,7 @@ pub async fn serve_connection(
     let mut connection = http1::Builder::new();
     connection.timer(TokioTimer::new()).header_read_timeout(CLIENT_TIMEOUT).max_buf_size(SOCKET_BUFFER);
     if let Err(error) = connection.serve_connection(TokioIo::new(stream), service).await {
-        tracing::debug!(%error, "an HTTP connection broke");
+        tracing::debug!(%error, "an HTTP connection failed");
     }
 }
 

@@ -73,7 +73,7 @@ fn is_not_modified(request: &HeaderMap, response: &HeaderMap) -> bool {
 
 /// The reply to `only-if-cached` on a miss (RFC 9111, 5.2.1.7).
 pub(crate) fn not_cached() -> Response<Body> {
-    let mut response = Response::new(full("the cache has no response that can be used\n"));
+    let mut response = Response::new(full("no usable response is cached\n"));
     *response.status_mut() = StatusCode::GATEWAY_TIMEOUT;
     with_status(response, "detail=only-if-cached")
 }
@@ -91,7 +91,7 @@ pub(crate) fn gateway_error(error: &Error) -> Response<Bytes> {
         *response.status_mut() = StatusCode::GATEWAY_TIMEOUT;
         "timed out; if the service needs longer, raise the origin's timeout".clone_into(&mut reason);
     }
-    response.map(|()| format!("the service behind the cache does not answer: {reason}\n").into())
+    response.map(|()| format!("the origin is unavailable: {reason}\n").into())
 }
 
 pub(crate) fn failed(error: &Error) -> Response<Body> {

@@ -61,9 +61,9 @@ impl OtherCache {
             let had_failed = cache.fails.swap(result.is_err(), Ordering::Relaxed);
             match result {
                 Err(error) if !had_failed => {
-                    tracing::warn!(%error, url = cache.url, "another cache can't be warmed: it does not answer");
+                    tracing::warn!(%error, url = cache.url, "cannot warm another cache: it does not respond");
                 }
-                Ok(_) if had_failed => tracing::info!(url = cache.url, "the other cache answers again"),
+                Ok(_) if had_failed => tracing::info!(url = cache.url, "the cache to warm is reachable again"),
                 _ => {}
             }
         });

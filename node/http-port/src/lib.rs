@@ -42,7 +42,7 @@ pub async fn serve(listener: TcpListener, router: Router, stop: CancellationToke
                     by_age.push_back(connections.spawn(serve_connection(stream, router.clone(), stop.clone())));
                 }
                 Err(error) => {
-                    tracing::warn!(%error, "cannot accept a connection of the HTTP port; trying again");
+                    tracing::warn!(%error, "cannot accept a connection to the HTTP port; trying again");
                     sleep(ACCEPT_PAUSE).await;
                 }
             },
@@ -66,6 +66,6 @@ async fn serve_connection(stream: TcpStream, router: Router, stop: CancellationT
         }
     };
     if let Err(error) = served {
-        tracing::debug!(%error, "a connection of the HTTP port broke");
+        tracing::debug!(%error, "a connection to the HTTP port failed");
     }
 }

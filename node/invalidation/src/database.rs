@@ -88,8 +88,8 @@ pub(crate) async fn prepare(client: &mut ReplicationClient, settings: &Settings)
     }
     if text(client, "SHOW max_slot_wal_keep_size").await? == "-1" {
         bail!(
-            "if this cache could not read changes for long, PostgreSQL would keep them until its disk is full; \
-             run: ALTER SYSTEM SET max_slot_wal_keep_size = '10GB'; SELECT pg_reload_conf()"
+            "WAL retention is unlimited: if this cache stops reading changes, PostgreSQL's disk can fill up; run: \
+             ALTER SYSTEM SET max_slot_wal_keep_size = '10GB'; SELECT pg_reload_conf()"
         );
     }
     let mut tables = BTreeMap::new();
@@ -107,7 +107,7 @@ pub(crate) async fn prepare(client: &mut ReplicationClient, settings: &Settings)
     let is_new = was_lost || status.is_empty();
     if is_new {
         forget(client, settings, "").await?;
-        tracing::info!(slot, "creating the replication slot; PostgreSQL waits for transactions that are running");
+        tracing::info!(slot, "creating the replication slot; PostgreSQL waits for running transactions to finish");
         rows(client, &format!("SELECT pg_create_logical_replication_slot('{slot}_new', 'pgoutput')")).await?;
     }
     Ok(Prepared { tables, is_new, was_lost })
@@ -188,7 +188,7 @@ async fn publish(client: &mut ReplicationClient, settings: &Settings, tables: &B
         // The existing slot lacks the past changes of these tables, so start over.
         forget(client, settings, "").await?;
         if !text(client, &format!("SELECT slot_name FROM {}", slots_of(settings))).await?.is_empty() {
-            bail!("a former connection still reads from the replication slot");
+            bail!("an earlier connection is still using the replication slot");
         }
     }
     for change in changes {
@@ -218,7 +218,7 @@ pub(crate) fn explained(error: &PgWireError) -> anyhow::Error {
     } else if text.contains("function pg_logical_emit_message") {
         "; GRANT EXECUTE on this function to the user of the Secret's 'uri'"
     } else if text.contains("during recovery") || text.contains("recovery is in progress") {
-        "; the Secret's 'uri' must lead to the primary"
+        "; the Secret's 'uri' must point to the primary"
     } else if error.is_message_too_large() {
         "; publish fewer columns: ALTER PUBLICATION ... SET TABLE ... (id)"
     } else {

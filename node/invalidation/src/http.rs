@@ -25,7 +25,7 @@ use tokio_util::sync::CancellationToken;
 const POSTGRES_EPOCH: Duration = Duration::from_hours(10_957 * 24);
 
 /// The metrics and readiness of this process.
-pub(crate) struct Progress {
+pub(crate) struct ReaderProgress {
     registry: Registry,
     pub(crate) changes: Counter,
     pub(crate) keys: Counter,
@@ -35,7 +35,7 @@ pub(crate) struct Progress {
     problem: Mutex<Option<String>>,
 }
 
-impl Progress {
+impl ReaderProgress {
     pub(crate) fn new() -> Arc<Self> {
         let mut registry = Registry::with_prefix("mizuya_invalidation");
         let changes = Counter::default();
@@ -43,8 +43,8 @@ impl Progress {
         let gaps = Counter::default();
         let delay = Gauge::default();
         registry.register("changes", "Rows that have changed in the database", changes.clone());
-        registry.register("keys", "Keys and prefixes of keys that were invalidated", keys.clone());
-        registry.register("gaps", "Times when changes were missed, and all keys were invalidated", gaps.clone());
+        registry.register("keys", "Keys and key prefixes that were invalidated", keys.clone());
+        registry.register("gaps", "Gaps in the change stream, each of which invalidated all keys", gaps.clone());
         let help = "Time from the last commit to the invalidation of its keys";
         registry.register_with_unit("delay", help, Unit::Seconds, delay.clone());
         let problem = Mutex::new(Some("starting".to_owned()));
@@ -63,7 +63,7 @@ impl Progress {
     }
 }
 
-pub(crate) async fn serve(address: SocketAddr, progress: Arc<Progress>) -> std::io::Result<()> {
+pub(crate) async fn serve(address: SocketAddr, progress: Arc<ReaderProgress>) -> std::io::Result<()> {
     let router = Router::new()
         .route("/healthz", get(|| async { "healthy\n" }))
         .route("/readyz", get(ready))
@@ -74,14 +74,14 @@ pub(crate) async fn serve(address: SocketAddr, progress: Arc<Progress>) -> std::
     Ok(())
 }
 
-async fn ready(State(progress): State<Arc<Progress>>) -> (StatusCode, String) {
+async fn ready(State(progress): State<Arc<ReaderProgress>>) -> (StatusCode, String) {
     match &*progress.problem.lock().unwrap_or_else(PoisonError::into_inner) {
         None => (StatusCode::OK, "ready\n".to_owned()),
         Some(problem) => (StatusCode::SERVICE_UNAVAILABLE, format!("{problem}\n")),
     }
 }
 
-async fn metrics(State(progress): State<Arc<Progress>>) -> ([(header::HeaderName, &'static str); 1], String) {
+async fn metrics(State(progress): State<Arc<ReaderProgress>>) -> ([(header::HeaderName, &'static str); 1], String) {
     let mut text = String::new();
     // Writing to a string can't fail.
     let _ = encode(&mut text, &progress.registry);

@@ -45,7 +45,7 @@ use tokio::{
 use self::{
     confirmations::Confirmations,
     database::{connect, drop_slots, explained, keep_slot, prepare},
-    http::Progress,
+    http::ReaderProgress,
     nodes::Nodes,
     reader::{Pipeline, Reader, TablesChanged},
     row_changes::{Ended, RowChanges},
@@ -65,7 +65,7 @@ const ATTEMPTS: u32 = 5;
 pub async fn run(settings_file: PathBuf, http_addr: SocketAddr) -> Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
-    let progress = Progress::new();
+    let progress = ReaderProgress::new();
     let invalidate = async {
         loop {
             let error = until_change(&settings_file, &progress).await;
@@ -76,7 +76,7 @@ pub async fn run(settings_file: PathBuf, http_addr: SocketAddr) -> Result<()> {
     };
     tokio::select! {
         never = invalidate => never,
-        served = http::serve(http_addr, progress.clone()) => served.with_context(|| format!("cannot serve {http_addr}"))?,
+        served = http::serve(http_addr, progress.clone()) => served.with_context(|| format!("cannot listen on {http_addr}"))?,
         _ = terminate.recv() => {}
         _ = interrupt.recv() => {}
     }
@@ -89,7 +89,7 @@ pub async fn run(settings_file: PathBuf, http_addr: SocketAddr) -> Result<()> {
 
 /// Drops the cache's replication slots, so that PostgreSQL stops retaining WAL for it.
 async fn forget_changes(settings: &Settings) -> Result<()> {
-    tracing::info!(slot = settings.slot, "the cache is gone; dropping its replication slots");
+    tracing::info!(slot = settings.slot, "the cache was deleted; dropping its replication slots");
     let database = Database::read(Path::new(&settings.database_dir))?;
     let mut attempt = 0;
     while let Err(error) = drop_slots(&database, settings).await {
@@ -107,7 +107,7 @@ fn read(file: &Path) -> Result<Settings> {
     let text = fs::read_to_string(file).with_context(|| format!("cannot read {}", file.display()))?;
     let settings: Settings = serde_yaml_ng::from_str(&text)?;
     if settings.version > FORMAT_VERSION {
-        bail!("format version {} needs a newer program; this one reads up to {FORMAT_VERSION}", settings.version);
+        bail!("format version {} needs a newer release; this release reads up to {FORMAT_VERSION}", settings.version);
     }
     // A restored copy of this pod would read the original's changes, and drop its slot.
     if let Some(namespace) = service_account::namespace()
@@ -115,7 +115,7 @@ fn read(file: &Path) -> Result<Settings> {
         && theirs != namespace
     {
         bail!(
-            "they are for {}, and this pod is in the namespace {namespace}; the operator replaces them",
+            "the settings are for {}, but this pod is in the namespace {namespace}; the operator will replace them",
             settings.nodes
         );
     }
@@ -124,7 +124,7 @@ fn read(file: &Path) -> Result<Settings> {
 
 /// Streams changes, and restarts whenever the settings or the database's address change. Returns only if those are
 /// unusable.
-async fn until_change(file: &Path, progress: &Arc<Progress>) -> anyhow::Error {
+async fn until_change(file: &Path, progress: &Arc<ReaderProgress>) -> anyhow::Error {
     loop {
         let read = || -> Result<_> {
             let settings = read(file)?;
@@ -157,7 +157,7 @@ async fn until_change(file: &Path, progress: &Arc<Progress>) -> anyhow::Error {
             // Wait for the stream to close, because an active slot can't be dropped.
             sleep(PAUSE).await;
             if let Err(error) = drop_slots(&database, &settings).await {
-                tracing::warn!("the former replication slot remains: {error:#}");
+                tracing::warn!("cannot drop the previous replication slot: {error:#}");
             }
         }
     }
@@ -182,9 +182,9 @@ async fn keep_reading(database: &Database, pipeline: Pipeline<'_>) {
         let Err(error) = read_changes(database, pipeline, &mut history).await else { continue };
         history.tables_changed |= error.is::<TablesChanged>();
         let text = format!("{error:#}");
-        tracing::warn!("changes are not read, trying again: {text}");
+        tracing::warn!("cannot read changes, trying again: {text}");
         if history.failing_since.get_or_insert_with(Instant::now).elapsed() > REPORT_AFTER {
-            let message = format!("{text}. Until then the cache may have old values");
+            let message = format!("{text}. Until this is fixed, the cache may serve outdated values");
             nodes.report(Problem::new(Reason::InvalidationStopped, &settings.slot, message)).await;
         }
         progress.set_problem(Some(text));
@@ -221,8 +221,8 @@ async fn read_changes(database: &Database, pipeline: Pipeline<'_>, history: &mut
         keep_slot(&mut client, settings).await?;
     }
     if prepared.was_lost || prepared.is_new && history.has_read && !history.tables_changed {
-        const GAP: &str = "changes were missed, because PostgreSQL has lost the replication slot or a row was too long; all keys of \
-                           the tables were invalidated, and nothing else has to be done";
+        const GAP: &str = "changes were missed, because PostgreSQL has lost the replication slot or a row was too \
+                           long; all keys of the tables were invalidated, and no action is needed";
         tracing::warn!("{GAP}");
         progress.gaps.inc();
         nodes.report(Problem::new(Reason::InvalidationGap, &settings.slot, GAP)).await;
@@ -237,7 +237,7 @@ async fn read_changes(database: &Database, pipeline: Pipeline<'_>, history: &mut
     loop {
         let event = reader.next().await?;
         history.is_stuck = event.as_ref().is_err_and(PgWireError::is_message_too_large);
-        let event = event.map_err(|error| explained(&error))?.context("PostgreSQL has ended the stream")?;
+        let event = event.map_err(|error| explained(&error))?.context("PostgreSQL closed the replication stream")?;
         history.failing_since = None;
         if reader.receive(event)? {
             reader.end_values().await?;

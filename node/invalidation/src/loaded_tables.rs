@@ -43,7 +43,7 @@ const CHECKS: [Check; 10] = [
         fails_if: "c.relkind = 'r' AND EXISTS (SELECT FROM tree WHERE oid <> c.oid)",
         message: "has tables that inherit from it, whose changes are not streamed under its name; name those tables, or use partitions",
     },
-    Check { fails_if: "a.attnum IS NULL", message: "has no column KEY_COLUMN; write one of its columns into the key" },
+    Check { fails_if: "a.attnum IS NULL", message: "has no column KEY_COLUMN; use one of its columns in the key" },
     Check {
         fails_if: "a.attgenerated <> ''",
         message: "generates the column KEY_COLUMN, so PostgreSQL does not stream it; use another column in the key",
@@ -128,12 +128,10 @@ impl Verdicts {
 async fn check_table(session: &mut ReplicationClient, load: &LoadedTable, publication: &str) -> Result<Verdict> {
     let key_column = load.key.columns().next().context("its key has no column")?;
     let Some(row) = rows(session, &query(load, key_column, publication)).await?.pop() else {
-        return Ok(Verdict::Refused(
-            "does not exist; check its schema and name, in which upper-case letters matter".to_owned(),
-        ));
+        return Ok(Verdict::Refused("does not exist; check its schema and name, which are case-sensitive".to_owned()));
     };
     let [Some(id), Some(name), Some(is_published), failed_check, missing_columns] = &row[..] else {
-        anyhow::bail!("PostgreSQL describes it as {row:?}");
+        anyhow::bail!("unexpected table description from PostgreSQL: {row:?}");
     };
     if let Some(check) = failed_check.as_ref().and_then(|number| CHECKS.get(number.parse::<usize>().ok()?)) {
         let message = check.message.replace("PUBLICATION_NAME", publication).replace("TABLE_NAME", name);

@@ -83,13 +83,16 @@ impl Nodes {
         };
         let tags = request.tags.len();
         let reply = client.invalidate(request).await.map_err(|status| anyhow!("{}", status.message()))?.into_inner();
-        ensure!(reply.tags as usize == tags, "a node of an earlier version doesn't know tags; update all nodes");
+        ensure!(
+            reply.tags as usize == tags,
+            "a node runs an earlier version that doesn't support tags; update all nodes"
+        );
         *connection = Some(client);
         Ok(())
     }
 
     async fn connect_to_any(&self) -> Result<AdminClient<Channel>> {
-        let mut last = anyhow!("{} has no addresses: no node runs", self.name);
+        let mut last = anyhow!("{} has no addresses: no cache node is running", self.name);
         for address in self.addresses().await? {
             match self.connect(address).await {
                 Ok(client) => return Ok(client),

@@ -14,7 +14,7 @@ use tokio::{
 
 use super::{
     confirmations::Confirmations,
-    http::Progress,
+    http::ReaderProgress,
     loaded_tables::Verdicts,
     marks::Marks,
     nodes::Nodes,
@@ -41,7 +41,7 @@ pub(crate) struct Pipeline<'a> {
     pub(crate) settings: &'a Settings,
     pub(crate) nodes: &'a Nodes,
     pub(crate) confirmations: &'a Confirmations,
-    pub(crate) progress: &'a Progress,
+    pub(crate) progress: &'a ReaderProgress,
 }
 
 /// Ends the stream, because a loaded table was replaced, altered or repaired.
@@ -226,7 +226,8 @@ fn is_due(last: Option<Instant>) -> bool {
 }
 
 fn commits_wait(settings: &Settings) -> Problem {
-    const MESSAGE: &str = "PostgreSQL takes this cache for a synchronous standby, so each commit waits for it, up to a second; name the \
-                           standbys: ALTER SYSTEM SET synchronous_standby_names = 'FIRST 1 (NAME)'; SELECT pg_reload_conf()";
+    const MESSAGE: &str = "PostgreSQL treats this cache as a synchronous standby, so each commit waits for it, up to a \
+                           second; name the standbys: ALTER SYSTEM SET synchronous_standby_names = 'FIRST 1 (NAME)'; \
+                           SELECT pg_reload_conf()";
     Problem::new(Reason::CommitsWaitForCache, &settings.slot, MESSAGE)
 }

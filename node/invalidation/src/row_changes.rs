@@ -86,7 +86,10 @@ impl RowChanges {
 
     /// Adds the keys that a message affects to `ended`. Returns the number of changed rows.
     pub(crate) fn receive(&mut self, message: Bytes, ended: &mut Ended) -> Result<u64> {
-        let message = self.parser.parse_wal_message_bytes(message).context("PostgreSQL sent something unexpected")?;
+        let message = self
+            .parser
+            .parse_wal_message_bytes(message)
+            .context("PostgreSQL sent an unexpected replication message")?;
         match message.message {
             Message::Relation { relation_id, columns, .. } => {
                 let column = |column: &pg_walstream::protocol::ColumnInfo| Column {
@@ -115,7 +118,7 @@ impl RowChanges {
     fn add(&self, table: u32, rows: impl IntoIterator<Item = Option<TupleData>>, ended: &mut Ended) -> Result<u64> {
         let Some(found) = self.tables.get(&table) else { return Ok(0) };
         let columns =
-            self.columns.get(&table).with_context(|| format!("a row of {} came without its columns", found.name))?;
+            self.columns.get(&table).with_context(|| format!("a row of {} arrived without its columns", found.name))?;
         let Some(columns) = columns else {
             ended.add_all(found);
             return Ok(1);

@@ -41,8 +41,8 @@ pub(crate) async fn is_deleted() -> bool {
                 return true;
             }
             Ok(Ok(false)) => {}
-            Ok(Err(error)) => tracing::debug!("cannot ask Kubernetes: {error:#}"),
-            Err(_) => tracing::debug!("Kubernetes does not answer"),
+            Ok(Err(error)) => tracing::debug!("cannot query the Kubernetes API: {error:#}"),
+            Err(_) => tracing::debug!("the Kubernetes API timed out"),
         }
         sleep(INTERVAL).await;
     }

@@ -48,10 +48,10 @@ impl FromStr for Snapshot {
     fn from_str(text: &str) -> Result<Self> {
         let number = |text: &str| Ok::<_, anyhow::Error>(text.parse::<u64>()? as u32);
         let mut parts = text.split(':').skip(1);
-        let next = parts.next().context("it has no end").and_then(number);
+        let next = parts.next().context("xmax is missing").and_then(number);
         let running: Result<BTreeSet<u32>> =
             parts.next().unwrap_or_default().split(',').filter(|id| !id.is_empty()).map(number).collect();
-        let unexpected = || format!("PostgreSQL describes a snapshot as '{text}'");
+        let unexpected = || format!("cannot parse the PostgreSQL snapshot '{text}'");
         Ok(Self { next: next.with_context(unexpected)?, running: running.with_context(unexpected)? })
     }
 }
@@ -105,29 +105,31 @@ impl Observer {
         const SERVER: &str = "SELECT pg_postmaster_start_time()";
         ensure!(
             text(&mut self.session, SERVER).await? == text(stream, SERVER).await?,
-            "two connections have reached different servers; the address in the Secret's 'uri' must always lead to the primary"
+            "two connections have reached different servers; the address in the Secret's 'uri' must always point to \
+             the primary"
         );
         Ok(())
     }
 
     pub(crate) async fn check_loaded_tables(&mut self, settings: &Settings) -> Result<Verdicts> {
         let checked = timeout(QUERY_TIMEOUT, Verdicts::check(&mut self.session, settings)).await;
-        checked.context("PostgreSQL does not describe the tables of spec.loads")?
+        checked.context("timed out checking the tables of spec.loads")?
     }
 
     /// Commits a mark, and returns its position in the log.
     pub(crate) async fn commit_mark(&mut self) -> Result<Lsn> {
         let query = format!("SELECT pg_logical_emit_message(true, {}, ''::text)", quoted(&self.stream));
         let position = timeout(QUERY_TIMEOUT, text(&mut self.session, &query)).await;
-        let position =
-            position.context("PostgreSQL does not commit a mark")?.context("cannot commit a mark for loads.maxAge")?;
-        Lsn::parse(&position).map_err(|error| anyhow!("PostgreSQL puts a mark at '{position}': {error}"))
+        let position = position
+            .context("timed out committing a WAL marker")?
+            .context("cannot commit a WAL marker for loads.maxAge")?;
+        Lsn::parse(&position).map_err(|error| anyhow!("cannot parse the WAL marker's position '{position}': {error}"))
     }
 
     pub(crate) async fn look(&mut self) -> Result<View> {
         const QUERY: &str = "SELECT pg_current_snapshot(), current_setting('synchronous_standby_names')";
         let found = timeout(QUERY_TIMEOUT, rows(&mut self.session, QUERY)).await;
-        let row = found.context("PostgreSQL does not say which transactions are visible")??.pop().unwrap_or_default();
+        let row = found.context("timed out querying which transactions are visible")??.pop().unwrap_or_default();
         let value = |at: usize| row.get(at).and_then(Option::as_deref).unwrap_or_default();
         Ok(View { snapshot: value(0).parse()?, commits: Commits::of(value(1), &self.stream) })
     }

@@ -83,7 +83,7 @@ impl Connection {
         let driver = tokio::spawn(async move {
             let _counted = counted;
             if let Err(error) = driver.await {
-                tracing::debug!(error = explained(&error), "a connection for loads has ended");
+                tracing::debug!(error = explained(&error), "a database connection for loads failed");
             }
         });
         Ok(Self { client, driver: driver.abort_handle(), idle_since: Some(Instant::now()) })

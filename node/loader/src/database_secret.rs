@@ -24,7 +24,8 @@ pub(crate) async fn invalidate_former_rows(shared: &Shared) {
         let settings = shared.settings.borrow().clone().unwrap_or_default();
         for rows in &settings.rows {
             while let Reply::Error(error) = shared.cache.invalidate_prefix(rows.key.prefix()).await {
-                tracing::warn!(error, template = %rows.key, "cannot invalidate the former database's rows; trying again");
+                tracing::warn!(error, template = %rows.key, "cannot invalidate the previous database's rows; trying \
+                                                             again");
                 sleep(RETRY_INTERVAL).await;
             }
         }

@@ -3,7 +3,7 @@
 use mizuya_store::resp::Reply;
 
 pub(crate) fn query_failed() -> Reply {
-    Reply::error("LOADFAILED the row can't be read from the database now; the cache's status says why")
+    Reply::error("LOADFAILED cannot read the row from the database; see the cache's status for the reason")
 }
 
 pub(crate) fn not_configured() -> Reply {

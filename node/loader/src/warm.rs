@@ -45,7 +45,7 @@ pub(crate) async fn run(shared: &Shared) {
         let _ = settings.wait_for(|loads| loads.as_ref().is_some_and(|loads| loads.warm_caches_dir.is_some())).await;
         let files = current_files(shared);
         if let Err(error) = &files {
-            tracing::warn!(error, "no other cache is warmed: the folder with their addresses can't be read");
+            tracing::warn!(error, "cannot warm other caches: the folder with their addresses is unreadable");
         }
         let sender = broadcast::Sender::new(MAX_WAITING_KEYS);
         let authorities = files.as_ref().ok().and_then(|files| files.get(CA_FILE));
@@ -66,7 +66,7 @@ pub(crate) async fn run(shared: &Shared) {
 
 fn current_files(shared: &Shared) -> Result<Files, String> {
     let folder = shared.settings.borrow().as_ref().and_then(|loads| loads.warm_caches_dir.clone());
-    read_files(&folder.ok_or("there is none")?).map_err(|error| error.to_string())
+    read_files(&folder.ok_or("no folder is configured")?).map_err(|error| error.to_string())
 }
 
 fn read_files(folder: &str) -> io::Result<Files> {
@@ -106,7 +106,7 @@ impl OtherCache {
             tracing::error!(
                 name,
                 kind,
-                "another cache can't be warmed; write its address as rediss://user:password@host:port"
+                "cannot warm another cache; write its address as rediss://user:password@host:port"
             );
         };
         Some(Self { name: name.to_owned(), client: client.inspect_err(report).ok()?, connection: None })
@@ -124,8 +124,8 @@ impl OtherCache {
             keys.extend(std::iter::from_fn(|| stored.try_recv().ok()).take(MAX_KEYS_PER_COMMAND - 1));
             let result = self.prefetch(&keys).await;
             match &result {
-                Err(error) if !has_failed => tracing::warn!(%error, name = self.name, "another cache can't be warmed"),
-                Ok(()) if has_failed => tracing::info!(name = self.name, "the other cache is warmed again"),
+                Err(error) if !has_failed => tracing::warn!(%error, name = self.name, "cannot warm another cache"),
+                Ok(()) if has_failed => tracing::info!(name = self.name, "resumed warming the other cache"),
                 _ => {}
             }
             has_failed = result.is_err();

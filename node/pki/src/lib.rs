@@ -49,7 +49,7 @@ pub enum Error {
     NoCertificate(&'static str),
     #[error("{0} is not a key in PEM format")]
     NoKey(&'static str),
-    #[error("{key} does not fit {certificate}")]
+    #[error("{key} does not match {certificate}")]
     KeyMismatch { key: &'static str, certificate: &'static str },
     #[error("{0} cannot be used ({1})")]
     Unusable(&'static str, String),

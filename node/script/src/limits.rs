@@ -111,7 +111,7 @@ impl Watch {
         }
         let time = self.limits.get().time;
         let Some(left) = time.checked_sub(self.elapsed()) else {
-            let error = format!("ERR the script took longer than {} ms, and was ended", time.as_millis());
+            let error = format!("ERR the script took longer than {} ms and was aborted", time.as_millis());
             return Err(self.stop(Reply::error(error)));
         };
         if let Some(pause) = &*self.pause.borrow() {
@@ -120,7 +120,8 @@ impl Watch {
         let is_overdue = time.saturating_sub(left) >= time / 10
             && self.started.get().is_some_and(|started| started.elapsed() >= time);
         if is_overdue && self.interrupt.borrow().as_ref().is_some_and(Interrupt::is_requested) {
-            let error = format!("ERR the script took longer than {} ms on a busy CPU, and was ended", time.as_millis());
+            let error =
+                format!("ERR the script took longer than {} ms on a busy CPU and was aborted", time.as_millis());
             return Err(self.stop(Reply::error(error)));
         }
         self.next_check.set(Some(Instant::now() + left.min(SHORT)));
@@ -230,7 +231,7 @@ impl Watch {
 }
 
 fn ended() -> mlua::Error {
-    mlua::Error::runtime("the script was ended")
+    mlua::Error::runtime("the script was aborted")
 }
 
 /// Of this thread.

@@ -200,7 +200,7 @@ end
 
 -- A script that catches errors would otherwise catch the one that is to end it, again and again.
 local function unless_over(...)
-    if host.is_over() then error("the script was ended", 0) end
+    if host.is_over() then error("the script was aborted", 0) end
     return ...
 end
 local coroutines = {}

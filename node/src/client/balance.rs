@@ -33,7 +33,9 @@ pub(crate) async fn run(port: ClientPort) {
         if !node.is_cut_off(now) {
             admission.admit();
         } else if !admission.drain_signal().is_given() {
-            tracing::warn!("cut off from the other nodes: closing the connections of clients, which may reach those");
+            tracing::warn!(
+                "cut off from the other nodes: closing client connections so that clients can reconnect to another node"
+            );
             admission.close_connections();
         }
         if check % CHECKS_PER_COUNT == 0 {

@@ -91,8 +91,8 @@ pub(super) fn run(stream: TcpStream, port: Arc<PortContext>) -> impl Future<Outp
         let mut result = open.serve().await;
         // The thread's close permit is taken only if closing can't block on the client.
         let ends_at_once = open.input_end == InputEnd::ByClient && !open.session.has_output() && open.writer.is_plain();
-        let is_over = result.is_err() || ends_at_once;
-        let _turn = if is_over { Some(Box::pin(acquire_close_permit()).await) } else { None };
+        let is_closing = result.is_err() || ends_at_once;
+        let _turn = if is_closing { Some(Box::pin(acquire_close_permit()).await) } else { None };
         if result.is_ok() {
             result = Box::pin(open.close()).await;
         }
@@ -230,7 +230,7 @@ struct Connection {
 #[derive(Default)]
 struct ReadBackpressure {
     /// Bytes of the last read that the throttle has not seen.
-    unpaid: usize,
+    unthrottled_bytes: usize,
     /// If the connection holds much of what its client has sent.
     share: Option<Box<InputReservation>>,
 }
@@ -253,7 +253,7 @@ enum Phase {
     Answering(Intake),
     /// The node closes, and answers what the client still sends until this time. None: only what it has sent before
     /// (rule L3, closed connections).
-    Draining(Intake, Option<Instant>),
+    Draining { intake: Intake, until: Option<Instant> },
     /// Everything is answered, and no more is accepted. [`Connection::close`] does the rest.
     Closing,
 }
@@ -385,7 +385,7 @@ impl Connection {
         let intake = match phase {
             Phase::Closing => return Ok(None),
             Phase::Reading { .. } => Intake::Open,
-            Phase::Answering(intake) | Phase::Draining(intake, _) => intake,
+            Phase::Answering(intake) | Phase::Draining { intake, .. } => intake,
         };
         let wanted = if intake == Intake::Open { self.wanted_bytes() } else { 0 };
         let throttled = if wanted > 0 { self.throttled(wanted, draining) } else { None };
@@ -400,11 +400,11 @@ impl Connection {
         let deadline = deadline.into_iter().chain(self.session.task_deadline()).min();
         let ends_input = match phase {
             Phase::Reading { idle_until } => idle_until == deadline,
-            Phase::Draining(..) => self.is_answered(),
+            Phase::Draining { .. } => self.is_answered(),
             Phase::Answering(_) | Phase::Closing => false,
         };
         // The last reply goes out with the end of the stream.
-        let holds_back = delayed_until.is_some() || matches!(phase, Phase::Draining(_, Some(_)));
+        let holds_back = delayed_until.is_some() || matches!(phase, Phase::Draining { until: Some(_), .. });
         let writes = self.session.has_output() && (!holds_back || self.needs_replies_to_continue());
         let awaits_replies = !matches!(phase, Phase::Reading { .. }) || self.session.gets_pushes();
         Ok(Some(Wait { wanted, throttled, writes, awaits_replies, deadline, ends_input }))
@@ -413,7 +413,7 @@ impl Connection {
     /// What to wait for, after everything was done that can be done now.
     fn phase(&mut self, draining: Option<&Draining>) -> Phase {
         let is_answered = self.is_answered();
-        if is_answered && (self.session.is_over() || self.input_end != InputEnd::Open) {
+        if is_answered && (self.session.is_closing() || self.input_end != InputEnd::Open) {
             return Phase::Closing;
         }
         if (draining.is_some() || self.input_end != InputEnd::Open)
@@ -427,7 +427,7 @@ impl Connection {
             let intake = if is_late { Intake::Paused } else { intake };
             let awaits_rest = self.input.len() > 0 || self.session.is_in_transaction();
             let end = if is_answered && !awaits_rest { draining.end() } else { draining.deadline() };
-            return Phase::Draining(intake, Some(end).filter(|_| is_answered || !is_late));
+            return Phase::Draining { intake, until: Some(end).filter(|_| is_answered || !is_late) };
         }
         if is_answered && !self.session.has_output() {
             let timeout = self.registration.port.access.connections.idle_timeout();
@@ -439,7 +439,7 @@ impl Connection {
 
     /// Whether every command has its reply, also those that are still in the buffer.
     fn is_answered(&self) -> bool {
-        self.session.is_answered() && !(self.session.is_stopped() && self.input.len() > 0)
+        self.session.is_answered() && !(self.session.has_unprocessed_input() && self.input.len() > 0)
     }
 
     fn intake(&mut self) -> Intake {
@@ -495,15 +495,15 @@ impl Connection {
         self.input.process(|bytes| {
             let taken = session.process(bytes);
             // Nothing is accepted any more.
-            if session.is_over() { bytes.len() } else { taken }
+            if session.is_closing() { bytes.len() } else { taken }
         });
         if self.session.is_broken() {
             return Err(io::Error::other("a push message or part of a reply was lost"));
         }
         if let Some(share) = &mut self.backpressure.share {
-            let held = self.input.len() + self.session.kept_bytes();
-            share.shrink(held);
-            if held < SMALL_COMMAND && !self.session.has_output() {
+            let input_bytes = self.input.len() + self.session.pending_request_bytes();
+            share.shrink(input_bytes);
+            if input_bytes < SMALL_COMMAND && !self.session.has_output() {
                 self.backpressure.share = None;
             }
         }
@@ -531,7 +531,7 @@ impl Connection {
                 Err(error) => return Err(error),
             }
         }
-        self.session.show_unread();
+        self.session.report_unread_bytes();
         self.writer.try_flush()
     }
 
@@ -545,7 +545,7 @@ impl Connection {
     fn count_read(&mut self, count: usize) {
         self.session.count_read(count);
         self.read_size = next_size(self.read_size, count);
-        self.backpressure.unpaid = count;
+        self.backpressure.unthrottled_bytes = count;
         if let Some(share) = &mut self.backpressure.share {
             share.on_client_progress(count);
         }
@@ -580,11 +580,11 @@ impl Connection {
     /// When to continue although nothing happens.
     fn next_deadline(&self, phase: &Phase, throttled: Option<&ThrottledRead>) -> Option<Instant> {
         match phase {
-            Phase::Draining(_, end) => *end,
+            Phase::Draining { until: end, .. } => *end,
             // The read continues by itself.
             _ if throttled.is_some() => None,
             // There may be memory again, or others may wait for that of this client. Nothing here would tell.
-            _ if self.backpressure.share.is_some() || self.session.is_stopped() => Some(Instant::now() + MEMORY_CHECK),
+            _ if self.backpressure.share.is_some() || self.session.has_unprocessed_input() => Some(Instant::now() + MEMORY_CHECK),
             Phase::Reading { idle_until } => *idle_until,
             Phase::Answering(_) | Phase::Closing => None,
         }
@@ -596,20 +596,20 @@ impl Connection {
         let may_throttle = draining.is_none();
         let throttle = if may_throttle { self.throttle(wanted) } else { None };
         let rate = self.session.rate().filter(|rate| may_throttle && !rate.pause(now()).is_zero()).cloned();
-        let held = self.input.len() + self.session.kept_bytes() + self.missing_bytes();
-        let mut needs_room = false;
-        if held > SMALL_COMMAND {
+        let input_bytes = self.input.len() + self.session.pending_request_bytes() + self.missing_bytes();
+        let mut needs_memory = false;
+        if input_bytes > SMALL_COMMAND {
             let memory = &self.registration.port.memory;
             let share = self.backpressure.share.get_or_insert_with(|| Box::new(InputReservation::new(memory.clone())));
-            needs_room = !share.try_grow(held);
+            needs_memory = !share.try_grow(input_bytes);
         }
-        let is_careful = throttle.is_some() || rate.is_some() || needs_room;
-        is_careful.then(|| Box::new(ThrottledRead { rate, throttle, held }))
+        let is_careful = throttle.is_some() || rate.is_some() || needs_memory;
+        is_careful.then(|| Box::new(ThrottledRead { rate, throttle, input_bytes }))
     }
 
     /// The throttle, if it is on and applies: to large reads, after one that brought something.
     fn throttle(&self, wanted: usize) -> Option<Arc<ReadThrottle>> {
-        if self.backpressure.unpaid == 0 || wanted.max(self.backpressure.unpaid) < *READ_BYTES.end() {
+        if self.backpressure.unthrottled_bytes == 0 || wanted.max(self.backpressure.unthrottled_bytes) < *READ_BYTES.end() {
             return None;
         }
         let throttle = &self.registration.port.throttle;
@@ -684,7 +684,7 @@ struct ThrottledRead {
     /// For memory.
     throttle: Option<Arc<ReadThrottle>>,
     /// Bytes that the connection holds after this read.
-    held: usize,
+    input_bytes: usize,
 }
 
 /// Reads about `wanted` bytes.
@@ -722,7 +722,7 @@ fn read_once<'a>(
 
 impl ThrottledRead {
     async fn wait(self: Box<Self>, backpressure: &mut ReadBackpressure) {
-        let Self { rate, throttle, held } = *self;
+        let Self { rate, throttle, input_bytes } = *self;
         if let Some(rate) = rate {
             // Other connections of the user may have gone first.
             loop {
@@ -733,12 +733,12 @@ impl ThrottledRead {
             }
         }
         if let Some(throttle) = throttle {
-            throttle.wait(backpressure.unpaid).await;
+            throttle.wait(backpressure.unthrottled_bytes).await;
             // They are paid, also if this future is dropped before it has read anything.
-            backpressure.unpaid = 0;
+            backpressure.unthrottled_bytes = 0;
         }
         if let Some(share) = &mut backpressure.share {
-            share.grow(held).await;
+            share.grow(input_bytes).await;
         }
     }
 }

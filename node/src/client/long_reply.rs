@@ -13,22 +13,22 @@ use mizuya_store::{
 pub(super) enum PartReply {
     Here(Reply),
     /// Another member buffers the reply.
-    Held(HeldReply),
+    Remote(RemoteReply),
 }
 
 impl PartReply {
-    pub(super) fn held_id(&self) -> Option<u64> {
-        if let Self::Held(held) = self { Some(held.id) } else { None }
+    pub(super) fn remote_id(&self) -> Option<u64> {
+        if let Self::Remote(remote) = self { Some(remote.id) } else { None }
     }
 
-    pub(super) fn held_bytes(&self) -> u64 {
-        if let Self::Held(held) = self { held.to_fetch } else { 0 }
+    pub(super) fn remote_bytes(&self) -> u64 {
+        if let Self::Remote(remote) = self { remote.to_fetch } else { 0 }
     }
 }
 
 /// A reply that another member buffers, and the pieces received so far.
 #[derive(Debug)]
-pub(super) struct HeldReply {
+pub(super) struct RemoteReply {
     id: u64,
     /// Bytes that were not asked for, and bytes that were asked for and have not arrived.
     to_fetch: u64,
@@ -40,7 +40,7 @@ pub(super) struct HeldReply {
     is_lost: bool,
 }
 
-impl HeldReply {
+impl RemoteReply {
     pub(super) fn new(id: u64, bytes: u64) -> Self {
         Self {
             id,
@@ -72,20 +72,20 @@ impl HeldReply {
     }
 
     /// How many bytes to ask for now, so that the next ones arrive while the client reads.
-    fn wants(&mut self, window: u64) -> Option<Progress> {
+    fn wants(&mut self, window: u64) -> Option<WriteProgress> {
         if self.to_fetch == 0 || self.under_way > 0 {
             return None;
         }
         let bytes = self.to_fetch.min(window);
         self.to_fetch -= bytes;
         self.under_way = bytes;
-        Some(Progress::Fetch { id: self.id, bytes })
+        Some(WriteProgress::Fetch { id: self.id, bytes })
     }
 }
 
 /// The next step for a long reply.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Progress {
+pub(super) enum WriteProgress {
     /// The whole reply is written.
     Done,
     /// Wait for more data from the peer.
@@ -112,7 +112,7 @@ pub(super) struct LongReply {
 #[derive(Debug)]
 enum Source {
     Here(vec::IntoIter<Reply>),
-    Held(HeldReply),
+    Remote(RemoteReply),
 }
 
 impl LongReply {
@@ -131,61 +131,61 @@ impl LongReply {
         let is_list = merge.is_some();
         let is_begun = matches!(merge, Some(ReplyMerge::NextItems(_)));
         let source = |part| match part {
-            PartReply::Here(error) if error.is_error() && is_begun => Ok(Source::Held(HeldReply::lost())),
+            PartReply::Here(error) if error.is_error() && is_begun => Ok(Source::Remote(RemoteReply::lost())),
             PartReply::Here(error) if error.is_error() => Err(error),
             PartReply::Here(Reply::Array(values)) => Ok(Source::Here(values.into_iter())),
             PartReply::Here(value) => Ok(Source::Here(vec![value].into_iter())),
-            PartReply::Held(held) => Ok(Source::Held(HeldReply { has_list_header: is_list, ..held })),
+            PartReply::Remote(remote) => Ok(Source::Remote(RemoteReply { has_list_header: is_list, ..remote })),
         };
         let parts = parts.into_iter().map(source).collect::<Result<Vec<_>, _>>()?;
         Ok(Self { parts, order, is_list, written: 0, is_begun })
     }
 
-    pub(super) fn held_bytes(&self) -> u64 {
-        let held = |part: &Source| if let Source::Held(held) = part { held.to_fetch } else { 0 };
-        self.parts.iter().map(held).sum()
+    pub(super) fn remote_bytes(&self) -> u64 {
+        let remote = |part: &Source| if let Source::Remote(remote) = part { remote.to_fetch } else { 0 };
+        self.parts.iter().map(remote).sum()
     }
 
     /// Replaces a part's reply, because the member that buffered the first reply is gone.
     pub(super) fn replace(&mut self, part: usize, reply: PartReply) {
         let is_list = self.is_list;
-        if let Some(source @ Source::Held(_)) = self.parts.get_mut(part) {
+        if let Some(source @ Source::Remote(_)) = self.parts.get_mut(part) {
             *source = match reply {
                 // Values of other parts may have been written, so the error can't be the whole reply.
-                PartReply::Here(error) if is_list && error.is_error() => Source::Held(HeldReply::lost()),
+                PartReply::Here(error) if is_list && error.is_error() => Source::Remote(RemoteReply::lost()),
                 PartReply::Here(Reply::Array(values)) if is_list => Source::Here(values.into_iter()),
                 PartReply::Here(value) => Source::Here(vec![value].into_iter()),
-                PartReply::Held(held) => Source::Held(HeldReply { has_list_header: is_list, ..held }),
+                PartReply::Remote(remote) => Source::Remote(RemoteReply { has_list_header: is_list, ..remote }),
             };
         }
     }
 
     pub(super) fn receive(&mut self, id: u64, bytes: &[u8]) {
-        if let Some(held) = self.held(id) {
-            held.under_way = held.under_way.saturating_sub(bytes.len() as u64);
-            held.received.extend_from_slice(bytes);
+        if let Some(remote) = self.remote(id) {
+            remote.under_way = remote.under_way.saturating_sub(bytes.len() as u64);
+            remote.received.extend_from_slice(bytes);
         }
     }
 
     pub(super) fn lose(&mut self, id: u64) {
-        if let Some(held) = self.held(id) {
-            held.is_lost = true;
+        if let Some(remote) = self.remote(id) {
+            remote.is_lost = true;
         }
     }
 
-    fn held(&mut self, id: u64) -> Option<&mut HeldReply> {
+    fn remote(&mut self, id: u64) -> Option<&mut RemoteReply> {
         self.parts.iter_mut().find_map(|part| match part {
-            Source::Held(held) if held.id == id => Some(held),
+            Source::Remote(remote) if remote.id == id => Some(remote),
             _ => None,
         })
     }
 
     /// Writes the received data until about `window` bytes are queued for the client.
-    pub(super) fn write(&mut self, protocol: Protocol, out: &mut OutputBuffer, window: usize) -> Progress {
+    pub(super) fn write(&mut self, protocol: Protocol, out: &mut OutputBuffer, window: usize) -> WriteProgress {
         use bytes::Buf;
         while let Some(part) = self.order.get(self.written) {
             if out.remaining() >= window {
-                return Progress::Full;
+                return WriteProgress::Full;
             }
             let is_complete = match &mut self.parts[*part] {
                 Source::Here(values) => {
@@ -193,32 +193,33 @@ impl LongReply {
                     values.next().unwrap_or(Reply::Nil).encode(protocol, out);
                     true
                 }
-                Source::Held(held) if held.is_lost && held.received.is_empty() => return self.fail(protocol, out),
-                Source::Held(held) => {
-                    if !held.received.is_empty() {
+                Source::Remote(remote) if remote.is_lost && remote.received.is_empty() => return self.fail(protocol, out),
+                Source::Remote(remote) => {
+                    if !remote.received.is_empty() {
                         begin(&mut self.is_begun, self.is_list, self.order.len(), protocol, out);
                     }
-                    let is_complete = held.write_value(protocol, out);
-                    if !is_complete && held.is_lost {
-                        return Progress::Broken;
+                    let is_complete = remote.write_value(protocol, out);
+                    if !is_complete && remote.is_lost {
+                        return WriteProgress::Broken;
                     }
                     if !is_complete {
-                        return held.wants(window as u64).unwrap_or(Progress::Wait);
+                        return remote.wants(window as u64).unwrap_or(WriteProgress::Wait);
                     }
                     true
                 }
             };
             self.written += usize::from(is_complete);
         }
-        Progress::Done
+        WriteProgress::Done
     }
 
-    fn fail(&self, protocol: Protocol, out: &mut OutputBuffer) -> Progress {
+    fn fail(&self, protocol: Protocol, out: &mut OutputBuffer) -> WriteProgress {
         if self.is_begun {
-            return Progress::Broken;
+            return WriteProgress::Broken;
         }
-        Reply::error("UNAVAILABLE the node that had the value is gone; read it again").encode(protocol, out);
-        Progress::Done
+        Reply::error("UNAVAILABLE the node that held the value is no longer reachable; try again")
+            .encode(protocol, out);
+        WriteProgress::Done
     }
 }
 
@@ -236,21 +237,21 @@ mod tests {
     use super::*;
 
     /// Simulates the members that buffer replies, and a client that reads `step` bytes at a time.
-    fn read(mut reply: LongReply, held: &[(u64, Bytes)], protocol: Protocol, step: usize) -> (String, usize) {
+    fn read(mut reply: LongReply, remote: &[(u64, Bytes)], protocol: Protocol, step: usize) -> (String, usize) {
         let mut out = OutputBuffer::default();
         let mut read = Vec::new();
         let mut most = 0;
-        let mut held: Vec<(u64, Bytes)> = held.to_vec();
+        let mut remote: Vec<(u64, Bytes)> = remote.to_vec();
         loop {
             match reply.write(protocol, &mut out, 64) {
-                Progress::Fetch { id, bytes } => {
-                    let (_, rest) = held.iter_mut().find(|(held, _)| *held == id).unwrap();
+                WriteProgress::Fetch { id, bytes } => {
+                    let (_, rest) = remote.iter_mut().find(|(remote, _)| *remote == id).unwrap();
                     let piece = rest.split_to(bytes as usize);
                     reply.receive(id, &piece);
                 }
-                Progress::Done if !out.has_remaining() => return (String::from_utf8(read).unwrap(), most),
-                Progress::Done | Progress::Wait | Progress::Full => {}
-                Progress::Broken => return ("broken".to_owned(), most),
+                WriteProgress::Done if !out.has_remaining() => return (String::from_utf8(read).unwrap(), most),
+                WriteProgress::Done | WriteProgress::Wait | WriteProgress::Full => {}
+                WriteProgress::Broken => return ("broken".to_owned(), most),
             }
             most = most.max(out.remaining());
             let count = step.min(out.remaining());
@@ -258,16 +259,16 @@ mod tests {
         }
     }
 
-    fn held(id: u64, reply: &Reply) -> (PartReply, (u64, Bytes)) {
+    fn remote(id: u64, reply: &Reply) -> (PartReply, (u64, Bytes)) {
         let bytes = reply.to_resp3();
-        (PartReply::Held(HeldReply::new(id, bytes.len() as u64)), (id, bytes))
+        (PartReply::Remote(RemoteReply::new(id, bytes.len() as u64)), (id, bytes))
     }
 
     #[test]
     fn a_value_is_fetched_as_fast_as_the_client_reads() {
         let value = Reply::Bulk(Bytes::from(vec![b'x'; 1000]));
         for step in [1, 7, 64, 5000] {
-            let (part, there) = held(1, &value);
+            let (part, there) = remote(1, &value);
             let (read, most) = read(LongReply::new([part], None).unwrap(), &[there], Protocol::Resp2, step);
             assert_eq!(read, format!("$1000\r\n{}\r\n", "x".repeat(1000)));
             assert!(most <= 3 * 64, "{most} bytes waited");
@@ -278,8 +279,8 @@ mod tests {
     fn a_list_is_put_together_from_several_members() {
         let bulk = |text: &str| Reply::Bulk(Bytes::copy_from_slice(text.as_bytes()));
         for (protocol, nil) in [(Protocol::Resp2, "$-1\r\n"), (Protocol::Resp3, "_\r\n")] {
-            let (first, one) = held(1, &Reply::Array(vec![bulk("a"), Reply::Nil]));
-            let (third, two) = held(2, &Reply::Array(vec![bulk(&"d".repeat(100)), bulk("")]));
+            let (first, one) = remote(1, &Reply::Array(vec![bulk("a"), Reply::Nil]));
+            let (third, two) = remote(2, &Reply::Array(vec![bulk(&"d".repeat(100)), bulk("")]));
             let parts = [first, PartReply::Here(Reply::Array(vec![bulk("b")])), third];
             let merge = ReplyMerge::InOrder(vec![vec![0, 2], vec![1], vec![3, 4]]);
             let reply = LongReply::new(parts, Some(&merge)).unwrap();
@@ -291,37 +292,37 @@ mod tests {
     #[test]
     fn a_lost_reply_is_an_error_before_its_first_byte_and_a_closed_connection_after_it() {
         let begin = |received: &[u8]| {
-            let mut reply = LongReply::new([PartReply::Held(HeldReply::new(1, 100))], None).unwrap();
+            let mut reply = LongReply::new([PartReply::Remote(RemoteReply::new(1, 100))], None).unwrap();
             let mut out = OutputBuffer::default();
-            assert_eq!(reply.write(Protocol::Resp2, &mut out, 64), Progress::Fetch { id: 1, bytes: 64 });
+            assert_eq!(reply.write(Protocol::Resp2, &mut out, 64), WriteProgress::Fetch { id: 1, bytes: 64 });
             reply.receive(1, received);
             reply.write(Protocol::Resp2, &mut out, 64);
             reply.lose(1);
             (reply.write(Protocol::Resp2, &mut out, 64), out.into_bytes())
         };
         let (progress, out) = begin(b"");
-        assert!(progress == Progress::Done && out.starts_with(b"-UNAVAILABLE"), "{out:?}");
-        assert_eq!(begin(b"$93\r\nabc"), (Progress::Broken, Bytes::from_static(b"$93\r\nabc")));
+        assert!(progress == WriteProgress::Done && out.starts_with(b"-UNAVAILABLE"), "{out:?}");
+        assert_eq!(begin(b"$93\r\nabc"), (WriteProgress::Broken, Bytes::from_static(b"$93\r\nabc")));
     }
 
     #[test]
     fn a_part_that_could_not_be_read_again_is_not_taken_for_missing_keys() {
-        let orders = [(vec![vec![0], vec![1, 2]], Progress::Broken), (vec![vec![2], vec![0, 1]], Progress::Done)];
+        let orders = [(vec![vec![0], vec![1, 2]], WriteProgress::Broken), (vec![vec![2], vec![0, 1]], WriteProgress::Done)];
         for (order, expected) in orders {
             let here = PartReply::Here(Reply::Array(vec![Reply::Integer(1)]));
-            let parts = [here, PartReply::Held(HeldReply::new(1, 100))];
+            let parts = [here, PartReply::Remote(RemoteReply::new(1, 100))];
             let mut reply = LongReply::new(parts, Some(&ReplyMerge::InOrder(order))).unwrap();
             reply.replace(1, PartReply::Here(Reply::error("OUTCOMEUNKNOWN")));
             let mut out = OutputBuffer::default();
             assert_eq!(reply.write(Protocol::Resp2, &mut out, 64), expected);
-            assert_eq!(out.into_bytes().starts_with(b"-UNAVAILABLE"), expected == Progress::Done);
+            assert_eq!(out.into_bytes().starts_with(b"-UNAVAILABLE"), expected == WriteProgress::Done);
         }
     }
 
     #[test]
     fn an_error_of_one_part_is_the_whole_reply() {
         let error = Reply::error("ERR no");
-        let parts = [PartReply::Here(error.clone()), PartReply::Held(HeldReply::new(1, 100))];
+        let parts = [PartReply::Here(error.clone()), PartReply::Remote(RemoteReply::new(1, 100))];
         let merge = ReplyMerge::InOrder(vec![vec![0], vec![1]]);
         assert_eq!(LongReply::new(parts, Some(&merge)).err(), Some(error));
     }

@@ -51,7 +51,7 @@ impl Problems {
         known.retain(|key, problem| {
             let stays = problem.found_by != found_by || keys.contains(key);
             if !stays {
-                tracing::info!(code = key.0, subject = key.1, "problem solved");
+                tracing::info!(code = key.0, subject = key.1, "problem resolved");
             }
             stays
         });

@@ -44,7 +44,7 @@ impl ReplyAssembler {
                 self.parts.remove(&request_id);
                 Some(reply)
             }
-            LateReply::Long(LongReply::Held { id, bytes }) => {
+            LateReply::Long(LongReply::Remote { id, bytes }) => {
                 self.parts.insert(request_id, (BytesMut::with_capacity(bytes as usize), bytes));
                 engine.fetch_reply(id, bytes);
                 None
@@ -61,7 +61,7 @@ impl ReplyAssembler {
             LateReply::Close | LateReply::Wake => None,
             LateReply::Long(LongReply::Lost { .. }) => {
                 self.parts.remove(&request_id);
-                Some(Reply::error("UNAVAILABLE the node that had the value is gone; read it again"))
+                Some(Reply::error("UNAVAILABLE the node that held the value is no longer reachable; try again"))
             }
         }
     }

@@ -19,7 +19,7 @@ const HEADER: usize = 1 + KEY_ID + NONCE;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Rejected {
     /// Unknown format, or not encrypted although this cluster has a key.
-    #[error("it is not a gossip datagram of this cluster")]
+    #[error("it does not belong to this cluster")]
     Foreign,
     #[error("it is encrypted with another gossip key; every member needs the same gossip.key")]
     OtherKey,

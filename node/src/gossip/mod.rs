@@ -169,8 +169,8 @@ impl Gossip {
         for (to, text) in output.datagrams {
             let Some(datagram) = self.cipher.encrypt(&text, rand::random()) else { continue };
             let (host, port) = match &to {
-                Destination::Member(name, port) => (name.as_str(), *port),
-                Destination::Peer(host, port) => (host.as_str(), *port),
+                Destination::Member { name, port } => (name.as_str(), *port),
+                Destination::Peer { host, port } => (host.as_str(), *port),
             };
             let name = MemberName::from(host);
             if self.engine.links().get(&name).is_none() && self.engine.node().is_removed(&name) {
@@ -187,7 +187,7 @@ impl Gossip {
             let _ = leaving.send(());
         }
         for change in output.changes {
-            tracing::debug!(?change, "the failure detector reports a member");
+            tracing::debug!(?change, "the failure detector reported a change");
             self.engine.call(|node, clock, _, effects| match change {
                 LivenessChange::Up(name, generation) => {
                     self.engine.links().peer_is_alive(&name);

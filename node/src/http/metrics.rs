@@ -27,7 +27,7 @@ pub(super) struct Values {
     pub(super) cpu_cores: f64,
     pub(super) refused: Refused,
     pub(super) resident: u64,
-    pub(super) mirror_hits: u64,
+    pub(super) near_cache_hits: u64,
     pub(super) protection: protection::Metrics,
     pub(super) slowed_reads: u64,
     pub(super) limited_reads: u64,
@@ -112,7 +112,7 @@ impl Values {
             cpu_cores: usable_cores(clients.thread_count()),
             refused: Refused { peers: refusals.callers(), datagrams: refusals.datagrams(), requests: access.denials() },
             resident: resident(),
-            mirror_hits: engine.node().mirror_hits(),
+            near_cache_hits: engine.node().near_cache_hits(),
             protection: engine.node().protection().metrics(),
             slowed_reads: throttle.waits(),
             limited_reads: access.limited_reads(),
@@ -138,7 +138,7 @@ pub(super) fn text(values: &Values) -> String {
     cross_slot(&mut registry, &values.cross_slot);
     loads(&mut registry, values);
     http(&mut registry, &values.http);
-    let help = "When a `certificate` expires: `ca`, `peer` or `client`";
+    let help = "Expiry time of each `certificate`: `ca`, `peer` or `client`";
     by_label(&mut registry, "certificate_expiry_timestamp_seconds", help, "certificate", values.certificates.clone());
     let mut text = String::new();
     // Writing to a string does not fail.
@@ -245,26 +245,30 @@ fn clients(registry: &mut Registry, traffic: &ClientTraffic) {
             }
         }
     }
-    let help =
-        "Time until the reply, by `group` (`read`, `write`, `script`, `other`) and `route` (`local`, `forwarded`)";
+    let help = "Command latency, by `group` (`read`, `write`, `script`, `other`) and `route` (`local`, `forwarded`)";
     registry.register("command_duration_seconds", help, Histograms { series, per_second: 1e6, first_bucket: 3 });
     counter(registry, "client_received_bytes", "Bytes received from clients", traffic.received_bytes);
     counter(registry, "client_sent_bytes", "Bytes sent to clients", traffic.sent_bytes);
     counter(registry, "rejected_connections", "Client connections that were refused", traffic.rejected_connections);
     gauge(registry, "subscribers", "Connections with a pub/sub subscription", traffic.subscribers);
-    counter(registry, "pushed_messages", "Pub/sub messages, once for each subscriber", traffic.pushed_messages);
-    let help = "Connections closed because they did not read their pushes, or their pattern was too costly";
+    counter(
+        registry,
+        "pushed_messages",
+        "Pub/sub messages pushed, counted once per subscriber",
+        traffic.pushed_messages,
+    );
+    let help = "Subscribers disconnected because they read too slowly or used too expensive a pattern";
     counter(registry, "closed_slow_subscribers", help, traffic.closed_slow_subscribers);
-    let help = "Times that events may have been lost, which closes the node's subscribers";
+    let help = "Gaps in the event stream, each of which disconnects the affected subscribers";
     counter(registry, "event_gaps", help, traffic.event_gaps);
 }
 
 fn loads(registry: &mut Registry, values: &Values) {
     let loads = &values.loads;
-    counter(registry, "load_queries", "Queries for rows that succeeded", loads.queries);
-    counter(registry, "load_keys", "Keys in those queries", loads.queried_keys);
-    seconds(registry, "load_query_seconds", "Duration of those queries", loads.query_time);
-    counter(registry, "load_failures", "Queries for rows that failed", loads.failed_queries);
+    counter(registry, "load_queries", "Successful load queries", loads.queries);
+    counter(registry, "load_keys", "Keys requested by successful load queries", loads.queried_keys);
+    seconds(registry, "load_query_seconds", "Total duration of successful load queries", loads.query_time);
+    counter(registry, "load_failures", "Failed load queries", loads.failed_queries);
     counter(
         registry,
         "load_waits",
@@ -275,7 +279,7 @@ fn loads(registry: &mut Registry, values: &Values) {
     counter(registry, "load_stale", "Stale rows that were served because a query was slow or failed", loads.stale_rows);
     counter(registry, "load_warmed_keys", "Loaded keys that other caches have prefetched", loads.warmed_keys);
     gauge(registry, "load_connections", "Open connections to the database", loads.open_connections as u64);
-    gauge(registry, "load_waiting_keys", "Keys that wait for their rows", loads.waiting_keys as u64);
+    gauge(registry, "load_waiting_keys", "Keys waiting to be loaded", loads.waiting_keys as u64);
     let too_old = "1 while cached rows are not used because the change stream is more than `maxAge` behind";
     gauge(registry, "load_too_old", too_old, values.are_rows_too_old.into());
 }
@@ -290,12 +294,17 @@ fn cross_slot(registry: &mut Registry, values: &CrossSlot) {
         "Scripts, transactions and commands that needed locks in several partitions",
         commands,
     );
-    counter(registry, "cross_slot_retries", "Their attempts after the first", values.retries);
-    seconds(registry, "cross_slot_wait_seconds", "How long they waited for locks between attempts", values.waited);
+    counter(registry, "cross_slot_retries", "Retries of cross-slot scripts, transactions and commands", values.retries);
+    seconds(
+        registry,
+        "cross_slot_wait_seconds",
+        "Time that cross-slot operations waited for locks between retries",
+        values.waited,
+    );
     counter(
         registry,
         "expired_lock_leases",
-        "Locks on this node that their owner did not release in time",
+        "Locks on this node that expired before their owner released them",
         values.expired_leases,
     );
 }
@@ -308,17 +317,17 @@ fn http(registry: &mut Registry, services: &[(String, u64, u64)]) {
         requests.get_or_create(&labels).inc_by(*all);
         origin_requests.get_or_create(&labels).inc_by(*sent);
     }
-    registry.register("http_requests", "Requests of clients to cached HTTP services", requests);
-    registry.register("http_origin_requests", "Requests that these services got", origin_requests);
+    registry.register("http_requests", "Client requests to the HTTP cache, by `origin`", requests);
+    registry.register("http_origin_requests", "Requests that the HTTP cache sent to each `origin`", origin_requests);
 }
 
 fn node(registry: &mut Registry, values: &Values) {
     let totals = values.status.totals.unwrap_or_default();
     gauge(registry, "keys", "Keys whose primary copy is on this node", totals.keys);
     gauge(registry, "replica_keys", "Keys of replicas on this node", totals.replica_keys);
-    gauge(registry, "bytes", "Bytes that entries take on this node, replicas included", totals.bytes);
-    gauge(registry, "max_bytes", "Bytes that entries may take on this node (max_memory)", totals.max_bytes);
-    let budget = "Bytes that entries may take now: max_bytes, or less while the process is near its memory limit";
+    gauge(registry, "bytes", "Memory used by entries on this node, including replicas", totals.bytes);
+    gauge(registry, "max_bytes", "Memory limit for entries on this node (max_memory)", totals.max_bytes);
+    let budget = "Current memory budget for entries: max_bytes, or less while the process is near its memory limit";
     gauge(registry, "memory_budget_bytes", budget, values.budget);
     gauge(registry, "connections", "Open client connections", values.connections);
     gauge(registry, "process_resident_bytes", "Resident memory of the process", values.resident);
@@ -326,60 +335,55 @@ fn node(registry: &mut Registry, values: &Values) {
     float_gauge(registry, "cpu_cores", "CPUs that the worker threads can use, within the CPU limit", values.cpu_cores);
     let lag = "How long the oldest unacknowledged write has waited for its replicas";
     float_gauge(registry, "replication_lag_seconds", lag, totals.replication_lag_ms as f64 / 1000.0);
-    let fills = "Reads that told their client to load the value, by FETCH or under `serveStale`";
+    let fills = "Fills assigned to clients, by FETCH or under `serveStale`";
     counter(registry, "fills", fills, totals.fills);
     counter(registry, "oversized_values", "Commands refused because a value was too large", totals.oversized_values);
     let series = BTreeMap::from([(Vec::new(), values.evicted_ages.clone())]);
     let ages = Histograms { series, per_second: 1.0, first_bucket: 0 };
     registry.register("evicted_entry_age_seconds", "Time from the last write of an entry to its eviction", ages);
-    let slowed = "Reads from clients that were delayed because the process was near its memory limit";
+    let slowed = "Socket reads delayed by backpressure because the process was near its memory limit";
     counter(registry, "slowed_reads", slowed, values.slowed_reads);
-    let limited = "Reads from clients that were delayed because their user had sent more commands than its limit";
+    let limited = "Socket reads delayed because the user exceeded its command rate limit";
     counter(registry, "limited_reads", limited, values.limited_reads);
-    counter(registry, "hits", "Reads that found a value", totals.hits);
-    counter(
-        registry,
-        "near_cache_hits",
-        "Hits on hot keys that the near cache answered for another node",
-        values.mirror_hits,
-    );
-    counter(registry, "misses", "Reads that found no value", totals.misses);
-    counter(registry, "evictions", "Entries removed to free memory", totals.evictions);
+    counter(registry, "hits", "Cache hits", totals.hits);
+    counter(registry, "near_cache_hits", "Near cache hits on hot keys of other nodes", values.near_cache_hits);
+    counter(registry, "misses", "Cache misses", totals.misses);
+    counter(registry, "evictions", "Entries evicted to free memory", totals.evictions);
     let protected = "Bytes of entries with `evictLast`, or without a TTL under `volatile-lru`, replicas included";
     gauge(registry, "protected_bytes", protected, totals.protected_bytes);
-    let protected = "Protected entries that were evicted because a node had no others";
+    let protected = "Protected entries that were evicted because no unprotected entries remained";
     counter(registry, "protected_evictions", protected, totals.protected_evictions);
-    counter(registry, "expirations", "Entries removed because their time to live was over", totals.expirations);
+    counter(registry, "expirations", "Entries removed because their TTL expired", totals.expirations);
     counter(registry, "commands", "Commands executed on partitions of this node", totals.commands);
-    counter(registry, "moved_keys", "Entries sent to other nodes to build copies there", totals.moved_keys);
-    counter(registry, "moved_bytes", "Bytes sent to other nodes to build copies there", totals.moved_bytes);
+    counter(registry, "moved_keys", "Entries sent to other nodes to sync replicas", totals.moved_keys);
+    counter(registry, "moved_bytes", "Bytes sent to other nodes to sync replicas", totals.moved_bytes);
     let lost = "Partitions whose keys were lost because no in-sync copy remained";
     counter(registry, "lost_partitions", lost, totals.lost_partitions);
     let diverged = "Replicas on this node that differed from their primary and were rebuilt";
     counter(registry, "diverged_copies", diverged, totals.diverged_copies);
-    let callers = "Callers of the peer port without a certificate of the cluster";
+    let callers = "Peer port connections rejected for lack of a cluster certificate";
     counter(registry, "rejected_callers", callers, values.refused.peers);
     counter(registry, "rejected_datagrams", "Gossip datagrams that could not be decrypted", values.refused.datagrams);
-    let refused = "Logins with a wrong password, and commands that a user may not send";
+    let refused = "Failed logins, and commands denied by an ACL";
     counter(registry, "refused_requests", refused, values.refused.requests);
     let version = BTreeMap::from([(values.status.program_version.clone(), 1)]);
     by_label(registry, "build", "Version of the program", "version", version);
 }
 
 fn protection(registry: &mut Registry, values: &protection::Metrics) {
-    let limited = "Bytes that keys with this prefix take on this node, if a rule has `maxMemory`";
+    let limited = "Memory used on this node by each `prefix` whose rule has `maxMemory`";
     by_label(registry, "rule_bytes", limited, "prefix", values.limited_bytes.clone());
-    let stale = "Reads that got an expired value while one client renewed it";
+    let stale = "Reads served a stale value while another client filled the key";
     counter(registry, "stale_hits", stale, values.stale_hits);
-    let delayed = "Reads that found no place among `maxConcurrentFills` to renew a value";
+    let delayed = "Fills delayed by `maxConcurrentFills`";
     counter(registry, "delayed_fills", delayed, values.delayed_fills);
     let compared = "Cached values that were compared with the database or HTTP service";
     counter(registry, "compared_values", compared, values.compared_values);
-    let differing = "Those of them that differed, without an invalidation soon after";
+    let differing = "Compared values that differed and were not invalidated soon after";
     counter(registry, "differing_values", differing, values.differing_values);
-    let hits = "Reads of keys in shadow mode that would have found a value";
+    let hits = "Reads in shadow mode that would have been hits";
     counter(registry, "shadow_hits", hits, values.shadow_hits);
-    let misses = "Reads of keys in shadow mode that would have found none";
+    let misses = "Reads in shadow mode that would have been misses";
     counter(registry, "shadow_misses", misses, values.shadow_misses);
 }
 
@@ -394,14 +398,19 @@ fn volume(registry: &mut Registry, volume: &Volume) {
 
 fn cluster(registry: &mut Registry, status: &StatusReply) {
     gauge(registry, "ready", "1 if clients should use this node", u64::from(status.ready));
-    gauge(registry, "epoch", "Number of the committed topology", status.epoch);
+    gauge(registry, "epoch", "Epoch of the committed topology", status.epoch);
     gauge(registry, "member_quorum", "Voters that must be reachable", u64::from(status.member_quorum));
-    gauge(registry, "voters_reachable", "Voters that this node reaches", u64::from(status.voters_reachable));
+    gauge(registry, "voters_reachable", "Voters reachable from this node", u64::from(status.voters_reachable));
     gauge(registry, "partitions", "Partitions of the cluster", u64::from(status.partitions));
     let short = u64::from(status.partitions_short_of_copies);
     gauge(registry, "partitions_short_of_copies", "Partitions with fewer in-sync copies than wanted", short);
     let unavailable = u64::from(status.partitions_unavailable);
-    gauge(registry, "partitions_unavailable", "Partitions whose primary this node does not hear", unavailable);
+    gauge(
+        registry,
+        "partitions_unavailable",
+        "Partitions whose primary is unavailable, as seen from this node",
+        unavailable,
+    );
     gauge(registry, "partitions_moving", "Partitions whose copies are moving", u64::from(status.partitions_moving));
     let own = status.members.iter().find(|member| member.name == status.member);
     gauge(
@@ -484,7 +493,7 @@ mod tests {
             cpu_cores: 2.0,
             refused: Refused { peers: 1, datagrams: 4, requests: 5 },
             resident: 8,
-            mirror_hits: 3,
+            near_cache_hits: 3,
             cross_slot: CrossSlot { commands: vec![("script", "isolated", 1)], ..CrossSlot::default() },
             protection: protection::Metrics {
                 limited_bytes: BTreeMap::from([("user:".to_owned(), 9)]),

@@ -54,7 +54,7 @@ async fn healthz(State(port): State<HttpPort>) -> impl IntoResponse {
     if port.engine.is_healthy() {
         (StatusCode::OK, "healthy\n")
     } else {
-        (StatusCode::SERVICE_UNAVAILABLE, "unhealthy: a thread hangs, or the node's timer has not run for 5 s\n")
+        (StatusCode::SERVICE_UNAVAILABLE, "unhealthy: a thread is stuck, or the node's timer has not run for 5 s\n")
     }
 }
 

@@ -45,11 +45,11 @@ impl MemoryLimits {
         let entries_mib = self.entries >> 20;
         match max_memory {
             None if container_limit().is_none() => tracing::warn!(
-                "the settings have no max_memory and the container has no memory limit: entries may take \
+                "the settings have no max_memory and the container has no memory limit: entries are limited to \
                  {entries_mib} MiB; set max_memory"
             ),
             Some(configured) if configured > self.entries => tracing::warn!(
-                "max_memory of {} MiB doesn't fit the container's memory limit of {} MiB: entries may take \
+                "max_memory of {} MiB doesn't fit the container's memory limit of {} MiB: entries are limited to \
                  {entries_mib} MiB; raise the limit or lower max_memory",
                 configured >> 20,
                 self.process >> 20

@@ -108,7 +108,7 @@ impl Watch {
         let now = self.engine.clock().now;
         let mut resident = resident_anonymous();
         self.follow_limits(resident);
-        self.huge_pages.allow(self.headroom.has_room_for_huge_pages(resident) && !self.engine.node().is_being_filled());
+        self.huge_pages.allow(self.headroom.can_afford_huge_pages(resident) && !self.engine.node().is_being_filled());
         let is_short = self.headroom.is_short(resident);
         let grew = self.headroom.is_growth(resident.saturating_sub(self.held));
         let is_due = now >= self.returned + RETURN_EVERY;
@@ -127,9 +127,7 @@ impl Watch {
         self.throttle_clients(resident, now);
         self.adjust_budget(resident, now);
         if self.headroom.is_at_limit(resident) && drop_unread_replies() && self.logs.readers.allows(now, LOG_EVERY) {
-            tracing::warn!(
-                "the process is at its memory limit: connections of clients that leave many replies unread are closed"
-            );
+            tracing::warn!("the process is at its memory limit: disconnecting clients with many unread replies");
         }
         if is_short { CHECK_EVERY_WHEN_SHORT } else { CHECK_EVERY }
     }
@@ -163,8 +161,8 @@ impl Watch {
             tracing::warn!(
                 process_mib = resident >> 20,
                 limit_mib = self.headroom.limit() >> 20,
-                "the process is near its memory limit: clients that send much are read slowly; raise the container's \
-                 memory limit or lower max_memory"
+                "the process is near its memory limit: applying backpressure to clients that send a lot of data; raise \
+                 the container's memory limit or lower max_memory"
             );
         }
     }
@@ -187,9 +185,8 @@ impl Watch {
                 entries_mib = entries >> 20,
                 budget_mib = budget >> 20,
                 max_memory_mib = node.max_bytes() >> 20,
-                "the process is near its memory limit: entries are evicted although they take less than max_memory. \
-                 Connections hold much, or values of changing sizes leave gaps; raise the container's memory limit or \
-                 lower max_memory"
+                "the process is near its memory limit: entries are evicted below max_memory, because of connection \
+                 buffers or memory fragmentation; raise the container's memory limit or lower max_memory"
             );
         }
     }

@@ -7,8 +7,8 @@ use std::{collections::BTreeMap, sync::Arc, time::Duration};
 use bytes::Bytes;
 use futures::{StreamExt, stream};
 use mizuya_cluster::{
-    membership::member::{Generation, Intent, MemberName, State},
-    message::Change,
+    membership::member::{Generation, Intent, MemberName, MemberState},
+    message::TopologyChange,
     topology::{LiveSettings, Topology},
 };
 use mizuya_store::{
@@ -90,7 +90,7 @@ impl AdminService {
     }
 
     /// An error if the topology has no such member.
-    fn state_of(&self, member: &str) -> Result<State, Status> {
+    fn state_of(&self, member: &str) -> Result<MemberState, Status> {
         let topology = self.topology()?;
         topology.named(&MemberName::from(member)).map(|found| found.state).ok_or_else(|| {
             let members: Vec<&str> = topology.members.iter().map(|member| member.name.as_str()).collect();
@@ -99,7 +99,7 @@ impl AdminService {
     }
 
     /// Requests a change and returns when the committed topology shows it.
-    async fn request_change(&self, change: Change) -> Result<Response<ChangeReply>, Status> {
+    async fn request_change(&self, change: TopologyChange) -> Result<Response<ChangeReply>, Status> {
         let node = self.engine.node();
         let deadline = Instant::now() + CHANGE_TIMEOUT;
         if !node.shows(&change) {
@@ -126,9 +126,9 @@ impl AdminService {
 
     /// New settings whose quorums need more copies take effect in two steps: first the number of copies, then, when
     /// those are built, the quorums and the generation. The caller need not wait for the second step.
-    fn waits_for_copies(&self, change: &Change) -> bool {
+    fn waits_for_copies(&self, change: &TopologyChange) -> bool {
         let present = self.topology().map(|topology| topology.live);
-        matches!((change, present), (Change::Settings(wanted), Ok(present))
+        matches!((change, present), (TopologyChange::Settings(wanted), Ok(present))
             if (present.factor, present.member_quorum) == (wanted.factor, wanted.member_quorum)
                 && present.generation < wanted.generation)
     }
@@ -160,7 +160,7 @@ impl Admin for AdminService {
         self.check_caller(&request)?;
         let member = request.into_inner().member;
         match self.state_of(&member)? {
-            State::Active | State::Cordoned => self.set(&member, State::Cordoned).await,
+            MemberState::Active | MemberState::Cordoned => self.set(&member, MemberState::Cordoned).await,
             state => Err(wrong_state(&member, state, "only an active member can be cordoned")),
         }
     }
@@ -169,7 +169,7 @@ impl Admin for AdminService {
         self.check_caller(&request)?;
         let member = request.into_inner().member;
         match self.state_of(&member)? {
-            State::Active | State::Cordoned | State::Leaving(_) => self.set(&member, State::Active).await,
+            MemberState::Active | MemberState::Cordoned | MemberState::Leaving(_) => self.set(&member, MemberState::Active).await,
             state => Err(wrong_state(&member, state, "only a running member can be uncordoned")),
         }
     }
@@ -182,13 +182,13 @@ impl Admin for AdminService {
             WireIntent::Depart => Intent::Depart,
             WireIntent::Unspecified => {
                 return Err(Status::invalid_argument(
-                    "intent: must be RESTART (the member comes back) or DEPART (it does not)",
+                    "intent: must be RESTART (the member will return) or DEPART (it leaves permanently)",
                 ));
             }
         };
         match self.state_of(&request.member)? {
-            State::Active | State::Cordoned | State::Leaving(_) => {
-                self.set(&request.member, State::Leaving(intent)).await
+            MemberState::Active | MemberState::Cordoned | MemberState::Leaving(_) => {
+                self.set(&request.member, MemberState::Leaving(intent)).await
             }
             state => {
                 Err(wrong_state(&request.member, state, "only a running member can be drained; forget it instead"))
@@ -202,7 +202,7 @@ impl Admin for AdminService {
         let name = MemberName::from(member.as_str());
         match self.topology()?.named(&name).map(|found| found.state) {
             // A member that is already removed is no error, so that the call can be repeated.
-            None | Some(State::Down | State::Away) => self.request_change(Change::Forget(name)).await,
+            None | Some(MemberState::Down | MemberState::Away) => self.request_change(TopologyChange::Forget(name)).await,
             Some(state) => Err(wrong_state(
                 &member,
                 state,
@@ -237,7 +237,7 @@ impl Admin for AdminService {
                 live.generation, present.generation
             )));
         }
-        self.request_change(Change::Settings(live)).await
+        self.request_change(TopologyChange::Settings(live)).await
     }
 
     async fn invalidate(&self, request: Request<InvalidateRequest>) -> Result<Response<InvalidateReply>, Status> {
@@ -288,19 +288,19 @@ impl AdminService {
         Ok(())
     }
 
-    async fn set(&self, member: &str, state: State) -> Result<Response<ChangeReply>, Status> {
-        self.request_change(Change::SetState(MemberName::from(member), state)).await
+    async fn set(&self, member: &str, state: MemberState) -> Result<Response<ChangeReply>, Status> {
+        self.request_change(TopologyChange::SetState(MemberName::from(member), state)).await
     }
 }
 
-fn wrong_state(member: &str, state: State, rule: &str) -> Status {
+fn wrong_state(member: &str, state: MemberState, rule: &str) -> Status {
     let state = match state {
-        State::Joining => "joining",
-        State::Active => "active",
-        State::Cordoned => "cordoned",
-        State::Leaving(_) => "leaving",
-        State::Away => "away",
-        State::Down => "down",
+        MemberState::Joining => "joining",
+        MemberState::Active => "active",
+        MemberState::Cordoned => "cordoned",
+        MemberState::Leaving(_) => "leaving",
+        MemberState::Away => "away",
+        MemberState::Down => "down",
     };
     Status::failed_precondition(format!("'{member}' is {state}: {rule}"))
 }

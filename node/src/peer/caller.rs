@@ -29,6 +29,6 @@ impl Caller {
 /// Checks the caller of a gRPC request.
 pub(super) fn check_caller<T>(request: &Request<T>, refusals: &Refusals, now: Millis) -> Result<(), Status> {
     let caller = request.extensions().get::<Caller>().copied();
-    let caller = caller.ok_or_else(|| Status::internal("the connection has no caller"))?;
+    let caller = caller.ok_or_else(|| Status::internal("the connection has no peer identity"))?;
     caller.check(refusals, now).map_err(Status::permission_denied)
 }

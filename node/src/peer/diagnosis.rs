@@ -7,7 +7,7 @@
 use std::{collections::BTreeMap, io, net::SocketAddr, sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream};
-use mizuya_cluster::membership::member::{MemberName, State};
+use mizuya_cluster::membership::member::{MemberName, MemberState};
 use mizuya_store::clock::Millis;
 use mizuya_wire::{Reason, admin::Problem, settings::Settings};
 use tokio::{
@@ -121,7 +121,7 @@ impl PeerCheck<'_> {
     fn is_restarting(&self) -> bool {
         let routing = self.engine.node().routing();
         let member = routing.topology.as_ref().and_then(|topology| topology.named(&self.name));
-        member.is_some_and(|member| member.state == State::Away)
+        member.is_some_and(|member| member.state == MemberState::Away)
     }
 
     fn other_name(&self, state: &LinkState) -> Option<Problem> {
@@ -189,17 +189,18 @@ fn failed_stream(settings: &Settings, name: &MemberName, port: u16, error: Optio
         Some(LinkError::Unreachable(error)) => {
             let message = format!(
                 "{name}:{port} accepts connections now, but the last attempt to open a stream failed ({error}); if \
-                 this lasts, DNS or the network is slow or loses packets"
+                 this persists, check DNS and the network for delays or packet loss"
             );
             return Problem::new(Reason::PeerPortUnreachable, format!("{name}:{port}/tcp"), message);
         }
         Some(LinkError::Connected(error)) => error,
-        None => "it has not answered yet",
+        None => "no response yet",
     };
     let fix = if settings.is_from_operator() {
         "the operator repairs the nodes' certificates, so check that it runs"
     } else {
-        "all members need a certificate that the same ca.crt signed and that has their name, or all need security.insecure"
+        "each member needs a certificate for its name, signed by the same CA (ca.crt), or all members need \
+         security.insecure"
     };
     let message = format!("{name}:{port} accepts connections, but not as a member of this cluster ({error}); {fix}");
     Problem::new(Reason::PeerHandshakeFailed, format!("{name}:{port}/tcp"), message)
@@ -216,7 +217,7 @@ async fn resolve(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
     match lookup_host((host, port)).await {
         Ok(found) => {
             let addresses: Vec<SocketAddr> = found.collect();
-            if addresses.is_empty() { Err("it has no address".to_owned()) } else { Ok(addresses) }
+            if addresses.is_empty() { Err("no address found".to_owned()) } else { Ok(addresses) }
         }
         Err(error) => Err(error.to_string()),
     }
@@ -256,7 +257,7 @@ mod tests {
         assert!(unresolved(&standalone, &name, 3322, "no such host").message.contains("in peers"));
         assert!(!unresolved(&in_pod, &name, 3322, "no such host").message.contains("peers"));
         let explain = |error| failed_stream(&in_pod, &name, 3322, Some(&error)).message;
-        assert!(!explain(LinkError::Unreachable("DNS did not answer in time".to_owned())).contains("certificate"));
+        assert!(!explain(LinkError::Unreachable("the DNS lookup timed out".to_owned())).contains("certificate"));
         assert!(explain(LinkError::Connected("unknown issuer".to_owned())).contains("the operator repairs"));
     }
 

@@ -109,7 +109,7 @@ impl IncomingStreams {
         let name = MemberName::from(opening.member.as_str());
         let generation = Generation(opening.generation);
         if own.name == name && own.generation == generation {
-            return Err((OURSELVES, "this address belongs to the sender itself".to_owned()));
+            return Err((OURSELVES, "this is the sender's own address".to_owned()));
         }
         let place = self.places.clone().try_acquire_owned().map_err(|_| {
             let text = format!("this member already has {MAX_STREAMS} open streams; use fewer members");
@@ -171,7 +171,7 @@ async fn apply_messages(
                 number += 1;
                 rest =
                     engine.node().receive(from, generation, message, clock, random.wrapping_add(number), &mut effects);
-                if effects.took_long() {
+                if effects.exceeds_time_slice() {
                     engine.apply(std::mem::take(&mut effects));
                     yield_now().await;
                     clock = engine.clock();

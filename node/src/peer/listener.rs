@@ -124,13 +124,13 @@ impl Acceptor {
     async fn identify(self: Arc<Self>, socket: TcpStream, address: SocketAddr, place: OwnedSemaphorePermit) {
         let (socket, caller, first) = match timeout(OPENING_TIMEOUT, self.read_preface(socket, address)).await {
             Ok(Ok(identified)) => identified,
-            Ok(Err(error)) => return tracing::debug!(%address, %error, "a connection to the peer port broke"),
-            Err(_) => return tracing::debug!(%address, "a connection to the peer port sent nothing in time"),
+            Ok(Err(error)) => return tracing::debug!(%address, %error, "a connection to the peer port failed"),
+            Err(_) => return tracing::debug!(%address, "a connection to the peer port timed out before sending data"),
         };
         match first {
             PREFACE => {
                 if let Err(error) = self.streams.serve(frames(socket), caller, place).await {
-                    tracing::debug!(%address, %error, "a peer's stream was not opened");
+                    tracing::debug!(%address, %error, "cannot accept a peer's stream");
                 }
             }
             HTTP2 => {

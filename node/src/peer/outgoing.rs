@@ -59,7 +59,7 @@ const LATE: Duration = Duration::from_millis(2);
 /// Why a stream ended or could not be opened.
 #[derive(Debug, thiserror::Error)]
 enum StreamError {
-    #[error("this address belongs to this member itself")]
+    #[error("this is the node's own address")]
     Ourselves,
     #[error("{0}")]
     Unreachable(String),
@@ -113,7 +113,7 @@ struct PeerStreams {
 
 impl PeerStreams {
     async fn keep_open(self, stop: CancellationToken) {
-        let not_wanted = || StreamError::Ended("the node no longer needs it".to_owned());
+        let not_wanted = || StreamError::Ended("the stream is no longer needed".to_owned());
         let mut backoff = MIN_BACKOFF;
         while !stop.is_cancelled() {
             let error = tokio::select! {
@@ -166,7 +166,7 @@ impl PeerStreams {
         let failed = |error| StreamError::Connect(describe(&error));
         let socket = self.connect().await.map_err(|error| StreamError::Unreachable(describe(&error)))?;
         let address = socket.peer_addr().map_err(failed)?;
-        let (frames, answer) = timeout(OPENING_TIMEOUT, self.introduce(socket, lane))
+        let (frames, answer) = timeout(OPENING_TIMEOUT, self.handshake(socket, lane))
             .await
             .map_err(|_| StreamError::Connect("the peer did not answer the request to open a stream".to_owned()))?
             .map_err(failed)?;
@@ -203,7 +203,7 @@ impl PeerStreams {
         // earlier.
         let limit = connect_timeout(&self.port.engine.timing());
         let found = timeout(limit, lookup_host((self.name.as_str(), self.peer_port))).await;
-        let late = |_| io::Error::new(io::ErrorKind::TimedOut, "DNS did not answer in time");
+        let late = |_| io::Error::new(io::ErrorKind::TimedOut, "the DNS lookup timed out");
         Ok(found.map_err(late)??.collect())
     }
 
@@ -219,14 +219,14 @@ impl PeerStreams {
                     return Ok(socket);
                 }
                 Ok(Err(error)) => last = error,
-                Err(_) => last = io::Error::new(io::ErrorKind::TimedOut, format!("{address} did not answer in time")),
+                Err(_) => last = io::Error::new(io::ErrorKind::TimedOut, format!("connecting to {address} timed out")),
             }
         }
         Err(last)
     }
 
     /// Performs the handshake: sends this member's name and generation, and receives the peer's.
-    async fn introduce(&self, socket: TcpStream, lane: Lane) -> io::Result<(Frames, Opening)> {
+    async fn handshake(&self, socket: TcpStream, lane: Lane) -> io::Result<(Frames, Opening)> {
         let socket = match self.port.security.secrets() {
             Some(secrets) => {
                 let host = ServerName::try_from(self.name.to_string()).map_err(io::Error::other)?;
@@ -237,16 +237,16 @@ impl PeerStreams {
         let mut frames = frames(socket);
         frames.write_buffer_mut().extend_from_slice(&PREFACE);
         let own = self.port.engine.identity();
-        let introduction = Opening {
+        let own_opening = Opening {
             member: own.name.to_string(),
             generation: own.generation.0,
             control: lane == Lane::Control,
             ..Opening::default()
         };
-        frames.send(opening(introduction)).await?;
+        frames.send(opening(own_opening)).await?;
         let answer = frames.next().await.ok_or(io::ErrorKind::UnexpectedEof)??;
         let answer = answer.opening.filter(|opening| !opening.member.is_empty());
-        let answer = answer.ok_or_else(|| io::Error::other("the peer's first frame does not name it"))?;
+        let answer = answer.ok_or_else(|| io::Error::other("the peer's first frame lacks its name"))?;
         Ok((frames, answer))
     }
 
@@ -388,7 +388,7 @@ impl ControlStream {
 /// sending to that peer.
 async fn unless_it_panics(streams: impl Future<Output = StreamError>) -> StreamError {
     let ended = AssertUnwindSafe(streams).catch_unwind().await;
-    ended.unwrap_or_else(|_| StreamError::Ended("this member failed to send; its log says why".to_owned()))
+    ended.unwrap_or_else(|_| StreamError::Ended("this member failed to send; check its log".to_owned()))
 }
 
 /// Describes an IO error. A peer that closes abruptly skips TLS's `close_notify`, which doesn't deserve a confusing
@@ -421,7 +421,7 @@ mod tests {
     #[test]
     fn two_long_values_do_not_share_a_frame() {
         let held = |bytes| {
-            let reply = Forwarded::Reply { bytes: vec![0; bytes].into(), mirror: 0 };
+            let reply = Forwarded::Reply { bytes: vec![0; bytes].into(), near_cache_ms: 0 };
             Message::Forwarded { id: 1, outcome: reply }
         };
         let messages = [1, 40 << 20, 40 << 20, 2, 100 << 20, 3].map(held).into();

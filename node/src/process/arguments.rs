@@ -273,7 +273,7 @@ fn mode(text: &str) -> Result<Mode, String> {
         "single" => Ok(Mode::Single),
         "ha" => Ok(Mode::Ha),
         "disabled" => Ok(Mode::Disabled),
-        _ => Err("write single, ha or disabled".to_owned()),
+        _ => Err("expected single, ha or disabled".to_owned()),
     }
 }
 
@@ -282,7 +282,7 @@ fn environment(text: &str) -> Result<Environment, String> {
         "local" => Ok(Environment::Local),
         "lan" => Ok(Environment::Lan),
         "wan" => Ok(Environment::Wan),
-        _ => Err("write local, lan or wan".to_owned()),
+        _ => Err("expected local, lan or wan".to_owned()),
     }
 }
 
@@ -292,7 +292,7 @@ fn eviction(text: &str) -> Result<Eviction, String> {
         "lru" => Ok(Eviction::Lru),
         "lfu" => Ok(Eviction::Lfu),
         "volatile-lru" => Ok(Eviction::VolatileLru),
-        _ => Err("write auto, lru, lfu or volatile-lru".to_owned()),
+        _ => Err("expected auto, lru, lfu or volatile-lru".to_owned()),
     }
 }
 
@@ -300,16 +300,16 @@ fn member_quorum(text: &str) -> Result<MemberQuorum, String> {
     match (text, text.parse()) {
         ("auto", _) => Ok(MemberQuorum::Auto),
         (_, Ok(number)) if number >= 1 => Ok(MemberQuorum::Fixed(number)),
-        _ => Err("write a number from 1, or auto".to_owned()),
+        _ => Err("expected a positive number, or auto".to_owned()),
     }
 }
 
 fn duration(text: &str) -> Result<Duration, String> {
-    parse_duration(text).ok_or_else(|| "write a time such as 5s, 500ms or 2m".to_owned())
+    parse_duration(text).ok_or_else(|| "expected a duration such as 5s, 500ms or 2m".to_owned())
 }
 
 fn bytes(text: &str) -> Result<u64, String> {
-    parse_bytes(text).ok_or_else(|| "write a size such as 1000, 64Mi or 2Gi".to_owned())
+    parse_bytes(text).ok_or_else(|| "expected a size such as 1000, 64Mi or 2Gi".to_owned())
 }
 
 #[cfg(test)]

@@ -79,7 +79,8 @@ fn judge(status: &StatusReply, name: &str) -> Verdict {
         MemberState::Down | MemberState::Away => Verdict::Forget,
         _ if !member.reachable => Verdict::Wait,
         _ => Verdict::Refuse(format!(
-            "{name} runs: stop it first, with SIGTERM, so that it hands over its keys; then repeat this command"
+            "{name} is still running: stop it first, with SIGTERM, so that it hands over its keys; then repeat this \
+             command"
         )),
     }
 }
@@ -111,7 +112,8 @@ async fn connect_to_any(settings: &Settings) -> Result<(AdminClient<Channel>, St
         let _ = write!(failures, "\n  {}:{}: {reason}", address.host, address.port);
     }
     bail!(
-        "no member of the cluster answers; start one, or name the settings file of one that runs with --config:{failures}"
+        "no member of the cluster answers; start a member, or pass the settings file of a running member with \
+         --config:{failures}"
     )
 }
 

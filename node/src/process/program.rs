@@ -10,7 +10,7 @@ use super::{
     listeners::{Listeners, load_security},
     own_address,
     server::{MaxMemorySource, Server, StartOptions},
-    shutdown::{self, End, Signals},
+    shutdown::{self, ExitReason, Signals},
     zone_file,
 };
 use crate::{
@@ -89,22 +89,22 @@ fn run_node(run: &Run) -> anyhow::Result<ExitCode> {
         let mut signals = Signals::listen()?;
         let server = tokio::select! {
             server = start(settings, run, log_filter) => server?,
-            () = signals.next() => return anyhow::Ok(End::Left),
+            () = signals.next() => return anyhow::Ok(ExitReason::Left),
         };
         Ok(shutdown::until_signal(server, &mut signals).await)
     })?;
     runtime.shutdown_background();
     Ok(match end {
-        End::Left => ExitCode::SUCCESS,
-        End::Interrupted => ExitCode::FAILURE,
-        End::MustRestart => ExitCode::from(RESTART),
+        ExitReason::Left => ExitCode::SUCCESS,
+        ExitReason::Interrupted => ExitCode::FAILURE,
+        ExitReason::MustRestart => ExitCode::from(RESTART),
     })
 }
 
 async fn start(mut settings: Settings, run: &Run, log_filter: Option<LogFilter>) -> anyhow::Result<Server> {
     settings.check_namespace()?;
     for peer in own_address::remove_from_peers(&mut settings).await {
-        tracing::info!(peer, "ignoring a peer that is this member itself");
+        tracing::info!(peer, "ignoring this node's own address in peers");
     }
     let zone = match &run.zone_file {
         Some(file) if run.zone.is_empty() => zone_file::read(file, zone_file::TIMEOUT).await,

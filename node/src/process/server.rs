@@ -399,7 +399,7 @@ async fn tick_control(engine: Arc<Engine>, threads: Arc<Threads>, on_hang: OnHan
         } else if matches!(on_hang, OnHang::Exit) {
             // No handover is possible, but exiting closes the streams, so peers notice immediately. If this blocks on a
             // lock that the hung thread holds, the watchdog aborts the process.
-            tracing::error!("a thread that serves connections has hung for 5 s: ending the process");
+            tracing::error!("a thread that serves connections has hung for 5 s; exiting");
             std::process::exit(1);
         }
     }

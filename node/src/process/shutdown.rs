@@ -29,7 +29,7 @@ const CHECK_EVERY: Duration = Duration::from_millis(20);
 
 /// How the node ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum ExitReason {
     /// The node left the cluster gracefully after a signal.
     Left,
     /// A second signal arrived before the node had left.
@@ -61,19 +61,19 @@ impl Signals {
 }
 
 /// Runs the node until a signal, then leaves the cluster.
-pub async fn until_signal(server: Server, signals: &mut Signals) -> End {
+pub async fn until_signal(server: Server, signals: &mut Signals) -> ExitReason {
     let engine = server.engine().clone();
     tokio::select! {
         () = signals.next() => {}
         () = engine.until_must_restart() => {
             server.stop().await;
-            return End::MustRestart;
+            return ExitReason::MustRestart;
         }
     }
     let settle = if env::var_os("KUBERNETES_SERVICE_HOST").is_some() { ENDPOINTS_SETTLE } else { Duration::ZERO };
     tokio::select! {
-        _ = leave(server, settle) => End::Left,
-        () = signals.next() => End::Interrupted,
+        _ = leave(server, settle) => ExitReason::Left,
+        () = signals.next() => ExitReason::Interrupted,
     }
 }
 
@@ -105,7 +105,7 @@ async fn hand_over(engine: &Engine, deadline: Instant) -> u64 {
     node.begin_leave(Intent::Restart, engine.clock());
     if !until(deadline, || node.leave_progress().drained).await {
         let primaries = node.leave_progress().primaries;
-        tracing::error!(primaries, "leave_timeout is over and some primaries were not handed over; raise it");
+        tracing::error!(primaries, "timed out before all primaries were handed over; raise leave_timeout");
     }
     let keys = node.left_behind();
     if keys > 0 && engine.volume().is_some() {

@@ -24,7 +24,7 @@ impl Watchdog {
         Self::watch(INTERVAL, last_tick, || {
             // Avoid the logger and a normal exit, which both take locks, and don't block on a full stderr pipe.
             let _ = fcntl(io::stderr(), FcntlArg::F_SETFL(OFlag::O_NONBLOCK));
-            let _ = unistd::write(io::stderr(), b"the node's main loop has hung for 15 s: ending the process\n");
+            let _ = unistd::write(io::stderr(), b"the node's main loop has hung for 15 s; exiting\n");
             std::process::abort();
         })
     }

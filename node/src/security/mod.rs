@@ -34,7 +34,7 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 pub enum SecurityError {
     /// Neither `security.dir` nor `security.insecure` is set.
     #[error(
-        "members need certificates to recognize each other: run `mizuya-node init-secrets DIR --name NAME` and set \
+        "members need certificates to authenticate each other: run `mizuya-node init-secrets DIR --name NAME` and set \
          security.dir to DIR (the same files on every member), or set security.insecure to true to accept anyone who \
          reaches the peer port"
     )]
@@ -130,13 +130,13 @@ impl Security {
             let reloaded = mizuya_pki::read(dir, &NODE_FILES).and_then(|files| {
                 if mizuya_pki::fingerprint(&files, &NODE_FILES) != secrets.load().fingerprint {
                     secrets.store(Arc::new(Secrets::new(&files)?));
-                    tracing::info!("the peer port uses new certificates or keys");
+                    tracing::info!("reloaded the peer port's certificates and keys");
                 }
                 Ok(())
             });
             let error = reloaded.err().map(|error| error.to_string()).unwrap_or_default();
             if error != reported && !error.is_empty() {
-                tracing::warn!(error, "the new files in security.dir cannot be used; the former ones stay");
+                tracing::warn!(error, "the new files in security.dir cannot be used; keeping the previous ones");
             }
             reported = error;
         }

@@ -36,7 +36,11 @@ impl Counter {
 impl Refusals {
     pub(crate) fn caller_refused(&self, from: &str, now: Millis) {
         if let Some(count) = self.callers.add(now) {
-            tracing::warn!(from, count, "refused a caller of the peer port: it has no certificate of this cluster");
+            tracing::warn!(
+                from,
+                count,
+                "refused a connection to the peer port: the caller has no certificate of this cluster"
+            );
         }
     }
 

@@ -48,8 +48,8 @@ pub(super) fn try_replace(folder: &Path, name: &str, content: &[u8]) -> io::Resu
 pub(super) fn set_aside(folder: &Path, name: &str) -> String {
     let aside = folder.join(format!("{name}.{SET_ASIDE}"));
     match fs::rename(folder.join(name), &aside).and_then(|()| sync(folder)) {
-        Ok(()) => format!("it was renamed to {}", aside.display()),
-        Err(error) => format!("it is still there, because it can't be renamed: {error}"),
+        Ok(()) => format!("the file was renamed to {}", aside.display()),
+        Err(error) => format!("the file can't be renamed and remains in place: {error}"),
     }
 }
 

@@ -52,7 +52,7 @@ impl Keys {
         let named = |reason: String| format!("data_key {file}: {reason}");
         let text = fs::read(file).map_err(|error| named(error.to_string()))?;
         let keys = snapshot_keys(&text)
-            .ok_or_else(|| named(format!("each line must be a random text of at least {SHORTEST_KEY} characters")))?;
+            .ok_or_else(|| named(format!("each line must be a random string of at least {SHORTEST_KEY} characters")))?;
         let key = |text: &[u8]| Key {
             cipher: ChaCha20Poly1305::new(&Sha256::digest(text)),
             id: fingerprint(&[b"mizuya snapshot key ", text].concat()),
@@ -119,11 +119,11 @@ impl<'a> BlockWriter<'a> {
 /// Why a block cannot be decrypted.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Undecrypted {
-    #[error("it is encrypted, and data_key names no key; name the file that has it")]
+    #[error("it is encrypted, but no key is configured; set data_key to the key file")]
     NoKey,
     #[error("it is encrypted with another key; add that key to the file of data_key, or remove the snapshot")]
     OtherKey,
-    #[error("it is encrypted in another format than {FORMAT}, or damaged")]
+    #[error("it is damaged, or its encryption format is not {FORMAT}")]
     Format,
     #[error("its encrypted block {0} is damaged")]
     Damaged(u32),

@@ -90,13 +90,13 @@ fn recover(folder: &Path, keys: &Keys, engine: &Engine) -> Result<(), StartError
     let node = engine.node();
     let mut recovery = node.recover();
     let mut unreadable = Vec::new();
-    let refuses = |header: &_| node.recover().refuses(header);
+    let check_header = |header: &_| node.recover().check_header(header);
     let unusable = |reason: &dyn std::fmt::Display| format!("the snapshot on the volume can't be used: {reason}");
     let take = |pass, section| match pass {
         Pass::Check => recovery.measure(&section),
         Pass::Load => recovery.take(section),
     };
-    match snapshot_file::read(folder, keys, engine.clock(), refuses, take) {
+    match snapshot_file::read(folder, keys, engine.clock(), check_header, take) {
         Ok(Found::Nothing | Found::Valid) => {}
         Ok(Found::Locked(reason)) => {
             return Err(StartError::Key(format!("the snapshot in {}: {reason}", folder.display())));
@@ -235,7 +235,7 @@ impl TopologyWriter {
 
     fn report(&self, engine: &Engine, error: &io::Error) {
         if atomic_file::is_full(error) {
-            make_room(self.folder.path());
+            free_disk_space(self.folder.path());
         }
         let reason = format!("{}: {error}", self.folder.path().display());
         engine.call(|node, clock, _, effects| node.volume_failed(&reason, clock, effects));
@@ -303,7 +303,7 @@ impl SnapshotWriter {
     fn write(&mut self, engine: &Engine, queue: &VolumeQueue, occasion: Occasion) -> bool {
         match Keys::read(engine.settings().data_key.as_deref()) {
             Ok(keys) => self.keys = keys,
-            Err(error) => tracing::error!("{error}; the snapshot is encrypted with the former key"),
+            Err(error) => tracing::error!("{error}; the snapshot is encrypted with the previous key"),
         }
         let node = engine.node();
         let clock = engine.clock();
@@ -323,10 +323,10 @@ impl SnapshotWriter {
                     tracing::error!("{reason}; trying again");
                 }
                 if atomic_file::is_full(&error) {
-                    make_room(folder);
+                    free_disk_space(folder);
                     if occasion == Occasion::Last
                         && let Some(sections) = self::sections(node, clock)
-                        && let Err(error) = snapshot_file::make_room(folder, sections, clock)
+                        && let Err(error) = snapshot_file::free_disk_space(folder, sections, clock)
                     {
                         tracing::error!("cannot replace the snapshot in {}: {error}", folder.display());
                     }
@@ -362,9 +362,9 @@ impl SnapshotWriter {
 }
 
 /// Removes files that nobody needs from a full volume.
-fn make_room(folder: &Path) {
+fn free_disk_space(folder: &Path) {
     if let Err(error) = atomic_file::remove_set_aside(folder) {
-        tracing::warn!("cannot make room in {}: {error}", folder.display());
+        tracing::warn!("cannot free up space in {}: {error}", folder.display());
     }
 }
 

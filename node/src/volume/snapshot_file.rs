@@ -22,7 +22,7 @@ const BUFFER_BYTES: usize = 256 << 10;
 /// Limit on unsynced snapshot data. On many file systems, syncing a topology also waits for earlier writes.
 const SYNC_AFTER_BYTES: usize = 32 << 20;
 /// Upper bound on a file's header and encryption overhead, in addition to 0.1 % of its sections.
-const ROOM_BESIDE_SECTIONS: u64 = 64 << 10;
+const BYTES_BESIDE_SECTIONS: u64 = 64 << 10;
 
 /// What [`read`] found in a folder.
 #[derive(Debug, PartialEq, Eq)]
@@ -70,7 +70,7 @@ pub(super) fn write(
 
 /// Removes the old snapshot if the new sections only fit without it. Call this only when the old snapshot is no longer
 /// needed.
-pub(super) fn make_room(folder: &Path, sections: impl Iterator<Item = Section>, clock: Clock) -> io::Result<()> {
+pub(super) fn free_disk_space(folder: &Path, sections: impl Iterator<Item = Section>, clock: Clock) -> io::Result<()> {
     let mut buffer = BytesMut::new();
     let mut bytes = 0;
     for section in sections {
@@ -78,7 +78,7 @@ pub(super) fn make_room(folder: &Path, sections: impl Iterator<Item = Section>, 
         snapshot::write(&section, clock, &mut buffer);
         bytes += buffer.len() as u64;
     }
-    let needed = bytes + bytes / 1000 + ROOM_BESIDE_SECTIONS;
+    let needed = bytes + bytes / 1000 + BYTES_BESIDE_SECTIONS;
     let old = match fs::metadata(folder.join(FILE)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         other => other?.len(),
@@ -117,20 +117,20 @@ pub(super) enum Pass {
     Load,
 }
 
-/// Passes every section of the folder's snapshot to `take`, once per [`Pass`]. `refuses` returns why a header does not
+/// Passes every section of the folder's snapshot to `take`, once per [`Pass`]. `check_header` returns why a header does not
 /// belong to this member. After an error, the sections passed so far are valid, but others are missing.
 pub(super) fn read(
     folder: &Path,
     keys: &Keys,
     clock: Clock,
-    refuses: impl Fn(&Header) -> Option<String>,
+    check_header: impl Fn(&Header) -> Option<String>,
     mut take: impl FnMut(Pass, Section),
 ) -> io::Result<Found> {
     atomic_file::remove_temporary(folder, FILE);
     let mut refused = None;
     let mut check = |section: Section| {
         if let Section::Header(header) = &section {
-            refused = refuses(header);
+            refused = check_header(header);
         }
         take(Pass::Check, section);
     };
@@ -323,7 +323,7 @@ mod tests {
     fn the_old_file_is_removed_if_the_new_one_fits_only_without_it() {
         let folder = tempfile::tempdir().unwrap();
         write(folder.path(), &Keys::default(), sections(1).into_iter(), CLOCK).unwrap();
-        make_room(folder.path(), sections(2).into_iter(), CLOCK).unwrap();
+        free_disk_space(folder.path(), sections(2).into_iter(), CLOCK).unwrap();
         assert_eq!(load(folder.path()).0, Found::Valid, "there is room for both");
     }
 

@@ -93,7 +93,7 @@ fn read_file(folder: &Path, name: &str) -> Result<Option<Topology>, String> {
         other => other.map_err(|error| error.to_string())?,
     };
     if outdated::is_noted(folder, &bytes) {
-        tracing::warn!("the volume could not be written in the last run, so what is on it is out of date and not used");
+        tracing::warn!("ignoring the volume's outdated contents: the volume could not be written before the restart");
         return Ok(None);
     }
     decode(&bytes).map(Some).map_err(|reason| reason.to_string())

@@ -316,7 +316,7 @@ async fn a_stranger_can_send_only_short_requests() {
     assert_eq!(client.take(10).await, b"+OK\r\n+OK\r\n");
     let mut stranger = port.client().await;
     stranger.stream.write_all(b"*2\r\n$4\r\nAUTH\r\n$20000\r\n").await.unwrap();
-    assert!(stranger.rest().await.starts_with(b"-ERR Protocol error: invalid bulk length: 20000 bytes are more than"));
+    assert!(stranger.rest().await.starts_with(b"-ERR Protocol error: invalid bulk length: 20000 bytes exceed the"));
 }
 
 #[tokio::test]

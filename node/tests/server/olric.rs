@@ -145,7 +145,7 @@ async fn malformed_olric_commands_get_an_error() {
         ("DM.LOCK d k NaN", "-ERR value is not a valid float"),
         ("DM.LOCK d k 1e300 NX", "-ERR syntax error"),
         (&format!("DM.EXPIRE d {long} 1"), "-KEYTOOLARGE key too large"),
-        (&format!("DM.PUT {} k v", long.repeat(5)), "-INVALIDARGUMENT the name of a map has at most"),
+        (&format!("DM.PUT {} k v", long.repeat(5)), "-INVALIDARGUMENT the name of a map can have at most"),
         ("HSET hash field value", ":1"),
         ("DM.GET cc-relay hash RW", "-WRONGTYPE"),
         ("DM.INCR cc-relay hash 1", "-WRONGTYPE"),

@@ -266,7 +266,7 @@ async fn publishers_are_refused_before_a_node_that_stands_still_loses_messages()
     let _subscriber = raw_subscriber(&nodes, 3, "PSUBSCRIBE *");
     let mut publisher = connect(&nodes, 1);
     let too_long = format!("PUBLISH a {}", "x".repeat((1 << 20) + 1));
-    assert!(ask(&mut publisher, &too_long).starts_with("-ERR a message has at most"));
+    assert!(ask(&mut publisher, &too_long).starts_with("-ERR a message can have at most"));
     let slots = publisher.ask(&parse("CLUSTER SLOTS")).remove(0);
     let is_on_first = |range: &&Received| words(&range.items[2].items[0]) == nodes.place.ip(1).to_string();
     let range = slots.items.iter().find(is_on_first).unwrap();
@@ -288,7 +288,7 @@ async fn hostile_patterns_cost_only_their_own_connection() {
     let hostile = raw_subscriber(&nodes, 1, &format!("PSUBSCRIBE {}", patterns.join(" ")));
     let mut client = connect(&nodes, 1);
     let more: Vec<_> = (0..24).map(|number| format!("{number}*")).collect();
-    assert!(ask(&mut client, &format!("PSUBSCRIBE {}", more.join(" "))).contains("at most 1024 different patterns"));
+    assert!(ask(&mut client, &format!("PSUBSCRIBE {}", more.join(" "))).contains("the limit is 1024 per node"));
     assert!(ask(&mut client, &format!("SUBSCRIBE {}", "x".repeat(5000))).contains("at most 4096 bytes"));
     assert_eq!(ask(&mut client, "PUBSUB NUMPAT"), ":1001");
     let channel = "a".repeat(4000);

@@ -406,8 +406,7 @@ async fn values_of_all_sizes_are_returned_unchanged() {
     let too_long = format!("*3\r\n$3\r\nSET\r\n$1\r\nk\r\n${}\r\n", (32 << 20) + 1);
     client.stream.write_all(too_long.as_bytes()).await.unwrap();
     client.stream.shutdown().await.unwrap();
-    let expected =
-        "-ERR Protocol error: invalid bulk length: 33554433 bytes are more than the 33554432 that are allowed here\r\n";
+    let expected = "-ERR Protocol error: invalid bulk length: 33554433 bytes exceed the limit of 33554432\r\n";
     assert_eq!(String::from_utf8(client.rest().await).unwrap(), expected);
 }
 

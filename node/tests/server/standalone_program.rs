@@ -214,7 +214,7 @@ async fn on_sigterm_a_node_hands_over_closes_connections_between_commands_and_ex
     }
     nodes[2].signal("TERM");
     assert!(nodes[2].ended().await.success(), "{}", nodes[2].log());
-    assert!(!nodes[2].log().contains("leave_timeout is over"), "{}", nodes[2].log());
+    assert!(!nodes[2].log().contains("raise leave_timeout"), "{}", nodes[2].log());
     assert_eq!(third.line().await, "", "the connection is closed, not reset in the middle of a reply");
     let mut first = Client::new(&place, 1).await;
     for key in 0..100 {
@@ -256,12 +256,12 @@ async fn a_member_that_will_not_return_is_removed_with_one_command() {
     assert!(done, "{said}");
     drop(nodes);
     let (done, said) = forget(&lost);
-    assert!(!done && said.contains("no member of the cluster answers; start one"), "{said}");
+    assert!(!done && said.contains("no member of the cluster answers; start a member"), "{said}");
 }
 
 #[tokio::test]
 async fn the_log_level_changes_while_the_node_runs() {
-    const DETAIL: &str = "a connection to the peer port broke";
+    const DETAIL: &str = "a connection to the peer port failed";
     let place = Place::new();
     let node = &start(&place, "three-nodes", 3).await[0];
     let hang_up = async || drop(TcpStream::connect(place.address(1, 3322)).await.unwrap());
@@ -269,21 +269,21 @@ async fn the_log_level_changes_while_the_node_runs() {
 
     node.set("log", "info,mizuya=debug");
     hang_up().await;
-    node.logs("the log uses a new filter", nothing).await;
+    node.logs("changed the log filter", nothing).await;
     assert!(!node.log().contains(DETAIL), "{}", node.log());
     node.logs(DETAIL, hang_up).await;
 
     node.set("log", "mizuya=loud");
-    node.logs("not a valid filter; the old one stays", nothing).await;
+    node.logs("not a valid filter; keeping the previous filter", nothing).await;
     node.logs(DETAIL, hang_up).await;
 
     node.set("log", "info");
-    node.logs("the log uses a new filter", nothing).await;
+    node.logs("changed the log filter", nothing).await;
     let before = node.log().matches(DETAIL).count();
     hang_up().await;
     // This is logged later than the connection's end would be.
     node.set("log", "mizuya=loud");
-    node.logs("not a valid filter; the old one stays", nothing).await;
+    node.logs("not a valid filter; keeping the previous filter", nothing).await;
     assert_eq!(node.log().matches(DETAIL).count(), before, "{}", node.log());
 }
 
@@ -360,7 +360,7 @@ async fn a_single_node_stays_within_max_cost_and_counts_larger_values_for_doctor
 
     // The file is read again, and the warnings are not repeated.
     node.set("log", "info,mizuya=debug");
-    node.logs("the log uses a new filter", async || ()).await;
+    node.logs("changed the log filter", async || ()).await;
     let counts =
         ["num_counters", "buffer_items"].map(|name| node.log().matches(&format!("{name} has no effect")).count());
     assert_eq!(counts, [1, 1], "{}", node.log());

@@ -104,7 +104,7 @@ async fn a_transaction_that_is_too_long_is_refused_and_one_that_reads_too_much_s
     }
     // Nothing is removed that was not returned.
     let reply = transaction(&mut client, &["GET {t}0", "GET {t}1", "DEL {t}0 {t}1"]).await;
-    assert!(reply.contains("-ERR not executed: the commands before it in this transaction have read"));
+    assert!(reply.contains("-ERR not executed: earlier commands in this transaction read"));
     // Reads alone go to the client as fast as it takes them.
     let reply = transaction(&mut client, &["GET {t}0", "GET {t}1"]).await;
     assert_eq!(reply.len(), "*2\r\n".len() + 2 * (format!("${}\r\n\r\n", value.len()).len() + value.len()));

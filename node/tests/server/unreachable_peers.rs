@@ -73,7 +73,7 @@ async fn members_with_different_settings_report_which() {
         let second = place.start(settings).await;
         for (node, other) in [(&first, 2), (&second, 1)] {
             let message = node.until_problem(code, &place.name(other)).await;
-            assert!(message.contains("all members need the same"), "{message}");
+            assert!(message.contains("must match on all members"), "{message}");
         }
     }
 }

@@ -90,7 +90,7 @@ async fn a_volume_that_was_full_for_a_while_has_all_keys_after_a_restart() {
     volume.fill();
     change_topology(&place, 1).await;
     let said = until_problem(&place, "VolumeFailed").await;
-    assert!(said.contains("No space left") && said.contains("free space"), "{said}");
+    assert!(said.contains("No space left") && said.contains("free up space"), "{said}");
     volume.free();
     until_solved(&place).await;
     node.stop().await;
@@ -176,7 +176,7 @@ async fn a_damaged_encrypted_snapshot_is_set_aside_and_only_another_key_stops_th
         fs::read_to_string(log).unwrap()
     };
     let said = refused(&Settings { data_key: None, ..settings.clone() }).await;
-    assert!(said.contains("data_key names no key"), "{said}");
+    assert!(said.contains("no key is configured"), "{said}");
     fs::write(&key, "the second random text").unwrap();
     let said = refused(&settings).await;
     assert!(said.contains("encrypted with another key; add that key"), "{said}");

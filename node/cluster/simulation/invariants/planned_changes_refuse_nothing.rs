@@ -10,12 +10,12 @@ pub(crate) const NAME: &str = "planned_changes_refuse_nothing";
 /// without that last case.
 const OTHER_CAUSES: [&str; 7] = [
     "OUTCOMEUNKNOWN",
-    "UNAVAILABLE not executed: a stream broke",
+    "UNAVAILABLE not executed: lost the connection",
     "READQUORUM",
     "WRITEQUORUM",
     "LOADING",
-    "UNAVAILABLE not executed: its keys were locked",
-    "UNAVAILABLE not executed: other commands keep its keys",
+    "UNAVAILABLE not executed: timed out after 2 s waiting for locks",
+    "UNAVAILABLE not executed: keys in partition",
 ];
 
 /// Checks a refusal that occurred while only planned changes happen.

@@ -7,7 +7,7 @@ use mizuya_store::clock::Millis;
 use mizuya_wire::{Reason, settings::Environments};
 
 use crate::{
-    membership::member::{Generation, Member, MemberId, MemberName, State},
+    membership::member::{Generation, Member, MemberId, MemberName, MemberState},
     message::{Hello, Refusal},
     topology::{
         Assignment, ClusterId, Epoch, LiveSettings, Topology,
@@ -52,7 +52,8 @@ pub(crate) fn mismatch(own: &Hello, other: &Hello) -> Option<Refusal> {
         Some(Refusal {
             code: code.to_string(),
             message: format!(
-                "{} has {what} {theirs}, {} has {ours}: all members need the same; correct it on one of them and restart it",
+                "{} has {what} {theirs}, {} has {ours}: this setting must match on all members; correct it and restart \
+                 that node",
                 other.name, own.name
             ),
         })
@@ -61,7 +62,7 @@ pub(crate) fn mismatch(own: &Hello, other: &Hello) -> Option<Refusal> {
     let common = own.protocols.intersection(other.protocols);
     if !are_members && mutant!("only_one_release_in_a_cluster", common.is_empty(), own.protocols != other.protocols) {
         let message = format!(
-            "{} speaks the peer protocols {}, {} speaks {}: update to the releases between them one after the other",
+            "{} supports peer protocols {}, but {} supports {}: upgrade one release at a time",
             other.name, other.protocols, own.name, own.protocols
         );
         return Some(Refusal { code: Reason::ProtocolMismatch.to_string(), message });
@@ -156,7 +157,7 @@ impl Bootstrap<'_> {
     /// and V3, how a cluster comes back).
     fn absent(&self, id: MemberId, name: &MemberName) -> Member {
         let unknown = Joiner { generation: Generation(0), zone: String::new(), ..joiner(self.own) };
-        unknown.member(id, name, State::Down)
+        unknown.member(id, name, MemberState::Down)
     }
 
     /// Builds the first topology. With `former` it continues that cluster: the members are new, and the partitions
@@ -172,7 +173,7 @@ impl Bootstrap<'_> {
         let first = former.map_or(1, |former| former.next_member);
         let member = |(number, hello): (usize, &&Hello)| {
             let id = MemberId(number as u32 + first);
-            Member { has_vote: true, ..joiner(hello).member(id, &hello.name, State::Active) }
+            Member { has_vote: true, ..joiner(hello).member(id, &hello.name, MemberState::Active) }
         };
         let mut members: Vec<Member> = founders.iter().enumerate().map(member).collect();
         for name in mutant!("absent_nodes_are_not_counted", self.missing(), Vec::new()) {

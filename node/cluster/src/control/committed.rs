@@ -9,7 +9,7 @@ use super::{Control, volume::Restored};
 use crate::{
     call::CallContext,
     effects::{Effects, Level},
-    membership::member::{Intent, MemberId, State},
+    membership::member::{Intent, MemberId, MemberState},
     replica::{HANDOVER_TIMEOUT, RoleChange, ServeFrom},
     topology::{Assignment, Topology, proposer::HandedOver},
 };
@@ -28,7 +28,7 @@ impl Control {
         }
         let epoch = topology.epoch.counter;
         let members = topology.members.len();
-        tracing::debug!(epoch, members, quorum = topology.quorum, "a topology is committed");
+        tracing::debug!(epoch, members, quorum = topology.quorum, "committed a topology");
         self.learn_cluster_age(topology, cx.now());
         self.volume.write(topology, cx.now(), cx.effects);
         self.drop_foreign_entries(topology, cx);
@@ -38,7 +38,7 @@ impl Control {
         }
         self.handed_over = handed_over;
         self.reachability.heartbeats.retain(topology);
-        self.introductions.admitted(before.as_deref(), topology, cx.now());
+        self.handshakes.admitted(before.as_deref(), topology, cx.now());
         cx.effects.topology_changed = true;
         cx.effects.has_events |= cx.shared.partitions.events.has_prefixes();
         let Some(me) = own.filter(|member| member.state.is_live()).map(|member| member.id) else {
@@ -59,8 +59,8 @@ impl Control {
             self.departure.removed = true;
         } else {
             cx.effects.must_restart = Some(format!(
-                "the cluster continued without this run of {} (it was silent for longer than the suspicion time, or was \
-                 removed); restarting to join again",
+                "the cluster continued without {} (the node was unreachable for longer than the suspicion timeout, or \
+                 was removed); restarting to rejoin",
                 cx.own_name()
             ));
         }
@@ -74,14 +74,14 @@ impl Control {
         let mut due = Vec::new();
         let mut lost = 0;
         let mut restored = Restored::default();
-        cx.effects.erase |= topology.member(me).is_some_and(|m| m.state == State::Leaving(Intent::Depart));
+        cx.effects.erase |= topology.member(me).is_some_and(|m| m.state == MemberState::Leaving(Intent::Depart));
         // A commit may arrive after this member has accepted a higher topology and reported its last versions for it.
         let next = self.voter.accepted().filter(|accepted| accepted.epoch > topology.epoch);
         for (number, assignment) in topology.partitions.iter().enumerate() {
             let partition = Partition(number as u16);
             let former = before.map(|before| &before.partitions[number]);
             lost += u64::from(former.is_some_and(|former| was_lost(former, assignment)));
-            let caught_up = |version: &Version| ServeFrom::Version(*version, cx.now() + HANDOVER_TIMEOUT);
+            let caught_up = |version: &Version| ServeFrom::Version { version: *version, deadline: cx.now() + HANDOVER_TIMEOUT };
             let change = RoleChange {
                 me,
                 counter: topology.epoch.counter,
@@ -120,7 +120,7 @@ impl Control {
         let Some(topology) = self.voter.committed() else { return };
         if self.has_lost_all_voters(topology, cx) {
             cx.effects.must_restart =
-                Some("all voters of the cluster that it was joining have ended; restarting".to_owned());
+                Some("all voters of the cluster stopped while this node was joining; restarting".to_owned());
         }
         // A member without a quorum may learn from the volumes of restarted nodes that the cluster continued without
         // it. Its copies are then stale, so it restarts with the others (rule S1, restored snapshots).
@@ -128,10 +128,10 @@ impl Control {
             return;
         }
         let Some(accepted) = self.voter.accepted() else { return };
-        let Some(higher) = self.introductions.remembered(accepted, cx.now()) else { return };
+        let Some(higher) = self.handshakes.remembered(accepted, cx.now()) else { return };
         if !cx.shared.config.identity.runs_in(&higher) {
             cx.effects.must_restart = Some(format!(
-                "restarted members remember topology {}, which does not have this run of the node; restarting",
+                "restarted members have saved topology {}, which excludes this process; restarting",
                 higher.epoch.counter
             ));
         }
@@ -140,11 +140,11 @@ impl Control {
     /// Whether this member is still joining and all voters have exited, so that nobody can admit it.
     fn has_lost_all_voters(&self, topology: &Topology, cx: &CallContext<'_>) -> bool {
         let own = cx.shared.config.identity.in_topology(topology);
-        if own.is_none_or(|own| own.state != State::Joining) || !topology.all_vote() {
+        if own.is_none_or(|own| own.state != MemberState::Joining) || !topology.all_vote() {
             return false;
         }
         let replaced = self.replaced(topology, cx);
-        let is_gone = |member| self.introductions.is_elsewhere(topology, member, cx.now());
+        let is_gone = |member| self.handshakes.is_in_other_cluster(topology, member, cx.now());
         topology.voters().all(|member| replaced.contains(&member.id) || is_gone(member))
     }
 }
@@ -160,7 +160,7 @@ fn was_lost(former: &Assignment, now: &Assignment) -> bool {
 fn log_changes(before: Option<&Topology>, topology: &Topology, effects: &mut Effects) {
     let former = |id| before.and_then(|before: &Topology| before.member(id)).map(|member| member.state);
     for member in topology.members.iter().filter(|member| former(member.id) != Some(member.state)) {
-        let level = if member.state == State::Down { Level::Warn } else { Level::Info };
+        let level = if member.state == MemberState::Down { Level::Warn } else { Level::Info };
         effects.log(level, format!("{} ({}) is {}", member.name, member.id, word(member.state)));
     }
     let members = before.iter().flat_map(|before| &before.members);
@@ -169,13 +169,13 @@ fn log_changes(before: Option<&Topology>, topology: &Topology, effects: &mut Eff
     }
 }
 
-fn word(state: State) -> &'static str {
+fn word(state: MemberState) -> &'static str {
     match state {
-        State::Joining => "joining",
-        State::Active => "active",
-        State::Cordoned => "cordoned",
-        State::Leaving(_) => "leaving",
-        State::Away => "away for a restart",
-        State::Down => "down",
+        MemberState::Joining => "joining",
+        MemberState::Active => "active",
+        MemberState::Cordoned => "cordoned",
+        MemberState::Leaving(_) => "leaving",
+        MemberState::Away => "away for a restart",
+        MemberState::Down => "down",
     }
 }

@@ -22,7 +22,7 @@ use super::{Control, Sender, absent::SILENCE_LIMIT, bootstrap::Bootstrap};
 use crate::{
     call::CallContext,
     effects::Level,
-    membership::member::{MemberId, MemberName, State},
+    membership::member::{MemberId, MemberName, MemberState},
     message::Message,
     topology::{
         ClusterId, Epoch, Topology,
@@ -87,13 +87,13 @@ impl Coordinator {
         let is_writable = |assignment| base.running(assignment).count() >= base.live.write_quorum as usize;
         now.since(*at) < MOVE_INTERVAL
             && *before == without_progress(input.clone())
-            && !base.members.iter().any(|member| matches!(member.state, State::Leaving(_)))
+            && !base.members.iter().any(|member| matches!(member.state, MemberState::Leaving(_)))
             && base.partitions.iter().all(is_writable)
     }
 
     /// Returns the members that left for a restart and didn't return within `limit`.
     fn overdue(&mut self, topology: &Topology, limit: Duration, now: Millis) -> BTreeSet<MemberId> {
-        let away: BTreeSet<MemberId> = topology.in_state(State::Away).map(|member| member.id).collect();
+        let away: BTreeSet<MemberId> = topology.in_state(MemberState::Away).map(|member| member.id).collect();
         self.away_since.retain(|id, _| away.contains(id));
         away.into_iter().filter(|id| now >= *self.away_since.entry(*id).or_insert(now) + limit).collect()
     }
@@ -109,14 +109,14 @@ impl Control {
         let config = &cx.shared.config;
         let now = cx.now();
         self.received_requests.drop_old(now);
-        let down = self.reachability.down(topology, &self.introductions, now);
+        let down = self.reachability.down(topology, &self.handshakes, now);
         // The coordinator removes itself only if another voter can take over, or the cluster's state would be lost.
         let own_name = cx.own_name();
         let mut others = topology.voters().filter(|member| member.name != *own_name);
         let has_successor =
             others.any(|member| self.reachability.reaches(member, now)) || mutant!("last_member_cannot_depart");
         let requests = &self.received_requests;
-        let mut joiners = self.introductions.joiners(now);
+        let mut joiners = self.handshakes.joiners(now);
         joiners.retain(|name, joiner| !self.reachability.hears_other_generation(name, joiner.generation, now));
         CoordinatorInput {
             down,
@@ -131,7 +131,7 @@ impl Control {
             in_sync: requests.in_sync.keys().copied().collect(),
             lost: requests.lost.iter().map(|(claim, (lost, _))| (*claim, *lost)).collect(),
             restoring: self.restoring(topology, config),
-            recently_started: self.introductions.recently_started(topology, config.timing.longest_lease, now),
+            recently_started: self.handshakes.recently_started(topology, config.timing.longest_lease, now),
             max_voters: config.max_voters,
             votes_may_move: now >= self.reachability.voters_since + config.timing.longest_lease
                 || mutant!("votes_move_at_once"),
@@ -147,7 +147,7 @@ impl Control {
     /// Whether this non-voter acts as coordinator because all voters have exited. The first to have joined does, and
     /// makes their new generations voters (rule T11, five voters).
     fn stands_in(&self, topology: &Topology, cx: &CallContext<'_>) -> bool {
-        let mut others = topology.live().filter(|member| !member.has_vote && member.state != State::Joining);
+        let mut others = topology.live().filter(|member| !member.has_vote && member.state != MemberState::Joining);
         let first = others.find(|member| self.reachability.reaches(member, cx.now()));
         let replaced = self.replaced(topology, cx);
         first.is_some_and(|first| first.name == *cx.own_name())
@@ -188,7 +188,7 @@ impl Control {
             return;
         }
         let identity = &cx.shared.config.identity;
-        let remembered = self.introductions.remembered(&accepted, cx.now());
+        let remembered = self.handshakes.remembered(&accepted, cx.now());
         let accepted = remembered.filter(|topology| identity.runs_in(topology)).unwrap_or(accepted);
         // A topology that others have accepted may be committed without this member's knowledge. Until that is
         // resolved, they don't confirm the lease of a member that it excludes.
@@ -276,8 +276,8 @@ impl Control {
         let is_outdated = self.may_be_outdated(base, &self.coordinator.proposer.promises(), config.timing.lease);
         if is_outdated && config.restore != Some(Restore::Lossy) {
             cx.effects.must_restart = Some(
-                "the other members have restarted, and may have gone on without this one before; its entries may be outdated, so \
-                 it restarts without them"
+                "the other members have restarted, and may have accepted writes without this node; its entries may be \
+                 outdated, so it restarts empty"
                     .to_owned(),
             );
             return false;
@@ -352,7 +352,7 @@ impl Control {
             return;
         }
         for member in &highest.members {
-            if self.introductions.of(member).is_some_and(|received| received.hello.topology.is_none()) {
+            if self.handshakes.of(member).is_some_and(|received| received.hello.topology.is_none()) {
                 cx.send(&member.name, Message::Propose(highest.clone()));
             }
         }
@@ -385,7 +385,7 @@ impl Control {
         let known = self.voter.committed().map(AsRef::as_ref);
         let Some((topology, handed_over)) = self.coordinator.proposer.committed(&replaced, known) else { return };
         let Proposer::Proposing { base, .. } = std::mem::take(&mut self.coordinator.proposer) else { return };
-        tracing::debug!(epoch = epoch.counter, ?handed_over, "enough members have accepted the proposed topology");
+        tracing::debug!(epoch = epoch.counter, ?handed_over, "a quorum has accepted the proposed topology");
         let own_name = cx.own_name();
         for name in recipients(&topology, base.as_deref()).iter().filter(|name| *name != own_name) {
             let handed_over = handed_over.clone();
@@ -416,7 +416,7 @@ impl Control {
         let bootstrap = Bootstrap {
             own: &own,
             peers: &peers,
-            hellos: self.introductions.hellos(),
+            hellos: self.handshakes.hellos(),
             started: self.started,
             timeout: if remembers { timeout.max(SILENCE_LIMIT) } else { timeout },
             now: cx.now(),

@@ -4,14 +4,14 @@
 //!
 //! | file | what happens |
 //! |---|---|
-//! | [`introductions`] | nodes exchange hellos; nodes with incompatible settings are refused |
+//! | [`handshakes`] | nodes exchange hellos; nodes with incompatible settings are refused |
 //! | [`bootstrap`] | a node without a topology decides whether to start a cluster |
 //! | [`coordinator`] | the coordinator starts a cluster, plans the next topology and proposes it |
 //! | [`voting`] | members promise, accept, and hand over the primaries that the proposal moves |
 //! | [`committed`] | a topology that a quorum accepted takes effect here |
 //! | [`reachability`] | heartbeats and the failure detector show who is down |
 //! | [`absent`] | the survivors of a lost quorum decide whether they may continue |
-//! | [`rival`] | two clusters of the same name merge |
+//! | [`cluster_merge`] | two clusters of the same name merge |
 //! | [`heartbeats`] | members confirm each other's leases |
 //! | [`change_requests`] | members ask the coordinator for changes |
 //! | [`persistence`] | topologies and snapshots on this member's volume |
@@ -24,11 +24,11 @@ mod committed;
 mod coordinator;
 pub(crate) mod departure;
 mod heartbeats;
-pub(crate) mod introductions;
+pub(crate) mod handshake;
 mod persistence;
 pub(crate) mod reachability;
 pub(crate) mod recovery;
-pub(crate) mod rival;
+pub(crate) mod cluster_merge;
 #[cfg(test)]
 mod tests;
 pub(crate) mod volume;
@@ -46,9 +46,9 @@ use self::{
     coordinator::Coordinator,
     departure::Departure,
     heartbeats::{Heartbeat, sent_at, stamp},
-    introductions::{HELLO_INTERVAL, Introductions},
+    handshake::{HELLO_INTERVAL, Handshakes},
     reachability::{Reachability, Verdict},
-    rival::Rivalry,
+    cluster_merge::ClusterMerge,
     volume::Volume,
     voting::PendingAccept,
 };
@@ -57,7 +57,7 @@ use crate::{
     config::Config,
     effects::Level,
     membership::member::{Generation, Member, MemberName},
-    message::{Change, Hello, Message, Refusal},
+    message::{TopologyChange, Hello, Message, Refusal},
     replica::CopyReports,
     topology::{Epoch, Topology, proposer::HandedOver, voter::Voter},
 };
@@ -65,10 +65,10 @@ use crate::{
 pub(crate) struct Control {
     /// When this generation started.
     pub(crate) started: Millis,
-    pub(crate) introductions: Introductions,
+    pub(crate) handshakes: Handshakes,
     pub(crate) reachability: Reachability,
     pub(crate) absences: Absences,
-    pub(crate) rivalry: Rivalry,
+    pub(crate) cluster_merge: ClusterMerge,
     pub(crate) voter: Voter,
     /// An accepted topology that has not been acknowledged to the coordinator yet.
     pending_accept: Option<PendingAccept>,
@@ -100,10 +100,10 @@ impl Control {
     pub(crate) fn new(config: &Config, now: Millis) -> Self {
         Self {
             started: now,
-            introductions: Introductions::new(now),
+            handshakes: Handshakes::new(now),
             reachability: Reachability::new(config.identity.name.clone(), config.timing, now),
             absences: Absences::default(),
-            rivalry: Rivalry::default(),
+            cluster_merge: ClusterMerge::default(),
             voter: Voter::default(),
             pending_accept: None,
             coordinator: Coordinator::new(now),
@@ -146,17 +146,17 @@ impl Control {
             Message::Hello(hello) => self.hello_from(from.name, *hello, cx),
             Message::Welcome(hello) => {
                 self.compare_clusters(&hello, cx);
-                self.introductions.accept(from.name, *hello, cx.now());
+                self.handshakes.accept(from.name, *hello, cx.now());
             }
             Message::Refused(refusal) => self.refused(from.name, &refusal, None, cx),
             Message::Heartbeat { sent, accepted, committed, report, silent } => {
-                if !self.introductions.is_replaced(from.name, from.generation, cx.now()) {
+                if !self.handshakes.is_replaced(from.name, from.generation, cx.now()) {
                     let heartbeat = Heartbeat { accepted, committed, report: *report, silent };
                     self.reachability.heartbeats.heartbeat(from.name, from.generation, heartbeat, cx.now());
                 }
                 self.answer_heartbeat(from, sent, committed, cx);
             }
-            Message::HeartbeatAck { .. } if self.introductions.is_replaced(from.name, from.generation, cx.now()) => {}
+            Message::HeartbeatAck { .. } if self.handshakes.is_replaced(from.name, from.generation, cx.now()) => {}
             Message::HeartbeatAck { sent, confirms } => {
                 if let Some(sent) = sent_at(sent, cx.shared.config.identity.generation) {
                     self.reachability.heartbeats.answer(from.name, from.generation, cx.now(), sent, confirms);
@@ -195,7 +195,7 @@ impl Control {
             | Message::Forward(_)
             | Message::Forwarded { .. }
             | Message::Fetch { .. }
-            | Message::MirrorsEnd { .. }
+            | Message::NearCacheInvalidation { .. }
             | Message::Interests(_)
             | Message::Events(_) => {}
         }
@@ -220,22 +220,22 @@ impl Control {
             topology: topology.map(|topology| (topology.cluster, topology.epoch)),
             joining: topology.is_none() && !self.departure.has_begun(),
             protocols: topology.map_or(identity.protocols, |topology| topology.protocols()),
-            saved: self.volume.introduction(topology.is_some()),
-            cluster_age: self.rivalry.age(now),
-            served_lately: self.rivalry.served_lately(now),
+            saved: self.volume.saved_state(topology.is_some()),
+            cluster_age: self.cluster_merge.age(now),
+            served_lately: self.cluster_merge.served_lately(now),
         }
     }
 
     /// Sends a hello on a newly opened stream.
     pub(crate) fn greet(&mut self, peer: &MemberName, cx: &mut CallContext<'_>) {
-        self.introductions.hurry(cx.now());
+        self.handshakes.hurry(cx.now());
         cx.send(peer, Message::Hello(Box::new(self.hello(&cx.shared.config, cx.now()))));
     }
 
     /// Until this node is a member, asks every reachable peer to admit it.
     fn say_hello(&mut self, cx: &mut CallContext<'_>) {
         let member_or_leaving = self.voter.committed().is_some() || self.departure.has_begun();
-        if member_or_leaving || !self.introductions.is_due(cx.now(), HELLO_INTERVAL) {
+        if member_or_leaving || !self.handshakes.is_due(cx.now(), HELLO_INTERVAL) {
             return;
         }
         let hello = self.hello(&cx.shared.config, cx.now());
@@ -251,12 +251,12 @@ impl Control {
             return cx.send(from, Message::Refused(refusal));
         }
         self.compare_clusters(&hello, cx);
-        self.introductions.accept(from, hello, cx.now());
+        self.handshakes.accept(from, hello, cx.now());
         cx.send(from, Message::Welcome(Box::new(own)));
     }
 
     fn refused(&mut self, by: &MemberName, refusal: &Refusal, peer_port: Option<u16>, cx: &mut CallContext<'_>) {
-        if self.introductions.refuse(by, refusal, peer_port, cx.now()) {
+        if self.handshakes.refuse(by, refusal, peer_port, cx.now()) {
             cx.log(Level::Error, format!("{}: {}", refusal.code, refusal.message));
         }
     }
@@ -370,7 +370,7 @@ impl Control {
 
     // ---- requests to the coordinator
 
-    pub(crate) fn request(&mut self, change: Change, now: Millis) {
+    pub(crate) fn request(&mut self, change: TopologyChange, now: Millis) {
         self.own_requests.add(change, now);
     }
 
@@ -398,7 +398,7 @@ impl Control {
 
     /// Handles a change request. With asymmetric reachability, members may disagree about the coordinator, so a
     /// non-coordinator relays the request. It relays only to a member that joined earlier, which prevents loops.
-    fn requested(&mut self, from: &MemberName, change: Change, cx: &mut CallContext<'_>) {
+    fn requested(&mut self, from: &MemberName, change: TopologyChange, cx: &mut CallContext<'_>) {
         let Some(topology) = self.voter.committed() else { return };
         let place = |name: &MemberName| topology.members.iter().position(|member| member.name == *name);
         if let Some(coordinator) = self.reachability.coordinator(topology, cx.now())
@@ -413,7 +413,7 @@ impl Control {
     // ---- time
 
     pub(crate) fn tick(&mut self, cx: &mut CallContext<'_>) {
-        self.introductions.forget_old_refusals(cx.now());
+        self.handshakes.forget_old_refusals(cx.now());
         self.say_hello(cx);
         self.greet_strangers(cx);
         self.start_cluster(cx);
@@ -423,7 +423,7 @@ impl Control {
         self.watch_quorum(cx);
         self.watch_absences(cx.now());
         if self.volume.is_stuck(cx.now()) {
-            self.volume_failed("a write to it takes longer than 3 s", cx);
+            self.volume_failed("a write timed out after 3 s", cx);
         }
         self.confirm_accepted(cx);
         self.send_requests(cx);

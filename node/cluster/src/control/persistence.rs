@@ -10,7 +10,7 @@ use crate::{
     call::{CallContext, Shared},
     config::Config,
     effects::Level,
-    membership::member::{Intent, State},
+    membership::member::{Intent, MemberState},
     replica::{ReadyReply, Replica},
     snapshot::Header,
     topology::{Assignment, Topology, next_topology::Restoring},
@@ -20,7 +20,7 @@ impl Control {
     /// Handles a completed topology write. Returns false if the volume has been marked as failed in the meantime.
     pub(crate) fn topology_written(&mut self, number: u64, cx: &mut CallContext<'_>) -> bool {
         if self.volume.written(number) {
-            cx.log(Level::Info, "the newest topology is on the volume again");
+            cx.log(Level::Info, "the volume is writable again and has the latest topology");
         }
         self.confirm_accepted(cx);
         self.handle_own_messages(cx);
@@ -35,7 +35,7 @@ impl Control {
     /// Continues without a volume, because topologies can't be written.
     pub(crate) fn volume_failed(&mut self, why: &str, cx: &mut CallContext<'_>) {
         if self.volume.fail(why) {
-            cx.log(Level::Error, format!("the volume can't be written, and the node goes on without it: {why}"));
+            cx.log(Level::Error, format!("the volume can't be written, so this node runs without persistence: {why}"));
         }
         self.confirm_accepted(cx);
         self.handle_own_messages(cx);
@@ -66,7 +66,7 @@ impl Control {
         let identity = &shared.config.identity;
         let topology = self.voter.committed()?;
         let me = identity.in_topology(topology)?;
-        let departs = me.state == State::Leaving(Intent::Depart);
+        let departs = me.state == MemberState::Leaving(Intent::Depart);
         let holds = topology.partitions.iter().any(|assignment| assignment.holds(me.id));
         let retired = self.volume.is_retired();
         if departs && !(retired && holds) || !retired && recovering_partitions > 0 {
@@ -103,7 +103,7 @@ impl Control {
         if !topology.partitions.iter().all(is_held) {
             for member in topology.live() {
                 let own = member.name == config.identity.name;
-                let received = self.introductions.of(member).map(|received| &received.hello.saved.snapshot);
+                let received = self.handshakes.of(member).map(|received| &received.hello.saved.snapshot);
                 if let Some(snapshot) = if own { Some(&self.volume.saved.snapshot) } else { received } {
                     returned.insert(member.id, snapshot.clone());
                 }

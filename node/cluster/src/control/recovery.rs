@@ -54,13 +54,13 @@ impl<'a> Recovery<'a> {
     }
 
     /// Returns why a snapshot does not belong to this member, if it doesn't.
-    pub fn refuses(&self, header: &Header) -> Option<String> {
+    pub fn check_header(&self, header: &Header) -> Option<String> {
         let config = &self.shared.config;
         if header.name != config.identity.name {
             return Some(format!("it belongs to {}, and this node is {}", header.name, config.identity.name));
         }
         (header.partitions != config.partitions)
-            .then(|| format!("it has {} partitions, and the settings say {}", header.partitions, config.partitions))
+            .then(|| format!("it has {} partitions, but {} are configured", header.partitions, config.partitions))
     }
 
     /// Adds up the memory that the entries need.
@@ -162,7 +162,7 @@ impl<'a> Recovery<'a> {
         }
         let count = self.index.partitions.len();
         if count > 0 {
-            effects.log(Level::Info, format!("{count} partitions were read from the snapshot of an earlier run"));
+            effects.log(Level::Info, format!("loaded {count} partitions from the snapshot"));
         }
         if self.is_partial {
             let loaded = self.shared.partitions.bytes() >> 20;

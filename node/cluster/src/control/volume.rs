@@ -114,7 +114,7 @@ impl Volume {
     }
 
     /// Returns the saved state for a hello. The saved topology is omitted once this node is a member.
-    pub(crate) fn introduction(&self, is_member: bool) -> SavedState {
+    pub(crate) fn saved_state(&self, is_member: bool) -> SavedState {
         let topology = self.saved.topology.clone().filter(|_| !is_member);
         SavedState { topology, snapshot: self.saved.snapshot.clone() }
     }
@@ -141,11 +141,11 @@ impl Restored {
 
     pub(crate) fn log(&self, effects: &mut Effects) {
         if self.partitions > 0 {
-            effects.log(Level::Info, format!("{} partitions are back from the snapshot", self.partitions));
+            effects.log(Level::Info, format!("restored {} partitions from the snapshot", self.partitions));
         }
         if self.lossy > 0 {
-            let text = "of them came from a snapshot that is not final: what was written later is lost, and keys that \
-                        were deleted later are back (restore: lossy)";
+            let text = "partitions were restored from a snapshot that is not final: later writes are lost, and keys \
+                        that were deleted later have reappeared (restore: lossy)";
             effects.log(Level::Error, format!("{} {text}", self.lossy));
         }
     }

@@ -29,7 +29,7 @@ use parking_lot::{Mutex, RwLock};
 pub(crate) use self::feed::{AddressedEvent, CatchUp, Recipients};
 use self::{
     peer::Continuity,
-    state::{State, Stream},
+    state::{EventsState, Stream},
     table::MAX_MATCHING_WORK,
 };
 use crate::{
@@ -77,7 +77,7 @@ pub(crate) struct Addressing {
 
 pub struct Events {
     /// Locked after a partition, and before a feed.
-    state: RwLock<State>,
+    state: RwLock<EventsState>,
     /// A summary of all members' interests, which writes read without a lock (rule E9, cost).
     wanted: AtomicU8,
     keyspace_flags: AtomicU32,
@@ -94,7 +94,7 @@ pub struct Events {
 impl Default for Events {
     fn default() -> Self {
         Self {
-            state: RwLock::new(State::new()),
+            state: RwLock::new(EventsState::new()),
             wanted: AtomicU8::new(0),
             keyspace_flags: AtomicU32::new(0),
             configured_flags: AtomicU32::new(0),
@@ -171,7 +171,7 @@ impl Events {
     }
 
     /// To be called after any member's interests have changed.
-    fn summarize(&self, state: &State) {
+    fn summarize(&self, state: &EventsState) {
         let has = |kind| state.members().any(|(table, _)| !table.of(kind).is_empty());
         let keyspace_flags = state.keyspace.flags | self.configured_flags();
         let has_keyspace_events = keyspace_flags != 0 && (has(InterestKind::Channel) || has(InterestKind::Pattern));
@@ -203,12 +203,11 @@ impl Events {
             table.set(interest, table.count(interest.kind, &interest.name) + 1);
             let is_scanned = matches!(interest.kind, InterestKind::Pattern | InterestKind::Prefix);
             let error = if is_scanned && table.of(interest.kind).len() > MAX_PATTERNS {
-                format!(
-                    "ERR the clients of a node have at most {MAX_PATTERNS} different patterns or prefixes; use fewer"
-                )
+                format!("ERR too many patterns or prefixes: the limit is {MAX_PATTERNS} per node; use fewer")
             } else if table.bytes() > max_bytes.max(bytes_before) {
                 format!(
-                    "ERR the channels of a node's clients take at most {max_bytes} bytes; use fewer, or raise the memory"
+                    "ERR subscribed channels exceed the limit of {max_bytes} bytes per node; use fewer channels, or \
+                     add memory"
                 )
             } else {
                 continue;
@@ -234,7 +233,7 @@ impl Events {
         self.announce(&mut state, &[], effects)
     }
 
-    fn announce(&self, state: &mut State, changed: &[Interest], effects: &mut Effects) -> InterestTicket {
+    fn announce(&self, state: &mut EventsState, changed: &[Interest], effects: &mut Effects) -> InterestTicket {
         state.announce(changed, effects);
         self.summarize(state);
         InterestTicket(state.version)
@@ -310,12 +309,12 @@ impl Events {
         Delivery { has_gap, events }
     }
 
-    /// Whether the events of a partition arrive here at present. `patience`: the suspicion time.
+    /// Whether the events of a partition arrive here at present. `suspicion_time`: the suspicion time.
     pub(crate) fn receives_from(
         &self,
         partition: Partition,
         routing: &Routing,
-        patience: Duration,
+        suspicion_time: Duration,
         now: Millis,
     ) -> bool {
         let Some(topology) = &routing.topology else { return false };
@@ -325,7 +324,7 @@ impl Events {
         let state = self.state.read();
         let peer = || state.peers.get(&(primary.name.clone(), primary.generation));
         Some(primary.id) == routing.me
-            || peer().is_some_and(|peer| peer.sends_all_events(state.promised) && peer.is_heard(patience, now))
+            || peer().is_some_and(|peer| peer.sends_all_events(state.promised) && peer.is_heard(suspicion_time, now))
     }
 
     // ---- other members
@@ -418,8 +417,8 @@ impl Events {
         }
     }
 
-    /// `patience`: the suspicion time.
-    pub(crate) fn tick(&self, view: &View, patience: Duration, now: Millis, effects: &mut Effects) {
+    /// `suspicion_time`: the suspicion time.
+    pub(crate) fn tick(&self, view: &View, suspicion_time: Duration, now: Millis, effects: &mut Effects) {
         let has_lease = view.has_lease(now);
         let has_lost_lease = self.had_lease.swap(has_lease, Ordering::Relaxed) && !has_lease;
         let routing = view.routing();
@@ -429,11 +428,11 @@ impl Events {
             state.note(Continuity::Gap, effects);
         }
         let known = state.peers.len();
-        state.remove_gone(topology, patience, now, effects);
+        state.remove_gone(topology, suspicion_time, now, effects);
         if state.peers.len() < known {
             self.summarize(&state);
         }
-        state.check_members(&routing, patience, now, effects);
+        state.check_members(&routing, suspicion_time, now, effects);
         state.wake_waiting(effects);
         drop(state);
         self.confirm(view, now, effects);

@@ -102,16 +102,16 @@ impl Report {
     /// `command` has run without isolation, because of `limit`.
     pub(crate) fn not_isolated(&self, command: &str, limit: &str, now: Millis) {
         let message = format!(
-            "{command} ran without isolation, because it {limit}: other clients may have seen a part of its writes; split it, or \
-             set isolation to strict to refuse such commands"
+            "{command} ran without isolation, because it {limit}: other clients may have seen partial writes; split \
+             it, or set isolation to strict to refuse such commands"
         );
         self.add_problem(Reason::NotIsolated, command, message, now);
     }
 
     pub(crate) fn lock_contention(&self, command: &str, partition: Partition, now: Millis) {
         let message = format!(
-            "{command} was not executed, because others kept its keys in partition {} locked for 2 s; give its keys a common \
-             {{hash tag}}, so that it needs no locks",
+            "{command} was not executed, because it timed out after 2 s waiting for locks in partition {}; give its \
+             keys a common {{hash tag}}, so that it needs no locks",
             partition.0
         );
         self.add_problem(Reason::LockContention, command, message, now);

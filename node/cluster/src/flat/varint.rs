@@ -7,9 +7,9 @@ const CONTINUES: u8 = 0x80;
 /// Why a flat message can't be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
-    #[error("it ends in the middle of a field")]
+    #[error("the message is truncated")]
     Truncated,
-    #[error("its field '{0}' is out of range")]
+    #[error("field '{0}' is out of range")]
     Range(&'static str),
 }
 

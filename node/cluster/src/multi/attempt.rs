@@ -36,7 +36,7 @@ impl Limit {
             Self::RoundTrips => "needs more than 200 round trips",
             Self::Bytes => "reads or writes more than 7 MiB, or keeps a partition busy",
             Self::Time => "computes for more than 100 ms",
-            Self::AllKeys => "has a command about all keys, such as SCAN or FLUSHDB",
+            Self::AllKeys => "uses a command on the whole keyspace, such as SCAN or FLUSHDB",
         }
     }
 }

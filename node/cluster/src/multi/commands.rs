@@ -23,7 +23,7 @@ use super::{
     router::{CommandResult, Part, Router},
     script::{self, Caller},
 };
-use crate::executor::known_scripts::KnownScript;
+use crate::executor::known_scripts::{KnownScript, Locality};
 
 /// `RENAME`, `SUNIONSTORE`, `MSETNX` and their relatives, with keys in several partitions.
 pub(super) async fn cross_slot(
@@ -65,9 +65,9 @@ pub(super) async fn eval(
     if let Some(partition) = only_partition(command, args, router.executor.partitions) {
         let reply = router.request(partition, caller.database, Request::Script(Box::new(script.clone()))).await;
         match reply {
-            Reply::Declined(Declined::NeedsOtherPartitions) => known.record_run(false),
+            Reply::Declined(Declined::NeedsOtherPartitions) => known.record_run(Locality::SeveralPartitions),
             Reply::Declined(Declined::TooLarge) => return Err(Reply::error("ERR the script's result is too long")),
-            reply => return reply.into_result().inspect(|_| known.record_run(true)),
+            reply => return reply.into_result().inspect(|_| known.record_run(Locality::OnePartition)),
         }
     }
     isolate_if_possible(router, Body::Script(caller.database, &script), Fallback::StepByStep).await
@@ -116,7 +116,7 @@ pub(super) async fn control_scripts(router: &mut Router, args: &Args<'_>) -> Com
                 return Ok(Reply::OK);
             }
             Err(Reply::error(if replies.contains(&Reply::Boolean(false)) {
-                "UNKILLABLE the script has written already; it ends by itself after at most 5 s of computing"
+                "UNKILLABLE the script has already written data; it times out after at most 5 s of execution"
             } else {
                 "NOTBUSY No scripts in execution right now."
             }))

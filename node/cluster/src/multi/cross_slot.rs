@@ -243,7 +243,8 @@ impl Steps<'_> {
         let limit = self.router.executor.max_value();
         if bytes > limit && keys.len() > 1 {
             return Err(Reply::error(format!(
-                "ERR keys of several slots can be combined if they have at most {limit} bytes together; give them a common {{hash tag}}"
+                "ERR keys in different slots are too large to combine: the limit is {limit} bytes in total; give them \
+                 a common {{hash tag}}"
             )));
         }
         if bytes > MAX_PROCESSED_BYTES {

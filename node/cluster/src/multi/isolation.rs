@@ -151,7 +151,7 @@ pub(super) async fn isolated(router: &mut Router, body: Body<'_>) -> Result<Repl
                 executor.report.lock_contention(&body.name(), partition, now);
             }
             return Ok(Reply::error(
-                "UNAVAILABLE not executed: its keys were locked by others, or had no primary, for 2 s; try again",
+                "UNAVAILABLE not executed: timed out after 2 s waiting for locks or for a primary; try again",
             ));
         }
     }
@@ -212,8 +212,8 @@ async fn finish(router: &mut Router, reply: Reply) -> Result<(Reply, Ending), Fa
     } else if replies.iter().all(is_not_executed) || mutant!("partial_commit_is_retried") {
         Err(Failure::NotNow)
     } else {
-        let error = "OUTCOMEUNKNOWN the command may have been executed in some partitions only: one of them lost its primary or \
-                     replicas; read before you retry";
+        let error = "OUTCOMEUNKNOWN the command may have been executed in some partitions only: a partition lost its \
+                     primary or replicas; read before you retry";
         Ok((Reply::error(error), Ending::OutcomeUnknown))
     }
 }

@@ -77,8 +77,8 @@ pub(super) async fn execute(
             key_listing::scan(router, database, command, borrowed, scan).await
         }
         route => {
-            let scatter =
-                Scatter::of(route, database, args).ok_or_else(|| Reply::error("ERR this command isn't about keys"))?;
+            let scatter = Scatter::of(route, database, args)
+                .ok_or_else(|| Reply::error("ERR this command does not operate on keys"))?;
             Ok(scatter.execute(router).await)
         }
     }

@@ -38,7 +38,7 @@ pub type Job = Box<dyn FnOnce() + Send>;
 pub(super) enum Intent {
     Emit(Output),
     /// With the part whose reply says that the job is done.
-    Compute(u32, Job),
+    Compute { part: u32, job: Job },
     Yield,
     Sleep(Millis),
 }
@@ -61,7 +61,7 @@ pub(super) enum Slot {
     Unanswered,
     Here(Reply),
     /// The primary holds the reply (rule M1, long replies).
-    Held {
+    Remote {
         id: u64,
         bytes: usize,
     },
@@ -142,8 +142,8 @@ impl Mailbox {
 
     pub(super) fn receive_long(&mut self, part: u32, reply: LongReply) {
         match (reply, self.slot(part)) {
-            (LongReply::Held { id, bytes }, _) => {
-                let is_awaited = self.fill(part, Slot::Held { id, bytes: bytes as usize });
+            (LongReply::Remote { id, bytes }, _) => {
+                let is_awaited = self.fill(part, Slot::Remote { id, bytes: bytes as usize });
                 self.fetches.extend((!is_awaited).then_some((id, 0)));
             }
             (LongReply::Piece { id, bytes: piece }, Some(Slot::Fetching { id: own, bytes, received }))
@@ -153,7 +153,7 @@ impl Mailbox {
                 self.pending -= usize::from(received.len() == *bytes);
             }
             (LongReply::Lost { id }, Some(Slot::Fetching { id: own, .. })) if id == *own => {
-                self.receive(part, Reply::error("OUTCOMEUNKNOWN the node that had the reply is gone"));
+                self.receive(part, Reply::error("OUTCOMEUNKNOWN the node that held the reply is no longer reachable"));
             }
             _ => {}
         }
@@ -165,7 +165,7 @@ impl Slot {
         match self {
             Self::Unanswered => true,
             Self::Fetching { bytes, received, .. } => received.len() < *bytes,
-            Self::Here(_) | Self::Held { .. } => false,
+            Self::Here(_) | Self::Remote { .. } => false,
         }
     }
 
@@ -174,7 +174,7 @@ impl Slot {
         match self {
             Self::Unanswered => 0,
             Self::Here(reply) => reply.size_hint(),
-            Self::Held { bytes, .. } | Self::Fetching { bytes, .. } => *bytes,
+            Self::Remote { bytes, .. } | Self::Fetching { bytes, .. } => *bytes,
         }
     }
 }

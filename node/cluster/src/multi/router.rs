@@ -250,7 +250,7 @@ impl Router {
             if !is_commit && self.reserve(bytes).await.is_err() {
                 self.drop_replies_beyond(0, &accesses);
             }
-            if !self.fetch_held_replies() {
+            if !self.fetch_remote_replies() {
                 break;
             }
         }
@@ -274,7 +274,7 @@ impl Router {
         for (slot, access) in round.iter_mut().zip(accesses) {
             if slot.bytes() <= ALWAYS_KEPT || bytes + slot.bytes() <= max_bytes {
                 bytes += slot.bytes();
-            } else if let Slot::Held { id, .. } = std::mem::replace(slot, Slot::Here(too_long(*access))) {
+            } else if let Slot::Remote { id, .. } = std::mem::replace(slot, Slot::Here(too_long(*access))) {
                 fetches.push((id, 0));
             }
         }
@@ -282,11 +282,11 @@ impl Router {
     }
 
     /// Returns whether there is anything to wait for.
-    fn fetch_held_replies(&self) -> bool {
+    fn fetch_remote_replies(&self) -> bool {
         let mut mailbox = self.mailbox.lock();
         let Mailbox { round, fetches, pending, .. } = &mut *mailbox;
         for slot in round {
-            if let Slot::Held { id, bytes } = *slot {
+            if let Slot::Remote { id, bytes } = *slot {
                 fetches.push((id, bytes as u64));
                 *slot = Slot::Fetching { id, bytes, received: BytesMut::with_capacity(bytes) };
                 *pending += 1;
@@ -309,7 +309,8 @@ impl Router {
             let now = self.clock().now;
             if now >= *deadline.get_or_insert(now + MAX_MEMORY_WAIT) {
                 return Err(Reply::error(
-                    "OVERLOADED not executed: other commands hold too many large values; try again later",
+                    "OVERLOADED not executed: timed out waiting for memory that other commands use for large values; \
+                     try again later",
                 ));
             }
             self.sleep_until(now + MEMORY_POLL).await;
@@ -352,7 +353,7 @@ impl Router {
         let result = Arc::new(Mutex::new(None));
         let shared = result.clone();
         let part = self.mailbox.lock().begin_round(1);
-        self.suspend(Intent::Compute(part, Box::new(move || *shared.lock() = Some(job())))).await;
+        self.suspend(Intent::Compute { part, job: Box::new(move || *shared.lock() = Some(job())) }).await;
         poll_fn(|_| if self.mailbox.lock().pending == 0 { Poll::Ready(()) } else { Poll::Pending }).await;
         result.lock().take().ok_or_else(|| Reply::error("ERR the command failed"))
     }
@@ -390,13 +391,13 @@ fn decode(slot: Slot, access: Access, max_bytes: usize) -> Reply {
             too_long(access)
         }
         Slot::Fetching { received, .. } => Reply::from_resp3(&received.freeze()).unwrap_or_else(|_| unexpected_reply()),
-        Slot::Unanswered | Slot::Held { .. } => unexpected_reply(),
+        Slot::Unanswered | Slot::Remote { .. } => unexpected_reply(),
     }
 }
 
 fn too_long(access: Access) -> Reply {
     match access {
         Access::Read => Reply::Declined(Declined::TooLarge),
-        Access::Write => Reply::error("ERR executed, but the reply is too long for the memory that is left"),
+        Access::Write => Reply::error("ERR executed, but the reply is too long for the available memory"),
     }
 }

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use mizuya_script::{Limits, Progress, Suspendable};
+use mizuya_script::{Limits, ScriptProgress, Suspendable};
 use mizuya_store::{
     commands::{
         Access, Args, Database, borrow_args,
@@ -90,7 +90,7 @@ pub(super) async fn run(router: &mut Router, database: Database, script: &Script
     };
     let Some(_slot) = router.until(started + max_wait, slots.acquire_arc()).await else {
         router.fail(Failure::NotNow);
-        return Err(Reply::error("OVERLOADED not executed: too many long scripts are running; try again later"));
+        return Err(Reply::error("OVERLOADED not executed: too many long-running scripts; try again later"));
     };
     let slow = (!is_isolated).then(|| scripts.add_slow());
     let mut calls = Calls::new(script.into(), database, executor.authorize(), &executor.default_map, || {
@@ -104,19 +104,21 @@ pub(super) async fn run(router: &mut Router, database: Database, script: &Script
         let progress = lua.resume(input);
         router.mailbox.lock().work += lua.work().saturating_sub(before);
         let command = match progress {
-            Progress::Ended(ran) => {
+            ScriptProgress::Ended(ran) => {
                 if ran.result.is_err() && ran.work >= MAX_ATOMIC_SCRIPT_TIME.as_nanos() as usize {
                     router.exceed(Limit::Time)?;
                 }
                 // As in one partition, a script that is stopped leaves nothing.
                 return ran.result.inspect_err(|reason| router.fail(Failure::Final(reason.clone())));
             }
-            Progress::Paused => None,
-            Progress::Command(args) => Some(args),
+            ScriptProgress::Paused => None,
+            ScriptProgress::Command(args) => Some(args),
         };
         router.reserve(lua.memory()).await?;
         if router.clock().now >= deadline {
-            return Err(Reply::error("ERR the script and its commands took longer than a minute, and it was ended"));
+            return Err(Reply::error(
+                "ERR the script and its commands took longer than a minute, so the script was aborted",
+            ));
         }
         input = Ok(match command {
             None => {
@@ -158,7 +160,7 @@ async fn execute(
     check_killed(slow)?;
     match keys::execute(router, database, command, args).await.unwrap_or_else(|error| error) {
         _ if router.has_failed() => Err(ABORTED),
-        Reply::Declined(Declined::TooLarge) => Err(Reply::error("ERR the script has read too much, and was ended")),
+        Reply::Declined(Declined::TooLarge) => Err(Reply::error("ERR the script read too much data and was aborted")),
         reply if reply.promises_no_effect() || reply.starts_with("OUTCOMEUNKNOWN") => Err(reply),
         reply => Ok(reply),
     }

@@ -31,14 +31,14 @@ use arc_swap::{ArcSwap, Guard};
 use bytes::Bytes;
 use mizuya_store::{
     clock::Clock,
-    commands::{Args, FillBudget, Outcome, Samples, command_table::Command},
+    commands::{Args, FillBudget, CommandOutcome, Samples, command_table::Command},
     rules::{self, Rules},
 };
 use mizuya_wire::settings::{Drill, Eviction};
 use parking_lot::Mutex;
 
 use self::{
-    drills::{Drills, End},
+    drills::{Drills, DrillEnd},
     quotas::Quotas,
 };
 use crate::{
@@ -130,7 +130,7 @@ impl Protection {
 
     /// Counts the outcome of a command that ran with these rules.
     #[inline]
-    pub(crate) fn count(&self, rules: &CurrentRules, done: &Outcome<'_>) {
+    pub(crate) fn count(&self, rules: &CurrentRules, done: &CommandOutcome<'_>) {
         if rules.0.is_some() {
             self.reads.add(done);
         }
@@ -199,7 +199,7 @@ impl Protection {
     pub(crate) fn tick(&self, members: usize, clock: Clock, effects: &mut Effects) {
         for key in self.samples.settle(clock.now) {
             let key = key.escape_ascii();
-            effects.log(Level::Info, format!("the database had another value than the cache for the key '{key}'"));
+            effects.log(Level::Info, format!("the cached value differed from the database for the key '{key}'"));
         }
         let rules = self.rules();
         if rules.hide_keys() || rules.delay_reads() {
@@ -214,8 +214,8 @@ impl Protection {
         let ending = drills.ending(&rules.drills(), reads, members, clock);
         for (prefix, end) in &ending {
             let (level, text) = match end {
-                End::InTime => (Level::Info, "has ended"),
-                End::TooManyReads => (Level::Warn, "was stopped: too many reads found nothing because of it"),
+                DrillEnd::InTime => (Level::Info, "has ended"),
+                DrillEnd::TooManyReads => (Level::Warn, "was stopped: it caused too many misses"),
             };
             effects.log(level, format!("the drill for keys with the prefix '{prefix}' {text}"));
         }
@@ -254,7 +254,7 @@ impl Protection {
 }
 
 impl ReadCounters {
-    fn add(&self, done: &Outcome<'_>) {
+    fn add(&self, done: &CommandOutcome<'_>) {
         for (counter, more) in [
             (&self.stale_hits, done.stale),
             (&self.delayed_fills, done.delayed_fills),

@@ -41,7 +41,7 @@ impl Replica {
             && state == ServingState::Serving
             && primary.serve_from != ServeFrom::Now
         {
-            tracing::debug!(partition = self.partition.0, epoch = primary.epoch.0, last = ?self.last, "begins to serve");
+            tracing::debug!(partition = self.partition.0, epoch = primary.epoch.0, last = ?self.last, "the primary started serving");
             primary.serve_from = ServeFrom::Now;
             primary.acknowledged = self.last.sequence;
         }
@@ -50,17 +50,17 @@ impl Replica {
 
     pub fn serving_state(&self, now: Millis) -> ServingState {
         let Role::Primary(primary) = &self.role else { return ServingState::NotPrimary };
-        if primary.frozen.is_some() && !mutant!("former_primary_goes_on") {
+        if primary.frozen_since.is_some() && !mutant!("former_primary_goes_on") {
             return ServingState::NotPrimary;
         }
         match primary.serve_from {
-            ServeFrom::Version(version, time) if self.last < version && now < time => ServingState::Starting(time),
+            ServeFrom::Version { version, deadline } if self.last < version && now < deadline => ServingState::Starting(deadline),
             _ => ServingState::Serving,
         }
     }
 
     /// Adds the errors for requests that have waited for copies for too long.
-    pub fn overdue(&mut self, now: Millis, due: &mut Vec<ReadyReply>) {
+    pub fn time_out_requests(&mut self, now: Millis, due: &mut Vec<ReadyReply>) {
         let partition = self.partition;
         let Role::Primary(primary) = &mut self.role else { return };
         while primary.writes.front().is_some_and(|write| now >= write.deadline) {
@@ -83,7 +83,7 @@ impl Replica {
 
     /// Whether the log has room for another change. Copies that are being built never take that room: they start again. If those
     /// that writes wait for are behind, the next write waits until they have confirmed more.
-    pub fn has_log_room(&mut self, limit: usize) -> bool {
+    pub fn has_log_capacity(&mut self, limit: usize) -> bool {
         if self.log.bytes() > limit {
             self.trim(limit);
         }
@@ -97,13 +97,13 @@ impl Replica {
     }
 
     /// Whether a copy has asked for room since the last call, and what may go for it.
-    pub fn take_wanted_room(&mut self) -> Option<Victims> {
+    pub fn take_eviction_request(&mut self) -> Option<Victims> {
         let Role::Primary(primary) = &mut self.role else { return None };
-        primary.copies.iter_mut().filter_map(|copy| copy.wanted_room.take()).max()
+        primary.copies.iter_mut().filter_map(|copy| copy.eviction_request.take()).max()
     }
 
     /// Why no write can be executed now: too few copies, or copies that take long to be built.
-    pub fn refuses_write(&self, now: Millis) -> Option<Reply> {
+    pub fn write_quorum_error(&self, now: Millis) -> Option<Reply> {
         let Role::Primary(primary) = &self.role else { return None };
         let copies = 1 + primary.copies.len();
         if copies < primary.write_quorum {
@@ -114,8 +114,8 @@ impl Replica {
         }
         primary.building_since.is_some_and(|since| now >= since + MAX_WAIT_FOR_NEW_COPY).then(|| {
             Reply::Error(format!(
-                "WRITEQUORUM not executed: partition {} has {} of the {} copies that a write needs, and is building more; \
-                 try again later",
+                "WRITEQUORUM not executed: partition {} has {} of the {} copies that a write needs, and more replicas \
+                 are syncing; try again later",
                 self.partition.0,
                 primary.in_sync(),
                 primary.write_quorum
@@ -124,8 +124,8 @@ impl Replica {
     }
 
     /// Why no read can be answered now.
-    pub fn refuses_read(&self) -> Option<Reply> {
-        if self.answers_reads_at_once() {
+    pub fn read_quorum_error(&self) -> Option<Reply> {
+        if self.can_read_locally() {
             return None;
         }
         let Role::Primary(primary) = &self.role else { return None };
@@ -135,10 +135,10 @@ impl Replica {
     /// Makes changes on the primary, and logs them for the copies. Returns the sequence of the last one.
     pub fn apply_and_log<'a>(&mut self, changes: impl IntoIterator<Item = Change<'a>>) -> u64 {
         let Role::Primary(primary) = &self.role else { return self.last.sequence };
-        debug_assert!(primary.frozen.is_none(), "partition {} is handed over and changes", self.partition.0);
+        debug_assert!(primary.frozen_since.is_none(), "partition {} is handed over and changes", self.partition.0);
         debug_assert!(primary.epoch >= self.last.epoch, "{:?} is followed by {:?}", self.last, primary.epoch);
         let epoch = primary.epoch;
-        let followed = !primary.copies.is_empty();
+        let has_replicas = !primary.copies.is_empty();
         for mut change in changes {
             if let Some(undo) = &mut self.undo {
                 undo.remember(&change, &self.store);
@@ -147,12 +147,12 @@ impl Replica {
             if self.is_observed() {
                 self.observe(&change);
             }
-            if followed {
+            if has_replicas {
                 self.log.push(self.last, &mut change);
             }
             self.store.change(&change, self.last);
         }
-        if !followed {
+        if !has_replicas {
             self.log.restart(self.last);
         }
         self.last.sequence
@@ -171,14 +171,14 @@ impl Replica {
     fn log_evictions<T: Default>(&mut self, evict: impl FnOnce(&mut Store, &mut dyn FnMut(&Bytes, &[u8])) -> T) -> T {
         let Role::Primary(primary) = &self.role else { return T::default() };
         let epoch = primary.epoch;
-        let followed = !primary.copies.is_empty();
+        let has_replicas = !primary.copies.is_empty();
         let mut last = self.last;
         let is_observed = self.is_observed();
         let mut observed = Vec::new();
         let mut removed = |map: &Bytes, key: &[u8]| {
             last = Version { epoch, sequence: last.sequence + 1 };
             let mut removal = Change::Remove { map, key: key.into(), cause: Cause::Evicted };
-            if followed {
+            if has_replicas {
                 self.log.push(last, &mut removal);
             }
             if is_observed {
@@ -191,7 +191,7 @@ impl Replica {
             self.observe(&record.op.change());
         }
         self.last = last;
-        if !followed {
+        if !has_replicas {
             self.log.restart(last);
         }
         count
@@ -224,7 +224,7 @@ impl Replica {
     }
 
     /// Whether reads need no other copy (rule Q1, confirmed reads).
-    pub fn answers_reads_at_once(&self) -> bool {
+    pub fn can_read_locally(&self) -> bool {
         matches!(&self.role, Role::Primary(primary) if primary.read_quorum <= 1)
     }
 
@@ -267,7 +267,7 @@ impl Replica {
                 .count();
             // What was read must not be lost with this primary.
             if confirmed + 1 < primary.read_quorum
-                || !primary.successors_have(read.sequence) && !mutant!("read_returns_a_value_that_may_be_lost")
+                || !primary.promotable_copies_have(read.sequence) && !mutant!("read_returns_a_value_that_may_be_lost")
             {
                 break;
             }

@@ -27,9 +27,9 @@ pub(super) struct CopyProgress {
     /// It has entries of its own. If it must be built, they are compared first.
     pub(super) has_entries: bool,
     /// When it was last sent a digest. At first: when it was added.
-    pub(super) compared: Millis,
+    pub(super) compared_at: Millis,
     /// Its member is over its memory budget and has asked for room here, and nothing was evicted for that yet.
-    pub(super) wanted_room: Option<Victims>,
+    pub(super) eviction_request: Option<Victims>,
     /// Of its member. The first write looks it up, so that later ones take no node-wide lock.
     pub(super) send_queue: Option<Arc<SendQueue>>,
 }
@@ -41,9 +41,9 @@ pub(super) struct Flow {
     pub(super) read_barrier_sent: u64,
     pub(super) read_barrier_confirmed: u64,
     /// When it was sent something that it has not answered.
-    pub(super) asked: Option<Millis>,
+    pub(super) requested_at: Option<Millis>,
     /// When it last answered, or had nothing to answer.
-    pub(super) heard: Millis,
+    pub(super) heard_at: Millis,
 }
 
 /// In the partition's log.
@@ -55,7 +55,7 @@ pub(super) struct Position {
 
 impl Flow {
     fn new(now: Millis) -> Self {
-        Self { position: None, read_barrier_sent: 0, read_barrier_confirmed: 0, asked: None, heard: now }
+        Self { position: None, read_barrier_sent: 0, read_barrier_confirmed: 0, requested_at: None, heard_at: now }
     }
 
     pub(super) fn confirmed(&self) -> Option<u64> {
@@ -72,7 +72,7 @@ impl Flow {
             position.sent = position.sent.min(position.confirmed);
         }
         self.read_barrier_sent = self.read_barrier_confirmed;
-        self.asked = None;
+        self.requested_at = None;
     }
 }
 
@@ -95,8 +95,8 @@ impl CopyProgress {
             state: CopyState::Building(CatchUp::Log),
             flow: Flow::new(now),
             has_entries: false,
-            compared: now,
-            wanted_room: None,
+            compared_at: now,
+            eviction_request: None,
             send_queue: None,
         }
     }
@@ -133,7 +133,7 @@ impl CopyProgress {
         match (catch_up, confirm.needs_from) {
             (CatchUp::Entries(build), Some(from)) => build.on_confirm(from, confirm),
             (catch_up, Some(_)) => {
-                log(&self.copy_id, &self.name, "a copy lacks entries: building it");
+                log(&self.copy_id, &self.name, "a replica lacks entries; starting a full sync");
                 position.sent = position.confirmed;
                 *catch_up = CatchUp::Entries(Build::new(confirm.has_entries));
             }
@@ -146,7 +146,7 @@ impl CopyProgress {
     pub(super) fn rebuild(&mut self, last: u64) {
         // While it waits to begin, this happens with each change.
         if !self.waits_to_begin() {
-            log(&self.copy_id, &self.name, "a copy can't follow the log: building it anew");
+            log(&self.copy_id, &self.name, "a replica can't catch up from the log; starting a full sync");
         }
         let Some(catch_up) = self.state.catch_up_mut() else { return };
         *catch_up = CatchUp::Entries(Build::new(self.has_entries));
@@ -162,7 +162,7 @@ impl CopyProgress {
             && lacks_nothing
             && self.flow.position.is_some()
         {
-            log(&self.copy_id, &self.name, "a copy has caught up: writes wait for it from now on");
+            log(&self.copy_id, &self.name, "a replica has caught up; writes now wait for it");
             *catch_up = CatchUp::Done { demotion: None };
         }
     }
@@ -173,7 +173,7 @@ impl CopyProgress {
         if *demotion < Some(why) {
             *demotion = Some(why);
             let CopyId { partition, epoch, .. } = self.copy_id;
-            tracing::debug!(partition = partition.0, epoch = epoch.0, member = %self.name, ?why, "a copy must not count any more");
+            tracing::debug!(partition = partition.0, epoch = epoch.0, member = %self.name, ?why, "demoting a replica");
         }
     }
 

@@ -5,23 +5,21 @@ use mizuya_store::{partition::Partition, resp::Reply};
 /// The command may have been executed. No client library retries on this prefix (rule F1, repeated commands).
 pub fn outcome_unknown(partition: Partition) -> Reply {
     Reply::Error(format!(
-        "OUTCOMEUNKNOWN the command may or may not have been executed: partition {} lost its primary or copies; read before you retry",
+        "OUTCOMEUNKNOWN the command may or may not have been executed: partition {} lost its primary or replicas; read \
+         before you retry",
         partition.0
     ))
 }
 
 /// The command was certainly not executed.
 pub fn not_begun(partition: Partition) -> Reply {
-    Reply::Error(format!(
-        "UNAVAILABLE not executed: partition {} has no primary that can answer; try again",
-        partition.0
-    ))
+    Reply::Error(format!("UNAVAILABLE not executed: partition {} has no available primary; try again", partition.0))
 }
 
 /// The command was certainly not executed.
 pub(crate) fn copies_behind(partition: Partition) -> Reply {
     Reply::Error(format!(
-        "OVERLOADED not executed: copies of partition {} are too far behind; try again later",
+        "OVERLOADED not executed: replicas of partition {} are too far behind; try again later",
         partition.0
     ))
 }
@@ -33,7 +31,7 @@ pub(super) fn read_quorum_missed(partition: Partition, quorum: usize) -> Reply {
 /// The command was certainly not executed.
 pub(crate) fn still_locked(partition: Partition) -> Reply {
     Reply::Error(format!(
-        "UNAVAILABLE not executed: other commands keep its keys in partition {} locked; try again",
+        "UNAVAILABLE not executed: keys in partition {} are locked by other commands; try again",
         partition.0
     ))
 }
@@ -41,7 +39,7 @@ pub(crate) fn still_locked(partition: Partition) -> Reply {
 /// The command was certainly not executed.
 pub(crate) fn stream_broke(partition: Partition) -> Reply {
     Reply::Error(format!(
-        "UNAVAILABLE not executed: a stream broke to the primary of partition {}; try again",
+        "UNAVAILABLE not executed: lost the connection to the primary of partition {}; try again",
         partition.0
     ))
 }

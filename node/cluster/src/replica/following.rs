@@ -27,7 +27,7 @@ const USAGE_BUCKETS: usize = 128;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AppendOutcome {
     /// The primary is to be answered.
-    pub answers: bool,
+    pub needs_confirm: bool,
     /// The entries differ from the primary's at the same version.
     pub differs: bool,
 }
@@ -85,7 +85,7 @@ pub(super) struct NextConfirmation {
     gap: bool,
     read_barrier: u64,
     /// The primary is to evict something, because this member is over its memory budget.
-    wanted_room: Option<Victims>,
+    eviction_request: Option<Victims>,
 }
 
 impl Missing {
@@ -146,7 +146,7 @@ impl Replica {
         }
         next.is_due = false;
         let gap = std::mem::take(&mut next.gap);
-        let wanted_room = next.wanted_room.take();
+        let eviction_request = next.eviction_request.take();
         Some(Confirm {
             partition,
             epoch: following.epoch,
@@ -158,7 +158,7 @@ impl Replica {
             has_entries: following.has_entries,
             differs: following.missing.is_some_and(|missing| missing.differs),
             read_barrier: following.confirmation.read_barrier,
-            wanted_room,
+            eviction_request,
         })
     }
 
@@ -178,9 +178,9 @@ impl Replica {
     }
 
     /// The next confirmation asks the primary to evict something in this partition. Returns to whom it goes; none: this is no copy.
-    pub fn ask_for_room(&mut self, victims: Victims) -> Option<&MemberName> {
+    pub fn request_eviction(&mut self, victims: Victims) -> Option<&MemberName> {
         let Role::Follower(following) = &mut self.role else { return None };
-        following.confirmation.wanted_room = Some(victims);
+        following.confirmation.eviction_request = Some(victims);
         following.confirmation.is_due = true;
         Some(&following.primary)
     }
@@ -207,7 +207,7 @@ impl Replica {
         let is_complete = matches!(&self.role, Role::Follower(following) if following.missing.is_none());
         let mut lacks_base = false;
         if follows {
-            self.log.forget_to(append.high_watermark);
+            self.log.trim_to(append.high_watermark);
             let before = self.last.sequence;
             for VersionedChange { version, change } in changes {
                 if version.sequence != self.last.sequence + 1 {
@@ -239,7 +239,7 @@ impl Replica {
         let Role::Follower(following) = &mut self.role else { return AppendOutcome::default() };
         let differs = !same && following.missing.is_none();
         if differs {
-            tracing::debug!(partition = self.partition.0, epoch = following.epoch.0, at = ?self.last, "differs from the primary");
+            tracing::debug!(partition = self.partition.0, epoch = following.epoch.0, at = ?self.last, "the replica differs from its primary");
             following.missing = Some(Missing::ALL);
         }
         let next = &mut following.confirmation;
@@ -248,7 +248,7 @@ impl Replica {
             next.read_barrier = next.read_barrier.max(append.read_barrier);
         }
         next.is_due = true;
-        AppendOutcome { answers: true, differs }
+        AppendOutcome { needs_confirm: true, differs }
     }
 
     /// Returns whether the primary is to be answered.
@@ -273,7 +273,7 @@ impl Replica {
                 following.confirmation.gap = true;
                 return true;
             }
-            tracing::debug!(partition = self.partition.0, epoch = following.epoch.0, at = ?chunk.at, "is built from nothing");
+            tracing::debug!(partition = self.partition.0, epoch = following.epoch.0, at = ?chunk.at, "starting a full sync of the replica");
             following.has_entries = false;
             following.confirmation.gap = false;
             mutant!("entries_survive_the_start_of_a_sync", self.start_from(chunk.at), self.restart_log(chunk.at));
@@ -363,7 +363,7 @@ impl Replica {
             if !following.accepts_start(digests.at, last) {
                 return true;
             }
-            tracing::debug!(partition = self.partition.0, epoch = following.epoch.0, at = ?digests.at, "is compared and rebuilt");
+            tracing::debug!(partition = self.partition.0, epoch = following.epoch.0, at = ?digests.at, "resyncing the replica by comparing digests");
             following.confirmation.gap = false;
             self.restart_log(digests.at);
         } else if following.needs_from() != Some(digests.from) || digests.at != last {

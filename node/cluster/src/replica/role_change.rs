@@ -101,7 +101,7 @@ impl Replica {
         let Role::Primary(primary) = std::mem::replace(&mut self.role, Role::None) else { return };
         self.pending_events.lose();
         let unanswered = primary.writes.len() + primary.reads.len();
-        tracing::debug!(partition = self.partition.0, epoch = primary.epoch.0, unanswered, "is no longer the primary");
+        tracing::debug!(partition = self.partition.0, epoch = primary.epoch.0, unanswered, "stepped down as primary");
         let unknown = |origin: Origin| (origin, outcome_unknown(self.partition));
         due.extend(primary.writes.into_iter().filter_map(|write| write.origin).map(unknown));
         due.extend(primary.reads.into_iter().map(|read| unknown(read.origin)));
@@ -123,7 +123,7 @@ impl Replica {
             following.since = mine.since;
             return;
         }
-        tracing::debug!(partition = self.partition.0, epoch = epoch.0, %primary, state = ?mine.sync_state, "follows a primary");
+        tracing::debug!(partition = self.partition.0, epoch = epoch.0, %primary, state = ?mine.sync_state, "following a primary");
         if !self.adopt_recovered() {
             self.restart_log(Version::default());
         }
@@ -165,7 +165,7 @@ impl Replica {
         }
         if !matches!(&self.role, Role::Primary(primary) if primary.epoch == assignment.epoch) {
             let epoch = assignment.epoch.0;
-            tracing::debug!(partition = partition.0, epoch, last = ?self.last, serve_from = ?change.serve_from, "is the primary");
+            tracing::debug!(partition = partition.0, epoch, last = ?self.last, serve_from = ?change.serve_from, "became the primary");
             self.role = Role::Primary(Box::new(Primary {
                 epoch: assignment.epoch,
                 serve_from: if self.last.epoch == assignment.epoch { ServeFrom::Now } else { change.serve_from },
@@ -178,7 +178,7 @@ impl Replica {
                 // Everything that this copy has may have been acknowledged.
                 acknowledged: self.last.sequence,
                 read_barrier: 0,
-                frozen: None,
+                frozen_since: None,
                 locks: Locks::default(),
             }));
         }
@@ -186,7 +186,7 @@ impl Replica {
         let hands_over = change.hands_over && !mutant!("late_topology_ends_a_handover");
         primary.locks.is_closing = hands_over;
         // With locks, the handover isn't confirmed yet. Its confirmation freezes the partition.
-        primary.frozen = primary.frozen.or((!primary.locks.are_held(now)).then_some(now)).filter(|_| hands_over);
+        primary.frozen_since = primary.frozen_since.or((!primary.locks.are_held(now)).then_some(now)).filter(|_| hands_over);
         primary.write_quorum = change.write_quorum as usize;
         primary.read_quorum = change.read_quorum as usize;
         let mut former = std::mem::take(&mut primary.copies);
@@ -195,7 +195,7 @@ impl Replica {
             let known = former.extract_if(.., |known| known.is_on(copy.member)).next();
             if known.as_ref().is_none_or(|known| !known.is_marked(copy)) {
                 let state = copy.sync_state;
-                tracing::debug!(partition = partition.0, epoch = primary.epoch.0, member = %name, ?state, "a copy has a new state");
+                tracing::debug!(partition = partition.0, epoch = primary.epoch.0, member = %name, ?state, "a replica changed state");
             }
             let last_known = known.as_ref().and_then(CopyProgress::last_known);
             let goes_on = known.filter(|known| known.copy_id.since == copy.since);
@@ -224,15 +224,15 @@ impl Replica {
     pub fn freeze(&mut self, now: Millis) -> Option<Version> {
         let last = self.last;
         let Role::Primary(primary) = &mut self.role else { return Some(last) };
-        if primary.frozen.is_none() {
+        if primary.frozen_since.is_none() {
             tracing::debug!(
                 partition = self.partition.0,
                 epoch = primary.epoch.0,
                 ?last,
-                "hands over, and executes nothing new"
+                "handing over; new commands are paused"
             );
         }
-        let since = *primary.frozen.get_or_insert(now);
+        let since = *primary.frozen_since.get_or_insert(now);
         let over = now >= since + FREEZE;
         let calm = primary.can_acknowledge(last.sequence) && primary.writes.is_empty() && primary.reads.is_empty();
         (calm || over).then_some(last)

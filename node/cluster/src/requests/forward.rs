@@ -17,14 +17,14 @@ use mizuya_store::{
 use super::{
     Envelope, NOT_NOW, Requests, command_in,
     forward_table::{Forwards, Open},
-    long_replies::HeldReply,
+    long_replies::RemoteReply,
     overloaded,
     queue::{OpenForwards, Queued},
 };
 use crate::{
     call::CallContext,
     effects::LongReply,
-    membership::member::{MemberName, State},
+    membership::member::{MemberName, MemberState},
     message::{Forward, Forwarded, Message},
     origin::Origin,
     peers::outbox::Outbox,
@@ -51,7 +51,7 @@ pub(super) struct Owner {
 }
 
 pub(super) fn unreadable_reply(error: DecodeError) -> Reply {
-    Reply::Error(format!("OUTCOMEUNKNOWN the primary sent a reply that cannot be read: {error}"))
+    Reply::Error(format!("OUTCOMEUNKNOWN the primary sent an unreadable reply: {error}"))
 }
 
 impl Requests {
@@ -77,19 +77,19 @@ impl Requests {
         let Some((via, outbox)) = self.next_hop(&queued.request, &primary, hops, cx) else {
             drop(forwards);
             // Whoever asked may reach the primary itself, or learns that this member doesn't either.
-            if hops == MAX_HOPS && !cx.shared.outboxes.outbox(&primary).answers() {
+            if hops == MAX_HOPS && !cx.shared.outboxes.outbox(&primary).is_connected() {
                 self.not_executed(queued.request, epoch, cx);
                 return Ok(());
             }
             return Err(queued);
         };
-        queued.request.detoured |= via != primary;
+        queued.request.relayed |= via != primary;
         let id = forwards.next_id();
         let number = forwards.sent() + 1;
-        let read = self.mirrors.forwarded(&queued.request, number, since, cx.now());
+        let read = self.near_cache.forwarded(&queued.request, number, since, cx.now());
         let Envelope { partition, database, body, hot, origin, takes_pieces, .. } = &queued.request;
-        let mirrors = *hot && via == primary;
-        let room = if *takes_pieces { forwards.room.reserve(1) } else { u32::MAX };
+        let wants_near_cache = *hot && via == primary;
+        let reply_credit = if *takes_pieces { forwards.credits.reserve(1) } else { u32::MAX };
         let request = queued.request.origin.request(cx.shared.config.identity.generation);
         let request = mutant!("repeated_read_counts_as_another_reader", request, id);
         let forward = Forward {
@@ -99,15 +99,15 @@ impl Requests {
             partition: *partition,
             database: *database,
             body: body.clone(),
-            mirrors,
-            room,
+            wants_near_cache,
+            reply_credit,
             request,
             no_touch: self.no_touch.applies_to(origin),
             connection: origin.connection(cx.shared.config.identity.generation),
         };
         // Under the lock, so that commands leave in the order of their ids.
         if !outbox.push(Message::Forward(forward)) {
-            forwards.room.release(room);
+            forwards.credits.release(reply_credit);
             return Err(queued);
         }
         forwards.last_id = id;
@@ -121,13 +121,13 @@ impl Requests {
         }
         let Queued { request, deadline: may_wait_until, .. } = queued;
         let deadline = cx.now() + FORWARD_TIMEOUT;
-        forwards.open.insert(id, Open { request, via, since, deadline, may_wait_until, read, room });
+        forwards.open.insert(id, Open { request, via, since, deadline, may_wait_until, read, reply_credit });
         Ok(())
     }
 
     /// Whether a read of this partition may be unanswered, which a write that is forwarded now would make unrepeatable.
     pub(super) fn may_follow_a_read(&self, partition: Partition, forwards: &Forwards) -> bool {
-        self.queues.has_forwards(partition) || forwards.held.len() > 0
+        self.queues.has_forwards(partition) || forwards.remote.len() > 0
     }
 
     /// The primary; or a third member, once, if the primary can't be reached (rule F3, detours). None: nobody now.
@@ -138,23 +138,23 @@ impl Requests {
         hops: u8,
         cx: &CallContext<'_>,
     ) -> Option<(MemberName, Arc<Outbox>)> {
-        let answering = |name: &MemberName| Some(cx.shared.outboxes.outbox(name)).filter(|outbox| outbox.answers());
+        let answering = |name: &MemberName| Some(cx.shared.outboxes.outbox(name)).filter(|outbox| outbox.is_connected());
         let reachable = answering(primary);
-        let may_detour = hops < MAX_HOPS && !request.detoured;
+        let may_relay = hops < MAX_HOPS && !request.relayed;
         match self.queues.open_forwards(request.partition) {
             _ if !request.keeps_order() => {}
             OpenForwards::None => {}
             OpenForwards::To(member) if member == *primary => return reachable.map(|outbox| (member, outbox)),
-            OpenForwards::To(_) | OpenForwards::Detour => return None,
+            OpenForwards::To(_) | OpenForwards::Relay => return None,
         }
         if let Some(outbox) = reachable {
             return Some((primary.clone(), outbox));
         }
-        if !may_detour {
+        if !may_relay {
             return None;
         }
         let routing = cx.shared.view.routing();
-        let members = routing.topology.as_ref()?.live().filter(|member| member.state != State::Joining);
+        let members = routing.topology.as_ref()?.live().filter(|member| member.state != MemberState::Joining);
         let others = members.map(|member| &member.name).filter(|name| *name != cx.own_name() && *name != primary);
         let others: Vec<&MemberName> = others.filter(|name| answering(name).is_some()).collect();
         let via = others.get(request.partition.index() % others.len().max(1))?;
@@ -172,9 +172,9 @@ impl Requests {
 
     /// Another member forwards a command to this one.
     pub(crate) fn receive_forward(&self, from: &MemberName, forward: Forward, cx: &mut CallContext<'_>) {
-        let Forward { id, epoch, hops, partition, database, body, mirrors, room, request, connection, no_touch } =
+        let Forward { id, epoch, hops, partition, database, body, wants_near_cache, reply_credit, request, connection, no_touch } =
             forward;
-        let origin = Origin::Peer { name: from.clone(), id, hops, mirrors, room, request, connection, no_touch };
+        let origin = Origin::Peer { name: from.clone(), id, hops, wants_near_cache, reply_credit, request, connection, no_touch };
         let own_epoch = cx.shared.view.routing().epoch;
         if cx.shared.partitions.get(partition).is_none() || matches!(&body, Request::Command(args) if args.is_empty()) {
             return cx.send(from, Message::Forwarded { id, outcome: Forwarded::NotExecuted(own_epoch) });
@@ -193,15 +193,15 @@ impl Requests {
         let deadline = cx.clock + MAX_QUEUE_WAIT;
         // A commit can't wait for a topology, and needs none: its partition doesn't move while it has locks.
         let epoch = if request.keeps_order() { epoch } else { 0 };
-        self.serve_in_turn(Queued { request, deadline, epoch }, cx);
+        self.serve_in_order(Queued { request, deadline, epoch }, cx);
     }
 
     /// A forward of this member was answered.
     pub(crate) fn receive_outcome(&self, id: u64, outcome: Forwarded, cx: &mut CallContext<'_>) {
         let answered = match outcome {
             Forwarded::Piece(bytes) => return self.receive_piece(id, bytes, cx),
-            Forwarded::Held(bytes) => self.reply_is_held(id, bytes, cx),
-            Forwarded::Reply { bytes, mirror } => self.receive_reply(id, &bytes, mirror, cx),
+            Forwarded::Buffered(bytes) => self.receive_buffered(id, bytes, cx),
+            Forwarded::Reply { bytes, near_cache_ms } => self.receive_reply(id, &bytes, near_cache_ms, cx),
             Forwarded::NotExecuted(epoch) => self.queue_again(id, epoch, cx),
         };
         // Last, so that no later request overtakes one that was queued again.
@@ -218,39 +218,39 @@ impl Requests {
     }
 
     /// As the others for an answer, returns the partition, if later requests may have waited for this one.
-    fn receive_reply(&self, id: u64, bytes: &Bytes, mirror: u64, cx: &mut CallContext<'_>) -> Option<Partition> {
+    fn receive_reply(&self, id: u64, bytes: &Bytes, near_cache_ms: u64, cx: &mut CallContext<'_>) -> Option<Partition> {
         let mut forwards = self.forwards.lock();
         let open = forwards.remove(id);
-        let held = forwards.held.remove(id);
+        let remote = forwards.remote.remove(id);
         drop(forwards);
         let reply = Reply::from_resp3(bytes).unwrap_or_else(unreadable_reply);
-        if let Some(held) = held {
+        if let Some(remote) = remote {
             // Whoever held the reply had no memory for it any more.
-            let partition = held.request.partition;
-            let was_executed = held.request.access() == Access::Write;
-            cx.reply(held.request.origin, if was_executed { outcome_unknown(partition) } else { reply });
+            let partition = remote.request.partition;
+            let was_executed = remote.request.access() == Access::Write;
+            cx.reply(remote.request.origin, if was_executed { outcome_unknown(partition) } else { reply });
             return None;
         }
         let Open { request, read, .. } = open?;
         if let Some(read) = &read {
-            self.mirrors.read_answered(&request, read, &reply, mirror, cx.shared);
+            self.near_cache.read_answered(&request, read, &reply, near_cache_ms, cx.shared);
         }
         let partition = request.keeps_order().then_some(request.partition);
         self.answer(request, reply, 0, cx);
         partition
     }
 
-    fn reply_is_held(&self, id: u64, bytes: u64, cx: &mut CallContext<'_>) -> Option<Partition> {
+    fn receive_buffered(&self, id: u64, bytes: u64, cx: &mut CallContext<'_>) -> Option<Partition> {
         let mut forwards = self.forwards.lock();
         let Open { request, via, since, read, .. } = forwards.remove(id)?;
         let partition = request.keeps_order().then_some(request.partition);
         if let Some(read) = &read {
-            self.mirrors.read_answered(&request, read, &Reply::Nil, 0, cx.shared);
+            self.near_cache.read_answered(&request, read, &Reply::Nil, 0, cx.shared);
         }
         if let Origin::Client(request_id) = request.origin {
             // Under the same lock, so that it counts as unanswered all the time.
-            forwards.held.add(id, HeldReply { request, request_id, via, since, rest: bytes, is_begun: false });
-            cx.effects.long_replies.push((request_id, LongReply::Held { id, bytes }));
+            forwards.remote.add(id, RemoteReply { request, request_id, via, since, rest: bytes, is_begun: false });
+            cx.effects.long_replies.push((request_id, LongReply::Remote { id, bytes }));
         }
         partition
     }
@@ -258,17 +258,17 @@ impl Requests {
     fn queue_again(&self, id: u64, epoch: u64, cx: &mut CallContext<'_>) -> Option<Partition> {
         let Open { request, may_wait_until, .. } = self.forwards.lock().remove(id)?;
         let partition = request.keeps_order().then_some(request.partition);
-        let deadline = if request.detoured { may_wait_until } else { cx.clock + MAX_QUEUE_WAIT };
+        let deadline = if request.relayed { may_wait_until } else { cx.clock + MAX_QUEUE_WAIT };
         self.enqueue(Queued { request, deadline, epoch }, cx);
         partition
     }
 
     /// A primary says that a key's value, or those of all keys, have changed (rule C4, mirrors).
-    pub(crate) fn mirrors_ended(&self, partition: Partition, key: Option<&Bytes>, cx: &CallContext<'_>) {
+    pub(crate) fn invalidate_near_cache(&self, partition: Partition, key: Option<&Bytes>, cx: &CallContext<'_>) {
         if cx.shared.partitions.get(partition).is_some() {
             // What was asked for already may have been answered before the change.
             let next = self.forwards.lock().sent() + 1;
-            self.mirrors.end(partition, key.map(|key| &key[..]), next);
+            self.near_cache.end(partition, key.map(|key| &key[..]), next);
         }
     }
 
@@ -276,11 +276,11 @@ impl Requests {
     pub(crate) fn stream_broke(&self, peer: &MemberName, cx: &mut CallContext<'_>) {
         let mut forwards = self.forwards.lock();
         forwards.unbatch_sent_to(peer);
-        let Forwards { open, held, later_writes, room, .. } = &mut *forwards;
-        let mut lost = held.lose(peer, later_writes, cx);
+        let Forwards { open, remote, later_writes, credits, .. } = &mut *forwards;
+        let mut lost = remote.lose(peer, later_writes, cx);
         let mut partitions = Vec::new();
         for (id, open) in open.extract_if(.., |_, open| open.via == *peer) {
-            room.release(open.room);
+            credits.release(open.reply_credit);
             partitions.extend(open.request.keeps_order().then_some(open.request.partition));
             lost.push((later_writes.may_repeat(id, &open.request), open.request));
         }

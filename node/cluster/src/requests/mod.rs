@@ -21,7 +21,7 @@ mod forward;
 mod forward_table;
 mod later_writes;
 mod long_replies;
-pub mod mirror;
+pub mod near_cache;
 mod no_touch;
 mod publish;
 mod queue;
@@ -51,11 +51,11 @@ use parking_lot::Mutex;
 
 use self::{
     calls::RoutedCall,
-    delayed::{Delayed, Patience},
+    delayed::{Delayed, FetchDeadline},
     execute::{Execution, known_command},
     forward::Owner,
     forward_table::Forwards,
-    mirror::{Mirrors, Seen},
+    near_cache::{NearCache, NearCacheLookup},
     no_touch::NoTouch,
     queue::{NotServed, Queued, Queues, Waiters},
     send_batch::UnsentBatch,
@@ -86,7 +86,7 @@ pub(crate) struct Requests {
     queues: Queues,
     delayed: Delayed,
     forwards: Mutex<Forwards>,
-    pub(crate) mirrors: Mirrors,
+    pub(crate) near_cache: NearCache,
     pub(crate) no_touch: NoTouch,
     /// Number of the next request that is queued or forwarded.
     next: AtomicU64,
@@ -105,10 +105,10 @@ struct Envelope {
     /// Its place among all requests that came to this member.
     order: u64,
     /// It went to a member that is not the primary (rule F3, detours).
-    detoured: bool,
+    relayed: bool,
     /// A client's read of a hot key: the answer may become a mirror (rule C4, mirrors).
     hot: bool,
-    patience: Patience,
+    fetch_deadline: FetchDeadline,
 }
 
 impl Envelope {
@@ -121,9 +121,9 @@ impl Envelope {
             body,
             takes_pieces: false,
             order,
-            detoured: false,
+            relayed: false,
             hot: false,
-            patience: Patience::default(),
+            fetch_deadline: FetchDeadline::default(),
         }
     }
 
@@ -164,7 +164,7 @@ pub struct RoutedCommand<'a> {
     /// Where its key is, if that is known: see [`Node::hint`](crate::Node::hint).
     pub hint: Option<LookupHint>,
     /// Its connection waits for no other reply of this partition, so a mirror may answer it.
-    pub may_use_mirror: bool,
+    pub may_use_near_cache: bool,
 }
 
 /// How much of a list of values is written.
@@ -224,8 +224,8 @@ impl Requests {
         Self {
             queues: Queues::new(config.partitions),
             delayed: Delayed::default(),
-            forwards: Mutex::new(Forwards::new(config.identity.generation.0, config.reply_room)),
-            mirrors: Mirrors::new(config.mirroring, config.partitions),
+            forwards: Mutex::new(Forwards::new(config.identity.generation.0, config.total_reply_credit)),
+            near_cache: NearCache::new(config.near_cache, config.partitions),
             no_touch: NoTouch::default(),
             next: AtomicU64::new(0),
         }
@@ -248,60 +248,60 @@ impl Requests {
     ) -> Option<Reply> {
         let random = batch.next_random();
         let clock = batch.clock;
-        let patience = Patience::of(routed, clock.now);
+        let fetch_deadline = FetchDeadline::of(routed, clock.now);
         let RoutedCommand { command, partition, database, args, .. } = routed;
-        let kept = |hot| {
+        let to_envelope = |hot| {
             let body = Request::Command(commands::copy_request(command, args));
             let request = self.envelope(Origin::Client(request_id), partition, Some(command), body);
-            Envelope { database, hot, patience, takes_pieces: command.has_plain_reply(), ..request }
+            Envelope { database, hot, fetch_deadline, takes_pieces: command.has_plain_reply(), ..request }
         };
         let mut deadline = clock + MAX_QUEUE_WAIT;
-        let here = self.is_here(&batch.routing, partition);
+        let is_local = self.can_execute_locally(&batch.routing, partition);
         let mut hot = false;
-        if here {
+        if is_local {
             if let Some(writer) = &mut writer
                 && !self.no_touch.has(request_id.connection)
-                && Self::read_at_once(&routed, clock.now, writer, shared)
+                && Self::try_local_get(&routed, clock.now, writer, shared)
             {
                 return Some(Reply::Written);
             }
             let mut cx = CallContext { shared, clock, random, effects };
             match self.execute(&Origin::Client(request_id), routed, deadline, writer, &mut cx) {
-                Execution::Answered(reply, _) if self.waits_for_more(patience, &reply, clock.now) => {
-                    self.try_later(kept(false), clock.now);
+                Execution::Answered { reply, .. } if self.should_retry_fetch(fetch_deadline, &reply, clock.now) => {
+                    self.try_later(to_envelope(false), clock.now);
                     return None;
                 }
-                Execution::Answered(reply, _) => return Some(reply),
+                Execution::Answered { reply, .. } => return Some(reply),
                 Execution::AwaitsCopies => return None,
                 Execution::RetryUntil(until) => deadline = until,
                 Execution::Locked(_) => {
-                    self.serve_behind_queue(Queued { request: kept(false), deadline, epoch: 0 }, &mut cx);
+                    self.serve_behind_queue(Queued { request: to_envelope(false), deadline, epoch: 0 }, &mut cx);
                     return None;
                 }
             }
         } else {
-            match self.mirrored(&batch.routing, routed, clock.now) {
-                Seen::Mirrored(value) => {
-                    let hits = shared.counters.mirror_hits.fetch_add(1, Ordering::Relaxed);
+            match self.look_up_near_cache(&batch.routing, routed, clock.now) {
+                NearCacheLookup::Hit(value) => {
+                    let hits = shared.counters.near_cache_hits.fetch_add(1, Ordering::Relaxed);
                     if hits.is_multiple_of(NEAR_CACHE_SAMPLE) {
                         shared.partitions.record_near_cache_hits(routed.args[1], value.len(), NEAR_CACHE_SAMPLE);
                     }
-                    return Some(mirror::reply(value, writer));
+                    return Some(near_cache::reply(value, writer));
                 }
-                Seen::Hot => hot = true,
-                Seen::Cold if !patience.waits() && self.collect(batch, request_id, routed, shared, effects) => {
+                NearCacheLookup::Hot => hot = true,
+                NearCacheLookup::Cold if !fetch_deadline.waits() && self.add_to_forward_batch(batch, request_id, routed, shared, effects) => {
                     return None;
                 }
-                Seen::Cold => {}
+                NearCacheLookup::Cold => {}
             }
             self.send_forwards(batch, shared, effects);
         }
-        let queued = Queued { request: kept(hot), deadline, epoch: 0 };
+        let queued = Queued { request: to_envelope(hot), deadline, epoch: 0 };
         let mut cx = CallContext { shared, clock, random, effects };
-        if here {
+        if is_local {
             self.enqueue(queued, &mut cx)
         } else {
-            self.serve_in_turn(queued, &mut cx)
+            self.serve_in_order(queued, &mut cx)
         }
         None
     }
@@ -318,7 +318,7 @@ impl Requests {
         let request = self.envelope(Origin::Client(request_id), partition, command_in(&body), body);
         let request = Envelope { database, takes_pieces: true, ..request };
         let earlier = cx.effects.replies.len();
-        self.serve_in_turn(Queued { request, deadline: cx.clock + MAX_QUEUE_WAIT, epoch: 0 }, cx);
+        self.serve_in_order(Queued { request, deadline: cx.clock + MAX_QUEUE_WAIT, epoch: 0 }, cx);
         let own = cx.effects.replies[earlier..].iter().position(|(id, _)| *id == request_id)?;
         Some(cx.effects.replies.remove(earlier + own).1)
     }
@@ -342,7 +342,7 @@ impl Requests {
                     database: Database::default(),
                     args,
                     hint: None,
-                    may_use_mirror: true,
+                    may_use_near_cache: true,
                 };
                 let reply = self.submit(&mut batch, request_id, routed, None, shared, effects);
                 self.send_forwards(&mut batch, shared, effects);
@@ -353,7 +353,7 @@ impl Requests {
     }
 
     /// Whether a command for the partition can be executed here, as far as the topology tells, with none before it.
-    fn is_here(&self, routing: &Routing, partition: Partition) -> bool {
+    fn can_execute_locally(&self, routing: &Routing, partition: Partition) -> bool {
         routing.is_primary_of(partition) && self.queues.is_empty(partition) && !self.queues.has_forwards(partition)
     }
 
@@ -388,13 +388,13 @@ impl Requests {
                 RoutedCall { origin: &queued.request.origin, partition, call, wanted: waiters.keys() },
                 cx,
             ),
-            Request::KillScripts => Execution::Answered(cx.shared.executor.running_scripts.kill(), 0),
+            Request::KillScripts => Execution::Answered { reply: cx.shared.executor.running_scripts.kill(), near_cache_ms: 0 },
         };
         match execution {
-            Execution::Answered(Reply::Written, mirror) => {
-                cx.shared.outboxes.reply_encoded(queued.request.origin, encoded, mirror, cx.effects);
+            Execution::Answered { reply: Reply::Written, near_cache_ms } => {
+                cx.shared.outboxes.reply_encoded(queued.request.origin, encoded, near_cache_ms, cx.effects);
             }
-            Execution::Answered(reply, mirror) => self.answer(queued.request, reply, mirror, cx),
+            Execution::Answered { reply, near_cache_ms } => self.answer(queued.request, reply, near_cache_ms, cx),
             Execution::AwaitsCopies => {}
             Execution::RetryUntil(deadline) => return Err(NotServed::Later(Queued { deadline, ..queued })),
             Execution::Locked(keys) => return Err(NotServed::Locked(queued, keys)),
@@ -416,14 +416,16 @@ impl Requests {
         self.serve_all_queues(cx);
         self.serve_delayed(cx);
         self.give_up_late_forwards(cx);
-        self.mirrors.tick(cx.now());
+        self.near_cache.tick(cx.now());
     }
 
     /// The error for a command that could not be executed in time, because nobody served its partition.
-    fn not_in_time(partition: Partition, cx: &CallContext<'_>) -> Reply {
+    fn timeout_error(partition: Partition, cx: &CallContext<'_>) -> Reply {
         let routing = cx.shared.view.routing();
         let Some(topology) = &routing.topology else {
-            return Reply::Error("LOADING the node is not a member of a cluster yet; /readyz says why".to_owned());
+            return Reply::Error(
+                "LOADING the node is not a member of a cluster yet; see /readyz for the reason".to_owned(),
+            );
         };
         if cx.shared.view.has_lease(cx.now()) {
             if cx.shared.partitions.is_growing_too_fast() {
@@ -431,11 +433,11 @@ impl Requests {
                     "OVERLOADED not executed: large values are written faster than memory is freed; try again later",
                 );
             }
-            let is_behind = !cx.shared.partitions.lock(partition).has_log_room(cx.shared.partitions.log_limit());
+            let is_behind = !cx.shared.partitions.lock(partition).has_log_capacity(cx.shared.partitions.log_limit());
             return if is_behind { copies_behind(partition) } else { not_begun(partition) };
         }
         let needed = problems::needed(topology);
-        Reply::Error(format!("CLUSTERQUORUM fewer than {needed} reach each other; see the status page"))
+        Reply::Error(format!("CLUSTERQUORUM no quorum: {needed} must be reachable; see the status page"))
     }
 }
 
@@ -447,5 +449,5 @@ fn command_in(body: &Request) -> Option<&'static Command> {
 const NOT_NOW: Reply = Reply::Declined(Declined::NotNow);
 
 fn overloaded() -> Reply {
-    Reply::Error("OVERLOADED not executed: too many requests wait; try again later".to_owned())
+    Reply::Error("OVERLOADED not executed: too many pending requests; try again later".to_owned())
 }

@@ -21,13 +21,13 @@ use smallvec::SmallVec;
 
 use super::{
     BatchContext, Requests, RoutedCommand,
-    execute::{Execution, Needs},
-    transactions::{Allowance, Halt, Scope},
+    execute::{Execution, Requirements},
+    transactions::{ExecutionBudget, Halt, Scope},
 };
 use crate::{
     call::{CallContext, Shared},
     effects::Effects,
-    executor::MAX_ATOMIC_SCRIPT_TIME,
+    executor::{MAX_ATOMIC_SCRIPT_TIME, known_scripts::Locality},
     origin::{Origin, RequestId},
     replica::{MAX_QUEUE_WAIT, Replica},
 };
@@ -62,7 +62,7 @@ impl Requests {
         effects: &mut Effects,
     ) -> LocalScript {
         let RoutedCommand { command, partition, database, args, .. } = routed;
-        if shared.executor.keeps_nothing || !self.is_here(&batch.routing, partition) {
+        if shared.executor.keeps_nothing || !self.can_execute_locally(&batch.routing, partition) {
             return LocalScript::NeedsTask;
         }
         let known = shared.executor.known_scripts.called_by(command, args);
@@ -75,19 +75,19 @@ impl Requests {
         let mut words = SmallVec::<[&[u8]; 8]>::from_slice(&[invocation.source]);
         words.extend_from_slice(arguments.keys);
         words.extend_from_slice(arguments.args);
-        let needs = Needs { access, may_grow: true, words: &words };
+        let requirements = Requirements { access, may_grow: true, args: &words };
         let scope = Scope { origin: &Origin::Client(request_id), partition, database };
         let cx = &mut batch.call(shared, effects);
-        let execution = Self::execute_atomically(scope, needs, cx.clock + MAX_QUEUE_WAIT, cx, |replica, cx| {
+        let execution = Self::execute_atomically(scope, requirements, cx.clock + MAX_QUEUE_WAIT, cx, |replica, cx| {
             replica.begin_undoable();
-            self.run_script(replica, scope, invocation, &mut Allowance::new(size_of_args(&words), cx), cx)
+            self.run_script(replica, scope, invocation, &mut ExecutionBudget::new(size_of_args(&words), cx), cx)
         });
         match execution {
-            Execution::Answered(Reply::Declined(Declined::NeedsOtherPartitions), _) => {
-                known.record_run(false);
+            Execution::Answered { reply: Reply::Declined(Declined::NeedsOtherPartitions), .. } => {
+                known.record_run(Locality::SeveralPartitions);
                 LocalScript::NeedsTask
             }
-            Execution::Answered(reply, _) => LocalScript::Answered(reply),
+            Execution::Answered { reply, .. } => LocalScript::Answered(reply),
             Execution::AwaitsCopies => LocalScript::AwaitsReplicas,
             Execution::RetryUntil(_) | Execution::Locked(_) => LocalScript::NeedsTask,
         }
@@ -99,12 +99,12 @@ impl Requests {
         replica: &mut Replica,
         scope: Scope<'_>,
         script: &Script,
-        allowance: &mut Allowance,
+        budget: &mut ExecutionBudget,
         cx: &mut CallContext<'_>,
     ) -> Result<Reply, Halt> {
         let arguments = Arguments { keys: &borrow_args(&script.keys), args: &borrow_args(&script.args) };
         let invocation = Invocation { source: &script.source, arguments, rights: script.into() };
-        self.run_script(replica, scope, invocation, allowance, cx)
+        self.run_script(replica, scope, invocation, budget, cx)
     }
 
     fn run_script(
@@ -112,7 +112,7 @@ impl Requests {
         replica: &mut Replica,
         scope: Scope<'_>,
         invocation: Invocation<'_>,
-        allowance: &mut Allowance,
+        budget: &mut ExecutionBudget,
         cx: &mut CallContext<'_>,
     ) -> Result<Reply, Halt> {
         let Scope { origin, partition, database } = scope;
@@ -144,9 +144,9 @@ impl Requests {
                 return Err(Reply::Declined(Declined::Conflict));
             }
             let database = calls.database;
-            let routed = RoutedCommand { command, partition, database, args, hint: None, may_use_mirror: false };
-            let too_much = |_| Reply::error("ERR the script has read or rewritten too much, and was ended");
-            self.execute_step(replica, origin, routed, allowance, cx).map_err(too_much)
+            let routed = RoutedCommand { command, partition, database, args, hint: None, may_use_near_cache: false };
+            let too_much = |_| Reply::error("ERR the script read or rewrote too much data and was aborted");
+            self.execute_step(replica, origin, routed, budget, cx).map_err(too_much)
         });
         cx.effects.work += ran.work;
         ran.result.map_err(|reply| locked.map_or(Halt::Failed(reply), Halt::Locked))

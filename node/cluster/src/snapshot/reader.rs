@@ -11,15 +11,15 @@ use super::{
 /// Why a file can't be used as a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unreadable {
-    #[error("it does not begin as a snapshot does")]
+    #[error("the file is not a snapshot")]
     NoSnapshot,
-    #[error("it has format {0}, and this program reads format {FORMAT} only")]
+    #[error("the file has format {0}, but this version reads only format {FORMAT}")]
     Format(u16),
-    #[error("the bytes before {0} are damaged")]
+    #[error("the file is damaged before byte {0}")]
     Damaged(u64),
-    #[error("the section before byte {0} does not belong there")]
+    #[error("the section before byte {0} is out of order")]
     OutOfOrder(u64),
-    #[error("it ends after {0} bytes, before its end")]
+    #[error("the file is truncated after {0} bytes")]
     Torn(u64),
 }
 
@@ -66,7 +66,7 @@ impl Reader {
         self.check(&content).ok_or(Unreadable::OutOfOrder(self.consumed))?;
         Ok(Some(match content {
             Content::Plain(section) => section,
-            Content::Entries(records, _) => Section::Entries(records),
+            Content::Entries { records, .. } => Section::Entries(records),
         }))
     }
 
@@ -131,7 +131,7 @@ impl Reader {
                 self.seen += 1;
                 At::InPartition { entries: 0 }
             }
-            (At::InPartition { entries }, Content::Entries(_, count)) => {
+            (At::InPartition { entries }, Content::Entries { count, .. }) => {
                 At::InPartition { entries: entries.checked_add(*count)? }
             }
             (At::InPartition { entries }, Content::Plain(Section::PartitionEnd { entries: wanted }))

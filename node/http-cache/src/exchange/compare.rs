@@ -48,7 +48,7 @@ impl Exchange {
         }
         self.upstream.cluster.count_comparison(if is_equal { Comparison::Equal } else { Comparison::Different });
         if !is_equal {
-            tracing::info!(key = %self.request.key.escape_ascii(), "the service had another response than the cache");
+            tracing::info!(key = %self.request.key.escape_ascii(), "the cached response differed from the origin's");
             let _ = self.storage.delete(self.request.key.clone()).await;
             self.expire_body(cached.id).await;
         }

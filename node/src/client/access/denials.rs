@@ -51,7 +51,7 @@ impl Denials {
         let user = text(user);
         if self.log_limit.allows(now, LOG_EVERY) {
             // Without the object, which may be a key.
-            tracing::warn!(reason, user, "a client's request was refused; ACL LOG has the latest ones");
+            tracing::warn!(reason, user, "a client's request was refused; see ACL LOG for recent denials");
         }
         let mut latest = self.latest.lock();
         let same = latest.iter().position(|denial| {

@@ -39,10 +39,10 @@ pub enum AccessError {
         source: io::Error,
     },
     /// No user is configured, so no client could log in.
-    #[error("auth.dir: {0} has no users; write a file with the name of a user and its password on one line")]
+    #[error("auth.dir: {0} has no users; add a file that is named after a user and contains the password")]
     NoUsers(PathBuf),
     /// This user could never log in.
-    #[error("auth.dir: {dir} has no password for {user}; write one on each line")]
+    #[error("auth.dir: {dir} has no password for {user}; write one password per line")]
     NoPassword {
         /// As in the settings.
         dir: PathBuf,
@@ -160,7 +160,7 @@ impl Access {
         let sources = Sources::read(&settings.auth, &settings.tls, &settings.clients);
         match sources.and_then(|sources| access.apply(&sources)) {
             Err(error) if settings.is_from_operator() => {
-                tracing::error!(%error, "no client can connect until this is corrected");
+                tracing::error!(%error, "no client can connect until this error is fixed");
                 access.closed.store(Some(Arc::new(error.to_string())));
             }
             result => result?,
@@ -207,7 +207,7 @@ pub(crate) async fn run(access: Arc<Access>, settings: Settings, file: Option<Pa
         let result = Sources::read(&auth, &tls, &limits).and_then(|sources| {
             if used.as_ref() != Some(&sources) {
                 access.apply(&sources)?;
-                tracing::info!("the client port uses new users, passwords, certificates or limits");
+                tracing::info!("reloaded the client port's users, passwords, certificates and limits");
                 used = Some(sources);
             }
             if **access.revision.load() != revision {
@@ -217,7 +217,7 @@ pub(crate) async fn run(access: Arc<Access>, settings: Settings, file: Option<Pa
         });
         let error = result.err().map(|error| error.to_string()).unwrap_or_default();
         if error != reported && !error.is_empty() {
-            tracing::warn!(error, "the new users, passwords or certificates cannot be used; the old ones stay");
+            tracing::warn!(error, "the new users, passwords or certificates cannot be used; keeping the previous ones");
         }
         reported = error;
     }

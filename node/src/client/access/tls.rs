@@ -57,7 +57,7 @@ impl Tls {
         }
         if !self.is_optional {
             timeout(HANDSHAKE_TIMEOUT, stream.write_all(refusal)).await??;
-            return Err(io::Error::new(io::ErrorKind::InvalidInput, "the client did not begin with TLS"));
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "the client did not start a TLS handshake"));
         }
         Ok(Stream::Plain(stream))
     }

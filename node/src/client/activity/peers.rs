@@ -106,7 +106,8 @@ impl Peers {
 
     async fn ask_one(&self, member: &Member, request: &ActivityRequest) -> Option<NodeActivity> {
         let mut client = AdminClient::new(self.channel(member)?).max_decoding_message_size(MAX_REPLY_BYTES);
-        let failed = |error: &_| tracing::debug!(peer = %member.name, %error, "no activity from a member");
+        let failed =
+            |error: &_| tracing::debug!(peer = %member.name, %error, "cannot fetch a member's activity statistics");
         let activity = client.activity(request.clone()).await.inspect_err(failed).ok()?.into_inner();
         (activity.member == member.name.as_str()).then_some(activity)
     }

@@ -87,7 +87,7 @@ pub(super) fn answer(args: &[Bytes], context: &CommandContext<'_>) -> Reply {
 /// The text, or `error` if it has spaces or special characters.
 pub(super) fn label(text: &[u8], error: &str) -> Result<String, Reply> {
     if text.len() > MAX_LABEL {
-        return Err(Reply::error(format!("ERR names of clients and libraries have at most {MAX_LABEL} bytes")));
+        return Err(Reply::error(format!("ERR client and library names can have at most {MAX_LABEL} bytes")));
     }
     let is_plain = text.iter().all(u8::is_ascii_graphic);
     if is_plain { Ok(String::from_utf8_lossy(text).into_owned()) } else { Err(Reply::error(error)) }
@@ -157,7 +157,7 @@ pub(super) fn kill(options: &[Bytes], context: &mut CommandContext<'_>) -> Resul
     let Some(filter) = filter else { return Ok(Reply::Integer(0).into()) };
     // The caller's own connection is closed after the reply.
     let kills_caller = context.client.matches(&filter, context.engine.clock().now);
-    context.is_over |= kills_caller;
+    context.is_closing |= kills_caller;
     let filter = ClientFilter { except_id: Some(context.client.public_id), ..filter };
     let request = ActivityRequest { kill_clients: Some(filter), ..ActivityRequest::default() };
     Ok(Answer::of_all_nodes(request, move |cache| {

@@ -38,7 +38,9 @@ pub(super) fn answer(args: &[Bytes]) -> Reply {
         "docs" => Reply::Map(Vec::new()),
         "getkeys" => keys(&args[2..]),
         "info" if args.len() == 2 => Reply::Array(command_table::all().iter().map(details).collect()),
-        "info" if args.len() > 2 + MAX_NAMES => Reply::error(format!("ERR at most {MAX_NAMES} names")),
+        "info" if args.len() > 2 + MAX_NAMES => {
+            Reply::error(format!("ERR too many command names: the limit is {MAX_NAMES}"))
+        }
         "info" => {
             let one = |name: &Bytes| command_table::find(name).map_or(Reply::Nil, details);
             Reply::Array(args[2..].iter().map(one).collect())

@@ -65,7 +65,8 @@ pub(in crate::client) fn parse_set(pairs: &Args<'_>, events: &Events) -> Result<
     let configured = KeyspaceFlags(events.configured_flags());
     if !flags.contains(configured) {
         let why = format!(
-            "spec.keyspaceEvents (clients.keyspace_events) has '{configured}'; include these letters, or change it there"
+            "spec.keyspaceEvents (clients.keyspace_events) has '{configured}'; include these flags, or change that \
+             setting"
         );
         return Err(failed(KEYSPACE_EVENTS, &why));
     }

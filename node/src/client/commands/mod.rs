@@ -49,7 +49,7 @@ pub(super) struct CommandContext<'a> {
     /// The database of all later commands.
     pub(super) database: Database,
     /// Set to close the connection after this reply.
-    pub(super) is_over: bool,
+    pub(super) is_closing: bool,
 }
 
 impl CommandContext<'_> {
@@ -146,7 +146,7 @@ fn answer_alone(command: &Command, args: &[Bytes], context: &mut CommandContext<
         "ping" => ping(args),
         "pubsub" => pubsub::answer(args, context),
         "quit" => {
-            context.is_over = true;
+            context.is_closing = true;
             Reply::OK
         }
         "readonly" | "readwrite" | "unwatch" => Reply::OK,
@@ -207,7 +207,7 @@ fn select(args: &[Bytes], context: &mut CommandContext<'_>) -> Reply {
 }
 
 fn patterns_too_long() -> Reply {
-    Reply::error(format!("ERR patterns have at most {MAX_PATTERN_BYTES} bytes together"))
+    Reply::error(format!("ERR patterns can have at most {MAX_PATTERN_BYTES} bytes in total"))
 }
 
 /// The name of the subcommand in lower case; empty if there is none.

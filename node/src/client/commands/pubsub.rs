@@ -17,9 +17,9 @@ const HELP: &[&str] = &[
     "NUMSUB [<channel> ...]",
     "    Count the subscribers of each channel on all nodes, without those of patterns.",
     "SHARDCHANNELS [<pattern>]",
-    "    As CHANNELS, for shard channels.",
+    "    List the shard channels that have a subscriber on any node.",
     "SHARDNUMSUB [<channel> ...]",
-    "    As NUMSUB, for shard channels.",
+    "    Count the subscribers of each shard channel on all nodes.",
 ];
 
 /// Limit on channels per request: each is looked up in every member's subscriptions.
@@ -41,9 +41,9 @@ pub(super) fn answer(args: &[Bytes], context: &CommandContext<'_>) -> Reply {
             String::from_utf8_lossy(&args[1])
         )),
         ("numpat", _) => Reply::Integer(events.names(InterestKind::Pattern).len() as i64),
-        ("numsub", names) if names.len() > MAX_COUNTED_CHANNELS => {
-            Reply::error(format!("ERR one command counts at most {MAX_COUNTED_CHANNELS} channels; send several"))
-        }
+        ("numsub", names) if names.len() > MAX_COUNTED_CHANNELS => Reply::error(format!(
+            "ERR too many channels: the limit is {MAX_COUNTED_CHANNELS} per command; split the command"
+        )),
         ("numsub", names) => {
             let pair = |name: &Bytes| [Reply::Bulk(name.clone()), Reply::Integer(events.count(kind, name) as i64)];
             Reply::Array(names.iter().flat_map(pair).collect())
@@ -56,8 +56,8 @@ pub(super) fn answer(args: &[Bytes], context: &CommandContext<'_>) -> Reply {
 fn channels(kind: InterestKind, pattern: &[u8], context: &CommandContext<'_>) -> Result<Reply, Reply> {
     check_name(pattern)?;
     let mut matcher = Matcher::new(pattern);
-    let is_shown =
+    let is_committed_in =
         |name: &Bytes| matcher.matches(name) && context.login.may_subscribe(&Interest { kind, name: name.clone() });
-    let names = context.engine.node().events().names(kind).into_iter().filter(is_shown).map(Reply::Bulk).collect();
+    let names = context.engine.node().events().names(kind).into_iter().filter(is_committed_in).map(Reply::Bulk).collect();
     matcher.work().map(|_| Reply::Array(names))
 }

@@ -68,7 +68,7 @@ impl Pushes {
         let mut subscriptions = self.subscriptions.lock();
         if subscriptions.bytes + bytes_of(interests) > limit {
             return Err(Reply::error(format!(
-                "ERR the subscriptions of a node's clients take at most {limit} bytes; use fewer, or raise the memory"
+                "ERR subscriptions exceed the limit of {limit} bytes per node; use fewer subscriptions, or add memory"
             )));
         }
         subscriptions.bytes += bytes_of(interests);

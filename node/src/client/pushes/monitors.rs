@@ -58,7 +58,7 @@ impl Monitors {
             }
             Verdict::Stop => {
                 let advice = "use HOTKEYS GET or `kubectl mizuya top`";
-                let reason = format!("a node has more than {MAX_LINES_PER_SECOND} commands a second");
+                let reason = format!("a node executes more than {MAX_LINES_PER_SECOND} commands a second");
                 return Some(format!("{OVERLOADED} MONITOR has ended, because {reason}; {advice}").into());
             }
         };

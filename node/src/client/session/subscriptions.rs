@@ -67,7 +67,7 @@ impl Session {
     }
 
     /// Answers `SUBSCRIBE` within `MULTI`, and the commands that mean something else or nothing to a subscriber with RESP2.
-    pub(super) fn answers_for_subscriber(&mut self, command: &Command, args: &Args<'_>) -> bool {
+    pub(super) fn answer_for_subscriber(&mut self, command: &Command, args: &Args<'_>) -> bool {
         let reply = match (command.name, args) {
             _ if command.changes_subscriptions() && self.is_in_transaction() => {
                 Reply::error("ERR Command not allowed inside a transaction")
@@ -98,8 +98,9 @@ impl Session {
     pub(super) fn change_subscriptions(&mut self, batch: &mut Batch, command: &'static Command, args: &Args<'_>) {
         let names = &args[1..];
         if names.len() > MAX_NAMES {
-            return self
-                .answer(Reply::error(format!("ERR one command takes at most {MAX_NAMES} channels; send several")));
+            return self.answer(Reply::error(format!(
+                "ERR too many channels: the limit is {MAX_NAMES} per command; split the command"
+            )));
         }
         if let Err(error) = names.iter().try_for_each(|name| check_name(name)) {
             return self.answer(error);

@@ -33,13 +33,13 @@ impl Session {
     }
 
     /// Answers a command after which invalidations would be missed.
-    pub(super) fn refuses_because_of_tracking(&mut self, command: &Command, args: &Args<'_>) -> bool {
+    pub(super) fn reject_for_tracking(&mut self, command: &Command, args: &Args<'_>) -> bool {
         // `EXEC` runs `CLIENT` and `MONITOR` after the commands with keys, so the new mode would come too late.
         let changes_mode = command.name == "monitor" || is_client_subcommand(command, args, &["caching", "tracking"]);
         let error = if changes_mode && self.is_in_transaction() {
             "ERR CLIENT TRACKING, CLIENT CACHING and MONITOR are not allowed inside MULTI; send them before it"
         } else if command.name == "hello" && matches!(args, [_, b"2", ..]) && self.tracking().is_some() {
-            "ERR RESP2 has no invalidations; send CLIENT TRACKING OFF first"
+            "ERR RESP2 does not support invalidation messages; send CLIENT TRACKING OFF first"
         } else {
             return false;
         };
@@ -173,7 +173,7 @@ impl Session {
         if self.tracking().is_none() {
             return;
         }
-        if let Some(database) = broadcast_in.filter(|_| !self.login.may_do_everything())
+        if let Some(database) = broadcast_in.filter(|_| !self.login.is_unrestricted())
             && let Reply::Push(items) = push
             && let [_, Reply::Array(keys)] = &items[..]
         {

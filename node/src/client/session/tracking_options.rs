@@ -57,7 +57,7 @@ impl TrackingOptions {
         }
         let mode = modes.first().copied().unwrap_or_default();
         if modes.iter().any(|other| *other != mode) {
-            return Err(Reply::error("ERR BCAST, OPTIN and OPTOUT exclude each other; use one of them"));
+            return Err(Reply::error("ERR BCAST, OPTIN and OPTOUT are mutually exclusive; use one of them"));
         }
         if mode != TrackingMode::Broadcast && !prefixes.is_empty() {
             return Err(Reply::error("ERR PREFIX option requires BCAST mode to be enabled"));
@@ -130,7 +130,8 @@ fn add_prefix(prefixes: &mut Vec<Bytes>, prefix: &[u8]) -> Result<(), Reply> {
             printable(known, MAX_PREFIX_BYTES)
         ))),
         None if prefixes.len() >= MAX_PREFIXES || prefix.len() > MAX_PREFIX_BYTES => Err(Reply::error(format!(
-            "ERR a connection can track {MAX_PREFIXES} prefixes of at most {MAX_PREFIX_BYTES} bytes; use fewer that are shorter"
+            "ERR a connection can track {MAX_PREFIXES} prefixes of at most {MAX_PREFIX_BYTES} bytes; use fewer or \
+             shorter prefixes"
         ))),
         None => {
             prefixes.push(Bytes::copy_from_slice(prefix));

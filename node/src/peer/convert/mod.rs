@@ -34,10 +34,10 @@ pub(crate) use self::topology::{topology_in, topology_out};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
     /// A required field is missing.
-    #[error("its field '{0}' is missing")]
+    #[error("field '{0}' is missing")]
     Missing(&'static str),
     /// A number outside its range.
-    #[error("its field '{0}' is {1}, which is out of range")]
+    #[error("field '{0}' is {1}, which is out of range")]
     Range(&'static str, u64),
 }
 
@@ -93,8 +93,8 @@ pub fn to_wire(message: Message, now: Millis) -> wire::Message {
         Message::Interests(update) => Kind::Interests(events::interests_out(update)),
         Message::Events(batch) => Kind::Events(events::batch_out(batch)),
         Message::Fetch { id, bytes } => Kind::Fetch(wire::Fetch { id, bytes }),
-        Message::MirrorsEnd { partition, key } => {
-            Kind::MirrorsEnd(wire::MirrorsEnd { partition: u32::from(partition.0), key })
+        Message::NearCacheInvalidation { partition, key } => {
+            Kind::NearCacheInvalidation(wire::NearCacheInvalidation { partition: u32::from(partition.0), key })
         }
     };
     wire::Message { kind: Some(kind) }
@@ -161,8 +161,8 @@ pub fn from_wire(message: wire::Message, now: Millis) -> Result<Option<Message>,
         Kind::Interests(update) => Message::Interests(events::interests_in(update)),
         Kind::Events(batch) => Message::Events(events::batch_in(batch)?),
         Kind::Fetch(wire::Fetch { id, bytes }) => Message::Fetch { id, bytes },
-        Kind::MirrorsEnd(wire::MirrorsEnd { partition, key }) => {
-            Message::MirrorsEnd { partition: partition_in(partition)?, key }
+        Kind::NearCacheInvalidation(wire::NearCacheInvalidation { partition, key }) => {
+            Message::NearCacheInvalidation { partition: partition_in(partition)?, key }
         }
     }))
 }

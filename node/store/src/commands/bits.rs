@@ -15,7 +15,7 @@ use crate::resp::{Reply, integer};
 const MAX_OFFSET: usize = u32::MAX as usize;
 /// Limit on the longest `BITOP` operand times the number of keys. The command blocks the node while it runs.
 const MAX_COMBINED_BYTES: usize = 256 << 20;
-/// See [`Outcome::work`](super::Outcome::work).
+/// See [`CommandOutcome::work`](super::CommandOutcome::work).
 const BITS_PER_WORK: usize = 32;
 
 pub(super) fn offset(arg: &[u8]) -> Result<usize, Reply> {
@@ -29,7 +29,7 @@ pub(super) fn is_set(value: &[u8], bit: usize) -> bool {
 }
 
 /// `GETBIT key offset`
-pub(super) fn get_bit(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn getbit(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let bit = offset(call.arg(2))?;
     let found = call.lookup_read(call.arg(1));
     let value = found.as_ref().map(StoredValue::string).transpose()?;
@@ -37,7 +37,7 @@ pub(super) fn get_bit(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `SETBIT key offset value`
-pub(super) fn set_bit(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn setbit(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.arg(1);
     let bit = offset(call.arg(2))?;
     let new = match integer::parse(call.arg(3)) {
@@ -88,7 +88,7 @@ impl Unit {
 }
 
 /// `BITCOUNT key [start end [BYTE | BIT]]`
-pub(super) fn bit_count(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn bitcount(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let found = call.lookup_read(call.arg(1));
     let Some(value) = found.as_ref().map(StoredValue::string).transpose()? else { return Ok(Reply::Integer(0)) };
     let bits = match call.args.len() {
@@ -120,7 +120,7 @@ fn ones(value: &[u8], bits: Range<usize>) -> i64 {
 }
 
 /// `BITPOS key bit [start [end [BYTE | BIT]]]`
-pub(super) fn bit_pos(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn bitpos(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let wanted = match call.integer(2)? {
         0 => false,
         1 => true,
@@ -165,7 +165,7 @@ fn find(value: &[u8], bits: Range<usize>, wanted: bool) -> Option<usize> {
 }
 
 /// `BITOP AND | OR | XOR | NOT destination key [key ...]`
-pub(super) fn bit_op(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn bitop(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let operation = call.arg(1).to_ascii_lowercase();
     let combine: fn(u8, u8) -> u8 = match &operation[..] {
         b"and" => |a, b| a & b,
@@ -186,7 +186,7 @@ pub(super) fn bit_op(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let length = values.iter().map(Bytes::len).max().unwrap_or_default();
     if length * values.len() > MAX_COMBINED_BYTES {
         return Err(Reply::error(format!(
-            "ERR BITOP combines at most {} MiB; do it in parts",
+            "ERR BITOP combines at most {} MiB; split the command",
             MAX_COMBINED_BYTES >> 20
         )));
     }

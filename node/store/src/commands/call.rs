@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::{Args, Context, Lookup, Outcome, errors, write_value};
+use super::{Args, Context, Lookup, CommandOutcome, errors, write_value};
 use crate::{
     clock::Millis,
     entries::{
@@ -30,9 +30,9 @@ use crate::{
 /// partitions.
 pub const STEP_OF: &[u8] = b"stepof";
 
-/// [`Outcome::work`] to read one element.
+/// [`CommandOutcome::work`] to read one element.
 pub(super) const WORK_OF_ELEMENT: usize = 32;
-/// [`Outcome::work`] per byte of edited elements.
+/// [`CommandOutcome::work`] per byte of edited elements.
 const WORK_OF_EDITED_BYTE: usize = 4;
 
 /// Maximum elements that one command changes or combines. More would block the node long enough for its peers to
@@ -44,7 +44,7 @@ pub(super) fn check_elements_at_once(count: usize) -> Result<(), Reply> {
         return Ok(());
     }
     Err(Reply::error(format!(
-        "ERR a command can change, copy or combine at most {MAX_ELEMENTS_AT_ONCE} elements; do it in parts"
+        "ERR a command can change, copy or combine at most {MAX_ELEMENTS_AT_ONCE} elements; split the command"
     )))
 }
 
@@ -145,7 +145,7 @@ pub(super) struct CommandCall<'a, 's> {
     /// The map that all lookups and changes use.
     pub(super) map: &'a [u8],
     pub(super) database: Database,
-    pub(super) outcome: &'s mut Outcome<'a>,
+    pub(super) outcome: &'s mut CommandOutcome<'a>,
     pub(super) writer: Option<ReplyWriter<'s>>,
     /// The value being written was read from the database after the key's last deletion.
     pub(super) is_up_to_date: bool,

@@ -7,11 +7,11 @@ use crate::resp::Reply;
 /// How many bytes of a request an error repeats.
 pub(super) const MAX_REPEATED: usize = 128;
 
-const COLLECTION_TOO_LARGE: &str = "ERR a hash, set or list has at most";
+const COLLECTION_TOO_LARGE: &str = "ERR a hash, set or list can have at most";
 const VALUE_TOO_LONG: &str = "ERR string exceeds maximum allowed size (proto-max-bulk-len)";
 
 /// Whether an error reply refuses a value for its size.
-pub fn refuses_size(error: &str) -> bool {
+pub fn is_size_error(error: &str) -> bool {
     [COLLECTION_TOO_LARGE, VALUE_TOO_LONG, "OOM "].iter().any(|start| error.starts_with(start))
 }
 
@@ -28,7 +28,7 @@ pub(super) fn wrong_kind() -> Reply {
 }
 
 pub(super) fn collection_too_large(limit: usize) -> Reply {
-    Reply::error(format!("{COLLECTION_TOO_LARGE} {limit} bytes here; use several keys"))
+    Reply::error(format!("{COLLECTION_TOO_LARGE} {limit} bytes; split it across several keys"))
 }
 
 pub(super) fn reply_too_long(limit: usize) -> Reply {
@@ -85,7 +85,7 @@ pub(super) fn value_too_long() -> Reply {
 }
 
 pub(super) fn not_for_a_partition(command: &str) -> Reply {
-    Reply::error(format!("ERR '{command}' is not executed by a partition"))
+    Reply::error(format!("ERR '{command}' cannot be executed on a single partition"))
 }
 
 /// Text for an error. Redis prints arguments as C strings, up to the first zero byte.

@@ -48,7 +48,8 @@ pub fn is_not_loaded(reply: &Reply) -> bool {
 
 fn not_writable() -> Reply {
     Reply::error(
-        "LOADEDKEY the cache loads this key from the database (loads); change the row there, or delete the key",
+        "LOADEDKEY the cache loads this key from the database (see 'loads'); update the row in the database, or delete \
+         the key",
     )
 }
 

@@ -20,7 +20,7 @@ pub fn check_publish(args: &Args<'_>) -> Result<(), Reply> {
     check_name(args[1])?;
     if args[2].len() > MAX_MESSAGE_BYTES {
         return Err(Reply::error(format!(
-            "ERR a message has at most {MAX_MESSAGE_BYTES} bytes; store the data under a key, and publish the key"
+            "ERR a message can have at most {MAX_MESSAGE_BYTES} bytes; store the data under a key, and publish the key"
         )));
     }
     Ok(())
@@ -28,7 +28,7 @@ pub fn check_publish(args: &Args<'_>) -> Result<(), Reply> {
 
 pub fn check_name(name: &[u8]) -> Result<(), Reply> {
     if name.len() > MAX_NAME_BYTES {
-        return Err(Reply::error(format!("ERR a channel or pattern has at most {MAX_NAME_BYTES} bytes")));
+        return Err(Reply::error(format!("ERR a channel or pattern can have at most {MAX_NAME_BYTES} bytes")));
     }
     Ok(())
 }

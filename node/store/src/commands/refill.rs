@@ -155,7 +155,7 @@ fn parse_token(text: &[u8]) -> Option<u64> {
 }
 
 /// How long a `FETCH` wants to wait for a value.
-pub fn fetch_patience(args: &Args<'_>) -> Option<Duration> {
+pub fn fetch_wait_time(args: &Args<'_>) -> Option<Duration> {
     FetchOptions::parse(args).ok()?.wait
 }
 
@@ -282,7 +282,7 @@ pub(super) fn fill(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `FILLRENEW key token milliseconds`: the token is valid for this time from now on. Replies 0 if the token has ended.
-pub(super) fn fill_renew(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn fillrenew(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.arg(1);
     let token = parse_token(call.arg(2));
     let ends = call.now() + parse_lease(call.arg(3))?;
@@ -341,12 +341,12 @@ fn invalidate_in_database(call: &mut CommandCall<'_, '_>) -> usize {
 
 /// `INVALIDATEPREFIX prefix`: as `INVALIDATE`, for all keys with this prefix. It takes as long for a million keys as
 /// for one.
-pub(super) fn invalidate_prefix(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn invalidateprefix(call: &mut CommandCall<'_, '_>) -> CommandResult {
     invalidate_all(call, INVALIDATIONS)
 }
 
 /// `INVALIDATETAG tag`: as `INVALIDATE`, for all keys with this tag.
-pub(super) fn invalidate_tag(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn invalidatetag(call: &mut CommandCall<'_, '_>) -> CommandResult {
     invalidate_all(call, INVALIDATED_TAGS)
 }
 
@@ -357,12 +357,13 @@ fn invalidate_all(call: &mut CommandCall<'_, '_>, kind: &'static [u8]) -> Comman
     let name = call.arg(1);
     let lasts = call.context.rules.invalidation_retention().max(least);
     if name.len() > MAX_PREFIX {
-        return Err(Reply::error(format!("ERR the argument has more than {MAX_PREFIX} bytes")));
+        return Err(Reply::error(format!("ERR the prefix or tag is longer than {MAX_PREFIX} bytes")));
     }
     let first = call.store.invalidation_began(kind, name);
-    if first.is_none() && !call.store.has_room_for_invalidation(kind, name, MAX_INVALIDATIONS) {
+    if first.is_none() && !call.store.has_invalidation_capacity(kind, name, MAX_INVALIDATIONS) {
         return Err(Reply::error(format!(
-            "OVERLOADED too many prefixes or tags were invalidated in the last {} seconds; try again later, and use fewer that are shorter",
+            "OVERLOADED too many prefixes or tags were invalidated in the last {} seconds; try again later, with fewer \
+             or shorter prefixes and tags",
             lasts.as_secs() + 1
         )));
     }

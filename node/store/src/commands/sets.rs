@@ -26,7 +26,7 @@ fn bulk(element: &Element<'_>) -> Reply {
 }
 
 /// `SADD key member [member ...]`
-pub(super) fn s_add(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn sadd(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.arg(1);
     let names = &call.args[2..];
     let found = call.collection_to_change(key, Kind::Set)?;
@@ -41,24 +41,24 @@ pub(super) fn s_add(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `SREM key member [member ...]`
-pub(super) fn s_rem(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn srem(call: &mut CommandCall<'_, '_>) -> CommandResult {
     call.remove_elements(call.arg(1), Kind::Set, &call.args[2..]).map(Reply::Integer)
 }
 
 /// `SMEMBERS key`
-pub(super) fn s_members(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn smembers(call: &mut CommandCall<'_, '_>) -> CommandResult {
     call.reply_all_elements(Kind::Set, Shape::Members)
 }
 
 /// `SISMEMBER key member`
-pub(super) fn s_is_member(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn sismember(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let name = call.arg(2);
     let found = call.read_collection(call.arg(1), Kind::Set)?;
     Ok(Reply::Integer(found.is_some_and(|found| found.elements.get(name).is_some()).into()))
 }
 
 /// `SMISMEMBER key member [member ...]`
-pub(super) fn s_m_is_member(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn smismember(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let names = &call.args[2..];
     let found = call.read_collection(call.arg(1), Kind::Set)?;
     let is_member = |name: &&[u8]| found.as_ref().is_some_and(|found| found.elements.get(name).is_some());
@@ -66,13 +66,13 @@ pub(super) fn s_m_is_member(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `SCARD key`
-pub(super) fn s_card(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn scard(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let found = call.read_collection(call.arg(1), Kind::Set)?;
     Ok(Reply::Integer(found.map_or(0, |found| found.elements.len() as i64)))
 }
 
 /// `SPOP key [count]`
-pub(super) fn s_pop(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn spop(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.arg(1);
     let count = optional_count(call)?;
     if count.is_some_and(|count| count < 0) {
@@ -89,7 +89,7 @@ pub(super) fn s_pop(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `SRANDMEMBER key [count]`
-pub(super) fn s_rand_member(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn srandmember(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let count = optional_count(call)?;
     let context = call.context;
     let found = call.read_collection(call.arg(1), Kind::Set)?;
@@ -107,7 +107,7 @@ fn optional_count(call: &CommandCall<'_, '_>) -> Result<Option<i64>, Reply> {
 }
 
 /// `SSCAN key cursor [MATCH pattern] [COUNT count]`
-pub(super) fn s_scan(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn sscan(call: &mut CommandCall<'_, '_>) -> CommandResult {
     scan(call, Kind::Set, None, |member, _, out| out.push(bulk(member)))
 }
 
@@ -135,7 +135,7 @@ impl Combination {
         // A few members may be long, and a key may be named many times.
         if total(&size) > MAX_COMBINED_BYTES {
             return Err(Reply::error(format!(
-                "ERR a command combines at most {} MiB of members; do it in parts",
+                "ERR a command combines at most {} MiB of members; split the command",
                 MAX_COMBINED_BYTES >> 20
             )));
         }
@@ -144,37 +144,37 @@ impl Combination {
 }
 
 /// `SUNION key [key ...]`
-pub(super) fn s_union(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn sunion(call: &mut CommandCall<'_, '_>) -> CommandResult {
     combined(call, &call.args[1..], Combination::Union).map(|members| reply(&members))
 }
 
 /// `SINTER key [key ...]`
-pub(super) fn s_inter(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn sinter(call: &mut CommandCall<'_, '_>) -> CommandResult {
     combined(call, &call.args[1..], Combination::Intersection).map(|members| reply(&members))
 }
 
 /// `SDIFF key [key ...]`
-pub(super) fn s_diff(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn sdiff(call: &mut CommandCall<'_, '_>) -> CommandResult {
     combined(call, &call.args[1..], Combination::Difference).map(|members| reply(&members))
 }
 
 /// `SUNIONSTORE destination key [key ...]`
-pub(super) fn s_union_store(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn sunionstore(call: &mut CommandCall<'_, '_>) -> CommandResult {
     store(call, Combination::Union)
 }
 
 /// `SINTERSTORE destination key [key ...]`
-pub(super) fn s_inter_store(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn sinterstore(call: &mut CommandCall<'_, '_>) -> CommandResult {
     store(call, Combination::Intersection)
 }
 
 /// `SDIFFSTORE destination key [key ...]`
-pub(super) fn s_diff_store(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn sdiffstore(call: &mut CommandCall<'_, '_>) -> CommandResult {
     store(call, Combination::Difference)
 }
 
 /// `SINTERCARD numkeys key [key ...] [LIMIT limit]`
-pub(super) fn s_inter_card(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn sintercard(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let count = integer::parse(call.arg(1)).and_then(|count| usize::try_from(count).ok()).filter(|count| *count > 0);
     let count = count.ok_or_else(|| Reply::error("ERR numkeys should be greater than 0"))?;
     let too_many = || Reply::error("ERR Number of keys can't be greater than number of args");
@@ -235,7 +235,7 @@ fn store(call: &mut CommandCall<'_, '_>, how: Combination) -> CommandResult {
 }
 
 /// `SMOVE source destination member`
-pub(super) fn s_move(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn smove(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let source = call.arg(1);
     let destination = call.arg(2);
     let name = call.arg(3);

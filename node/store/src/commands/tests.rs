@@ -16,8 +16,8 @@ use crate::{
 };
 
 /// Checks and executes a command, as a node does.
-fn checked<'a>(args: &'a Args<'a>, store: &mut Store, context: &'a Context<'a>) -> (Reply, Outcome<'a>) {
-    let mut outcome = Outcome::default();
+fn checked<'a>(args: &'a Args<'a>, store: &mut Store, context: &'a Context<'a>) -> (Reply, CommandOutcome<'a>) {
+    let mut outcome = CommandOutcome::default();
     let mut execute = |command| execute(command, args, store, context, None, &mut outcome);
     let reply = command_table::lookup(args).map_or_else(|error| error, &mut execute);
     (reply, outcome)
@@ -465,7 +465,7 @@ fn values_that_are_written_directly_equal_the_reply() {
             reply.encode(protocol, &mut expected);
             let writer = Some(ReplyWriter { sink: &mut out, protocol });
             let command = command_table::lookup(&line).unwrap();
-            let mut outcome = Outcome::default();
+            let mut outcome = CommandOutcome::default();
             assert_eq!(execute(command, &line, &mut store, &context, writer, &mut outcome), Reply::Written);
             assert_eq!((outcome.hits, outcome.misses), (kept.hits, kept.misses));
             assert_eq!(out, expected, "{line:?}");
@@ -1160,9 +1160,9 @@ fn a_short_request_cannot_make_a_node_work_for_seconds() {
     let members = (0..1000).map(|number| number.to_string()).collect::<Vec<_>>().join(" ");
     world.play(&format!("SADD s {members} → :1000\nSETBIT b 8000000 1 → :0"));
     for command in ["SUNION", "SINTER", "SDIFF", "ZUNION 501"] {
-        assert!(world.line(&format!("{command}{}", " s".repeat(501))).contains("do it in parts"), "{command}");
+        assert!(world.line(&format!("{command}{}", " s".repeat(501))).contains("split the command"), "{command}");
     }
-    assert!(world.line(&format!("BITOP OR c{}", " b".repeat(501))).contains("do it in parts"));
+    assert!(world.line(&format!("BITOP OR c{}", " b".repeat(501))).contains("split the command"));
 }
 
 /// As `WordPress` looks for the keys of a group. Each request may be a round trip to another node.
@@ -1232,7 +1232,7 @@ fn a_small_change_of_a_long_string_neither_copies_nor_replicates_it() {
     let mut store = Store::new(0);
     let mut run = |line: &str| {
         let args: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
-        let mut outcome = Outcome::default();
+        let mut outcome = CommandOutcome::default();
         execute(command_table::lookup(&args).unwrap(), &args, &mut store, &context, None, &mut outcome);
         let [change] = &outcome.changes[..] else { panic!("{line}: {:?}", outcome.changes.len()) };
         store.change(change, Version::default());

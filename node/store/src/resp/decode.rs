@@ -17,7 +17,7 @@ const RESERVED_ITEMS: usize = 64;
 #[derive(Clone, Copy, Debug, thiserror::Error, PartialEq, Eq)]
 pub enum DecodeError {
     /// They end within the reply.
-    #[error("the reply from another node is cut off")]
+    #[error("the reply from another node is truncated")]
     CutOff,
     /// They aren't RESP3, or more than one reply.
     #[error("the reply from another node is malformed")]

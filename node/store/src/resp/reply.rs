@@ -80,9 +80,10 @@ impl Declined {
     pub(super) fn text(self) -> &'static str {
         match self {
             Self::TooLarge => {
-                "ERR not executed: the commands before it in this transaction have read or rewritten too much; send it on its own"
+                "ERR not executed: earlier commands in this transaction read or rewrote too much data; send this \
+                 command separately"
             }
-            _ => "UNAVAILABLE not executed: its keys are in use or on their way to another node; try again",
+            _ => "UNAVAILABLE not executed: the keys are in use or moving to another node; try again",
         }
     }
 }

@@ -59,8 +59,8 @@ pub enum ProtocolError {
     #[error("invalid bulk length")]
     BadLength,
     /// An argument is above the limit.
-    #[error("invalid bulk length: {0} bytes are more than the {1} that are allowed here")]
-    LongArg(i64, usize),
+    #[error("invalid bulk length: {0} bytes exceed the limit of {1}")]
+    LongArg { length: i64, limit: usize },
     /// An argument is longer than its length says.
     #[error("expected CRLF after a word")]
     NoEnd,
@@ -98,14 +98,14 @@ pub struct RequestParser {
 /// A multibulk request of which only a part has arrived.
 #[derive(Debug)]
 struct Partial {
-    progress: Progress,
+    progress: ParseProgress,
     /// The complete arguments, as ranges of the buffer.
     args: Vec<Range<usize>>,
 }
 
 /// How far a multibulk request was parsed.
 #[derive(Clone, Copy, Debug)]
-struct Progress {
+struct ParseProgress {
     /// Arguments that aren't complete.
     missing: usize,
     /// Where to continue in the buffer.
@@ -140,7 +140,7 @@ impl RequestParser {
             && let [b'*', ..] = buffer
             && let Some((missing, position)) = count(buffer, &self.limits)?
         {
-            let start = Progress { missing, position, length: None };
+            let start = ParseProgress { missing, position, length: None };
             let mut progress = start;
             if progress.read(buffer, &self.limits, |_, text| on_arg(text))? {
                 let request = if missing == 0 { Request::Empty } else { Request::Multibulk };
@@ -219,7 +219,7 @@ fn count_slow(buffer: &[u8], limits: &Limits) -> Result<Option<(usize, usize)>, 
     Ok(Some((usize::try_from(count).unwrap_or(0), end)))
 }
 
-impl Progress {
+impl ParseProgress {
     /// Parses arguments and passes each to `on_arg`, with its position. Returns false if some are incomplete.
     #[inline]
     fn read<'a>(
@@ -273,7 +273,7 @@ impl Progress {
             return Err(ProtocolError::BadLength);
         }
         if length > limits.arg as i64 {
-            return Err(ProtocolError::LongArg(length, limits.arg));
+            return Err(ProtocolError::LongArg { length, limit: limits.arg });
         }
         let length = length as usize;
         if end + length > limits.request {
@@ -410,7 +410,7 @@ mod tests {
             (b"*1\r\n:1\r\n", ProtocolError::NoLength(b':')),
             (b"*1\r\n$-1\r\n", ProtocolError::BadLength),
             (b"*1\r\n$01\r\nx\r\n", ProtocolError::BadLength),
-            (b"*1\r\n$1001\r\n", ProtocolError::LongArg(1001, 1000)),
+            (b"*1\r\n$1001\r\n", ProtocolError::LongArg { length: 1001, limit: 1000 }),
             (b"*1\r\n$1\n", ProtocolError::LongLength),
             (b"*1\r\n$1\r\nabc", ProtocolError::NoEnd),
             (b"set 'k\r\n", ProtocolError::Unbalanced),

@@ -28,12 +28,14 @@ pub(super) fn check_map_name(map: &[u8]) -> Result<(), Reply> {
         return Err(Reply::error("INVALIDARGUMENT the name of a map can't begin with a zero byte"));
     }
     if map.len() > MAX_MAP_NAME_BYTES {
-        return Err(Reply::error(format!("INVALIDARGUMENT the name of a map has at most {MAX_MAP_NAME_BYTES} bytes")));
+        return Err(Reply::error(format!(
+            "INVALIDARGUMENT the name of a map can have at most {MAX_MAP_NAME_BYTES} bytes"
+        )));
     }
     // Permissions for databases would not hold otherwise.
     if Database::reserves(map) {
         return Err(Reply::error(
-            "INVALIDARGUMENT the names db1 to db15 are those of databases; use SELECT, or another name",
+            "INVALIDARGUMENT the names db1 to db15 are reserved for databases; use SELECT, or another name",
         ));
     }
     Ok(())

@@ -138,7 +138,7 @@ impl<'a> CommandCall<'a, '_> {
         let template = self.template_of(key);
         if template.is_some_and(Template::is_refused) {
             return Err(Reply::error(
-                "LOADFAILED changes of this table can't be followed; the cache's status names the fix",
+                "LOADFAILED cannot track changes to this table; see the cache's status for the fix",
             ));
         }
         let usable = template.filter(|template| self.now() < template.usable_until());
