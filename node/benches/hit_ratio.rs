@@ -28,7 +28,7 @@ use mizuya_wire::settings::Eviction;
 const PARTITIONS: u64 = 64;
 /// Numbers from here on are keys of scans and loops.
 const FAR: u64 = 1 << 40;
-/// After so many requests, a node looks anew at how large its partitions are.
+/// After so many requests, a node measures the sizes of its partitions again.
 const REQUESTS_PER_TICK: u64 = 2000;
 /// Length of a trace.
 const REQUESTS_PER_KEY: u64 = 20;

@@ -90,7 +90,7 @@ impl Loads {
             for template in too_old.into_iter().filter(|_| checks_too_old > TOLERATED_CHECKS) {
                 let message = format!(
                     "the change stream is more than maxAge behind, so every read of '{template}' queries the database; \
-                     check the invalidator pod"
+                     check the invalidation pod"
                 );
                 problems.push(Problem::new(Reason::MaxAgeExceeded, template, message));
             }

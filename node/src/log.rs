@@ -40,7 +40,7 @@ impl fmt::Debug for LogFilter {
 }
 
 impl LogFilter {
-    /// An invalid filter is reported, and the old one stays.
+    /// Reports an invalid filter, and keeps the previous filter.
     pub(crate) fn set(&self, filter: &str) {
         let mut current = self.current.lock();
         if *current == filter {

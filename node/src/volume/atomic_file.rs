@@ -14,7 +14,7 @@ fn temporary(folder: &Path, name: &str) -> PathBuf {
     folder.join(format!("{name}.new"))
 }
 
-/// Replaces a file. On an error the old one stays.
+/// Replaces a file. An error leaves the previous file in place.
 pub(super) fn replace<T>(folder: &Path, name: &str, write: impl FnOnce(&mut File) -> io::Result<T>) -> io::Result<T> {
     let temporary = temporary(folder, name);
     let result = (|| {

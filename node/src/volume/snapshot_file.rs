@@ -36,7 +36,7 @@ pub(super) enum Found {
     Unusable(String),
 }
 
-/// Replaces the snapshot, and returns the size of the new one. On an error the old one stays.
+/// Replaces the snapshot, and returns its new size. An error leaves the previous snapshot in place.
 pub(super) fn write(
     folder: &Path,
     keys: &Keys,

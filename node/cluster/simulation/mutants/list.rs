@@ -373,7 +373,7 @@ pub(crate) const UNCAUGHT: &[(Mutant, &str)] = &[
     ),
     (
         mutant("late_hello_replaces_a_member", one_topology::NAME),
-        "rare: one in 10,000 histories; a unit test of the introductions catches it",
+        "rare: one in 10,000 histories; a unit test of the handshake catches it",
     ),
     (
         mutant("old_verdict_removes_a_member_that_others_hear", no_acknowledged_write_lost::NAME),

@@ -188,7 +188,7 @@ fn a_hash_tag_that_fills_all_nodes_makes_room_for_keys_that_are_used_more() {
             send(&mut cluster, number, &["SET", &key, &value[..500]]);
         }
     }
-    assert!(missed < KEYS * ROUNDS / 2 / 50, "{missed} of {} reads found nothing", KEYS * ROUNDS / 2);
+    assert!(missed < KEYS * ROUNDS / 2 / 50, "{missed} of {} reads missed", KEYS * ROUNDS / 2);
     cluster.run_for(1000);
     cluster.check_without_errors();
     assert!(cluster.check_at_rest().is_none(), "{:?}", cluster.check_at_rest());

@@ -7,7 +7,7 @@ pub(crate) struct Statistics {
     pub(crate) promotions: u64,
     pub(crate) eligible_promotions: u64,
     pub(crate) refused_old_epochs: u64,
-    pub(crate) rival_proposals: u64,
+    pub(crate) competing_proposals: u64,
     pub(crate) resyncs: u64,
     pub(crate) replays: u64,
     pub(crate) expired_leases: u64,
@@ -15,9 +15,9 @@ pub(crate) struct Statistics {
     pub(crate) moved_votes: u64,
     pub(crate) starts: u64,
     pub(crate) topologies: u64,
-    pub(crate) mirror_reads: u64,
+    pub(crate) near_cache_reads: u64,
     pub(crate) fetched_replies: u64,
-    pub(crate) held_commands: u64,
+    pub(crate) deferred_commands: u64,
     pub(crate) batched_commands: u64,
     pub(crate) emptied_partitions: u64,
     pub(crate) operations: u64,
@@ -36,7 +36,7 @@ impl Statistics {
         self.promotions += other.promotions;
         self.eligible_promotions += other.eligible_promotions;
         self.refused_old_epochs += other.refused_old_epochs;
-        self.rival_proposals += other.rival_proposals;
+        self.competing_proposals += other.competing_proposals;
         self.resyncs += other.resyncs;
         self.replays += other.replays;
         self.expired_leases += other.expired_leases;
@@ -44,9 +44,9 @@ impl Statistics {
         self.moved_votes += other.moved_votes;
         self.starts += other.starts;
         self.topologies += other.topologies;
-        self.mirror_reads += other.mirror_reads;
+        self.near_cache_reads += other.near_cache_reads;
         self.fetched_replies += other.fetched_replies;
-        self.held_commands += other.held_commands;
+        self.deferred_commands += other.deferred_commands;
         self.batched_commands += other.batched_commands;
         self.emptied_partitions += other.emptied_partitions;
         self.operations += other.operations;
@@ -70,15 +70,15 @@ impl Statistics {
             ("promotions", self.promotions),
             ("promotions of eligible copies", self.eligible_promotions),
             ("refused older epochs", self.refused_old_epochs),
-            ("rival proposals of a topology", self.rival_proposals),
+            ("competing proposals of a topology", self.competing_proposals),
             ("resyncs", self.resyncs),
             ("replays", self.replays),
             ("expired leases", self.expired_leases),
             ("cancelled drains", self.cancelled_drains),
             ("votes that moved to another member", self.moved_votes),
-            ("reads answered by a mirror", self.mirror_reads),
+            ("reads answered by a mirror", self.near_cache_reads),
             ("replies that another node held", self.fetched_replies),
-            ("commands that waited for earlier ones", self.held_commands),
+            ("commands that waited for earlier ones", self.deferred_commands),
             ("commands that shared a batch with an earlier one", self.batched_commands),
         ]
     }

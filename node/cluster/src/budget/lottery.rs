@@ -10,7 +10,7 @@
 //! tickets   p0 p1 p1 p1 p1 p1 p1 p1 p2 p2
 //! ```
 //!
-//! The tickets are dealt anew in each tick, so they are up to 20 ms old.
+//! The tickets are redistributed in each tick, so they are up to 20 ms old.
 //!
 //! [`Store::eviction_weight`]: mizuya_store::entries::Store::eviction_weight
 

@@ -201,7 +201,7 @@ impl Control {
         }
     }
 
-    // ---- introductions
+    // ---- handshakes
 
     pub(crate) fn hello(&self, config: &Config, now: Millis) -> Hello {
         let identity = &config.identity;

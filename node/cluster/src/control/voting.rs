@@ -27,7 +27,13 @@ impl Control {
     pub(super) fn promise(&mut self, to: &MemberName, asked: Epoch, cx: &mut CallContext<'_>) {
         let Some(promised) = self.voter.promise(asked) else { return };
         let is_refused = promised > asked;
-        tracing::debug!(epoch = asked.counter, promised = promised.counter, coordinator = %to, is_refused, "received a request for a promise");
+        tracing::debug!(
+            epoch = asked.counter,
+            promised = promised.counter,
+            coordinator = %to,
+            is_refused,
+            "received a request for a promise"
+        );
         // Omit a topology that the coordinator has accepted itself: it is in the coordinator's own promise.
         let knows = |topology: &&Arc<Topology>| {
             self.reachability.heartbeats.get(to).is_some_and(|contact| contact.accepted >= topology.epoch)

@@ -41,7 +41,12 @@ impl Replica {
             && state == ServingState::Serving
             && primary.serve_from != ServeFrom::Now
         {
-            tracing::debug!(partition = self.partition.0, epoch = primary.epoch.0, last = ?self.last, "the primary started serving");
+            tracing::debug!(
+                partition = self.partition.0,
+                epoch = primary.epoch.0,
+                last = ?self.last,
+                "the primary started serving"
+            );
             primary.serve_from = ServeFrom::Now;
             primary.acknowledged = self.last.sequence;
         }

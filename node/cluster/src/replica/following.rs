@@ -57,10 +57,10 @@ pub(super) struct IncompleteEntry {
 /// What the topology says of this copy (rule W2, acknowledged writes).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FollowerState {
-    /// The primary never starts it anew, so a message that says so is a late one.
+    /// The primary never restarts its sync, so a message that says otherwise is outdated.
     InSync,
     Eligible {
-        /// It was added or demoted since it was last complete, so the primary may start it anew.
+        /// It was added or demoted since it was last complete, so the primary may restart its sync.
         may_start_over: bool,
     },
     Building {
@@ -239,7 +239,12 @@ impl Replica {
         let Role::Follower(following) = &mut self.role else { return AppendOutcome::default() };
         let differs = !same && following.missing.is_none();
         if differs {
-            tracing::debug!(partition = self.partition.0, epoch = following.epoch.0, at = ?self.last, "the replica differs from its primary");
+            tracing::debug!(
+                partition = self.partition.0,
+                epoch = following.epoch.0,
+                at = ?self.last,
+                "the replica differs from its primary"
+            );
             following.missing = Some(Missing::ALL);
         }
         let next = &mut following.confirmation;
@@ -273,7 +278,12 @@ impl Replica {
                 following.confirmation.gap = true;
                 return true;
             }
-            tracing::debug!(partition = self.partition.0, epoch = following.epoch.0, at = ?chunk.at, "starting a full sync of the replica");
+            tracing::debug!(
+                partition = self.partition.0,
+                epoch = following.epoch.0,
+                at = ?chunk.at,
+                "starting a full sync of the replica"
+            );
             following.has_entries = false;
             following.confirmation.gap = false;
             mutant!("entries_survive_the_start_of_a_sync", self.start_from(chunk.at), self.restart_log(chunk.at));
@@ -363,7 +373,12 @@ impl Replica {
             if !following.accepts_start(digests.at, last) {
                 return true;
             }
-            tracing::debug!(partition = self.partition.0, epoch = following.epoch.0, at = ?digests.at, "resyncing the replica by comparing digests");
+            tracing::debug!(
+                partition = self.partition.0,
+                epoch = following.epoch.0,
+                at = ?digests.at,
+                "resyncing the replica by comparing digests"
+            );
             following.confirmation.gap = false;
             self.restart_log(digests.at);
         } else if following.needs_from() != Some(digests.from) || digests.at != last {

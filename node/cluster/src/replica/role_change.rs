@@ -123,7 +123,13 @@ impl Replica {
             following.since = mine.since;
             return;
         }
-        tracing::debug!(partition = self.partition.0, epoch = epoch.0, %primary, state = ?mine.sync_state, "following a primary");
+        tracing::debug!(
+            partition = self.partition.0,
+            epoch = epoch.0,
+            %primary,
+            state = ?mine.sync_state,
+            "following a primary"
+        );
         if !self.adopt_recovered() {
             self.restart_log(Version::default());
         }
@@ -165,7 +171,13 @@ impl Replica {
         }
         if !matches!(&self.role, Role::Primary(primary) if primary.epoch == assignment.epoch) {
             let epoch = assignment.epoch.0;
-            tracing::debug!(partition = partition.0, epoch, last = ?self.last, serve_from = ?change.serve_from, "became the primary");
+            tracing::debug!(
+                partition = partition.0,
+                epoch,
+                last = ?self.last,
+                serve_from = ?change.serve_from,
+                "became the primary"
+            );
             self.role = Role::Primary(Box::new(Primary {
                 epoch: assignment.epoch,
                 serve_from: if self.last.epoch == assignment.epoch { ServeFrom::Now } else { change.serve_from },
@@ -195,7 +207,13 @@ impl Replica {
             let known = former.extract_if(.., |known| known.is_on(copy.member)).next();
             if known.as_ref().is_none_or(|known| !known.is_marked(copy)) {
                 let state = copy.sync_state;
-                tracing::debug!(partition = partition.0, epoch = primary.epoch.0, member = %name, ?state, "a replica changed state");
+                tracing::debug!(
+                    partition = partition.0,
+                    epoch = primary.epoch.0,
+                    member = %name,
+                    ?state,
+                    "a replica changed state"
+                );
             }
             let last_known = known.as_ref().and_then(CopyProgress::last_known);
             let goes_on = known.filter(|known| known.copy_id.since == copy.since);

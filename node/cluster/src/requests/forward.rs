@@ -130,7 +130,7 @@ impl Requests {
         self.queues.has_forwards(partition) || forwards.remote.len() > 0
     }
 
-    /// The primary; or a third member, once, if the primary can't be reached (rule F3, detours). None: nobody now.
+    /// The primary; or a third member, once, if the primary can't be reached (rule F3, relays). None: nobody now.
     fn next_hop(
         &self,
         request: &Envelope,

@@ -104,7 +104,7 @@ struct Envelope {
     takes_pieces: bool,
     /// Its place among all requests that came to this member.
     order: u64,
-    /// It went to a member that is not the primary (rule F3, detours).
+    /// It went to a member that is not the primary (rule F3, relays).
     relayed: bool,
     /// A client's read of a hot key: the answer may become a mirror (rule C4, mirrors).
     hot: bool,

@@ -106,8 +106,8 @@ pub(super) enum OpenForwards {
     None,
     /// At its primary.
     To(MemberName),
-    /// One is at a third member (rule F3, detours).
-    Detour,
+    /// One is at a third member (rule F3, relays).
+    Relay,
 }
 
 /// Each in the order of arrival.
@@ -180,7 +180,7 @@ impl Queues {
             || match &*self.by_partition[partition.index()].open_forwards.lock() {
                 OpenForwards::None => true,
                 OpenForwards::To(member) => member == primary,
-                OpenForwards::Detour => false,
+                OpenForwards::Relay => false,
             };
         takes_same_way && self.is_empty(partition)
     }
@@ -190,7 +190,7 @@ impl Queues {
         let queue = &self.by_partition[partition.index()];
         let mut open = queue.open_forwards.lock();
         if queue.forwards.fetch_add(1, Ordering::AcqRel) == 0 {
-            *open = primary.cloned().map_or(OpenForwards::Detour, OpenForwards::To);
+            *open = primary.cloned().map_or(OpenForwards::Relay, OpenForwards::To);
         }
     }
 
@@ -237,7 +237,7 @@ impl Queues {
 
 impl Requests {
     /// Serves a request after those that wait for its partition.
-    pub(super) fn serve_in_turn(&self, queued: Queued, cx: &mut CallContext<'_>) {
+    pub(super) fn serve_in_order(&self, queued: Queued, cx: &mut CallContext<'_>) {
         if !self.queues.is_empty(queued.request.partition) || !queued.request.keeps_order() {
             return self.serve_behind_queue(queued, cx);
         }
@@ -333,7 +333,7 @@ impl Requests {
     }
 
     /// A copy has confirmed changes, so there may be room for the next one.
-    pub(crate) fn log_has_room(&self, partition: Partition, cx: &mut CallContext<'_>) {
+    pub(crate) fn on_log_capacity(&self, partition: Partition, cx: &mut CallContext<'_>) {
         if !self.queues.is_empty(partition) {
             self.serve_queue(partition, cx);
         }
@@ -368,7 +368,7 @@ impl Requests {
             }
         });
         for queued in overdue {
-            let reply = Self::not_in_time(partition, cx);
+            let reply = Self::timeout_error(partition, cx);
             cx.reply(queued.request.origin, reply);
         }
     }
@@ -390,8 +390,8 @@ mod tests {
             name: MemberName::from("b"),
             id: order,
             hops: 1,
-            mirrors: false,
-            room: u32::MAX,
+            wants_near_cache: false,
+            reply_credit: u32::MAX,
             request: order,
             connection: 1,
             no_touch: false,

@@ -249,7 +249,7 @@ fn a_hash_tag_that_fills_the_memory_makes_room_for_keys_that_are_used_more() {
         }
         assert!(net.nodes[0].0.bytes() <= limit);
     }
-    assert!(missed < OTHERS * ROUNDS / 2 / 100, "{missed} of {} reads found nothing", OTHERS * ROUNDS / 2);
+    assert!(missed < OTHERS * ROUNDS / 2 / 100, "{missed} of {} reads missed", OTHERS * ROUNDS / 2);
 }
 
 /// All keys of an application may be in one partition.

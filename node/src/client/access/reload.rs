@@ -1,7 +1,7 @@
 //! Reads users, passwords, certificates and limits at the start, and again when the files have changed.
 //!
 //! Kubernetes updates mounted Secrets and the settings file some time after their change. A new version that can't be
-//! used is reported, and the old one stays.
+//! used is reported, and the previous version stays in use.
 
 use std::{
     collections::BTreeMap,

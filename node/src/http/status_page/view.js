@@ -90,7 +90,7 @@ function showPartitions(stats, members, shorten) {
   }
   const exceptions = [
     stats.partitionsUnavailable > 0 && `${stats.partitionsUnavailable} unavailable`,
-    stats.partitionsShortOfCopies > 0 && `${stats.partitionsShortOfCopies} short of copies`,
+    stats.partitionsShortOfCopies > 0 && `${stats.partitionsShortOfCopies} under-replicated`,
     stats.partitionsMoving > 0 && `${stats.partitionsMoving} moving`,
   ].filter(Boolean);
   const summary = `${format.count(partitions.length)} partitions, ${exceptions.join(", ") || "all in place"}`;

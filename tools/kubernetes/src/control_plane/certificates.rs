@@ -21,7 +21,7 @@ pub(crate) struct Pair {
 pub(crate) struct Authority<'a> {
     state: &'a StateFolder,
     issuer: CertifiedIssuer<'static, KeyPair>,
-    /// The authority's own certificate and key.
+    /// The CA's own certificate and key.
     pub(crate) files: Pair,
 }
 
@@ -33,7 +33,7 @@ pub(crate) struct User<'a> {
 }
 
 impl<'a> Authority<'a> {
-    /// Creates an authority, in files of this name.
+    /// Creates a CA, in files of this name.
     pub(crate) fn new(state: &'a StateFolder, name: &str) -> Result<Self> {
         let mut request = CertificateParams::default();
         request.distinguished_name = subject(name, None);

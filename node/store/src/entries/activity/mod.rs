@@ -82,7 +82,7 @@ struct Pace {
 }
 
 impl Pace {
-    /// Returns whether the period was computed anew.
+    /// Returns whether the period was recomputed.
     fn adapt(&mut self, now: Millis) -> bool {
         let is_due = now >= self.since + ADAPT_EVERY || self.samples >= SAMPLES_PER_SECOND;
         if is_due {
@@ -291,7 +291,7 @@ fn hot_key_name(name: &KeyName) -> String {
     if name.key.len() > MAX_NAME_BYTES { format!("{text}#{:04x}", mix(name.hash) as u16) } else { text }
 }
 
-/// A row for a report. Resets the sizes, which each census counts anew.
+/// A row for a report. Resets the sizes, which each census recounts.
 fn take_row(prefix: &[u8], counts: &mut PrefixStatistics) -> PrefixStatistics {
     PrefixStatistics {
         prefix: printable(prefix, MAX_NAME_BYTES),

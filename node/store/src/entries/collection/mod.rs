@@ -43,7 +43,7 @@ use super::{HashOrder, page_usage::PageUsage};
 
 /// A collection of more bytes gets pages.
 const MAX_PACKED: usize = 2 << 10;
-/// A change of more than one in this many elements, and of at least this many, builds all pages anew.
+/// A change of more than one in this many elements, and of at least this many, rebuilds all pages.
 const REBUILT_FROM: usize = 6;
 const MIN_REBUILT: usize = 100;
 /// Accounted bytes of a [`Collection`] without its pages.
