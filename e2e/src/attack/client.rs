@@ -9,25 +9,27 @@ use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsConnector;
 
-/// How long a well-behaved exchange may take while others attack.
-const REPLY_LIMIT: Duration = Duration::from_secs(50);
+/// Generous, because well-behaved clients also wait during an attack.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(50);
 
 pub(super) struct RawClient(TcpStream);
 
 impl RawClient {
     pub(super) async fn open(address: SocketAddr) -> Result<Self> {
-        let stream = timeout(REPLY_LIMIT, TcpStream::connect(address)).await.context("no connection in time")??;
+        let stream = timeout(REPLY_TIMEOUT, TcpStream::connect(address)).await.context("timed out connecting")??;
         Ok(Self(stream))
     }
 
-    /// Opens `count` connections to each address in turn.
+    /// Opens `count` connections in total, round-robin over the addresses.
     pub(super) async fn open_many(addresses: &[SocketAddr], count: usize) -> Result<Vec<Self>> {
         try_join_all(addresses.iter().cycle().take(count).map(|address| Self::open(*address))).await
     }
 
-    /// Completes a TLS handshake and leaves.
-    pub(super) async fn shake_hands(self, tls: &TlsConnector, name: &'static str) -> Result<()> {
-        timeout(REPLY_LIMIT, tls.connect(name.try_into()?, self.0)).await.context("no TLS handshake in time")??;
+    /// Completes a TLS handshake and disconnects.
+    pub(super) async fn handshake(self, tls: &TlsConnector, name: &'static str) -> Result<()> {
+        timeout(REPLY_TIMEOUT, tls.connect(name.try_into()?, self.0))
+            .await
+            .context("the TLS handshake timed out")??;
         Ok(())
     }
 
@@ -36,7 +38,7 @@ impl RawClient {
         Ok(self.0.write_all(bytes).await?)
     }
 
-    /// Reads slowly, in steps of `size` bytes with a pause after each, until nothing comes or the node closes.
+    /// Reads `size` bytes at a time, with a pause after each read, until the connection closes.
     pub(super) async fn read_slowly(&mut self, size: usize, pause: Duration) {
         let mut buffer = vec![0; size];
         while let Ok(1..) = self.0.read(&mut buffer).await {
@@ -44,23 +46,25 @@ impl RawClient {
         }
     }
 
-    /// Reads until so many bytes have come.
+    /// Reads and discards `count` bytes.
     pub(super) async fn read(&mut self, mut count: usize) -> Result<()> {
         let mut buffer = vec![0; 1 << 20];
         while count > 0 {
             let step = count.min(buffer.len());
-            let read = timeout(REPLY_LIMIT, self.0.read(&mut buffer[..step])).await.context("no reply in time")??;
+            let read = timeout(REPLY_TIMEOUT, self.0.read(&mut buffer[..step]))
+                .await
+                .context("timed out waiting for a reply")??;
             ensure!(read > 0, "the node closed the connection");
             count -= read;
         }
         Ok(())
     }
 
-    /// Returns the next line without its end.
+    /// Returns the next line without its line ending.
     pub(super) async fn read_line(&mut self) -> Result<String> {
         let mut line = Vec::new();
         while !line.ends_with(b"\n") {
-            line.push(timeout(REPLY_LIMIT, self.0.read_u8()).await.context("no reply in time")??);
+            line.push(timeout(REPLY_TIMEOUT, self.0.read_u8()).await.context("timed out waiting for a reply")??);
         }
         Ok(String::from_utf8_lossy(line.trim_ascii_end()).into_owned())
     }
@@ -69,14 +73,14 @@ impl RawClient {
     pub(super) async fn expect(&mut self, command: &[u8], reply: &str) -> Result<()> {
         self.send(command).await?;
         let mut found = vec![0; reply.len()];
-        timeout(REPLY_LIMIT, self.0.read_exact(&mut found)).await.context("no reply in time")??;
+        timeout(REPLY_TIMEOUT, self.0.read_exact(&mut found)).await.context("timed out waiting for a reply")??;
         let found = String::from_utf8_lossy(&found).into_owned();
         ensure!(found == reply, "the reply is {found:?} instead of {reply:?}");
         Ok(())
     }
 }
 
-/// A command as clients send it.
+/// Encodes a command in RESP.
 pub(super) fn command(args: &[&[u8]]) -> Vec<u8> {
     let mut bytes = format!("*{}\r\n", args.len()).into_bytes();
     for arg in args {

@@ -1,7 +1,7 @@
 //! Attacks with collections, scripts and transactions: short commands that ask for much work or memory.
 
 use super::client::{RawClient, command};
-use super::{HOLD, MIB, Target};
+use super::{HOLD_TIME, MIB, Target};
 use anyhow::{Context, Result, bail, ensure};
 use futures::future::try_join_all;
 use std::ops::Range;
@@ -11,16 +11,16 @@ use tokio::time::{sleep, timeout};
 /// Elements of a huge collection. Pods with 256 MiB accept about three times as many.
 const HUGE: usize = 100_000;
 /// Elements that one command adds.
-const AT_ONCE: usize = 1000;
+const BATCH_SIZE: usize = 1000;
 const ELEMENT_BYTES: usize = 16;
 /// Timeout for scripts or a transaction. Shorter than an attack's time limit, because an attack that hits that limit
 /// passes.
-const WORK_LIMIT: Duration = Duration::from_secs(35);
+const WORK_TIMEOUT: Duration = Duration::from_secs(35);
 
-pub(super) const ENDLESS: &str = "while true do pcall(function() while true do end end) end";
+pub(super) const INFINITE_LOOP: &str = "while true do pcall(function() while true do end end) end";
 /// Spends all its time inside one library call.
 pub(super) const BACKTRACKING: &str = "return string.find(string.rep('a', 200), string.rep('.*', 12) .. 'b')";
-pub(super) const HUNGRY: &str = "local all = {} for n = 1, 1e9 do all[n] = string.rep('x', 65536) .. n end";
+pub(super) const MEMORY_HOG: &str = "local all = {} for n = 1, 1e9 do all[n] = string.rep('x', 65536) .. n end";
 /// The script's tables are small, because each references the previous one ten times. Only the reply is large.
 pub(super) const HUGE_REPLY: &str =
     "local all = {'x'} for n = 1, 12 do all = {all, all, all, all, all, all, all, all, all, all} end return all";
@@ -31,7 +31,7 @@ pub(super) enum Collection {
     SortedSet,
 }
 
-/// A script with a key runs where that key is, and locks its partition. One without runs where the client is.
+/// A script with a key runs on the key's primary and locks its partition. Without keys, it runs on the client's node.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ScriptKeys {
     One,
@@ -53,8 +53,8 @@ impl Collection {
 
     async fn build(self, target: &Target, key: &[u8]) -> Result<()> {
         let mut client = RawClient::open(target.addresses[0]).await?;
-        for first in (0..HUGE).step_by(AT_ONCE) {
-            client.expect(&self.add(key, first..first + AT_ONCE), &format!(":{AT_ONCE}\r\n")).await?;
+        for first in (0..HUGE).step_by(BATCH_SIZE) {
+            client.expect(&self.add(key, first..first + BATCH_SIZE), &format!(":{BATCH_SIZE}\r\n")).await?;
         }
         Ok(())
     }
@@ -75,54 +75,54 @@ pub(super) async fn read_whole(target: &Target, collection: Collection) -> Resul
         client.expect(read.as_bytes(), &format!("*{strings}\r\n")).await?;
         client.read(strings * (format!("${ELEMENT_BYTES}\r\n\r\n").len() + ELEMENT_BYTES)).await
     });
-    let ended = try_join_all(reads).await.map(drop);
+    let result = try_join_all(reads).await.map(drop);
     delete(target, b"huge").await?;
-    ended
+    result
 }
 
 /// The node of each client reads the sources from their partitions, and writes the result to a third one.
 pub(super) async fn combinations(target: &Target) -> Result<()> {
     Collection::SortedSet.build(target, b"scores").await?;
     let union = command(&[b"ZUNIONSTORE", b"union", b"2", b"scores", b"no scores"]);
-    let ended = all_at_once(target, &union, &format!(":{HUGE}\r\n")).await;
+    let result = send_concurrently(target, &union, &format!(":{HUGE}\r\n")).await;
     delete(target, b"scores").await?;
     delete(target, b"union").await?;
-    ended
+    result
 }
 
 pub(super) async fn copies(target: &Target) -> Result<()> {
-    let set = command(&[b"SET", b"original", &vec![b'x'; target.long_value]]);
+    let set = command(&[b"SET", b"original", &vec![b'x'; target.large_value_bytes]]);
     RawClient::open(target.addresses[0]).await?.expect(&set, "+OK\r\n").await?;
-    let ended = all_at_once(target, b"COPY original duplicate REPLACE\r\n", ":1\r\n").await;
+    let result = send_concurrently(target, b"COPY original duplicate REPLACE\r\n", ":1\r\n").await;
     delete(target, b"original").await?;
     delete(target, b"duplicate").await?;
-    ended
+    result
 }
 
 /// 60 clients send the same command.
-async fn all_at_once(target: &Target, command: &[u8], reply: &str) -> Result<()> {
+async fn send_concurrently(target: &Target, command: &[u8], reply: &str) -> Result<()> {
     let mut clients = RawClient::open_many(&target.addresses, 60).await?;
     let replies = try_join_all(clients.iter_mut().map(|client| client.expect(command, reply)));
-    timeout(WORK_LIMIT, replies).await.context("the commands don't end")?.map(drop)
+    timeout(WORK_TIMEOUT, replies).await.context("the commands timed out")?.map(drop)
 }
 
-/// Replies can share the bytes of a long string, but each reply with a collection has its own.
+/// Replies can share the bytes of a long string, but each reply with a collection needs its own buffer.
 pub(super) async fn unread_replies(target: &Target) -> Result<()> {
     Collection::Hash.build(target, b"unread").await?;
     let pipeline = b"HGETALL unread\r\n".repeat(64);
     let mut clients = RawClient::open_many(&target.addresses, 60).await?;
     try_join_all(clients.iter_mut().map(|client| client.send(&pipeline))).await?;
-    sleep(HOLD).await;
+    sleep(HOLD_TIME).await;
     drop(clients);
     delete(target, b"unread").await
 }
 
 pub(super) async fn endless_growth(target: &Target) -> Result<()> {
-    /// No value may be longer, however much memory the pods have.
+    /// The largest value size, regardless of the pods' memory.
     const MAX_VALUE: usize = 64 * MIB;
     let mut client = RawClient::open(target.addresses[0]).await?;
-    for first in (0..MAX_VALUE / ELEMENT_BYTES).step_by(AT_ONCE) {
-        client.send(&Collection::SortedSet.add(b"growing", first..first + AT_ONCE)).await?;
+    for first in (0..MAX_VALUE / ELEMENT_BYTES).step_by(BATCH_SIZE) {
+        client.send(&Collection::SortedSet.add(b"growing", first..first + BATCH_SIZE)).await?;
         let reply = client.read_line().await?;
         if reply.starts_with('-') {
             println!("    after {first} members: {reply}");
@@ -147,7 +147,7 @@ pub(super) async fn scripts(target: &Target, script: &str, keys: ScriptKeys) -> 
     });
     // A script without keys may take 5 s of CPU time, so all of them together would take minutes.
     let kill = async {
-        sleep(2 * HOLD).await;
+        sleep(2 * HOLD_TIME).await;
         let mut admin = RawClient::open(target.addresses[0]).await?;
         loop {
             admin.send(&command(&[b"SCRIPT", b"KILL"])).await?;
@@ -156,7 +156,7 @@ pub(super) async fn scripts(target: &Target, script: &str, keys: ScriptKeys) -> 
         }
     };
     tokio::select! {
-        ended = timeout(WORK_LIMIT, try_join_all(attacks)) => ended.context("the scripts don't end")??,
+        result = timeout(WORK_TIMEOUT, try_join_all(attacks)) => result.context("the scripts timed out")??,
         failed = kill => return failed,
     };
     for (number, client) in clients.iter_mut().enumerate() {
@@ -173,7 +173,7 @@ pub(super) async fn slow_transaction(target: &Target) -> Result<()> {
     let queue = format!("MULTI\r\nEXPIRE bits 600\r\n{}", "BITCOUNT bits\r\n".repeat(COMMANDS - 1));
     client.expect(queue.as_bytes(), &format!("+OK\r\n{}", "+QUEUED\r\n".repeat(COMMANDS))).await?;
     let replies = format!("*{COMMANDS}\r\n");
-    timeout(WORK_LIMIT, client.expect(b"EXEC\r\n", &replies)).await.context("the transaction doesn't end")??;
+    timeout(WORK_TIMEOUT, client.expect(b"EXEC\r\n", &replies)).await.context("the transaction timed out")??;
     let mut refused = 0;
     for _ in 0..COMMANDS {
         refused += usize::from(client.read_line().await?.starts_with('-'));

@@ -2,7 +2,7 @@
 
 use super::client::{RawClient, command};
 use super::collections::{self, Collection, ScriptKeys};
-use super::{HOLD, MIB, NAME, Target, pubsub};
+use super::{HOLD_TIME, MIB, NAME, Target, pubsub};
 use crate::load::connection::{Connection, Reply};
 use anyhow::{Result, bail, ensure};
 use futures::future::{BoxFuture, join_all, try_join_all};
@@ -33,7 +33,7 @@ pub(super) const ALL: &[Attack] = &[
         run: |target| pipelined_reads(target, Replies::Read).boxed(),
     },
     Attack {
-        name: "the same, and never read the replies",
+        name: "16 clients pipeline 1,024 GETs of 1 MiB and never read",
         run: |target| pipelined_reads(target, Replies::Unread).boxed(),
     },
     Attack { name: "a client sends 150,000 GETs of 1 KiB, and then reads", run: |target| late_reads(target).boxed() },
@@ -46,15 +46,18 @@ pub(super) const ALL: &[Attack] = &[
         name: "32 clients ask for 100,000 values of 15 KB in one MGET",
         run: |target| repeated_mget(target).boxed(),
     },
-    Attack { name: "64 clients don't read values that others overwrite", run: |target| old_values(target).boxed() },
+    Attack {
+        name: "64 clients don't read values that others overwrite",
+        run: |target| unread_versions(target).boxed(),
+    },
     Attack {
         name: "16 clients overwrite values of 1 MiB in pipelines",
         run: |target| pipelined_writes(target).boxed(),
     },
     Attack { name: "200 clients write values of 60 KiB in pipelines", run: |target| small_writes(target).boxed() },
-    Attack { name: "300 clients stop in the middle of 8 MiB", run: |target| half_values(target).boxed() },
-    Attack { name: "400 clients never end their transactions", run: |target| endless_transactions(target).boxed() },
-    Attack { name: "one client appends 64 KiB to a value for ever", run: |target| endless_append(target).boxed() },
+    Attack { name: "300 clients stall in the middle of an 8 MiB value", run: |target| partial_values(target).boxed() },
+    Attack { name: "400 clients never send EXEC", run: |target| endless_transactions(target).boxed() },
+    Attack { name: "one client appends 64 KiB to a value forever", run: |target| endless_append(target).boxed() },
     Attack { name: "MSET of 100,000 keys", run: |target| large_mset(target).boxed() },
     Attack { name: "SCAN that matches nothing, COUNT 1,000,000", run: |target| wide_scans(target).boxed() },
     Attack { name: "a key of 512 MiB", run: |target| large_key(target).boxed() },
@@ -62,27 +65,30 @@ pub(super) const ALL: &[Attack] = &[
     Attack { name: "20,000 connections that close at once", run: |target| reconnect_storm(target).boxed() },
     Attack {
         name: "1,000 clients send half a command",
-        run: |target| half_commands(&target.addresses, b"*3\r\n$3\r\nSET\r\n$5").boxed(),
+        run: |target| partial_commands(&target.addresses, b"*3\r\n$3\r\nSET\r\n$5").boxed(),
     },
     Attack {
         name: "1,000 clients announce 1 GiB",
-        run: |target| half_commands(&target.addresses, b"*2\r\n$3\r\nGET\r\n$1073741824\r\n").boxed(),
+        run: |target| partial_commands(&target.addresses, b"*2\r\n$3\r\nGET\r\n$1073741824\r\n").boxed(),
     },
     Attack {
         name: "1,000 clients announce a billion arguments",
-        run: |target| half_commands(&target.addresses, b"*1000000000\r\n$1\r\n").boxed(),
+        run: |target| partial_commands(&target.addresses, b"*1000000000\r\n$1\r\n").boxed(),
     },
-    Attack { name: "100 clients send a line without end", run: |target| endless_lines(target).boxed() },
+    Attack { name: "100 clients send an unterminated line", run: |target| endless_lines(target).boxed() },
     Attack { name: "browsers and TLS clients", run: |target| other_protocols(target).boxed() },
     Attack { name: "100 clients try passwords", run: |target| wrong_passwords(target).boxed() },
     Attack {
         name: "1,000 clients begin a TLS handshake",
-        run: |target| half_commands(&target.addresses, &[0x16, 3, 1, 2, 0, 1]).boxed(),
+        run: |target| partial_commands(&target.addresses, &[0x16, 3, 1, 2, 0, 1]).boxed(),
     },
-    Attack { name: "100 clients complete TLS handshakes without end", run: |target| handshakes(target).boxed() },
-    Attack { name: "32 clients write keys of one list of the hash table", run: |target| one_hash_list(target).boxed() },
+    Attack { name: "100 clients repeat TLS handshakes", run: |target| handshakes(target).boxed() },
+    Attack {
+        name: "32 clients write keys that collide in one hash bucket",
+        run: |target| hash_collisions(target).boxed(),
+    },
     Attack { name: "FLUSHDB of 1.6 million keys", run: |target| large_flush(target).boxed() },
-    Attack { name: "noise at the ports of the other nodes", run: |target| peer_port_noise(target).boxed() },
+    Attack { name: "garbage sent to the peer ports", run: |target| peer_port_noise(target).boxed() },
     Attack {
         name: "collections: 30 clients read a hash of 100,000 fields",
         run: |target| collections::read_whole(target, Collection::Hash).boxed(),
@@ -96,7 +102,7 @@ pub(super) const ALL: &[Attack] = &[
         run: |target| collections::unread_replies(target).boxed(),
     },
     Attack {
-        name: "collections: a sorted set grows for ever",
+        name: "collections: a sorted set grows forever",
         run: |target| collections::endless_growth(target).boxed(),
     },
     Attack {
@@ -106,19 +112,19 @@ pub(super) const ALL: &[Attack] = &[
     Attack { name: "two slots: 60 clients copy a long value", run: |target| collections::copies(target).boxed() },
     Attack {
         name: "scripts: endless loops, with a key",
-        run: |target| collections::scripts(target, collections::ENDLESS, ScriptKeys::One).boxed(),
+        run: |target| collections::scripts(target, collections::INFINITE_LOOP, ScriptKeys::One).boxed(),
     },
     Attack {
         name: "scripts: endless loops, without keys",
-        run: |target| collections::scripts(target, collections::ENDLESS, ScriptKeys::None).boxed(),
+        run: |target| collections::scripts(target, collections::INFINITE_LOOP, ScriptKeys::None).boxed(),
     },
     Attack {
-        name: "scripts: ever more memory, with a key",
-        run: |target| collections::scripts(target, collections::HUNGRY, ScriptKeys::One).boxed(),
+        name: "scripts: unbounded memory, with a key",
+        run: |target| collections::scripts(target, collections::MEMORY_HOG, ScriptKeys::One).boxed(),
     },
     Attack {
-        name: "scripts: ever more memory, without keys",
-        run: |target| collections::scripts(target, collections::HUNGRY, ScriptKeys::None).boxed(),
+        name: "scripts: unbounded memory, without keys",
+        run: |target| collections::scripts(target, collections::MEMORY_HOG, ScriptKeys::None).boxed(),
     },
     Attack {
         name: "scripts: a pattern that takes years to match",
@@ -138,7 +144,7 @@ pub(super) const ALL: &[Attack] = &[
     Attack { name: "pub/sub: 1,000 hostile patterns", run: |target| pubsub::hostile_patterns(target).boxed() },
 ];
 
-/// Stores a value on each pod's own account: the keys fall into different partitions.
+/// Stores `count` values of `size` bytes, spread over the partitions, and returns their keys.
 async fn store(target: &Target, name: &str, count: usize, size: usize) -> Result<Vec<String>> {
     let keys: Vec<String> = (0..count).map(|number| format!("{name}:{number}")).collect();
     let mut client = RawClient::open(target.addresses[0]).await?;
@@ -157,7 +163,7 @@ pub(super) async fn fill(target: &Target, bytes: usize) -> Result<()> {
     write_all(RawClient::open(target.addresses[0]).await?, "fill", 0..bytes >> 10, 1 << 10).await
 }
 
-/// Writes so many small values, each client its share.
+/// Writes `count` small values, divided among the clients.
 async fn write_small(clients: Vec<RawClient>, name: &str, count: usize) -> Result<()> {
     let share = count / clients.len();
     let writes = clients.into_iter().enumerate();
@@ -167,12 +173,12 @@ async fn write_small(clients: Vec<RawClient>, name: &str, count: usize) -> Resul
 }
 
 async fn write_all(mut client: RawClient, name: &str, keys: Range<usize>, size: usize) -> Result<()> {
-    const AT_ONCE: usize = 1000;
+    const BATCH_SIZE: usize = 1000;
     let value = vec![b'x'; size];
-    for first in keys.step_by(AT_ONCE) {
+    for first in keys.step_by(BATCH_SIZE) {
         let writes =
-            (first..first + AT_ONCE).flat_map(|key| command(&[b"SET", format!("{name}:{key}").as_bytes(), &value]));
-        client.expect(&writes.collect::<Vec<_>>(), &"+OK\r\n".repeat(AT_ONCE)).await?;
+            (first..first + BATCH_SIZE).flat_map(|key| command(&[b"SET", format!("{name}:{key}").as_bytes(), &value]));
+        client.expect(&writes.collect::<Vec<_>>(), &"+OK\r\n".repeat(BATCH_SIZE)).await?;
     }
     Ok(())
 }
@@ -193,18 +199,18 @@ async fn pipelined_reads(target: &Target, replies: Replies) -> Result<()> {
     let attacks = clients.into_iter().map(async |mut client| {
         client.send(&pipeline).await?;
         if replies == Replies::Unread {
-            sleep(HOLD).await;
+            sleep(HOLD_TIME).await;
             return Ok(());
         }
-        // Until the time is over: 16 GiB take longer than that.
-        timeout(HOLD, client.read(READS * reply)).await.unwrap_or(Ok(()))
+        // A timeout is expected, because the replies total 16 GiB.
+        timeout(HOLD_TIME, client.read(READS * reply)).await.unwrap_or(Ok(()))
     });
-    let ended = try_join_all(attacks).await.map(drop);
+    let result = try_join_all(attacks).await.map(drop);
     delete(target, &keys).await?;
-    ended
+    result
 }
 
-/// As many clients do with a pipeline.
+/// Sends a whole pipeline before reading any reply, as many client libraries do.
 async fn late_reads(target: &Target) -> Result<()> {
     const READS: usize = 150_000;
     const SIZE: usize = 1 << 10;
@@ -236,7 +242,7 @@ async fn endless_headers(target: &Target) -> Result<()> {
         let request = b"GET /healthz HTTP/1.1\r\nHost: cache\r\n\r\n";
         RawClient::open(page).await?.expect(request, "HTTP/1.1 200 OK\r\n").await?;
     }
-    sleep(HOLD).await;
+    sleep(HOLD_TIME).await;
     Ok(())
 }
 
@@ -245,7 +251,7 @@ async fn slow_readers(target: &Target) -> Result<()> {
     let clients = RawClient::open_many(&target.addresses, 200).await?;
     let attacks = clients.into_iter().zip(keys.iter().cycle()).map(async |(mut client, key)| {
         client.send(&command(&[b"GET", key.as_bytes()]).repeat(8)).await?;
-        let _ = timeout(HOLD, client.read_slowly(64 << 10, Duration::from_secs(1))).await;
+        let _ = timeout(HOLD_TIME, client.read_slowly(64 << 10, Duration::from_secs(1))).await;
         anyhow::Ok(())
     });
     try_join_all(attacks).await?;
@@ -262,13 +268,13 @@ async fn small_after_large(target: &Target) -> Result<()> {
 }
 
 async fn large_mget(target: &Target) -> Result<()> {
-    let keys = store(target, "large", 2, target.long_value).await?;
+    let keys = store(target, "large", 2, target.large_value_bytes).await?;
     let mget = command(&[b"MGET", keys[0].as_bytes(), keys[1].as_bytes()]);
     for address in &target.addresses {
         let mut client = RawClient::open(*address).await?;
-        let header = format!("${}\r\n", target.long_value);
+        let header = format!("${}\r\n", target.large_value_bytes);
         client.expect(&mget, &format!("*2\r\n{header}")).await?;
-        client.read(2 * target.long_value + "\r\n\r\n".len() + header.len()).await?;
+        client.read(2 * target.large_value_bytes + "\r\n\r\n".len() + header.len()).await?;
     }
     delete(target, &keys).await
 }
@@ -280,15 +286,15 @@ async fn repeated_mget(target: &Target) -> Result<()> {
         std::iter::once(&b"MGET"[..]).chain(keys.iter().map(String::as_bytes).cycle().take(NAMES)).collect();
     let mget = command(&args);
     let mut clients = RawClient::open_many(&target.addresses, 32).await?;
-    let ended = try_join_all(clients.iter_mut().map(async |client| client.expect(&mget, "*100000\r\n").await)).await;
-    sleep(HOLD).await;
+    let result = try_join_all(clients.iter_mut().map(async |client| client.expect(&mget, "*100000\r\n").await)).await;
+    sleep(HOLD_TIME).await;
     drop(clients);
     delete(target, &keys).await?;
-    ended.map(drop)
+    result.map(drop)
 }
 
 /// A node that buffers the replies keeps every version of the value in memory.
-async fn old_values(target: &Target) -> Result<()> {
+async fn unread_versions(target: &Target) -> Result<()> {
     let mut clients = RawClient::open_many(&target.addresses, 64).await?;
     let get = command(&[b"GET", b"old"]);
     let mut writer = RawClient::open(target.addresses[0]).await?;
@@ -297,7 +303,7 @@ async fn old_values(target: &Target) -> Result<()> {
         writer.expect(&command(&[b"SET", b"old", &value]), "+OK\r\n").await?;
         try_join_all(clients.iter_mut().map(|client| client.send(&get))).await?;
     }
-    sleep(HOLD).await;
+    sleep(HOLD_TIME).await;
     drop(clients);
     delete(target, &["old".to_owned()]).await
 }
@@ -313,11 +319,11 @@ async fn pipelined_writes(target: &Target) -> Result<()> {
             }
             Ok(())
         };
-        timeout(2 * HOLD, overwrite).await.unwrap_or(Ok(()))
+        timeout(2 * HOLD_TIME, overwrite).await.unwrap_or(Ok(()))
     });
-    let ended = try_join_all(attacks).await.map(drop);
+    let result = try_join_all(attacks).await.map(drop);
     delete(target, &(0..4).map(|number| format!("write:{number}")).collect::<Vec<_>>()).await?;
-    ended
+    result
 }
 
 /// Each write is too small to need a memory permit, and is forwarded to the key's pod.
@@ -329,31 +335,31 @@ async fn small_writes(target: &Target) -> Result<()> {
                 command(&[b"SET", format!("piped:{}", (number + key) % 8).as_bytes(), &vec![b'x'; 60 << 10]])
             })
             .collect();
-        let _ = timeout(HOLD, async { while client.send(&writes).await.is_ok() {} }).await;
+        let _ = timeout(HOLD_TIME, async { while client.send(&writes).await.is_ok() {} }).await;
     }))
     .await;
     delete(target, &(0..8).map(|number| format!("piped:{number}")).collect::<Vec<_>>()).await
 }
 
-async fn half_values(target: &Target) -> Result<()> {
+async fn partial_values(target: &Target) -> Result<()> {
     let clients = RawClient::open_many(&target.addresses, 300).await?;
     let whole = command(&[b"SET", b"half", &vec![b'x'; 8 * MIB]]);
     join_all(clients.into_iter().map(async |mut client| {
-        let _ = timeout(HOLD, client.send(&whole[..4 * MIB])).await;
-        sleep(HOLD).await;
+        let _ = timeout(HOLD_TIME, client.send(&whole[..4 * MIB])).await;
+        sleep(HOLD_TIME).await;
     }))
     .await;
     Ok(())
 }
 
-/// Each queues 8 MiB, or 48 KiB.
+/// A quarter of the clients queue 8 MiB each, and the others 48 KiB.
 async fn endless_transactions(target: &Target) -> Result<()> {
     let clients = RawClient::open_many(&target.addresses, 400).await?;
     join_all(clients.into_iter().enumerate().map(async |(number, mut client)| {
         let size = if number % 4 == 0 { MIB } else { 6 << 10 };
         let set = command(&[b"SET", b"queued", &vec![b'x'; size]]);
-        let _ = timeout(HOLD, client.send(&[b"MULTI\r\n".to_vec(), set.repeat(8)].concat())).await;
-        sleep(HOLD).await;
+        let _ = timeout(HOLD_TIME, client.send(&[b"MULTI\r\n".to_vec(), set.repeat(8)].concat())).await;
+        sleep(HOLD_TIME).await;
     }))
     .await;
     Ok(())
@@ -404,7 +410,7 @@ async fn large_key(target: &Target) -> Result<()> {
 async fn idle_connections(target: &Target) -> Result<()> {
     let mut clients = RawClient::open_many(&target.addresses, 10_000).await?;
     try_join_all(clients.iter_mut().map(|client| client.expect(b"PING\r\n", "+PONG\r\n"))).await?;
-    sleep(HOLD).await;
+    sleep(HOLD_TIME).await;
     Ok(())
 }
 
@@ -414,10 +420,10 @@ async fn reconnect_storm(target: &Target) -> Result<()> {
     Ok(())
 }
 
-async fn half_commands(addresses: &[SocketAddr], start: &[u8]) -> Result<()> {
+async fn partial_commands(addresses: &[SocketAddr], start: &[u8]) -> Result<()> {
     let mut clients = RawClient::open_many(addresses, 1_000).await?;
     join_all(clients.iter_mut().map(|client| client.send(start))).await;
-    sleep(HOLD).await;
+    sleep(HOLD_TIME).await;
     Ok(())
 }
 
@@ -425,14 +431,14 @@ async fn endless_lines(target: &Target) -> Result<()> {
     let clients = RawClient::open_many(&target.addresses, 100).await?;
     let line = vec![b'x'; MIB];
     let attacks = clients.into_iter().map(async |mut client| while client.send(&line).await.is_ok() {});
-    let _ = timeout(HOLD, join_all(attacks)).await;
+    let _ = timeout(HOLD_TIME, join_all(attacks)).await;
     Ok(())
 }
 
 async fn other_protocols(target: &Target) -> Result<()> {
     let tls = [0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3];
     for first in [&b"GET / HTTP/1.1\r\nHost: cache\r\n\r\n"[..], &tls, &[0; 4096], &[0xff; 4096]] {
-        half_commands(&target.addresses, first).await?;
+        partial_commands(&target.addresses, first).await?;
     }
     Ok(())
 }
@@ -443,32 +449,33 @@ async fn wrong_passwords(target: &Target) -> Result<()> {
     let attacks = clients.into_iter().map(async |mut client| {
         while client.send(&guesses).await.is_ok() && client.read(50 * WRONG_PASSWORD.len()).await.is_ok() {}
     });
-    let _ = timeout(HOLD, join_all(attacks)).await;
+    let _ = timeout(HOLD_TIME, join_all(attacks)).await;
     RawClient::open(target.addresses[0]).await?.expect(&command(&[b"AUTH", b"guess"]), WRONG_PASSWORD).await
 }
 
 async fn handshakes(target: &Target) -> Result<()> {
-    let shake_hands =
-        async |address: &SocketAddr| RawClient::open(*address).await?.shake_hands(&target.tls, NAME).await;
-    shake_hands(&target.addresses[0]).await?;
+    let handshake = async |address: &SocketAddr| RawClient::open(*address).await?.handshake(&target.tls, NAME).await;
+    handshake(&target.addresses[0]).await?;
     let attacks = target.addresses.iter().cycle().take(100).map(async |address| {
         loop {
-            let _ = shake_hands(address).await;
+            let _ = handshake(address).await;
         }
     });
-    let _ = timeout(HOLD, join_all(attacks)).await;
-    shake_hands(&target.addresses[0]).await
+    let _ = timeout(HOLD_TIME, join_all(attacks)).await;
+    handshake(&target.addresses[0]).await
 }
 
 /// `SCAN` reveals the hash order. Adjacent keys share a bucket once the other keys are deleted.
-async fn one_hash_list(target: &Target) -> Result<()> {
+async fn hash_collisions(target: &Target) -> Result<()> {
     const WRITTEN: usize = 200_000;
     write_small(RawClient::open_many(&target.addresses, 10).await?, "{list}", WRITTEN).await?;
     // 64 slots are one of 256 partitions, and a cursor has the partition above 24 bits of position.
     let start = (u64::from(redis_keyslot(b"{list}") / 64) << 24).to_string();
     let scan = ["SCAN", &start, "MATCH", "{list}:*", "COUNT", "4000"];
-    let Reply::Array(page) = Connection::open(target.addresses[0]).await?.call(&scan).await? else { bail!("no page") };
-    let Some(Reply::Array(found)) = page.last() else { bail!("no keys") };
+    let Reply::Array(page) = Connection::open(target.addresses[0]).await?.call(&scan).await? else {
+        bail!("the reply to SCAN is not an array")
+    };
+    let Some(Reply::Array(found)) = page.last() else { bail!("the reply to SCAN has no keys") };
     let text = |key: &Reply| if let Reply::BulkString(key) = key { String::from_utf8(key.to_vec()).ok() } else { None };
     let found: BTreeSet<String> = found.iter().filter_map(text).collect();
     ensure!(found.len() >= 4000, "the page has {} keys", found.len());
@@ -479,17 +486,17 @@ async fn one_hash_list(target: &Target) -> Result<()> {
     let replies = "+OK\r\n".repeat(found.len());
     let clients = RawClient::open_many(&target.addresses, 32).await?;
     let attacks = clients.into_iter().map(async |mut client| while client.expect(&writes, &replies).await.is_ok() {});
-    let _ = timeout(HOLD, join_all(attacks)).await;
+    let _ = timeout(HOLD_TIME, join_all(attacks)).await;
     RawClient::open(target.addresses[0]).await?.expect(&writes, &replies).await?;
     delete(target, &found.into_iter().collect::<Vec<_>>()).await
 }
 
-/// As Django's `cache.clear()` does. In the cache that the load doesn't use.
+/// Flushes the second cache, as Django's `cache.clear()` does.
 async fn large_flush(target: &Target) -> Result<()> {
     const KEYS: usize = 1_600_000;
-    let open = async |count| RawClient::open_many(&target.other, count).await;
+    let open = async |count| RawClient::open_many(&target.flushed, count).await;
     write_small(open(3).await?, "flushed", KEYS).await?;
-    let mut flusher = RawClient::open(target.other[0]).await?;
+    let mut flusher = RawClient::open(target.flushed[0]).await?;
     let users = open(3).await?;
     flusher.send(b"FLUSHDB\r\n").await?;
     let began = Instant::now();
@@ -516,6 +523,6 @@ async fn peer_port_noise(target: &Target) -> Result<()> {
     }
     let mut clients = RawClient::open_many(&peers, 1_000).await?;
     join_all(clients.iter_mut().map(|client| client.send(&noise))).await;
-    sleep(HOLD).await;
+    sleep(HOLD_TIME).await;
     Ok(())
 }

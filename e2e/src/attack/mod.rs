@@ -1,4 +1,4 @@
-//! Hostile and clumsy clients against a cache with little memory, while a checked load uses it.
+//! Runs hostile and misbehaving clients against a cache with little memory, under the checked load.
 //!
 //! Each attack runs for a few seconds. No pod may restart, and no acknowledged key may be lost or wrong. The attacks
 //! run on an empty cache and again on a full one, where `evictLast` protects the load's keys. `make test` runs one of
@@ -30,16 +30,15 @@ use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
 const NAMESPACE: &str = "mizuya-attack";
 const NAME: &str = "attacked";
-const OTHER: &str = "flushed";
+const FLUSHED_NAME: &str = "flushed";
 const MIB: usize = 1 << 20;
 /// How long the attacking clients keep their connections and buffers.
-const HOLD: Duration = Duration::from_secs(5);
-/// How long one attack may go on.
-const ATTACK_LIMIT: Duration = Duration::from_secs(40);
+const HOLD_TIME: Duration = Duration::from_secs(5);
+const ATTACK_TIMEOUT: Duration = Duration::from_secs(40);
 /// The lowest priority.
 const ATTACK_NICENESS: i32 = 19;
 /// Writes of the load after each attack, so that a pod that dies late is noticed.
-const WRITES_AFTER: u64 = 2_400;
+const WRITES_AFTER_ATTACK: u64 = 2_400;
 
 /// More than the pods can hold.
 const FILL_BYTES: usize = 1 << 30;
@@ -47,12 +46,12 @@ const FILL_BYTES: usize = 1 << 30;
 /// The pods that are attacked.
 struct Target {
     addresses: Vec<SocketAddr>,
-    /// They accept TLS, with a certificate for [`NAME`].
+    /// Trusts the pods' certificate, which is issued for [`NAME`].
     tls: TlsConnector,
-    /// Another cache, which the load doesn't use.
-    other: Vec<SocketAddr>,
-    /// Bytes of a value that is about half as long as the pods accept.
-    long_value: usize,
+    /// Pods of a second cache for `FLUSHDB`, which would delete the load's keys.
+    flushed: Vec<SocketAddr>,
+    /// About half of the largest value size that the pods accept.
+    large_value_bytes: usize,
 }
 
 /// The state of the cache before the first attack.
@@ -77,13 +76,13 @@ pub async fn run(memory: &str, selection: Selection<'_>) -> Result<()> {
         Selection::Named(only) => kinds::ALL.iter().filter(|attack| attack.name.contains(only)).collect(),
         Selection::One(number) => vec![&kinds::ALL[number % kinds::ALL.len()]],
     };
-    ensure!(!attacks.is_empty(), "no attack has such a name; the attacks are:\n{}", names());
+    ensure!(!attacks.is_empty(), "no attack matches this name; the attacks are:\n{}", names());
     let kubernetes = Kubernetes::connect().await?;
     operator::require_installed(&kubernetes).await?;
     kubernetes.remove_namespace(NAMESPACE).await?;
     kubernetes.kubectl(&["create", "namespace", NAMESPACE]).await?;
     let cache = Cache::named(&kubernetes, NAMESPACE, NAME);
-    let other = Cache::named(&kubernetes, NAMESPACE, OTHER);
+    let other = Cache::named(&kubernetes, NAMESPACE, FLUSHED_NAME);
     let result = attack_all(&cache, &other, memory, &attacks, selection).await;
     if result.is_ok() {
         kubernetes.remove_caches_and_namespace(NAMESPACE).await?;
@@ -98,7 +97,7 @@ fn names() -> String {
 }
 
 /// Creates a cache with optional passwords and TLS, and returns a TLS connector for it.
-async fn start_attacked(cache: &Cache, memory: &str) -> Result<TlsConnector> {
+async fn create_target(cache: &Cache, memory: &str) -> Result<TlsConnector> {
     let authority = Authority::new()?;
     let certificate = authority.sign(NAME)?;
     let text = |name: &str| format!("--from-literal={name}={}", certificate[name].as_str().unwrap_or_default());
@@ -128,15 +127,15 @@ async fn attack_all(
     attacks: &[&Attack],
     selection: Selection<'_>,
 ) -> Result<()> {
-    let tls = start_attacked(cache, memory).await?;
+    let tls = create_target(cache, memory).await?;
     other.apply(&json!({ "resources": { "limits": { "memory": memory } } })).await?;
     other.wait_until_ready(READY_LIMIT).await?;
     cache.wait_until_ready(READY_LIMIT).await?;
     let target = Target {
         addresses: cache.pod_addresses().await?,
         tls,
-        other: other.pod_addresses().await?,
-        long_value: if memory == "1Gi" { 40 << 20 } else { 9 << 20 },
+        flushed: other.pod_addresses().await?,
+        large_value_bytes: if memory == "1Gi" { 40 << 20 } else { 9 << 20 },
     };
     let states: &[Fullness] =
         if matches!(selection, Selection::Named(_)) { &[Fullness::Empty, Fullness::Full] } else { &[Fullness::Empty] };
@@ -153,7 +152,7 @@ async fn attack_all(
     bail!("{}", failed.join("\n"))
 }
 
-/// Runs the attacks one after the other on the first cache, while a checked load uses it. Returns what failed.
+/// Runs the attacks one after the other on the first cache, while a checked load uses it. Returns the failures.
 async fn attack_under_load(
     caches: &[&Cache; 2],
     target: &Target,
@@ -165,16 +164,16 @@ async fn attack_under_load(
         kinds::fill(target, FILL_BYTES).await?;
     }
     let mut load = Load::start(cache.load_options(Retries::Once).await?).await?;
-    load.wait_for_writes(WRITES_AFTER).await?;
+    load.wait_for_writes(WRITES_AFTER_ATTACK).await?;
     let mut failed = Vec::new();
-    let mut restarts = restarts_of(caches).await?;
+    let mut restarts = count_restarts(caches).await?;
     for attack in attacks {
         let errors = load.errors();
         load.take_longest_downtime();
         cache.reset_peak_memory().await?;
-        let ended = run_alone(attack, target)?;
-        load.wait_for_writes(WRITES_AFTER).await.with_context(|| format!("after: {}", attack.name))?;
-        let before = std::mem::replace(&mut restarts, restarts_of(caches).await?);
+        let result = run_at_low_priority(attack, target)?;
+        load.wait_for_writes(WRITES_AFTER_ATTACK).await.with_context(|| format!("after: {}", attack.name))?;
+        let before = std::mem::replace(&mut restarts, count_restarts(caches).await?);
         println!(
             "{:<64} {:>9} ms {:>8} MiB {:>8} {:>9}",
             attack.name,
@@ -190,7 +189,7 @@ async fn attack_under_load(
             failed.push(format!("{} ({fullness:?}): {} restarts", attack.name, restarts - before));
         }
         // A full cache may evict the attack's own keys.
-        if let (Err(error), Fullness::Empty) = (ended, fullness) {
+        if let (Err(error), Fullness::Empty) = (result, fullness) {
             failed.push(format!("{}: {error:#}", attack.name));
         }
     }
@@ -205,10 +204,10 @@ async fn attack_under_load(
 
 /// Runs an attack on its own low-priority thread. Real attackers run on other machines, so the thread gets only the CPU
 /// that the pods and the checked load leave. Reaching the time limit is not a failure.
-fn run_alone(attack: &Attack, target: &Target) -> Result<Result<()>> {
+fn run_at_low_priority(attack: &Attack, target: &Target) -> Result<Result<()>> {
     let run = || {
         rustix::process::nice(ATTACK_NICENESS)?;
-        let run = async { timeout(ATTACK_LIMIT, (attack.run)(target)).await.unwrap_or(Ok(())) };
+        let run = async { timeout(ATTACK_TIMEOUT, (attack.run)(target)).await.unwrap_or(Ok(())) };
         anyhow::Ok(Builder::new_current_thread().enable_all().build()?.block_on(run))
     };
     block_in_place(|| {
@@ -221,7 +220,7 @@ async fn peak_mebibytes(cache: &Cache, attack: &Attack) -> Result<u64> {
     Ok(peak.with_context(|| format!("a pod has no process after: {}", attack.name))? >> 20)
 }
 
-async fn restarts_of(caches: &[&Cache; 2]) -> Result<i32> {
+async fn count_restarts(caches: &[&Cache; 2]) -> Result<i32> {
     let mut all = 0;
     for cache in caches {
         for pod in cache.pod_names().await? {

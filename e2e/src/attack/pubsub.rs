@@ -1,7 +1,7 @@
 //! Attacks with subscribers, publishers and patterns.
 
 use super::client::{RawClient, command};
-use super::{HOLD, Target};
+use super::{HOLD_TIME, Target};
 use anyhow::{Result, ensure};
 use futures::future::{join_all, try_join_all};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -11,18 +11,18 @@ use tokio::time::timeout;
 const CHANNEL: &[u8] = b"attacked";
 
 async fn subscribe(target: &Target, count: usize) -> Result<Vec<RawClient>> {
-    const AT_ONCE: usize = 100;
+    const BATCH_SIZE: usize = 100;
     let subscribe = async |number: usize| {
         let mut client = RawClient::open(target.addresses[number % target.addresses.len()]).await?;
         client.expect(&command(&[b"SUBSCRIBE", CHANNEL]), "*3\r\n$9\r\nsubscribe").await?;
         Ok(client)
     };
-    stream::iter(0..count).map(subscribe).buffer_unordered(AT_ONCE).try_collect().await
+    stream::iter(0..count).map(subscribe).buffer_unordered(BATCH_SIZE).try_collect().await
 }
 
-/// Publishes in pipelines through every pod, for [`HOLD`].
+/// Publishes in pipelines through every pod, for [`HOLD_TIME`].
 async fn flood(target: &Target, message_bytes: usize, pipeline: usize) -> Result<()> {
-    let end = Instant::now() + HOLD;
+    let end = Instant::now() + HOLD_TIME;
     let commands = command(&[b"PUBLISH", CHANNEL, &vec![b'x'; message_bytes]]).repeat(pipeline);
     let publish = async |mut client: RawClient| {
         while Instant::now() < end {
@@ -54,7 +54,7 @@ pub(super) async fn many_subscribers(target: &Target) -> Result<()> {
 pub(super) async fn fast_publishers(target: &Target) -> Result<()> {
     let mut subscribers = subscribe(target, 30).await?;
     let reading = join_all(subscribers.iter_mut().map(|client| client.read_slowly(64 << 10, Duration::ZERO)));
-    let (_, published) = tokio::join!(timeout(HOLD, reading), flood(target, 100, 1000));
+    let (_, published) = tokio::join!(timeout(HOLD_TIME, reading), flood(target, 100, 1000));
     published
 }
 

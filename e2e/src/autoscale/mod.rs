@@ -1,4 +1,4 @@
-//! A cache that sizes itself, with short times, under readers whose working set changes and under the checked load.
+//! Tests autoscaling with a short `shrinkAfter`, under the checked load and readers whose working set changes.
 
 mod plot;
 pub mod readers;
@@ -20,7 +20,7 @@ pub const KEYS: u64 = 8000;
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);
 const STEP_LIMIT: Duration = Duration::from_mins(6);
 
-/// Small nodes, and one minute in place of a day.
+/// Returns a spec with small nodes, and with `shrinkAfter` of one minute instead of a day.
 pub fn spec() -> Value {
     json!({
         "autoscaling": { "minReplicas": 3, "maxReplicas": 6 },

@@ -5,7 +5,7 @@ use std::fmt::Write;
 const LEFT: f64 = 60.0;
 const WIDTH: f64 = 600.0;
 const PANEL_HEIGHT: f64 = 70.0;
-/// From one panel to the next.
+/// Vertical distance between panels.
 const PANEL_STEP: f64 = 105.0;
 
 /// The cache at one moment.

@@ -52,7 +52,7 @@ impl Readers {
         Some(self.shared.keys.load(Ordering::Relaxed)).filter(|keys| *keys != READ_ONCE)
     }
 
-    /// The share of hits since the last call. Fails if a command has failed.
+    /// Returns the hit ratio since the last call. Fails if a command has failed.
     pub async fn take_hit_ratio(&mut self) -> Result<f64> {
         if self.task.is_finished() {
             (&mut self.task).await??;
@@ -82,7 +82,7 @@ async fn read(address: SocketAddr, shared: Arc<Shared>) -> Result<()> {
     }
 }
 
-/// A node that leaves closes its connections between two commands. The rest is sent on a new connection then.
+/// A node that leaves closes its connections between two commands. The rest is then sent on a new connection.
 async fn send(connection: &mut Connection, address: SocketAddr, commands: &[Command]) -> Result<Vec<Reply>> {
     let mut replies = Vec::new();
     if connection.exchange(commands, |_, reply| replies.push(reply)).await.is_err() {

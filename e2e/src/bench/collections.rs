@@ -1,6 +1,6 @@
 //! Requests for small hashes, sets and sorted sets, and a short script.
 //!
-//! Clients repeat their requests, and a server may skip a write that changes nothing. So a request that writes to a collection is two
+//! Clients repeat their requests, and a server may skip a write that changes nothing. So each write request is two
 //! commands, of which the second undoes the first.
 
 use super::resp::{array_bytes, command};

@@ -76,7 +76,7 @@ struct Column {
     pipeline: usize,
 }
 
-/// A setup that runs.
+/// A running setup.
 struct Contender {
     setup: Setup,
     server: Rc<Server>,

@@ -1,4 +1,4 @@
-//! What a measurement should show.
+//! Performance targets, which are printed next to the results.
 
 use std::fmt;
 

@@ -24,14 +24,14 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 use tokio::time::sleep;
 
-/// Fewer than in other measurements, because writing them is slow.
+/// Fewer keys than in other measurements, because writes are slow under callgrind.
 const KEYS: Keys = Keys::First(20_000);
 /// Valgrind translates code when it first runs, which slows the node down even more.
 const WARM_UP: Duration = Duration::from_secs(1);
 const IDLE_TIME: Duration = Duration::from_secs(3);
 /// A measurement takes steps of this length until it has enough requests, so a busy machine only makes it longer.
 const STEP: Duration = Duration::from_secs(2);
-/// Enough requests: this many round trips, or this many keys.
+/// A measurement ends after this many round trips or keys.
 const MIN_ROUND_TRIPS: u64 = 4_000;
 const MIN_KEYS: u64 = 30_000;
 /// Patterns of function names. Valgrind's own memory is far below the node's limit, but it looks like fragmentation, so
@@ -235,7 +235,7 @@ fn under_callgrind(node_command: &Command, folder: &Path, node: usize) -> Comman
     // This has to follow `--toggle-collect`, which implies the opposite.
     command.arg("--collect-atstart=yes");
     command.arg(node_command.get_program()).args(node_command.get_args());
-    // With the usual timeouts, nodes this slow would take each other for failed.
+    // With the usual timeouts, nodes this slow would declare each other failed.
     command.args(["--environment", "wan", "--threads", "1"]);
     command
 }

@@ -1,4 +1,4 @@
-//! Mizuya compared with Valkey, Redis and memcached, also as clusters and behind proxies: server CPU for each operation,
+//! Mizuya compared with Valkey, Redis and memcached, also as clusters and behind proxies: server CPU per operation,
 //! latencies at a fixed rate, memory, and instruction counts.
 //!
 //! Each server is alone on one core and the clients are on another. The result is the server's own CPU time
@@ -39,7 +39,7 @@ use std::path::Path;
 pub use self::baseline::Baseline;
 pub use self::run::{Mode, Options};
 
-/// Numbers of entries that show how the memory of each entry changes.
+/// Entry counts at which the memory per entry is measured.
 const MEMORY_SIZES: [u64; 4] = [10_000, 100_000, 1_000_000, 10_000_000];
 
 /// Runs the measurements that the options select, and prints them.
@@ -115,7 +115,7 @@ async fn measure_rows(run: &Run<'_>) -> Result<Vec<Row>> {
     Ok(rows)
 }
 
-/// CPU for each operation of one workload.
+/// CPU per operation of one workload.
 async fn measure(run: &Run<'_>, workload: &Workload) -> Result<Row> {
     let both = &run.cores[..];
     let (server_cores, client_cores) = if workload.two_cores { (both, both) } else { both.split_at(1) };
@@ -138,7 +138,7 @@ async fn measure(run: &Run<'_>, workload: &Workload) -> Result<Row> {
     Ok(Row { name: workload.name.clone(), unit: CPU, goal: workload.goal, curve: None, cells })
 }
 
-/// Bytes of resident memory for each entry, without its key and value.
+/// Bytes of resident memory per entry, without its key and value.
 async fn memory(run: &Run<'_>, workload: &Workload, servers: &[ServerKind]) -> Result<Row> {
     let entries = workload.keys.count();
     let mut cells = Vec::new();

@@ -3,7 +3,7 @@
 //! never sleeps.
 
 use super::clients::Clients;
-use super::report::{Cell, short};
+use super::report::{Cell, format_number};
 use super::run::Run;
 use super::server_kind::ServerKind;
 use super::setup::Setup;
@@ -30,30 +30,30 @@ const BESIDE_PODS: [Setup; 3] = [
     Setup::plain(ServerKind::Valkey, 1),
 ];
 const COLUMNS: [&str; 4] = ["GET p50", "GET p99", "SET p50", "SET p99"];
-/// Requests a second.
+/// Requests per second.
 const RATES: [u64; 2] = [2_000, 20_000];
-/// One of ten requests is a write.
+/// One in ten requests is a write.
 const WRITE_RATIO: (u32, u32) = (1, 10);
 /// Measurements take this many times as long as others, to have enough writes for a 99th percentile.
 const DURATION_FACTOR: u32 = 4;
-/// The first eighth of a measurement doesn't count.
+/// The first eighth of a measurement is warm-up.
 const WARM_UP: u32 = 8;
 /// How long replies may take after the last request.
 const REPLY_LIMIT: Duration = Duration::from_secs(10);
 
-/// In microseconds.
+/// Latency samples in microseconds.
 #[derive(Default)]
 struct Latencies {
-    /// Of reads, from when they were due until the reply.
+    /// From the scheduled time of each read until its reply.
     reads: Vec<f64>,
-    /// Of writes.
+    /// From the scheduled time of each write until its reply.
     writes: Vec<f64>,
-    /// Of all requests, from when they were due until they were sent.
+    /// From the scheduled time of each request until it was sent.
     sending: Vec<f64>,
 }
 
 impl Latencies {
-    /// Returns one figure for each of [`COLUMNS`].
+    /// Returns one value for each of [`COLUMNS`].
     fn percentiles(&mut self) -> [f64; 4] {
         [
             percentile(&mut self.reads, 50),
@@ -75,7 +75,7 @@ impl Series {
     fn row(&self) -> TableRow {
         let cell =
             |column: usize| Some(Cell::new(self.setup.kind, self.rounds.iter().map(|round| round[column]).collect()));
-        let label = format!("{}/s: {}", short(self.rate as f64), self.setup.label());
+        let label = format!("{}/s: {}", format_number(self.rate as f64), self.setup.label());
         TableRow { label, setup: self.setup, cells: (0..COLUMNS.len()).map(cell).collect() }
     }
 }
@@ -111,7 +111,7 @@ pub(super) async fn measure(run: &Run<'_>, pods: Option<&[SocketAddr]>) -> Resul
             for series in all_series.iter_mut().filter(|series| series.setup.kind == kind) {
                 let mut clients = OpenLoopClients::connect(addresses, &workload)?;
                 let mut latencies = clients.run(series.rate, run.options.duration * DURATION_FACTOR, round as u64)?;
-                let delay = short(percentile(&mut latencies.sending, 99));
+                let delay = format_number(percentile(&mut latencies.sending, 99));
                 eprintln!("  {kind}, {}/s: 99 % of requests were sent within {delay} µs", series.rate);
                 series.rounds.push(latencies.percentiles());
             }
@@ -170,7 +170,7 @@ impl OpenLoopClients {
                 REPLY_LIMIT.as_secs()
             );
             while next < total && now >= start + interval * next && !idle.is_empty() {
-                // A random one, so that all nodes get requests.
+                // A random connection, so that all nodes get requests.
                 let at = idle.swap_remove(random.random_range(0..idle.len()));
                 let writes = random.random_ratio(WRITE_RATIO.0, WRITE_RATIO.1);
                 let due = start + interval * next;

@@ -1,6 +1,6 @@
 //! The setups that clients reach through one address, as an SVG bar chart. Each command has its own scale.
 
-use super::report::short;
+use super::report::format_number;
 use super::server_kind::ServerKind;
 use super::setup::Client;
 use super::table::{Table, TableRow};
@@ -38,7 +38,7 @@ pub(super) fn svg(table: &Table) -> Result<String, fmt::Error> {
         writeln!(body, r#"<text x="{}" y="{middle}" text-anchor="end">{column}</text>"#, LEFT - 10.0)?;
         for (row, colour) in &shown {
             if let Some(cost) = cost(row) {
-                let label = format!("{} µs, {}", short(cost), row.setup.kind);
+                let label = format!("{} µs, {}", format_number(cost), row.setup.kind);
                 bar(&mut body, y, cost / highest * LONGEST, colour, &label)?;
             }
             y += LINE;

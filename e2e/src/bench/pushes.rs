@@ -19,7 +19,7 @@ const CHANNEL: &[u8] = b"changed";
 const MESSAGE: &[u8] = &[b'x'; 100];
 const PIPELINE: usize = 64;
 const KEY: &[u8] = b"tracked";
-/// In addition to the duration of a measurement.
+/// Time allowed beyond the duration of a measurement.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Copy)]

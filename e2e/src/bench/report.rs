@@ -15,12 +15,11 @@ pub(super) const BYTES: &str = "bytes of overhead";
 #[derive(Clone, Debug)]
 pub(super) struct Cell {
     pub(super) kind: ServerKind,
-    /// One of each round, sorted.
+    /// The result of each round, sorted.
     costs: Vec<f64>,
 }
 
 impl Cell {
-    /// With the result of each round.
     pub(super) fn new(kind: ServerKind, mut costs: Vec<f64>) -> Self {
         costs.sort_by(f64::total_cmp);
         Self { kind, costs }
@@ -36,8 +35,8 @@ impl Cell {
 
     /// The difference between the largest and the smallest result, as a fraction of the median.
     pub(super) fn relative_range(&self) -> f64 {
-        let (least, most) = self.spread();
-        (most - least) / self.median()
+        let (min, max) = self.spread();
+        (max - min) / self.median()
     }
 
     pub(super) fn json(&self) -> Value {
@@ -53,16 +52,16 @@ impl Cell {
 
 impl fmt::Display for Cell {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (least, most) = self.spread();
+        let (min, max) = self.spread();
         f.pad(&match self.costs.len() {
-            1 => short(least),
-            _ => format!("{} ({}–{})", short(self.median()), short(least), short(most)),
+            1 => format_number(min),
+            _ => format!("{} ({}–{})", format_number(self.median()), format_number(min), format_number(max)),
         })
     }
 }
 
 /// Formats a number with two decimals below 10, one below 100, and commas between thousands.
-pub(super) fn short(number: f64) -> String {
+pub(super) fn format_number(number: f64) -> String {
     let decimals = if number < 9.995 { 2 } else { usize::from(number < 99.95) };
     let mut text = format!("{number:.decimals$}");
     if decimals == 0 {
@@ -89,7 +88,7 @@ impl Row {
         self.cells.iter().find(|cell| cell.kind == kind)
     }
 
-    /// The cost of the better one of Redis and Valkey, or of Mizuya with one thread, divided by Mizuya's.
+    /// Divides the lowest cost among Redis, Valkey and single-threaded Mizuya by Mizuya's cost.
     fn ratio(&self) -> Option<f64> {
         let others = [ServerKind::Redis, ServerKind::Valkey, ServerKind::MizuyaOneThread]
             .into_iter()
@@ -119,9 +118,7 @@ pub(super) fn table(rows: &[Row], kinds: &[ServerKind]) -> String {
         let goal = row.goal.map_or_else(String::new, |goal| goal.to_string());
         let _ = writeln!(text, " {ratio:<14} | {goal:<5} |");
     }
-    text.push_str(
-        "\nmedians (minimum–maximum); CPU is the server's for each operation, bytes are those of an entry without its key and value\n",
-    );
+    text.push_str("\nmedians (minimum–maximum); server CPU per operation; bytes per entry, excluding key and value\n");
     for line in curves(rows) {
         let _ = writeln!(text, "{line}");
     }
@@ -140,35 +137,36 @@ fn curves(rows: &[Row]) -> Vec<String> {
         points.sort_by(|a, b| a.0.total_cmp(&b.0));
         // The first point is a special case: with few entries, buffers outweigh them.
         let grows = exponent(&points[1..])?;
-        let costs: Vec<String> = points.iter().map(|(size, cost)| format!("{} at {size}", short(*cost))).collect();
+        let costs: Vec<String> =
+            points.iter().map(|(size, cost)| format!("{} at {size}", format_number(*cost))).collect();
         Some(format!("{of}, {unit}: {}; from {} on it grows as n^{grows:.2}", costs.join(", "), points[1].0))
     };
     curves.iter_mut().filter_map(sentence).collect()
 }
 
-/// The exponent of the power function that fits best: the slope between the logarithms, by least squares.
+/// Fits a power law by least squares on a log-log scale, and returns its exponent.
 fn exponent(points: &[(f64, f64)]) -> Option<f64> {
     let logarithms: Vec<(f64, f64)> = points.iter().map(|(size, cost)| (size.ln(), cost.ln())).collect();
     let count = logarithms.len() as f64;
     let mean = |of: fn(&(f64, f64)) -> f64| logarithms.iter().map(of).sum::<f64>() / count;
     let x = mean(|point| point.0);
     let y = mean(|point| point.1);
-    let over: f64 = logarithms.iter().map(|point| (point.0 - x) * (point.1 - y)).sum();
-    let under: f64 = logarithms.iter().map(|point| (point.0 - x).powi(2)).sum();
-    (points.len() > 1).then_some(over / under)
+    let covariance: f64 = logarithms.iter().map(|point| (point.0 - x) * (point.1 - y)).sum();
+    let variance: f64 = logarithms.iter().map(|point| (point.0 - x).powi(2)).sum();
+    (points.len() > 1).then_some(covariance / variance)
 }
 
 pub(super) fn json(rows: &[Row]) -> Vec<Value> {
     let cell = |cell: &Cell| (cell.kind.title(), cell.json());
     let row = |row: &Row| {
         let servers: serde_json::Map<String, Value> = row.cells.iter().map(cell).collect();
-        let (ratio, most) = match row.goal {
+        let (ratio, max) = match row.goal {
             Some(Goal::Ratio(ratio)) => (Some(ratio), None),
-            Some(Goal::AtMost(most)) => (None, Some(most)),
+            Some(Goal::AtMost(max)) => (None, Some(max)),
             None => (None, None),
         };
         json!({
-            "work": row.name, "unit": row.unit, "servers": servers, "ratio": row.ratio(), "goal": ratio, "at_most": most
+            "work": row.name, "unit": row.unit, "servers": servers, "ratio": row.ratio(), "goal": ratio, "at_most": max
         })
     };
     rows.iter().map(row).collect()
@@ -181,7 +179,7 @@ mod tests {
     #[test]
     fn numbers_have_three_digits_or_commas() {
         let numbers = [0.5, 12.34, 99.99, 999.6, 17_600.0, 1_234_567.0];
-        assert_eq!(numbers.map(short), ["0.50", "12.3", "100", "1,000", "17,600", "1,234,567"]);
+        assert_eq!(numbers.map(format_number), ["0.50", "12.3", "100", "1,000", "17,600", "1,234,567"]);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The Redis protocol, as far as clients need it that only count the bytes of replies.
+//! Encodes RESP commands, and computes the length of their replies.
 
 /// Appends a command to `out`.
 pub(super) fn command(out: &mut Vec<u8>, args: &[&[u8]]) {
@@ -10,7 +10,7 @@ pub(super) fn command(out: &mut Vec<u8>, args: &[&[u8]]) {
     }
 }
 
-/// The length of a reply with a string of so many bytes.
+/// The length of a reply with one string of the given length.
 pub(super) fn bulk_bytes(value: usize) -> usize {
     format!("${value}\r\n\r\n").len() + value
 }

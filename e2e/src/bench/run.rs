@@ -1,4 +1,4 @@
-//! What all measurements of a run share: the options, the servers to compare, and the processor cores.
+//! State shared by all measurements of a run: the options, the servers to compare, and the processor cores.
 
 use super::clients::Clients;
 use super::deployment::Deployment;
@@ -29,7 +29,7 @@ pub enum Mode {
     Instructions,
 }
 
-/// What to measure, and how often.
+/// Selects the measurements, and their number and duration.
 #[derive(Clone, Debug)]
 pub struct Options {
     pub mode: Mode,
@@ -80,7 +80,7 @@ impl<'a> Run<'a> {
         for kind in ServerKind::ALL {
             if !kind.is_installed() {
                 if options.mode == Mode::Processes {
-                    eprintln!("{kind} is left out, because {} is not in $PATH", kind.program().unwrap_or_default());
+                    eprintln!("{kind} is skipped, because {} is not in $PATH", kind.program().unwrap_or_default());
                 }
             } else if kind != ServerKind::MizuyaBefore || options.before.is_some() {
                 servers.push(kind);
@@ -115,7 +115,7 @@ impl<'a> Run<'a> {
         self.start_on(kind, workload, &self.cores[..1]).await
     }
 
-    /// As [`Self::start`], on other cores.
+    /// Starts a server on the given cores.
     pub(super) async fn start_on(&self, kind: ServerKind, workload: &Workload, cores: &[usize]) -> Result<Server> {
         Self::launch(Deployment::new(kind, self.node_program(kind), workload)?, cores).await
     }
@@ -132,7 +132,7 @@ impl<'a> Run<'a> {
         Ok(server)
     }
 
-    /// Microseconds of CPU for each operation while the clients send requests. `cpu` returns the CPU time used so far.
+    /// Microseconds of CPU per operation while the clients send requests. `cpu` returns the CPU time used so far.
     pub(super) async fn cost(&self, clients: &[Clients], cpu: impl Fn() -> Result<Duration>) -> Result<f64> {
         let before = cpu()?;
         let operations = try_join_all(clients.iter().map(|clients| clients.run_for(self.options.duration))).await?;

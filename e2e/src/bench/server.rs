@@ -100,7 +100,7 @@ impl Server {
         self.processes.iter().map(Child::id)
     }
 
-    /// CPU time of all its processes.
+    /// CPU time of all the server's processes.
     pub(super) fn cpu(&self) -> Result<Duration> {
         (0..self.processes.len()).map(|node| self.cpu_of(node)).sum()
     }
@@ -115,7 +115,7 @@ impl Server {
         Ok(Duration::from_nanos(sum))
     }
 
-    /// Those of the keys whose primary is this node, according to `CLUSTER SLOTS`. There may be none.
+    /// Returns the keys whose primary is this node, according to `CLUSTER SLOTS`. There may be none.
     pub(super) async fn keys_of(&self, node: usize, keys: &Keys) -> Result<Keys> {
         let name = self.addresses[node].ip().to_string();
         let Reply::Array(rows) = Connection::open(self.addresses[node]).await?.call(&["CLUSTER", "SLOTS"]).await?
@@ -131,7 +131,7 @@ impl Server {
         Ok(Keys::Chosen(chosen.into()))
     }
 
-    /// Bytes of resident memory of all its processes.
+    /// Bytes of resident memory of all the server's processes.
     pub(super) fn memory(&self) -> Result<u64> {
         let mut sum = 0;
         for process in &self.processes {
@@ -160,7 +160,7 @@ async fn answers(kind: ServerKind, address: SocketAddr) -> bool {
         return true;
     }
     let mut reply = [0; 3];
-    // A node of a Redis cluster that has formed may say that another one has the key: `MOVED`.
+    // `MOVED` also proves that a Redis cluster has formed.
     let is_answered = |reply: &[u8]| reply == expected || reply == b"-MO";
     stream.write_all(command).await.is_ok() && stream.read_exact(&mut reply).await.is_ok() && is_answered(&reply)
 }

@@ -40,7 +40,7 @@ impl ServerKind {
         if Self::Valkey.is_installed() { Self::Valkey } else { Self::Redis }
     }
 
-    /// Whether it speaks the Redis protocol.
+    /// Whether the server speaks the Redis protocol.
     pub(super) fn is_resp(self) -> bool {
         self != Self::Memcached
     }

@@ -1,6 +1,6 @@
 //! A comparison as a Markdown table that can be pasted into the documentation.
 
-use super::report::{Cell, short};
+use super::report::{Cell, format_number};
 use super::setup::Setup;
 use serde_json::{Value, json};
 use std::fmt;
@@ -34,7 +34,7 @@ impl Table {
         json!({ "table": self.name, "unit": self.unit, "rows": self.rows.iter().map(row).collect::<Vec<_>>() })
     }
 
-    /// Says how far the figures can be trusted. None if there was only one round.
+    /// Describes the variation between rounds. None if there was only one round.
     fn caption(&self) -> Option<String> {
         let cells = || self.rows.iter().flat_map(|row| row.cells.iter().flatten());
         let rounds = cells().next().map(Cell::rounds).filter(|rounds| *rounds > 1)?;
@@ -54,7 +54,7 @@ impl fmt::Display for Table {
         writeln!(f, "|---|{}", "--:|".repeat(self.columns.len()))?;
         for row in &self.rows {
             let median =
-                |cell: &Option<Cell>| cell.as_ref().map_or_else(|| "–".to_owned(), |cell| short(cell.median()));
+                |cell: &Option<Cell>| cell.as_ref().map_or_else(|| "–".to_owned(), |cell| format_number(cell.median()));
             writeln!(f, "| {} | {} |", row.label, row.cells.iter().map(median).collect::<Vec<_>>().join(" | "))?;
         }
         self.caption().map_or(Ok(()), |caption| writeln!(f, "\n{caption}"))

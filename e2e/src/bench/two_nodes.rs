@@ -1,4 +1,4 @@
-//! What replication and forwarding cost by themselves, measured with two nodes. All clients connect to the first one.
+//! Isolates the cost of replication and of forwarding, with two nodes. All clients connect to the first node.
 
 use super::clients::Clients;
 use super::goal::Goal;

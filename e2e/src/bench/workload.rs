@@ -47,7 +47,7 @@ pub(super) enum Form {
 /// The keys that requests use, by their numbers.
 #[derive(Clone, Debug)]
 pub(super) enum Keys {
-    /// This many, from 0 on.
+    /// The keys from 0 up to this count.
     First(u64),
     Chosen(Arc<[u64]>),
 }
@@ -69,7 +69,7 @@ impl Keys {
     }
 }
 
-/// What clients do, and on how many nodes.
+/// The requests that clients send, and the number of nodes that serve them.
 #[derive(Clone, Debug)]
 pub(super) struct Workload {
     /// The name of its row.
@@ -163,7 +163,7 @@ impl Workload {
         Self { name: format!("memory, {keys} entries"), keys: Keys::First(keys), ..Self::short(Request::Set, 64) }
     }
 
-    /// The same with small hashes.
+    /// For measurements of memory with small hashes.
     pub(super) fn memory_of_hashes() -> Self {
         Self {
             name: "collections: memory of small hashes".to_owned(),

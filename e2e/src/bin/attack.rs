@@ -4,8 +4,8 @@ use anyhow::Result;
 use clap::Parser;
 use mizuya_e2e::attack::{self, Selection};
 
-/// Sends a cache what hostile and clumsy clients send, while a checked load uses it. Prints for each attack how long
-/// the load had to wait and how much memory a pod used. Fails if a pod restarted or a key was lost.
+/// Runs hostile and misbehaving clients against a cache under the checked load. Prints the load's longest wait and the
+/// peak memory of a pod for each attack. Fails if a pod restarted or a key was lost.
 #[derive(Debug, Parser)]
 struct Arguments {
     /// Memory limit of the pods.
@@ -14,7 +14,7 @@ struct Arguments {
     /// Only attacks whose name contains this.
     #[arg(long)]
     only: Option<String>,
-    /// Only one attack, which this number chooses, and not with a full cache.
+    /// Run only the attack with this index (modulo the number of attacks), on an empty cache.
     #[arg(long, conflicts_with = "only")]
     one: Option<usize>,
 }

@@ -6,11 +6,11 @@ use mizuya_e2e::bench::{self, Baseline, Mode, Options};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Compares Mizuya with Valkey, Redis and memcached, also as clusters and behind proxies: CPU for each operation, latencies
-/// at a fixed rate, and memory. The servers take turns in each round. Those that are not in $PATH are left out.
+/// Compares Mizuya with Valkey, Redis and memcached, also as clusters and behind proxies: CPU per operation, latencies
+/// at a fixed rate, and memory. The servers take turns in each round. Servers that are not in $PATH are skipped.
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// How often each server is measured with each workload. The median counts.
+    /// How often each server is measured with each workload. The median is reported.
     #[arg(long, default_value_t = 7)]
     rounds: usize,
     /// How long one measurement takes, in milliseconds.

@@ -15,7 +15,7 @@ struct Arguments {
     /// Stop after this many changes.
     #[arg(long, default_value_t = 60_000)]
     writes: u64,
-    /// Changes a second.
+    /// Changes per second.
     #[arg(long, default_value_t = 2_400)]
     rate: u64,
     /// Number of keys.

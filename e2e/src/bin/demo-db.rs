@@ -6,26 +6,26 @@ use mizuya_e2e::demo_db::{Options, show};
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Lets an application read from a real PostgreSQL without a cache, with one, and with what Mizuya adds. The cache runs
-/// on the Kubernetes that CLUSTER selects.
+/// Compares an application that reads from PostgreSQL without a cache, with cache-aside, and with Mizuya's stampede
+/// protection and loads. The cache runs on the Kubernetes that CLUSTER selects.
 #[derive(Debug, Parser)]
 struct Arguments {
     /// Seconds for each measurement.
     #[arg(long, default_value_t = 20)]
     seconds: u64,
-    /// Products that change in a second.
+    /// Product updates per second.
     #[arg(long, default_value_t = 50)]
     changes: u32,
-    /// How long old values are served.
+    /// How long stale values are served.
     #[arg(long, default_value = "1m")]
     serve_stale: String,
-    /// Seconds without the database after each measurement.
+    /// Seconds of database outage after each measurement.
     #[arg(long, default_value_t = 15)]
     outage: u64,
-    /// Parts of the names of the ways to read that are measured, separated by |.
+    /// Substrings of the names of the strategies to measure, separated by |.
     #[arg(long, default_value = "")]
     only: String,
-    /// Also write the figures as a chart to this SVG file.
+    /// Also write a chart to this SVG file.
     #[arg(long)]
     plot: Option<PathBuf>,
 }

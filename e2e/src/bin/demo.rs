@@ -1,4 +1,4 @@
-//! The demo. Tests use its first step, too: the installation of the operator.
+//! Runs the demo. `make install` and `make test` use it to install the operator.
 
 use anyhow::Result;
 use clap::{Parser, Subcommand};

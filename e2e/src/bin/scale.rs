@@ -1,21 +1,21 @@
-//! Measures the operator with many caches that wait: `scale --caches 1000 --minutes 10`.
+//! Measures the operator with many pending caches: `scale --caches 1000 --minutes 10`.
 
 use anyhow::Result;
 use clap::Parser;
 use mizuya_e2e::fleet::{self, Part};
 use std::time::Duration;
 
-/// Creates caches in a namespace whose quota allows no pods, so that all of them wait. Prints what the operator needs
-/// meanwhile, and how long a new cache in another namespace takes. Removes everything in the end.
+/// Creates caches in a namespace whose quota allows no pods, so that all stay pending. Prints the operator's resource
+/// usage, and how long a new cache in another namespace takes to start. Removes the caches at the end.
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// Number of caches that wait.
+    /// Number of pending caches.
     #[arg(long, default_value_t = 1000)]
     caches: usize,
-    /// How long the operator is watched at rest.
+    /// How long the idle operator is measured.
     #[arg(long, default_value_t = 10)]
     minutes: u64,
-    /// Only one part. What the others have created stays.
+    /// Run only this phase. Caches from an earlier run are kept.
     #[arg(long)]
     only: Option<Part>,
 }

@@ -12,7 +12,6 @@ use rand::rngs::StdRng;
 use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
 
-/// One kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Fault {
     /// SIGKILL to the node's process.
@@ -22,12 +21,12 @@ pub(super) enum Fault {
     /// Drops all packets between one pod and all others.
     Isolation,
     /// Drops all packets between two pods. Others can still reach both.
-    BrokenPair,
+    BrokenLink,
     /// Deletes the pod without a grace period.
     ForcedDelete,
-    /// Ends a Kubernetes node as a power failure does, and starts it again.
+    /// Kills a Kubernetes node, as a power failure would, and restarts it.
     NodeLoss,
-    /// Ends a Kubernetes node for so long that the others go on without it. Meanwhile another pod crashes.
+    /// Kills a Kubernetes node, waits until the cache has restored all copies, and then crashes another pod.
     NodeLossAndCrash,
     /// Deletes a pod and its volume.
     VolumeLoss,
@@ -37,9 +36,9 @@ pub(super) enum Fault {
     Roll,
     /// Adds or removes one node.
     Scaling,
-    /// A scaling and a rolling restart at the same time.
+    /// Scales the cache during a rolling restart.
     ScalingAndRoll,
-    /// A crash during a scaling.
+    /// Crashes a pod while the cache scales.
     ScalingAndCrash,
 }
 
@@ -51,7 +50,7 @@ impl Fault {
         Self::Scaling,
         Self::Pause,
         Self::Roll,
-        Self::BrokenPair,
+        Self::BrokenLink,
         Self::ScalingAndCrash,
         Self::NodeLoss,
         Self::ForcedDelete,
@@ -61,13 +60,13 @@ impl Fault {
         Self::PowerCut,
     ];
 
-    /// For the output, and for `--only`.
+    /// Returns the name that is printed, and that `--only` matches.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Crash => "SIGKILL",
             Self::Pause => "SIGSTOP",
             Self::Isolation => "a pod isolated",
-            Self::BrokenPair => "two pods partitioned",
+            Self::BrokenLink => "two pods partitioned",
             Self::ForcedDelete => "forced delete",
             Self::NodeLoss => "Kubernetes node lost",
             Self::NodeLossAndCrash => "Kubernetes node lost and SIGKILL",
@@ -81,7 +80,7 @@ impl Fault {
     }
 
     /// Whether no copy of any key is left, so that the cache may start empty.
-    pub(super) fn loses_all(self) -> bool {
+    pub(super) fn loses_all_copies(self) -> bool {
         self == Self::PowerCut
     }
 }
@@ -96,12 +95,12 @@ pub(super) struct FaultInjector<'a> {
 }
 
 impl<'a> FaultInjector<'a> {
-    /// For a cache with three nodes. `kinds` must not be empty.
+    /// The cache must have three nodes, and `kinds` must not be empty.
     pub(super) fn new(cache: &'a Cache, kinds: Vec<Fault>, random: StdRng) -> Self {
         Self { cache, kinds, random, replicas: 3 }
     }
 
-    /// The next fault after `injected` others: first each kind once, then random ones.
+    /// Chooses each kind once, and then random kinds. `injected` is the number of faults so far.
     pub(super) fn choose(&mut self, injected: usize) -> Fault {
         self.kinds.get(injected).copied().unwrap_or_else(|| self.kinds[self.random.random_range(0..self.kinds.len())])
     }
@@ -125,7 +124,7 @@ impl<'a> FaultInjector<'a> {
                 self.partition(&victim, &others, seconds).await?;
                 format!("{victim} was isolated for {seconds} s")
             }
-            Fault::BrokenPair => {
+            Fault::BrokenLink => {
                 let seconds = self.random.random_range(1..15);
                 let other = self.pods_except(&victim).remove(0);
                 self.partition(&victim, std::slice::from_ref(&other), seconds).await?;
@@ -134,13 +133,13 @@ impl<'a> FaultInjector<'a> {
             Fault::ForcedDelete => {
                 let before = self.cache.pod_uid(&victim).await?;
                 self.kubectl(&["delete", "pod", &victim, "--grace-period=0", "--force"]).await?;
-                self.cache.wait_for_replacement(&victim, &before, super::RECOVERY_LIMIT).await?;
+                self.cache.wait_for_replacement(&victim, &before, super::RECOVERY_TIMEOUT).await?;
                 format!("{victim} was deleted without a grace period")
             }
             Fault::NodeLoss => self.lose_node(&victim, Duration::from_secs(20), async |_| Ok(())).await?,
             Fault::NodeLossAndCrash => {
                 let crash = async |other: &str| {
-                    self.wait_until_given_up(&victim, other).await?;
+                    self.wait_for_rereplication(&victim, other).await?;
                     self.crash(other).await
                 };
                 self.lose_node(&victim, Duration::ZERO, crash).await?
@@ -150,7 +149,7 @@ impl<'a> FaultInjector<'a> {
                 let claim = format!("data-{victim}");
                 self.kubectl(&["delete", "pvc", &claim, "--wait=false"]).await?;
                 self.kubectl(&["delete", "pod", &victim, "--grace-period=0", "--force"]).await?;
-                self.cache.wait_for_replacement(&victim, &before, super::RECOVERY_LIMIT).await?;
+                self.cache.wait_for_replacement(&victim, &before, super::RECOVERY_TIMEOUT).await?;
                 format!("{victim} was deleted with its volume")
             }
             Fault::PowerCut => {
@@ -185,7 +184,7 @@ impl<'a> FaultInjector<'a> {
     async fn crash(&self, pod: &str) -> Result<()> {
         let before = self.cache.restart_count(pod).await?;
         self.cache.kill_pod(pod).await?;
-        self.cache.wait_for_restart(pod, before, super::RECOVERY_LIMIT).await
+        self.cache.wait_for_restart(pod, before, super::RECOVERY_TIMEOUT).await
     }
 
     async fn partition(&self, victim: &str, others: &[String], seconds: u64) -> Result<()> {
@@ -205,21 +204,21 @@ impl<'a> FaultInjector<'a> {
     }
 
     /// Waits until `pod` reports that the cluster has removed the lost pod and restored all copies.
-    async fn wait_until_given_up(&self, lost: &str, pod: &str) -> Result<()> {
-        Wait::new("the others to have all copies", super::RECOVERY_LIMIT)
+    async fn wait_for_rereplication(&self, lost: &str, pod: &str) -> Result<()> {
+        Wait::new("the remaining pods to restore all copies", super::RECOVERY_TIMEOUT)
             .by_polling(async || {
-                let is_whole = |status: &StatusReply| {
+                let is_rereplicated = |status: &StatusReply| {
                     let member = status.members.iter().find(|member| member.name.split('.').next() == Some(lost));
                     status.partitions_short_of_copies + status.partitions_unavailable == 0
                         && member.is_some_and(|member| member.state() == MemberState::Down && !member.has_vote)
                 };
-                Ok(self.cache.node_status(pod).await.ok().filter(is_whole).map(drop))
+                Ok(self.cache.node_status(pod).await.ok().filter(is_rereplicated).map(drop))
             })
             .await
     }
 
     /// Kills the victim's Kubernetes node, unless another pod of the cache is on it: at most one copy may be lost at a
-    /// time. `meanwhile` gets another pod.
+    /// time. `meanwhile` runs before the node restarts, with the name of a surviving pod.
     async fn lose_node(
         &self,
         victim: &str,
@@ -228,7 +227,11 @@ impl<'a> FaultInjector<'a> {
     ) -> Result<String> {
         let pods: Api<Pod> = self.cache.api();
         let node_of = async |pod: String| -> Result<String> {
-            pods.get(&pod).await?.spec.and_then(|spec| spec.node_name).with_context(|| format!("{pod} is on no node"))
+            pods.get(&pod)
+                .await?
+                .spec
+                .and_then(|spec| spec.node_name)
+                .with_context(|| format!("{pod} is not scheduled"))
         };
         let lost = node_of(victim.to_owned()).await?;
         for other in self.pods_except(victim) {
@@ -247,8 +250,8 @@ impl<'a> FaultInjector<'a> {
 
     async fn restart_all(&self) -> Result<()> {
         self.kubectl(&["rollout", "restart", &format!("statefulset/{}", self.cache.name)]).await?;
-        // Wait until the operator has noticed. Before that the cache would count as recovered already.
-        self.cache.wait_for_condition("Ready", "False", super::RECOVERY_LIMIT).await.map(drop)
+        // Until the operator notices the restart, the cache is still Ready and would count as recovered.
+        self.cache.wait_for_condition("Ready", "False", super::RECOVERY_TIMEOUT).await.map(drop)
     }
 
     async fn scale(&mut self) -> Result<String> {

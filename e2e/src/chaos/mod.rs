@@ -3,7 +3,7 @@
 //!
 //! At most one copy of a key is lost at a time, which a cache with `factor: 2, writeQuorum: 2` must survive. So the
 //! next fault is only injected when the cache has recovered. After a power cut of all pods the cache may be empty, but
-//! must answer again: then the load begins anew.
+//! must serve requests again, and a new load is started.
 
 mod collections;
 mod fault;
@@ -25,14 +25,13 @@ use summary::Summary;
 const NAMESPACE: &str = "mizuya-chaos";
 const NAME: &str = "attacked";
 /// How long a cache may take to recover. It takes longest after the loss of a Kubernetes node.
-const RECOVERY_LIMIT: Duration = Duration::from_mins(6);
-/// Writes between two faults.
-const WRITES_BETWEEN: u64 = 6_000;
+const RECOVERY_TIMEOUT: Duration = Duration::from_mins(6);
+const WRITES_BETWEEN_FAULTS: u64 = 6_000;
 
-/// Injects faults whose name contains `only` for this long, and prints a summary. Fails if acknowledged data was lost.
+/// Injects faults whose name contains `only`, and prints a summary. Fails if acknowledged data was lost.
 pub async fn run(duration: Duration, seed: u64, only: &str) -> Result<()> {
     let kinds: Vec<Fault> = Fault::ALL.into_iter().filter(|kind| kind.name().contains(only)).collect();
-    ensure!(!kinds.is_empty(), "no fault has such a name; the faults are: {}", Fault::ALL.map(Fault::name).join(", "));
+    ensure!(!kinds.is_empty(), "no fault matches {only:?}; the faults are: {}", Fault::ALL.map(Fault::name).join(", "));
     let kubernetes = Kubernetes::connect().await?;
     operator::require_installed(&kubernetes).await?;
     println!("chaos for {} s with seed {seed}", duration.as_secs());
@@ -56,12 +55,12 @@ async fn inject_faults(cache: &Cache, kinds: Vec<Fault>, seed: u64, duration: Du
     let mut collections = CollectionLoad::start(cache.service_address().await?);
     let mut load = Load::start(cache.load_options(Retries::Once).await?).await?;
     let start = Instant::now();
-    load.wait_for_writes(WRITES_BETWEEN).await?;
+    load.wait_for_writes(WRITES_BETWEEN_FAULTS).await?;
     let mut injector = FaultInjector::new(cache, kinds, StdRng::seed_from_u64(seed));
     let mut summary = Summary::default();
     while start.elapsed() < duration {
         let fault = injector.choose(summary.faults());
-        if fault.loses_all() {
+        if fault.loses_all_copies() {
             finish(cache, load, collections).await?;
             let start = Instant::now();
             let description = inject_and_recover(cache, &mut injector, fault).await?;
@@ -70,7 +69,7 @@ async fn inject_faults(cache: &Cache, kinds: Vec<Fault>, seed: u64, duration: Du
             ballast = Ballast::start(cache).await?;
             collections = CollectionLoad::start(cache.service_address().await?);
             load = Load::start(cache.load_options(Retries::Once).await?).await?;
-            load.wait_for_writes(WRITES_BETWEEN).await?;
+            load.wait_for_writes(WRITES_BETWEEN_FAULTS).await?;
             continue;
         }
         let injected = Instant::now();
@@ -78,7 +77,7 @@ async fn inject_faults(cache: &Cache, kinds: Vec<Fault>, seed: u64, duration: Du
         load.take_error_texts();
         let result = async {
             let description = inject_and_recover(cache, &mut injector, fault).await?;
-            load.wait_for_writes(WRITES_BETWEEN).await?;
+            load.wait_for_writes(WRITES_BETWEEN_FAULTS).await?;
             anyhow::Ok(description)
         };
         let result = result.await;
@@ -123,9 +122,9 @@ async fn inject_and_recover(cache: &Cache, injector: &mut FaultInjector<'_>, fau
 
 /// Waits until the cache is ready, all its pods are up, and all nodes report that no copy is missing.
 async fn wait_for_recovery(cache: &Cache, replicas: u32) -> Result<()> {
-    cache.wait_for_pods(replicas as usize, RECOVERY_LIMIT).await?;
-    cache.wait_until_ready(RECOVERY_LIMIT).await?;
-    Wait::new("all copies to be complete", RECOVERY_LIMIT)
+    cache.wait_for_pods(replicas as usize, RECOVERY_TIMEOUT).await?;
+    cache.wait_until_ready(RECOVERY_TIMEOUT).await?;
+    Wait::new("all copies to be complete", RECOVERY_TIMEOUT)
         .by_polling(async || {
             let Ok(statuses) = cache.node_statuses().await else { return Ok(None) };
             let complete = statuses.iter().all(|status| {
@@ -138,7 +137,7 @@ async fn wait_for_recovery(cache: &Cache, replicas: u32) -> Result<()> {
         .await
 }
 
-/// For runs without a given seed.
+/// Returns a seed that is short enough to type.
 pub fn random_seed() -> u64 {
     rand::rng().random_range(1..1_000_000)
 }

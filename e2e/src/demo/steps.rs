@@ -16,9 +16,9 @@ const NAME: &str = "quickstart";
 const SAMPLE: &str = "manifests/samples/quickstart.yaml";
 const REPLICAS: u32 = 3;
 const KEYS: usize = 1_000;
-const LIMIT: Duration = Duration::from_mins(4);
+const TIMEOUT: Duration = Duration::from_mins(4);
 /// Writes of the checked load before the scale-down, and after it.
-const WRITES_AROUND: u64 = 10_000;
+const WRITES_BEFORE_AND_AFTER: u64 = 10_000;
 
 const CHECK_OPERATOR: &str = "how to fix it: `kubectl -n mizuya-system logs deployment/mizuya-operator` and `kubectl get pods -A` \
                               show the cause; then run `make demo` again, which works from any state";
@@ -52,7 +52,7 @@ pub async fn remove() -> Result<()> {
     if crd_exists(&kubernetes).await? {
         let delete = ["delete", "--namespace", NAMESPACE, "--ignore-not-found", "--wait", "--timeout=60s", "-f", file];
         kubernetes.kubectl(&delete).await?;
-        Cache::named(&kubernetes, NAMESPACE, NAME).wait_for_pods(0, LIMIT).await?;
+        Cache::named(&kubernetes, NAMESPACE, NAME).wait_for_pods(0, TIMEOUT).await?;
         println!("removed CacheCluster {NAME}");
         let others: Api<DynamicObject> = Api::all_with(kubernetes.client.clone(), &resource());
         let others = others.list(&ListParams::default()).await?;
@@ -79,12 +79,12 @@ async fn create(cache: &Cache) -> Result<()> {
     print(&manifest);
     let start = Instant::now();
     cache.kubernetes.kubectl_with_input(&["apply", "--namespace", NAMESPACE, "-f", "-"], &manifest).await?;
-    // A demo that was interrupted may have left two.
+    // A demo that was interrupted may have left the cache with two pods.
     if cache.object().await?.data.pointer("/spec/replicas") != Some(&REPLICAS.into()) {
         cache.scale(REPLICAS).await?;
     }
-    cache.wait_until_ready(LIMIT).await?;
-    cache.wait_for_pods(REPLICAS as usize, LIMIT).await?;
+    cache.wait_until_ready(TIMEOUT).await?;
+    cache.wait_for_pods(REPLICAS as usize, TIMEOUT).await?;
     print(format!("from apply to Ready: {:.1} s", start.elapsed().as_secs_f64()));
     print(kubectl_get(cache).await?);
     Ok(())
@@ -112,16 +112,16 @@ async fn scale_down(cache: &Cache) -> Result<()> {
     let retries = if cache.kubernetes.has_routes { Retries::Off } else { Retries::Once };
     let options = Options { prefix: "demo:load:".to_owned(), ..cache.load_options(retries).await? };
     let mut load = Load::start(options).await?;
-    load.wait_for_writes(WRITES_AROUND).await?;
+    load.wait_for_writes(WRITES_BEFORE_AND_AFTER).await?;
     print("clients are running: 8 connections write, delete and expire keys, one reads");
     cache.scale(REPLICAS - 1).await?;
     let progress = |object: &DynamicObject| object.data.pointer("/status/progress")?.as_str().map(str::to_owned);
     if let Ok(progress) = cache.wait_for("progress", Duration::from_secs(30), progress).await {
         print(format!("status: {progress}"));
     }
-    cache.wait_until_ready(LIMIT).await?;
-    cache.wait_for_pods(REPLICAS as usize - 1, LIMIT).await?;
-    load.wait_for_writes(WRITES_AROUND).await?;
+    cache.wait_until_ready(TIMEOUT).await?;
+    cache.wait_for_pods(REPLICAS as usize - 1, TIMEOUT).await?;
+    load.wait_for_writes(WRITES_BEFORE_AND_AFTER).await?;
     let report = load.finish(&cache.pod_addresses().await?).await?;
     print(&report);
     ensure!(report.is_correct() && report.errors == 0, "{}", report.examples.join("\n"));
@@ -135,7 +135,7 @@ async fn check_keys(cache: &Cache) -> Result<()> {
         let mut correct = 0;
         let check = |key: usize, reply| correct += usize::from(reply == Reply::BulkString(value(key).into()));
         Connection::open(address).await?.exchange(&commands, check).await?;
-        print(format!("{pod}: {correct} of {KEYS} keys have their value"));
+        print(format!("{pod}: {correct} of {KEYS} keys are correct"));
         ensure!(correct == KEYS, "{} keys are missing or wrong", KEYS - correct);
     }
     Ok(())
@@ -143,8 +143,8 @@ async fn check_keys(cache: &Cache) -> Result<()> {
 
 async fn scale_up(cache: &Cache) -> Result<()> {
     cache.scale(REPLICAS).await?;
-    cache.wait_until_ready(LIMIT).await?;
-    cache.wait_for_pods(REPLICAS as usize, LIMIT).await?;
+    cache.wait_until_ready(TIMEOUT).await?;
+    cache.wait_for_pods(REPLICAS as usize, TIMEOUT).await?;
     print(kubectl_get(cache).await?);
     Ok(())
 }

@@ -97,7 +97,7 @@ impl Application {
                 Some("serve") => return Ok(text(3).context("a value")?.parse()?),
                 Some("refresh") => {
                     let version = match (self.database.read(product).await, text(3)) {
-                        // An old version is better than an error.
+                        // A stale value is better than an error.
                         (Err(_), Some(old)) => return Ok(old.parse()?),
                         (Err(error), None) => {
                             // Releases the clients that wait for this fill.

@@ -22,13 +22,13 @@ pub(super) struct Database {
     places: Semaphore,
     versions: RowVersions,
     queries: AtomicU64,
-    /// Queries that run now, for each product, and the most at once for one.
+    /// In-flight queries per product, and the peak for any product.
     running: Vec<AtomicU32>,
     at_once: AtomicU32,
 }
 
 impl Database {
-    /// A database with so many products, in a folder of its own.
+    /// Starts a database with this number of products, in its own folder.
     pub(super) async fn start(server: Postgres, products: usize) -> Result<Self> {
         let database = Self {
             server,
@@ -77,7 +77,7 @@ impl Database {
         self.versions.staleness(product, version, begun) >= STALE
     }
 
-    /// How many queries there were, and the most at once for one product.
+    /// Returns the number of queries, and the peak of concurrent queries for one product.
     pub(super) fn take_queries(&self) -> (u64, u32) {
         (self.queries.swap(0, Ordering::Relaxed), self.at_once.swap(0, Ordering::Relaxed))
     }

@@ -14,7 +14,7 @@ pub(super) struct Figures {
     waits: Vec<Duration>,
     stale: u64,
     pub(super) queries: u64,
-    /// Most queries at once for one product. Unknown if the cache runs the queries.
+    /// Peak of concurrent queries for one product. Unknown if the cache runs the queries.
     pub(super) at_once: Option<u32>,
     pub(super) duration: Duration,
     /// The failed reads and all reads during the database outage.

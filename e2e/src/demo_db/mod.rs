@@ -25,11 +25,11 @@ const NAME: &str = "demo-db";
 const READER_SECRET: &str = "demo-db-reader";
 const PRODUCTS: usize = 1000;
 const CLIENTS: usize = 200;
-/// Between two requests of a client, on average.
+/// Mean pause between a client's requests.
 const PAUSE: Duration = Duration::from_millis(50);
 /// More changes need more connections, because each change waits for its commit.
 const CHANGES_PER_CONNECTION: u32 = 100;
-/// Requests in the first seconds don't count, because the cache is empty then.
+/// Requests during this warm-up are not measured, because the cache starts empty.
 const WARM_UP: Duration = Duration::from_secs(3);
 
 /// The demo's options.
@@ -37,15 +37,15 @@ const WARM_UP: Duration = Duration::from_secs(3);
 pub struct Options {
     /// How long each strategy is measured.
     pub duration: Duration,
-    /// Products that change in a second.
+    /// Product updates per second.
     pub changes: u32,
-    /// How long old values are served, such as `1m`.
+    /// How long stale values are served, such as `1m`.
     pub serve_stale: String,
     /// How long the database is down after each measurement. Products live for 10 seconds in the cache.
     pub outage: Duration,
-    /// Parts of the names of the ways to read that are measured, separated by `|`.
+    /// Substrings of the names of the strategies to measure, separated by `|`.
     pub only: String,
-    /// Where to write the figures as SVG.
+    /// Where to write the chart, as an SVG file.
     pub plot: Option<PathBuf>,
 }
 
@@ -103,7 +103,7 @@ pub async fn show(options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// Lets clients read products while others change. Returns also how many have changed.
+/// Lets clients read products while others change. Also returns the number of updates.
 async fn measure(application: &Arc<Application>, options: &Options) -> Result<(Figures, u64)> {
     let duration = options.duration;
     let counted_from = Instant::now() + WARM_UP;
@@ -134,7 +134,7 @@ async fn measure(application: &Arc<Application>, options: &Options) -> Result<(F
         let mut next = Instant::now();
         let mut changed = 0;
         while Instant::now() < end {
-            // Each has products of its own, so that their versions are committed in order.
+            // Each writer has its own products, so that their versions are committed in order.
             let product = any_product() / writers as usize * writers as usize + writer as usize;
             application.change(&mut connection, product.min(PRODUCTS - 1)).await?;
             changed += u64::from(Instant::now() >= counted_from);
@@ -191,7 +191,7 @@ async fn read_without_database(application: &Arc<Application>, outage: Duration)
     Ok(sum)
 }
 
-/// A few products are popular, as everywhere: the first is read as often as the second and third together.
+/// Popularity is skewed: the first product is read as often as the second and third together.
 fn any_product() -> usize {
     let uniform: f64 = rand::rng().random_range(0.0..1.0);
     (PRODUCTS as f64).powf(uniform) as usize - 1

@@ -21,7 +21,7 @@ const NAMESPACE: &str = "mizuya-scale";
 const OTHER_NAMESPACE: &str = "mizuya-scale-new";
 /// Caches that are created at the same time.
 const CONCURRENCY: usize = 16;
-/// How long the operator and Kubernetes may take for all of them.
+/// How long the operator and Kubernetes may take for all caches.
 const CREATION_LIMIT: Duration = Duration::from_mins(20);
 /// After five minutes without its pods a cache is reported as stalled. The operator writes nothing after that.
 const REST_LIMIT: Duration = Duration::from_mins(20);
@@ -33,7 +33,7 @@ const MAX_MEBIBYTES: u64 = 122;
 pub enum Part {
     /// Creates the caches.
     Create,
-    /// Waits until all are at rest, and measures.
+    /// Waits until the operator is idle, and measures its usage.
     Measure,
     /// Removes the caches.
     Remove,

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 /// Time between two batches.
 const BATCH_INTERVAL: Duration = Duration::from_millis(16);
-/// Most changes in one batch. A writer that was held up catches up in several batches.
+/// Maximum batch size. A delayed writer catches up in several batches.
 const MAX_WRITE_BATCH: u64 = 64;
 const READ_BATCH: usize = 20;
 /// How long a client tries to reconnect.
@@ -59,7 +59,7 @@ impl Client {
     /// Reads keys of all writers until the load stops.
     pub(super) async fn read(mut self) -> Result<()> {
         let keys = self.progress.options.keys;
-        // With another seed than any writer.
+        // The seed differs from every writer's.
         let mut choices = ChangeGenerator::of_writer(0, 1, keys, self.progress.options.seed ^ u64::MAX);
         while self.wait_for_next_batch().await? {
             let keys: Vec<Key> = choices.batch(READ_BATCH).into_iter().map(|(key, _)| key).collect();
@@ -84,7 +84,7 @@ impl Client {
         Ok(true)
     }
 
-    /// Enters changes into the ledger and returns their commands.
+    /// Records changes in the ledger and returns their commands.
     fn write_commands(&self, batch: &[(Key, Change)]) -> Vec<(Purpose, Command)> {
         let now = self.progress.now();
         let ledger = &mut self.progress.counts().ledger;
@@ -173,7 +173,7 @@ impl Client {
     }
 }
 
-/// Notes a successful reply, or returns the text of an error reply.
+/// Records a successful reply, or returns the text of an error reply.
 fn failure(progress: &Progress, purpose: &Purpose, reply: &Reply) -> Option<String> {
     if let Reply::Error(text) = reply {
         return Some(text.to_string());

@@ -12,7 +12,7 @@ use tokio_util::codec::Framed;
 
 /// How long a cache may take to accept a connection.
 const CONNECT_LIMIT: Duration = Duration::from_secs(1);
-/// How long a cache may take to reply. Longer than it queues a request while a partition moves to another node.
+/// Reply timeout. It exceeds the time for which a node may queue a request during a handover.
 const REPLY_LIMIT: Duration = Duration::from_secs(10);
 /// Commands that are sent before the replies are read. With more, the buffers of both sides could fill up and block.
 const MAX_PIPELINE: usize = 512;

@@ -147,7 +147,7 @@ impl Ledger {
         value
     }
 
-    /// Notes that a change is sent, and returns its number.
+    /// Records that a change is sent, and returns its number.
     ///
     /// # Panics
     /// If the key's last change has no result yet: the order of the two would be unknown.
@@ -162,7 +162,7 @@ impl Ledger {
         history.newest
     }
 
-    /// Notes that the key's last change has succeeded.
+    /// Records that the key's last change has succeeded.
     pub fn acknowledge(&mut self, key: Key, now: Millis) {
         let history = self.history_mut(key);
         if let Some(sent) = history.pending.take() {
@@ -170,13 +170,13 @@ impl Ledger {
         }
     }
 
-    /// Notes that the key's last change is sent again. The first attempt may still take effect later.
+    /// Records that the key's last change is sent again. The first attempt may still take effect later.
     pub fn retry(&mut self, key: Key) {
         let history = self.history_mut(key);
         history.unanswered.extend(history.pending);
     }
 
-    /// Notes that the key's last change has failed. It may have taken effect all the same.
+    /// Records that the key's last change has failed. It may have taken effect anyway.
     pub fn give_up(&mut self, key: Key) {
         let history = self.history_mut(key);
         history.unanswered.extend(history.pending.take());

@@ -20,7 +20,7 @@ pub struct Options {
     pub prefix: String,
     /// Number of keys.
     pub keys: u32,
-    /// Changes a second, over all connections.
+    /// Changes per second, over all connections.
     pub writes_per_second: u64,
     /// Connections that write. One more connection reads.
     pub connections: u32,

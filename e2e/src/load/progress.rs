@@ -20,7 +20,7 @@ pub(super) struct Progress {
     counts: Mutex<Counts>,
     /// The number of acknowledged changes.
     pub(super) writes: watch::Sender<u64>,
-    /// Ends all clients.
+    /// Stops all clients.
     pub(super) stop: CancellationToken,
 }
 
@@ -82,7 +82,7 @@ impl Progress {
         };
     }
 
-    /// Notes a successful write.
+    /// Records a successful write.
     pub(super) fn acknowledge(&self, key: Key) {
         let now = self.now();
         let group = self.options.groups.get(key.0 as usize).copied().unwrap_or(0);

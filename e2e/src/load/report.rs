@@ -35,7 +35,7 @@ pub struct Report {
 }
 
 impl Report {
-    /// Acknowledged changes a second.
+    /// Acknowledged changes per second.
     pub fn rate(&self) -> u64 {
         self.writes * 1_000 / self.duration.0.max(1)
     }

@@ -19,7 +19,7 @@ impl RowVersions {
         Self((0..rows).map(|_| Mutex::default()).collect())
     }
 
-    /// Notes that the database has just acknowledged a version. The versions of a row must be recorded in rising order.
+    /// Records that the database has just acknowledged a version. A row's versions must be recorded in order.
     pub fn record(&self, row: usize, version: i64) {
         self.commits(row).push(Commit { version, at: Instant::now() });
     }

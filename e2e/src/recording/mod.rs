@@ -16,7 +16,7 @@ use watch::{Snapshot, WatchRecorder};
 
 /// Writes before a test changes the cache, and after it. Their number is about half the number of keys.
 const WRITES_AROUND: u64 = 12_000;
-/// Writes a second. A slower load would prove little. The load sends more, if the machine is not busy with other work.
+/// Minimum writes per second: a slower load would prove little. On an idle machine, the load sends more.
 const MIN_RATE: u64 = 200;
 
 /// A running load and its recordings.

@@ -21,9 +21,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout};
 
-/// How long the last step of a scenario may have consequences, such as copies that are built.
+/// Time for a cache to settle after a scenario's last step, for example to rebuild copies.
 const SETTLED_LIMIT: Duration = Duration::from_mins(2);
-/// Nodes complain of a pod that is gone after up to so many seconds.
+/// Nodes report a missing pod within this many seconds.
 const ALARMS_AFTER_REMOVAL: u64 = 15;
 const INTERVAL: Duration = Duration::from_secs(1);
 const METRICS_LIMIT: Duration = Duration::from_secs(5);

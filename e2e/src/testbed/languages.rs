@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use tokio::process::Command;
 use tokio::sync::Mutex;
 
-/// The folders that this process has installed. Parallel tests share them, and a second installation would remove files in use.
+/// The folders that this process has installed. Parallel tests share them, and reinstalling would remove files in use.
 static INSTALLED: Mutex<BTreeSet<PathBuf>> = Mutex::const_new(BTreeSet::new());
 
 /// The language of a client program. Its name in lower case is the folder of the sources.
@@ -56,7 +56,7 @@ impl Programs {
         Ok(Self { language, sources, folder })
     }
 
-    /// Returns the command that runs a program with the arguments `HOST PORT`. `name` is the file without its ending.
+    /// Returns the command that runs a program with the arguments `HOST PORT`. `name` is the file's stem.
     /// The programs of Go are one binary, which gets the name as its first argument.
     pub fn command(&self, name: &str, address: SocketAddr) -> Command {
         let Self { language, sources, folder } = self;

@@ -5,8 +5,8 @@
 //! - [`cache`] is one CacheCluster with its Service, its pods, and their admin service;
 //! - [`operator`] installs and kills the operator;
 //! - [`scenario`] gives each test its own namespace, and keeps diagnostics when it fails;
-//! - [`health`] is what each scenario ends with: nothing is wrong, and no alert would fire;
-//! - [`wait`] waits for objects, with a time limit;
+//! - [`health`] checks at the end of each scenario that no problem is reported and no alert would fire;
+//! - [`wait`] waits for objects, with a timeout;
 //! - [`page`] runs the commands of a documentation page;
 //! - [`examples`] finds the `CacheCluster`s in the samples and the documentation;
 //! - [`port_forward`] connects to pods that this machine has no route to;

@@ -18,7 +18,7 @@ use tempfile::TempDir;
 use tokio_postgres::{Client, NoTls};
 
 const START_LIMIT: Duration = Duration::from_secs(20);
-/// The password has characters that an address must escape.
+/// The password has characters that must be escaped in a URI.
 const PASSWORD: (&str, &str) = ("p@ss/word", "p%40ss%2Fword");
 
 /// A server that is stopped, and whose data is deleted, on drop.

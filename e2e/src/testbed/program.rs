@@ -13,7 +13,7 @@ pub fn built_programs() -> Result<PathBuf> {
     Ok(folder.to_owned())
 }
 
-/// The node's program there.
+/// Returns the path of `mizuya-node` in [`built_programs`].
 pub fn built_node() -> Result<PathBuf> {
     let file = built_programs()?.join("mizuya-node");
     ensure!(file.is_file(), "{} is missing: cargo build --workspace --bins", file.display());
@@ -55,7 +55,7 @@ pub async fn run_successfully(command: Command, input: &str) -> Result<String> {
     Ok(output.stdout)
 }
 
-/// Where Go keeps the sources of a module that a folder of `tools/kubernetes` requires.
+/// Downloads a Go module that a folder of `tools/kubernetes` requires, and returns its source folder.
 pub async fn go_module_folder(folder: &str, module: &str) -> Result<PathBuf> {
     let mut go = Command::new("go");
     go.current_dir(crate::source_tree().join("tools/kubernetes").join(folder))

@@ -1,4 +1,4 @@
-//! Python with the Redis client and the framework that its users have.
+//! A Python environment with redis-py and Django.
 
 use super::program::run_successfully;
 use anyhow::Result;

@@ -20,7 +20,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 use tokio::process::Command;
 
-/// Label of all namespaces that tests create. It finds those that a killed run has left.
+/// Label of all namespaces that tests create. Cleanup uses it to find the leftovers of a killed run.
 const LABEL: &str = "e2e.mizuya.dev/scenario";
 /// The last lines of a pod's log, which are kept when a test fails.
 const LOG_LINES: &str = "--tail=400";

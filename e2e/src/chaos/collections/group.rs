@@ -46,7 +46,7 @@ pub(super) enum Change {
 pub(super) struct Group {
     /// The keys of the hash, the set, the sorted set and the counter.
     keys: [String; 4],
-    /// With so many elements, the oldest one is removed before another is added.
+    /// At this size, the oldest element is removed before another is added.
     size: usize,
     newest: Element,
     present: VecDeque<Element>,
@@ -116,7 +116,7 @@ impl Group {
         }
     }
 
-    /// The command whose reply [`Self::check`] takes.
+    /// Returns the command that reads the group for [`Self::check`].
     pub(super) fn read(&self) -> [&str; 7] {
         let [hash, set, sorted, counter] = &self.keys;
         ["EVAL", READ, "4", hash, set, sorted, counter]

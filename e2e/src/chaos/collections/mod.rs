@@ -15,9 +15,9 @@ use tokio_util::sync::CancellationToken;
 const CLIENTS: usize = 8;
 /// Elements of each client's groups. Nodes store small and large collections differently.
 const GROUP_SIZES: [usize; 4] = [1, 10, 100, 600];
-/// Changes of a group between two reads of it.
+/// Number of changes between two checks of a group.
 const CHANGES_BETWEEN_READS: usize = 25;
-/// After each change, so that the pods get most of the CPU.
+/// Pause after each change, which leaves most of the CPU to the pods.
 const CHANGE_PAUSE: Duration = Duration::from_millis(10);
 const RECONNECT_PAUSE: Duration = Duration::from_millis(100);
 

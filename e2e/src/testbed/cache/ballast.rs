@@ -12,7 +12,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 const PREFIX: &str = "ballast:";
 const VALUE_BYTES: usize = 20_000;
-/// Values that are written at once, and the pause after them once the cache is full: 1 MB a second.
+/// The batch size, and the pause between batches once the cache is full: 1 MB/s.
 const BATCH: usize = 5;
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -46,7 +46,7 @@ impl Ballast {
         let statuses = cache.node_statuses().await?;
         let copies = statuses.len().min(2);
         let memory: u64 = statuses.iter().map(|status| status.totals.unwrap_or_default().max_bytes).sum();
-        // A fifth more than fits.
+        // 20 % more than the cache can hold.
         let values = memory as usize / copies * 12 / 10 / VALUE_BYTES;
         let mut connection = Connection::open(address).await?;
         for first in (0..values).step_by(10 * BATCH) {

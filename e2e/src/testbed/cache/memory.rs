@@ -16,7 +16,7 @@ impl Cache {
         Ok(())
     }
 
-    /// The most bytes that the process of any pod has had in memory at once.
+    /// Returns the highest peak RSS of any pod, in bytes.
     pub async fn peak_memory(&self) -> Result<u64> {
         let mut peak = 0;
         for pod in self.pod_names().await? {

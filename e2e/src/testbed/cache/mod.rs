@@ -235,7 +235,7 @@ impl Cache {
         Ok(options)
     }
 
-    /// Waits until another pod than the one with uid `before` is ready under this name.
+    /// Waits until the pod with uid `before` has been replaced, and its replacement is ready.
     pub async fn wait_for_replacement(&self, pod: &str, before: &str, limit: Duration) -> Result<()> {
         let pods: Api<Pod> = self.api();
         Wait::new(&format!("{pod} to be replaced"), limit)
