@@ -68,9 +68,9 @@ fn missing_pods_of_a_new_cache_are_explained_with_what_to_change() {
         let memory = |limit: &str| json!({ "resources": { "limits": { "memory": limit } } });
         let class = |name: Value| json!({ "placement": { "priorityClassName": name } });
         for (name, wrong, right, expected) in [
-            ("large", memory("300Mi"), memory("200Mi"), "a LimitRange of the namespace"),
+            ("large", memory("300Mi"), memory("200Mi"), "the namespace's LimitRange"),
             ("urgent", class(json!("no-such-class")), class(Value::Null), "spec.placement.priorityClassName"),
-            ("unlabelled", json!({}), labelled, "pods need the label team; ask who has set this policy"),
+            ("unlabelled", json!({}), labelled, "pods need the label team; ask the owner of this policy"),
         ] {
             let cache = scenario.cache(name);
             cache.apply(&wrong).await?;

@@ -210,7 +210,7 @@ fn origins_warm_other_caches_and_are_compared_with_what_is_cached() {
         std::fs::write(&paths, "/same?1\n/same?2\n/private\n")?;
         let file = paths.path().to_str().context("the path is not UTF-8")?;
         let printed = warm(scenario, &["near", "--origin", "shop", "--paths", file]).await?;
-        let expected = "near: stored 2 responses, 0 were there already, 1 may not be stored";
+        let expected = "near: stored 2 responses, 0 were already cached, 1 are not cacheable";
         ensure!(printed.trim() == expected, "{printed}");
         warm(scenario, &["far", "--origin", "shop", "--from", "near"]).await?;
         for path in ["/same?1", "/same?2"] {

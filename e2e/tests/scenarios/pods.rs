@@ -77,7 +77,7 @@ fn pods_with_an_init_container_that_fails_say_so_and_start_without_it() {
         });
         cache.apply(&json!({ "replicas": 1, "podTemplate": { "spec": { "initContainers": [setup] } } })).await?;
         let names_it =
-            |object: &_| condition(object, "Ready").filter(|ready| ready.message.contains("container setup has ended"));
+            |object: &_| condition(object, "Ready").filter(|ready| ready.message.contains("container setup exited"));
         scenario.log(cache.wait_for("the init container in the status", READY_LIMIT, names_it).await?.message);
         cache.patch(&json!({ "podTemplate": null })).await?;
         cache.wait_until_ready(READY_LIMIT).await

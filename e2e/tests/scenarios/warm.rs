@@ -47,9 +47,9 @@ fn warm_copies_the_entries_of_a_redis_server_and_of_another_cache() {
         guarded.wait_until_ready(READY_LIMIT).await?;
         let client = "--cache-certificate=client";
         let printed = warm(scenario, &["guarded", client, "--from", &format!("{url}/1")]).await?;
-        ensure!(printed.trim() == "guarded: copied 4 entries, 0 were there already", "{printed}");
+        ensure!(printed.trim() == "guarded: copied 4 entries, 0 were already cached", "{printed}");
         let printed = warm(scenario, &["guarded", client, "--from", &url, "--prefix", "page:"]).await?;
-        let expected = "guarded: copied 3001 entries, 4 were there already, 1 have an unsupported type";
+        let expected = "guarded: copied 3001 entries, 4 were already cached, 1 have an unsupported type";
         ensure!(printed.trim() == expected, "{printed}");
         // The Redis of the tests may be too old for TTLs of fields.
         let mut cli = scenario.plugin("cli")?;
@@ -59,7 +59,7 @@ fn warm_copies_the_entries_of_a_redis_server_and_of_another_cache() {
         let mut connection = Connection::open(open.service_address().await?).await?;
         connection.call(&["SET", "page:7", "new"]).await?;
         let printed = warm(scenario, &["open", client, "--from", "guarded", "--max-ttl", "1h"]).await?;
-        ensure!(printed.trim() == "open: copied 3004 entries, 1 were there already", "{printed}");
+        ensure!(printed.trim() == "open: copied 3004 entries, 1 were already cached", "{printed}");
         ensure!(connection.get("page:7").await?.as_deref() == Some("new"), "a newer value was replaced");
         ensure!(connection.get("page:long").await?.is_some_and(|value| value.len() == 5 << 20));
         for key in ["page:8", "page:long"] {

@@ -67,7 +67,7 @@ fn users(files: &Files) -> Result<BTreeMap<&str, &[u8]>, String> {
             return Err(format!("has the key {key}, which is a file and not a user: {FIX}"));
         }
         if CONNECTION.contains(&name.as_str()) || name.ends_with("password") || name.ends_with("username") {
-            return Err(format!("has the key {key}, which is a part of a login and not a user: {FIX}"));
+            return Err(format!("has the key {key}, which is a connection parameter and not a user name: {FIX}"));
         }
     }
     Ok(files.iter().map(|(name, passwords)| (name.as_str(), passwords.as_slice())).collect())
@@ -79,7 +79,8 @@ fn users(files: &Files) -> Result<BTreeMap<&str, &[u8]>, String> {
 pub fn logins(files: &Files) -> Result<BTreeMap<&str, &[u8]>, String> {
     if files.contains_key(ACL_FILE) {
         return Err(format!(
-            "has a file {ACL_FILE} of Redis: write the name of each user as a key instead, and its password as the value"
+            "has a Redis ACL file {ACL_FILE}: write the name of each user as a key instead, and its password as the \
+             value"
         ));
     }
     let file = |name: &&str| files.iter().find(|(key, _)| plain(key) == *name).map(|(_, content)| content);
@@ -88,7 +89,7 @@ pub fn logins(files: &Files) -> Result<BTreeMap<&str, &[u8]>, String> {
     let name = name.map_or(Ok(DEFAULT_USER), |name| std::str::from_utf8(name).map(str::trim));
     match name {
         Ok(name) if !name.is_empty() && !name.contains(char::is_whitespace) => Ok([(name, password.as_slice())].into()),
-        _ => Err("has no name of a user in username: correct it, or remove the key for the user default".to_owned()),
+        _ => Err("has no valid user name in username: correct it, or remove the key for the user default".to_owned()),
     }
 }
 
@@ -151,12 +152,15 @@ mod tests {
             // Secrets that were made for something else.
             (&[("tls.crt", "-----BEGIN CERTIFICATE-----\na")], Err("has a certificate or private key in tls.crt")),
             (&[("redis.conf", "port 6379")], Err("has the key redis.conf, which is a file")),
-            (&[("DB_USER", "shop"), ("DB_PASSWORD", "b")], Err("has the key DB_PASSWORD, which is a part of a login")),
-            (&[("auth", "b"), ("port", "6379")], Err("has the key port, which is a part of a login")),
+            (
+                &[("DB_USER", "shop"), ("DB_PASSWORD", "b")],
+                Err("has the key DB_PASSWORD, which is a connection parameter"),
+            ),
+            (&[("auth", "b"), ("port", "6379")], Err("has the key port, which is a connection parameter")),
             (&[("jane.doe", "a"), ("passport", "b")], Ok(&[("jane.doe", "a"), ("passport", "b")])),
             (&[("username", "shop")], Err("has a username but no password")),
-            (&[("username", " "), ("password", "b")], Err("has no name of a user in username")),
-            (&[("users.acl", "user default on nopass ~* +@all")], Err("has a file users.acl of Redis")),
+            (&[("username", " "), ("password", "b")], Err("has no valid user name in username")),
+            (&[("users.acl", "user default on nopass ~* +@all")], Err("has a Redis ACL file users.acl")),
         ] {
             let files: Files =
                 files.iter().map(|(name, text)| ((*name).to_owned(), text.as_bytes().to_vec())).collect();

@@ -154,7 +154,7 @@ impl FromStr for KeyTemplate {
         match parts.first() {
             Some(Part::Text(_)) => Ok(Self { parts, is_prefix }),
             _ => Err(format!(
-                "'{template}': begin with some text, such as user:{{id}}, which tells these keys from others"
+                "'{template}': begin with a literal prefix that distinguishes these keys from others, as in user:{{id}}"
             )),
         }
     }
@@ -221,8 +221,8 @@ mod tests {
     #[test]
     fn templates_that_cannot_work_are_refused() {
         for (template, words) in [
-            ("{id}", "begin with some text"),
-            ("*", "begin with some text"),
+            ("{id}", "begin with a literal prefix"),
+            ("*", "begin with a literal prefix"),
             ("user:{id", "write a column as {id}"),
             ("user:{}", "write a column as {id}"),
             ("user:id}", "has no {"),

@@ -198,9 +198,9 @@ fn parse_word(word: &str) -> Result<Word, String> {
             Err("passwords belong in the Secret or file of the user, not in its rules".to_owned())
         }
         Some(b'(') => {
-            Err(format!("'{word}' begins a selector, which this cache doesn't have: use a second user for its rules"))
+            Err(format!("'{word}' begins an ACL selector, which is not supported: use a second user for its rules"))
         }
-        _ => Err(format!("'{word}' is no rule; use words such as ~app:*, +@read, +set or -@dangerous")),
+        _ => Err(format!("'{word}' is not an ACL rule; use rules such as ~app:*, +@read, +set or -@dangerous")),
     }
 }
 
@@ -219,11 +219,11 @@ fn parse_commands(name: &str, word: &str) -> Result<Commands, String> {
         return match category {
             "all" => Ok(Commands::All),
             _ if CATEGORIES.contains(&category) => Ok(Commands::Category(category.to_owned())),
-            _ => Err(format!("'{word}' names no category; those are {}", CATEGORIES.join(", "))),
+            _ => Err(format!("'{word}' is not an ACL category; the categories are {}", CATEGORIES.join(", "))),
         };
     }
     if let Some(meant) = mistyped(name).filter(|_| word.starts_with('-')) {
-        return Err(format!("'{word}' names no command, so it would forbid nothing; did you mean -{meant}?"));
+        return Err(format!("'{word}' is not a known command, so it would forbid nothing; did you mean -{meant}?"));
     }
     let is_name = |name: &str| {
         !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
@@ -233,7 +233,7 @@ fn parse_commands(name: &str, word: &str) -> Result<Commands, String> {
             Ok(Commands::Command(command.to_owned(), Some(sub.to_owned())))
         }
         None if is_name(name) => Ok(Commands::Command(name.to_owned(), None)),
-        _ => Err(format!("'{word}' names no command")),
+        _ => Err(format!("'{word}' is not a known command")),
     }
 }
 
@@ -295,19 +295,22 @@ mod tests {
     #[test]
     fn an_error_says_what_to_write() {
         for (rules, error) in [
-            ("~* +@reads", "'+@reads' names no category; those are keyspace, read"),
-            ("~* +@all -flushal", "'-flushal' names no command, so it would forbid nothing; did you mean -flushall?"),
-            ("~* +@all -hkeys -KYES", "'-KYES' names no command"),
+            ("~* +@reads", "'+@reads' is not an ACL category; the categories are keyspace, read"),
+            (
+                "~* +@all -flushal",
+                "'-flushal' is not a known command, so it would forbid nothing; did you mean -flushall?",
+            ),
+            ("~* +@all -hkeys -KYES", "'-KYES' is not a known command"),
             (">secret", "passwords belong in the Secret"),
             ("#secret", "passwords belong in the Secret"),
             ("user default on ~* +@all", "these are the rules of user 'default'"),
             ("on nopass ~* &* +@all", "'nopass' would let everybody log in"),
             ("on ~* db=16 +@all", "'db=16' must list numbers from 0 to 15"),
-            ("on -@all (~a resetchannels -@all +get)", "'(~a' begins a selector"),
-            ("reset", "'reset' is no rule; use words such as"),
+            ("on -@all (~a resetchannels -@all +get)", "'(~a' begins an ACL selector"),
+            ("reset", "'reset' is not an ACL rule; use rules such as"),
             ("%X~a", "'%X~a' must begin with %R~"),
-            ("+", "'+' names no command"),
-            ("+client|", "'+client|' names no command"),
+            ("+", "'+' is not a known command"),
+            ("+client|", "'+client|' is not a known command"),
         ] {
             let found = parse("app", rules).unwrap_err();
             assert!(found.starts_with(error) && !found.contains("secret"), "{rules}: {found}");

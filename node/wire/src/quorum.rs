@@ -138,23 +138,27 @@ impl Quorums {
         }
         if self.members > 1 && quorum >= self.members {
             warnings.push(format!(
-                "{} members with a member quorum of {quorum} survive no failure; set the quorum to auto, or add members",
+                "{} members with a member quorum of {quorum} survive no failure; set the quorum to auto, or add \
+                 members",
                 self.members
             ));
         }
         if self.members == 2 && quorum == 1 {
             warnings.push(
-                "two members with a member quorum of 1 both accept writes while they can't reach each other, and the \
-                 writes of one are discarded afterwards; use three members"
+                "two members with a member quorum of 1 both accept writes during a network split, and the writes of \
+                 one side are discarded afterwards; use three members"
                     .to_owned(),
             );
         }
         if self.factor == 1 && self.members > 1 {
-            warnings.push("a factor of 1 loses the keys of every member that fails; set it to 2 or more".to_owned());
+            warnings.push(
+                "a replication factor of 1 loses the keys of every member that fails; set it to 2 or more".to_owned(),
+            );
         }
         if self.factor > 1 && self.write == self.factor && self.members == self.factor {
             warnings.push(format!(
-                "a write quorum of {} with {} members refuses writes while any member is down; lower it or add a member",
+                "a write quorum of {} with {} members refuses writes while any member is down; lower it or add a \
+                 member",
                 self.write, self.members
             ));
         }

@@ -358,7 +358,7 @@ impl ClientLimits {
         }
         match self.commands_per_second.iter().find(|(_, rate)| **rate == 0) {
             Some((user, _)) => Err(SettingsError::Invalid(format!(
-                "clients.commands_per_second: {user}: 0 would stop this user; remove its password instead"
+                "clients.commands_per_second: {user}: 0 would block this user; remove its password instead"
             ))),
             None => Ok(()),
         }
@@ -464,7 +464,7 @@ impl Default for Settings {
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum SettingsError {
     /// Not YAML, or a value of the wrong type.
-    #[error("the settings are not valid YAML of this format: {0}")]
+    #[error("cannot parse the settings: {0}")]
     Yaml(String),
     /// An unknown setting. Holds its path and a suggestion.
     #[error("unknown setting '{0}'; {1}")]
@@ -523,7 +523,7 @@ impl Settings {
     pub fn check(&self) -> Result<Vec<String>, SettingsError> {
         let invalid = |text: String| Err(SettingsError::Invalid(text));
         if self.version == 0 {
-            return invalid(format!("version: 0 is not a format; use {FORMAT_VERSION}"));
+            return invalid(format!("version: 0 is not a valid format version; use {FORMAT_VERSION}"));
         }
         if self.bind_addr.port() == 0 || self.bind_addr.port() > u16::MAX - GOSSIP_PORT_OFFSET {
             return invalid(format!(
@@ -545,7 +545,7 @@ impl Settings {
         }
         if !self.addresses.is_empty() && !self.peers.is_empty() {
             return invalid(
-                "addresses: this process would be a client of the cluster, and with peers a member of it; remove one of them".to_owned(),
+                "addresses: can't be combined with peers; a client sets addresses, and a member sets peers".to_owned(),
             );
         }
         if self.replica_count == 0 || self.replica_count > 16 {
@@ -582,8 +582,8 @@ impl Settings {
         if let Some(loads) = &self.loads {
             if !loads.public && (self.auth.dir.is_none() || self.auth.anonymous) {
                 return Err(SettingsError::Invalid(
-                    "loads: every client could read these tables without a password; set auth without anonymous clients, \
-                     or public: true"
+                    "loads: every client could read these tables without a password; set auth without anonymous \
+                     clients, or public: true"
                         .to_owned(),
                 ));
             }
@@ -609,9 +609,14 @@ impl Settings {
                 .filter(|(host, _)| !host.is_empty())
                 .and_then(|(_, port)| port.parse::<u16>().ok());
             match port {
-                None => return Err(SettingsError::Invalid(format!("peers: '{peer}' must be host:port with the gossip port"))),
+                None => {
+                    return Err(SettingsError::Invalid(format!(
+                        "peers: '{peer}' must be host:port with the gossip port"
+                    )));
+                }
                 Some(port) if port == self.bind_addr.port() => warnings.push(format!(
-                    "peers: '{peer}' names the client port {port}; peers are reached on the gossip port {} (client port + 2)",
+                    "peers: '{peer}' names the client port {port}; peers are reached on the gossip port {} (client \
+                     port + 2)",
                     self.gossip_port()
                 )),
                 Some(_) => {}
@@ -785,8 +790,9 @@ mod tests {
     #[test]
     fn the_seeds_two_node_file_loads_and_warns_that_it_survives_no_failure() {
         let loaded = Settings::load(
-            "mode: ha\nname: cc-relay-1\nbind_addr: 0.0.0.0:3320\ndmap_name: cc-relay\nenvironment: lan\npeers: ['cc-relay-2:3322']\n\
-             replica_count: 2\nread_quorum: 1\nwrite_quorum: 1\nmember_count_quorum: 2\nleave_timeout: 5s\n",
+            "mode: ha\nname: cc-relay-1\nbind_addr: 0.0.0.0:3320\ndmap_name: cc-relay\nenvironment: lan\npeers: \
+             ['cc-relay-2:3322']\nreplica_count: 2\nread_quorum: 1\nwrite_quorum: 1\nmember_count_quorum: \
+             2\nleave_timeout: 5s\n",
         )
         .unwrap();
         assert_eq!(loaded.settings.gossip_port(), 3322);
@@ -802,7 +808,7 @@ mod tests {
     #[test]
     fn broken_files_say_what_is_wrong_and_what_to_do() {
         let cases = [
-            ("mode: [", "not valid YAML"),
+            ("mode: [", "cannot parse the settings"),
             ("mood: ha", "unknown setting 'mood'"),
             ("auth: {permisions: {}}", "unknown setting 'auth.permisions'; did you mean 'permissions'?"),
             ("maps: [{rules: [{evictLast: true}]}]", "'maps[0].rules[0].evictLast'; did you mean 'evict_last'?"),

@@ -3,6 +3,8 @@
 //!
 //! The doc comments of these types are the descriptions that `kubectl explain cc.spec` shows.
 
+#![warn(missing_docs, clippy::missing_errors_doc)]
+
 pub mod definition;
 mod field_schemas;
 pub mod reference;
@@ -15,10 +17,10 @@ pub use definition::crd;
 pub use mizuya_wire::Reason;
 pub use spec::{
     Auth, Autoscaling, CacheCluster, CacheClusterSpec, ClientLimits, Drill, Environment, Eviction,
-    ExternalTrafficPolicy, HotKeys, InvalidatedTable, Invalidation, IpFamilyPolicy, Isolation, Keep, KeyRule,
-    LoadedRows, Loads, LogLevel, Logging, Memory, Mode, NamedMap, Network, Origin, Placement, PodMetadata, PodTemplate,
-    Ports, PostgresInvalidation, Replication, RequestBodies, Resources, Restore, Retention, ScaleDown, Service,
-    ServiceType, Sizing, Storage, Tls, TlsMode, Update, Zones,
+    ExternalTrafficPolicy, HotKeys, InvalidatedTable, Invalidation, IpFamilyPolicy, Isolation, KeyRule, LoadedRows,
+    Loads, LogLevel, Logging, Memory, Mode, NamedMap, Network, Origin, Placement, PodMetadata, PodTemplate, Ports,
+    PostgresInvalidation, Replication, RequestBodies, Resources, Restore, Retention, RetentionPolicy, ScaleDown,
+    Service, ServiceType, Sizing, Storage, Tls, TlsMode, Update, Zones,
 };
 pub use status::{
     Accuracy, CacheClusterStatus, CertificateStatus, ChangeKind, DrainStatus, FirewallPort, LoadsStatus,

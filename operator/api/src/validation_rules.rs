@@ -46,7 +46,8 @@ pub const RULES: &[Rule] = &[
         "",
         "",
         "self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')",
-        "metadata.name becomes the name of a Service: use lower-case letters, digits and '-', begin with a letter and end with a letter or digit",
+        "metadata.name becomes the name of a Service: use lower-case letters, digits and '-', begin with a letter and \
+         end with a letter or digit",
     ),
     rule("spec", ".replicas", "self.replicas >= 0", "replicas must be at least 0, which stops the cache"),
     rule(
@@ -66,7 +67,7 @@ pub const RULES: &[Rule] = &[
         "spec",
         ".replicas",
         "self.mode != 'single' || self.replicas in [0, 1, 3]",
-        "mode single is one local cache: leave replicas out or set it to 1, or set mode to ha",
+        "mode single runs one node: leave replicas out or set it to 1, or set mode to ha",
     ),
     rule(
         "spec",
@@ -79,14 +80,15 @@ pub const RULES: &[Rule] = &[
         "spec",
         ".autoscaling",
         "!has(self.autoscaling) || self.mode == 'ha'",
-        "autoscaling needs mode ha: leave it out, or use a cache with that mode",
+        "autoscaling needs mode ha: leave it out, or set mode to ha",
     ),
     rule(
         "spec",
         ".autoscaling.minReplicas",
         "!has(self.autoscaling) || self.autoscaling.minReplicas >= self.replication.factor && \
          (type(self.replication.memberCountQuorum) != int || self.autoscaling.minReplicas >= self.replication.memberCountQuorum)",
-        "autoscaling.minReplicas must be at least replication.factor and a fixed replication.memberCountQuorum: raise it",
+        "autoscaling.minReplicas must be at least replication.factor and a fixed replication.memberCountQuorum: raise \
+         it",
     ),
     rule(
         "spec",
@@ -141,20 +143,22 @@ pub const RULES: &[Rule] = &[
         "spec.replication",
         ".memberCountQuorum",
         "type(self.memberCountQuorum) == int ? self.memberCountQuorum >= 1 : self.memberCountQuorum == 'auto'",
-        "replication.memberCountQuorum must be auto or a number from 1",
+        "replication.memberCountQuorum must be auto or a number of at least 1",
     ),
     rule(
         "spec",
         ".replication.memberCountQuorum",
         "self.mode != 'ha' || self.replicas == 0 || has(self.autoscaling) || type(self.replication.memberCountQuorum) != int || \
          self.replication.memberCountQuorum <= self.replicas",
-        "replication.memberCountQuorum is above replicas so it could never be reached: set it to auto, or raise replicas",
+        "replication.memberCountQuorum is above replicas so it could never be reached: set it to auto, or raise \
+         replicas",
     ),
     rule(
         "spec.ports",
         ".client",
         "self.client >= 1024 && self.client <= 65533",
-        "ports.client must be between 1024 and 65533: nodes run without privileges, and the gossip port is the client port + 2",
+        "ports.client must be between 1024 and 65533: nodes run without privileges, and the gossip port is the client \
+         port + 2",
     ),
     rule(
         "spec.ports",
@@ -176,7 +180,8 @@ pub const RULES: &[Rule] = &[
     fixed_while_running!(
         ".mode",
         "(self.mode == 'disabled') == (oldSelf.mode == 'disabled')",
-        "mode cannot be changed to or from disabled while the cache runs, but a rule with enabledPercent: 0 turns caching off"
+        "mode cannot be changed to or from disabled while the cache runs, but a rule with enabledPercent: 0 turns \
+         caching off"
     ),
     fixed_while_running!(
         ".partitions",
@@ -204,7 +209,8 @@ pub const RULES: &[Rule] = &[
         "spec",
         ".replication.factor",
         "!self.placement.perNode || self.replication.factor <= 2",
-        "placement.perNode keeps one copy of each key: leave replication.factor out or set it to 1, or use mode ha for copies",
+        "placement.perNode keeps one copy of each key: leave replication.factor out or set it to 1, or use mode ha for \
+         copies",
     ),
     rule(
         "spec",
@@ -218,13 +224,14 @@ pub const RULES: &[Rule] = &[
         "",
         "(self.type != 'ClusterIP' || !has(self.sourceRanges) && !has(self.externalTrafficPolicy)) && \
          (self.type == 'LoadBalancer' || !has(self.loadBalancerClass))",
-        "service: sourceRanges, externalTrafficPolicy and loadBalancerClass have no effect with this type: leave them out, or set type to LoadBalancer",
+        "service: sourceRanges, externalTrafficPolicy and loadBalancerClass have no effect with this type: leave them \
+         out, or set type to LoadBalancer",
     ),
     rule(
         "spec.service",
         ".sourceRanges",
         "!has(self.sourceRanges) || self.sourceRanges.all(range, range.matches('^[0-9a-fA-F.:]+/[0-9]{1,3}$'))",
-        "service.sourceRanges must be networks such as 203.0.113.0/24",
+        "service.sourceRanges must be CIDRs such as 203.0.113.0/24",
     ),
     rule(
         "spec",
@@ -232,7 +239,8 @@ pub const RULES: &[Rule] = &[
         "self.service.type == 'ClusterIP' || has(self.service.sourceRanges) && self.service.sourceRanges.size() > 0 || \
          !has(self.origins) && (has(self.auth) && !self.auth.allowAnonymous || \
          has(self.tls) && self.tls.requireClientCertificate && self.tls.mode == 'required')",
-        "service.type would open the cache to everybody: set auth or service.sourceRanges. Origins have no passwords, so they need sourceRanges",
+        "service.type would open the cache to everybody: set auth or service.sourceRanges. Origins have no passwords, \
+         so they need sourceRanges",
     ),
     rule(
         "spec",
@@ -256,7 +264,8 @@ pub const RULES: &[Rule] = &[
         "spec",
         ".image",
         "!has(self.image) || self.image.matches('^[^ \\t\\n]{1,512}$')",
-        "image must be a reference such as registry.example/mizuya/node:1.0, without spaces; leave it out for the operator's default",
+        "image must be a reference such as registry.example/mizuya/node:1.0, without spaces; leave it out for the \
+         operator's default",
     ),
     rule(
         "spec",
@@ -292,7 +301,8 @@ pub const RULES: &[Rule] = &[
         "spec.storage",
         ".size",
         "!has(self.size) || !has(oldSelf.size) || !isQuantity(self.size) || !quantity(self.size).isLessThan(quantity(oldSelf.size))",
-        "storage.size cannot be lowered, because Kubernetes shrinks no volume: remove storage, wait until the cache is Ready, delete any retained claims, and set storage again. The keys stay in memory meanwhile",
+        "storage.size cannot be lowered, because Kubernetes can't shrink volumes: remove storage, wait until the cache \
+         is Ready, delete any retained claims, and set storage again. The keys stay in memory meanwhile",
     ),
     // If the old spec had no size, only the status records the size that the operator chose.
     rule(
@@ -301,19 +311,23 @@ pub const RULES: &[Rule] = &[
         "!has(self.spec.storage) || !has(self.spec.storage.size) || !isQuantity(self.spec.storage.size) || \
          !has(oldSelf.spec.storage) || has(oldSelf.spec.storage.size) || !has(oldSelf.status.volumeSize) || \
          !quantity(self.spec.storage.size).isLessThan(quantity(oldSelf.status.volumeSize))",
-        "storage.size is below status.volumeSize, and Kubernetes shrinks no volume: raise it or leave it out. For smaller volumes, remove storage, wait until the cache is Ready, delete any retained claims, and set storage again",
+        "storage.size is below status.volumeSize, and Kubernetes can't shrink volumes: raise it or leave it out. For \
+         smaller volumes, remove storage, wait until the cache is Ready, delete any retained claims, and set storage \
+         again",
     ),
     rule(
         "spec.storage",
         ".storageClassName",
         "has(self.storageClassName) == has(oldSelf.storageClassName) && (!has(self.storageClassName) || self.storageClassName == oldSelf.storageClassName)",
-        "storage.storageClassName cannot be changed: remove storage, wait until the cache is Ready, delete any retained claims, and set storage again. The keys stay in memory meanwhile",
+        "storage.storageClassName cannot be changed: remove storage, wait until the cache is Ready, delete any \
+         retained claims, and set storage again. The keys stay in memory meanwhile",
     ),
     rule(
         "spec.storage",
         ".encryptionSecretName",
         "!has(oldSelf.encryptionSecretName) || (has(self.encryptionSecretName) && self.encryptionSecretName == oldSelf.encryptionSecretName)",
-        "storage.encryptionSecretName cannot be changed or removed, because the last snapshots need it: use another key in the same Secret",
+        "storage.encryptionSecretName cannot be changed or removed, because existing snapshots need it: to rotate the \
+         key, use the same Secret and add a line above the old key",
     ),
     rule(
         "spec.clientLimits",
@@ -398,14 +412,15 @@ pub const RULES: &[Rule] = &[
         ".rules",
         "!has(self.rules) || self.rules.all(rule, !has(rule.database) && !has(rule.serveStale) && !has(rule.fillWindow) && \
          !has(rule.fillTimeout) && (!has(rule.drill) || !has(rule.drill.delay)))",
-        "maps: database, serveStale, fillWindow, fillTimeout and drill.delay work for Redis clients only: leave them out, or use spec.rules",
+        "maps: database, serveStale, fillWindow, fillTimeout and drill.delay work for Redis clients only: leave them \
+         out, or use spec.rules",
     ),
     rule(
         "spec",
         ".maps",
         "!has(self.maps) || self.maps.all(map, !map.name.matches('^(db([1-9]|1[0-5]))?$') && \
          map.name != (has(self.defaultMap) ? self.defaultMap : 'cc-relay'))",
-        "maps: this name belongs to the keys of Redis clients: use spec.rules and spec.defaultTtl for those",
+        "maps: this name is reserved for the keys of Redis clients: use spec.rules and spec.defaultTtl for them",
     ),
     rule(
         "spec",
@@ -413,14 +428,16 @@ pub const RULES: &[Rule] = &[
         "!has(self.origins) || self.origins.all(origin, origin.port >= 1024 && origin.port <= 65535 && \
          !(origin.port in [self.ports.client, self.ports.client + 2, self.ports.http]) && \
          self.origins.exists_one(other, other.port == origin.port || other.name == origin.name))",
-        "origins: each must have a name of its own and a port from 1024 on; use none that another origin, ports.client, its gossip port (client + 2) or ports.http has",
+        "origins: each needs a unique name and a unique port: use a port from 1024 to 65535 other than ports.client, \
+         the gossip port (client + 2) and ports.http",
     ),
     rule(
         "spec",
         ".origins",
         "!has(self.origins) || self.origins.all(origin, (!has(origin.maxConcurrentRequests) || origin.maxConcurrentRequests >= 1) && \
          (!has(origin.compareOneIn) || origin.compareOneIn >= 1))",
-        "origins: maxConcurrentRequests and compareOneIn must be at least 1; leave them out for no limit and no comparisons",
+        "origins: maxConcurrentRequests and compareOneIn must be at least 1; leave them out for no limit and no \
+         comparisons",
     ),
     rule(
         "spec",
@@ -453,7 +470,8 @@ pub const RULES: &[Rule] = &[
         "spec",
         ".origins",
         "!has(self.origins) || self.origins.all(origin, origin.name.matches('^[a-z0-9-]{1,40}$') && origin.url.matches('^https?://.+$'))",
-        "origins: name must be lower-case letters, digits or '-', and url an address such as http://catalog.default.svc:8080",
+        "origins: name must be lower-case letters, digits or '-', and url an address such as \
+         http://catalog.default.svc:8080",
     ),
     rule(
         "spec",
@@ -467,20 +485,20 @@ pub const RULES: &[Rule] = &[
         "!has(self.invalidation) || !has(self.invalidation.postgres.tables) || \
          self.invalidation.postgres.tables.all(table, (has(table.keys) && table.keys.size() > 0 || \
          has(table.tags) && table.tags.size() > 0) && (!has(table.keys) || table.keys.all(key, key.matches('^[^{*]'))))",
-        "invalidation: each table needs keys or tags, and each key must begin with some text, such as user:{id}",
+        "invalidation: each table needs keys or tags, and each key must begin with a literal prefix, such as user:{id}",
     ),
     rule(
         "spec",
         ".invalidation",
         "!has(self.invalidation) || !has(self.invalidation.postgres.tables) || \
          self.invalidation.postgres.tables.all(table, !has(table.tags) || table.tags.all(tag, tag.matches('^[^{*](.*[^*])?$')))",
-        "invalidation: tags must begin with some text and can't end with *, such as category:{id}",
+        "invalidation: tags must begin with a literal prefix and can't end with *, such as category:{id}",
     ),
     rule(
         "spec",
         ".invalidation",
         "!has(self.invalidation) || !has(self.invalidation.postgres.slotName) || self.invalidation.postgres.slotName.matches('^[a-z0-9_]{1,50}$')",
-        "invalidation: slotName must be 1 to 50 lower-case letters, digits or '_'; leave it out for a name of its own",
+        "invalidation: slotName must be 1 to 50 lower-case letters, digits or '_'; leave it out for a generated name",
     ),
     rule(
         "spec",
@@ -498,14 +516,16 @@ pub const RULES: &[Rule] = &[
         "spec",
         ".loads",
         "!has(self.loads) || self.loads.public || has(self.auth) && !self.auth.allowAnonymous",
-        "loads would let every client read these tables without a password: set auth without allowAnonymous, or set loads.public to true",
+        "loads would let every client read these tables without a password: set auth without allowAnonymous, or set \
+         loads.public to true",
     ),
     rule(
         "spec",
         ".loads.secretName",
         "!has(self.loads) || !has(self.invalidation) || self.loads.secretName != self.invalidation.postgres.secretName && \
          (!has(self.loads.warmCachesSecretName) || self.loads.warmCachesSecretName != self.invalidation.postgres.secretName)",
-        "nodes must not get the Secret of invalidation, whose user can read every change in the database: for loads, use a Secret with a user who may only SELECT",
+        "nodes must not get the Secret of invalidation, whose user can read every change in the database: for loads, \
+         use a Secret with a user who may only SELECT",
     ),
     // A cluster has at most five voters, so 3 is always a majority. `auto` resolves to 1 for two members.
     rule(
@@ -516,7 +536,8 @@ pub const RULES: &[Rule] = &[
          self.replication.memberCountQuorum >= 3 || \
          2 * self.replication.memberCountQuorum > (has(self.autoscaling) ? self.autoscaling.maxReplicas : self.replicas) : \
          (has(self.autoscaling) ? self.autoscaling.minReplicas >= 3 : self.replicas != 2))",
-        "loads.maxAge needs a majority quorum, or one side of a network split would serve old rows: use at least 3 nodes and set replication.memberCountQuorum to auto",
+        "loads.maxAge needs a majority quorum, or one side of a network split would serve stale rows: use at least 3 \
+         nodes and set replication.memberCountQuorum to auto",
     ),
     rule(
         "spec.loads",
@@ -534,13 +555,15 @@ pub const RULES: &[Rule] = &[
         "spec.loads",
         ".rows",
         "self.rows.all(row, oldSelf.rows.all(old, old.key != row.key || old.table == row.table && old.columns == row.columns))",
-        "loads: the table and columns of a key cannot be changed, because cached rows would keep the old ones: use another key, such as v2:user:{id}",
+        "loads: the table and columns of a key cannot be changed, because cached rows would keep the old ones: use \
+         another key, such as v2:user:{id}",
     ),
     rule(
         "spec.loads.rows[]",
         ".key",
         "self.key.matches('^([^{}]|[{][{]|[}][}])+[{][^{}]+[}]([^{}]|[{][{]|[}][}])*$') && !self.key.endsWith('*')",
-        "loads: key must be some text and then exactly one column in braces, without * at the end, such as user:{id}",
+        "loads: key must be a literal prefix followed by exactly one column in braces, without * at the end, such as \
+         user:{id}",
     ),
     rule(
         "spec.loads.rows[]",
@@ -576,7 +599,8 @@ pub const RULES: &[Rule] = &[
         "spec.memory",
         ".maxMemory",
         "!has(self.maxMemory) || self.maxMemory.matches('^[1-9]([0-9]{0,14}(k|M|G|Ki|Mi|Gi)|[0-9]{6,14})$')",
-        "memory.maxMemory must be a whole size with its unit, such as 180Mi or 2Gi; leave it out for 70 % of the memory limit",
+        "memory.maxMemory must be a whole size with its unit, such as 180Mi or 2Gi; leave it out for 70 % of the \
+         memory limit",
     ),
     rule(
         "spec",
@@ -587,7 +611,8 @@ pub const RULES: &[Rule] = &[
          has(self.resources) && has(self.resources.requests) && 'memory' in self.resources.requests ? \
          quantity(self.memory.maxMemory).isLessThan(quantity(string(self.resources.requests['memory']))) : \
          quantity(self.memory.maxMemory).isLessThan(quantity('256Mi')))",
-        "memory.maxMemory must be below the memory limit (resources.limits.memory, 256Mi by default), because a node also needs memory for other things than entries: raise resources.limits.memory, or leave maxMemory out for 70 % of it",
+        "memory.maxMemory must be below the memory limit (resources.limits.memory, 256Mi by default), because a node \
+         needs memory for more than its entries: raise resources.limits.memory, or leave maxMemory out for 70 % of it",
     ),
     rule(
         "spec",
@@ -602,7 +627,8 @@ pub const RULES: &[Rule] = &[
         "!has(self.resources) || !has(self.resources.requests) || !('memory' in self.resources.requests) || \
          (has(self.resources.limits) && 'memory' in self.resources.limits) || \
          quantity(string(self.resources.requests['memory'])).compareTo(quantity('64Mi')) >= 0",
-        "resources.requests.memory must be at least 64Mi, because it is also the limit: write the unit too, such as 512Mi",
+        "resources.requests.memory must be at least 64Mi, because it is also the limit: write the unit too, such as \
+         512Mi",
     ),
     rule(
         "spec",
@@ -616,6 +642,7 @@ pub const RULES: &[Rule] = &[
         "spec.placement",
         ".zoneLabel",
         "!has(self.zoneLabel) || self.zoneLabel.matches('^([a-z0-9]([-a-z0-9.]{0,251}[a-z0-9])?/)?[A-Za-z0-9]([-A-Za-z0-9_.]{0,61}[A-Za-z0-9])?$')",
-        "placement.zoneLabel must be the name of a label such as topology.kubernetes.io/zone; leave it out if the operator can read Kubernetes nodes",
+        "placement.zoneLabel must be the name of a label such as topology.kubernetes.io/zone; leave it out if the \
+         operator can read Kubernetes nodes",
     ),
 ];

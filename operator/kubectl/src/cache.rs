@@ -83,7 +83,10 @@ impl Cache {
         let mut caches = list(kubernetes).await?;
         let names = caches.iter().map(ResourceExt::name_any).collect::<Vec<_>>().join(", ");
         match (name, caches.len()) {
-            (_, 0) => bail!("the namespace {namespace} has no CacheCluster: `kubectl get cc -A` lists all, -n selects"),
+            (_, 0) => bail!(
+                "the namespace {namespace} has no CacheCluster: `kubectl get cc -A` lists all caches, and -n selects a \
+                 namespace"
+            ),
             (Some(name), _) => bail!("the namespace {namespace} has no CacheCluster {name}, only {names}"),
             (None, 1) => Ok(Self::new(kubernetes, caches.remove(0))),
             (None, _) => bail!("the namespace {namespace} has several caches: name one of {names}"),
@@ -148,12 +151,12 @@ impl Cache {
         let forwarder = self.kubernetes.request(self.kubernetes.api::<Pod>().portforward(pod, &[port])).await;
         let mut forwarder = forwarder.map_err(|error| {
             if format!("{error:#}").contains("403") {
-                anyhow!("you may not forward ports: ask for the rights get and create on pods/portforward")
+                anyhow!("port forwarding is forbidden: you need the RBAC verbs get and create on pods/portforward")
             } else {
                 error.context("cannot forward a port")
             }
         })?;
-        forwarder.take_stream(port).context("the port was just requested")
+        forwarder.take_stream(port).context("the port was not forwarded")
     }
 
     /// Reads a pod's `/_stats`, which needs no login and also works while the pod is not ready.
@@ -167,7 +170,7 @@ impl Cache {
             ensure!(response.status().is_success(), "/_stats returns {}", response.status());
             let body = Limited::new(response.into_body(), MAX_STATS_BYTES).collect().await;
             let body = body.map_err(|error| anyhow!(error))?.to_bytes();
-            serde_json::from_slice(&body).context("cannot parse /_stats: use the plugin of the nodes' version")
+            serde_json::from_slice(&body).context("cannot parse /_stats: use the plugin version that matches the nodes")
         };
         timeout(POD_TIMEOUT, read).await.map_err(|_| anyhow!("no answer in {POD_TIMEOUT:?}"))?
     }
@@ -247,7 +250,8 @@ impl ActivityReader {
         match reply.map_err(|_| anyhow!("no answer to ACTIVITY in {POD_TIMEOUT:?}"))? {
             Ok(json) => {
                 self.connection = Some(connection);
-                serde_json::from_slice(&json).context("cannot parse ACTIVITY: use the plugin of the nodes' version")
+                serde_json::from_slice(&json)
+                    .context("cannot parse ACTIVITY: use the plugin version that matches the nodes")
             }
             Err(error) if error.code() == Some("NOPERM") => {
                 let refusal =

@@ -100,7 +100,7 @@ fn network(text: &str) -> Result<String, &'static str> {
     let (address, length) = text.split_once('/').unwrap_or((text, "0"));
     match (IpAddr::from_str(address), u8::from_str(length)) {
         (Ok(IpAddr::V4(_)), Ok(0..=32)) | (Ok(IpAddr::V6(_)), Ok(0..=128)) => Ok(text.to_owned()),
-        _ => Err("write a network such as 10.244.0.0/16"),
+        _ => Err("expected a CIDR such as 10.244.0.0/16"),
     }
 }
 

@@ -167,7 +167,7 @@ impl Kubernetes {
 
 /// Parses a flag's value.
 pub(crate) fn duration(text: &str) -> Result<Duration, &'static str> {
-    parse_duration(text).ok_or("write a time such as 30s, 10m or 2h")
+    parse_duration(text).ok_or("expected a duration such as 30s, 10m or 2h")
 }
 
 #[cfg(test)]

@@ -92,7 +92,7 @@ async fn changes(client: &Client, namespace: &str, name: &str, manifest: &Value)
             let message = refusal.message.rsplit("strict decoding error: ").next().unwrap_or_default().to_owned();
             return Ok(vec![PlannedChange { kind: ChangeKind::Blocked, message }]);
         }
-        proposal => proposal.context("the dry run has failed")?,
+        proposal => proposal.context("the server-side dry run failed")?,
     };
     let operator = match live.and_then(|live| live.status?.operator) {
         Some(OperatorStatus { namespace, node_image, reads_nodes }) => {
@@ -105,8 +105,8 @@ async fn changes(client: &Client, namespace: &str, name: &str, manifest: &Value)
     let (caches, _) = watch(client, Some(namespace), Recorder::new(client.clone(), "".into()), &Arc::default());
     let observer = Observer::new(client.clone(), caches, NodeClient::PortForward(client.clone()), operator);
     let observed = Box::pin(observer.observe(&proposal, Source::Proposal)).await?.context("the cache is gone")?;
-    if let Some(error) = observed.nodes.first_error().filter(|_| observed.nodes.is_silent()) {
-        bail!("no node of {namespace}/{name} replies, which needs the right to create pods/portforward: {error}");
+    if let Some(error) = observed.nodes.first_error().filter(|_| observed.nodes.none_replied()) {
+        bail!("no node of {namespace}/{name} replies; check that you may create pods/portforward: {error}");
     }
     Ok(preview(&observed))
 }

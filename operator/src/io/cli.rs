@@ -41,13 +41,13 @@ pub struct Arguments {
     #[command(subcommand)]
     command: Option<Command>,
     #[command(flatten)]
-    run: Run,
+    run: RunArguments,
 }
 
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Run the operator (the default).
-    Run(Run),
+    Run(RunArguments),
     /// Print the CustomResourceDefinition as YAML.
     Crd,
     /// Print all objects of an installation as YAML, for `kubectl apply --server-side -f -`.
@@ -67,7 +67,7 @@ enum Command {
 }
 
 #[derive(Clone, Debug, Args)]
-struct Run {
+struct RunArguments {
     /// Manage only the CacheClusters in this namespace. Default: all namespaces.
     #[arg(long, env = "WATCH_NAMESPACE")]
     namespace: Option<String>,
@@ -161,7 +161,7 @@ pub fn main(arguments: Arguments) -> anyhow::Result<()> {
     }
 }
 
-fn run(mut arguments: Run) -> anyhow::Result<()> {
+fn run(mut arguments: RunArguments) -> anyhow::Result<()> {
     // The Helm chart always sets these variables, so treat an empty value as unset.
     for option in [&mut arguments.namespace, &mut arguments.node_image] {
         *option = option.take().filter(|value| !value.is_empty());
@@ -178,7 +178,7 @@ fn run(mut arguments: Run) -> anyhow::Result<()> {
     tokio::runtime::Builder::new_multi_thread().enable_all().build()?.block_on(operate(arguments))
 }
 
-async fn operate(arguments: Run) -> anyhow::Result<()> {
+async fn operate(arguments: RunArguments) -> anyhow::Result<()> {
     let health = Health::default();
     let mut served = tokio::spawn(http::serve(arguments.http_addr, health.clone()));
     let client = client(health.metrics.clone())
@@ -244,10 +244,13 @@ async fn client(metrics: Arc<Metrics>) -> anyhow::Result<Client> {
 }
 
 /// Derives the default node image from the image of the operator's own pod (rule O26, image names).
-async fn node_image(client: &Client, arguments: &Run) -> anyhow::Result<String> {
+async fn node_image(client: &Client, arguments: &RunArguments) -> anyhow::Result<String> {
     let pod = arguments.identity.as_ref().context("set --node-image, because the operator does not run in a pod")?;
     let pods: Api<Pod> = Api::namespaced(client.clone(), &arguments.own_namespace);
-    let pod = pods.get(pod).await.context("cannot read the operator's own pod, whose image names that of the nodes")?;
+    let pod = pods
+        .get(pod)
+        .await
+        .context("cannot read the operator's own pod, from whose image the node image is derived")?;
     let containers = pod.spec.map(|spec| spec.containers).unwrap_or_default();
     let own = containers.into_iter().find(|container| container.name == install::CONTAINER);
     let image = own.and_then(|container| container.image).context("the operator's own pod has no image")?;

@@ -27,7 +27,7 @@ use super::{
     node_client::NodeClient,
     observe::{ObserveError, Observer, Source},
     status_writer::{StatusWriter, WrittenVersions},
-    watches::{Changes, WatchCaches},
+    watches::{WatchCaches, WatchChanges},
 };
 use crate::{
     crd::{CacheCluster, CacheClusterStatus},
@@ -36,8 +36,8 @@ use crate::{
         observed::Observed,
         operator_facts::OperatorFacts,
         plan::{Plan, plan, step::Step},
-        queue::{Cause, Findings, Outlook, Queue},
-        report::{Failure, FailureKind, Outcome, report},
+        queue::{Queue, ReconcileResult, RequeuePolicy, Trigger},
+        report::{ApplyOutcome, Failure, FailureKind, report},
     },
 };
 
@@ -93,7 +93,7 @@ impl Reconciler {
             stored: observer.stored.clone(),
             secrets: observer.secrets.clone(),
         };
-        let nodes = NodeCaller { client: NodeClient::Direct, told: ExpiringCache::new(REPORT_MAX_AGE) };
+        let nodes = NodeCaller { client: NodeClient::Direct, delivered_reports: ExpiringCache::new(REPORT_MAX_AGE) };
         Self {
             observer,
             applier: Applier { kubernetes, nodes, metrics: metrics.clone() },
@@ -111,7 +111,7 @@ impl Reconciler {
     }
 
     /// Reconciles one cluster. Returns `None` if the cluster no longer exists.
-    async fn reconcile(&self, name: &ClusterName) -> Option<Findings> {
+    async fn reconcile(&self, name: &ClusterName) -> Option<ReconcileResult> {
         let Some(cluster) = self.observer.caches.cluster(name) else {
             self.written.forget(name);
             self.metrics.set_cache(name, &CacheGauges::default());
@@ -128,27 +128,27 @@ impl Reconciler {
         self.report_failure(&cluster, failure).await;
         Some(result.unwrap_or_else(|error| {
             warn!(cluster = name.name, namespace = name.namespace, %error, "reconcile failed");
-            unfinished(&error)
+            requeue_with_backoff(&error)
         }))
     }
 
-    async fn reconcile_steps(&self, cluster: &CacheCluster) -> Result<Findings, ReconcileError> {
-        let Some((observed, plan)) = self.decide(cluster).await? else { return Ok(unfinished(&"deleted")) };
+    async fn reconcile_steps(&self, cluster: &CacheCluster) -> Result<ReconcileResult, ReconcileError> {
+        let Some((observed, plan)) = self.decide(cluster).await? else { return Ok(requeue_with_backoff(&"deleted")) };
         let uid = observed.id().uid;
         let outcome = match self.applier.apply(&observed, &plan).await {
             Ok(outcome) => {
                 self.conflicts.remove(&uid, ()).await;
                 outcome
             }
-            Err(error) if error.is_namespace_terminating() => return Ok(unfinished(&error)),
-            Err(error) if error.is_conflict() => match self.lasting_conflict(&uid, error.to_string()).await {
-                Some(failure) => Outcome { done: Vec::new(), failure: Some(failure) },
-                None => return Ok(unfinished(&error)),
+            Err(error) if error.is_namespace_terminating() => return Ok(requeue_with_backoff(&error)),
+            Err(error) if error.is_conflict() => match self.persistent_conflict(&uid, error.to_string()).await {
+                Some(failure) => ApplyOutcome { done: Vec::new(), failure: Some(failure) },
+                None => return Ok(requeue_with_backoff(&error)),
             },
             Err(error) => return Err(error.into()),
         };
         if observed.kubernetes.is_being_deleted() {
-            return Ok(unfinished(&"being deleted"));
+            return Ok(requeue_with_backoff(&"being deleted"));
         }
         let report = report(&observed, &plan, &outcome);
         self.status_writer.write(&observed, &report).await?;
@@ -157,24 +157,26 @@ impl Reconciler {
         // Statistics always change, and must not reset the resync backoff.
         let status = CacheClusterStatus { statistics: None, ..report.status };
         let text = serde_json::to_string(&status).unwrap_or_default();
-        Ok(Findings { outlook: plan.outlook(&observed), ..unfinished(&text) })
+        Ok(ReconcileResult { requeue_policy: plan.requeue_policy(&observed), ..requeue_with_backoff(&text) })
     }
 
     /// Turns a conflict into a failure once it has persisted, as a webhook can cause. Normal conflicts end with the
     /// next observation.
-    async fn lasting_conflict(&self, uid: &str, message: String) -> Option<Failure> {
+    async fn persistent_conflict(&self, uid: &str, message: String) -> Option<Failure> {
         let known = self.conflicts.get(uid, ()).await.filter(|(known, _)| *known == message);
         let since = known.map_or_else(Instant::now, |(_, since)| since);
         self.conflicts.insert(uid, (), (message.clone(), since)).await;
-        (since.elapsed() >= TOLERATED_CONFLICT).then_some(Failure { message, kind: FailureKind::Lasting })
+        (since.elapsed() >= TOLERATED_CONFLICT).then_some(Failure { message, kind: FailureKind::Persistent })
     }
 
     /// Observes and plans from the watch caches. If the plan would change or remove anything, repeats both with live
     /// reads. Returns `None` if the cluster no longer exists.
     async fn decide(&self, cluster: &CacheCluster) -> Result<Option<(Observed, Plan)>, ObserveError> {
-        let Some(observed) = Box::pin(self.observer.observe(cluster, Source::Stores)).await? else { return Ok(None) };
+        let Some(observed) = Box::pin(self.observer.observe(cluster, Source::WatchCaches)).await? else {
+            return Ok(None);
+        };
         let first = plan(&observed);
-        if !first.steps.iter().any(Step::needs_newest_objects) {
+        if !first.steps.iter().any(Step::needs_live_reads) {
             return Ok(Some((observed, first)));
         }
         let changing: BTreeSet<_> = first.steps.iter().filter_map(Step::applied_child).collect();
@@ -192,7 +194,7 @@ impl Reconciler {
         let Some(error) = error else {
             return self.failing_since.remove(&id.uid, ()).await;
         };
-        let tolerated = if error.needs_a_person() { TOLERATED_REFUSAL } else { TOLERATED_FAILURE };
+        let tolerated = if error.needs_user_action() { TOLERATED_REFUSAL } else { TOLERATED_FAILURE };
         match self.failing_since.get(&id.uid, ()).await {
             None => self.failing_since.insert(&id.uid, (), Instant::now()).await,
             Some(since) if since.elapsed() < tolerated => {}
@@ -201,24 +203,24 @@ impl Reconciler {
     }
 }
 
-/// Builds a result that requeues the cluster soon, with backoff while `found` stays the same.
-fn unfinished(found: &impl ToString) -> Findings {
+/// Builds a result that requeues the cluster soon, with backoff while `result` stays the same.
+fn requeue_with_backoff(result: &impl ToString) -> ReconcileResult {
     let mut hasher = DefaultHasher::new();
-    found.to_string().hash(&mut hasher);
-    Findings { fingerprint: hasher.finish(), outlook: Outlook::Unfinished }
+    result.to_string().hash(&mut hasher);
+    ReconcileResult { fingerprint: hasher.finish(), requeue_policy: RequeuePolicy::Converging }
 }
 
 /// Runs the controller until `stop` resolves, then finishes the running reconciles.
-pub async fn run(mut changes: Changes, reconciler: &Reconciler, stop: impl Future<Output = ()>) {
+pub async fn run(mut changes: WatchChanges, reconciler: &Reconciler, stop: impl Future<Output = ()>) {
     let mut stop = std::pin::pin!(stop);
     let start = Instant::now();
     let mut queue = Queue::default();
     tokio::select! {
-        () = fill_stores(&mut changes, &reconciler.observer.caches) => {}
+        () = fill_watch_caches(&mut changes, &reconciler.observer.caches) => {}
         () = &mut stop => return,
     }
     for cluster in reconciler.observer.caches.clusters() {
-        queue.wake(Identity::of(&cluster).cluster(), at_start(&cluster), start.elapsed());
+        queue.wake(Identity::of(&cluster).cluster(), initial_trigger(&cluster), start.elapsed());
     }
     let reconcile = async |cluster: ClusterName| (reconciler.reconcile(&cluster).await, cluster);
     let mut running = FuturesUnordered::new();
@@ -229,11 +231,11 @@ pub async fn run(mut changes: Changes, reconciler: &Reconciler, stop: impl Futur
         let next_at = queue.next_at().unwrap_or(Duration::MAX);
         tokio::select! {
             Some(change) = changes.next() => for cluster in change.clusters {
-                queue.wake(cluster, change.cause, start.elapsed());
+                queue.wake(cluster, change.trigger, start.elapsed());
             },
-            Some((found, cluster)) = running.next() => match found {
-                Some(found) => queue.ended(cluster, found, start.elapsed(), rand::random()),
-                None => queue.gone(cluster, start.elapsed()),
+            Some((result, cluster)) = running.next() => match result {
+                Some(result) => queue.finish(cluster, result, start.elapsed(), rand::random()),
+                None => queue.finish_deleted(cluster, start.elapsed()),
             },
             () = tokio::time::sleep(next_at.saturating_sub(start.elapsed())) => {}
             () = &mut stop => break,
@@ -244,7 +246,7 @@ pub async fn run(mut changes: Changes, reconciler: &Reconciler, stop: impl Futur
 
 /// Drives the watches until their stores are complete. Changes are discarded, because every cluster is reconciled
 /// afterwards.
-async fn fill_stores(changes: &mut Changes, caches: &WatchCaches) {
+async fn fill_watch_caches(changes: &mut WatchChanges, caches: &WatchCaches) {
     tokio::select! {
         () = caches.wait_until_complete() => {}
         () = changes.by_ref().for_each(|_| std::future::ready(())) => {}
@@ -252,9 +254,9 @@ async fn fill_stores(changes: &mut Changes, caches: &WatchCaches) {
 }
 
 /// Prioritizes clusters that were created or changed while no operator was running.
-fn at_start(cluster: &CacheCluster) -> Cause {
+fn initial_trigger(cluster: &CacheCluster) -> Trigger {
     let reconciled = cluster.status.as_ref().and_then(|status| status.observed_generation);
-    if reconciled == cluster.metadata.generation { Cause::Timer } else { Cause::Spec }
+    if reconciled == cluster.metadata.generation { Trigger::Timer } else { Trigger::Spec }
 }
 
 #[cfg(test)]
@@ -338,7 +340,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_look_at_a_new_cluster_that_waits_for_a_secret_reads_only_that() {
+    async fn a_new_cluster_that_waits_for_a_secret_reads_only_that_secret() {
         let setup = Setup::new(&json!({ "auth": { "secretName": "users" } }), StatusCode::NOT_FOUND);
         let (_, plan) = setup.reconciler.decide(&setup.cluster).await.unwrap().unwrap();
         assert_eq!(plan.steps, []);

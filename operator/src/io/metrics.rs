@@ -115,7 +115,7 @@ impl Default for Metrics {
         let registry = root.sub_registry_with_prefix("operator");
         registry.register("reconciles", "Reconciles by result", reconciles.clone());
         registry.register("reconcile_seconds", "Duration of a reconcile", reconcile_seconds.clone());
-        registry.register("steps", "Steps that were started, by kind", steps.clone());
+        registry.register("steps", "Reconcile steps started, by kind", steps.clone());
         registry.register("status_writes", "Writes of a CacheCluster's status", status_writes.clone());
         registry.register("requests", "Requests to the API server by method", requests.clone());
         registry.register("leader", "1 if this process is the leader", leader.clone());

@@ -39,10 +39,10 @@ use crate::{
     logic::{
         names::{Child, Identity, ROTATED_AT_ANNOTATION},
         observed::{
-            Credentials, Diagnosis, KubernetesState, NodeReplies, Observed, PodState, Run,
+            Credentials, Diagnosis, Incarnation, KubernetesState, NodeReplies, Observed, PodState,
             credentials::{LoadSecrets, NamedSecret, is_secret_name},
             diagnosis::{self, Subject, Warning},
-            ended_runs,
+            exited_processes,
             node_sizes::{self, Size},
             nodes::NodeReply,
             resize::Revision,
@@ -84,7 +84,7 @@ pub enum ObserveError {
 
 impl ObserveError {
     /// Whether the error needs user action. Other errors are usually transient.
-    pub fn needs_a_person(&self) -> bool {
+    pub fn needs_user_action(&self) -> bool {
         match self {
             Self::Kubernetes(error) => error.is_forbidden() || error.is_invalid(),
             Self::Parse(_) => true,
@@ -98,7 +98,7 @@ type Result<T> = std::result::Result<T, ObserveError>;
 #[derive(Clone, Copy, Debug)]
 pub enum Source<'a> {
     /// The watch caches.
-    Stores,
+    WatchCaches,
     /// Live reads for the objects that safety depends on (CacheCluster, `StatefulSet`, disruption budget and pods) and
     /// for the listed children.
     ApiServer(&'a BTreeSet<Child>),
@@ -165,35 +165,39 @@ impl Observer {
             self.read_missing(&mut objects).await?;
         }
         let kubernetes = Box::pin(self.kubernetes_state(objects)).await?;
-        let replies = self.ask(&kubernetes, &kubernetes.nodes_to_ask(random)).await;
+        let replies = self.poll(&kubernetes, &kubernetes.nodes_to_poll(random)).await;
         let mut nodes = NodeReplies::new(kubernetes.id(), replies);
-        nodes.extend(self.ask(&kubernetes, &kubernetes.more_nodes_to_ask(&nodes, &credentials)).await);
-        let ended = self.ended_runs(&kubernetes, &nodes).await?;
+        nodes.extend(self.poll(&kubernetes, &kubernetes.more_nodes_to_poll(&nodes, &credentials)).await);
+        let exited = self.exited_processes(&kubernetes, &nodes).await?;
         let node_sizes = self.node_sizes(&kubernetes).await?;
         let diagnosis = Diagnosis { node_sizes, ..self.diagnosis(&kubernetes, now, source).await };
         let operator = self.operator.clone();
-        Ok(Some(Observed { kubernetes, nodes, ended, diagnosis, credentials, operator, now, random }))
+        Ok(Some(Observed { kubernetes, nodes, exited, diagnosis, credentials, operator, now, random }))
     }
 
     /// Finds silent members whose process has certainly exited. Pods are read after the nodes have reported the
     /// silence, and by name, because their labels may have been removed.
-    async fn ended_runs(&self, kubernetes: &KubernetesState, nodes: &NodeReplies) -> Result<BTreeSet<Run>> {
+    async fn exited_processes(
+        &self,
+        kubernetes: &KubernetesState,
+        nodes: &NodeReplies,
+    ) -> Result<BTreeSet<Incarnation>> {
         let id = kubernetes.id();
         let pods: Api<Pod> = Api::namespaced(self.client.clone(), &id.namespace);
-        let mut ended = BTreeSet::new();
-        for run in ended_runs::silent_runs(nodes) {
-            if !ended_runs::runs_nothing(kubernetes.pods.get(&run.member)) {
+        let mut exited = BTreeSet::new();
+        for incarnation in exited_processes::unreachable_incarnations(nodes) {
+            if !exited_processes::cannot_have_a_process(kubernetes.pods.get(&incarnation.member)) {
                 continue;
             }
-            let name = id.pod(run.member);
+            let name = id.pod(incarnation.member);
             // The operator's role allows `list` on pods, but not `get`.
             let found = pods.list(&ListParams::default().fields(&format!("metadata.name={name}"))).await;
             let found = found.map_err(KubernetesError::during(format!("read pod {name}")))?;
-            if ended_runs::runs_nothing(found.items.first().map(PodState::of).as_ref()) {
-                ended.insert(run);
+            if exited_processes::cannot_have_a_process(found.items.first().map(PodState::of).as_ref()) {
+                exited.insert(incarnation);
             }
         }
-        Ok(ended)
+        Ok(exited)
     }
 
     /// Collects explanations for pods that don't run. Data that can't be read, for example because the operator's role
@@ -251,7 +255,7 @@ impl Observer {
     /// need the password.
     async fn missing_database_secret(&self, kubernetes: &KubernetesState) -> Option<String> {
         let invalidation = kubernetes.cluster.spec.invalidation.as_ref();
-        let name = &invalidation.filter(|_| kubernetes.reads_changes() == Some(false))?.postgres.secret_name;
+        let name = &invalidation.filter(|_| kubernetes.invalidation_is_ready() == Some(false))?.postgres.secret_name;
         let secrets: Api<Secret> = Api::namespaced(self.client.clone(), &kubernetes.id().namespace);
         let is_missing = !is_secret_name(name) || matches!(secrets.get_metadata_opt(name).await, Ok(None));
         is_missing.then(|| name.clone())
@@ -260,7 +264,7 @@ impl Observer {
     /// Returns when a Kubernetes node stopped being ready. The status of Kubernetes nodes is large and changes
     /// constantly, so it is read on demand and cached instead of watched.
     async fn lost_since(&self, node: &str, source: Source<'_>) -> Option<Timestamp> {
-        if matches!(source, Source::Stores)
+        if matches!(source, Source::WatchCaches)
             && let Some(known) = self.lost_nodes.get(ANY_CLUSTER, node.to_owned()).await
         {
             return known;
@@ -308,11 +312,11 @@ impl Observer {
         let id = Identity::of(cluster);
         let mut objects = self.cached(cluster, &id)?;
         let is_complete = match source {
-            Source::Stores if self.written.is_newer_than(cluster) => {
-                self.read_again(&id, &BTreeSet::new(), &mut objects).await?
+            Source::WatchCaches if self.written.is_newer_than(cluster) => {
+                self.read_live(&id, &BTreeSet::new(), &mut objects).await?
             }
-            Source::Stores => true,
-            Source::ApiServer(changing) => self.read_again(&id, changing, &mut objects).await?,
+            Source::WatchCaches => true,
+            Source::ApiServer(changing) => self.read_live(&id, changing, &mut objects).await?,
             Source::Proposal => {
                 for child in Child::ALL.into_iter().filter(|child| !child.is_secret()) {
                     let found = self.read_uncached(&id, child).await?;
@@ -395,7 +399,7 @@ impl Observer {
 
     /// Refreshes the objects that safety depends on, and the children in `changing`, with live reads. Returns false if
     /// the CacheCluster no longer exists.
-    async fn read_again(&self, id: &Identity, changing: &BTreeSet<Child>, objects: &mut Objects) -> Result<bool> {
+    async fn read_live(&self, id: &Identity, changing: &BTreeSet<Child>, objects: &mut Objects) -> Result<bool> {
         let name = &id.name;
         let namespace = &id.namespace;
         let clusters: Api<CacheCluster> = Api::namespaced(self.client.clone(), namespace);
@@ -466,7 +470,7 @@ impl Observer {
     }
 
     /// Polls the given nodes concurrently.
-    async fn ask(&self, kubernetes: &KubernetesState, ordinals: &BTreeSet<u32>) -> BTreeMap<u32, NodeReply> {
+    async fn poll(&self, kubernetes: &KubernetesState, ordinals: &BTreeSet<u32>) -> BTreeMap<u32, NodeReply> {
         let addresses = ordinals.iter().filter_map(|ordinal| Some((*ordinal, NodeAddress::of(kubernetes, *ordinal)?)));
         let calls = addresses.map(|(ordinal, node)| async move {
             let reply = self.status(&node).await;

@@ -17,12 +17,12 @@ use serde_json::Value;
 
 use crate::{
     crd::{CacheCluster, KIND},
-    logic::{kept_fields, names::ClusterName, queue::Cause, volumes::Claim},
+    logic::{kept_fields, names::ClusterName, queue::Trigger, volumes::Claim},
 };
 
 /// A watched kind: which cluster an object belongs to, and which of its changes trigger a reconcile.
 pub trait Watched: Lookup<DynamicType = ()> + Clone + Send + Sync + 'static {
-    const CAUSE: Cause = Cause::Objects;
+    const TRIGGER: Trigger = Trigger::Objects;
     /// Whether objects are indexed by cluster, because their names can't be derived from the cluster's name.
     const IS_INDEXED: bool = false;
 
@@ -112,7 +112,7 @@ impl Watched for StoredChild {
 }
 
 impl Watched for CacheCluster {
-    const CAUSE: Cause = Cause::Spec;
+    const TRIGGER: Trigger = Trigger::Spec;
 
     fn cluster(&self) -> Option<ClusterName> {
         ClusterName::new(self.metadata.namespace.as_deref(), self.metadata.name.as_deref()?)

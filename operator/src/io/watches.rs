@@ -47,7 +47,7 @@ use crate::{
         kept_fields,
         names::{Child, ClusterName, Identity, MANAGER, NO_ZONE, ZONE_LABEL},
         observed::diagnosis::Warning,
-        queue::Cause,
+        queue::Trigger,
     },
 };
 
@@ -81,13 +81,13 @@ pub struct WatchCaches {
 }
 
 /// A change of clusters or their objects, already visible in the stores.
-pub struct Change {
+pub struct WatchChange {
     pub clusters: BTreeSet<ClusterName>,
-    pub cause: Cause,
+    pub trigger: Trigger,
 }
 
 /// The merged changes of all watches. The stores are only updated while this stream is polled.
-pub type Changes = SelectAll<BoxStream<'static, Change>>;
+pub type WatchChanges = SelectAll<BoxStream<'static, WatchChange>>;
 
 impl WatchCaches {
     /// Waits until the stores have every object.
@@ -149,11 +149,11 @@ pub fn watch(
     namespace: Option<&str>,
     events: Recorder,
     health: &Arc<WatchHealth>,
-) -> (WatchCaches, Changes) {
-    let mut changes = Changes::new();
+) -> (WatchCaches, WatchChanges) {
+    let mut changes = WatchChanges::new();
     let reporter = client.clone();
     let clusters = watcher(scoped::<DeserializeGuard<CacheCluster>>(client, namespace), pages());
-    let clusters = reported_to(health, "cacheclusters", clusters).filter_map(move |event| {
+    let clusters = with_health_tracking(health, "cacheclusters", clusters).filter_map(move |event| {
         let events = events.clone();
         let reporter = reporter.clone();
         async move { readable(event, &reporter, &events).await }
@@ -165,20 +165,20 @@ pub fn watch(
             Some(namespace) => Api::namespaced_with(client.clone(), namespace, &kind),
             None => Api::all_with(client.clone(), &kind),
         };
-        let objects = reported_to(health, child.api_kind().plural, watcher(api, ours()));
+        let objects = with_health_tracking(health, child.api_kind().plural, watcher(api, ours()));
         let stored = objects.map(move |event| convert(event, |object| StoredChild::new(object, &kind)));
         (child.api_kind().plural, follow(stored, &mut changes).objects)
     });
-    let pods = reported_to(health, "pods", watcher(scoped::<Pod>(client, namespace), ours()));
+    let pods = with_health_tracking(health, "pods", watcher(scoped::<Pod>(client, namespace), ours()));
     let pods = follow(pods.map(|event| convert(event, kept_fields::of_pod)), &mut changes);
     let claims = watcher(scoped::<PersistentVolumeClaim>(client, namespace), ours());
-    let claims = reported_to(health, "persistentvolumeclaims", claims);
+    let claims = with_health_tracking(health, "persistentvolumeclaims", claims);
     let claims = follow(claims.map(|event| convert(event, kept_fields::of_claim)), &mut changes);
     let about_stateful_sets = pages().fields("type=Warning,regarding.kind=StatefulSet");
-    let warnings = working(watcher(scoped::<KubernetesEvent>(client, namespace), about_stateful_sets));
+    let warnings = with_backoff(watcher(scoped::<KubernetesEvent>(client, namespace), about_stateful_sets));
     let warnings = follow(warnings.map(|event| convert(event, kept_fields::of_event)), &mut changes);
     let kubernetes_nodes = namespace.is_none().then(|| {
-        let nodes = reported_to(health, "nodes", watcher(Api::<NodeMetadata>::all(client.clone()), pages()));
+        let nodes = with_health_tracking(health, "nodes", watcher(Api::<NodeMetadata>::all(client.clone()), pages()));
         follow(nodes.map(|event| convert(event, only_labels)), &mut changes).objects
     });
     (WatchCaches { clusters, children: children.into(), pods, claims, warnings, kubernetes_nodes }, changes)
@@ -205,20 +205,20 @@ fn ours() -> Config {
 }
 
 /// Restarts a failed watch with exponential backoff.
-fn working<K: Send + 'static>(
+fn with_backoff<K: Send + 'static>(
     events: impl Stream<Item = watcher::Result<Event<K>>> + Send + 'static,
 ) -> impl Stream<Item = Event<K>> + Send + 'static {
     events.default_backoff().filter_map(|event| ready(event.ok()))
 }
 
 /// Tells `health` whether the watch of this kind works.
-fn reported_to<K: Send + 'static>(
+fn with_health_tracking<K: Send + 'static>(
     health: &Arc<WatchHealth>,
     kind: &'static str,
     events: impl Stream<Item = watcher::Result<Event<K>>> + Send + 'static,
 ) -> impl Stream<Item = Event<K>> + Send + 'static {
     let health = health.clone();
-    working(events.inspect(move |event| match event {
+    with_backoff(events.inspect(move |event| match event {
         // `Init` precedes every attempt, so it does not prove that the watch works.
         Ok(Event::Init) => {}
         Ok(_) => drop(health.seen(kind, None, Instant::now())),
@@ -248,9 +248,12 @@ fn only_labels(mut node: NodeMetadata) -> NodeMetadata {
 }
 
 /// Feeds a watch into a new store, and adds its relevant changes to `changes`.
-fn follow<K: Watched>(events: impl Stream<Item = Event<K>> + Send + 'static, changes: &mut Changes) -> WatchStore<K> {
+fn follow<K: Watched>(
+    events: impl Stream<Item = Event<K>> + Send + 'static,
+    changes: &mut WatchChanges,
+) -> WatchStore<K> {
     let (store, mut writer) = watch_store();
-    let all = events.map(move |event| Change { clusters: writer.apply(&event), cause: K::CAUSE });
+    let all = events.map(move |event| WatchChange { clusters: writer.apply(&event), trigger: K::TRIGGER });
     changes.push(all.filter(|change| ready(!change.clusters.is_empty())).boxed());
     store
 }

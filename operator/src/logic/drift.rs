@@ -86,7 +86,7 @@ pub fn first_difference(rendered: &Value, live: &Value) -> Option<String> {
 }
 
 /// Whether a mutating webhook changed the object between request and storage.
-pub fn was_changed(mut sent: Value, stored: &Value) -> bool {
+pub fn was_mutated(mut sent: Value, stored: &Value) -> bool {
     if let Some(metadata) = sent.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.remove("resourceVersion");
     }
@@ -220,10 +220,10 @@ mod tests {
         live["status"] = json!({"replicas": 3});
         assert!(first_difference(&manifest("a:1"), &live).is_some());
         assert!(is_as_stored(&manifest("a:1"), &stored, &live));
-        assert!(was_changed(manifest("a:1"), &stored));
+        assert!(was_mutated(manifest("a:1"), &stored));
         let mut versioned = manifest("a:1");
         versioned["metadata"]["resourceVersion"] = json!("1");
-        assert!(!was_changed(versioned, &manifest("a:1")));
+        assert!(!was_mutated(versioned, &manifest("a:1")));
         assert!(!is_as_stored(&manifest("a:2"), &stored, &live), "a new manifest is applied");
         live["spec"]["tolerations"] = json!([]);
         assert!(!is_as_stored(&manifest("a:1"), &stored, &live), "a manual change is reverted");

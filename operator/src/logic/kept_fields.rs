@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn only_changes_that_matter_start_a_round() {
+    fn only_relevant_changes_trigger_a_reconcile() {
         let before = pod(|_| {});
         let another_attempt = pod(|pod| {
             pod["metadata"]["resourceVersion"] = json!("3");

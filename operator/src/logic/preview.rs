@@ -15,12 +15,12 @@ use super::{
     },
     plan::{
         self, Plan,
-        capacity::{self, Layout},
+        capacity::{self, ClusterSize},
         environment,
-        progress::Progress,
-        refused_resources::budget_of,
+        progress::ClusterProgress,
+        refused_resources::memory_budget_of,
         step::{KubernetesWrite, NodeCall, SecretChange, Step},
-        volume_changes::has_other_claims,
+        volume_changes::claim_templates_differ,
     },
     quantity::human_readable,
 };
@@ -57,19 +57,19 @@ struct Preview<'a> {
 
 impl Preview<'_> {
     /// Returns the layouts before and after the change.
-    fn layouts(&self) -> Option<(Layout, Layout)> {
+    fn cluster_sizes(&self) -> Option<(ClusterSize, ClusterSize)> {
         let kubernetes = &self.observed.kubernetes;
-        let before = Layout { nodes: kubernetes.current_replicas(), budget: kubernetes.template_budget()? };
-        let after = Layout { nodes: self.plan.replicas, budget: budget_of(&kubernetes.cluster.spec) };
+        let before = ClusterSize { nodes: kubernetes.current_replicas(), budget: kubernetes.template_memory_budget()? };
+        let after = ClusterSize { nodes: self.plan.replicas, budget: memory_budget_of(&kubernetes.cluster.spec) };
         (kubernetes.is_clustered() && before.nodes > 0 && after.nodes > 0).then_some((before, after))
     }
 
     fn blocked(&self) -> Option<PlannedChange> {
-        if let Progress::Blocked { reason, message } = &self.plan.progress {
+        if let ClusterProgress::Blocked { reason, message } = &self.plan.progress {
             return Some(change(ChangeKind::Blocked, format!("{reason}: {message}")));
         }
         // The planner would only check the scale-down after the new template is applied, so check it here.
-        let (_, after) = self.layouts().filter(|(before, after)| after.nodes < before.nodes)?;
+        let (_, after) = self.cluster_sizes().filter(|(before, after)| after.nodes < before.nodes)?;
         let shortfall = capacity::check(self.observed, after).err()?;
         let fix = "Raise the memory, raise replicas, or allow evictions with scaleDown.allowEviction";
         Some(change(ChangeKind::Blocked, format!("ScaleInBlocked: {shortfall}. {fix}")))
@@ -96,7 +96,7 @@ impl Preview<'_> {
         let name = self.observed.id().name;
         let is_shown = |child: &Child| !child.is_workload() && *child != Child::DisruptionBudget;
         let describe = |step: &Step| match step {
-            Step::Node(NodeCall::ApplySettings(_)) => Some("changes the copies or quorums".to_owned()),
+            Step::Node(NodeCall::ApplySettings(_)) => Some("changes the replication factor or quorums".to_owned()),
             Step::Kubernetes(write) => match write {
                 KubernetesWrite::ApplyChild { child: Child::Settings, .. } => {
                     Some("updates the nodes' settings".to_owned())
@@ -141,8 +141,8 @@ impl Preview<'_> {
             self.workload().and_then(|manifest| manifest["metadata"]["annotations"][TEMPLATE_ANNOTATION].as_str());
         let has_new_template =
             template.is_some_and(|new| Some(new) != kubernetes.workload_annotation(TEMPLATE_ANNOTATION));
-        let changes_volumes =
-            has_other_claims(kubernetes, spec) && kubernetes.current_volume_size().is_some() != spec.storage.is_some();
+        let changes_volumes = claim_templates_differ(kubernetes, spec)
+            && kubernetes.current_volume_size().is_some() != spec.storage.is_some();
         let present = ContainerResources::of(kubernetes.current_container()?.resources.as_ref());
         let has_new_resources =
             self.workload().and_then(Revision::of).is_some_and(|new| !present.include(&new.resources));
@@ -167,27 +167,27 @@ impl Preview<'_> {
 
     /// Bytes of all entries with their copies.
     fn bytes(&self) -> u64 {
-        let members = self.observed.nodes.newest().into_iter().flat_map(|reply| &reply.members);
+        let members = self.observed.nodes.newest_reply().into_iter().flat_map(|reply| &reply.members);
         members.filter_map(|member| member.totals).map(|totals| totals.bytes).sum()
     }
 
-    fn present_copies(&self, before: Layout) -> Option<u32> {
-        Some(self.observed.nodes.newest()?.settings?.factor.min(before.nodes).max(1))
+    fn present_copies(&self, before: ClusterSize) -> Option<u32> {
+        Some(self.observed.nodes.newest_reply()?.settings?.factor.min(before.nodes).max(1))
     }
 
     fn moves(&self) -> Option<PlannedChange> {
-        let (before, after) = self.layouts()?;
+        let (before, after) = self.cluster_sizes()?;
         let copies = self.present_copies(before).unwrap_or_else(|| before.copies(self.observed));
         let new_copies = after.copies(self.observed);
         if before.nodes == after.nodes && copies == new_copies {
             return None;
         }
         // Estimate the share of the entries that the remaining nodes already have and keep. Everything else moves.
-        let share = |copies: u32, layout: Layout| f64::from(copies) / f64::from(layout.nodes);
+        let share = |copies: u32, cluster_size: ClusterSize| f64::from(copies) / f64::from(cluster_size.nodes);
         let kept = f64::from(before.nodes.min(after.nodes)) * share(copies, before).min(share(new_copies, after));
         let moved = self.bytes() as f64 / f64::from(copies) * (f64::from(new_copies) - kept);
         let message = format!(
-            "goes from {} to {}, with {} of each key; about {} move",
+            "goes from {} to {}, with {} of each key; moves about {}",
             before.nodes,
             counted(after.nodes, "node"),
             counted(new_copies, "copy"),
@@ -197,11 +197,11 @@ impl Preview<'_> {
     }
 
     fn misses(&self) -> Option<PlannedChange> {
-        let (before, after) = self.layouts()?;
+        let (before, after) = self.cluster_sizes()?;
         let copies = u64::from(self.present_copies(before)?);
         let present = before.budget * u64::from(before.nodes) / copies;
         let capacity = after.capacity(self.observed);
-        let curve = Curve::of(&self.observed.nodes.newest()?.sizing_windows).filter(|_| capacity != present);
+        let curve = Curve::of(&self.observed.nodes.newest_reply()?.sizing_windows).filter(|_| capacity != present);
         let estimate = curve.and_then(|curve| {
             let then = curve.miss_ratio_at(f64::from(curve.nodes()) * capacity as f64 / present as f64)?;
             Some(format!("{} of reads would miss instead of {}", percent(then), percent(curve.present_miss_ratio())))

@@ -15,19 +15,19 @@ use std::{
 };
 
 /// Resync delay after a reconcile with a new result.
-const FIRST_WAIT: Duration = Duration::from_secs(1);
+const FIRST_RESYNC_DELAY: Duration = Duration::from_secs(1);
 /// Maximum resync interval of an unchanged cluster, unless there are many clusters.
-const LONGEST_WAIT: Duration = Duration::from_mins(1);
+const MAX_RESYNC_INTERVAL: Duration = Duration::from_mins(1);
 /// Resync interval of a stalled cluster without running nodes. Such resyncs only detect changed Secrets and pod events.
-const WAIT_WITHOUT_NODES: Duration = Duration::from_mins(10);
+const STALLED_RESYNC_INTERVAL: Duration = Duration::from_mins(10);
 /// Average spacing between resyncs of unchanged clusters. It caps the CPU use of a large fleet at that of 300 clusters.
-const SPACING: Duration = Duration::from_millis(200);
+const RESYNC_SPACING: Duration = Duration::from_millis(200);
 /// Debounce for object changes, which arrive in bursts, such as all writes of one reconcile.
-const PAUSE: Duration = Duration::from_millis(100);
+const DEBOUNCE: Duration = Duration::from_millis(100);
 
 /// The trigger of a reconcile, in descending priority.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Cause {
+pub enum Trigger {
     /// A user has created, changed or deleted the CacheCluster.
     Spec,
     /// A child or pod has changed.
@@ -36,12 +36,12 @@ pub enum Cause {
     Timer,
 }
 
-impl Cause {
+impl Trigger {
     const ALL: [Self; 3] = [Self::Spec, Self::Objects, Self::Timer];
 
     /// Returns the concurrency limit for this priority. The remaining slots are reserved for higher priorities, because
     /// a reconcile takes seconds if nodes don't answer.
-    const fn places(self) -> usize {
+    const fn concurrency_limit(self) -> usize {
         match self {
             Self::Spec => 32,
             Self::Objects => 24,
@@ -51,25 +51,25 @@ impl Cause {
 
     /// Returns the earliest start of a reconcile that is triggered at `now`.
     fn earliest(self, now: Duration) -> Duration {
-        if self == Self::Objects { now + PAUSE } else { now }
+        if self == Self::Objects { now + DEBOUNCE } else { now }
     }
 }
 
 /// The result of a reconcile, for scheduling the next one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Findings {
+pub struct ReconcileResult {
     /// Hash of the status or the error, to detect a changed result.
     pub fingerprint: u64,
-    pub outlook: Outlook,
+    pub requeue_policy: RequeuePolicy,
 }
 
 /// The requeue policy after a reconcile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outlook {
+pub enum RequeuePolicy {
     /// A change is in progress.
-    Unfinished,
+    Converging,
     /// The cluster matches its spec.
-    AtRest,
+    Steady,
     /// No node runs, and the status says why. Only a pod change can end that, and a watch will report it.
     StalledWithoutNodes,
 }
@@ -78,22 +78,22 @@ pub enum Outlook {
 pub struct Queue<C> {
     clusters: HashMap<C, Entry>,
     /// Waiting clusters by cause, ordered by the time from which they may run.
-    waiting: [BTreeSet<(Duration, C)>; Cause::ALL.len()],
+    waiting: [BTreeSet<(Duration, C)>; Trigger::ALL.len()],
     running: usize,
 }
 
 struct Entry {
-    state: State,
+    state: QueueState,
     /// The last result. `None` before the first reconcile.
-    found: Option<Findings>,
+    result: Option<ReconcileResult>,
     /// The current resync interval.
     wait: Duration,
 }
 
 #[derive(Clone, Copy)]
-enum State {
-    Waits { cause: Cause, until: Duration },
-    Runs { woken_by: Option<Cause> },
+enum QueueState {
+    Waiting { trigger: Trigger, until: Duration },
+    Running { woken_by: Option<Trigger> },
 }
 
 impl<C> Default for Queue<C> {
@@ -104,36 +104,37 @@ impl<C> Default for Queue<C> {
 
 impl<C: Clone + Eq + Hash + Ord> Queue<C> {
     /// Schedules a reconcile. If one is running for this cluster, another follows it.
-    pub fn wake(&mut self, cluster: C, cause: Cause, now: Duration) {
-        let until = cause.earliest(now);
+    pub fn wake(&mut self, cluster: C, trigger: Trigger, now: Duration) {
+        let until = trigger.earliest(now);
         match self.clusters.get_mut(&cluster) {
             None => {
-                let state = State::Waits { cause, until };
-                self.clusters.insert(cluster.clone(), Entry { state, found: None, wait: FIRST_WAIT });
+                let state = QueueState::Waiting { trigger, until };
+                self.clusters.insert(cluster.clone(), Entry { state, result: None, wait: FIRST_RESYNC_DELAY });
             }
-            Some(Entry { state: State::Runs { woken_by }, .. }) => {
-                *woken_by = Some(woken_by.map_or(cause, |known| known.min(cause)));
+            Some(Entry { state: QueueState::Running { woken_by }, .. }) => {
+                *woken_by = Some(woken_by.map_or(trigger, |known| known.min(trigger)));
                 return;
             }
-            Some(Entry { state: State::Waits { cause: known, .. }, .. }) if *known <= cause => return,
+            Some(Entry { state: QueueState::Waiting { trigger: known, .. }, .. }) if *known <= trigger => return,
             Some(Entry { state, .. }) => {
-                if let State::Waits { cause: known, until } = *state {
+                if let QueueState::Waiting { trigger: known, until } = *state {
                     self.waiting[known as usize].remove(&(until, cluster.clone()));
                 }
-                *state = State::Waits { cause, until };
+                *state = QueueState::Waiting { trigger, until };
             }
         }
-        self.waiting[cause as usize].insert((until, cluster));
+        self.waiting[trigger as usize].insert((until, cluster));
     }
 
     /// Starts the next due reconcile. Returns `None` if none is due, or the concurrency limit is reached.
     pub fn next(&mut self, now: Duration) -> Option<C> {
-        let open = Cause::ALL.into_iter().filter(|cause| self.running < cause.places());
-        let is_due = |cause: &Cause| self.waiting[*cause as usize].first().is_some_and(|(until, _)| *until <= now);
-        let cause = open.into_iter().find(is_due)?;
-        let (_, cluster) = self.waiting[cause as usize].pop_first()?;
+        let open = Trigger::ALL.into_iter().filter(|trigger| self.running < trigger.concurrency_limit());
+        let is_due =
+            |trigger: &Trigger| self.waiting[*trigger as usize].first().is_some_and(|(until, _)| *until <= now);
+        let trigger = open.into_iter().find(is_due)?;
+        let (_, cluster) = self.waiting[trigger as usize].pop_first()?;
         if let Some(entry) = self.clusters.get_mut(&cluster) {
-            entry.state = State::Runs { woken_by: None };
+            entry.state = QueueState::Running { woken_by: None };
             self.running += 1;
         }
         Some(cluster)
@@ -141,43 +142,43 @@ impl<C: Clone + Eq + Hash + Ord> Queue<C> {
 
     /// Returns the earliest time at which [`Self::next`] can return a cluster, barring new events.
     pub fn next_at(&self) -> Option<Duration> {
-        let open = Cause::ALL.into_iter().filter(|cause| self.running < cause.places());
-        open.filter_map(|cause| self.waiting[cause as usize].first().map(|(until, _)| *until)).min()
+        let open = Trigger::ALL.into_iter().filter(|trigger| self.running < trigger.concurrency_limit());
+        open.filter_map(|trigger| self.waiting[trigger as usize].first().map(|(until, _)| *until)).min()
     }
 
     /// Records the result of a reconcile, and schedules the next one. `random` adds jitter.
-    pub fn ended(&mut self, cluster: C, found: Findings, now: Duration, random: u32) {
+    pub fn finish(&mut self, cluster: C, result: ReconcileResult, now: Duration, random: u32) {
         self.running -= 1;
-        let longest = LONGEST_WAIT.max(SPACING * self.clusters.len() as u32);
+        let longest = MAX_RESYNC_INTERVAL.max(RESYNC_SPACING * self.clusters.len() as u32);
         let Some(entry) = self.clusters.get_mut(&cluster) else { return };
-        entry.wait = match entry.found {
-            _ if found.outlook == Outlook::StalledWithoutNodes => WAIT_WITHOUT_NODES.max(longest),
-            Some(before) if before == found => (entry.wait * 2).min(longest),
+        entry.wait = match entry.result {
+            _ if result.requeue_policy == RequeuePolicy::StalledWithoutNodes => STALLED_RESYNC_INTERVAL.max(longest),
+            Some(before) if before == result => (entry.wait * 2).min(longest),
             // The cluster was already in steady state before this process started.
-            None if found.outlook == Outlook::AtRest => longest,
-            _ => FIRST_WAIT,
+            None if result.requeue_policy == RequeuePolicy::Steady => longest,
+            _ => FIRST_RESYNC_DELAY,
         };
-        entry.found = Some(found);
-        let (cause, until) = match entry.state {
-            State::Runs { woken_by: Some(cause) } => (cause, cause.earliest(now)),
-            _ => (Cause::Timer, now + spread(entry.wait, random)),
+        entry.result = Some(result);
+        let (trigger, until) = match entry.state {
+            QueueState::Running { woken_by: Some(trigger) } => (trigger, trigger.earliest(now)),
+            _ => (Trigger::Timer, now + with_jitter(entry.wait, random)),
         };
-        entry.state = State::Waits { cause, until };
-        self.waiting[cause as usize].insert((until, cluster));
+        entry.state = QueueState::Waiting { trigger, until };
+        self.waiting[trigger as usize].insert((until, cluster));
     }
 
     /// Ends a reconcile that found the cluster deleted.
-    pub fn gone(&mut self, cluster: C, now: Duration) {
+    pub fn finish_deleted(&mut self, cluster: C, now: Duration) {
         self.running -= 1;
         let entry = self.clusters.remove(&cluster);
-        if let Some(Entry { state: State::Runs { woken_by: Some(cause) }, .. }) = entry {
-            self.wake(cluster, cause, now);
+        if let Some(Entry { state: QueueState::Running { woken_by: Some(trigger) }, .. }) = entry {
+            self.wake(cluster, trigger, now);
         }
     }
 }
 
 /// Adds up to 20 % of jitter in either direction.
-fn spread(wait: Duration, random: u32) -> Duration {
+fn with_jitter(wait: Duration, random: u32) -> Duration {
     let millis = wait.as_millis() as u64;
     Duration::from_millis(millis - millis / 5 + u64::from(random) % (millis * 2 / 5))
 }
@@ -186,7 +187,7 @@ fn spread(wait: Duration, random: u32) -> Duration {
 mod tests {
     use super::*;
 
-    const SAME: Findings = Findings { fingerprint: 1, outlook: Outlook::Unfinished };
+    const SAME: ReconcileResult = ReconcileResult { fingerprint: 1, requeue_policy: RequeuePolicy::Converging };
 
     fn seconds(seconds: u64) -> Duration {
         Duration::from_secs(seconds)
@@ -196,20 +197,20 @@ mod tests {
     fn fleet() -> Queue<u32> {
         let mut queue = Queue::default();
         for cluster in 0..1000 {
-            queue.wake(cluster, Cause::Timer, Duration::ZERO);
+            queue.wake(cluster, Trigger::Timer, Duration::ZERO);
         }
         queue
     }
 
     #[test]
-    fn looks_that_find_the_same_are_further_and_further_apart() {
+    fn resyncs_back_off_while_the_result_is_unchanged() {
         let mut queue = Queue::default();
-        queue.wake('a', Cause::Spec, Duration::ZERO);
+        queue.wake('a', Trigger::Spec, Duration::ZERO);
         let mut now = Duration::ZERO;
         let mut waits = Vec::new();
-        for found in [1, 1, 1, 1, 1, 1, 1, 1, 2, 2] {
+        for result in [1, 1, 1, 1, 1, 1, 1, 1, 2, 2] {
             assert_eq!(queue.next(now), Some('a'));
-            queue.ended('a', Findings { fingerprint: found, ..SAME }, now, 0);
+            queue.finish('a', ReconcileResult { fingerprint: result, ..SAME }, now, 0);
             waits.push(queue.clusters[&'a'].wait.as_secs());
             now = queue.next_at().unwrap();
         }
@@ -219,73 +220,81 @@ mod tests {
     #[test]
     fn a_stalled_cluster_without_nodes_waits_for_a_watch() {
         let mut queue = Queue::default();
-        queue.wake('a', Cause::Spec, Duration::ZERO);
+        queue.wake('a', Trigger::Spec, Duration::ZERO);
         assert_eq!(queue.next(Duration::ZERO), Some('a'));
-        queue.ended('a', Findings { outlook: Outlook::StalledWithoutNodes, ..SAME }, Duration::ZERO, 0);
+        queue.finish(
+            'a',
+            ReconcileResult { requeue_policy: RequeuePolicy::StalledWithoutNodes, ..SAME },
+            Duration::ZERO,
+            0,
+        );
         assert_eq!(queue.next(seconds(400)), None);
-        queue.wake('a', Cause::Objects, seconds(400));
+        queue.wake('a', Trigger::Objects, seconds(400));
         assert_eq!(queue.next(seconds(401)), Some('a'));
-        queue.ended('a', SAME, seconds(401), 0);
+        queue.finish('a', SAME, seconds(401), 0);
         assert_eq!(queue.next(seconds(402)), Some('a'));
     }
 
     #[test]
-    fn who_has_changed_goes_before_who_waits() {
+    fn changed_clusters_have_priority_over_resyncs() {
         let mut queue = fleet();
-        queue.wake(1001, Cause::Objects, seconds(1));
-        queue.wake(1002, Cause::Spec, seconds(1));
-        queue.wake(7, Cause::Spec, seconds(2));
+        queue.wake(1001, Trigger::Objects, seconds(1));
+        queue.wake(1002, Trigger::Spec, seconds(1));
+        queue.wake(7, Trigger::Spec, seconds(2));
         let first: Vec<u32> = (0..4).filter_map(|_| queue.next(seconds(2))).collect();
         assert_eq!(first, [1002, 7, 1001, 0]);
     }
 
     #[test]
-    fn looks_that_take_long_leave_places_for_changes() {
+    fn slow_resyncs_leave_slots_for_changes() {
         let mut queue = fleet();
-        let looks = std::iter::from_fn(|| queue.next(seconds(1))).count();
-        assert_eq!(looks, Cause::Timer.places());
-        assert_eq!(queue.next_at(), None, "it waits until a round ends");
+        let resyncs = std::iter::from_fn(|| queue.next(seconds(1))).count();
+        assert_eq!(resyncs, Trigger::Timer.concurrency_limit());
+        assert_eq!(queue.next_at(), None, "it waits until a reconcile ends");
         for cluster in 2000..2050 {
-            queue.wake(cluster, Cause::Objects, seconds(1));
+            queue.wake(cluster, Trigger::Objects, seconds(1));
         }
-        assert_eq!(std::iter::from_fn(|| queue.next(seconds(2))).count(), Cause::Objects.places() - looks);
-        queue.wake(3000, Cause::Spec, seconds(2));
+        assert_eq!(
+            std::iter::from_fn(|| queue.next(seconds(2))).count(),
+            Trigger::Objects.concurrency_limit() - resyncs
+        );
+        queue.wake(3000, Trigger::Spec, seconds(2));
         assert_eq!(queue.next(seconds(2)), Some(3000));
     }
 
     #[test]
-    fn a_change_during_a_round_starts_another_one() {
+    fn a_change_during_a_reconcile_triggers_another_one() {
         let mut queue = Queue::default();
-        queue.wake('a', Cause::Spec, Duration::ZERO);
+        queue.wake('a', Trigger::Spec, Duration::ZERO);
         assert_eq!(queue.next(Duration::ZERO), Some('a'));
-        queue.wake('a', Cause::Objects, Duration::ZERO);
-        assert_eq!(queue.next(seconds(9)), None, "a cluster has one round at a time");
-        queue.ended('a', SAME, seconds(9), 0);
+        queue.wake('a', Trigger::Objects, Duration::ZERO);
+        assert_eq!(queue.next(seconds(9)), None, "a cluster has one reconcile at a time");
+        queue.finish('a', SAME, seconds(9), 0);
         assert_eq!(queue.next(seconds(9)), None);
-        assert_eq!(queue.next(seconds(9) + PAUSE), Some('a'));
-        queue.wake('a', Cause::Spec, seconds(10));
-        queue.gone('a', seconds(10));
+        assert_eq!(queue.next(seconds(9) + DEBOUNCE), Some('a'));
+        queue.wake('a', Trigger::Spec, seconds(10));
+        queue.finish_deleted('a', seconds(10));
         assert_eq!(queue.next(seconds(10)), Some('a'), "it was created again");
-        queue.gone('a', seconds(10));
+        queue.finish_deleted('a', seconds(10));
         assert!(queue.clusters.is_empty() && queue.next_at().is_none());
     }
 
     /// No cluster starves, and a waiting fleet costs five reconciles per second.
     #[test]
-    fn a_fleet_that_waits_is_looked_at_in_turn() {
+    fn a_waiting_fleet_is_resynced_in_turn() {
         let mut queue = fleet();
-        let mut rounds = HashMap::<u32, u32>::new();
+        let mut reconciles = HashMap::<u32, u32>::new();
         let mut random = 1_u32;
         let mut late = 0;
         while let Some(now) = queue.next_at().filter(|now| *now < seconds(3600)) {
             let cluster = queue.next(now).unwrap();
             random = random.wrapping_mul(1_664_525).wrapping_add(1_013_904_223);
-            queue.ended(cluster, SAME, now, random >> 8);
-            *rounds.entry(cluster).or_default() += 1;
+            queue.finish(cluster, SAME, now, random >> 8);
+            *reconciles.entry(cluster).or_default() += 1;
             late += u32::from(now > seconds(600));
         }
-        assert_eq!(rounds.len(), 1000);
-        assert!(rounds.values().all(|rounds| (20..35).contains(rounds)), "{rounds:?}");
-        assert!((14_000..16_000).contains(&late), "{late} looks in 50 minutes");
+        assert_eq!(reconciles.len(), 1000);
+        assert!(reconciles.values().all(|reconciles| (20..35).contains(reconciles)), "{reconciles:?}");
+        assert!((14_000..16_000).contains(&late), "{late} resyncs in 50 minutes");
     }
 }

@@ -23,7 +23,8 @@ pub fn differences(spec: &CacheClusterSpec, users: &BTreeSet<String>) -> Option<
     let stopped = spec.auth.as_ref().map(|auth| without_permissions(auth, users)).unwrap_or_default();
     if !stopped.is_empty() {
         texts.push(format!(
-            "these users may do nothing, because auth.permissions has no rules for them: {}. Add rules, such as '~* &* +@all' for everything",
+            "these users have no permissions, because auth.permissions has no rules for them: {}. Add rules, such as \
+             '~* &* +@all' for everything",
             list(&stopped)
         ));
     }
@@ -64,7 +65,8 @@ mod tests {
         assert_eq!(differences(&spec(&[], &["web"]), &users), Some(Vec::new()));
         let found = differences(&spec(&["shopp", "web"], &["webb"]), &users).unwrap();
         let expected = [
-            "these users may do nothing, because auth.permissions has no rules for them: shop. Add rules, such as '~* &* +@all' for everything",
+            "these users have no permissions, because auth.permissions has no rules for them: shop. Add rules, such as \
+             '~* &* +@all' for everything",
             "auth.permissions names shopp, but the Secret users has no such user: correct or remove it",
             "clientLimits.commandsPerSecond names webb, but the Secret users has no such user: correct or remove it",
         ];

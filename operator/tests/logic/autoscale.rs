@@ -5,7 +5,7 @@ use std::time::Duration;
 use k8s_openapi::jiff::Timestamp;
 use mizuya_operator::{
     crd::{SizingReason, SizingStatus},
-    logic::autoscale::{CpuUsage, Goal, Usage, decide},
+    logic::autoscale::{CpuUsage, SizingGoal, Usage, decide},
 };
 use mizuya_wire::{
     admin::{CurvePoint, SizingWindow},
@@ -13,8 +13,8 @@ use mizuya_wire::{
 };
 use rand::{RngExt, SeedableRng, rngs::StdRng};
 
-const GOAL: Goal =
-    Goal { min: 3, max: 12, extra_misses: 10, scale_down_misses: 25, shrink_after: Duration::from_hours(24) };
+const GOAL: SizingGoal =
+    SizingGoal { min: 3, max: 12, extra_misses: 10, scale_down_misses: 25, shrink_after: Duration::from_hours(24) };
 const NODE_CAPACITY: u64 = 1000;
 const READS: u64 = 1_000_000;
 /// An hour and a day, counted in five-minute windows.
@@ -119,13 +119,13 @@ fn the_status_says_why_a_size_is_right_or_wrong() {
     use SizingReason::*;
     let large = Workload { working_set: 5.0, ..FULL };
     for (nodes, workload, windows, reason, replicas, words) in [
-        (4, Workload { is_idle: true, ..FULL }, 3, TooFewReads, 4, "too few reads to judge; keeping 4 nodes"),
+        (4, Workload { is_idle: true, ..FULL }, 3, TooFewReads, 4, "too few reads for an estimate; keeping 4 nodes"),
         (3, Workload { read_once: 0.4, ..FULL }, HOUR, RightSized, 3, "more memory would hardly help"),
         (4, large, 2, TooManyMisses, 5, "% of reads miss; with 5 nodes"),
         (4, Workload { working_set: 40.0, ..FULL }, 2, TooManyMisses, 6, "4 → 6 nodes"),
-        (4, Workload { live: 3.0, ..large }, 2, WarmingUp, 4, "waiting for 4 nodes to fill (75 %)"),
+        (4, Workload { live: 3.0, ..large }, 2, WarmingUp, 4, "waiting for 4 nodes to fill up (75 % used)"),
         (12, Workload { working_set: 24.0, ..FULL }, HOUR, AtMaximum, 12, "maxReplicas is 12; with "),
-        (6, FULL, HOUR, ShrinkPending, 6, "they suffice from 1970-01-02T01:00:00Z on"),
+        (6, FULL, HOUR, ShrinkPending, 6, "the smaller size is recommended at 1970-01-02T01:00:00Z"),
         (6, Workload { live: 3.0, ..FULL }, 7, Underused, 5, "6 → 5 nodes: the entries would take 60 %"),
         (4, Workload { protected: 3.4, ..FULL }, 1, MemoryFilling, 6, "entries with evictLast take 85 %"),
         (4, Workload { cpu: 3600, ..FULL }, 1, CpuBusy, 6, "4 → 6 nodes: they use 90 % of their CPU"),
@@ -285,10 +285,10 @@ fn the_advice_names_the_sizes_for_80_percent_hits_and_for_the_most() {
     assert_eq!(advice(|nodes| if nodes < 5 { 0.1 } else { 0.05 }), "more than 5 nodes would not help");
     assert_eq!(
         advice(|nodes| if nodes < 8 { 0.4 } else { 0.05 }),
-        "80 % hits need 7 nodes; more than 8 nodes would not help"
+        "an 80 % hit ratio needs 7 nodes; more than 8 nodes would not help"
     );
     assert_eq!(
         advice(|nodes| 0.5 - f64::from(nodes) / 64.0),
-        "no size up to 16 nodes gives 80 % hits; with 16 nodes 25 % of reads would miss instead of 44 %"
+        "no size up to 16 nodes reaches an 80 % hit ratio; with 16 nodes 25 % of reads would miss instead of 44 %"
     );
 }

@@ -38,10 +38,10 @@
   refused: 'memberCountQuorum is above replicas so it could never be reached: set it to auto, or raise replicas'
 - name: quorum-zero
   spec: {replication: {memberCountQuorum: 0}}
-  refused: 'memberCountQuorum must be auto or a number from 1'
+  refused: 'memberCountQuorum must be auto or a number of at least 1'
 - name: quorum-most
   spec: {replication: {memberCountQuorum: most}}
-  refused: 'memberCountQuorum must be auto or a number from 1'
+  refused: 'memberCountQuorum must be auto or a number of at least 1'
 - name: write-above-factor
   spec: {replication: {writeQuorum: 3}}
   refused: 'writeQuorum must be between 1 and replication.factor: lower it or raise the factor'
@@ -86,7 +86,7 @@
   refused: 'supported values: "single", "ha", "disabled"'
 - name: two-times-single
   spec: {mode: single, replicas: 2}
-  refused: 'mode single is one local cache: leave replicas out or set it to 1'
+  refused: 'mode single runs one node: leave replicas out or set it to 1'
 - name: no-partitions
   spec: {partitions: 0}
   refused: 'partitions must be between replicas and 16384; leave it out for 256'
@@ -259,10 +259,10 @@
   refused: 'invalidation works in mode ha only'
 - name: invalidation-of-every-key
   spec: {invalidation: {postgres: {secretName: db, tables: [{name: users, keys: ['{id}']}]}}}
-  refused: 'each key must begin with some text'
+  refused: 'each key must begin with a literal prefix'
 - name: invalidation-of-tags-by-their-beginning
   spec: {invalidation: {postgres: {secretName: db, tables: [{name: users, tags: ['user:{id}:*']}]}}}
-  refused: 'tags must begin with some text'
+  refused: 'tags must begin with a literal prefix'
 - name: slot-with-a-dash
   spec: {invalidation: {postgres: {secretName: db, slotName: my-slot, tables: []}}}
   refused: 'slotName must be 1 to 50 lower-case letters'
@@ -274,7 +274,7 @@
   refused: 'origins: defaultTtl and errorTtl must be durations in whole seconds'
 - name: origins-at-one-port
   spec: {origins: [{name: a, port: 8090, url: 'http://a'}, {name: b, port: 8090, url: 'http://b'}]}
-  refused: 'origins: each must have a name of its own'
+  refused: 'origins: each needs a unique name'
 - name: origin-without-a-scheme
   spec: {origins: [{name: a, port: 8090, url: a.example}]}
   refused: 'and url an address such as http://catalog'
@@ -307,7 +307,7 @@
   refused: 'have no effect with this type'
 - name: source-range-without-a-length
   spec: {service: {type: LoadBalancer, sourceRanges: [10.0.0.1]}}
-  refused: 'service.sourceRanges must be networks'
+  refused: 'service.sourceRanges must be CIDRs'
 - name: open-to-everybody
   spec: {service: {type: LoadBalancer}}
   refused: 'service.type would open the cache to everybody'
@@ -322,7 +322,7 @@
   refused: 'database must be between 0 and 15'
 - name: map-of-redis-clients
   spec: {maps: [{name: db1}]}
-  refused: 'this name belongs to the keys of Redis clients'
+  refused: 'this name is reserved for the keys of Redis clients'
 - name: rule-of-a-map
   spec: {maps: [{name: olric, rules: [{jitterPercent: 100}]}]}
   refused: 'jitterPercent must be between 0 and 90'

@@ -87,6 +87,6 @@ export function sizeVerdict(stats) {
     const misses = percent(curve.missRatio(curve.nodes));
     return verdict("good", "Large enough", `${misses} of reads miss, and more memory would hardly help: these keys are new or have expired`);
   }
-  if (fill < FULL) return verdict("busy", "Warming up", `waiting for ${counted(curve.nodes, "node")} to fill (${usage})`);
+  if (fill < FULL) return verdict("busy", "Warming up", `waiting for ${counted(curve.nodes, "node")} to fill up (${usage} used)`);
   return verdict("warning", "More memory would help", curve.compare(curve.suggestedSize()));
 }

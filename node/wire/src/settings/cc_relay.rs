@@ -124,10 +124,11 @@ mod tests {
             ("cache: {ristretto: {max_cost: 5000}}", "{mode: single, single: {max_cost: 5000}}"),
             ("cache: {mode: ha, olric: {addresses: ['a:3320']}}", "addresses: ['a:3320']"),
             (
-                "{name: a, cache: {mode: ha, olric: {embedded: true, bind_addr: '0.0.0.0:4000', dmap_name: m, environment: wan, \
-                 peers: ['b:4002'], replica_count: 3, read_quorum: 2, write_quorum: 3, member_count_quorum: 2, leave_timeout: 9s}}}",
-                "{name: a, bind_addr: '0.0.0.0:4000', dmap_name: m, environment: wan, peers: ['b:4002'], replica_count: 3, \
-                 read_quorum: 2, write_quorum: 3, member_count_quorum: 2, leave_timeout: 9s}",
+                "{name: a, cache: {mode: ha, olric: {embedded: true, bind_addr: '0.0.0.0:4000', dmap_name: m, \
+                 environment: wan, peers: ['b:4002'], replica_count: 3, read_quorum: 2, write_quorum: 3, \
+                 member_count_quorum: 2, leave_timeout: 9s}}}",
+                "{name: a, bind_addr: '0.0.0.0:4000', dmap_name: m, environment: wan, peers: ['b:4002'], \
+                 replica_count: 3, read_quorum: 2, write_quorum: 3, member_count_quorum: 2, leave_timeout: 9s}",
             ),
             ("logging: {level: debug}", "log: info,mizuya=debug"),
         ] {
@@ -145,7 +146,7 @@ mod tests {
             ("{mode: ha, cache: {mode: single}}", "mode is set both"),
             ("cache: {ristretto: {max_cost: 0}}", "max_cost: 0 would store nothing"),
             ("logging: {level: verbose}", "'verbose' is unknown"),
-            ("cache: 7", "not valid YAML"),
+            ("cache: 7", "cannot parse the settings"),
         ] {
             let error = Settings::load(text).unwrap_err().to_string();
             assert!(error.contains(expected), "{text}: {error}");

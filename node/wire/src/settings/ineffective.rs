@@ -52,7 +52,9 @@ impl Settings {
         let tuning = [("num_counters", self.single.num_counters), ("buffer_items", self.single.buffer_items)];
         let tuning = tuning.into_iter().filter(|(_, value)| value.is_some());
         unused
-            .chain(tuning.map(|(name, _)| format!("{name} has no effect: the cache sizes this itself; remove it")))
+            .chain(
+                tuning.map(|(name, _)| format!("{name} has no effect: the cache tunes this automatically; remove it")),
+            )
             .collect()
     }
 

@@ -152,7 +152,7 @@ impl Loads {
     pub(super) fn check(&self) -> Result<(), SettingsError> {
         let invalid = |text: String| Err(SettingsError::Invalid(format!("loads: {text}")));
         if self.database_dir.is_empty() {
-            return invalid("database_dir: name the folder with the file 'uri'".to_owned());
+            return invalid("database_dir: set it to the directory that contains the file 'uri'".to_owned());
         }
         if !(1..=MAX_CONNECTIONS).contains(&self.max_connections) {
             return invalid(format!(

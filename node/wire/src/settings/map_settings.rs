@@ -115,7 +115,7 @@ pub(super) fn check(maps: &[MapSettings], default_map: &str) -> Result<(), Setti
     for (number, map) in maps.iter().enumerate() {
         let name = name_of(map);
         if maps[..number].iter().any(|other| name_of(other) == name) {
-            return invalid(format!("maps: {name} is there twice; put all of its rules into one entry"));
+            return invalid(format!("maps: {name} is listed twice; put all of its rules into one entry"));
         }
         if map.default_ttl > LONGEST {
             return invalid(format!("maps: {name}: default_ttl: use at most 366 days, or none"));
@@ -131,7 +131,7 @@ pub(super) fn check(maps: &[MapSettings], default_map: &str) -> Result<(), Setti
         for (number, rule) in map.rules.iter().enumerate() {
             let prefix = &rule.prefix;
             if map.rules[..number].iter().any(|other| other.prefix == *prefix && other.database == rule.database) {
-                return invalid(format!("maps: {name}: the prefix '{prefix}' has two rules; make them one"));
+                return invalid(format!("maps: {name}: the prefix '{prefix}' has two rules; merge them"));
             }
             if rule.database.is_some_and(|database| database > 15 || name != default_map) {
                 return invalid(format!(
@@ -140,12 +140,14 @@ pub(super) fn check(maps: &[MapSettings], default_map: &str) -> Result<(), Setti
             }
             if let Some((start, _)) = prefix.split_once('*') {
                 return invalid(format!(
-                    "maps: {name}: the prefix '{prefix}' is no pattern: '*' works only at its end, as in '{start}*'"
+                    "maps: {name}: the prefix '{prefix}' is not a glob pattern: '*' works only at its end, as in \
+                     '{start}*'"
                 ));
             }
             if !(rule.serve_stale + rule.fill_window + rule.fill_timeout).is_zero() && name != default_map {
                 return invalid(format!(
-                    "maps: {name}: serve_stale, fill_window and fill_timeout work for the map of Redis clients only: {default_map}"
+                    "maps: {name}: serve_stale, fill_window and fill_timeout work for the map of Redis clients only: \
+                     {default_map}"
                 ));
             }
             if rule.fill_timeout > MAX_LEASE {
@@ -196,7 +198,7 @@ mod tests {
     #[test]
     fn rules_that_cannot_hold_are_refused() {
         for (maps, words) in [
-            ("[{}, { name: m }]", "m is there twice"),
+            ("[{}, { name: m }]", "m is listed twice"),
             ("[{ rules: [{ prefix: a }, { prefix: a }] }]", "'a' has two rules"),
             ("[{ rules: [{ prefix: a }, { prefix: 'a*' }] }]", "'a' has two rules"),
             ("[{ rules: [{ prefix: 'user:*:cart' }] }]", "only at its end, as in 'user:*'"),

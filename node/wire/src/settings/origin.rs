@@ -129,7 +129,9 @@ pub(super) fn check(origins: &[Origin], taken: &[u16]) -> Result<(), SettingsErr
             return invalid(format!("origins: the name '{name}' needs lower-case letters, digits or '-'"));
         }
         if origins[..number].iter().any(|other| other.name == *name || other.port == *port) {
-            return invalid(format!("origins: {name}: another one has its name or port {port}; change it"));
+            return invalid(format!(
+                "origins: {name}: another origin has the same name or the port {port}; make both unique"
+            ));
         }
         if *port == 0 || taken.contains(port) {
             return invalid(format!("origins: {name}: port {port} is taken by the node; choose another one"));

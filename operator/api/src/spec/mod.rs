@@ -31,7 +31,7 @@ pub use origins::{Origin, RequestBodies};
 pub use pods::{Placement, PodMetadata, PodTemplate, Resources, Update, Zones};
 pub use rules::{Drill, KeyRule, NamedMap};
 pub use scaling::{Autoscaling, ScaleDown, Sizing};
-pub use storage::{Keep, Restore, Retention, Storage};
+pub use storage::{Restore, Retention, RetentionPolicy, Storage};
 
 /// A partitioned, replicated in-memory cache for Redis clients. `spec: {}` is valid: three nodes with two copies of
 /// each key.
@@ -62,19 +62,19 @@ pub use storage::{Keep, Restore, Retention, Storage};
         name = "Keys",
         type_ = "integer",
         json_path = ".status.statistics.keys",
-        description = "Number of keys; copies do not count"
+        description = "Number of keys, not counting replicas"
     ),
     printcolumn(
         name = "Memory",
         type_ = "string",
         json_path = ".status.statistics.memory",
-        description = "Memory that entries and their copies use, and may use"
+        description = "Used and available memory for entries, including replicas"
     ),
     printcolumn(
         name = "Hit%",
         type_ = "integer",
         json_path = ".status.statistics.hitPercent",
-        description = "Percentage of reads that hit in the last five minutes"
+        description = "Hit ratio of the last five minutes, in percent"
     ),
     printcolumn(
         name = "Available",
@@ -93,14 +93,14 @@ pub use storage::{Keep, Restore, Retention, Storage};
         name = "Progress",
         type_ = "string",
         json_path = ".status.progress",
-        description = "What the operator is doing or waiting for",
+        description = "Current activity of the operator, or the reason why it waits",
         priority = 1
     ),
     printcolumn(
         name = "Consistency",
         type_ = "string",
         json_path = ".status.quorum.consistency",
-        description = "What reads and writes guarantee together",
+        description = "Consistency guarantee of reads and writes",
         priority = 1
     ),
     printcolumn(

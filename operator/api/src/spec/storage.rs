@@ -73,14 +73,14 @@ impl From<Restore> for settings::Restore {
 pub struct Retention {
     /// `Delete` or `Retain` the volumes of nodes removed by a scale-down, whose data has moved to other nodes.
     /// `replicas: 0` always keeps the volumes.
-    pub when_scaled: Keep,
+    pub when_scaled: RetentionPolicy,
     /// `Delete` or `Retain` the volumes of a deleted CacheCluster.
-    pub when_deleted: Keep,
+    pub when_deleted: RetentionPolicy,
 }
 
 /// The retention policy for an unused volume.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub enum Keep {
+pub enum RetentionPolicy {
     /// The volume is deleted.
     #[default]
     Delete,

@@ -111,7 +111,8 @@ fn fix(snapshot: &Snapshot, reason: &str, message: &str) -> String {
                 format!("kubectl {scope} create secret tls {} --cert=FILE --key=FILE {DELAY}", tls.secret_name)
             }
             (Some(("loads.secretName", cause)), ..) if cause.contains("does not exist") => format!(
-                "kubectl {scope} create secret generic {} --from-literal=uri=postgresql://USER:PASSWORD@HOST/DATABASE {DELAY}",
+                "kubectl {scope} create secret generic {} --from-literal=uri=postgresql://USER:PASSWORD@HOST/DATABASE \
+                 {DELAY}",
                 spec.loads.as_ref().map_or("NAME", |loads| &loads.secret_name)
             ),
             _ => String::new(),
@@ -123,12 +124,12 @@ fn fix(snapshot: &Snapshot, reason: &str, message: &str) -> String {
         | Reason::CopiesStalled => {
             format!(
                 "look for a policy that blocks the port (kubectl {scope} get networkpolicies). \
-                 Rules for the machines' firewall: kubectl mizuya firewall {name} {scope}"
+                 For host firewall rules, run: kubectl mizuya firewall {name} {scope}"
             )
         }
         Reason::PeerUnresolved => format!(
-            "check that this pod exists, that DNS runs (kubectl get pods -A -l k8s-app=kube-dns), and that no policy blocks \
-             port 53 (kubectl {scope} get networkpolicies)"
+            "check that this pod exists, that DNS runs (kubectl get pods -A -l k8s-app=kube-dns), and that no policy \
+             blocks port 53 (kubectl {scope} get networkpolicies)"
         ),
         Reason::PeerPortIsClientPort
         | Reason::PeerPortDiffers
@@ -139,7 +140,8 @@ fn fix(snapshot: &Snapshot, reason: &str, message: &str) -> String {
         | Reason::PartitionsMismatch
         | Reason::FactorMismatch => {
             format!(
-                "delete the pod that has other settings, so that it starts with the current ones: kubectl {scope} delete pod POD"
+                "delete the pod whose settings differ, so that it starts with the current ones: kubectl {scope} delete \
+                 pod POD"
             )
         }
         Reason::TooFewMembers | Reason::WaitingForQuorum | Reason::PartitionsUnavailable => format!(

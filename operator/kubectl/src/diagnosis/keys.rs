@@ -65,12 +65,13 @@ impl Waste {
                     "{missed} of the reads miss, and {} of the misses are for keys that had expired",
                     percent(prefix.expired_misses, prefix.misses)
                 ),
-                "raise the TTL that the application sets (or spec.defaultTtl), or add a rule with serveStale for this prefix",
+                "raise the TTL that the application sets (or spec.defaultTtl), or add a rule with serveStale for this \
+                 prefix",
             ),
             Self::KeysNeverRepeat => (
                 format!("{missed} of the reads miss, mostly for keys that were not cached before"),
-                "unless the cache is still cold or too small: remove timestamps and request IDs from the keys, and check that \
-                 the application writes the keys that it reads",
+                "unless the cache is still cold or too small: remove timestamps and request IDs from the keys, and \
+                 check that the application writes the keys that it reads",
             ),
             Self::NeverRead => (
                 format!(
@@ -141,13 +142,14 @@ fn of_prefixes(totals: &[PrefixStatistics], earlier: &CacheActivity) -> Vec<Find
 fn hot_key(keys: &KeyActivity) -> Option<Finding> {
     let key = keys.hot_keys.first().filter(|key| key.commands_per_second >= HOT_COMMANDS_PER_SECOND)?;
     let cause = format!("one pod serves {} commands a second for this key", units::rate(key.commands_per_second));
-    let fix = "if they are reads, let every pod answer them: set spec.hotKeys.nearCacheTtl. Otherwise split the key";
+    let fix = "if they are reads, enable the near cache: set spec.hotKeys.nearCacheTtl. Otherwise split the key";
     Some(Finding::new(Severity::Note, "HotKey", cause).about(&key.key).fix(fix))
 }
 
 fn big_key(keys: &KeyActivity) -> Option<Finding> {
     let key = keys.big_keys.first().filter(|key| key.bytes >= BIG_KEY_BYTES)?;
-    let cause = format!("this {} has {}: reading it whole delays other commands", key.r#type, units::bytes(key.bytes));
+    let cause =
+        format!("this {} takes {}: reading all of it delays other commands", key.r#type, units::bytes(key.bytes));
     Some(Finding::new(Severity::Note, "BigKey", cause).about(&key.key).fix("compress or split the value"))
 }
 

@@ -44,11 +44,15 @@ fn not_ready(snapshot: &Snapshot, pod: &PodSnapshot) -> Option<Finding> {
     }
     Some(match &state.waiting {
         Some((_, message)) if state.is_unschedulable() => unschedulable(snapshot, pod, message),
-        Some((_, message)) if state.lacks_its_image() => Finding::new(Severity::Error, "ImagePullBackOff", message)
-            .fix(format!("correct spec.image or spec.imagePullSecrets: kubectl {scope} edit cc/{}", snapshot.name())),
+        Some((_, message)) if state.has_image_pull_error() => {
+            Finding::new(Severity::Error, "ImagePullBackOff", message).fix(format!(
+                "correct spec.image or spec.imagePullSecrets: kubectl {scope} edit cc/{}",
+                snapshot.name()
+            ))
+        }
         Some((reason, _)) if reason == "CrashLoopBackOff" => {
             Finding::new(Severity::Error, reason, "the cache node keeps exiting")
-                .fix(format!("its last lines say why: kubectl {scope} logs {name} -c {CONTAINER} --previous"))
+                .fix(format!("see the log of its last run: kubectl {scope} logs {name} -c {CONTAINER} --previous"))
         }
         Some((reason, message)) if !state.waits_for_its_container() => {
             Finding::new(Severity::Error, "PodNotStarting", format!("{reason}: {message}")).fix(describe)
@@ -83,7 +87,8 @@ fn unschedulable(snapshot: &Snapshot, pod: &PodSnapshot, message: &str) -> Findi
                 snapshot.cache.spec.resources.as_ref().is_some_and(|it| it.requests.contains_key(resource));
             let field = if has_request { "requests" } else { "limits" };
             format!(
-                "each pod requests {} of {resource}. Add a Kubernetes node with that much free, or lower spec.resources.{field}.{resource}: {edit}",
+                "each pod requests {} of {resource}. Add a Kubernetes node with that much free, or lower \
+                 spec.resources.{field}.{resource}: {edit}",
                 amount.0
             )
         }
@@ -110,11 +115,11 @@ fn restarted(snapshot: &Snapshot, pod: &PodSnapshot) -> Option<Finding> {
     pod.state.ready.then(|| {
         let cause = format!("the cache node exited with code {} and was restarted {ago} ago", ended.exit_code);
         let logs = format!("kubectl {} logs {} -c {CONTAINER} --previous", snapshot.scope, pod.state.name);
-        Finding::new(Severity::Note, "Restarted", cause).fix(format!("its last lines say why: {logs}"))
+        Finding::new(Severity::Note, "Restarted", cause).fix(format!("see the log of its last run: {logs}"))
     })
 }
 
 fn unreadable(pod: &PodSnapshot) -> Option<Finding> {
     let error = pod.stats.as_ref()?.as_ref().err().filter(|_| !pod.state.terminating)?;
-    Some(Finding::new(Severity::Warning, "NoStatistics", format!("the pod's statistics are missing here: {error}")))
+    Some(Finding::new(Severity::Warning, "NoStatistics", format!("cannot read the pod's statistics: {error}")))
 }

@@ -131,7 +131,7 @@ async fn read(cache: &Cache, reader: &mut ActivityReader) -> Result<Reading> {
                 .spec()
                 .placement
                 .per_node
-                .then(|| "the pods are independent caches: this is one of them".to_owned());
+                .then(|| "the pods are independent caches: showing only one of them".to_owned());
             return Ok(Reading { at: Timestamp::now(), activity, notice });
         }
         Err(error) => error_line(&error),
@@ -151,7 +151,7 @@ async fn read(cache: &Cache, reader: &mut ActivityReader) -> Result<Reading> {
     if activity.nodes.is_empty() {
         bail!(error);
     }
-    Ok(Reading { at: Timestamp::now(), activity, notice: Some(format!("no keys and clients: {error}")) })
+    Ok(Reading { at: Timestamp::now(), activity, notice: Some(format!("keys and clients are not shown: {error}")) })
 }
 
 /// Returns the names of the namespace's pods by their address.

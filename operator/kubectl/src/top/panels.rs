@@ -45,7 +45,7 @@ impl Panel {
             Self::Commands => "Commands",
             Self::HotKeys => "Hot keys",
             Self::BigKeys => "Big keys",
-            Self::Prefixes => "Prefixes (shares since the pods started)",
+            Self::Prefixes => "Prefixes (ratios since the pods started)",
             Self::Clients => "Clients",
             Self::SlowLog => "Slow commands",
         }

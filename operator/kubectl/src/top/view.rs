@@ -29,7 +29,7 @@ pub(super) struct View {
     pub(super) notice: Option<String>,
     pub(super) total: Rates,
     pub(super) pods: Vec<PodRow>,
-    /// Pods that did not answer, and are missing from all other figures.
+    /// Pods that did not answer, and are missing from all other statistics.
     pub(super) unreachable: Vec<String>,
     pub(super) commands: Vec<CommandRow>,
     pub(super) hot_keys: Vec<HotKey>,

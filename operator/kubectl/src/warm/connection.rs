@@ -87,7 +87,7 @@ impl Connection {
         let mut attempt = 1;
         loop {
             let error = match self.try_call(&pipeline).await {
-                Ok(replies) => match replies.iter().find_map(passing_error) {
+                Ok(replies) => match replies.iter().find_map(transient_error) {
                     None => return Ok(replies),
                     Some(error) => anyhow!("{} {}", error.code(), error.details().unwrap_or_default()),
                 },
@@ -112,7 +112,7 @@ impl Connection {
             }
             self.socket = Some(connection);
         }
-        let connection = self.socket.as_mut().context("it was just opened")?;
+        let connection = self.socket.as_mut().context("the connection is not open")?;
         Ok(connection.send_packed_commands(pipeline, 0, pipeline.len()).await?)
     }
 
@@ -136,7 +136,7 @@ impl Connection {
     }
 }
 
-fn passing_error(reply: &Value) -> Option<&ServerError> {
+fn transient_error(reply: &Value) -> Option<&ServerError> {
     match reply {
         Value::ServerError(error) if UNAVAILABLE.contains(&error.code()) => Some(error),
         _ => None,

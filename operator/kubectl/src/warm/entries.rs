@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::{
     collections::{Collection, Kind},
     connection::Connection,
-    progress::Progress,
+    progress::WarmProgress,
     rows::{self, Loaded, LoadedKeys},
 };
 use crate::output::{printable, units};
@@ -37,7 +37,7 @@ pub(super) struct Options<'a> {
 
 #[derive(Default, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Outcome {
+pub(super) struct CopyOutcome {
     copied: u64,
     already_present: u64,
     loaded: Loaded,
@@ -47,16 +47,16 @@ pub(super) struct Outcome {
     first_refusal: Option<String>,
 }
 
-impl Outcome {
+impl CopyOutcome {
     pub(super) fn refuse(&mut self, keys: u64, reason: String) {
         self.refused += keys;
         self.first_refusal.get_or_insert(reason);
     }
 }
 
-impl fmt::Display for Outcome {
+impl fmt::Display for CopyOutcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "copied {} entries, {} were there already", self.copied, self.already_present)?;
+        write!(f, "copied {} entries, {} were already cached", self.copied, self.already_present)?;
         if self.loaded.rows + self.loaded.keys_without_row > 0 {
             write!(f, ", {}", self.loaded)?;
         }
@@ -82,13 +82,13 @@ pub(super) struct Copier<'a> {
     pub(super) source: Connection,
     pub(super) target: Connection,
     pub(super) options: Options<'a>,
-    pub(super) result: Outcome,
+    pub(super) result: CopyOutcome,
     /// Keeps the staging keys of concurrent runs apart.
     pub(super) run: u64,
 }
 
 impl Copier<'_> {
-    pub(super) async fn copy_database(&mut self, database: u32, progress: &mut Progress) -> Result<()> {
+    pub(super) async fn copy_database(&mut self, database: u32, progress: &mut WarmProgress) -> Result<()> {
         self.source.select(database).await?;
         self.target.select(database).await?;
         let mut cursor = "0".to_owned();

@@ -21,8 +21,8 @@ use redis::{Client, IntoConnectionInfo, ProtocolVersion, RedisError};
 
 use self::{
     connection::{Connection, Server},
-    entries::{Copier, Options, Outcome},
-    progress::Progress,
+    entries::{Copier, CopyOutcome, Options},
+    progress::WarmProgress,
     rows::{Loaded, LoadedKeys},
 };
 use crate::{
@@ -107,7 +107,7 @@ pub(crate) async fn run(arguments: &Arguments, kubernetes: &Kubernetes, format: 
         let keys = LoadedKeys::of(cache.spec())?.read(file)?;
         let mut target = Connection::open(Server::Cache(Box::new(cache))).await?;
         let mut loaded = Loaded::default();
-        rows::load(&mut target, &keys, &mut Progress::new(arguments.rate, Some(keys.len() as u64)), &mut loaded)
+        rows::load(&mut target, &keys, &mut WarmProgress::new(arguments.rate, Some(keys.len() as u64)), &mut loaded)
             .await?;
         output::print(format, &loaded, |loaded| format!("{name}: {loaded}\n"))?;
     } else if let Some(origin) = &arguments.origin {
@@ -144,11 +144,11 @@ async fn request_responses(
     if let Some(path) = paths.iter().find(|path| !path.starts_with('/') || path.parse::<Uri>().is_err()) {
         bail!("'{path}' is not a path such as /products/7?page=2");
     }
-    let progress = Progress::new(arguments.rate, Some(paths.len() as u64));
+    let progress = WarmProgress::new(arguments.rate, Some(paths.len() as u64));
     responses::request(cache, origin, paths, progress).await
 }
 
-async fn copy_entries(arguments: &Arguments, mut source: Connection, cache: Cache) -> Result<Outcome> {
+async fn copy_entries(arguments: &Arguments, mut source: Connection, cache: Cache) -> Result<CopyOutcome> {
     let in_url = arguments.from.as_deref().and_then(database_in_url);
     ensure!(in_url.is_none() || arguments.database.is_none(), "name the database either in the URL or with --database");
     let databases = count_keys(&mut source, arguments.database.or(in_url)).await.context("--from")?;
@@ -162,8 +162,8 @@ async fn copy_entries(arguments: &Arguments, mut source: Connection, cache: Cach
         max_value_bytes: max_value_bytes(&cache.stats(&cache.ready_pod().await?).await?),
     };
     let target = Connection::open(Server::Cache(Box::new(cache))).await?;
-    let mut progress = Progress::new(arguments.rate, arguments.prefix.is_empty().then(|| databases.values().sum()));
-    let mut copier = Copier { source, target, options, result: Outcome::default(), run: rand::random() };
+    let mut progress = WarmProgress::new(arguments.rate, arguments.prefix.is_empty().then(|| databases.values().sum()));
+    let mut copier = Copier { source, target, options, result: CopyOutcome::default(), run: rand::random() };
     for (database, keys) in databases {
         if database < CACHE_DATABASES {
             copier.copy_database(database, &mut progress).await?;
@@ -215,7 +215,7 @@ async fn open_source(arguments: &Arguments, from: &str, target: &Cache) -> Resul
     kubernetes.namespace = arguments.from_namespace.clone().unwrap_or_else(|| target.id.namespace.clone());
     let login = LoginFlags { cache_user: arguments.from_user.clone(), ..arguments.login.clone() };
     let source = Cache::find(&kubernetes, Some(from)).await?.with_login(&login);
-    ensure!(source.id != target.id, "{from} is the cache to fill: add --from-namespace or --from-context");
+    ensure!(source.id != target.id, "{from} is both source and target: add --from-namespace or --from-context");
     Connection::open(Server::Cache(Box::new(source))).await
 }
 

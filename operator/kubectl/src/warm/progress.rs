@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep_until};
 
 const INTERVAL: Duration = Duration::from_secs(5);
 
-pub(super) struct Progress {
+pub(super) struct WarmProgress {
     next: Instant,
     shown: Instant,
     /// Maximum keys per second.
@@ -16,7 +16,7 @@ pub(super) struct Progress {
     of: Option<u64>,
 }
 
-impl Progress {
+impl WarmProgress {
     pub(super) fn new(rate: u32, of: Option<u64>) -> Self {
         let now = Instant::now();
         Self { next: now, shown: now, rate, done: 0, of }
@@ -35,7 +35,7 @@ impl Progress {
         self.next
     }
 
-    /// Calls [`Progress::add`], and waits for the rate limit.
+    /// Calls [`WarmProgress::add`], and waits for the rate limit.
     pub(super) async fn wait_after(&mut self, keys: usize) {
         sleep_until(self.add(keys)).await;
     }

@@ -21,7 +21,7 @@ use tokio::{
     time::{sleep, sleep_until, timeout},
 };
 
-use super::{connection::Connection, progress::Progress};
+use super::{connection::Connection, progress::WarmProgress};
 use crate::cache::Cache;
 
 /// Number of concurrent requests. The cache forwards fewer if the origin has a limit.
@@ -46,9 +46,9 @@ pub(super) struct Requested {
 
 impl fmt::Display for Requested {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "stored {} responses, {} were there already", self.stored, self.already_present)?;
+        write!(f, "stored {} responses, {} were already cached", self.stored, self.already_present)?;
         if self.not_stored > 0 {
-            write!(f, ", {} may not be stored", self.not_stored)?;
+            write!(f, ", {} are not cacheable", self.not_stored)?;
         }
         if self.failed > 0 {
             write!(f, ", {} requests failed", self.failed)?;
@@ -79,7 +79,7 @@ pub(super) async fn request(
     cache: &Cache,
     origin: &Origin,
     paths: Vec<String>,
-    progress: Progress,
+    progress: WarmProgress,
 ) -> Result<Requested> {
     // Fail early if port forwarding is not permitted.
     cache.stream(origin.port).await?;
@@ -145,7 +145,7 @@ async fn try_ask(cache: &Cache, port: i32, connection: &mut Connected, path: &st
         tokio::spawn(driver);
         *connection = Some(sender);
     }
-    let sender = connection.as_mut().context("it was just opened")?;
+    let sender = connection.as_mut().context("the connection is not open")?;
     sender.ready().await?;
     let request = Request::builder()
         .method(Method::HEAD)

@@ -8,7 +8,7 @@ use mizuya_wire::settings::loads::RowKey;
 use redis::cmd;
 use serde::Serialize;
 
-use super::{connection::Connection, progress::Progress};
+use super::{connection::Connection, progress::WarmProgress};
 
 /// Batch size that fits into one query of a node.
 const KEYS_AT_ONCE: usize = 200;
@@ -64,7 +64,7 @@ impl LoadedKeys {
 pub(super) async fn load(
     cache: &mut Connection,
     keys: &[Vec<u8>],
-    progress: &mut Progress,
+    progress: &mut WarmProgress,
     loaded: &mut Loaded,
 ) -> Result<()> {
     for keys in keys.chunks(KEYS_AT_ONCE) {

@@ -74,7 +74,8 @@ impl KubernetesWriter {
             }
             KubernetesWrite::DeleteClaim { claim, uid } => {
                 info!(%cluster, %namespace, claim, "deleting the volume claim");
-                let deleted = self.claims(namespace).delete(claim, &only(uid, DeleteParams::default())).await;
+                let deleted =
+                    self.claims(namespace).delete(claim, &with_uid_precondition(uid, DeleteParams::default())).await;
                 Ok(deleted.map(drop).map_err(KubernetesError::during(format!("delete the volume claim {claim}")))?)
             }
             KubernetesWrite::ApplyChild { child, manifest, changed_field } => {
@@ -88,11 +89,11 @@ impl KubernetesWriter {
                 self.apply(&id, Child::StatefulSet, manifest, Target::Existing).await
             }
             KubernetesWrite::CorrectScale { replicas } => {
-                info!(%cluster, %namespace, replicas, "writing the true size to /scale");
+                info!(%cluster, %namespace, replicas, "writing the actual size to /scale");
                 self.correct_scale(observed, *replicas).await
             }
             KubernetesWrite::AdoptChild { child, uid } => {
-                info!(%cluster, %namespace, object = child.describe(cluster), "taking over");
+                info!(%cluster, %namespace, object = child.describe(cluster), "adopting");
                 self.adopt(&id, *child, uid).await
             }
             KubernetesWrite::DeleteChild { child, uid } => {
@@ -121,12 +122,12 @@ impl KubernetesWriter {
                 self.patch_pod(namespace, pod, &metadata).await.map(drop)
             }
             KubernetesWrite::RefreshFiles { pod, uid, value } => {
-                info!(%cluster, %namespace, pod, "making the kubelet update the pod's files");
+                info!(%cluster, %namespace, pod, "annotating the pod to refresh its mounted files");
                 let metadata = json!({ "uid": uid, "annotations": { REFRESHED_ANNOTATION: value } });
                 self.patch_pod(namespace, pod, &metadata).await.map(drop)
             }
             KubernetesWrite::RemoveHandedOverLabel { pod, uid } => {
-                info!(%cluster, %namespace, pod, "returning the pod to the disruption budget");
+                info!(%cluster, %namespace, pod, "removing the pod's handed-over label");
                 let metadata = json!({ "uid": uid, "labels": { HANDED_OVER_LABEL: null } });
                 self.patch_pod(namespace, pod, &metadata).await.map(drop)
             }
@@ -156,7 +157,7 @@ impl KubernetesWriter {
             applied => applied?,
         };
         let stored = serde_json::to_value(stored).unwrap_or_default();
-        if drift::was_changed(manifest.clone(), &stored) {
+        if drift::was_mutated(manifest.clone(), &stored) {
             self.stored.insert(&id.uid, child, stored.to_string().into()).await;
         }
         Ok(())
@@ -191,13 +192,15 @@ impl KubernetesWriter {
         let patch = Patch::Merge(json!({ "metadata": metadata }));
         let adopted =
             child_api(&self.client, child, &id.namespace).patch(&child.name(&id.name), &as_manager(), &patch).await;
-        let adopting = KubernetesError::during(format!("take over {}", child.describe(&id.name)));
+        let adopting = KubernetesError::during(format!("adopt {}", child.describe(&id.name)));
         Ok(adopted.map(drop).map_err(adopting)?)
     }
 
     async fn delete(&self, id: &Identity, child: Child, uid: &str) -> Result<(), StepError> {
-        let params =
-            only(uid, if child == Child::StatefulSet { DeleteParams::orphan() } else { DeleteParams::default() });
+        let params = with_uid_precondition(
+            uid,
+            if child == Child::StatefulSet { DeleteParams::orphan() } else { DeleteParams::default() },
+        );
         let deleted = child_api(&self.client, child, &id.namespace).delete(&child.name(&id.name), &params).await;
         let deleting = KubernetesError::during(format!("delete {}", child.describe(&id.name)));
         Ok(deleted.map(drop).map_err(deleting)?)
@@ -267,7 +270,7 @@ impl KubernetesWriter {
             nodes: self.read_secret(&id, Child::SecuritySecret).await?,
         };
         let files = certificates::changed(change, &present, &id, observed.now.as_second())?;
-        let request = rotation::request(observed).filter(|_| change.answers_a_request());
+        let request = rotation::request(observed).filter(|_| change.fulfills_rotation_request());
         let secret = Secret {
             metadata: ObjectMeta {
                 resource_version: version.map(str::to_owned),
@@ -303,7 +306,7 @@ impl KubernetesWriter {
 }
 
 /// Adds a UID precondition, so that a newer object of the same name is not deleted.
-fn only(uid: &str, params: DeleteParams) -> DeleteParams {
+fn with_uid_precondition(uid: &str, params: DeleteParams) -> DeleteParams {
     params.preconditions(Preconditions { uid: Some(uid.to_owned()), resource_version: None })
 }
 

@@ -16,7 +16,7 @@ use crate::logic::{
         Plan,
         step::{KubernetesWrite, Step},
     },
-    report::{Failure, FailureKind, Outcome},
+    report::{ApplyOutcome, Failure, FailureKind},
 };
 
 /// Why a step failed.
@@ -28,7 +28,8 @@ pub enum StepError {
     /// A user's disruption budget blocked an eviction. The operator's own budget never does, because the pod is
     /// excluded from it first.
     #[error(
-        "a PodDisruptionBudget of yours keeps pod {pod} from being restarted: {reason}; let it allow one pod, or delete it"
+        "a user-defined PodDisruptionBudget blocks the restart of pod {pod}: {reason}; make it allow one disruption, \
+         or delete it"
     )]
     EvictionRefused {
         /// Name of the pod.
@@ -82,11 +83,11 @@ pub struct Applier {
 impl Applier {
     /// Executes a plan. After a failed step, only child writes continue: they are independent, and one invalid child
     /// must not block the others. A conflict ends the reconcile immediately.
-    pub async fn apply(&self, observed: &Observed, plan: &Plan) -> Result<Outcome, StepError> {
+    pub async fn apply(&self, observed: &Observed, plan: &Plan) -> Result<ApplyOutcome, StepError> {
         let id = observed.id();
         let cluster = &id.name;
         let namespace = &id.namespace;
-        let mut outcome = Outcome::default();
+        let mut outcome = ApplyOutcome::default();
         for step in &plan.steps {
             if outcome.failure.is_some() && !matches!(step, Step::Kubernetes(KubernetesWrite::ApplyChild { .. })) {
                 break;

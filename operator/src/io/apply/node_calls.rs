@@ -15,7 +15,7 @@ use crate::{
     },
     logic::{
         names::Identity,
-        observed::{Observed, Run},
+        observed::{Incarnation, Observed},
         plan::step::NodeCall,
     },
 };
@@ -31,14 +31,14 @@ pub struct NodeCaller {
     pub client: NodeClient,
     /// Recently delivered `ReportEnded` calls, to avoid repeating them. Keyed by the recipient's incarnation, because a
     /// restarted node has forgotten the report.
-    pub told: ExpiringCache<Told, ()>,
+    pub delivered_reports: ExpiringCache<DeliveredReport, ()>,
 }
 
 /// A delivered report: `node` knows that the process `ended` has exited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Told {
-    node: Run,
-    ended: Run,
+pub struct DeliveredReport {
+    node: Incarnation,
+    ended: Incarnation,
 }
 
 impl NodeCaller {
@@ -48,13 +48,13 @@ impl NodeCaller {
     pub async fn call(&self, observed: &Observed, call: &NodeCall) -> Result<(), NodeError> {
         let id = observed.id();
         if let NodeCall::ReportEnded(ended) = call {
-            self.tell_everybody(observed, call, *ended).await;
+            self.report_to_all_nodes(observed, call, *ended).await;
             return Ok(());
         }
         info!(cluster = %id.name, namespace = %id.namespace, ?call, "calling the nodes");
         let replied: BTreeSet<u32> = observed.nodes.successful().map(|(ordinal, _)| ordinal).collect();
-        let able = if replied.is_empty() { observed.kubernetes.running_nodes() } else { replied };
-        let mut ordinals: Vec<u32> = able.into_iter().collect();
+        let candidates = if replied.is_empty() { observed.kubernetes.running_nodes() } else { replied };
+        let mut ordinals: Vec<u32> = candidates.into_iter().collect();
         ordinals.sort_by_key(|ordinal| Some(*ordinal) == call.member());
         let nodes = ordinals.into_iter().filter_map(|ordinal| NodeAddress::of(&observed.kubernetes, ordinal));
         let mut last_error = NodeError::NoNode;
@@ -69,18 +69,20 @@ impl NodeCaller {
 
     /// Reports an exited process to every node, since any of them may become the coordinator. Failures are only logged:
     /// older nodes don't implement this call.
-    async fn tell_everybody(&self, observed: &Observed, call: &NodeCall, ended: Run) {
+    async fn report_to_all_nodes(&self, observed: &Observed, call: &NodeCall, ended: Incarnation) {
         let id = observed.id();
         let calls = observed.nodes.successful().map(async |(member, reply)| {
-            let told = Told { node: Run { member, generation: reply.generation }, ended };
+            let report = DeliveredReport { node: Incarnation { member, generation: reply.generation }, ended };
             let Some(node) = NodeAddress::of(&observed.kubernetes, member) else { return };
-            if self.told.get(&id.uid, told).await.is_some() {
+            if self.delivered_reports.get(&id.uid, report).await.is_some() {
                 return;
             }
             info!(cluster = %id.name, namespace = %id.namespace, node = member, ?call, "calling a node");
             match self.call_node(&node, &id, call).await {
-                Ok(()) => self.told.insert(&id.uid, told, ()).await,
-                Err(error) => debug!(cluster = %id.name, namespace = %id.namespace, %error, "a report did not arrive"),
+                Ok(()) => self.delivered_reports.insert(&id.uid, report, ()).await,
+                Err(error) => {
+                    debug!(cluster = %id.name, namespace = %id.namespace, %error, "cannot report an exited process");
+                }
             }
         });
         join_all(calls).await;
@@ -98,7 +100,7 @@ impl NodeCaller {
             NodeCall::ApplySettings(settings) => {
                 client.apply_settings(ApplySettingsRequest { settings: Some(*settings) }).await
             }
-            NodeCall::ReportEnded(Run { member, generation }) => {
+            NodeCall::ReportEnded(Incarnation { member, generation }) => {
                 let request = ReportEndedRequest { member: id.member(*member), generation: *generation };
                 return client.report_ended(request).await.map(drop).map_err(|status| node.refused(&status));
             }

@@ -44,7 +44,7 @@ impl Curve {
     }
 
     /// Returns by how much a miss ratio may exceed the miss ratio with `reference` nodes.
-    pub fn allowance(&self, reference: u32, extra_percent: u32) -> f64 {
+    pub fn miss_tolerance(&self, reference: u32, extra_percent: u32) -> f64 {
         self.miss_ratio(reference) * f64::from(extra_percent) / 100.0 + TOLERANCE
     }
 
@@ -62,7 +62,7 @@ impl Curve {
 
     /// Returns the smallest fractional number of nodes at which misses rise by at most `extra_percent`.
     pub fn acceptable_nodes(&self, extra_percent: u32) -> f64 {
-        let limit = self.present_miss_ratio() + self.allowance(self.nodes(), extra_percent);
+        let limit = self.present_miss_ratio() + self.miss_tolerance(self.nodes(), extra_percent);
         let mut nodes = self.nodes();
         while nodes > 1 && self.0.at(nodes - 1).is_some() {
             let with_fewer = self.miss_ratio(nodes - 1);

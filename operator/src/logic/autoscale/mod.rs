@@ -41,7 +41,7 @@ pub fn window(shrink_after: Duration) -> Duration {
 
 /// The sizing targets from the spec.
 #[derive(Clone, Copy, Debug)]
-pub struct Goal {
+pub struct SizingGoal {
     pub min: u32,
     pub max: u32,
     /// `sizing.extraMisses` and `scaleDown.extraMisses`, in percent.
@@ -67,7 +67,7 @@ pub struct Usage<'a> {
     pub cpu: Option<CpuUsage>,
 }
 
-/// CPU figures, in millicores.
+/// CPU capacity and usage, in millicores.
 #[derive(Clone, Copy, Debug)]
 pub struct CpuUsage {
     /// The request of each node, or else its limit.
@@ -99,7 +99,7 @@ impl Usage<'_> {
     }
 }
 
-struct Verdict {
+struct Recommendation {
     replicas: u32,
     reason: SizingReason,
     message: String,
@@ -107,7 +107,7 @@ struct Verdict {
 
 /// The working state of one sizing decision.
 struct Decider<'a> {
-    goal: Goal,
+    goal: SizingGoal,
     usage: &'a Usage<'a>,
     /// All windows merged: the last hour, or less after a topology change.
     hour: Option<Curve>,
@@ -117,7 +117,7 @@ struct Decider<'a> {
 }
 
 /// Computes the next `status.sizing` for a cache that is not currently scaling.
-pub fn decide(previous: Option<&SizingStatus>, goal: Goal, usage: &Usage<'_>, now: Timestamp) -> SizingStatus {
+pub fn decide(previous: Option<&SizingStatus>, goal: SizingGoal, usage: &Usage<'_>, now: Timestamp) -> SizingStatus {
     let nodes = usage.nodes as i32;
     let mut next = previous.cloned().unwrap_or_default();
     if next.observed_replicas != nodes {
@@ -138,8 +138,8 @@ pub fn decide(previous: Option<&SizingStatus>, goal: Goal, usage: &Usage<'_>, no
     let usage = &Usage { windows: if is_recent { usage.windows } else { &[] }, ..usage.clone() };
     let mut decider = Decider { goal, usage, hour: Curve::of(usage.windows), now, next };
     decider.update_acceptable_capacity();
-    let verdict = decider.verdict();
-    decider.finish(verdict)
+    let recommendation = decider.recommendation();
+    decider.finish(recommendation)
 }
 
 impl Decider<'_> {
@@ -148,15 +148,16 @@ impl Decider<'_> {
         elapsed >= self.goal.shrink_after / parts_of_shrink_after
     }
 
-    fn verdict(&mut self) -> Verdict {
+    fn recommendation(&mut self) -> Recommendation {
         // On a tie the last reason wins. Memory comes first, because it also asks for sizes that another reason chose
         // earlier.
         let growth = [self.grow_for_memory(), self.grow_for_cpu(), self.grow_for_misses()];
-        if let Some(verdict) = growth.into_iter().flatten().max_by_key(|verdict| verdict.replicas) {
+        if let Some(recommendation) = growth.into_iter().flatten().max_by_key(|recommendation| recommendation.replicas)
+        {
             self.next.oversized_since = None;
             self.next.sufficient_replicas = None;
             self.next.underused_since = None;
-            return verdict;
+            return recommendation;
         }
         // Evaluate both, because each updates its own timer.
         let oversized = self.shrink_for_misses();
@@ -173,14 +174,15 @@ impl Decider<'_> {
     }
 
     /// Rule Z4, growth.
-    fn grow_for_misses(&self) -> Option<Verdict> {
+    fn grow_for_misses(&self) -> Option<Recommendation> {
         let Usage { nodes, windows, bytes, .. } = *self.usage;
         let last = windows.last_chunk::<GROWTH_WINDOWS>().filter(|_| self.usage.fill(bytes, nodes) >= FULL)?;
         let misses_too_much = |curve: Curve| {
             let best = curve.best_size(self.goal.max);
-            let allowance = curve.allowance(best, self.goal.extra_misses);
+            let miss_tolerance = curve.miss_tolerance(best, self.goal.extra_misses);
             let removed_share = 1.0 / f64::from(nodes + 1);
-            let tolerated = if self.is_refilling() { removed_share.max(CAUTION * allowance) } else { allowance };
+            let tolerated =
+                if self.is_refilling() { removed_share.max(CAUTION * miss_tolerance) } else { miss_tolerance };
             curve.certain_excess(best) > tolerated
         };
         if !last.chunks(1).all(|window| Curve::of(window).is_some_and(misses_too_much)) {
@@ -188,19 +190,19 @@ impl Decider<'_> {
         }
         let curve = Curve::of(last)?;
         let best = curve.best_size(self.goal.max);
-        let limit = curve.miss_ratio(best) + curve.allowance(best, self.goal.extra_misses);
+        let limit = curve.miss_ratio(best) + curve.miss_tolerance(best, self.goal.extra_misses);
         let replicas = curve.smallest_size_within(nodes + 1, limit)?.min((3 * nodes).div_ceil(2));
         let message = format!(
-            "{nodes} → {replicas} nodes: {} of reads miss; with {replicas} nodes {} would",
+            "{nodes} → {replicas} nodes: {} of reads miss; with {replicas} nodes {} would miss",
             percent(curve.present_miss_ratio()),
             percent(curve.miss_ratio(replicas))
         );
-        Some(Verdict { replicas, reason: SizingReason::TooManyMisses, message })
+        Some(Recommendation { replicas, reason: SizingReason::TooManyMisses, message })
     }
 
     /// Rule Z6, memory: adds nodes for protected entries without waiting for misses, and brings back nodes that were
     /// removed as unused.
-    fn grow_for_memory(&self) -> Option<Verdict> {
+    fn grow_for_memory(&self) -> Option<Recommendation> {
         let usage = self.usage;
         let nodes = usage.nodes;
         let wanted =
@@ -214,17 +216,17 @@ impl Decider<'_> {
         };
         let message =
             format!("{nodes} → {replicas} nodes: {what} take {} of the memory", percent(usage.fill(bytes, nodes)));
-        (replicas > nodes).then_some(Verdict { replicas, reason: SizingReason::MemoryFilling, message })
+        (replicas > nodes).then_some(Recommendation { replicas, reason: SizingReason::MemoryFilling, message })
     }
 
     /// Rule Z9, CPU. The mean decides, because more nodes don't help a hot key.
-    fn grow_for_cpu(&self) -> Option<Verdict> {
+    fn grow_for_cpu(&self) -> Option<Recommendation> {
         let nodes = self.usage.nodes;
         let cpu = self.usage.cpu?;
         let replicas = cpu.nodes_for(BUSY)?.min(self.goal.max).min(2 * nodes);
         let share = cpu.used? as f64 / (cpu.per_node * u64::from(nodes)) as f64;
         let message = format!("{nodes} → {replicas} nodes: they use {} of their CPU", percent(share));
-        (replicas > nodes).then_some(Verdict { replicas, reason: SizingReason::CpuBusy, message })
+        (replicas > nodes).then_some(Recommendation { replicas, reason: SizingReason::CpuBusy, message })
     }
 
     /// Returns the smallest size that would have met the target with a margin in the last hour, if it is below the
@@ -235,7 +237,7 @@ impl Decider<'_> {
         let is_complete = windows.len() >= KEPT_WINDOWS || duration >= self.goal.shrink_after / HOURS;
         let hour = self.hour.as_ref().filter(|_| is_complete)?;
         let best = hour.best_size(self.goal.max);
-        let limit = hour.miss_ratio(best) + hour.allowance(best, self.goal.extra_misses) / 2.0;
+        let limit = hour.miss_ratio(best) + hour.miss_tolerance(best, self.goal.extra_misses) / 2.0;
         let acceptable = hour.acceptable_nodes(self.goal.scale_down_misses).ceil() as u32;
         let fewest = self.goal.min.max(self.usage.nodes_for(self.usage.protected_bytes)).max(acceptable);
         hour.smallest_size_within(fewest.max(self.usage.fewest_for_cpu()), limit)
@@ -243,7 +245,7 @@ impl Decider<'_> {
     }
 
     /// Rule Z5, shrinking.
-    fn shrink_for_misses(&mut self) -> Option<Verdict> {
+    fn shrink_for_misses(&mut self) -> Option<Recommendation> {
         let sufficient = self.sufficient_size();
         let next = &mut self.next;
         next.sufficient_replicas = sufficient.map(|size| next.sufficient_replicas.unwrap_or_default().max(size as i32));
@@ -254,11 +256,11 @@ impl Decider<'_> {
         }
         self.next.needed_replicas = replicas as i32;
         let message = format!("{} → {replicas} nodes: {}", self.usage.nodes, compare(self.hour.as_ref()?, replicas));
-        Some(Verdict { replicas, reason: SizingReason::Oversized, message })
+        Some(Recommendation { replicas, reason: SizingReason::Oversized, message })
     }
 
     /// Rule Z6, memory: removes a node whose memory is not needed.
-    fn shrink_for_memory(&mut self) -> Option<Verdict> {
+    fn shrink_for_memory(&mut self) -> Option<Recommendation> {
         let Usage { nodes, bytes, full_nodes, .. } = *self.usage;
         let replicas = nodes.saturating_sub(1);
         let fill = self.usage.fill(bytes, replicas);
@@ -267,55 +269,59 @@ impl Decider<'_> {
         let since = self.next.underused_since.take().unwrap_or(Time(self.now));
         self.next.underused_since = is_underused.then(|| since.clone());
         let message = format!(
-            "{nodes} → {}: the entries would take {} of their memory; the node comes back when memory fills",
+            "{nodes} → {}: the entries would take {} of their memory; the node is added back when memory fills up",
             counted(replicas, "node"),
             percent(fill)
         );
-        (is_underused && self.has_passed(&since, HALF_HOURS)).then_some(Verdict {
+        (is_underused && self.has_passed(&since, HALF_HOURS)).then_some(Recommendation {
             replicas,
             reason: SizingReason::Underused,
             message,
         })
     }
 
-    fn stay(&self) -> Verdict {
+    fn stay(&self) -> Recommendation {
         let Usage { nodes, bytes, full_nodes, .. } = *self.usage;
-        let verdict = |reason, message| Verdict { replicas: nodes, reason, message };
+        let recommendation = |reason, message| Recommendation { replicas: nodes, reason, message };
         let Some(hour) = &self.hour else {
-            return verdict(
+            return recommendation(
                 SizingReason::TooFewReads,
-                format!("too few reads to judge; keeping {}", counted(nodes, "node")),
+                format!("too few reads for an estimate; keeping {}", counted(nodes, "node")),
             );
         };
         if let Some((since, replicas)) = self.next.oversized_since.as_ref().zip(self.next.sufficient_replicas) {
             let due = Timestamp::from_second(since.0.as_second() + self.goal.shrink_after.as_secs() as i64)
                 .unwrap_or(self.now);
-            let message = format!("{}; if that stays so, they suffice from {due} on", compare(hour, replicas as u32));
-            return verdict(SizingReason::ShrinkPending, message);
+            let message =
+                format!("{}; if this holds, the smaller size is recommended at {due}", compare(hour, replicas as u32));
+            return recommendation(SizingReason::ShrinkPending, message);
         }
         let misses = percent(hour.present_miss_ratio());
         let fill = self.usage.fill(bytes, nodes);
         let best = hour.best_size(u32::MAX);
         if full_nodes > 0 && fill < FILLING {
             let message = format!(
-                "{full_nodes} of {nodes} nodes are full and the others are not, because keys share a hash tag or are very \
-                 large. More nodes won't help; raise the memory of each"
+                "{full_nodes} of {nodes} nodes are full and the others are not, because keys share a hash tag or are \
+                 very large. More nodes won't help; raise the memory of each"
             );
-            verdict(SizingReason::Uneven, message)
-        } else if hour.certain_excess(best) <= hour.allowance(best, self.goal.extra_misses) {
+            recommendation(SizingReason::Uneven, message)
+        } else if hour.certain_excess(best) <= hour.miss_tolerance(best, self.goal.extra_misses) {
             let message = format!(
                 "{misses} of reads miss, and more memory would hardly help: these keys are new or have expired"
             );
-            verdict(SizingReason::RightSized, message)
+            recommendation(SizingReason::RightSized, message)
         } else if fill < FULL {
-            verdict(
+            recommendation(
                 SizingReason::WarmingUp,
-                format!("waiting for {} to fill ({})", counted(nodes, "node"), percent(fill)),
+                format!("waiting for {} to fill up ({} used)", counted(nodes, "node"), percent(fill)),
             )
         } else if nodes >= self.goal.max {
-            verdict(SizingReason::AtMaximum, format!("maxReplicas is {}; {}", self.goal.max, compare(hour, best)))
+            recommendation(
+                SizingReason::AtMaximum,
+                format!("maxReplicas is {}; {}", self.goal.max, compare(hour, best)),
+            )
         } else {
-            verdict(SizingReason::RightSized, compare(hour, hour.best_size(self.goal.max).max(nodes + 1)))
+            recommendation(SizingReason::RightSized, compare(hour, hour.best_size(self.goal.max).max(nodes + 1)))
         }
     }
 
@@ -333,19 +339,19 @@ impl Decider<'_> {
     }
 
     /// Builds the status. Keeps the previous message for up to an hour if only its numbers would change.
-    fn finish(mut self, verdict: Verdict) -> SizingStatus {
-        let replicas = verdict.replicas.clamp(self.goal.min, self.goal.max.max(self.goal.min)) as i32;
+    fn finish(mut self, recommendation: Recommendation) -> SizingStatus {
+        let replicas = recommendation.replicas.clamp(self.goal.min, self.goal.max.max(self.goal.min)) as i32;
         let is_recent = self.next.at.as_ref().is_some_and(|at| !self.has_passed(at, HOURS));
-        let is_same = self.next.recommended_replicas == replicas && self.next.reason == verdict.reason;
+        let is_same = self.next.recommended_replicas == replicas && self.next.reason == recommendation.reason;
         let advice = self.hour.as_ref().map(advice).unwrap_or_default();
-        if !is_same || !is_recent && (self.next.message != verdict.message || self.next.advice != advice) {
-            self.next.message = verdict.message;
+        if !is_same || !is_recent && (self.next.message != recommendation.message || self.next.advice != advice) {
+            self.next.message = recommendation.message;
             self.next.advice = advice;
             self.next.at = Some(Time(self.now));
         }
         self.next.recommended_replicas = replicas;
         self.next.needed_replicas = self.next.needed_replicas.max(replicas);
-        self.next.reason = verdict.reason;
+        self.next.reason = recommendation.reason;
         self.next
     }
 }
@@ -355,7 +361,7 @@ impl Decider<'_> {
 fn advice(curve: &Curve) -> String {
     let largest = curve.largest_size();
     let best = curve.best_size(largest);
-    let enough = curve.smallest_size_within(1, curve.miss_ratio(best) + curve.allowance(best, 0)).unwrap_or(best);
+    let enough = curve.smallest_size_within(1, curve.miss_ratio(best) + curve.miss_tolerance(best, 0)).unwrap_or(best);
     let most = if enough < largest {
         format!("more than {} would not help", counted(enough, "node"))
     } else {
@@ -363,8 +369,8 @@ fn advice(curve: &Curve) -> String {
     };
     match curve.smallest_size_within(curve.nodes(), POOR_MISS_RATIO) {
         Some(nodes) if nodes == curve.nodes() => most,
-        Some(nodes) => format!("80 % hits need {nodes} nodes; {most}"),
-        None => format!("no size up to {largest} nodes gives 80 % hits; {most}"),
+        Some(nodes) => format!("an 80 % hit ratio needs {nodes} nodes; {most}"),
+        None => format!("no size up to {largest} nodes reaches an 80 % hit ratio; {most}"),
     }
 }
 

@@ -238,7 +238,7 @@ mod tests {
         add_fill_windows(&mut maps, "cc-relay", &invalidation(&["user:{id}"])).unwrap();
         assert_eq!(maps[0].rules, [rule(TAG_PREFIX, 0, 5), rule("user:", 0, 5)]);
         let error = add_fill_windows(&mut maps, "cc-relay", &invalidation(&["{id}"])).unwrap_err().to_string();
-        assert!(error.contains("begin with some text"), "{error}");
+        assert!(error.contains("begin with a literal prefix"), "{error}");
     }
 
     #[test]

@@ -84,7 +84,7 @@ fn parse(given: &Value) -> Result<PodSpec, String> {
     let spec: PodSpec = serde_json::from_value(given.clone()).map_err(|error| format!("spec: {error}"))?;
     let known = serde_json::to_value(&spec).map_err(|error| format!("spec: {error}"))?;
     if let Some(path) = unknown_field(&given, &known, "spec") {
-        return Err(format!("{path} is no field of a pod: correct or remove it"));
+        return Err(format!("{path} is not a pod field: correct or remove it"));
     }
     check_names(&spec)?;
     Ok(spec)
@@ -102,7 +102,7 @@ fn check_fields(given: &Value, path: &str, allowed: &[&str]) -> Result<(), Strin
 fn check_names(spec: &PodSpec) -> Result<(), String> {
     let volume = spec.volumes.iter().flatten().find(|volume| OUR_VOLUMES.contains(&volume.name.as_str()));
     if let Some(volume) = volume {
-        return Err(format!("spec.volumes[{}] has the name of a volume of the operator: use another one", volume.name));
+        return Err(format!("spec.volumes[{}] has a name that the operator reserves: use another name", volume.name));
     }
     let path = format!("spec.containers[{CONTAINER}]");
     for container in spec.containers.iter().filter(|container| container.name == CONTAINER) {
@@ -113,7 +113,7 @@ fn check_names(spec: &PodSpec) -> Result<(), String> {
         let is_ours = |folder: &str| OUR_FOLDERS.iter().any(|ours| folder.starts_with(ours));
         if let Some(mount) = container.volume_mounts.iter().flatten().find(|mount| is_ours(&mount.mount_path)) {
             return Err(format!(
-                "{path}.volumeMounts: {} belongs to the operator: use another folder",
+                "{path}.volumeMounts: {} belongs to the operator: use another mount path",
                 mount.mount_path
             ));
         }
@@ -250,11 +250,11 @@ mod tests {
             (json!({ "spec": { "volumes": [{ "name": "data", "emptyDir": {} }] } }), "spec.volumes[data] has the name"),
             (
                 json!({ "spec": { "volumes": [{ "name": "x", "$patch": "delete" }] } }),
-                "spec.volumes[0].$patch is no field of a pod",
+                "spec.volumes[0].$patch is not a pod field",
             ),
             (
                 json!({ "spec": { "containers": [{ "name": "x", "imagee": "y" }] } }),
-                "spec.containers[0].imagee is no field of a pod",
+                "spec.containers[0].imagee is not a pod field",
             ),
             (json!({ "spec": { "containers": "x" } }), "spec: invalid type"),
             (json!({ "spec": { "dnsPolicy": "x".repeat(40_000) } }), "spec may have at most 32768 bytes"),

@@ -37,8 +37,8 @@ pub(super) fn policies(install: &Install) -> Vec<Value> {
             validation: format!(
                 "object.spec.?replicas.orValue(0) >= oldObject.spec.?replicas.orValue(0) || {is_operator}"
             ),
-            message: "the nodes hold data, which only the operator can move away before it removes them: lower \
-                      spec.replicas of the CacheCluster instead"
+            message: "scaling the StatefulSet down directly would lose data, because only the operator drains nodes \
+                      before it removes them: lower spec.replicas of the CacheCluster instead"
                 .to_owned(),
         },
         Policy {
@@ -47,8 +47,8 @@ pub(super) fn policies(install: &Install) -> Vec<Value> {
             condition: format!("{} && !{}", is_handed_over("object"), is_handed_over("oldObject")),
             validation: is_operator.clone(),
             message: format!(
-                "the label {HANDED_OVER_LABEL} excludes a pod from the disruption budget; only the operator may set it, \
-                 after it has drained the node"
+                "the label {HANDED_OVER_LABEL} excludes a pod from the disruption budget; only the operator may set \
+                 it, after it has drained the node"
             ),
         },
         Policy {

@@ -146,8 +146,8 @@ fn tls_problem(spec: &CacheClusterSpec, secret: Option<&NamedSecret>) -> Option<
     let problem = tls::server(&secret.files, clients).err()?;
     let authority = if spec.require_client_certificate { ", and the CA of your clients" } else { "" };
     Some(format!(
-        "{FIELD}: in the Secret {name}, {problem}: write a certificate and its key into it{authority}. Until then nodes that \
-         run keep the former ones"
+        "{FIELD}: in the Secret {name}, {problem}: write a certificate and its key into it{authority}. Until then, \
+         running nodes keep the previous certificate"
     ))
 }
 
@@ -158,11 +158,12 @@ fn expiry(files: &Files) -> Option<Timestamp> {
 fn storage_problem(spec: &CacheClusterSpec, secret: Option<&NamedSecret>) -> Option<String> {
     const FIELD: &str = "storage.encryptionSecretName";
     let name = spec.storage.as_ref()?.encryption_secret_name.as_ref()?;
-    let Some(secret) = secret else { return Some(missing(FIELD, name, "a random text as the value of key")) };
+    let Some(secret) = secret else { return Some(missing(FIELD, name, "a random string in the entry 'key'")) };
     let has_keys = secret.files.get(DATA_KEY.1).is_some_and(|text| snapshot_keys(text).is_some());
     (!has_keys).then(|| {
         format!(
-            "{FIELD}: the Secret {name} has no usable {}: write a random text of at least {SHORTEST_KEY} characters into it",
+            "{FIELD}: the Secret {name} has no usable {}: write a random string of at least {SHORTEST_KEY} characters \
+             into it",
             DATA_KEY.1
         )
     })
@@ -170,7 +171,7 @@ fn storage_problem(spec: &CacheClusterSpec, secret: Option<&NamedSecret>) -> Opt
 
 fn load_servers(spec: &Loads, secrets: LoadSecrets<'_>) -> Result<BTreeSet<String>, String> {
     const DATABASE: &str = "an address such as postgresql://reader:password@host:5432/database in uri";
-    const CACHES: &str = "an address such as rediss://user:password@host:3320 in each key but ca.crt";
+    const CACHES: &str = "an address such as rediss://user:password@host:3320 in each key except ca.crt";
     let field = "loads.secretName";
     let name = &spec.secret_name;
     let files = &secrets.database.ok_or_else(|| missing(field, name, DATABASE))?.files;

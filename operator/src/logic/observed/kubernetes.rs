@@ -40,7 +40,9 @@ use serde_json::Value;
 
 use super::{credentials::Credentials, nodes::NodeReplies, pod::PodState, resize::Revision, secrets::OwnSecret};
 use crate::{
-    crd::{CacheCluster, CacheClusterSpec, DEFAULT_REPLICAS, Keep, Mode, ReplicasFrom, Resources, SizingStatus},
+    crd::{
+        CacheCluster, CacheClusterSpec, DEFAULT_REPLICAS, Mode, ReplicasFrom, Resources, RetentionPolicy, SizingStatus,
+    },
     logic::{
         children::{
             config_map,
@@ -297,7 +299,11 @@ impl KubernetesState {
             return self.workload_annotation(STOPPED_REPLICAS_ANNOTATION)?.parse().ok();
         }
         // Retained volumes may be those of nodes that were removed long ago.
-        self.cluster.spec.storage.as_ref().filter(|storage| storage.retention.when_scaled == Keep::Delete)?;
+        self.cluster
+            .spec
+            .storage
+            .as_ref()
+            .filter(|storage| storage.retention.when_scaled == RetentionPolicy::Delete)?;
         let id = self.id();
         let claims = self.volume_claims.iter().filter(|claim| !claim.terminating);
         claims.filter_map(|claim| claim.ordinal(&id)).max().map(|last| last + 1)
@@ -383,13 +389,13 @@ impl KubernetesState {
     }
 
     /// Returns the memory for entries, in bytes, of a pod created from the current template.
-    pub fn template_budget(&self) -> Option<u64> {
+    pub fn template_memory_budget(&self) -> Option<u64> {
         let limit = self.current_container()?.resources.as_ref()?.limits.as_ref()?.get("memory")?;
         Some(entries_budget(quantity::bytes(limit)?, self.current_max_memory()))
     }
 
     /// Whether the invalidation pod is ready. `None` if its `Deployment` does not exist.
-    pub fn reads_changes(&self) -> Option<bool> {
+    pub fn invalidation_is_ready(&self) -> Option<bool> {
         let deployment = self.children.get(&Child::Invalidation)?;
         Some(deployment.pointer("/status/readyReplicas").and_then(Value::as_i64).is_some_and(|ready| ready > 0))
     }
@@ -408,13 +414,15 @@ impl KubernetesState {
 
     /// Whether no pod has ever run because the image can't be pulled. Such a cluster follows a corrected default image
     /// of the operator (rule O2, images).
-    pub fn never_got_its_image(&self) -> bool {
-        !self.has_run() && !self.pods.is_empty() && self.pods.values().all(|pod| !pod.ever_ran && pod.lacks_its_image())
+    pub fn image_was_never_pulled(&self) -> bool {
+        !self.has_run()
+            && !self.pods.is_empty()
+            && self.pods.values().all(|pod| !pod.ever_ran && pod.has_image_pull_error())
     }
 
     /// Returns the last ready image to roll back to, if the newest template has another image and no pod serves with it
     /// (rule O2, images).
-    pub fn image_before_a_wrong_one(&self) -> Option<String> {
+    pub fn rollback_image(&self) -> Option<String> {
         let last = self.cluster.status.as_ref()?.last_ready_image.clone()?;
         let outdated = self.outdated_pods()?;
         let works = self.pods.iter().any(|(ordinal, pod)| pod.is_serving() && !outdated.contains(ordinal));
@@ -489,7 +497,7 @@ impl KubernetesState {
     }
 
     /// Whether the cluster was healthy at the last reconcile, and nothing in Kubernetes has changed since.
-    pub fn is_at_rest(&self) -> bool {
+    pub fn is_steady(&self) -> bool {
         let replicas = self.current_replicas();
         self.was_ready()
             && replicas == self.desired_replicas()
@@ -514,9 +522,9 @@ impl KubernetesState {
 
     /// Selects the nodes to poll first: one random node in steady state, otherwise all. Unclustered nodes know only
     /// about themselves, so all are polled.
-    pub fn nodes_to_ask(&self, random: u32) -> BTreeSet<u32> {
+    pub fn nodes_to_poll(&self, random: u32) -> BTreeSet<u32> {
         let running = self.running_nodes();
-        if !self.is_at_rest() || !self.is_clustered() || running.is_empty() {
+        if !self.is_steady() || !self.is_clustered() || running.is_empty() {
             return running;
         }
         let selected = random as usize % running.len();
@@ -525,10 +533,10 @@ impl KubernetesState {
 
     /// Selects the remaining nodes to poll if the first replies don't show a healthy cluster, or other nodes may still
     /// use old credentials.
-    pub fn more_nodes_to_ask(&self, replies: &NodeReplies, credentials: &Credentials) -> BTreeSet<u32> {
+    pub fn more_nodes_to_poll(&self, replies: &NodeReplies, credentials: &Credentials) -> BTreeSet<u32> {
         let are_in_sync = credentials.are_confirmed(&self.cluster)
             && replies.successful().all(|(_, reply)| reply.credentials == credentials.fingerprint);
-        if self.is_being_deleted() || (replies.report_health() && are_in_sync) {
+        if self.is_being_deleted() || (replies.show_healthy_cluster() && are_in_sync) {
             return BTreeSet::new();
         }
         self.running_nodes().into_iter().filter(|ordinal| replies.get(*ordinal).is_none()).collect()

@@ -4,7 +4,7 @@
 
 pub mod credentials;
 pub mod diagnosis;
-pub mod ended_runs;
+pub mod exited_processes;
 pub mod kubernetes;
 pub mod node_sizes;
 pub mod nodes;
@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 
 pub use credentials::Credentials;
 pub use diagnosis::Diagnosis;
-pub use ended_runs::Run;
+pub use exited_processes::Incarnation;
 use k8s_openapi::jiff::Timestamp;
 pub use kubernetes::KubernetesState;
 pub use nodes::{Intent, NodeReplies};
@@ -34,7 +34,7 @@ pub struct Observed {
     /// The nodes' status: from one node in a healthy steady state, otherwise from all (rule O23, polls at rest).
     pub nodes: NodeReplies,
     /// Unreachable incarnations of members that have certainly exited.
-    pub ended: BTreeSet<Run>,
+    pub exited: BTreeSet<Incarnation>,
     /// Why pods don't run.
     pub diagnosis: Diagnosis,
     /// The user's Secrets.
@@ -73,7 +73,7 @@ impl Observed {
     /// See [`Self::left_behind`].
     pub fn is_left_behind(&self, ordinal: u32, pod: &PodState) -> bool {
         let is_member = self.nodes.all_members().any(|member| self.nodes.ordinal(member) == Some(ordinal));
-        self.is_on_lost_node(pod) && !is_member && !self.nodes.is_silent()
+        self.is_on_lost_node(pod) && !is_member && !self.nodes.none_replied()
     }
 
     /// Returns the nodes' existing hash seed, or derives a new one that clients can't know (rule T8).
@@ -86,10 +86,10 @@ impl Observed {
     /// Image that the nodes should run (rule O2, images).
     pub fn desired_image(&self) -> String {
         let spec = &self.kubernetes.cluster.spec;
-        let keeps_its_image = !spec.update.automatic && !self.kubernetes.never_got_its_image();
+        let keeps_its_image = !spec.update.automatic && !self.kubernetes.image_was_never_pulled();
         // The pods may outlive a deleted StatefulSet, so fall back to the status.
         let asked_for = || self.kubernetes.cluster.status.as_ref()?.image.clone();
-        let before = self.kubernetes.image_before_a_wrong_one();
+        let before = self.kubernetes.rollback_image();
         let current = before.or_else(|| self.kubernetes.current_image()).or_else(asked_for).filter(|_| keeps_its_image);
         spec.image.clone().or(current).unwrap_or_else(|| self.operator.node_image.clone())
     }

@@ -85,7 +85,7 @@ impl NodeReplies {
     }
 
     /// Whether no node replied.
-    pub fn is_silent(&self) -> bool {
+    pub fn none_replied(&self) -> bool {
         self.successful().next().is_none()
     }
 
@@ -95,21 +95,21 @@ impl NodeReplies {
     }
 
     /// The reply with the newest topology. None if no node that replied has one.
-    pub fn newest(&self) -> Option<&StatusReply> {
+    pub fn newest_reply(&self) -> Option<&StatusReply> {
         let replies = self.successful().map(|(_, reply)| reply).filter(|reply| reply.epoch > 0);
         replies.max_by_key(|reply| reply.epoch)
     }
 
     /// Returns the best source on partition availability: the ready node with the newest topology and the fewest
     /// unavailable partitions. `None` if no node is ready.
-    pub fn best_informed(&self) -> Option<(u32, &StatusReply)> {
+    pub fn newest_ready_reply(&self) -> Option<(u32, &StatusReply)> {
         let ready = self.successful().filter(|(_, reply)| reply.ready);
         ready.max_by_key(|(_, reply)| (reply.epoch, Reverse(reply.partitions_unavailable)))
     }
 
     /// Whether some ready node reaches the primary of every partition.
     pub fn serve_every_key(&self) -> bool {
-        self.best_informed().is_some_and(|(_, reply)| reply.partitions_unavailable == 0)
+        self.newest_ready_reply().is_some_and(|(_, reply)| reply.partitions_unavailable == 0)
     }
 
     /// Returns a member's summary, as the first other node that knows it reports it.
@@ -150,7 +150,7 @@ impl NodeReplies {
     }
 
     /// Whether these replies show a healthy cluster, so that the other nodes need not be polled.
-    pub fn report_health(&self) -> bool {
+    pub fn show_healthy_cluster(&self) -> bool {
         self.successful().any(|(_, reply)| reply.ready) && !self.copies_are_missing()
     }
 }

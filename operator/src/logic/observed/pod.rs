@@ -114,7 +114,7 @@ impl PodState {
     }
 
     /// Whether the pod is unschedulable because of its volume's node affinity.
-    pub fn is_held_by_its_volume(&self) -> bool {
+    pub fn has_volume_affinity_conflict(&self) -> bool {
         let names_it =
             |text: &str| text.contains("volume node affinity") || text.contains("PersistentVolume's node affinity");
         self.is_unschedulable() && self.waiting.as_ref().is_some_and(|(_, text)| names_it(text))
@@ -126,7 +126,7 @@ impl PodState {
     }
 
     /// Whether Kubernetes can't pull the pod's image.
-    pub fn lacks_its_image(&self) -> bool {
+    pub fn has_image_pull_error(&self) -> bool {
         self.waiting.as_ref().is_some_and(|(reason, _)| IMAGE_ERRORS.contains(&reason.as_str()))
     }
 
@@ -180,7 +180,7 @@ fn sidecar_state(container: &ContainerStatus) -> Option<SidecarState> {
             Some(ended.map_or(SidecarState::Runs, |exit_code| SidecarState::Ended { exit_code }))
         }
         Some(reason) => {
-            let (reason, message) = without_attempts(reason, &waiting.message.unwrap_or_default());
+            let (reason, message) = normalize_waiting_reason(reason, &waiting.message.unwrap_or_default());
             Some(SidecarState::Waits { reason, message })
         }
     }
@@ -213,12 +213,12 @@ fn waiting(status: &PodStatus) -> Option<(String, String)> {
         return Some((reason, condition.message.clone().unwrap_or_default()));
     }
     let waiting = container_status(status)?.state.as_ref()?.waiting.as_ref()?;
-    Some(without_attempts(waiting.reason.as_ref()?, waiting.message.as_deref().unwrap_or_default()))
+    Some(normalize_waiting_reason(waiting.reason.as_ref()?, waiting.message.as_deref().unwrap_or_default()))
 }
 
 /// Normalizes a waiting reason. Kubernetes alternates between the last failed attempt and the backoff; mapping both to
 /// one reason keeps the status from flapping.
-fn without_attempts(reason: &str, message: &str) -> (String, String) {
+fn normalize_waiting_reason(reason: &str, message: &str) -> (String, String) {
     let message = match (reason, message.strip_prefix("back-off ")) {
         ("ImagePullBackOff", _) => message.split_once("ErrImagePull: ").map_or(message, |(_, cause)| cause),
         ("CrashLoopBackOff", Some(pause)) => pause.split_once(' ').map_or(message, |(_, text)| text),
@@ -245,9 +245,9 @@ mod tests {
                 ("CrashLoopBackOff", "back-off 5m0s restarting failed container=node pod=a-0"),
             ),
         ] {
-            assert_eq!(without_attempts(attempt.0, attempt.1), without_attempts(pause.0, pause.1));
+            assert_eq!(normalize_waiting_reason(attempt.0, attempt.1), normalize_waiting_reason(pause.0, pause.1));
         }
         let other = ("CreateContainerConfigError", "secret \"a\" not found");
-        assert_eq!(without_attempts(other.0, other.1), (other.0.to_owned(), other.1.to_owned()));
+        assert_eq!(normalize_waiting_reason(other.0, other.1), (other.0.to_owned(), other.1.to_owned()));
     }
 }

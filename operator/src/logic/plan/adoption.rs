@@ -12,7 +12,7 @@ use mizuya_wire::{
 use serde_json::{Value, json};
 
 use super::{
-    progress::Progress,
+    progress::ClusterProgress,
     step::{KubernetesWrite, Step},
 };
 use crate::{
@@ -28,7 +28,7 @@ use crate::{
 #[derive(Clone, Debug, PartialEq)]
 pub struct Adoption {
     pub steps: Vec<Step>,
-    pub progress: Progress,
+    pub progress: ClusterProgress,
 }
 
 /// Plans the adoption. Returns `None` if there are no orphans.
@@ -45,10 +45,10 @@ pub fn adoption(kubernetes: &KubernetesState) -> Option<Adoption> {
     if let Some(difference) = stateful_set.and_then(|_| difference(kubernetes, spec)) {
         let set = Child::StatefulSet.describe(&id.name);
         let message = format!(
-            "a deleted CacheCluster of this name left its nodes behind, and they have {difference}, which can't be changed. To keep them \
-             and their keys, write that into the spec of a new CacheCluster. Otherwise delete {set}"
+            "the orphaned pods of a deleted CacheCluster of this name have {difference}, which can't be changed. To \
+             keep their keys, recreate the CacheCluster with that value. Otherwise delete {set}"
         );
-        return Some(Adoption { steps: Vec::new(), progress: Progress::blocked(Reason::NameTaken, message) });
+        return Some(Adoption { steps: Vec::new(), progress: ClusterProgress::blocked(Reason::NameTaken, message) });
     }
     let step = |(child, live): (Child, &Value)| {
         let uid = live.pointer("/metadata/uid").and_then(Value::as_str).unwrap_or_default().to_owned();
@@ -61,9 +61,9 @@ pub fn adoption(kubernetes: &KubernetesState) -> Option<Adoption> {
         Step::from(write)
     };
     let steps: Vec<Step> = orphans.into_iter().map(step).collect();
-    let progress = Progress::in_progress(
+    let progress = ClusterProgress::in_progress(
         Reason::Adopting,
-        "taking over the nodes that a deleted CacheCluster of this name left behind",
+        "adopting the orphaned pods of a deleted CacheCluster of this name",
     );
     (!steps.is_empty()).then_some(Adoption { steps, progress })
 }

@@ -37,7 +37,8 @@ pub fn cancelled_drains(observed: &Observed, current_pod: Option<u32>) -> Vec<Ca
     }
     let cancelled = serving_members(observed, current_pod).filter_map(|(ordinal, member)| {
         let was_removal = member.state() == MemberState::Cordoned || is_leaving(member, Intent::Depart);
-        let is_cancelled_restart = is_leaving(member, Intent::Restart) && has_left_for_long(observed, ordinal);
+        let is_cancelled_restart =
+            is_leaving(member, Intent::Restart) && has_drained_past_grace_period(observed, ordinal);
         (was_removal || is_cancelled_restart).then_some(CancelledDrain { member: ordinal, was_removal })
     });
     cancelled.collect()
@@ -53,7 +54,7 @@ pub fn cancelled_evictions(observed: &Observed, current_pod: Option<u32>) -> imp
 }
 
 /// Returns a restart drain that no operation started. Reporting it in the status records when it was first seen.
-pub fn self_drain(observed: &Observed, current_pod: Option<u32>) -> Option<DrainProgress> {
+pub fn unplanned_restart_drain(observed: &Observed, current_pod: Option<u32>) -> Option<DrainProgress> {
     let mut members = serving_members(observed, current_pod);
     let (ordinal, member) = members.find(|(_, member)| is_leaving(member, Intent::Restart))?;
     Some(DrainProgress::new(ordinal, Intent::Restart, member))
@@ -66,7 +67,7 @@ fn serving_members(observed: &Observed, except: Option<u32>) -> impl Iterator<It
     serving.filter_map(|(ordinal, _)| Some((*ordinal, observed.nodes.member(*ordinal)?)))
 }
 
-fn has_left_for_long(observed: &Observed, ordinal: u32) -> bool {
+fn has_drained_past_grace_period(observed: &Observed, ordinal: u32) -> bool {
     let status = observed.kubernetes.cluster.status.as_ref();
     let Some(drain) = status.and_then(|status| status.drain.as_ref()) else { return false };
     drain.pod == observed.id().pod(ordinal)

@@ -19,13 +19,13 @@ const FULL_PERCENT: u64 = 90;
 
 /// The number and size of a cache's nodes, now or after a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Layout {
+pub struct ClusterSize {
     pub nodes: u32,
     /// Bytes that entries may take on the smallest node. Partitions are spread evenly, so that node fills up first.
     pub budget: u64,
 }
 
-impl Layout {
+impl ClusterSize {
     /// Builds the layout of the given pods from their reported budgets. Returns `None` if no budget is known.
     pub fn of(observed: &Observed, ordinals: &[u32]) -> Option<Self> {
         let budget = ordinals.iter().filter_map(|ordinal| observed.nodes.budget(*ordinal)).min()?;
@@ -80,24 +80,25 @@ impl fmt::Display for Shortfall {
 }
 
 /// Checks whether the cache may change to `layout`.
-pub fn check(observed: &Observed, layout: Layout) -> Result<(), Shortfall> {
+pub fn check(observed: &Observed, cluster_size: ClusterSize) -> Result<(), Shortfall> {
     let entries = entry_bytes(observed);
-    let capacity = layout.capacity(observed);
+    let capacity = cluster_size.capacity(observed);
     // A busy cache fills memory as soon as it is added. That must not block the second half of the same change.
     let loses_no_capacity = last_ready_capacity(observed).is_some_and(|before| capacity >= before);
     if entries <= capacity || loses_no_capacity || observed.kubernetes.cluster.spec.scale_down.allow_eviction {
         return Ok(());
     }
-    let shortfall = |cost| Shortfall { entries, capacity, nodes: layout.nodes, copies: layout.copies(observed), cost };
+    let shortfall =
+        |cost| Shortfall { entries, capacity, nodes: cluster_size.nodes, copies: cluster_size.copies(observed), cost };
     // Judge by the final size of a scale-down, so that it doesn't stop halfway.
-    let nodes = layout.nodes.min(observed.kubernetes.desired_replicas()).max(1);
-    check_evictions(observed, Layout { nodes, ..layout }).map_err(shortfall)
+    let nodes = cluster_size.nodes.min(observed.kubernetes.desired_replicas()).max(1);
+    check_evictions(observed, ClusterSize { nodes, ..cluster_size }).map_err(shortfall)
 }
 
 /// Checks whether a full cache may evict the excess (rule Z7, scale-down of a full cache). The error is a clause for
 /// the status.
-fn check_evictions(observed: &Observed, layout: Layout) -> Result<(), String> {
-    let capacity = layout.capacity(observed);
+fn check_evictions(observed: &Observed, cluster_size: ClusterSize) -> Result<(), String> {
+    let capacity = cluster_size.capacity(observed);
     let protected = measured_bytes(observed, |totals| totals.protected_bytes);
     if protected > capacity / 100 * FULL_PERCENT {
         return Err(format!("entries with evictLast alone take {}", human_readable(protected)));
@@ -108,20 +109,23 @@ fn check_evictions(observed: &Observed, layout: Layout) -> Result<(), String> {
     if acceptable.is_some_and(|acceptable| capacity >= acceptable as u64) && observed.nodes.serve_every_key() {
         return Ok(());
     }
-    let Some(curve) = observed.nodes.newest().and_then(|reply| Curve::of(&reply.sizing_windows)) else {
-        return Err("the cache was read too little lately to tell how many misses that would cause".to_owned());
+    let Some(curve) = observed.nodes.newest_reply().and_then(|reply| Curve::of(&reply.sizing_windows)) else {
+        return Err("there were too few recent reads to estimate the extra misses".to_owned());
     };
     let limit = observed.kubernetes.cluster.spec.scale_down.extra_misses;
-    let present = Layout::of(observed, &(0..curve.nodes()).collect::<Vec<_>>());
-    if present.is_some_and(|present| present.budget == layout.budget) && 2 * layout.nodes >= curve.nodes() {
-        return Err(format!("{}, while scaleDown.extraMisses allows {limit} % more", compare(&curve, layout.nodes)));
+    let present = ClusterSize::of(observed, &(0..curve.nodes()).collect::<Vec<_>>());
+    if present.is_some_and(|present| present.budget == cluster_size.budget) && 2 * cluster_size.nodes >= curve.nodes() {
+        return Err(format!(
+            "{}, while scaleDown.extraMisses allows {limit} % more",
+            compare(&curve, cluster_size.nodes)
+        ));
     }
     Err(match acceptable {
         Some(bytes) => format!(
-            "only down to {} would misses rise by at most {limit} % (scaleDown.extraMisses)",
+            "a capacity below {} would raise misses by more than {limit} % (scaleDown.extraMisses)",
             human_readable(bytes as u64)
         ),
-        None => "the misses that this would cause are not known yet".to_owned(),
+        None => "the extra misses have not been estimated yet".to_owned(),
     })
 }
 
@@ -148,7 +152,7 @@ fn entry_bytes(observed: &Observed) -> u64 {
 fn measured_bytes(observed: &Observed, of_node: fn(Totals) -> u64) -> u64 {
     let nodes = &observed.nodes;
     let bytes: u64 = nodes.successful().filter_map(|(_, reply)| reply.totals).map(of_node).sum();
-    let Some(newest) = nodes.newest().filter(|_| observed.kubernetes.is_clustered()) else { return bytes };
+    let Some(newest) = nodes.newest_reply().filter(|_| observed.kubernetes.is_clustered()) else { return bytes };
     let members = nodes.successful().filter_map(|(ordinal, _)| nodes.member_in(newest, ordinal));
     let copies: u32 = members.map(|member| member.primaries + member.replicas - member.replicas_syncing).sum();
     let extrapolated = (u128::from(bytes) * u128::from(newest.partitions)).checked_div(u128::from(copies));

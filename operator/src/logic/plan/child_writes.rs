@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::{step::KubernetesWrite, volume_changes::has_other_claims};
+use super::{step::KubernetesWrite, volume_changes::claim_templates_differ};
 use crate::logic::{
     children::{DesiredState, RenderError},
     drift,
@@ -33,7 +33,9 @@ pub fn child_write(
     let live = kubernetes.children.get(&child);
     Ok(match (desired.render(child)?, live) {
         (Some(manifest), None) => Some(KubernetesWrite::ApplyChild { child, manifest, changed_field: None }),
-        (Some(_), Some(live)) if child == Child::StatefulSet && has_other_claims(kubernetes, &desired.cluster.spec) => {
+        (Some(_), Some(live))
+            if child == Child::StatefulSet && claim_templates_differ(kubernetes, &desired.cluster.spec) =>
+        {
             Some(KubernetesWrite::DeleteChild { child, uid: text(live, "/metadata/uid") })
         }
         (Some(manifest), Some(live)) => {

@@ -32,11 +32,11 @@ fn max_unavailable(observed: &Observed, operation: &Operation) -> i32 {
     let mut members = observed.nodes.all_members();
     let is_someone_leaving =
         members.any(|member| member.state() == MemberState::Leaving && member.leaving() != WireIntent::Unspecified);
-    if operation.blocks_evictions || observed.nodes.copies_are_missing() || is_someone_leaving {
+    if operation.blocks_evictions() || observed.nodes.copies_are_missing() || is_someone_leaving {
         return 0;
     }
     // If no node replies, nobody knows whether copies are missing. The budget stays as it is.
-    let is_unknown = observed.kubernetes.is_clustered() && observed.nodes.is_silent();
+    let is_unknown = observed.kubernetes.is_clustered() && observed.nodes.none_replied();
     match observed.kubernetes.current_max_unavailable() {
         Some(current) if is_unknown => current,
         _ => 1,
@@ -45,7 +45,7 @@ fn max_unavailable(observed: &Observed, operation: &Operation) -> i32 {
 
 /// Whether Kubernetes already enforces the budget of 0, and no eviction granted under an earlier budget is still
 /// pending. Always true for a single pod, which has no budget.
-pub fn blocks_evictions(observed: &Observed) -> bool {
+pub fn is_zero_and_enforced(observed: &Observed) -> bool {
     let Some(budget) = &observed.kubernetes.disruption_budget else {
         return observed.kubernetes.current_replicas() <= 1;
     };

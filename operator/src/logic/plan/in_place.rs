@@ -43,7 +43,7 @@ pub fn stage(observed: &Observed, ordinal: u32, pod: &PodState) -> Option<Resize
     if !pod.is_serving() || !present.can_be_resized_to(newest) {
         return None;
     }
-    let budget = kubernetes.template_budget()?;
+    let budget = kubernetes.template_memory_budget()?;
     let reply = observed.nodes.get(ordinal).and_then(|reply| reply.as_ref().ok());
     let totals = reply.and_then(|reply| reply.totals);
     let has_new_budget = totals.is_some_and(|totals| is_same_budget(budget, totals.max_bytes));

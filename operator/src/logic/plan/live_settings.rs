@@ -8,7 +8,7 @@ use crate::logic::observed::Observed;
 /// Returns the spec's settings if they differ from the newest topology's. The generation is raised, because nodes
 /// accept only a higher one.
 pub fn changed_settings(observed: &Observed) -> Option<LiveSettings> {
-    let current = observed.nodes.newest()?.settings.as_ref()?;
+    let current = observed.nodes.newest_reply()?.settings.as_ref()?;
     let cluster = &observed.kubernetes.cluster;
     let replication = cluster.spec.effective_replication();
     let desired = LiveSettings {

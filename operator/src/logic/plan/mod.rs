@@ -50,15 +50,15 @@ pub mod volume_changes;
 pub mod zone_annotations;
 
 use adoption::adoption;
-use cancelled_operations::{cancelled_drains, cancelled_evictions, self_drain};
+use cancelled_operations::{cancelled_drains, cancelled_evictions, unplanned_restart_drain};
 use child_writes::{child_write, child_writes, lower_replicas};
 use live_settings::changed_settings;
 use mizuya_wire::Reason;
 use name_conflicts::name_conflict;
 use newest_files::{is_settings_change, nodes_behind, refreshes};
-use operation::{DrainProgress, Operation};
+use operation::{DrainProgress, Operation, PlannedOperation};
 use pod_problems::pod_problem;
-use progress::Progress;
+use progress::ClusterProgress;
 use remaining_work::{remaining_work, template_has_changed};
 use step::{KubernetesWrite, NodeCall, Step};
 use zone_annotations::zone_annotations;
@@ -66,8 +66,8 @@ use zone_annotations::zone_annotations;
 use super::{
     children::{DesiredState, RenderError, config_map},
     names::Child,
-    observed::{Observed, Run, node_sizes::Size},
-    queue::Outlook,
+    observed::{Incarnation, Observed, node_sizes::Size},
+    queue::RequeuePolicy,
     validation,
 };
 use crate::crd::CacheCluster;
@@ -90,7 +90,7 @@ pub struct Plan {
     /// Whether this plan cancels a pod's removal. The next removal then waits for `scaleDown.stabilization`.
     pub cancels_removal: bool,
     /// How far the cluster is from its spec.
-    pub progress: Progress,
+    pub progress: ClusterProgress,
 }
 
 /// Decides what to do next.
@@ -100,7 +100,8 @@ pub fn plan(observed: &Observed) -> Plan {
     if kubernetes.is_being_deleted() {
         // Kubernetes deletes the children by their owner references (rule O19, deletion). Nothing is recreated
         // meanwhile.
-        plan.progress = Progress::in_progress(Reason::Deleting, "Kubernetes is deleting the objects of the cluster");
+        plan.progress =
+            ClusterProgress::in_progress(Reason::Deleting, "Kubernetes is deleting the objects of the cluster");
         return plan;
     }
     if let Some(conflict) = name_conflict(kubernetes) {
@@ -112,9 +113,9 @@ pub fn plan(observed: &Observed) -> Plan {
         plan.progress = adoption.progress;
         return plan;
     }
-    let operation = if kubernetes.cluster.spec.paused { Operation::default() } else { next_operation(observed) };
-    plan.drain.clone_from(&operation.drain);
-    plan.restarting = operation.restarts.or_else(|| rolling_restart::awaited_pod(observed));
+    let planned = if kubernetes.cluster.spec.paused { PlannedOperation::default() } else { next_operation(observed) };
+    plan.drain = planned.operation.drain().cloned();
+    plan.restarting = planned.operation.restarting_pod().or_else(|| rolling_restart::awaited_pod(observed));
     let refusal = refused_resources::refusal(observed).filter(|_| !kubernetes.cluster.spec.paused);
     let mut cluster = refusal.as_ref().map_or(&kubernetes.cluster, |refusal| &refusal.cluster).clone();
     if volume_changes::waits_for_pods(
@@ -124,11 +125,11 @@ pub fn plan(observed: &Observed) -> Plan {
         cluster.spec.storage = None;
     }
     let cluster = &cluster;
-    if let Err(error) = plan.add_steps(observed, cluster, operation) {
-        plan.progress = Progress::blocked(Reason::ConfigRefused, error.to_string());
+    if let Err(error) = plan.add_steps(observed, cluster, planned) {
+        plan.progress = ClusterProgress::blocked(Reason::ConfigRefused, error.to_string());
         plan.invalid_spec = Some(error.to_string());
         // The cache keeps running with an invalid spec, so its disruption budget must still be maintained.
-        let desired = plan.desired_state(observed, cluster, &Operation::default());
+        let desired = plan.desired_state(observed, cluster, &Operation::Idle);
         let budget =
             kubernetes.stateful_set.as_ref().map(|_| child_write(kubernetes, &desired, Child::DisruptionBudget));
         plan.steps = budget.and_then(Result::ok).flatten().map(Step::from).into_iter().collect();
@@ -136,10 +137,10 @@ pub fn plan(observed: &Observed) -> Plan {
         plan.steps.extend(zone_annotations(kubernetes));
     } else if let Some(refusal) = refusal {
         plan.progress = match (refusal.progress, plan.progress) {
-            (waiting @ Progress::InProgress { .. }, blocked @ Progress::Blocked { .. }) => {
-                blocked.with("Besides", &waiting)
+            (waiting @ ClusterProgress::InProgress { .. }, blocked @ ClusterProgress::Blocked { .. }) => {
+                blocked.followed_by("Also", &waiting)
             }
-            (refused, other) => refused.with("Besides", &other),
+            (refused, other) => refused.followed_by("Also", &other),
         };
     }
     // Certificates must be renewed even while the spec is invalid.
@@ -147,8 +148,11 @@ pub fn plan(observed: &Observed) -> Plan {
         plan.steps.splice(0..0, rotation::steps(observed));
     }
     if let Some(rotating) = rotation::progress(observed) {
-        plan.progress =
-            if plan.progress == Progress::Complete { rotating } else { plan.progress.with("Besides", &rotating) };
+        plan.progress = if plan.progress == ClusterProgress::Complete {
+            rotating
+        } else {
+            plan.progress.followed_by("Also", &rotating)
+        };
     }
     // Last, so that a failure blocks no other step.
     let correction = kubernetes.misreported_replicas().map(|replicas| KubernetesWrite::CorrectScale { replicas });
@@ -162,22 +166,22 @@ pub fn plan(observed: &Observed) -> Plan {
 
 /// Chooses between a scale-down and a rolling restart: at most one pod goes down at a time (rule O30, order of
 /// changes).
-fn next_operation(observed: &Observed) -> Operation {
+fn next_operation(observed: &Observed) -> PlannedOperation {
     let kubernetes = &observed.kubernetes;
     let current = kubernetes.current_replicas();
     let desired = kubernetes.desired_replicas();
     if kubernetes.stateful_set.is_none() {
-        return Operation::default();
+        return PlannedOperation::default();
     }
-    if let Some(operation) = stop::next(observed) {
-        return operation;
+    if let Some(stop_or_start) = stop::next(observed) {
+        return stop_or_start;
     }
     let roll = rolling_restart::next(observed);
     // Restart the pod that will remain alone first, while another pod can still hold its keys.
     let becomes_single = current == 2 && desired == 1 && kubernetes.is_clustered();
     let first_is_outdated = kubernetes.outdated_pods().is_none_or(|outdated| outdated.contains(&0));
     if volume_changes::adds_volumes(kubernetes) && becomes_single {
-        return Operation::waiting(Progress::in_progress(
+        return Operation::Idle.with_progress(ClusterProgress::in_progress(
             Reason::ChangingVolumes,
             "volumes are added when all pods are ready",
         ));
@@ -187,7 +191,7 @@ fn next_operation(observed: &Observed) -> Operation {
     }
     let last = current - 1;
     let removal = scale_down::next(observed, desired);
-    if scale_down::last_pod_is_gone(observed) && !removal.is_idle() {
+    if scale_down::last_pod_needs_no_drain(observed) && !removal.operation.is_idle() {
         return removal;
     }
     let restarts_another = rolling_restart::current_pod(observed).is_some_and(|ordinal| ordinal != last);
@@ -196,37 +200,37 @@ fn next_operation(observed: &Observed) -> Operation {
     }
     if rolling_restart::adds_memory(observed, last) {
         if kubernetes.outdated_pods().is_none() {
-            return Operation::waiting(template_has_changed());
+            return Operation::Idle.with_progress(template_has_changed());
         }
-        return if roll.is_idle() && !removal.is_idle() { removal } else { roll };
+        return if roll.operation.is_idle() && !removal.operation.is_idle() { removal } else { roll };
     }
-    if removal.is_idle() && roll.progress != Progress::Complete {
-        return Operation { progress: roll.progress.with("Besides", &removal.progress), ..roll };
+    if removal.operation.is_idle() && roll.progress != ClusterProgress::Complete {
+        return roll.operation.with_progress(roll.progress.followed_by("Also", &removal.progress));
     }
     removal
 }
 
 impl Plan {
     /// Whether the cluster matches its spec, and there is nothing to do.
-    pub fn is_at_rest(&self) -> bool {
-        self.progress == Progress::Complete && self.steps.is_empty()
+    pub fn is_steady(&self) -> bool {
+        self.progress == ClusterProgress::Complete && self.steps.is_empty()
     }
 
     /// Whether the spec asks for no pods, and all of them have ended.
     pub fn is_stopped(&self) -> bool {
-        self.replicas == 0 && self.progress == Progress::Complete
+        self.replicas == 0 && self.progress == ClusterProgress::Complete
     }
 
     /// Selects the requeue policy for this cluster.
-    pub fn outlook(&self, observed: &Observed) -> Outlook {
-        let is_stalled_by_pods =
-            matches!(self.progress, Progress::Blocked { .. }) && pod_problem(observed).as_ref() == Some(&self.progress);
+    pub fn requeue_policy(&self, observed: &Observed) -> RequeuePolicy {
+        let is_stalled_by_pods = matches!(self.progress, ClusterProgress::Blocked { .. })
+            && pod_problem(observed).as_ref() == Some(&self.progress);
         if is_stalled_by_pods && self.steps.is_empty() && observed.kubernetes.running_nodes().is_empty() {
-            Outlook::StalledWithoutNodes
-        } else if self.is_at_rest() {
-            Outlook::AtRest
+            RequeuePolicy::StalledWithoutNodes
+        } else if self.is_steady() {
+            RequeuePolicy::Steady
         } else {
-            Outlook::Unfinished
+            RequeuePolicy::Converging
         }
     }
 
@@ -237,14 +241,16 @@ impl Plan {
         &mut self,
         observed: &Observed,
         cluster: &CacheCluster,
-        operation: Operation,
+        planned: PlannedOperation,
     ) -> Result<(), RenderError> {
         if let Some(problem) = &observed.credentials.problem {
             return Err(RenderError::Settings(problem.clone()));
         }
         let kubernetes = &observed.kubernetes;
-        let desired = self.desired_state(observed, cluster, &operation);
-        let takes_a_step = !operation.steps.is_empty() || operation.lower_to.is_some();
+        let operation = &planned.operation;
+        let desired = self.desired_state(observed, cluster, operation);
+        let operation_steps = operation.steps();
+        let takes_a_step = !operation_steps.is_empty() || operation.lowers_replicas_to().is_some();
         validation::check(&desired)?;
         let writes = child_writes(kubernetes, &desired)?;
         let template_changes = writes.iter().any(KubernetesWrite::changes_workload);
@@ -254,18 +260,19 @@ impl Plan {
         let mut steps: Vec<Step> = writes.into_iter().map(Step::from).collect();
         steps.extend(zone_annotations(kubernetes));
         if kubernetes.cluster.spec.paused {
-            let held_back = paused::held_back(observed, &desired)?;
-            self.progress = held_back.unwrap_or_else(|| remaining_work(observed, self.replicas, template_changes));
+            let pending_changes = paused::pending_changes(observed, &desired)?;
+            self.progress =
+                pending_changes.unwrap_or_else(|| remaining_work(observed, self.replicas, template_changes));
             self.steps = steps;
             return Ok(());
         }
-        let cancelled = cancelled_drains(observed, operation.pod);
+        let cancelled = cancelled_drains(observed, operation.reserved_pod());
         let is_scaling_down = kubernetes.current_replicas() > self.replicas;
         self.cancels_removal = !is_scaling_down && cancelled.iter().any(|drain| drain.was_removal);
         if self.drain.is_none() {
-            self.drain = self_drain(observed, operation.pod);
+            self.drain = unplanned_restart_drain(observed, operation.reserved_pod());
         }
-        steps.extend(cancelled_evictions(observed, operation.pod));
+        steps.extend(cancelled_evictions(observed, operation.reserved_pod()));
         steps.extend(cancelled.into_iter().map(|drain| NodeCall::Uncordon { member: drain.member }.into()));
         // Don't forget the members of a stopped cache: they will return.
         let members = self.replicas.max(desired.stopped_replicas.unwrap_or_default());
@@ -277,29 +284,30 @@ impl Plan {
             steps.extend(refreshes(observed, &revision));
         }
         if !template_changes {
-            steps.extend(operation.steps);
-            let lowered = operation.lower_to.and_then(|to| lower_replicas(kubernetes, &desired, to));
+            steps.extend(operation_steps);
+            let lowered = operation.lowers_replicas_to().and_then(|to| lower_replicas(kubernetes, &desired, to));
             steps.extend(lowered.map(Step::from));
         }
-        self.progress = match (operation.progress, pod_problem(observed)) {
-            (Progress::Complete, _) => remaining_work(observed, self.replicas, template_changes),
+        self.progress = match (planned.progress, pod_problem(observed)) {
+            (ClusterProgress::Complete, _) => remaining_work(observed, self.replicas, template_changes),
             // Don't report `Stalled` yet: the new template may add the missing memory, and GitOps tools give up at the
             // first `Stalled`.
-            (Progress::Blocked { .. }, _) if template_changes => template_has_changed(),
-            (waiting @ Progress::InProgress { .. }, Some(problem)) if !takes_a_step => {
-                problem.with("Until then", &waiting)
+            (ClusterProgress::Blocked { .. }, _) if template_changes => template_has_changed(),
+            (waiting @ ClusterProgress::InProgress { .. }, Some(problem)) if !takes_a_step => {
+                problem.followed_by("Until then", &waiting)
             }
-            (blocked @ Progress::Blocked { .. }, Some(problem)) => blocked.with("Besides", &problem),
+            (blocked @ ClusterProgress::Blocked { .. }, Some(problem)) => blocked.followed_by("Also", &problem),
             (progress, _) => progress,
         };
-        if self.progress == Progress::Complete && settings.is_some() {
-            self.progress = Progress::in_progress(Reason::ApplyingSettings, "sending the new settings to the nodes");
+        if self.progress == ClusterProgress::Complete && settings.is_some() {
+            self.progress =
+                ClusterProgress::in_progress(Reason::ApplyingSettings, "sending the new settings to the nodes");
         }
         let behind = nodes_behind(observed, &revision);
-        if self.progress == Progress::Complete && !behind.is_empty() {
+        if self.progress == ClusterProgress::Complete && !behind.is_empty() {
             let pods: Vec<String> = behind.into_iter().map(|ordinal| kubernetes.pod_name(ordinal)).collect();
-            let text = format!("not every node uses the newest settings yet; missing: {}", pods.join(", "));
-            self.progress = Progress::in_progress(Reason::ApplyingSettings, text);
+            let text = format!("waiting for these pods to load the newest settings: {}", pods.join(", "));
+            self.progress = ClusterProgress::in_progress(Reason::ApplyingSettings, text);
         }
         self.steps = steps;
         Ok(())
@@ -308,9 +316,10 @@ impl Plan {
     /// Prepends the reports of exited processes, because nodes without a quorum reject all other calls. Members that
     /// this plan removes are skipped.
     fn report_ended(&mut self, observed: &Observed) {
-        let is_forgotten = |run: &Run| self.steps.contains(&NodeCall::Forget { member: run.member }.into());
-        let ended = observed.ended.iter().filter(|run| !is_forgotten(run));
-        let reports: Vec<Step> = ended.map(|run| NodeCall::ReportEnded(*run).into()).collect();
+        let is_forgotten =
+            |incarnation: &Incarnation| self.steps.contains(&NodeCall::Forget { member: incarnation.member }.into());
+        let exited = observed.exited.iter().filter(|incarnation| !is_forgotten(incarnation));
+        let reports: Vec<Step> = exited.map(|incarnation| NodeCall::ReportEnded(*incarnation).into()).collect();
         self.steps.splice(0..0, reports);
     }
 
@@ -333,7 +342,7 @@ impl Plan {
         // the limit.
         let is_rolling = kubernetes.outdated_pods().is_none_or(|outdated| !outdated.is_empty());
         let memory_limit =
-            operation.memory_limit.or_else(|| kubernetes.announced_memory_limit().filter(|_| is_rolling));
+            operation.memory_limit().or_else(|| kubernetes.announced_memory_limit().filter(|_| is_rolling));
         DesiredState {
             cluster,
             id: observed.id(),

@@ -4,14 +4,14 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use mizuya_wire::Reason;
 
-use super::{adoption::is_orphan, progress::Progress};
+use super::{adoption::is_orphan, progress::ClusterProgress};
 use crate::{crd::KIND, logic::observed::KubernetesState};
 
 /// Returns the conflict, or `None` if all names are free or taken by our own children.
 ///
 /// A child of a deleted CacheCluster of the same name will be deleted soon, as will a child that has a deletion
 /// timestamp. The operator waits for those. Any other owner is a conflict that the user must resolve.
-pub fn name_conflict(kubernetes: &KubernetesState) -> Option<Progress> {
+pub fn name_conflict(kubernetes: &KubernetesState) -> Option<ClusterProgress> {
     let id = kubernetes.id();
     let mut waiting = None;
     for (child, live) in &kubernetes.children {
@@ -22,16 +22,17 @@ pub fn name_conflict(kubernetes: &KubernetesState) -> Option<Progress> {
         let mut owners = metadata.owner_references.iter().flatten();
         let is_of_predecessor = owners.any(|owner| owner.kind == KIND && owner.name == id.name);
         if !is_ours && !is_of_predecessor {
-            return Some(Progress::blocked(
+            return Some(ClusterProgress::blocked(
                 Reason::NameTaken,
                 format!(
-                    "{object} already exists and does not belong to this CacheCluster. It was not changed: delete or rename it, or use another name for the CacheCluster"
+                    "{object} already exists and does not belong to this CacheCluster. It was not changed: delete or \
+                     rename it, or use another name for the CacheCluster"
                 ),
             ));
         }
         if !is_ours || metadata.deletion_timestamp.is_some() {
             let text = format!("{object} is being deleted and will be recreated");
-            waiting = Some(Progress::in_progress(Reason::WaitingForDeletion, text));
+            waiting = Some(ClusterProgress::in_progress(Reason::WaitingForDeletion, text));
         }
     }
     waiting

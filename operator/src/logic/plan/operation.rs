@@ -3,39 +3,205 @@
 
 use mizuya_wire::admin::MemberSummary;
 
-use super::{progress::Progress, step::Step};
+use super::{
+    progress::ClusterProgress,
+    step::{KubernetesWrite, NodeCall, Step},
+};
 use crate::logic::observed::{Intent, Observed};
 
-/// The next steps of the operation. The default is: nothing to do.
+/// The state of the running operation. `ordinal` identifies the pod that it works on.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Operation {
-    /// Steps that are safe to take now. Empty while the operation waits.
-    pub steps: Vec<Step>,
-    /// Ordinal of the pod that goes down. Its cordon or drain is kept; those of all other pods are cancelled.
-    pub pod: Option<u32>,
-    /// Nobody else may evict a pod meanwhile: the disruption budget is set to 0 (rule O9, disruption budget).
-    pub blocks_evictions: bool,
-    /// The `StatefulSet` can be lowered to this number of pods.
-    pub lower_to: Option<u32>,
-    /// Ordinal of a ready pod that is being replaced.
-    pub restarts: Option<u32>,
-    /// The lower memory limit that all nodes must reach before their pods are resized.
-    pub memory_limit: Option<u64>,
-    /// The drain that is running.
-    pub drain: Option<DrainProgress>,
-    /// The progress to report in the status.
-    pub progress: Progress,
+pub enum Operation {
+    /// No operation runs: none is needed, or the next one may not start yet.
+    #[default]
+    Idle,
+    /// Stop all pods at once, for `replicas: 0`.
+    StopAll,
+    /// Remove the pod with the highest ordinal.
+    Remove { ordinal: u32, stage: RemovalStage },
+    /// Cancel the cordon or drain of the pod that is to be removed, because another node is down and the replicas need
+    /// this pod. The removal starts over later.
+    SuspendRemoval,
+    /// Wait for a pod that was removed from the `StatefulSet` to stop.
+    AwaitRemovedPod,
+    /// Replace an outdated pod.
+    Restart { ordinal: u32, stage: RestartStage },
+    /// Evict all outdated pods that hold no data at once.
+    EvictPodsWithoutData(Vec<KubernetesWrite>),
+    /// Wait until the nodes fit into a lower memory limit, in bytes, before their pods are resized.
+    ReduceMemory { ordinal: u32, limit: u64 },
+    /// Resize a pod in place. `write` is `None` while the kubelet applies the resize.
+    Resize { ordinal: u32, write: Option<KubernetesWrite> },
+}
+
+/// The stages of [`Operation::Remove`], in their usual order.
+#[derive(Clone, Debug, PartialEq)]
+pub enum RemovalStage {
+    /// Wait for the other pods to be healthy. A cordon stays, so that a briefly failing check cancels nothing.
+    AwaitHealthyCluster,
+    /// Wait for the disruption budget of 0 to take effect, or for the member to become active.
+    Wait,
+    /// Cancel a drain for a restart, because the intent of a running drain can't be changed.
+    CancelRestart,
+    Cordon,
+    StartDrain(DrainProgress),
+    AwaitDrain(DrainProgress),
+    /// Lower the `StatefulSet`, now that all other members confirm the drain.
+    RemoveDrained(DrainProgress),
+    /// Lower the `StatefulSet` without a drain, because the node is not a cluster member.
+    RemoveNonMember,
+    /// Lower the `StatefulSet` without a drain, because the node is already down.
+    RemoveDownNode,
+}
+
+/// The stages of [`Operation::Restart`], in their usual order.
+#[derive(Clone, Debug, PartialEq)]
+pub enum RestartStage {
+    /// Wait for a safety check, for the disruption budget of 0, or for the pod to stop.
+    Wait,
+    /// The pod is ready, but its member is not active yet.
+    AwaitActiveMember,
+    /// Cancel a drain for a removal, because the intent of a running drain can't be changed.
+    CancelRemoval,
+    StartDrain,
+    AwaitDrain(DrainProgress),
+    EvictDrained(DrainProgress, KubernetesWrite),
+    /// Evict the only pod, or a pod that stays unready.
+    EvictWithoutDrain(KubernetesWrite),
+    /// Evict an independent node. `None` until all other pods serve.
+    EvictUnclustered(Option<KubernetesWrite>),
+}
+
+/// An operation, and the progress that the status reports for it.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct PlannedOperation {
+    pub operation: Operation,
+    pub progress: ClusterProgress,
 }
 
 impl Operation {
-    /// Creates an operation without steps, which only reports what it waits for.
-    pub(super) fn waiting(progress: Progress) -> Self {
-        Self { progress, ..Self::default() }
+    pub(super) fn with_progress(self, progress: ClusterProgress) -> PlannedOperation {
+        PlannedOperation { operation: self, progress }
     }
 
-    /// Whether the operation has no steps and reserves no pod, so that another operation can run instead.
+    /// Whether another operation can run instead of this one.
     pub(super) fn is_idle(&self) -> bool {
-        self.steps.is_empty() && self.pod.is_none() && !self.blocks_evictions && self.lower_to.is_none()
+        matches!(self, Self::Idle | Self::SuspendRemoval)
+    }
+
+    /// Returns the pod whose cordon or drain is kept. Those of all other pods are cancelled.
+    pub(super) fn reserved_pod(&self) -> Option<u32> {
+        match self {
+            Self::Remove { ordinal, .. }
+            | Self::Restart { ordinal, .. }
+            | Self::ReduceMemory { ordinal, .. }
+            | Self::Resize { ordinal, .. } => Some(*ordinal),
+            Self::Idle
+            | Self::StopAll
+            | Self::SuspendRemoval
+            | Self::AwaitRemovedPod
+            | Self::EvictPodsWithoutData(_) => None,
+        }
+    }
+
+    /// Whether the disruption budget must be 0, so that nobody else evicts a pod (rule O9, disruption budget).
+    pub(super) fn blocks_evictions(&self) -> bool {
+        match self {
+            Self::Remove { stage, .. } => {
+                !matches!(stage, RemovalStage::AwaitHealthyCluster | RemovalStage::RemoveDownNode)
+            }
+            Self::Restart { stage, .. } => !matches!(stage, RestartStage::EvictUnclustered(_)),
+            Self::AwaitRemovedPod => true,
+            Self::Idle
+            | Self::StopAll
+            | Self::SuspendRemoval
+            | Self::EvictPodsWithoutData(_)
+            | Self::ReduceMemory { .. }
+            | Self::Resize { .. } => false,
+        }
+    }
+
+    /// Returns the steps that are safe to take now, except for the one that [`Self::lowers_replicas_to`] asks for.
+    pub(super) fn steps(&self) -> Vec<Step> {
+        match self {
+            Self::Remove { ordinal, stage } => stage.node_call(*ordinal).map(Step::from).into_iter().collect(),
+            Self::Restart { ordinal, stage } => stage.step(*ordinal).into_iter().collect(),
+            Self::EvictPodsWithoutData(evictions) => evictions.iter().cloned().map(Step::from).collect(),
+            Self::Resize { write, .. } => write.iter().cloned().map(Step::from).collect(),
+            Self::Idle | Self::StopAll | Self::SuspendRemoval | Self::AwaitRemovedPod | Self::ReduceMemory { .. } => {
+                Vec::new()
+            }
+        }
+    }
+
+    /// Returns the number of pods to which the `StatefulSet` can be lowered now.
+    pub(super) fn lowers_replicas_to(&self) -> Option<u32> {
+        match self {
+            Self::StopAll => Some(0),
+            Self::Remove {
+                ordinal,
+                stage: RemovalStage::RemoveDrained(_) | RemovalStage::RemoveNonMember | RemovalStage::RemoveDownNode,
+            } => Some(*ordinal),
+            _ => None,
+        }
+    }
+
+    /// Returns the ready pod that is being handed over and replaced. The next restart waits for its replacement.
+    pub(super) fn restarting_pod(&self) -> Option<u32> {
+        let Self::Restart { ordinal, stage } = self else { return None };
+        match stage {
+            RestartStage::AwaitActiveMember
+            | RestartStage::CancelRemoval
+            | RestartStage::StartDrain
+            | RestartStage::AwaitDrain(_)
+            | RestartStage::EvictDrained(..) => Some(*ordinal),
+            RestartStage::Wait | RestartStage::EvictWithoutDrain(_) | RestartStage::EvictUnclustered(_) => None,
+        }
+    }
+
+    /// Returns the drain to show in the status.
+    pub(super) fn drain(&self) -> Option<&DrainProgress> {
+        use RemovalStage::{AwaitDrain, RemoveDrained, StartDrain};
+        match self {
+            Self::Remove { stage: StartDrain(drain) | AwaitDrain(drain) | RemoveDrained(drain), .. }
+            | Self::Restart { stage: RestartStage::AwaitDrain(drain) | RestartStage::EvictDrained(drain, _), .. } => {
+                Some(drain)
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the lower memory limit to write into the nodes' settings.
+    pub(super) fn memory_limit(&self) -> Option<u64> {
+        if let Self::ReduceMemory { limit, .. } = self { Some(*limit) } else { None }
+    }
+}
+
+impl RemovalStage {
+    fn node_call(&self, member: u32) -> Option<NodeCall> {
+        match self {
+            Self::CancelRestart => Some(NodeCall::Uncordon { member }),
+            Self::Cordon => Some(NodeCall::Cordon { member }),
+            Self::StartDrain(_) => Some(NodeCall::Drain { member, intent: Intent::Depart }),
+            Self::AwaitHealthyCluster
+            | Self::Wait
+            | Self::AwaitDrain(_)
+            | Self::RemoveDrained(_)
+            | Self::RemoveNonMember
+            | Self::RemoveDownNode => None,
+        }
+    }
+}
+
+impl RestartStage {
+    fn step(&self, member: u32) -> Option<Step> {
+        match self {
+            Self::CancelRemoval => Some(NodeCall::Uncordon { member }.into()),
+            Self::StartDrain => Some(NodeCall::Drain { member, intent: Intent::Restart }.into()),
+            Self::EvictDrained(_, eviction) | Self::EvictWithoutDrain(eviction) => Some(eviction.clone().into()),
+            Self::EvictUnclustered(eviction) => eviction.clone().map(Step::from),
+            Self::Wait | Self::AwaitActiveMember | Self::AwaitDrain(_) => None,
+        }
     }
 }
 

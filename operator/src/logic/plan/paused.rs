@@ -3,7 +3,7 @@
 use mizuya_wire::Reason;
 
 use super::{
-    child_writes::child_write, live_settings::changed_settings, pod_problems::pod_problem, progress::Progress,
+    child_writes::child_write, live_settings::changed_settings, pod_problems::pod_problem, progress::ClusterProgress,
 };
 use crate::logic::{
     children::{DesiredState, RenderError},
@@ -15,12 +15,18 @@ use crate::logic::{
 pub const REASON: Reason = Reason::Paused;
 
 /// The progress of a cluster that differs from its spec, and stays so.
-pub fn waiting() -> Progress {
-    Progress::in_progress(REASON, "the cluster differs from its spec; set spec.paused to false to apply the changes")
+pub fn waiting() -> ClusterProgress {
+    ClusterProgress::in_progress(
+        REASON,
+        "the cluster differs from its spec; set spec.paused to false to apply the changes",
+    )
 }
 
 /// Returns the progress to report if unpausing would change a child or a node setting, otherwise `None`.
-pub fn held_back(observed: &Observed, desired: &DesiredState<'_>) -> Result<Option<Progress>, RenderError> {
+pub fn pending_changes(
+    observed: &Observed,
+    desired: &DesiredState<'_>,
+) -> Result<Option<ClusterProgress>, RenderError> {
     let kubernetes = &observed.kubernetes;
     // Render with the old generation: pausing has raised it, which would look like a change of the settings file.
     let mut cluster = kubernetes.cluster.clone();
@@ -30,5 +36,5 @@ pub fn held_back(observed: &Observed, desired: &DesiredState<'_>) -> Result<Opti
     for child in Child::ALL.into_iter().filter(|child| !child.is_secret() && *child != Child::DisruptionBudget) {
         differs |= child_write(kubernetes, &desired, child)?.is_some();
     }
-    Ok(differs.then(|| pod_problem(observed).map_or_else(waiting, |problem| problem.with("Besides", &waiting()))))
+    Ok(differs.then(|| pod_problem(observed).map_or_else(waiting, |problem| problem.followed_by("Also", &waiting()))))
 }

@@ -4,8 +4,8 @@ use k8s_openapi::jiff::Timestamp;
 use mizuya_wire::Reason;
 
 use super::{
-    capacity::{self, Layout},
-    progress::Progress,
+    capacity::{self, ClusterSize},
+    progress::ClusterProgress,
     refused_pods, surge,
 };
 use crate::logic::{
@@ -32,12 +32,12 @@ struct PodProblem {
     pod: String,
     reason: Reason,
     cause: String,
-    way_out: String,
+    remedy: String,
     since: Option<Timestamp>,
 }
 
 /// Describes all pods that don't run, with remedies. Returns `None` if there are none.
-pub fn pod_problem(observed: &Observed) -> Option<Progress> {
+pub fn pod_problem(observed: &Observed) -> Option<ClusterProgress> {
     let missing = (0..observed.kubernetes.current_replicas()).filter_map(|ordinal| problem(observed, ordinal));
     let removed = observed.kubernetes.removed_pods().filter(|(ordinal, pod)| !observed.is_left_behind(*ordinal, pod));
     let removed = removed.filter_map(|(_, pod)| on_lost_node(observed, pod).or_else(|| does_not_stop(observed, pod)));
@@ -48,7 +48,11 @@ pub fn pod_problem(observed: &Observed) -> Option<Progress> {
     let overdue = problems.iter().find(is_overdue);
     let reason = overdue.or(problems.first())?.reason;
     let text = describe(observed, &problems);
-    Some(if overdue.is_some() { Progress::blocked(reason, text) } else { Progress::in_progress(reason, text) })
+    Some(if overdue.is_some() {
+        ClusterProgress::blocked(reason, text)
+    } else {
+        ClusterProgress::in_progress(reason, text)
+    })
 }
 
 /// Builds the message, grouping pods that share a cause.
@@ -61,7 +65,7 @@ fn describe(observed: &Observed, problems: &[PodProblem]) -> String {
         let same = problems[at..].iter().filter(|other| other.cause == problem.cause);
         let pods: Vec<&str> = same.map(|other| other.pod.as_str()).collect();
         let cause: String = problem.cause.chars().take(MAX_CAUSE).collect();
-        sentences.push(format!("{}: {cause}; {}", pods.join(", "), problem.way_out));
+        sentences.push(format!("{}: {cause}; {}", pods.join(", "), problem.remedy));
     }
     if observed.nodes.serve_every_key() {
         let budget = observed.kubernetes.disruption_budget.as_ref().and_then(|budget| budget.status.as_ref());
@@ -76,10 +80,10 @@ fn describe(observed: &Observed, problems: &[PodProblem]) -> String {
 /// Returns a note if the cache is evicting entries because pods are missing.
 fn evictions(observed: &Observed) -> Option<String> {
     let serving = observed.kubernetes.pods.iter().filter(|(_, pod)| pod.is_serving());
-    let layout = Layout::of(observed, &serving.map(|(ordinal, _)| *ordinal).collect::<Vec<_>>())?;
-    let now = layout.capacity(observed);
+    let cluster_size = ClusterSize::of(observed, &serving.map(|(ordinal, _)| *ordinal).collect::<Vec<_>>())?;
+    let now = cluster_size.capacity(observed);
     let before = capacity::last_ready_capacity(observed)?;
-    (now < before && layout.is_full(observed)).then(|| {
+    (now < before && cluster_size.is_full(observed)).then(|| {
         format!("the cache holds {} instead of {} and evicts entries", human_readable(now), human_readable(before))
     })
 }
@@ -103,8 +107,8 @@ fn does_not_exist(observed: &Observed, ordinal: u32) -> Option<PodProblem> {
     is_current.then(|| PodProblem {
         pod: id.pod(ordinal),
         reason: Reason::PodNotCreated,
-        cause: format!("Kubernetes does not create it: {}", warning.message),
-        way_out: format!("{}{}", refused_pods::way_out(&warning.message), or_remove(observed, ordinal)),
+        cause: format!("Kubernetes can't create the pod: {}", warning.message),
+        remedy: format!("{}{}", refused_pods::remedy(&warning.message), removal_hint(observed, ordinal)),
         since: Some(since),
     })
 }
@@ -119,10 +123,10 @@ fn on_lost_node(observed: &Observed, pod: &PodState) -> Option<PodProblem> {
         pod: pod.name.clone(),
         reason: Reason::KubernetesNodeLost,
         cause: format!("its Kubernetes node {node} has not been ready since {since}"),
-        way_out: format!(
-            "if {node} is lost for good, switch it off and let the pod start elsewhere: kubectl taint node {node} \
+        remedy: format!(
+            "if {node} is permanently lost, power it off and let the pod be rescheduled: kubectl taint node {node} \
              node.kubernetes.io/out-of-service=nodeshutdown:NoExecute, or kubectl delete node {node}{}",
-            or_remove(observed, ordinal)
+            removal_hint(observed, ordinal)
         ),
         since: Some(since),
     })
@@ -132,27 +136,29 @@ fn does_not_start(observed: &Observed, ordinal: u32, pod: &PodState) -> Option<P
     let (reason, message) = pod.waiting.as_ref()?;
     let name = &pod.name;
     let warning = observed.diagnosis.warnings.get(&Subject::pod(name));
-    let (cause, way_out) = match reason.as_str() {
+    let (cause, remedy) = match reason.as_str() {
         "ContainerCreating" | "PodInitializing" => {
             (warning?.message.clone(), format!("see kubectl describe pod {name}"))
         }
-        _ if pod.lacks_its_image() => (message.clone(), "correct spec.image, or make the image available".to_owned()),
+        _ if pod.has_image_pull_error() => {
+            (message.clone(), "correct spec.image, or make the image available".to_owned())
+        }
         "CrashLoopBackOff" => (message.clone(), format!("see its log: kubectl logs {name} --previous")),
         "Unschedulable" if message.to_lowercase().contains("volume") => {
             let claim = format!("{DATA_VOLUME}-{name}");
-            let way_out = format!(
-                "kubectl describe pvc {claim} says what is wrong with its volume; if that is bound to a lost machine, the pod \
-                 gets a new one as soon as all keys have copies elsewhere, or after kubectl delete pvc {claim}{}",
-                or_remove(observed, ordinal)
+            let remedy = format!(
+                "see kubectl describe pvc {claim}; if the volume is bound to a lost Kubernetes node, the pod gets a \
+                 new volume as soon as all keys have copies elsewhere, or after kubectl delete pvc {claim}{}",
+                removal_hint(observed, ordinal)
             );
-            (message.clone(), way_out)
+            (message.clone(), remedy)
         }
         "Unschedulable" => {
-            let way_out = format!(
+            let remedy = format!(
                 "add Kubernetes nodes or free capacity, or change spec.placement or spec.resources{}",
-                or_remove(observed, ordinal)
+                removal_hint(observed, ordinal)
             );
-            (message.clone(), way_out)
+            (message.clone(), remedy)
         }
         _ => (message.clone(), format!("see kubectl describe pod {name}")),
     };
@@ -160,7 +166,7 @@ fn does_not_start(observed: &Observed, ordinal: u32, pod: &PodState) -> Option<P
         pod: name.clone(),
         reason: waiting_reason(reason),
         cause: format!("{reason}: {cause}"),
-        way_out,
+        remedy,
         since: pod.ready_changed_at,
     })
 }
@@ -180,30 +186,30 @@ fn sidecar_is_not_ready(observed: &Observed, pod: &PodState) -> Option<PodProble
             format!("can't start: {reason}: {message}"),
             format!("kubectl describe pod {}", pod.name),
         ),
-        SidecarState::Ended { exit_code } => {
-            (Reason::CrashLoopBackOff, format!("has ended with exit code {exit_code}"), log)
-        }
+        SidecarState::Ended { exit_code } => (Reason::CrashLoopBackOff, format!("exited with code {exit_code}"), log),
         SidecarState::Runs if pod.seconds_since_ready_changed(observed.now) < SIDECAR_START_SECONDS => return None,
-        SidecarState::Runs => (Reason::ContainerNotReady, "runs, but is not ready or has not finished".to_owned(), log),
+        SidecarState::Runs => {
+            (Reason::ContainerNotReady, "is running, but is not ready or has not finished".to_owned(), log)
+        }
     };
     Some(PodProblem {
         pod: pod.name.clone(),
         reason,
         cause: format!("its container {container} {cause}"),
-        way_out: format!("see {command}, and correct spec.podTemplate or whatever adds this container"),
+        remedy: format!("see {command}, and correct spec.podTemplate or whatever adds this container"),
         since: pod.ready_changed_at,
     })
 }
 
 /// Suggests giving up the pod, if possible: only the highest ordinal can be removed, and only if the others don't need
 /// it (rule O5, scale-down).
-fn or_remove(observed: &Observed, ordinal: u32) -> String {
+fn removal_hint(observed: &Observed, ordinal: u32) -> String {
     if surge::is_surge_pod(observed, ordinal) {
-        return format!("; or give up the keys that it was to take over: kubectl delete pod {}", observed.id().pod(0));
+        return format!("; or skip the handover and lose the keys: kubectl delete pod {}", observed.id().pod(0));
     }
     let is_last = ordinal > 0 && ordinal + 1 == observed.kubernetes.current_replicas();
     if is_last && observed.kubernetes.is_clustered() && observed.nodes.serve_every_key() {
-        format!("; or lower replicas to {ordinal} to go on without this pod")
+        format!("; or lower replicas to {ordinal} to continue without this pod")
     } else {
         String::new()
     }
@@ -218,10 +224,10 @@ fn does_not_stop(observed: &Observed, pod: &PodState) -> Option<PodProblem> {
     is_stuck.then(|| PodProblem {
         pod: pod.name.clone(),
         reason: Reason::PodStuckTerminating,
-        cause: "it does not stop".to_owned(),
-        way_out: format!(
-            "if its Kubernetes node is lost for good, switch it off and let the pod start elsewhere: kubectl taint node {node} \
-             node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"
+        cause: "stuck terminating".to_owned(),
+        remedy: format!(
+            "if its Kubernetes node is permanently lost, power that off and let the pod be rescheduled: kubectl taint \
+             node {node} node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"
         ),
         since: Some(since),
     })

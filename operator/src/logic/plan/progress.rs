@@ -5,7 +5,7 @@ use mizuya_wire::Reason;
 
 /// Exactly one of the three conditions is true.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Progress {
+pub enum ClusterProgress {
     /// The cluster matches its spec (`Ready`).
     #[default]
     Complete,
@@ -23,7 +23,7 @@ pub enum Progress {
     },
 }
 
-impl Progress {
+impl ClusterProgress {
     pub(super) fn in_progress(reason: Reason, message: impl Into<String>) -> Self {
         Self::InProgress { reason, message: message.into() }
     }
@@ -33,7 +33,7 @@ impl Progress {
     }
 
     /// Appends the message of `other`, introduced by `word`.
-    pub(super) fn with(mut self, word: &str, other: &Self) -> Self {
+    pub(super) fn followed_by(mut self, word: &str, other: &Self) -> Self {
         if let Self::InProgress { message, .. } | Self::Blocked { message, .. } = &mut self
             && let Self::InProgress { message: more, .. } | Self::Blocked { message: more, .. } = other
         {

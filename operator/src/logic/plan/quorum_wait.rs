@@ -35,15 +35,18 @@ pub fn quorum_wait(observed: &Observed, since: Timestamp) -> Option<String> {
         MemberQuorum::Auto => all.len() / 2 + 1,
         MemberQuorum::Fixed(members) => members as usize,
     };
-    let outlook = if running.len() < needed {
-        format!("; {needed} must run")
+    let expectation = if running.len() < needed {
+        format!("; a quorum needs {needed}")
     } else if observed.now.as_second() - since.as_second() <= SILENCE_LIMIT_SECONDS + TOLERANCE_SECONDS {
-        format!("; they go on without it after {SILENCE_LIMIT_SECONDS} s at most")
+        format!("; they stop waiting after at most {SILENCE_LIMIT_SECONDS} s")
     } else {
         String::new()
     };
     let running = running.len();
     let all = all.len();
     let silent = silent.join(", ");
-    Some(format!("no key is served since {since}: {running} of {all} nodes run and wait for {silent}{outlook}"))
+    Some(format!(
+        "no quorum since {since}, so no key is served: {running} of {all} nodes are running and waiting for \
+         {silent}{expectation}"
+    ))
 }

@@ -2,21 +2,21 @@
 
 /// Pairs of a message substring and its remedy.
 const KNOWN: [(&str, &str); 9] = [
-    ("must specify", "the quota wants requests and limits: set them in spec.resources"),
+    ("must specify", "the ResourceQuota requires requests and limits: set them in spec.resources"),
     ("exceeded quota", "raise this ResourceQuota, or lower spec.resources or replicas"),
-    (" usage per ", "a LimitRange of the namespace says so: change it, or spec.resources"),
-    ("limit to request ratio", "a LimitRange of the namespace says so: change it, or spec.resources"),
-    ("no PriorityClass", "create it, or correct spec.placement.priorityClassName"),
+    (" usage per ", "change spec.resources or the namespace's LimitRange"),
+    ("limit to request ratio", "change spec.resources or the namespace's LimitRange"),
+    ("no PriorityClass", "create the PriorityClass, or correct spec.placement.priorityClassName"),
     ("violates PodSecurity", "change the label pod-security.kubernetes.io/enforce of the namespace"),
-    ("ValidatingAdmissionPolicy", "ask who has set this policy, or let it accept the pods of caches"),
-    ("admission webhook", "ask who runs this webhook, or let it accept the pods of caches"),
-    ("serviceaccount", "the operator creates it again"),
+    ("ValidatingAdmissionPolicy", "ask the owner of this policy to allow the cache's pods"),
+    ("admission webhook", "ask the owner of this webhook to allow the cache's pods"),
+    ("serviceaccount", "wait for the operator to recreate the ServiceAccount"),
 ];
 
 /// Returns the remedy for a message.
-pub fn way_out(message: &str) -> &'static str {
+pub fn remedy(message: &str) -> &'static str {
     let known = KNOWN.iter().find(|(part, _)| message.contains(part));
-    known.map_or("change what refuses it", |(_, way_out)| way_out)
+    known.map_or("change the quota or policy that rejects the pod", |(_, remedy)| remedy)
 }
 
 #[cfg(test)]
@@ -24,7 +24,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_message_of_kubernetes_has_its_own_way_out() {
+    fn each_message_of_kubernetes_has_its_own_remedy() {
         let cases = [
             ("exceeded quota: few, requested: pods=1, used: pods=3, limited: pods=3", "raise this ResourceQuota"),
             ("failed quota: cpu: must specify limits.cpu for: node", "set them in spec.resources"),
@@ -33,10 +33,10 @@ mod tests {
             ("no PriorityClass with name urgent was found", "spec.placement.priorityClassName"),
             ("ValidatingAdmissionPolicy 'team' with binding 'team' denied request: no label team", "this policy"),
             ("admission webhook \"a.example.com\" denied the request: no", "this webhook"),
-            ("something else", "what refuses it"),
+            ("something else", "the quota or policy"),
         ];
         for (message, expected) in cases {
-            assert!(way_out(message).contains(expected), "{message}: {}", way_out(message));
+            assert!(remedy(message).contains(expected), "{message}: {}", remedy(message));
         }
     }
 }

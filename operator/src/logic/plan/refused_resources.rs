@@ -6,8 +6,8 @@
 use mizuya_wire::{Reason, memory::entries_budget, settings::parse_bytes};
 
 use super::{
-    capacity::{self, Layout},
-    progress::Progress,
+    capacity::{self, ClusterSize},
+    progress::ClusterProgress,
     safety_checks, stop,
 };
 use crate::{
@@ -24,7 +24,7 @@ pub struct Refusal {
     /// The CacheCluster with the resources that are currently in effect, from which the children are rendered instead.
     pub cluster: CacheCluster,
     /// Why, and how to fix it.
-    pub progress: Progress,
+    pub progress: ClusterProgress,
 }
 
 /// Returns the refusal, or `None` if the spec's resources can be applied.
@@ -36,11 +36,11 @@ pub fn refusal(observed: &Observed) -> Option<Refusal> {
 }
 
 /// Bytes that entries may take on each node with this spec.
-pub fn budget_of(spec: &CacheClusterSpec) -> u64 {
+pub fn memory_budget_of(spec: &CacheClusterSpec) -> u64 {
     entries_budget(Size::of_spec(spec).memory, spec.memory.max_memory.as_deref().and_then(parse_bytes))
 }
 
-fn exceeds_every_node(observed: &Observed) -> Option<Progress> {
+fn exceeds_every_node(observed: &Observed) -> Option<ClusterProgress> {
     let sizes = &observed.diagnosis.node_sizes;
     let largest = sizes.last()?;
     let wanted = Size::of_spec(&observed.kubernetes.cluster.spec);
@@ -57,39 +57,42 @@ fn exceeds_every_node(observed: &Observed) -> Option<Progress> {
         describe(&wanted),
         describe(largest)
     );
-    Some(Progress::blocked(Reason::ResizeInfeasible, message))
+    Some(ClusterProgress::blocked(Reason::ResizeInfeasible, message))
 }
 
 /// Checks a memory reduction once, before the template changes, so that later writes can't stop it halfway.
-fn too_little_memory(observed: &Observed) -> Option<Progress> {
+fn too_little_memory(observed: &Observed) -> Option<ClusterProgress> {
     let kubernetes = &observed.kubernetes;
     let spec = &kubernetes.cluster.spec;
     let max_memory = spec.memory.max_memory.as_deref().and_then(parse_bytes);
-    let budget = budget_of(spec);
-    let current_budget = kubernetes.template_budget().filter(|current| budget < *current)?;
+    let budget = memory_budget_of(spec);
+    let current_budget = kubernetes.template_memory_budget().filter(|current| budget < *current)?;
     let nodes = match kubernetes.desired_replicas() {
         0 if spec.storage.is_none() => return None,
         0 => kubernetes.stopped_replicas().unwrap_or_else(|| kubernetes.current_replicas()),
         desired => desired,
     };
-    if let Err(shortfall) = capacity::check(observed, Layout { nodes, budget }) {
+    if let Err(shortfall) = capacity::check(observed, ClusterSize { nodes, budget }) {
         let message = format!(
-            "the nodes keep their memory, because with less {shortfall}. Raise the memory, raise replicas, or allow \
+            "the memory is not lowered: {shortfall}. Raise the memory, raise replicas, or allow \
              evictions with scaleDown.allowEviction"
         );
-        return Some(Progress::blocked(Reason::ScaleInBlocked, message));
+        return Some(ClusterProgress::blocked(Reason::ScaleInBlocked, message));
     }
     // A rolling restart already waits for added nodes. But in these two cases all nodes get the lower budget at once.
     let waits = match stop::restoring_replicas(observed) {
-        Some(nodes) => capacity::check(observed, Layout { nodes, budget }).is_err(),
+        Some(nodes) => capacity::check(observed, ClusterSize { nodes, budget }).is_err(),
         None if max_memory.is_some_and(|bytes| bytes < current_budget) && kubernetes.desired_replicas() > 0 => {
             let nodes = kubernetes.pods.values().filter(|pod| pod.is_serving()).count() as u32;
-            capacity::check(observed, Layout { nodes, budget }).is_err()
+            capacity::check(observed, ClusterSize { nodes, budget }).is_err()
                 || safety_checks::no_partition_moves(observed).is_err()
         }
         None => false,
     };
     waits.then(|| {
-        Progress::in_progress(Reason::WaitingForNodes, "the memory is lowered when all nodes have their partitions")
+        ClusterProgress::in_progress(
+            Reason::WaitingForNodes,
+            "waiting for all nodes to receive their partitions before the memory is lowered",
+        )
     })
 }

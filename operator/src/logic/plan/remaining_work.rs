@@ -7,34 +7,40 @@ use mizuya_wire::{
     wording::counted,
 };
 
-use super::{paused, pod_problems::pod_problem, progress::Progress};
+use super::{paused, pod_problems::pod_problem, progress::ClusterProgress};
 use crate::logic::observed::Observed;
 
 /// Returns `Complete` if nothing is left. `template_changes` is true if this plan writes the `StatefulSet`.
-pub fn remaining_work(observed: &Observed, replicas: u32, template_changes: bool) -> Progress {
+pub fn remaining_work(observed: &Observed, replicas: u32, template_changes: bool) -> ClusterProgress {
     let kubernetes = &observed.kubernetes;
     let current = kubernetes.current_replicas();
     if !kubernetes.has_workload() && (replicas > 0 || !kubernetes.cluster.spec.placement.per_node) {
-        return Progress::in_progress(Reason::Creating, "creating the Kubernetes objects of the cluster");
+        return ClusterProgress::in_progress(Reason::Creating, "creating the Kubernetes objects of the cluster");
     }
     if let Some(set) = &kubernetes.daemon_set {
         let status = set.status.as_ref().filter(|status| status.observed_generation == set.metadata.generation);
         let Some(status) = status.filter(|_| !template_changes) else { return template_has_changed() };
         if current == 0 {
-            return Progress::blocked(Reason::Unschedulable, "no Kubernetes node matches spec.placement: correct it");
+            return ClusterProgress::blocked(
+                Reason::Unschedulable,
+                "no Kubernetes node matches spec.placement: correct it",
+            );
         }
         let outdated = current.saturating_sub(status.updated_number_scheduled.unwrap_or_default() as u32);
         if outdated > 0 && pod_problem(observed).is_none() {
-            return Progress::in_progress(
+            return ClusterProgress::in_progress(
                 Reason::RollingOut,
                 format!("{} to start or replace", counted(outdated, "pod")),
             );
         }
     } else if !kubernetes.has_workload() {
-        return Progress::Complete;
+        return ClusterProgress::Complete;
     }
     if current < replicas {
-        return Progress::in_progress(Reason::ScalingUp, format!("from {current} to {}", counted(replicas, "node")));
+        return ClusterProgress::in_progress(
+            Reason::ScalingUp,
+            format!("scaling up from {current} to {}", counted(replicas, "node")),
+        );
     }
     if let Some(problem) = pod_problem(observed) {
         return problem;
@@ -42,14 +48,14 @@ pub fn remaining_work(observed: &Observed, replicas: u32, template_changes: bool
     let pods = kubernetes.pods.iter().filter(|(ordinal, _)| **ordinal < current);
     let ready = pods.filter(|(_, pod)| pod.is_serving()).count() as u32;
     if ready < current {
-        return Progress::in_progress(
+        return ClusterProgress::in_progress(
             Reason::WaitingForNodes,
             format!("{ready} of {} ready", counted(current, "node")),
         );
     }
     if let Some(ordinal) = observed.stopping_pod() {
         let reason = if current == 0 { Reason::Stopping } else { Reason::ScalingDown };
-        return Progress::in_progress(reason, format!("{} is stopping", observed.id().pod(ordinal)));
+        return ClusterProgress::in_progress(reason, format!("{} is stopping", observed.id().pod(ordinal)));
     }
     let outdated = kubernetes.outdated_pods();
     if template_changes || outdated.is_none() {
@@ -59,30 +65,34 @@ pub fn remaining_work(observed: &Observed, replicas: u32, template_changes: bool
     if current > replicas || outdated.is_some_and(|outdated| outdated.range(..current).next().is_some()) {
         return paused::waiting();
     }
-    if current == 0 { Progress::Complete } else { node_health(observed, current) }
+    if current == 0 { ClusterProgress::Complete } else { node_health(observed, current) }
 }
 
 /// The progress until Kubernetes has processed a new template.
-pub fn template_has_changed() -> Progress {
-    Progress::in_progress(Reason::RollingOut, "the pod template has changed")
+pub fn template_has_changed() -> ClusterProgress {
+    ClusterProgress::in_progress(Reason::RollingOut, "the pod template has changed")
 }
 
 /// Returns `Complete` if a node reports all members active and no copy missing. Unclustered nodes only have to reply.
-fn node_health(observed: &Observed, replicas: u32) -> Progress {
-    let Some((replying, reply)) = observed.nodes.best_informed().or_else(|| observed.nodes.successful().next()) else {
+fn node_health(observed: &Observed, replicas: u32) -> ClusterProgress {
+    let Some((replying, reply)) = observed.nodes.newest_ready_reply().or_else(|| observed.nodes.successful().next())
+    else {
         let error = observed.nodes.first_error().unwrap_or_default();
-        return Progress::in_progress(Reason::NodesUnreachable, format!("no node replies to the operator: {error}"));
+        return ClusterProgress::in_progress(
+            Reason::NodesUnreachable,
+            format!("no node replies to the operator: {error}"),
+        );
     };
     if !observed.kubernetes.is_clustered() {
-        return Progress::Complete;
+        return ClusterProgress::Complete;
     }
     if reply.partitions_unavailable > 0 {
         let text = format!("{} unavailable", counted(reply.partitions_unavailable, "partition"));
-        return Progress::in_progress(Reason::PartitionsUnavailable, text);
+        return ClusterProgress::in_progress(Reason::PartitionsUnavailable, text);
     }
     if reply.partitions_short_of_copies > 0 {
         let text = format!("{} with too few copies", counted(reply.partitions_short_of_copies, "partition"));
-        return Progress::in_progress(Reason::CopiesMissing, text);
+        return ClusterProgress::in_progress(Reason::CopiesMissing, text);
     }
     for ordinal in 0..replicas {
         let known = observed.nodes.member_in(reply, ordinal).map(MemberSummary::state);
@@ -90,10 +100,10 @@ fn node_health(observed: &Observed, replicas: u32) -> Progress {
         let text = match state {
             Some(MemberState::Active) => continue,
             // Kubernetes notices a lost machine later than the nodes do.
-            Some(MemberState::Down) => "does not answer the other nodes",
+            Some(MemberState::Down) => "is unreachable from the other nodes",
             _ => "is not active in the cluster yet",
         };
-        return Progress::in_progress(Reason::WaitingForNodes, format!("{} {text}", observed.id().pod(ordinal)));
+        return ClusterProgress::in_progress(Reason::WaitingForNodes, format!("{} {text}", observed.id().pod(ordinal)));
     }
-    Progress::Complete
+    ClusterProgress::Complete
 }

@@ -34,10 +34,10 @@ use mizuya_wire::{
 use super::{
     disruption_budget,
     in_place::{self, ResizeStage},
-    operation::{DrainProgress, Operation},
-    progress::Progress,
-    safety_checks::{self, WaitingFor},
-    step::{KubernetesWrite, NodeCall, Step},
+    operation::{DrainProgress, Operation, PlannedOperation, RestartStage},
+    progress::ClusterProgress,
+    safety_checks::{self, WaitReason},
+    step::KubernetesWrite,
     surge, volume_changes,
 };
 use crate::logic::observed::{Intent, Observed, PodState, nodes::is_leaving};
@@ -81,21 +81,21 @@ pub fn adds_memory(observed: &Observed, except: u32) -> bool {
 
 /// Compares the budget that the newest template gives a node with the budget that the node has.
 fn memory_change(observed: &Observed, ordinal: u32) -> Ordering {
-    match (observed.kubernetes.template_budget(), observed.nodes.budget(ordinal)) {
+    match (observed.kubernetes.template_memory_budget(), observed.nodes.budget(ordinal)) {
         (Some(new), Some(old)) if !is_same_budget(new, old) => new.cmp(&old),
         _ => Ordering::Equal,
     }
 }
 
 /// The next step towards a cluster without outdated pods.
-pub fn next(observed: &Observed) -> Operation {
-    let Some(outdated) = outdated_pods(observed) else { return Operation::default() };
+pub fn next(observed: &Observed) -> PlannedOperation {
+    let Some(outdated) = outdated_pods(observed) else { return PlannedOperation::default() };
     let without_data =
         outdated.iter().filter(|(ordinal, pod)| !pod.terminating && holds_no_data(observed, *ordinal, pod));
-    let evictions: Vec<Step> = without_data.map(|(_, pod)| evict(pod)).collect();
+    let evictions: Vec<KubernetesWrite> = without_data.map(|(_, pod)| evict(pod)).collect();
     if !evictions.is_empty() {
         let text = format!("replacing {} without data", counted(evictions.len() as u64, "pod"));
-        return Operation { steps: evictions, ..waiting(text) };
+        return Operation::EvictPodsWithoutData(evictions).with_progress(ClusterProgress::in_progress(REASON, text));
     }
     let current = current_pod(observed);
     let replicas = observed.kubernetes.current_replicas();
@@ -107,7 +107,7 @@ pub fn next(observed: &Observed) -> Operation {
         .or_else(|| outdated.iter().find(|(_, pod)| !pod.ready))
         .or_else(|| outdated.iter().find(|(ordinal, _)| Some(*ordinal) != next_to_remove))
         .or(outdated.first());
-    let Some((ordinal, pod)) = selected else { return Operation::default() };
+    let Some((ordinal, pod)) = selected else { return PlannedOperation::default() };
     Restart { observed, ordinal: *ordinal, pod, outdated: outdated.len() }.next()
 }
 
@@ -132,15 +132,11 @@ fn holds_no_data(observed: &Observed, ordinal: u32, pod: &PodState) -> bool {
     !pod.running || (!pod.ready && never_joined && observed.kubernetes.is_clustered())
 }
 
-fn evict(pod: &PodState) -> Step {
+fn evict(pod: &PodState) -> KubernetesWrite {
     let name = pod.name.clone();
     let uid = pod.uid.clone();
     let resource_version = pod.resource_version.clone();
-    KubernetesWrite::EvictPod { pod: name, uid, resource_version }.into()
-}
-
-fn waiting(text: String) -> Operation {
-    Operation::waiting(Progress::in_progress(REASON, text))
+    KubernetesWrite::EvictPod { pod: name, uid, resource_version }
 }
 
 /// The restart of one pod.
@@ -153,19 +149,21 @@ struct Restart<'a> {
 }
 
 impl Restart<'_> {
-    fn next(&self) -> Operation {
+    fn next(&self) -> PlannedOperation {
         let name = &self.pod.name;
         if self.pod.terminating {
             return self.wait(&format!("{name} is stopping"));
         }
-        if let Some(operation) = self.resize_in_place() {
-            return operation;
+        if let Some(resize) = self.resize_in_place() {
+            return resize;
         }
         if self.observed.kubernetes.current_replicas() == 1 {
             if surge::is_needed(self.observed) {
-                return waiting(format!("adding a pod that holds the keys while {name} is replaced"));
+                let text = format!("adding a pod that holds the keys while {name} is replaced");
+                return Operation::Idle.with_progress(ClusterProgress::in_progress(REASON, text));
             }
-            return self.then(evict(self.pod), &format!("replacing the only pod, {name}"));
+            return self
+                .at(RestartStage::EvictWithoutDrain(evict(self.pod)), &format!("replacing the only pod, {name}"));
         }
         if !self.observed.kubernetes.is_clustered() {
             return self.next_unclustered();
@@ -176,9 +174,9 @@ impl Restart<'_> {
                 return waiting;
             }
             // The restart has not begun, so there is no need to block evictions.
-            return Operation { pod: None, blocks_evictions: false, ..waiting };
+            return Operation::Idle.with_progress(waiting.progress);
         }
-        if !disruption_budget::blocks_evictions(self.observed) {
+        if !disruption_budget::is_zero_and_enforced(self.observed) {
             return self.wait(&format!(
                 "waiting to replace {name}: the disruption budget does not protect the other pods yet"
             ));
@@ -189,16 +187,19 @@ impl Restart<'_> {
                     "{name} is not ready and will be replaced if it is not ready within {UNREADY_LIMIT_SECONDS} s"
                 ));
             }
-            return self.then(evict(self.pod), &format!("replacing {name}, which is not ready"));
+            return self.at(
+                RestartStage::EvictWithoutDrain(evict(self.pod)),
+                &format!("replacing {name}, which is not ready"),
+            );
         }
         match self.observed.nodes.member(self.ordinal) {
-            Some(member) => Operation { restarts: Some(self.ordinal), ..self.drain(member) },
+            Some(member) => self.drain(member),
             None => self.wait(&format!("{name} is not in the topology yet")),
         }
     }
 
     /// Plans an in-place resize. Returns `None` if the pod has to be replaced, or must wait for the safety checks.
-    fn resize_in_place(&self) -> Option<Operation> {
+    fn resize_in_place(&self) -> Option<PlannedOperation> {
         let observed = self.observed;
         let name = &self.pod.name;
         if observed.nodes.member(self.ordinal).is_some_and(|member| member.state() == MemberState::Leaving) {
@@ -207,31 +208,29 @@ impl Restart<'_> {
         let has_peers = observed.kubernetes.is_clustered() && observed.kubernetes.current_replicas() > 1;
         let shrinks = memory_change(observed, self.ordinal).is_lt();
         let stage = in_place::stage(observed, self.ordinal, self.pod)?;
-        let memory_limit = if let ResizeStage::Shrink(limit) = stage { Some(limit) } else { None };
-        let steps = match stage {
+        let ordinal = self.ordinal;
+        let operation = match stage {
             ResizeStage::Shrink(_) | ResizeStage::Start(_) if has_peers && shrinks && self.is_safe().is_err() => {
                 return None;
             }
-            ResizeStage::Start(write) | ResizeStage::Finish(write) => vec![write.into()],
-            ResizeStage::Shrink(_) | ResizeStage::Wait => Vec::new(),
+            ResizeStage::Start(write) | ResizeStage::Finish(write) => Operation::Resize { ordinal, write: Some(write) },
+            ResizeStage::Wait => Operation::Resize { ordinal, write: None },
+            ResizeStage::Shrink(limit) => Operation::ReduceMemory { ordinal, limit },
             ResizeStage::Infeasible(cause) => {
                 let message = format!(
                     "{name} can't be resized on its Kubernetes node: {cause}. Correct spec.resources, or set \
                      placement.skipNodeSizeCheck to replace the pod if a larger node exists"
                 );
-                return Some(Operation::waiting(Progress::blocked(Reason::ResizeInfeasible, message)));
+                return Some(
+                    Operation::Idle.with_progress(ClusterProgress::blocked(Reason::ResizeInfeasible, message)),
+                );
             }
         };
         let text = format!("{} to resize; resizing {name} in place", counted(self.outdated as u64, "pod"));
-        Some(Operation {
-            steps,
-            pod: Some(self.ordinal),
-            memory_limit,
-            ..Operation::waiting(Progress::in_progress(Reason::Resizing, text))
-        })
+        Some(operation.with_progress(ClusterProgress::in_progress(Reason::Resizing, text)))
     }
 
-    fn is_safe(&self) -> Result<(), WaitingFor> {
+    fn is_safe(&self) -> Result<(), WaitReason> {
         safety_checks::others_are_healthy(self.observed, self.ordinal)?;
         safety_checks::newest_template_can_run(self.observed)?;
         if current_pod(self.observed) == Some(self.ordinal) || !self.pod.ready {
@@ -249,48 +248,47 @@ impl Restart<'_> {
     }
 
     /// Starts the drain, or evicts the pod once every other member confirms that it is drained.
-    fn drain(&self, member: &MemberSummary) -> Operation {
+    fn drain(&self, member: &MemberSummary) -> PlannedOperation {
         let ordinal = self.ordinal;
         let name = &self.pod.name;
         if is_leaving(member, Intent::Restart) {
             let drain = DrainProgress::new(ordinal, Intent::Restart, member);
-            let operation = match safety_checks::is_drained(self.observed, ordinal, Intent::Restart) {
-                Ok(()) => self.then(evict(self.pod), &format!("replacing {name}, which is drained")),
-                Err(reason) => self.wait(&drain.describe(self.observed, &reason)),
+            return match safety_checks::is_drained(self.observed, ordinal, Intent::Restart) {
+                Ok(()) => {
+                    let text = format!("replacing {name}, which is drained");
+                    self.at(RestartStage::EvictDrained(drain, evict(self.pod)), &text)
+                }
+                Err(reason) => {
+                    let text = drain.describe(self.observed, &reason);
+                    self.at(RestartStage::AwaitDrain(drain), &text)
+                }
             };
-            return Operation { drain: Some(drain), ..operation };
         }
         match member.state() {
-            // The member is being drained for removal. A drain's intent can't be changed, so cancel it first.
-            MemberState::Leaving => {
-                let uncordon = NodeCall::Uncordon { member: ordinal };
-                self.then(uncordon.into(), &format!("cancelling the removal of {name}"))
-            }
+            MemberState::Leaving => self.at(RestartStage::CancelRemoval, &format!("cancelling the removal of {name}")),
             MemberState::Active | MemberState::Cordoned => {
-                let drain = NodeCall::Drain { member: ordinal, intent: Intent::Restart };
-                self.then(drain.into(), &format!("starting to drain {name}"))
+                self.at(RestartStage::StartDrain, &format!("starting to drain {name}"))
             }
-            _ => self.wait(&format!("{name} is not active in the cluster yet")),
+            _ => self.at(RestartStage::AwaitActiveMember, &format!("{name} is not active in the cluster yet")),
         }
     }
 
     /// Replaces an unclustered node, which has no data to hand over, once all others serve.
-    fn next_unclustered(&self) -> Operation {
+    fn next_unclustered(&self) -> PlannedOperation {
         let pods = &self.observed.kubernetes.pods;
         let others_serve =
             pods.iter().filter(|(ordinal, _)| **ordinal != self.ordinal).all(|(_, pod)| pod.is_serving());
         let all_exist = pods.len() as u32 == self.observed.kubernetes.current_replicas();
-        let steps = if others_serve && all_exist { vec![evict(self.pod)] } else { Vec::new() };
-        let text = format!("next is {}", self.pod.name);
-        Operation { steps, blocks_evictions: false, ..self.wait(&text) }
+        let eviction = (others_serve && all_exist).then(|| evict(self.pod));
+        self.at(RestartStage::EvictUnclustered(eviction), &format!("next is {}", self.pod.name))
     }
 
-    fn wait(&self, text: &str) -> Operation {
+    fn wait(&self, text: &str) -> PlannedOperation {
+        self.at(RestartStage::Wait, text)
+    }
+
+    fn at(&self, stage: RestartStage, text: &str) -> PlannedOperation {
         let text = format!("{} to replace; {text}", counted(self.outdated as u64, "pod"));
-        Operation { pod: Some(self.ordinal), blocks_evictions: true, ..waiting(text) }
-    }
-
-    fn then(&self, step: Step, text: &str) -> Operation {
-        Operation { steps: vec![step], ..self.wait(text) }
+        Operation::Restart { ordinal: self.ordinal, stage }.with_progress(ClusterProgress::in_progress(REASON, text))
     }
 }

@@ -17,7 +17,7 @@ use k8s_openapi::jiff::Timestamp;
 use mizuya_wire::Reason;
 
 use super::{
-    progress::Progress,
+    progress::ClusterProgress,
     step::{KubernetesWrite, SecretChange, Step},
 };
 use crate::logic::{
@@ -80,14 +80,14 @@ pub fn request(observed: &Observed) -> Option<&String> {
 }
 
 /// Returns the progress of a rotation, or `None` once its last step has reached all nodes.
-pub fn progress(observed: &Observed) -> Option<Progress> {
+pub fn progress(observed: &Observed) -> Option<ClusterProgress> {
     let operator = usable(observed, Child::OperatorSecret)?;
     let status = observed.kubernetes.cluster.status.as_ref();
     let completed = status.and_then(|status| status.certificates.as_ref()?.rotated_at.as_ref());
     let behind: Vec<String> = nodes_behind(observed).into_iter().map(|it| observed.kubernetes.pod_name(it)).collect();
     let is_derived = usable(observed, Child::SecuritySecret).is_some_and(|nodes| nodes.trust == operator.trust);
     let text = match operator.stage {
-        Stage::Trusting => "step 1 of 3, nodes learn to trust the new CA",
+        Stage::Trusting => "step 1 of 3, nodes add the new CA to their trusted CAs",
         Stage::Switched => "step 2 of 3, nodes switch to the new CA",
         Stage::Steady if next_stage(observed, operator).is_some() => "starting",
         Stage::Steady if completed != operator.rotated_at.as_ref() && !(behind.is_empty() && is_derived) => {
@@ -96,7 +96,7 @@ pub fn progress(observed: &Observed) -> Option<Progress> {
         Stage::Steady => return None,
     };
     let waiting = if behind.is_empty() { String::new() } else { format!("; waiting for {}", behind.join(", ")) };
-    Some(Progress::in_progress(Reason::RotatingCertificates, format!("rotation of the certificates: {text}{waiting}")))
+    Some(ClusterProgress::in_progress(Reason::RotatingCertificates, format!("certificate rotation: {text}{waiting}")))
 }
 
 /// Returns the nodes that report outdated files, or that serve but have not reported.

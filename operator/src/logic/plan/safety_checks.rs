@@ -14,17 +14,17 @@ use mizuya_wire::{
     wording::counted,
 };
 
-use super::capacity::{self, Layout};
+use super::capacity::{self, ClusterSize};
 use crate::logic::observed::{Intent, Observed, PodState, nodes::is_leaving};
 
 /// A pod that has not been ready for this long is no longer expected back soon.
 const LOST_AFTER_SECONDS: i64 = 60;
 
 /// Why a check failed, as a clause for the status, such as `quickstart-1 is not ready`.
-pub type WaitingFor = String;
+pub type WaitReason = String;
 
 /// Checks that the cluster is healthy apart from the pod `except`.
-pub fn others_are_healthy(observed: &Observed, except: u32) -> Result<(), WaitingFor> {
+pub fn others_are_healthy(observed: &Observed, except: u32) -> Result<(), WaitReason> {
     let id = observed.id();
     if let Some(ordinal) = observed.stopping_pod() {
         return Err(format!("{} has not stopped yet", id.pod(ordinal)));
@@ -40,7 +40,7 @@ pub fn others_are_healthy(observed: &Observed, except: u32) -> Result<(), Waitin
         let reply = match observed.nodes.get(*ordinal) {
             Some(Ok(reply)) => reply,
             Some(Err(error)) => return Err(format!("{pod} does not reply: {error}")),
-            None => return Err(format!("{pod} was not asked yet")),
+            None => return Err(format!("{pod} has not been polled yet")),
         };
         no_copy_is_missing(&pod, reply)?;
         if *epoch.get_or_insert(reply.epoch) != reply.epoch {
@@ -54,7 +54,7 @@ pub fn others_are_healthy(observed: &Observed, except: u32) -> Result<(), Waitin
 /// Fails while the newest template has failed in some pod and serves in none. That pod soon counts as lost, so without
 /// this check a bad image would take down one pod after another. A pod that waits for scheduling or a volume has not
 /// tried the template.
-pub fn newest_template_can_run(observed: &Observed) -> Result<(), WaitingFor> {
+pub fn newest_template_can_run(observed: &Observed) -> Result<(), WaitReason> {
     let kubernetes = &observed.kubernetes;
     let outdated = kubernetes.outdated_pods().unwrap_or_default();
     let mut updated = kubernetes.pods.iter().filter(|(ordinal, _)| !outdated.contains(ordinal)).map(|(_, pod)| pod);
@@ -65,38 +65,42 @@ pub fn newest_template_can_run(observed: &Observed) -> Result<(), WaitingFor> {
         pod.kubernetes_node.is_some() && !pod.waits_for_its_container() && !observed.is_on_lost_node(pod)
     };
     match updated.find(has_tried) {
-        Some(pod) => Err(format!("{} is not ready with the new spec, so the others keep the old one", pod.name)),
+        Some(pod) => Err(format!("{} is not ready with the new spec, so the other pods keep the old spec", pod.name)),
         None => Ok(()),
     }
 }
 
 /// While a pod is lost, the entries must fit even if `except` does not come back from its restart either.
-pub fn enough_memory_is_left(observed: &Observed, except: u32) -> Result<(), WaitingFor> {
+pub fn enough_memory_is_left(observed: &Observed, except: u32) -> Result<(), WaitReason> {
     let others = (0..observed.kubernetes.current_replicas()).filter(|ordinal| *ordinal != except);
     let (lost, left): (Vec<u32>, Vec<u32>) = others.partition(|ordinal| is_lost(observed, *ordinal));
     let Some(lost) = lost.first() else { return Ok(()) };
-    let Some(layout) = Layout::of(observed, &left) else { return Ok(()) };
-    let budget = observed.kubernetes.template_budget().map_or(layout.budget, |new| new.min(layout.budget));
-    capacity::check(observed, Layout { budget, ..layout }).map_err(|shortfall| {
+    let Some(cluster_size) = ClusterSize::of(observed, &left) else { return Ok(()) };
+    let budget =
+        observed.kubernetes.template_memory_budget().map_or(cluster_size.budget, |new| new.min(cluster_size.budget));
+    capacity::check(observed, ClusterSize { budget, ..cluster_size }).map_err(|shortfall| {
         format!(
-            "{} is not ready, and without a second pod too little memory would be left: {shortfall}; \
-             scaleDown.allowEviction accepts that",
+            "{} is not ready, and taking down a second pod would leave too little memory: {shortfall}; set \
+             scaleDown.allowEviction to continue anyway",
             observed.id().pod(*lost)
         )
     })
 }
 
 /// Fails while the scheduler finds no memory for a pod, because a larger replacement of another pod would find none.
-pub fn no_pod_lacks_memory(observed: &Observed) -> Result<(), WaitingFor> {
+pub fn no_pod_lacks_memory(observed: &Observed) -> Result<(), WaitReason> {
     match observed.kubernetes.pods.values().find(|pod| pod.lacks_memory()) {
-        Some(pod) => Err(format!("no Kubernetes node has memory for {}, so the others keep their size", pod.name)),
+        Some(pod) => Err(format!(
+            "no Kubernetes node has enough free memory for {}, so the other pods keep their size",
+            pod.name
+        )),
         None => Ok(()),
     }
 }
 
 /// Fails while partitions move, for example to nodes that were just added. Until then their memory does not help.
-pub fn no_partition_moves(observed: &Observed) -> Result<(), WaitingFor> {
-    match observed.nodes.newest().map_or(0, |reply| reply.partitions_moving) {
+pub fn no_partition_moves(observed: &Observed) -> Result<(), WaitReason> {
+    match observed.nodes.newest_reply().map_or(0, |reply| reply.partitions_moving) {
         0 => Ok(()),
         _ => Err("partitions are still moving to other nodes".to_owned()),
     }
@@ -136,7 +140,7 @@ fn is_lost(observed: &Observed, ordinal: u32) -> bool {
         && observed.nodes.successful().all(|(_, reply)| is_down(reply))
 }
 
-fn no_copy_is_missing(pod: &str, reply: &StatusReply) -> Result<(), WaitingFor> {
+fn no_copy_is_missing(pod: &str, reply: &StatusReply) -> Result<(), WaitReason> {
     if reply.epoch == 0 {
         return Err(format!("{pod} has no topology yet"));
     }
@@ -155,7 +159,7 @@ fn members_are_active(
     replying: u32,
     reply: &StatusReply,
     needed: &[u32],
-) -> Result<(), WaitingFor> {
+) -> Result<(), WaitReason> {
     let id = observed.id();
     let replicas = observed.kubernetes.current_replicas();
     for ordinal in needed {
@@ -176,7 +180,7 @@ fn members_are_active(
 }
 
 /// Checks that every other needed member confirms that `leaver` has handed over all that `intent` requires.
-pub fn is_drained(observed: &Observed, leaver: u32, intent: Intent) -> Result<(), WaitingFor> {
+pub fn is_drained(observed: &Observed, leaver: u32, intent: Intent) -> Result<(), WaitReason> {
     let id = observed.id();
     let pod = id.pod(leaver);
     for ordinal in needed_pods(observed, leaver) {
@@ -185,7 +189,7 @@ pub fn is_drained(observed: &Observed, leaver: u32, intent: Intent) -> Result<()
             return Err(format!("{other} does not reply"));
         };
         let Some(member) = observed.nodes.member_in(reply, leaver) else {
-            return Err(format!("{other} does not know {pod}"));
+            return Err(format!("{other} does not have {pod} in its topology"));
         };
         if !is_leaving(member, intent) || !member.drained || intent.partitions_left(member) > 0 {
             return Err(format!("{other} has not confirmed yet that {pod} is drained"));

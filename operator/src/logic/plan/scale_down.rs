@@ -33,17 +33,16 @@ use mizuya_wire::{
 };
 
 use super::{
-    capacity::{self, Layout},
+    capacity::{self, ClusterSize},
     disruption_budget,
-    operation::{DrainProgress, Operation},
-    progress::Progress,
+    operation::{DrainProgress, Operation, PlannedOperation, RemovalStage},
+    progress::ClusterProgress,
     safety_checks,
-    step::NodeCall,
 };
 use crate::{
-    crd::{DrainStatus, Keep},
+    crd::{DrainStatus, RetentionPolicy},
     logic::observed::{
-        Intent, Observed, PodState, ended_runs,
+        Intent, Observed, PodState, exited_processes,
         nodes::{is_leaving, is_stopped},
     },
 };
@@ -51,16 +50,16 @@ use crate::{
 const REASON: Reason = Reason::ScalingDown;
 
 /// The next step towards `replicas` pods, which are fewer than there are now.
-pub fn next(observed: &Observed, replicas: u32) -> Operation {
+pub fn next(observed: &Observed, replicas: u32) -> PlannedOperation {
     let ordinal = observed.kubernetes.current_replicas() - 1;
     let removal = Removal { observed, ordinal, pod: observed.id().pod(ordinal) };
     removal.next(replicas)
 }
 
 /// Whether the pod with the highest ordinal can be removed without a drain.
-pub fn last_pod_is_gone(observed: &Observed) -> bool {
+pub fn last_pod_needs_no_drain(observed: &Observed) -> bool {
     let Some(ordinal) = observed.kubernetes.current_replicas().checked_sub(1) else { return false };
-    Removal { observed, ordinal, pod: observed.id().pod(ordinal) }.gone().is_some()
+    Removal { observed, ordinal, pod: observed.id().pod(ordinal) }.reason_to_skip_drain().is_some()
 }
 
 /// Returns the members that are down and will not get a pod again. The last step of a scale-down removes them from the
@@ -82,71 +81,73 @@ struct Removal<'a> {
 }
 
 impl Removal<'_> {
-    fn next(&self, replicas: u32) -> Operation {
+    fn next(&self, replicas: u32) -> PlannedOperation {
         let observed = self.observed;
         let pod = &self.pod;
         if !observed.kubernetes.is_clustered() {
-            return self.lower_replicas(format!("removing {pod}"));
+            return self.at(RemovalStage::RemoveNonMember, format!("removing {pod}"));
         }
         if let Some(ordinal) = observed.stopping_pod() {
             let text =
                 format!("{} is stopping; the target is {}", observed.id().pod(ordinal), counted(replicas, "pod"));
-            return Operation { blocks_evictions: true, ..waiting(text) };
+            return Operation::AwaitRemovedPod.with_progress(in_progress(text));
         }
-        if let Some(why) = self.gone().filter(|_| self.enough_quorum_is_left().is_ok()) {
+        if let Some(why) = self.reason_to_skip_drain().filter(|_| self.check_remaining_quorum().is_ok()) {
             // Removing a pod that is already down endangers no data.
-            return Operation { blocks_evictions: false, ..self.lower_replicas(format!("removing {pod}, {why}")) };
+            return self.at(RemovalStage::RemoveDownNode, format!("removing {pod}, {why}"));
         }
         if self.member().is_some_and(|member| is_leaving(member, Intent::Depart)) {
             return self.continue_drain();
         }
-        if let Err(problem) = self.enough_quorum_is_left().and_then(|()| self.enough_memory_is_left()) {
-            return Operation::waiting(Progress::blocked(Reason::ScaleInBlocked, problem));
+        if let Err(problem) = self.check_remaining_quorum().and_then(|()| self.check_remaining_memory()) {
+            return Operation::Idle.with_progress(ClusterProgress::blocked(Reason::ScaleInBlocked, problem));
         }
-        if let Some(until) = self.stabilizes_until() {
-            return waiting(format!(
-                "a removal was cancelled; the next one starts at {until} (scaleDown.stabilization)"
-            ));
+        if let Some(until) = self.cooldown_end() {
+            let text = format!("a scale-down was cancelled; the next one starts at {until} (scaleDown.stabilization)");
+            return Operation::Idle.with_progress(in_progress(text));
         }
         if let Err(reason) = safety_checks::others_are_healthy(observed, self.ordinal) {
-            let text = format!("waiting to remove {pod}: {reason}{}", self.way_out());
-            // Setting `pod` keeps the cordon, so that a briefly failing check doesn't cancel the removal.
-            let stays_cordoned = Some(self.ordinal).filter(|_| self.others_can_hold_all_copies());
-            return Operation { pod: stays_cordoned, ..waiting(text) };
+            let text = format!("waiting to remove {pod}: {reason}{}", self.remedy());
+            if !self.others_can_hold_all_copies() {
+                return Operation::SuspendRemoval.with_progress(in_progress(text));
+            }
+            return self.at(RemovalStage::AwaitHealthyCluster, text);
         }
         self.start()
     }
 
     /// Returns why the pod can be removed without a drain: its process does not run, and it holds no needed data.
-    fn gone(&self) -> Option<&'static str> {
+    fn reason_to_skip_drain(&self) -> Option<&'static str> {
         // The copies of a restarting node are not rebuilt elsewhere, so its removal needs memory like any other.
         let restarts =
             |member: &MemberSummary| member.state() == MemberState::Away || is_leaving(member, Intent::Restart);
         if self.never_joined() {
             Some("which holds no data")
-        } else if self.member().is_some_and(restarts) && self.enough_memory_is_left().is_err() {
+        } else if self.member().is_some_and(restarts) && self.check_remaining_memory().is_err() {
             None
-        } else if self.has_ended() {
-            Some("whose process has ended")
+        } else if self.has_exited() {
+            Some("whose process has exited")
         } else {
-            self.is_replaced().then_some("which is down; the other nodes serve every key")
+            self.has_failed_over().then_some("which is down; the other nodes serve every key")
         }
     }
 
     /// Whether the process has certainly exited, and removing the pod deletes no volume with data. The pod then holds
     /// nothing that the other nodes could be waiting for.
-    fn has_ended(&self) -> bool {
+    fn has_exited(&self) -> bool {
         let kubernetes = &self.observed.kubernetes;
         // For a missing pod, the exit is only certain if the nodes reported its generation first.
-        let cannot_run = kubernetes.pods.get(&self.ordinal).is_some_and(|pod| ended_runs::runs_nothing(Some(pod)));
-        let has_ended = cannot_run || self.observed.ended.iter().any(|run| run.member == self.ordinal);
+        let cannot_run =
+            kubernetes.pods.get(&self.ordinal).is_some_and(|pod| exited_processes::cannot_have_a_process(Some(pod)));
+        let has_exited =
+            cannot_run || self.observed.exited.iter().any(|incarnation| incarnation.member == self.ordinal);
         let storage = kubernetes.cluster.spec.storage.as_ref();
-        let loses_its_volume = storage.is_some_and(|storage| storage.retention.when_scaled == Keep::Delete);
-        has_ended && (!loses_its_volume || kubernetes.never_had_a_volume(&self.pod))
+        let loses_its_volume = storage.is_some_and(|storage| storage.retention.when_scaled == RetentionPolicy::Delete);
+        has_exited && (!loses_its_volume || kubernetes.never_had_a_volume(&self.pod))
     }
 
     /// Whether all other nodes report the member as stopped, and serve every key without it.
-    fn is_replaced(&self) -> bool {
+    fn has_failed_over(&self) -> bool {
         let nodes = &self.observed.nodes;
         let mut others = nodes.successful().filter(|(ordinal, _)| *ordinal != self.ordinal);
         let has_stopped = |reply: &StatusReply| {
@@ -157,14 +158,14 @@ impl Removal<'_> {
     }
 
     /// Returns the remedy for the case that another pod is down and too few nodes are left without it.
-    fn way_out(&self) -> String {
+    fn remedy(&self) -> String {
         let pods = &self.observed.kubernetes.pods;
         let away = (0..self.ordinal).find(|ordinal| !pods.get(ordinal).is_some_and(PodState::is_serving));
-        let away = away.filter(|_| self.ordinal - 1 < self.copies_without_pod());
+        let away = away.filter(|_| self.ordinal - 1 < self.replication_factor_after_removal());
         let Some(away) = away.map(|ordinal| self.observed.id().pod(ordinal)) else { return String::new() };
         format!(
-            ". Kubernetes can only remove the pod with the highest number, so {away} has to come back first. To keep the nodes that \
-             run, set replicas to {} again",
+            ". Kubernetes can only remove the pod with the highest ordinal, so {away} has to come back first. To keep \
+             the running nodes, set replicas to {} again",
             self.ordinal + 1
         )
     }
@@ -174,57 +175,45 @@ impl Removal<'_> {
         self.observed.nodes.member(self.ordinal)
     }
 
-    fn in_progress(&self, text: String) -> Operation {
-        Operation { pod: Some(self.ordinal), blocks_evictions: true, ..waiting(text) }
-    }
-
-    fn lower_replicas(&self, text: String) -> Operation {
-        Operation { lower_to: Some(self.ordinal), ..self.in_progress(text) }
+    fn at(&self, stage: RemovalStage, text: String) -> PlannedOperation {
+        Operation::Remove { ordinal: self.ordinal, stage }.with_progress(in_progress(text))
     }
 
     /// Cordons the member, then drains it.
-    fn start(&self) -> Operation {
+    fn start(&self) -> PlannedOperation {
         let ordinal = self.ordinal;
         let pod = &self.pod;
         let Some(member) = self.member() else {
-            return self.lower_replicas(format!("removing {pod}, which is not in the topology"));
+            return self.at(RemovalStage::RemoveNonMember, format!("removing {pod}, which is not in the topology"));
         };
-        if !disruption_budget::blocks_evictions(self.observed) {
-            return self.in_progress(format!(
-                "waiting to remove {pod}: the disruption budget does not protect the other pods yet"
-            ));
+        if !disruption_budget::is_zero_and_enforced(self.observed) {
+            let text = format!("waiting to remove {pod}: the disruption budget does not protect the other pods yet");
+            return self.at(RemovalStage::Wait, text);
         }
         match member.state() {
-            MemberState::Active => {
-                let cordon = NodeCall::Cordon { member: ordinal };
-                Operation { steps: vec![cordon.into()], ..self.in_progress(format!("cordoning {pod}")) }
-            }
+            MemberState::Active => self.at(RemovalStage::Cordon, format!("cordoning {pod}")),
             MemberState::Cordoned => {
-                let drain = NodeCall::Drain { member: ordinal, intent: Intent::Depart };
-                let progress = DrainProgress::new(ordinal, Intent::Depart, member);
-                let text = progress.describe(self.observed, "");
-                Operation { steps: vec![drain.into()], drain: Some(progress), ..self.in_progress(text) }
+                let drain = DrainProgress::new(ordinal, Intent::Depart, member);
+                let text = drain.describe(self.observed, "");
+                self.at(RemovalStage::StartDrain(drain), text)
             }
-            // The member is being drained for a restart. A drain's intent can't be changed, so cancel it first.
             MemberState::Leaving => {
-                let uncordon = NodeCall::Uncordon { member: ordinal };
-                let text = format!("cancelling the restart of {pod}, which will be removed");
-                Operation { steps: vec![uncordon.into()], ..self.in_progress(text) }
+                self.at(RemovalStage::CancelRestart, format!("cancelling the restart of {pod}, which will be removed"))
             }
-            _ => self.in_progress(format!("waiting to remove {pod}: it is neither active nor down")),
+            _ => self.at(RemovalStage::Wait, format!("waiting to remove {pod}: it is neither active nor down")),
         }
     }
 
-    fn continue_drain(&self) -> Operation {
+    fn continue_drain(&self) -> PlannedOperation {
         let observed = self.observed;
         let pod = &self.pod;
-        let Some(member) = self.member() else { return Operation::default() };
+        let Some(member) = self.member() else { return PlannedOperation::default() };
         if !self.others_can_hold_all_copies() {
-            // Leaving `pod` unset cancels the drain.
-            return waiting(format!(
-                "{pod} stays for now: another node is down, and keys need their copies here{}",
-                self.way_out()
-            ));
+            let text = format!(
+                "{pod} stays for now: another node is down, so this pod is needed for the replicas{}",
+                self.remedy()
+            );
+            return Operation::SuspendRemoval.with_progress(in_progress(text));
         }
         let drain = DrainProgress::new(self.ordinal, Intent::Depart, member);
         let drained = safety_checks::is_drained(observed, self.ordinal, Intent::Depart)
@@ -234,36 +223,26 @@ impl Removal<'_> {
             Ok(()) if self.drain_status().is_none_or(|drain| drain.intent != Intent::Depart.as_str()) => {
                 "the pod is removed next".to_owned()
             }
-            Ok(()) => {
-                return Operation {
-                    drain: Some(drain),
-                    ..self.lower_replicas(format!("removing {pod}, which is drained"))
-                };
-            }
+            Ok(()) => return self.at(RemovalStage::RemoveDrained(drain), format!("removing {pod}, which is drained")),
             Err(reason) => reason,
         };
         let text = drain.describe(observed, &waiting_for);
         let progress = match self.exceeded_timeout() {
-            Some(limit) => Progress::blocked(
+            Some(limit) => ClusterProgress::blocked(
                 Reason::DrainTimeout,
                 format!(
-                    "{text}. It takes longer than scaleDown.drainTimeout ({limit}) and continues; to cancel it, raise replicas"
+                    "{text}. The drain has exceeded scaleDown.drainTimeout ({limit}) and continues; to cancel it, \
+                     raise replicas"
                 ),
             ),
-            None => Progress::in_progress(REASON, text),
+            None => in_progress(text),
         };
-        Operation {
-            pod: Some(self.ordinal),
-            blocks_evictions: true,
-            drain: Some(drain),
-            progress,
-            ..Operation::default()
-        }
+        Operation::Remove { ordinal: self.ordinal, stage: RemovalStage::AwaitDrain(drain) }.with_progress(progress)
     }
 
     /// Whether enough nodes remain for the replication factor.
     fn others_can_hold_all_copies(&self) -> bool {
-        self.remaining_nodes().len() as u32 >= self.copies_without_pod()
+        self.remaining_nodes().len() as u32 >= self.replication_factor_after_removal()
     }
 
     fn remaining_nodes(&self) -> Vec<u32> {
@@ -273,7 +252,7 @@ impl Removal<'_> {
         (0..self.ordinal).filter(|ordinal| !is_down(ordinal)).collect()
     }
 
-    fn copies_without_pod(&self) -> u32 {
+    fn replication_factor_after_removal(&self) -> u32 {
         let factor = self.observed.kubernetes.cluster.spec.replication.factor.max(1) as u32;
         factor.min(self.ordinal).max(1)
     }
@@ -301,11 +280,11 @@ impl Removal<'_> {
         let is_unknown = nodes.successful().all(|(_, reply)| nodes.member_in(reply, self.ordinal).is_none());
         // Check the status too: recreated pods show no trace of earlier pods that used the same volumes.
         let nothing_ever_ran = !self.observed.kubernetes.has_run() && pods.values().all(|pod| !pod.ever_ran);
-        is_stopped && is_unknown && (nodes.newest().is_some() || nothing_ever_ran)
+        is_stopped && is_unknown && (nodes.newest_reply().is_some() || nothing_ever_ran)
     }
 
     /// Returns the end of the cooldown after a cancelled removal.
-    fn stabilizes_until(&self) -> Option<Timestamp> {
+    fn cooldown_end(&self) -> Option<Timestamp> {
         let cluster = &self.observed.kubernetes.cluster;
         let cancelled_at = cluster.status.as_ref()?.scale_down_cancelled_at.as_ref()?;
         let wait = parse_duration(&cluster.spec.scale_down.stabilization)?;
@@ -313,12 +292,13 @@ impl Removal<'_> {
         (until > self.observed.now).then_some(until)
     }
 
-    fn enough_quorum_is_left(&self) -> Result<(), String> {
+    fn check_remaining_quorum(&self) -> Result<(), String> {
         let pod = &self.pod;
         let left = self.ordinal;
         match self.observed.kubernetes.cluster.spec.effective_replication().member_count_quorum {
             MemberQuorum::Fixed(quorum) if left < quorum => Err(format!(
-                "without {pod} only {} would be left, but replication.memberCountQuorum is {quorum}: set it to auto, lower it, or raise replicas",
+                "without {pod} only {} would be left, but replication.memberCountQuorum is {quorum}: set it to auto, \
+                 lower it, or raise replicas",
                 counted(left, "node")
             )),
             _ => Ok(()),
@@ -326,9 +306,9 @@ impl Removal<'_> {
     }
 
     /// Whether the other nodes have enough memory for all entries (rule O6, preflight).
-    fn enough_memory_is_left(&self) -> Result<(), String> {
-        let Some(layout) = Layout::of(self.observed, &self.remaining_nodes()) else { return Ok(()) };
-        capacity::check(self.observed, layout).map_err(|shortfall| {
+    fn check_remaining_memory(&self) -> Result<(), String> {
+        let Some(cluster_size) = ClusterSize::of(self.observed, &self.remaining_nodes()) else { return Ok(()) };
+        capacity::check(self.observed, cluster_size).map_err(|shortfall| {
             format!(
                 "{} cannot be removed: {shortfall}. Raise the memory of the nodes, raise replicas, or allow evictions \
                  with scaleDown.allowEviction",
@@ -338,6 +318,6 @@ impl Removal<'_> {
     }
 }
 
-fn waiting(text: String) -> Operation {
-    Operation::waiting(Progress::in_progress(REASON, text))
+fn in_progress(text: String) -> ClusterProgress {
+    ClusterProgress::in_progress(REASON, text)
 }

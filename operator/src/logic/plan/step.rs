@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::logic::{
     names::Child,
-    observed::{Intent, Run, resize::ContainerResources},
+    observed::{Incarnation, Intent, resize::ContainerResources},
 };
 
 /// One action of a plan.
@@ -35,7 +35,7 @@ impl From<NodeCall> for Step {
 impl Step {
     /// Whether the step must be planned from live reads, because it changes or removes something and the watch caches
     /// may be stale (rule O7, leader and live reads).
-    pub fn needs_newest_objects(&self) -> bool {
+    pub fn needs_live_reads(&self) -> bool {
         match self {
             Self::Kubernetes(write) => match write {
                 KubernetesWrite::WriteSecret { .. }
@@ -188,7 +188,7 @@ impl SecretChange {
     }
 
     /// Whether the change creates a new CA, and so fulfills a rotation request, which the Secret then records.
-    pub fn answers_a_request(self) -> bool {
+    pub fn fulfills_rotation_request(self) -> bool {
         matches!(self, Self::Generate | Self::Trust)
     }
 }
@@ -211,7 +211,7 @@ pub enum NodeCall {
     /// Change settings without a restart (rule O1, live settings).
     ApplySettings(LiveSettings),
     /// Tell every node that a process has certainly exited (rule O28, ended processes). Best effort, so it never fails.
-    ReportEnded(Run),
+    ReportEnded(Incarnation),
 }
 
 impl NodeCall {
@@ -234,7 +234,7 @@ impl NodeCall {
             | Self::Uncordon { member }
             | Self::Drain { member, .. }
             | Self::Forget { member } => Some(*member),
-            Self::ReportEnded(run) => Some(run.member),
+            Self::ReportEnded(incarnation) => Some(incarnation.member),
             Self::ApplySettings(_) => None,
         }
     }

@@ -6,21 +6,25 @@
 
 use mizuya_wire::{Reason, wording::counted};
 
-use super::{operation::Operation, progress::Progress, rolling_restart};
+use super::{
+    operation::{Operation, PlannedOperation},
+    progress::ClusterProgress,
+    rolling_restart,
+};
 use crate::logic::observed::{Observed, PodState};
 
 /// Plans a stop or a start from volumes. Returns `None` if the cache is running normally.
-pub fn next(observed: &Observed) -> Option<Operation> {
+pub fn next(observed: &Observed) -> Option<PlannedOperation> {
     let current = observed.kubernetes.current_replicas();
     if observed.kubernetes.desired_replicas() == 0 {
-        let progress = Progress::in_progress(Reason::Stopping, format!("stopping {}", counted(current, "node")));
-        let stop = Operation { lower_to: Some(0), ..Operation::waiting(progress) };
-        return Some(if current > 0 { stop } else { Operation::default() });
+        let progress = ClusterProgress::in_progress(Reason::Stopping, format!("stopping {}", counted(current, "node")));
+        let stop = Operation::StopAll.with_progress(progress);
+        return Some(if current > 0 { stop } else { PlannedOperation::default() });
     }
     let replicas = restoring_replicas(observed)?;
     let text = format!("restoring the keys from the volumes of {}", counted(replicas, "node"));
     // A corrected spec must reach pods that can't start.
-    Some(Operation { progress: Progress::in_progress(Reason::Starting, text), ..rolling_restart::next(observed) })
+    Some(rolling_restart::next(observed).operation.with_progress(ClusterProgress::in_progress(Reason::Starting, text)))
 }
 
 /// Returns the number of pods before the stop, while a cache is starting from its volumes and does not serve every key

@@ -11,11 +11,11 @@ use mizuya_wire::admin::MemberState;
 use serde_json::json;
 
 use super::{
-    progress::Progress,
+    progress::ClusterProgress,
     step::{KubernetesWrite, Step},
 };
 use crate::{
-    crd::{CacheClusterSpec, Keep},
+    crd::{CacheClusterSpec, RetentionPolicy},
     logic::{
         observed::{KubernetesState, Observed, PodState},
         quantity,
@@ -27,7 +27,7 @@ use crate::{
 const LOST_VOLUME_SECONDS: i64 = 60;
 
 /// Whether the `StatefulSet` has to be replaced for this spec.
-pub fn has_other_claims(kubernetes: &KubernetesState, spec: &CacheClusterSpec) -> bool {
+pub fn claim_templates_differ(kubernetes: &KubernetesState, spec: &CacheClusterSpec) -> bool {
     match (kubernetes.current_volume_size(), &spec.storage) {
         // Don't replace a stopped `StatefulSet`: its annotation records the former number of pods.
         (Some(size), Some(_)) => kubernetes.current_replicas() > 0 && wanted_bytes(spec) > quantity::bytes(size),
@@ -41,7 +41,7 @@ fn wanted_bytes(spec: &CacheClusterSpec) -> Option<u64> {
 
 /// Whether the spec has volumes, and the `StatefulSet` has none yet.
 pub fn adds_volumes(kubernetes: &KubernetesState) -> bool {
-    kubernetes.current_volume_size().is_none() && has_other_claims(kubernetes, &kubernetes.cluster.spec)
+    kubernetes.current_volume_size().is_none() && claim_templates_differ(kubernetes, &kubernetes.cluster.spec)
 }
 
 /// Whether the `StatefulSet` has claims that some pod does not use. Kubernetes then fails on that pod, and neither
@@ -62,9 +62,9 @@ pub fn waits_for_pods(kubernetes: &KubernetesState, replicas: u32) -> bool {
 }
 
 /// Plans patches and deletions of claims. `progress` is the cache's progress apart from these steps.
-pub fn steps(observed: &Observed, progress: &Progress) -> Vec<Step> {
+pub fn steps(observed: &Observed, progress: &ClusterProgress) -> Vec<Step> {
     let step = |claim: &Claim| {
-        if is_unused(observed, claim) && *progress == Progress::Complete || is_lost(observed, claim) {
+        if is_unused(observed, claim) && *progress == ClusterProgress::Complete || is_lost(observed, claim) {
             return Some(KubernetesWrite::DeleteClaim { claim: claim.name.clone(), uid: claim.uid.clone() });
         }
         patch(&observed.kubernetes, claim)
@@ -85,10 +85,10 @@ fn patch(kubernetes: &KubernetesState, claim: &Claim) -> Option<KubernetesWrite>
     let storage = spec.storage.as_ref()?;
     let with_owner = |owner| json!({ "metadata": { "uid": claim.uid, "ownerReferences": [owner] } });
     let patch = match (storage.retention.when_deleted, claim.owners.contains(&id.uid)) {
-        (Keep::Delete, false) => {
+        (RetentionPolicy::Delete, false) => {
             with_owner(json!(OwnerReference { controller: None, block_owner_deletion: None, ..id.owner() }))
         }
-        (Keep::Retain, true) => with_owner(json!({ "$patch": "delete", "uid": id.uid })),
+        (RetentionPolicy::Retain, true) => with_owner(json!({ "$patch": "delete", "uid": id.uid })),
         // Kubernetes expands only bound claims.
         _ if claim.capacity.is_some() && wanted_bytes(spec) > claim.requested.as_ref().and_then(quantity::bytes) => {
             let resources = json!({ "requests": { "storage": storage.size } });
@@ -110,7 +110,7 @@ fn is_unused(observed: &Observed, claim: &Claim) -> bool {
             None => claim.owners.contains(&id.uid),
             Some(storage) => {
                 let is_removed = replicas > 0 && claim.ordinal(&id).is_some_and(|ordinal| ordinal >= replicas);
-                is_removed && storage.retention.when_scaled == Keep::Delete
+                is_removed && storage.retention.when_scaled == RetentionPolicy::Delete
             }
         }
 }
@@ -120,7 +120,7 @@ fn is_lost(observed: &Observed, claim: &Claim) -> bool {
     let kubernetes = &observed.kubernetes;
     let Some(ordinal) = claim.ordinal(&kubernetes.id()) else { return false };
     let is_stuck = kubernetes.pods.get(&ordinal).is_some_and(|pod| {
-        pod.is_held_by_its_volume() && pod.seconds_since_ready_changed(observed.now) >= LOST_VOLUME_SECONDS
+        pod.has_volume_affinity_conflict() && pod.seconds_since_ready_changed(observed.now) >= LOST_VOLUME_SECONDS
     });
     let is_down = observed.nodes.member(ordinal).is_none_or(|member| member.state() == MemberState::Down);
     let has_copies = kubernetes.cluster.spec.effective_replication().factor > 1;

@@ -38,7 +38,7 @@ use crate::{
     logic::{
         names::{Child, INVALIDATION, NO_ZONE, ZONE_LABEL},
         observed::{Observed, PodState, credentials, nodes::is_stopped},
-        plan::{paused, pod_problems::pod_problem, progress::Progress, quorum_wait::quorum_wait},
+        plan::{paused, pod_problems::pod_problem, progress::ClusterProgress, quorum_wait::quorum_wait},
         quantity::human_readable,
         users, validation,
         volumes::{self, TooSmall},
@@ -51,27 +51,27 @@ const FORBIDDEN_SECONDS: i64 = 10;
 const GROWTH_SECONDS: i64 = 600;
 
 /// A condition without its times.
-struct Finding {
+struct ConditionValue {
     kind: &'static str,
-    holds: bool,
+    is_true: bool,
     reason: Reason,
     message: String,
 }
 
-impl Finding {
+impl ConditionValue {
     /// With the status `True`.
     fn yes(kind: &'static str, reason: Reason, message: impl Into<String>) -> Self {
-        Self { kind, holds: true, reason, message: message.into() }
+        Self { kind, is_true: true, reason, message: message.into() }
     }
 
     /// With the status `False`.
     fn no(kind: &'static str, reason: Reason, message: impl Into<String>) -> Self {
-        Self { holds: false, ..Self::yes(kind, reason, message) }
+        Self { is_true: false, ..Self::yes(kind, reason, message) }
     }
 
     /// Builds the condition, keeping `lastTransitionTime` if the status is unchanged.
     fn into_condition(self, reconciled: &Reconciled<'_>) -> Condition {
-        let status = if self.holds { "True" } else { "False" };
+        let status = if self.is_true { "True" } else { "False" };
         let mut previous = reconciled.previous.conditions.iter();
         let unchanged = previous.find(|old| old.type_ == self.kind && old.status == status);
         Condition {
@@ -89,9 +89,9 @@ impl Finding {
 /// All conditions, in the order in which `kubectl describe` shows them.
 pub(super) fn conditions(reconciled: &Reconciled<'_>, problems: &[ProblemStatus]) -> Vec<Condition> {
     let observed = reconciled.observed;
-    let mut findings = vec![available(reconciled)];
-    findings.extend(ready_reconciling_stalled(reconciled));
-    findings.extend([
+    let mut values = vec![available(reconciled)];
+    values.extend(ready_reconciling_stalled(reconciled));
+    values.extend([
         config_accepted(reconciled),
         degraded(problems),
         paused(observed),
@@ -100,70 +100,74 @@ pub(super) fn conditions(reconciled: &Reconciled<'_>, problems: &[ProblemStatus]
         resilient(reconciled),
         zones_known(reconciled),
     ]);
-    findings.extend(credentials_in_sync(observed).filter(|_| reconciled.plan.replicas > 0));
-    findings.extend(users_known(observed));
-    findings.extend(volumes_large_enough(observed));
-    findings.extend(reads_changes(observed));
-    findings.extend(loads_ready(reconciled, problems));
-    findings.into_iter().map(|finding| finding.into_condition(reconciled)).collect()
+    values.extend(credentials_in_sync(observed).filter(|_| reconciled.plan.replicas > 0));
+    values.extend(users_known(observed));
+    values.extend(volumes_large_enough(observed));
+    values.extend(invalidation_is_ready(observed));
+    values.extend(loads_ready(reconciled, problems));
+    values.into_iter().map(|value| value.into_condition(reconciled)).collect()
 }
 
 /// None if the spec names no users, or their Secret can't be used.
-fn users_known(observed: &Observed) -> Option<Finding> {
+fn users_known(observed: &Observed) -> Option<ConditionValue> {
     const KIND: &str = "UsersKnown";
     let credentials = Some(&observed.credentials).filter(|credentials| credentials.problem.is_none())?;
     let differences = users::differences(&observed.kubernetes.cluster.spec, &credentials.users)?;
     Some(if differences.is_empty() {
-        Finding::yes(KIND, Reason::AllKnown, "the spec names only users that exist, and forgets none")
+        ConditionValue::yes(KIND, Reason::AllKnown, "the users in the spec and in the Secret match")
     } else {
-        Finding::no(KIND, Reason::UsersDiffer, differences.join("; "))
+        ConditionValue::no(KIND, Reason::UsersDiffer, differences.join("; "))
     })
 }
 
-fn reads_changes(observed: &Observed) -> Option<Finding> {
+fn invalidation_is_ready(observed: &Observed) -> Option<ConditionValue> {
     const KIND: &str = "InvalidationReady";
-    if observed.kubernetes.reads_changes()? {
-        return Some(Finding::yes(KIND, Reason::Reading, "changes in the database invalidate their keys"));
+    if observed.kubernetes.invalidation_is_ready()? {
+        return Some(ConditionValue::yes(KIND, Reason::Reading, "changes in the database invalidate their keys"));
     }
     if let Some(name) = &observed.diagnosis.missing_database_secret {
         let message = credentials::missing("invalidation.postgres.secretName", name, "the database's address in uri");
-        return Some(Finding::no(KIND, Reason::SecretMissing, message));
+        return Some(ConditionValue::no(KIND, Reason::SecretMissing, message));
     }
     let cluster = observed.id().name;
     let pod = Child::Invalidation.name(&cluster);
     if let Some(refusal) = observed.kubernetes.invalidation_pod_refusal() {
-        let message =
-            format!("Kubernetes does not create the pod of Deployment {pod}: {refusal}; change what refuses it");
-        return Some(Finding::no(KIND, Reason::PodNotCreated, message));
+        let message = format!(
+            "Kubernetes can't create the pod of Deployment {pod}: {refusal}; change the quota or policy that rejects \
+             the pod"
+        );
+        return Some(ConditionValue::no(KIND, Reason::PodNotCreated, message));
     }
     let message = format!(
-        "the pod of Deployment {pod} is not ready; status.problems or its log says why: kubectl logs deploy/{pod}. If it has not \
-         started: kubectl describe pod -l app.kubernetes.io/instance={cluster},app.kubernetes.io/component={INVALIDATION}"
+        "the pod of Deployment {pod} is not ready; status.problems or its log says why: kubectl logs deploy/{pod}. If \
+         it has not started: kubectl describe pod -l \
+         app.kubernetes.io/instance={cluster},app.kubernetes.io/component={INVALIDATION}"
     );
-    Some(Finding::no(KIND, Reason::NotReading, message))
+    Some(ConditionValue::no(KIND, Reason::NotReading, message))
 }
 
 /// None without `spec.loads`, and while the cache is stopped.
-fn loads_ready(reconciled: &Reconciled<'_>, problems: &[ProblemStatus]) -> Option<Finding> {
+fn loads_ready(reconciled: &Reconciled<'_>, problems: &[ProblemStatus]) -> Option<ConditionValue> {
     const KIND: &str = "LoadsReady";
     let observed = reconciled.observed;
     let loads = observed.kubernetes.cluster.spec.loads.as_ref().filter(|_| reconciled.plan.replicas > 0)?;
     let reported = |reason: Reason| {
         let problem = problems.iter().find(|problem| problem.code == reason.as_str())?;
-        Some(Finding::no(KIND, reason, &problem.message))
+        Some(ConditionValue::no(KIND, reason, &problem.message))
     };
-    let not_reading = (observed.kubernetes.reads_changes() != Some(true)).then(|| {
+    let not_reading = (observed.kubernetes.invalidation_is_ready() != Some(true)).then(|| {
         let consequence = match loads.max_age {
             Some(_) => "all reads of loaded keys go to the database",
-            None => "cached rows may be out of date until their ttl ends",
+            None => "cached rows may be stale until their TTL ends",
         };
-        let message = format!("changes are not read, so {consequence}; see the condition InvalidationReady");
-        Finding::no(KIND, Reason::NotReading, message)
+        let message =
+            format!("the database's change stream is down, so {consequence}; see the condition InvalidationReady");
+        ConditionValue::no(KIND, Reason::NotReading, message)
     });
     let has_loads = |(_, reply): (u32, &StatusReply)| reply.loads.is_some();
-    let not_everywhere = (observed.nodes.is_silent() || !observed.nodes.successful().all(has_loads)).then(|| {
+    let not_everywhere = (observed.nodes.none_replied() || !observed.nodes.successful().all(has_loads)).then(|| {
         let message = "not every node loads rows yet; if this lasts, check that their image supports spec.loads";
-        Finding::no(KIND, Reason::WaitingForNodes, message)
+        ConditionValue::no(KIND, Reason::WaitingForNodes, message)
     });
     // Causes come before their consequences.
     let failure = reported(Reason::LoadRefused)
@@ -171,13 +175,13 @@ fn loads_ready(reconciled: &Reconciled<'_>, problems: &[ProblemStatus]) -> Optio
         .or(not_reading)
         .or_else(|| reported(Reason::MaxAgeExceeded))
         .or(not_everywhere);
-    let age = loads.max_age.as_ref().map(|age| format!(", and no reply is more than {age} out of date"));
+    let age = loads.max_age.as_ref().map(|age| format!(", with a staleness of at most {age}"));
     let message = format!("missing rows are loaded from the database{}", age.unwrap_or_default());
-    Some(failure.unwrap_or_else(|| Finding::yes(KIND, Reason::LoadingRows, message)))
+    Some(failure.unwrap_or_else(|| ConditionValue::yes(KIND, Reason::LoadingRows, message)))
 }
 
 /// None if there are no volumes yet.
-fn volumes_large_enough(observed: &Observed) -> Option<Finding> {
+fn volumes_large_enough(observed: &Observed) -> Option<ConditionValue> {
     const KIND: &str = "VolumesLargeEnough";
     let spec = &observed.kubernetes.cluster.spec;
     let claims = &observed.kubernetes.volume_claims;
@@ -185,19 +189,20 @@ fn volumes_large_enough(observed: &Observed) -> Option<Finding> {
         return None;
     }
     let Some(TooSmall { has, needs, enough }) = volumes::too_small(spec, claims) else {
-        return Some(Finding::yes(KIND, Reason::LargeEnough, "two snapshots of a full node fit on each volume"));
+        return Some(ConditionValue::yes(KIND, Reason::LargeEnough, "two snapshots of a full node fit on each volume"));
     };
     let message = format!(
-        "a volume has {} and needs {}: set storage.size to {}, and wait until the storage class has enlarged the volumes",
+        "a volume has {} and needs {}: set storage.size to {}, and wait until the storage class has enlarged the \
+         volumes",
         human_readable(has),
         human_readable(needs),
         enough.0
     );
-    Some(Finding::no(KIND, Reason::TooSmall, message))
+    Some(ConditionValue::no(KIND, Reason::TooSmall, message))
 }
 
 /// None if there are no credentials.
-fn credentials_in_sync(observed: &Observed) -> Option<Finding> {
+fn credentials_in_sync(observed: &Observed) -> Option<ConditionValue> {
     let credentials = &observed.credentials;
     if credentials.fingerprint.is_empty() {
         return None;
@@ -209,47 +214,47 @@ fn credentials_in_sync(observed: &Observed) -> Option<Finding> {
     let is_confirmed = credentials.are_confirmed(&observed.kubernetes.cluster);
     let differs = observed.nodes.successful().any(|(_, reply)| !uses_it(reply));
     if !differs && nodes > 0 && (is_confirmed || are_up_to_date == nodes) {
-        let message = format!("every node uses the Secrets in these versions: {}", credentials.versions);
-        return Some(Finding::yes(credentials::CONDITION, Reason::InSync, message));
+        let message = format!("every node uses these Secret versions: {}", credentials.versions);
+        return Some(ConditionValue::yes(credentials::CONDITION, Reason::InSync, message));
     }
     let is_behind = |ordinal: &u32| !matches!(observed.nodes.get(*ordinal), Some(Ok(reply)) if uses_it(reply));
     let behind: Vec<String> =
         running.into_iter().filter(is_behind).map(|ordinal| observed.kubernetes.pod_name(ordinal)).collect();
     let message = match (&credentials.problem, behind.is_empty()) {
         (Some(problem), _) => problem.clone(),
-        (None, true) => "no node runs".to_owned(),
+        (None, true) => "no node is running".to_owned(),
         (None, false) => {
-            format!("not every node uses the newest passwords and certificates yet; missing: {}", behind.join(", "))
+            format!("waiting for these pods to load the newest passwords and certificates: {}", behind.join(", "))
         }
     };
-    Some(Finding::no(credentials::CONDITION, Reason::WaitingForNodes, message))
+    Some(ConditionValue::no(credentials::CONDITION, Reason::WaitingForNodes, message))
 }
 
-fn available(reconciled: &Reconciled<'_>) -> Finding {
+fn available(reconciled: &Reconciled<'_>) -> ConditionValue {
     const KIND: &str = "Available";
     let observed = reconciled.observed;
     if reconciled.plan.replicas == 0 && observed.kubernetes.current_replicas() == 0 {
-        return Finding::no(KIND, Reason::Stopped, stopped(observed));
+        return ConditionValue::no(KIND, Reason::Stopped, stopped(observed));
     }
     let is_serving = observed.kubernetes.pods.values().any(PodState::is_serving);
     if !observed.kubernetes.is_clustered() {
         return if is_serving {
-            Finding::yes(KIND, Reason::Serving, "the node is ready")
+            ConditionValue::yes(KIND, Reason::Serving, "the node is ready")
         } else {
-            Finding::no(KIND, Reason::NoNodeReady, "no node is ready")
+            ConditionValue::no(KIND, Reason::NoNodeReady, "no node is ready")
         };
     }
     let is_unavailable = |old: &&Condition| old.type_ == KIND && old.status == "False";
     let since = reconciled.previous.conditions.iter().find(is_unavailable).map(|old| old.last_transition_time.0);
     if let Some(message) = quorum_wait(observed, since.unwrap_or(observed.now)) {
-        return Finding::no(KIND, Reason::WaitingForQuorum, message);
+        return ConditionValue::no(KIND, Reason::WaitingForQuorum, message);
     }
-    if let Some((_, reply)) = observed.nodes.best_informed() {
+    if let Some((_, reply)) = observed.nodes.newest_ready_reply() {
         return match reply.partitions_unavailable {
-            0 => Finding::yes(KIND, Reason::Serving, "every key is served"),
+            0 => ConditionValue::yes(KIND, Reason::Serving, "every key is served"),
             n => {
                 let message = format!("{n} of {} unavailable", counted(reply.partitions, "partition"));
-                Finding::no(KIND, Reason::PartitionsUnavailable, message)
+                ConditionValue::no(KIND, Reason::PartitionsUnavailable, message)
             }
         };
     }
@@ -259,16 +264,16 @@ fn available(reconciled: &Reconciled<'_>) -> Finding {
         && pods.any(|(ordinal, pod)| pod.is_serving() && matches!(observed.nodes.get(*ordinal), Some(Err(_))))
     {
         let message = "pods are ready, but their nodes don't reply to the operator; this is the last known state";
-        return Finding::yes(KIND, Reason::NodesUnreachable, message);
+        return ConditionValue::yes(KIND, Reason::NodesUnreachable, message);
     }
     if let Some((ordinal, reply)) = observed.nodes.successful().next() {
         let message = format!("{}: {}", observed.id().pod(ordinal), reply.not_ready_because);
-        return Finding::no(KIND, Reason::NoNodeReady, message);
+        return ConditionValue::no(KIND, Reason::NoNodeReady, message);
     }
-    Finding::no(KIND, Reason::NoNodeReady, "no node is ready")
+    ConditionValue::no(KIND, Reason::NoNodeReady, "no node is ready")
 }
 
-fn ready_reconciling_stalled(reconciled: &Reconciled<'_>) -> [Finding; 3] {
+fn ready_reconciling_stalled(reconciled: &Reconciled<'_>) -> [ConditionValue; 3] {
     let (condition, reason, message) = match (&reconciled.outcome.failure, &reconciled.plan.progress) {
         (Some(failure), _) => match stalls(reconciled, failure) {
             Some(Reason::Forbidden) => (
@@ -279,28 +284,32 @@ fn ready_reconciling_stalled(reconciled: &Reconciled<'_>) -> [Finding; 3] {
             Some(reason) => ("Stalled", reason, failure.message.clone()),
             None => ("Reconciling", Reason::StepFailed, failure.message.clone()),
         },
-        (None, Progress::Complete) if reconciled.plan.is_stopped() => {
+        (None, ClusterProgress::Complete) if reconciled.plan.is_stopped() => {
             ("Ready", Reason::Stopped, stopped(reconciled.observed).to_owned())
         }
-        (None, Progress::Complete) => ("Ready", Reason::Ready, complete(reconciled.observed)),
-        (None, Progress::InProgress { message, .. }) if is_autoscaling(reconciled) => {
+        (None, ClusterProgress::Complete) => ("Ready", Reason::Ready, complete(reconciled.observed)),
+        (None, ClusterProgress::InProgress { message, .. }) if is_autoscaling(reconciled) => {
             ("Ready", Reason::Autoscaling, message.clone())
         }
-        (None, Progress::InProgress { reason, message }) => ("Reconciling", *reason, message.clone()),
-        (None, Progress::Blocked { reason, message }) => ("Stalled", *reason, message.clone()),
+        (None, ClusterProgress::InProgress { reason, message }) => ("Reconciling", *reason, message.clone()),
+        (None, ClusterProgress::Blocked { reason, message }) => ("Stalled", *reason, message.clone()),
     };
     let unless_true = |kind, false_reason: Reason, otherwise: &str| {
         if condition == kind {
-            Finding::yes(kind, reason, &message)
+            ConditionValue::yes(kind, reason, &message)
         } else {
-            Finding::no(kind, false_reason, otherwise)
+            ConditionValue::no(kind, false_reason, otherwise)
         }
     };
-    let idle = if condition == "Stalled" { "somebody has to act first: see Stalled" } else { "nothing is left to do" };
+    let idle = if condition == "Stalled" {
+        "user action is needed: see the condition Stalled"
+    } else {
+        "nothing is left to do"
+    };
     let not_stalled = if reason == paused::REASON {
         "nothing is wrong: changes wait until spec.paused is false"
     } else {
-        "nothing waits for a person"
+        "no user action is needed"
     };
     [
         // `Ready` always carries the reason, because `kubectl get` shows it and `kubectl wait` waits for it.
@@ -336,7 +345,7 @@ fn stalls(reconciled: &Reconciled<'_>, failure: &Failure) -> Option<Reason> {
     let Reconciled { observed, previous, .. } = *reconciled;
     let reason = match failure.kind {
         FailureKind::Invalid => return Some(Reason::ConfigRefused),
-        FailureKind::Lasting => return Some(Reason::WriteRefused),
+        FailureKind::Persistent => return Some(Reason::WriteRefused),
         FailureKind::Other => return None,
         FailureKind::Forbidden => Reason::Forbidden,
         FailureKind::EvictionRefused => Reason::EvictionRefused,
@@ -360,25 +369,26 @@ fn complete(observed: &Observed) -> String {
     let left_behind = observed.left_behind().filter_map(|pod| Some((&pod.name, pod.kubernetes_node.as_ref()?)));
     let texts = left_behind.map(|(pod, node)| {
         format!(
-            "; the removed pod {pod} stays in the list until its lost Kubernetes node {node} is back or deleted: kubectl delete node {node}"
+            "; the removed pod {pod} stays in Terminating until its lost Kubernetes node {node} is back or deleted: \
+             kubectl delete node {node}"
         )
     });
     std::iter::once("the cluster matches its spec".to_owned()).chain(texts).collect()
 }
 
-fn config_accepted(reconciled: &Reconciled<'_>) -> Finding {
+fn config_accepted(reconciled: &Reconciled<'_>) -> ConditionValue {
     let refused_by_api_server =
         reconciled.outcome.failure.as_ref().filter(|failure| failure.kind == FailureKind::Invalid);
     let error = reconciled.plan.invalid_spec.as_ref().or(refused_by_api_server.map(|failure| &failure.message));
     match error {
-        Some(message) => Finding::no("ConfigAccepted", Reason::ConfigRefused, message),
-        None => Finding::yes("ConfigAccepted", Reason::Accepted, "the spec is valid"),
+        Some(message) => ConditionValue::no("ConfigAccepted", Reason::ConfigRefused, message),
+        None => ConditionValue::yes("ConfigAccepted", Reason::Accepted, "the spec is valid"),
     }
 }
 
-fn degraded(problems: &[ProblemStatus]) -> Finding {
+fn degraded(problems: &[ProblemStatus]) -> ConditionValue {
     let Some(first) = problems.first() else {
-        return Finding::no("Degraded", Reason::NoProblems, "no node reports a problem");
+        return ConditionValue::no("Degraded", Reason::NoProblems, "no node reports a problem");
     };
     let describe = |problem: &ProblemStatus| {
         if problem.subject.is_empty() {
@@ -388,124 +398,141 @@ fn degraded(problems: &[ProblemStatus]) -> Finding {
         }
     };
     let all: Vec<String> = problems.iter().map(describe).collect();
-    Finding::yes("Degraded", first.code.parse().unwrap_or(Reason::UnknownProblem), all.join("; "))
+    ConditionValue::yes("Degraded", first.code.parse().unwrap_or(Reason::UnknownProblem), all.join("; "))
 }
 
-fn paused(observed: &Observed) -> Finding {
+fn paused(observed: &Observed) -> ConditionValue {
     if observed.kubernetes.cluster.spec.paused {
-        let message = "the operator changes nothing except the disruption budget and expiring certificates until spec.paused is false";
-        return Finding::yes("Paused", Reason::SpecPaused, message);
+        let message = "the operator changes nothing except the disruption budget and expiring certificates until \
+                       spec.paused is false";
+        return ConditionValue::yes("Paused", Reason::SpecPaused, message);
     }
-    Finding::no("Paused", Reason::NotPaused, "changes of the spec are applied")
+    ConditionValue::no("Paused", Reason::NotPaused, "changes of the spec are applied")
 }
 
-fn update_available(reconciled: &Reconciled<'_>) -> Finding {
+fn update_available(reconciled: &Reconciled<'_>) -> ConditionValue {
     let newest = &reconciled.observed.operator.node_image;
     let uses_default_image = reconciled.observed.kubernetes.cluster.spec.image.is_none();
     if uses_default_image && &reconciled.plan.image != newest {
         let message =
             format!("to update the nodes to {newest}, set spec.image to it, or set spec.update.automatic to true");
-        Finding::yes("UpdateAvailable", Reason::NewerImage, message)
+        ConditionValue::yes("UpdateAvailable", Reason::NewerImage, message)
     } else {
-        let message =
-            if uses_default_image { "the nodes run the newest image" } else { "spec.image says which image runs" };
-        Finding::no("UpdateAvailable", Reason::UpToDate, message)
+        let message = if uses_default_image { "the nodes run the newest image" } else { "spec.image pins the image" };
+        ConditionValue::no("UpdateAvailable", Reason::UpToDate, message)
     }
 }
 
-fn replicas_unmanaged(reconciled: &Reconciled<'_>) -> Finding {
+fn replicas_unmanaged(reconciled: &Reconciled<'_>) -> ConditionValue {
     const KIND: &str = "ReplicasUnmanaged";
     if reconciled.observed.kubernetes.cluster.spec.mode == Mode::Single {
-        return Finding::no(KIND, Reason::SingleNode, "mode single has one node");
+        return ConditionValue::no(KIND, Reason::SingleNode, "mode single has one node");
     }
     let is_autoscaled = reconciled.observed.kubernetes.autoscaled_replicas().is_some();
     match reconciled.observed.kubernetes.replicas_from() {
         ReplicasFrom::Default if is_autoscaled => {
-            Finding::no(KIND, Reason::Autoscaled, "spec.autoscaling sets the number of nodes")
+            ConditionValue::no(KIND, Reason::Autoscaled, "spec.autoscaling sets the number of nodes")
         }
         _ if is_autoscaled => {
-            let message = "spec.autoscaling sets the number of nodes, so spec.replicas and kubectl scale have no effect: \
-                           remove replicas from your manifest, and any other autoscaler";
-            Finding::no(KIND, Reason::ReplicasIgnored, message)
+            let message = "spec.autoscaling sets the number of nodes, so spec.replicas and kubectl scale have no \
+                           effect: remove replicas from your manifest, and any other autoscaler";
+            ConditionValue::no(KIND, Reason::ReplicasIgnored, message)
         }
         ReplicasFrom::Default => {
             let replicas = reconciled.plan.replicas;
             let message = format!(
-                "nobody has set spec.replicas, so the cluster keeps its {}. To scale, set it or use kubectl scale",
+                "spec.replicas is not set, so the cluster keeps its {}. To scale, set it or use kubectl scale",
                 counted(replicas, "node")
             );
-            Finding::yes(KIND, Reason::ReplicasNotSet, message)
+            ConditionValue::yes(KIND, Reason::ReplicasNotSet, message)
         }
-        ReplicasFrom::Spec => Finding::no(KIND, Reason::SetInSpec, "spec.replicas is set"),
+        ReplicasFrom::Spec => ConditionValue::no(KIND, Reason::SetInSpec, "spec.replicas is set"),
         ReplicasFrom::Scale => {
-            Finding::no(KIND, Reason::SetByScale, "an autoscaler or kubectl scale has set the number of nodes")
+            ConditionValue::no(KIND, Reason::SetByScale, "an autoscaler or kubectl scale has set the number of nodes")
         }
     }
 }
 
-fn resilient(reconciled: &Reconciled<'_>) -> Finding {
+fn resilient(reconciled: &Reconciled<'_>) -> ConditionValue {
     const KIND: &str = "Resilient";
     let observed = reconciled.observed;
     if observed.kubernetes.cluster.spec.mode != Mode::Ha {
-        return Finding::no(KIND, Reason::SingleNode, "in this mode no other node has a copy of the keys");
+        return ConditionValue::no(KIND, Reason::SingleNode, "in this mode no other node has a copy of the keys");
     }
     if reconciled.plan.replicas == 0 {
-        return Finding::no(KIND, Reason::Stopped, "replicas is 0");
+        return ConditionValue::no(KIND, Reason::Stopped, "replicas is 0");
     }
     let warnings = validation::warnings(&reconciled.observed.kubernetes.cluster, reconciled.plan.replicas);
     if !warnings.is_empty() {
-        return Finding::no(KIND, Reason::QuorumWarning, warnings.join("; "));
+        return ConditionValue::no(KIND, Reason::QuorumWarning, warnings.join("; "));
     }
     let machine = |member| observed.kubernetes.pods.get(&observed.nodes.ordinal(member)?)?.kubernetes_node.as_deref();
-    let finding = match failure_domains::partitions_at_risk(observed, machine) {
-        None => Finding::yes(KIND, Reason::SurvivesNodeLoss, "no key is lost with one pod or one Kubernetes node"),
-        Some(at_risk) => {
-            Finding::no(KIND, Reason::CopiesOnOneMachine, format!("{at_risk}: spread the pods with placement.affinity"))
-        }
+    let value = match failure_domains::partitions_at_risk(observed, machine) {
+        None => ConditionValue::yes(
+            KIND,
+            Reason::SurvivesNodeLoss,
+            "every key survives the loss of one pod or one Kubernetes node",
+        ),
+        Some(at_risk) => ConditionValue::no(
+            KIND,
+            Reason::CopiesOnOneMachine,
+            format!("{at_risk}: spread the pods with placement.affinity"),
+        ),
     };
-    once_settled(reconciled, finding, Finding::yes(KIND, Reason::SurvivesNodeLoss, "no key is lost with one pod"))
+    once_settled(
+        reconciled,
+        value,
+        ConditionValue::yes(KIND, Reason::SurvivesNodeLoss, "every key survives the loss of one pod"),
+    )
 }
 
 /// Debounces a finding about copy placement, which is in flux during every change. Until the cache has settled, the
 /// previous finding stays, or `default` is used if the condition had another cause.
-fn once_settled(reconciled: &Reconciled<'_>, finding: Finding, default: Finding) -> Finding {
-    let is_moving = reconciled.observed.nodes.newest().is_none_or(|reply| reply.partitions_moving > 0);
-    if reconciled.plan.progress == Progress::Complete && !is_moving {
-        return finding;
+fn once_settled(reconciled: &Reconciled<'_>, value: ConditionValue, default: ConditionValue) -> ConditionValue {
+    let is_moving = reconciled.observed.nodes.newest_reply().is_none_or(|reply| reply.partitions_moving > 0);
+    if reconciled.plan.progress == ClusterProgress::Complete && !is_moving {
+        return value;
     }
     let about_places = [Reason::CopiesOnOneMachine, Reason::CopiesInOneZone, Reason::QuorumInOneZone, default.reason];
-    let previous = reconciled.previous.conditions.iter().find(|old| old.type_ == finding.kind).and_then(|old| {
+    let previous = reconciled.previous.conditions.iter().find(|old| old.type_ == value.kind).and_then(|old| {
         let reason = old.reason.parse().ok().filter(|reason| about_places.contains(reason))?;
-        Some(Finding { kind: finding.kind, holds: old.status == "True", reason, message: old.message.clone() })
+        Some(ConditionValue { kind: value.kind, is_true: old.status == "True", reason, message: old.message.clone() })
     });
     previous.unwrap_or(default)
 }
 
 /// Computes `ZonesKnown` for pods that are in several zones.
-fn zone_spread(reconciled: &Reconciled<'_>, zones: &str) -> Finding {
+fn zone_spread(reconciled: &Reconciled<'_>, zones: &str) -> ConditionValue {
     const KIND: &str = "ZonesKnown";
     let observed = reconciled.observed;
-    let spread =
-        || Finding::yes(KIND, Reason::ZonesAssigned, format!("the copies of a key are spread over the zones {zones}"));
+    let spread = || {
+        ConditionValue::yes(
+            KIND,
+            Reason::ZonesAssigned,
+            format!("the copies of a key are spread over the zones {zones}"),
+        )
+    };
     let at_risk =
         failure_domains::partitions_at_risk(observed, |member| Some(member.zone.as_str()).filter(|it| !it.is_empty()));
-    let finding = match (at_risk, failure_domains::zone_with_quorum(observed)) {
-        (Some(at_risk), _) => {
-            Finding::no(KIND, Reason::CopiesInOneZone, format!("{at_risk}: run equally many pods in each zone"))
-        }
+    let value = match (at_risk, failure_domains::zone_with_quorum(observed)) {
+        (Some(at_risk), _) => ConditionValue::no(
+            KIND,
+            Reason::CopiesInOneZone,
+            format!("{at_risk}: run the same number of pods in each zone"),
+        ),
         (None, Some(zone)) => {
             let message = format!(
-                "every partition has copies in several zones, but without the zone {zone} too few nodes would be left for \
-                 a quorum: use three zones, and keep fewer than half of the pods in each"
+                "every partition has copies in several zones, but without the zone {zone} too few nodes would be left \
+                 for a quorum: use three zones, and keep fewer than half of the pods in each"
             );
-            Finding::no(KIND, Reason::QuorumInOneZone, message)
+            ConditionValue::no(KIND, Reason::QuorumInOneZone, message)
         }
         (None, None) => spread(),
     };
-    once_settled(reconciled, finding, spread())
+    once_settled(reconciled, value, spread())
 }
 
-fn zones_known(reconciled: &Reconciled<'_>) -> Finding {
+fn zones_known(reconciled: &Reconciled<'_>) -> ConditionValue {
     const KIND: &str = "ZonesKnown";
     let observed = reconciled.observed;
     let kubernetes = &observed.kubernetes;
@@ -513,14 +540,14 @@ fn zones_known(reconciled: &Reconciled<'_>) -> Finding {
     let assigned = |zones: BTreeSet<&str>| {
         let names = zones.iter().copied().collect::<Vec<_>>().join(", ");
         match zones.len() {
-            0 => Finding::no(KIND, Reason::NoZonesYet, "no pod has a zone yet"),
+            0 => ConditionValue::no(KIND, Reason::NoZonesYet, "no pod has a zone yet"),
             1 => {
                 let message = format!(
                     "all pods are in the zone {names}, so no key survives its loss: run pods in another zone too"
                 );
-                Finding::no(KIND, Reason::SingleZone, message)
+                ConditionValue::no(KIND, Reason::SingleZone, message)
             }
-            _ if kubernetes.cluster.spec.replication.factor == 1 => Finding::no(
+            _ if kubernetes.cluster.spec.replication.factor == 1 => ConditionValue::no(
                 KIND,
                 Reason::SingleCopy,
                 "each key has one copy, and so is in one zone: raise replication.factor",
@@ -529,28 +556,29 @@ fn zones_known(reconciled: &Reconciled<'_>) -> Finding {
         }
     };
     if kubernetes.cluster.spec.mode != Mode::Ha || placement.zones == Zones::Off {
-        return Finding::no(KIND, Reason::ZonesOff, "copies are placed without regard to zones");
+        return ConditionValue::no(KIND, Reason::ZonesOff, "copies are placed without regard to zones");
     }
     if let Some(label) = &placement.zone_label {
         let lacks_zone = |member: &MemberSummary| member.zone.is_empty() && !is_stopped(member);
         if observed.nodes.all_members().any(lacks_zone) {
             let message = format!(
-                "a pod had no label {label} when it started, so it counts as a zone of its own: see docs/pods.md for who can set the label"
+                "a pod had no label {label} when it started, so it counts as a zone of its own: see docs/pods.md for \
+                 how to set the label"
             );
-            return Finding::no(KIND, Reason::PodsWithoutZone, message);
+            return ConditionValue::no(KIND, Reason::PodsWithoutZone, message);
         }
         let zones = observed.nodes.all_members().map(|member| member.zone.as_str());
         return assigned(zones.filter(|zone| !zone.is_empty()).collect());
     }
     if !observed.operator.reads_nodes {
         let message = "the operator is installed for one namespace and cannot read Kubernetes nodes: set \
-                       placement.zoneLabel to a label of the pods that has their zone, or set placement.zones to off";
-        return Finding::no(KIND, Reason::NodesNotReadable, message);
+                       placement.zoneLabel to a pod label that holds the zone, or set placement.zones to off";
+        return ConditionValue::no(KIND, Reason::NodesNotReadable, message);
     }
     if kubernetes.pods.values().any(|pod| pod.zone.as_deref() == Some(NO_ZONE)) {
         let message =
             format!("a Kubernetes node has no label {ZONE_LABEL}, so each of its pods counts as a zone: add the label");
-        return Finding::no(KIND, Reason::NodesWithoutZone, message);
+        return ConditionValue::no(KIND, Reason::NodesWithoutZone, message);
     }
     assigned(kubernetes.pods.values().filter_map(|pod| pod.zone.as_deref()).collect())
 }

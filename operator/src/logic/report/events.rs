@@ -65,22 +65,22 @@ fn of_write(reconciled: &Reconciled<'_>, id: &Identity, write: &KubernetesWrite)
             Some(Event::normal("Started", "replicas was raised from 0"))
         }
         KubernetesWrite::ApplyChild { child: Child::StatefulSet, .. } if current < replicas => {
-            Some(Event::normal("ScaledUp", format!("from {current} to {}", counted(replicas, "node"))))
+            Some(Event::normal("ScaledUp", format!("scaled up from {current} to {}", counted(replicas, "node"))))
         }
         // The budget and the settings file change with every operation.
         KubernetesWrite::ApplyChild { child: Child::DisruptionBudget | Child::Settings, .. } => None,
         KubernetesWrite::ApplyChild { child, changed_field: Some(path), .. } => {
-            Some(Event::normal("Corrected", format!("{path} of {}", child.describe(&id.name))))
+            Some(Event::normal("Corrected", format!("updated {path} of {}", child.describe(&id.name))))
         }
         KubernetesWrite::AdoptChild { child: Child::StatefulSet, .. } => {
-            Some(Event::normal("Adopted", "the nodes of a deleted CacheCluster of this name, with their keys"))
+            Some(Event::normal("Adopted", "adopted the pods of a deleted CacheCluster of this name, with their keys"))
         }
         KubernetesWrite::LowerReplicas { to: to @ 1.., .. } => {
             let text = format!("{} was removed; {} left", id.pod(*to), counted(*to, "node"));
             Some(Event::normal("NodeRemoved", text))
         }
         KubernetesWrite::FinishResize { pod, .. } => {
-            Some(Event::normal("PodResized", format!("{pod} has the resources of the spec, without a restart")))
+            Some(Event::normal("PodResized", format!("{pod} was resized in place, without a restart")))
         }
         KubernetesWrite::EvictPod { pod, .. } => {
             Some(Event::normal("PodRestarted", format!("{pod} restarts{}", keys_meanwhile(reconciled.observed, pod))))
@@ -93,7 +93,7 @@ fn of_secret(change: SecretChange, pods: u32) -> Option<Event> {
     match change {
         SecretChange::Generate | SecretChange::Recover if pods > 0 => Some(Event::warning(
             "SecretsReplaced",
-            "the cache's own Secrets were missing, damaged or those of another cache; the nodes get a new CA",
+            "the cache's own Secrets were missing, corrupt or copied from another cache; the nodes get a new CA",
         )),
         SecretChange::Retire => Some(Event::normal("CertificatesRotated", "the nodes have a new CA and gossip key")),
         _ => None,
@@ -105,11 +105,11 @@ fn keys_meanwhile(observed: &Observed, pod: &str) -> &'static str {
     let kubernetes = &observed.kubernetes;
     let state = kubernetes.pods.values().find(|known| known.name == pod);
     match state {
-        Some(state) if !state.running => ": it did not run",
+        Some(state) if !state.running => ": it was not running",
         Some(state) if !state.ready => ": it was not ready",
         _ if !kubernetes.is_clustered() => "",
         _ if kubernetes.current_replicas() > 1 => "; the other nodes serve its keys meanwhile",
-        _ if kubernetes.cluster.spec.storage.is_some() => "; its keys return from its volume",
+        _ if kubernetes.cluster.spec.storage.is_some() => "; its keys are restored from its volume",
         _ => "; it is the only node, so the cache is empty afterwards",
     }
 }
@@ -123,8 +123,10 @@ fn of_call(id: &Identity, call: &NodeCall) -> Option<Event> {
         }
         NodeCall::ApplySettings(settings) => {
             let copies = counted(settings.factor, "copy");
-            let text =
-                format!("{copies} of each key; reads need {}, writes {}", settings.read_quorum, settings.write_quorum);
+            let text = format!(
+                "{copies} of each key; read quorum {}, write quorum {}",
+                settings.read_quorum, settings.write_quorum
+            );
             Some(Event::normal("SettingsApplied", text))
         }
         NodeCall::Cordon { .. } | NodeCall::Drain { .. } | NodeCall::Forget { .. } | NodeCall::ReportEnded(_) => None,
@@ -149,8 +151,8 @@ pub(super) fn of_changes(previous: &CacheClusterStatus, status: &CacheClusterSta
     }
     let rejected = status.rejected_callers.unwrap_or_default() - previous.rejected_callers.unwrap_or_default();
     if rejected > 0 {
-        let message = "nodes refused connections to their peer port without a certificate of this cluster; status.rejectedCallers \
-                       counts them, and the nodes' logs have the addresses";
+        let message = "nodes rejected connections to their peer port that had no certificate of this cache; \
+                       status.rejectedCallers counts them, and the nodes' logs have the addresses";
         events.push(Event::warning("CallerRejected", message));
     }
     events

@@ -12,7 +12,7 @@ pub(super) fn partitions_at_risk<'a>(
     observed: &'a Observed,
     domain_of: impl Fn(&'a MemberSummary) -> Option<&'a str>,
 ) -> Option<String> {
-    let reply = observed.nodes.newest()?;
+    let reply = observed.nodes.newest_reply()?;
     let mut at_risk: BTreeMap<&str, u32> = BTreeMap::new();
     for set in &reply.copy_sets {
         let mut domains = set.members.iter().map(|index| domain_of(reply.members.get(*index as usize)?));
@@ -27,7 +27,7 @@ pub(super) fn partitions_at_risk<'a>(
 
 /// The zone without which too few voters would be left for a quorum.
 pub(super) fn zone_with_quorum(observed: &Observed) -> Option<&str> {
-    let reply = observed.nodes.newest()?;
+    let reply = observed.nodes.newest_reply()?;
     let voters = || reply.members.iter().filter(|member| member.has_vote);
     let others = |zone: &str| voters().filter(|voter| voter.zone != zone).count() as u32;
     voters().map(|voter| voter.zone.as_str()).find(|zone| !zone.is_empty() && others(zone) < reply.member_quorum)

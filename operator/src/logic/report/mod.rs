@@ -23,7 +23,7 @@ use crate::crd::CacheClusterStatus;
 
 /// The result of executing a plan.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Outcome {
+pub struct ApplyOutcome {
     /// Steps that succeeded.
     pub done: Vec<Step>,
     /// The first step that failed. After it only children are written.
@@ -48,7 +48,7 @@ pub enum FailureKind {
     /// A user's disruption budget blocks an eviction. Usually needs user action.
     EvictionRefused,
     /// A conflict, or another normally transient error, has persisted.
-    Lasting,
+    Persistent,
     /// The failure may be transient.
     Other,
 }
@@ -67,7 +67,7 @@ pub struct Report {
 struct Reconciled<'a> {
     observed: &'a Observed,
     plan: &'a Plan,
-    outcome: &'a Outcome,
+    outcome: &'a ApplyOutcome,
     /// The status that the previous reconcile wrote.
     previous: &'a CacheClusterStatus,
 }
@@ -91,7 +91,7 @@ impl Reconciled<'_> {
 }
 
 /// Builds the status and the events. Events are only emitted for differences from the previous status.
-pub fn report(observed: &Observed, plan: &Plan, outcome: &Outcome) -> Report {
+pub fn report(observed: &Observed, plan: &Plan, outcome: &ApplyOutcome) -> Report {
     let previous = observed.kubernetes.cluster.status.clone().unwrap_or_default();
     let reconciled = Reconciled { observed, plan, outcome, previous: &previous };
     let mut status = status::status(&reconciled);

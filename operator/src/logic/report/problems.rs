@@ -24,9 +24,7 @@ fn expired_certificate(observed: &Observed) -> Option<ProblemStatus> {
     Some(ProblemStatus {
         code: Reason::CertificateExpired.to_string(),
         subject: format!("Secret {secret}"),
-        message: format!(
-            "tls.crt has expired at {expiry}, so clients refuse it: write a new certificate into the Secret"
-        ),
+        message: format!("tls.crt expired at {expiry}, so clients reject it: write a new certificate into the Secret"),
     })
 }
 
@@ -34,7 +32,7 @@ fn expired_certificate(observed: &Observed) -> Option<ProblemStatus> {
 /// some messages contain a counter, and the status must not be written for each change of it.
 fn of_nodes(reconciled: &Reconciled<'_>) -> Vec<ProblemStatus> {
     let previous = &reconciled.previous.problems;
-    if reconciled.observed.nodes.is_silent() && !reconciled.plan.is_stopped() {
+    if reconciled.observed.nodes.none_replied() && !reconciled.plan.is_stopped() {
         return previous.clone();
     }
     let mut problems: BTreeMap<(String, String), ProblemStatus> = BTreeMap::new();

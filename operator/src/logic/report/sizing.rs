@@ -9,9 +9,9 @@ use super::Reconciled;
 use crate::{
     crd::{DEFAULT_REPLICAS, Mode, SizingStatus},
     logic::{
-        autoscale::{self, CpuUsage, Goal, Usage},
+        autoscale::{self, CpuUsage, SizingGoal, Usage},
         observed::{Observed, node_sizes::Size},
-        plan::{capacity::Layout, progress::Progress},
+        plan::{capacity::ClusterSize, progress::ClusterProgress},
     },
 };
 
@@ -30,17 +30,17 @@ pub(super) fn sizing(reconciled: &Reconciled<'_>) -> Option<SizingStatus> {
         // Reset the timer: time without an evaluation must not count toward `shrinkAfter`.
         return previous.map(|old| SizingStatus { oversized_since: None, sufficient_replicas: None, ..old.clone() });
     }
-    let is_steady = matches!(plan.progress, Progress::Complete | Progress::Blocked { .. });
-    let usage = observed.nodes.newest().filter(|_| is_steady).and_then(|reply| usage(observed, reply));
+    let is_steady = matches!(plan.progress, ClusterProgress::Complete | ClusterProgress::Blocked { .. });
+    let usage = observed.nodes.newest_reply().filter(|_| is_steady).and_then(|reply| usage(observed, reply));
     let decided =
         usage.and_then(|usage| Some(autoscale::decide(previous, goal(observed, usage.nodes)?, &usage, observed.now)));
     decided.or_else(|| previous.cloned())
 }
 
-fn goal(observed: &Observed, nodes: u32) -> Option<Goal> {
+fn goal(observed: &Observed, nodes: u32) -> Option<SizingGoal> {
     let spec = &observed.kubernetes.cluster.spec;
     let advised_min = (DEFAULT_REPLICAS.max(spec.replication.factor) as u32).min(nodes);
-    Some(Goal {
+    Some(SizingGoal {
         min: spec.autoscaling.map_or(advised_min, |limits| limits.min_replicas as u32),
         max: spec.autoscaling.map_or(4 * nodes, |limits| limits.max_replicas as u32),
         extra_misses: spec.sizing.extra_misses as u32,
@@ -54,16 +54,17 @@ fn usage<'a>(observed: &Observed, reply: &'a StatusReply) -> Option<Usage<'a>> {
     let nodes = observed.kubernetes.current_replicas();
     let totals = |member: &MemberSummary| {
         let is_active = member.reachable && member.state() == MemberState::Active && member.replicas_syncing == 0;
-        member.totals.filter(|totals| is_active && totals.max_bytes > 0).map(without_cut)
+        member.totals.filter(|totals| is_active && totals.max_bytes > 0).map(scaled_to_full_budget)
     };
     let all: Vec<Totals> = reply.members.iter().map(totals).collect::<Option<_>>()?;
-    let layout = Layout { nodes, budget: all.iter().map(|totals| totals.max_bytes).min()? };
-    let once = |bytes: fn(&Totals) -> u64| all.iter().map(bytes).sum::<u64>() / u64::from(layout.copies(observed));
+    let cluster_size = ClusterSize { nodes, budget: all.iter().map(|totals| totals.max_bytes).min()? };
+    let once =
+        |bytes: fn(&Totals) -> u64| all.iter().map(bytes).sum::<u64>() / u64::from(cluster_size.copies(observed));
     let is_full = |totals: &&Totals| totals.bytes >= totals.max_bytes / 100 * FULL_PERCENT;
     let per_node = Size::of_spec(&observed.kubernetes.cluster.spec).millicores;
     (all.len() == nodes as usize).then(|| Usage {
         nodes,
-        node_capacity: layout.capacity(observed) / u64::from(nodes),
+        node_capacity: cluster_size.capacity(observed) / u64::from(nodes),
         bytes: once(|totals| totals.bytes),
         protected_bytes: once(|totals| totals.protected_bytes),
         full_nodes: all.iter().filter(is_full).count() as u32,
@@ -73,7 +74,7 @@ fn usage<'a>(observed: &Observed, reply: &'a StatusReply) -> Option<Usage<'a>> {
 }
 
 /// Scales a node's byte counts up if its budget is temporarily reduced, so that they are comparable with `max_bytes`.
-fn without_cut(totals: Totals) -> Totals {
+fn scaled_to_full_budget(totals: Totals) -> Totals {
     let factor = if totals.budget_bytes == 0 { 1.0 } else { totals.max_bytes as f64 / totals.budget_bytes as f64 };
     let scaled = |bytes: u64| (bytes as f64 * factor) as u64;
     Totals { bytes: scaled(totals.bytes), protected_bytes: scaled(totals.protected_bytes), ..totals }
@@ -82,7 +83,7 @@ fn without_cut(totals: Totals) -> Totals {
 /// The rules of the spec that the nodes report as unmatched, as the user wrote them.
 pub(super) fn unmatched_rules(reconciled: &Reconciled<'_>) -> Vec<String> {
     let Reconciled { observed, plan, previous, .. } = *reconciled;
-    let Some(reply) = observed.nodes.newest().filter(|_| plan.progress == Progress::Complete) else {
+    let Some(reply) = observed.nodes.newest_reply().filter(|_| plan.progress == ClusterProgress::Complete) else {
         return previous.unmatched_rules.clone();
     };
     let spec = &observed.kubernetes.cluster.spec;

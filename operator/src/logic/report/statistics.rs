@@ -13,7 +13,7 @@ use crate::{
     crd::{Accuracy, Statistics},
     logic::{
         observed::{Observed, nodes::is_stopped},
-        plan::progress::Progress,
+        plan::progress::ClusterProgress,
         quantity::human_readable,
     },
 };
@@ -36,7 +36,7 @@ pub(super) fn statistics(reconciled: &Reconciled<'_>) -> Option<Statistics> {
     if kubernetes.current_replicas() == 0 {
         return previous.filter(|_| kubernetes.cluster.spec.storage.is_some()).cloned();
     }
-    let is_complete = reconciled.plan.progress == Progress::Complete;
+    let is_complete = reconciled.plan.progress == ClusterProgress::Complete;
     let totals = totals(reconciled.observed).filter(|_| previous.is_some() || is_complete);
     let Some(totals) = totals else { return previous.cloned() };
     let current = sum(&totals, Time(reconciled.observed.now));
@@ -58,12 +58,12 @@ pub(super) fn rejected_callers(observed: &Observed) -> Option<i64> {
 fn totals(observed: &Observed) -> Option<BTreeMap<String, Totals>> {
     if !observed.kubernetes.is_clustered() {
         let all = observed.nodes.successful().map(|(_, reply)| Some((reply.member.clone(), reply.totals?)));
-        return all.collect::<Option<_>>().filter(|_| !observed.nodes.is_silent());
+        return all.collect::<Option<_>>().filter(|_| !observed.nodes.none_replied());
     }
     let id = observed.id();
     let own = |name: &str| observed.nodes.get(id.ordinal_of_member(name)?)?.as_ref().ok()?.totals;
     let is_known = |totals: &Totals| totals.max_bytes > 0;
-    let running = observed.nodes.newest()?.members.iter().filter(|member| !is_stopped(member));
+    let running = observed.nodes.newest_reply()?.members.iter().filter(|member| !is_stopped(member));
     running.map(|member| Some((member.name.clone(), own(&member.name).or(member.totals).filter(is_known)?))).collect()
 }
 

@@ -15,7 +15,7 @@ use crate::{
         names::Child,
         observed::Observed,
         operator_facts::OperatorFacts,
-        plan::{capacity::Layout, progress::Progress, rotation},
+        plan::{capacity::ClusterSize, progress::ClusterProgress, rotation},
         preview::preview,
         validation,
     },
@@ -32,14 +32,14 @@ pub(super) fn status(reconciled: &Reconciled<'_>) -> CacheClusterStatus {
     let outdated = kubernetes.outdated_pods().map_or(pods, |outdated| outdated.len());
     // Independent nodes each have an ID of their own.
     let has_one_id = |id: &String| !id.is_empty() && (kubernetes.is_clustered() || previous.cluster_id.is_none());
-    let cluster_id = observed.nodes.newest().map(|reply| reply.cluster_id.clone()).filter(has_one_id);
+    let cluster_id = observed.nodes.newest_reply().map(|reply| reply.cluster_id.clone()).filter(has_one_id);
     let is_applied = plan.invalid_spec.is_none() && !kubernetes.cluster.spec.paused;
     let image = if is_applied {
         Some(plan.image.clone())
     } else {
         previous.image.clone().or_else(|| kubernetes.current_image())
     };
-    let is_complete = plan.progress == Progress::Complete && reconciled.outcome.failure.is_none();
+    let is_complete = plan.progress == ClusterProgress::Complete && reconciled.outcome.failure.is_none();
     let ready_image = Some(plan.image.clone()).filter(|_| is_applied && is_complete && !plan.is_stopped());
     let ready_capacity = capacity(observed, plan.replicas).filter(|_| is_complete);
     let OperatorFacts { namespace, node_image, reads_nodes } = observed.operator.clone();
@@ -128,7 +128,7 @@ fn corrected_replicas(reconciled: &Reconciled<'_>) -> Option<i32> {
 
 fn capacity(observed: &Observed, replicas: u32) -> Option<i64> {
     let ordinals: Vec<u32> = (0..replicas).collect();
-    Layout::of(observed, &ordinals)?.capacity(observed).try_into().ok()
+    ClusterSize::of(observed, &ordinals)?.capacity(observed).try_into().ok()
 }
 
 fn firewall_ports(ports: Ports) -> Vec<FirewallPort> {
@@ -166,8 +166,8 @@ fn quorum(observed: &Observed, replicas: u32) -> QuorumStatus {
 fn progress(reconciled: &Reconciled<'_>) -> Option<String> {
     let message = match (&reconciled.outcome.failure, &reconciled.plan.progress) {
         (Some(failure), _) => &failure.message,
-        (None, Progress::InProgress { message, .. } | Progress::Blocked { message, .. }) => message,
-        (None, Progress::Complete) => return None,
+        (None, ClusterProgress::InProgress { message, .. } | ClusterProgress::Blocked { message, .. }) => message,
+        (None, ClusterProgress::Complete) => return None,
     };
     Some(text_limits::message(message))
 }

@@ -81,10 +81,7 @@ fn a_secret_that_cannot_be_used_stops_the_operator_and_the_message_says_how_to_f
     assert_eq!(condition(&world).0, "False");
     world.nodes.credentials = world.credentials.fingerprint.clone();
     world.run_until_rest(120);
-    assert_eq!(
-        condition(&world),
-        ("True".to_owned(), "every node uses the Secrets in these versions: users 7".to_owned())
-    );
+    assert_eq!(condition(&world), ("True".to_owned(), "every node uses these Secret versions: users 7".to_owned()));
     assert_eq!((0..3).filter(|ordinal| world.observe().nodes.get(*ordinal).is_some()).count(), 1);
 }
 

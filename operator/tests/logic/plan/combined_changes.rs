@@ -1,6 +1,6 @@
 //! Several changes in one commit, on a full cache: capacity is added first and removed last (rule O30).
 
-use mizuya_operator::logic::plan::progress::Progress;
+use mizuya_operator::logic::plan::progress::ClusterProgress;
 
 use super::{
     message, reason,
@@ -11,9 +11,9 @@ use super::{
 fn finish_without_stalling(world: &mut World) {
     for _ in 0..600 {
         let progress = world.reconcile(usize::MAX).progress;
-        assert!(!matches!(progress, Progress::Blocked { .. }), "{progress:?} after {:?}", world.story);
+        assert!(!matches!(progress, ClusterProgress::Blocked { .. }), "{progress:?} after {:?}", world.story);
         world.tick();
-        if progress == Progress::Complete {
+        if progress == ClusterProgress::Complete {
             break;
         }
     }

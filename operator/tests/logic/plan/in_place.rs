@@ -1,6 +1,6 @@
 //! New resources without a restart, and when pods are replaced after all (rule O12).
 
-use mizuya_operator::logic::plan::progress::Progress;
+use mizuya_operator::logic::plan::progress::ClusterProgress;
 
 use super::{
     message, reason,
@@ -99,7 +99,10 @@ fn a_resize_that_the_kubelet_finds_infeasible_stalls_and_is_undone_with_the_spec
     world.edit(|spec| spec.resources = Some(memory("256Gi")));
     world.run(400);
     let progress = world.decide().1.progress;
-    assert!(matches!(progress, Progress::Blocked { .. }) && reason(&progress) == "ResizeInfeasible", "{progress:?}");
+    assert!(
+        matches!(progress, ClusterProgress::Blocked { .. }) && reason(&progress) == "ResizeInfeasible",
+        "{progress:?}"
+    );
     assert!(message(&progress).contains("enough capacity"), "{progress:?}");
     world.edit(|spec| spec.resources = Some(memory("256Mi")));
     world.run_until_rest(60);

@@ -9,7 +9,7 @@ use mizuya_operator::{
             credentials::{LoadSecrets, NamedSecret},
         },
         plan::plan,
-        report::{Outcome, report},
+        report::{ApplyOutcome, report},
     },
 };
 use mizuya_wire::{Reason, admin::Problem, invalidation, settings::Settings};
@@ -107,9 +107,9 @@ fn the_condition_of_loads_names_the_cause_and_what_follows() {
         let mut observed = world.observe();
         let deployment = json!({ "status": { "readyReplicas": ready_readers } });
         observed.kubernetes.children.insert(Child::Invalidation, deployment);
-        condition(&report(&observed, &plan(&observed), &Outcome::default()).status, "LoadsReady")
+        condition(&report(&observed, &plan(&observed), &ApplyOutcome::default()).status, "LoadsReady")
     };
-    assert!(loads_ready(&running(&json!({})), 0).message.contains("may be out of date until their ttl ends"));
+    assert!(loads_ready(&running(&json!({})), 0).message.contains("may be stale until their TTL ends"));
     let mut world = running(&json!({ "maxAge": "1s" }));
     assert!(loads_ready(&world, 0).message.contains("all reads of loaded keys go to the database"));
     // These nodes report no loads, like those of an earlier image.

@@ -14,8 +14,8 @@ use mizuya_operator::{
             NodeReplies, Observed, PodState,
             diagnosis::{Subject, Warning},
         },
-        plan::{plan, progress::Progress, step::Step},
-        report::{Outcome, report},
+        plan::{plan, progress::ClusterProgress, step::Step},
+        report::{ApplyOutcome, report},
     },
 };
 use mizuya_wire::admin::{MemberState, StatusReply};
@@ -27,7 +27,7 @@ use super::{
 };
 
 fn condition(observed: &Observed, kind: &str) -> Condition {
-    let status = report(observed, &plan(observed), &Outcome::default()).status;
+    let status = report(observed, &plan(observed), &ApplyOutcome::default()).status;
     status.conditions.into_iter().find(|condition| condition.type_ == kind).unwrap()
 }
 
@@ -197,7 +197,7 @@ fn a_pod_that_a_quota_forbids_is_explained_by_the_event() {
     let progress = plan(&observed).progress;
     assert_eq!(reason(&progress), "PodNotCreated");
     assert!(
-        message(&progress).contains("quickstart-3: Kubernetes does not create it: pods is forbidden: exceeded quota")
+        message(&progress).contains("quickstart-3: Kubernetes can't create the pod: pods is forbidden: exceeded quota")
     );
 }
 
@@ -224,8 +224,10 @@ fn a_cache_without_a_quorum_says_whom_it_waits_for_and_since_when() {
     let available = condition(&observed, "Available");
     assert_eq!((available.status.as_str(), available.reason.as_str()), ("False", "WaitingForQuorum"));
     let since = observed.now;
-    let expected =
-        format!("no key is served since {since}: 1 of 3 nodes run and wait for quickstart-1, quickstart-2; 2 must run");
+    let expected = format!(
+        "no quorum since {since}, so no key is served: 1 of 3 nodes are running and waiting for quickstart-1, \
+         quickstart-2; a quorum needs 2"
+    );
     assert_eq!(available.message, expected);
     // Half a minute later a second one runs, and they still wait.
     let mut second = observed.nodes.get(0).unwrap().clone().unwrap();
@@ -237,8 +239,9 @@ fn a_cache_without_a_quorum_says_whom_it_waits_for_and_since_when() {
         observed.now = Timestamp::from_second(since.as_second() + seconds).unwrap();
         condition(&observed, "Available").message
     };
-    let text = format!("no key is served since {since}: 2 of 3 nodes run and wait for quickstart-2");
-    assert_eq!(text_after(30), format!("{text}; they go on without it after 30 s at most"));
+    let text =
+        format!("no quorum since {since}, so no key is served: 2 of 3 nodes are running and waiting for quickstart-2");
+    assert_eq!(text_after(30), format!("{text}; they stop waiting after at most 30 s"));
     assert_eq!(text_after(90), text, "it is not promised any more");
 }
 
@@ -250,7 +253,7 @@ fn without_a_quorum_the_last_pod_is_removed_only_if_its_process_has_certainly_en
     let lowers = |observed: &Observed| plan(observed).steps.iter().any(|step| step.metric_label() == "lower_replicas");
     assert!(!lowers(&observed));
     let generation = world.nodes.members[&2].generation;
-    observed.ended.insert(mizuya_operator::logic::observed::Run { member: 2, generation });
+    observed.exited.insert(mizuya_operator::logic::observed::Incarnation { member: 2, generation });
     assert!(lowers(&observed));
     observed.kubernetes.cluster.spec.storage = Some(mizuya_operator::crd::Storage::default());
     assert!(!lowers(&observed), "its volume may have the only copy of some keys");
@@ -274,5 +277,5 @@ fn a_pod_with_a_container_that_cannot_be_created_is_explained_by_the_event() {
     observed.diagnosis.warnings.insert(Subject::pod("quickstart-1"), warning);
     let progress = plan(&observed).progress;
     assert!(message(&progress).contains("quickstart-1: ContainerCreating: Multi-Attach error"), "{progress:?}");
-    assert!(matches!(progress, Progress::InProgress { .. }));
+    assert!(matches!(progress, ClusterProgress::InProgress { .. }));
 }

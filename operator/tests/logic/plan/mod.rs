@@ -20,21 +20,21 @@ mod volumes;
 mod zones;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
-use mizuya_operator::{crd::CacheClusterStatus, logic::plan::progress::Progress};
+use mizuya_operator::{crd::CacheClusterStatus, logic::plan::progress::ClusterProgress};
 
 use crate::world;
 
-fn reason(progress: &Progress) -> &str {
+fn reason(progress: &ClusterProgress) -> &str {
     match progress {
-        Progress::Complete => "Complete",
-        Progress::InProgress { reason, .. } | Progress::Blocked { reason, .. } => reason.into(),
+        ClusterProgress::Complete => "Complete",
+        ClusterProgress::InProgress { reason, .. } | ClusterProgress::Blocked { reason, .. } => reason.into(),
     }
 }
 
-fn message(progress: &Progress) -> &str {
+fn message(progress: &ClusterProgress) -> &str {
     match progress {
-        Progress::Complete => "",
-        Progress::InProgress { message, .. } | Progress::Blocked { message, .. } => message,
+        ClusterProgress::Complete => "",
+        ClusterProgress::InProgress { message, .. } | ClusterProgress::Blocked { message, .. } => message,
     }
 }
 

@@ -30,13 +30,13 @@ fn if_the_node_that_is_asked_does_not_reply_or_reports_missing_copies_the_others
 
 /// This keeps a thousand unschedulable clusters from loading the API server.
 #[test]
-fn only_a_round_that_changes_something_needs_the_newest_objects() {
+fn only_a_reconcile_that_changes_something_needs_live_reads() {
     let mut world = World::new(CacheClusterSpec::default());
     world.kubernetes.without_room = (0..3).collect();
     for _ in 0..60 {
         let decided = world.reconcile(usize::MAX);
         world.tick();
-        assert!(!decided.steps.iter().any(Step::needs_newest_objects), "{:?}", decided.steps);
+        assert!(!decided.steps.iter().any(Step::needs_live_reads), "{:?}", decided.steps);
     }
     let mut settled = World::settled(3);
     settled.edit(|spec| spec.replicas = 2);
@@ -44,7 +44,7 @@ fn only_a_round_that_changes_something_needs_the_newest_objects() {
     while !settled.story.iter().any(|step| step == "lower to 2") {
         let decided = settled.reconcile(usize::MAX);
         settled.tick();
-        assert!(decided.steps.iter().all(Step::needs_newest_objects), "{:?}", decided.steps);
+        assert!(decided.steps.iter().all(Step::needs_live_reads), "{:?}", decided.steps);
         acted += usize::from(!decided.steps.is_empty());
     }
     assert!(acted >= 3, "it closes the budget, drains and removes");

@@ -3,7 +3,7 @@
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use mizuya_operator::{
     crd::{CacheClusterSpec, Resources, Storage},
-    logic::{observed::node_sizes::Size, plan::progress::Progress},
+    logic::{observed::node_sizes::Size, plan::progress::ClusterProgress},
 };
 
 use super::{
@@ -37,7 +37,7 @@ fn resources_that_exceed_every_kubernetes_node_stall_and_replace_no_pod() {
         assert_eq!(world.story, ["apply Settings"]);
         let progress = world.decide().1.progress;
         assert!(
-            matches!(progress, Progress::Blocked { .. }) && reason(&progress) == "ResizeInfeasible",
+            matches!(progress, ClusterProgress::Blocked { .. }) && reason(&progress) == "ResizeInfeasible",
             "{progress:?}"
         );
         assert!(message(&progress).contains("the largest has 16Gi of memory and 4000m CPU"), "{progress:?}");
@@ -75,7 +75,10 @@ fn with_a_node_autoscaler_one_pod_waits_for_a_larger_kubernetes_node() {
     assert_eq!(world.steps(&["evict"]), ["evict 3"]);
     assert!(!world.nodes.has_evicted);
     let progress = world.decide().1.progress;
-    assert!(matches!(progress, Progress::Blocked { .. }) && reason(&progress) == "Unschedulable", "{progress:?}");
+    assert!(
+        matches!(progress, ClusterProgress::Blocked { .. }) && reason(&progress) == "Unschedulable",
+        "{progress:?}"
+    );
     world.kubernetes.room = None;
     world.run_until_rest(300);
     world.assert_healthy();
@@ -114,7 +117,7 @@ fn while_a_pod_is_lost_a_roll_takes_no_pod_whose_memory_is_needed() {
     world.edit(|spec| spec.image = Some("good:2".into()));
     world.run(200);
     assert_eq!(world.steps(&["evict"]), [""; 0]);
-    assert!(message(&world.decide().1.progress).contains("too little memory would be left"));
+    assert!(message(&world.decide().1.progress).contains("would leave too little memory"));
     world.edit(|spec| spec.scale_down.allow_eviction = true);
     world.run(200);
     assert_eq!(world.steps(&["evict"]), ["evict 3", "evict 2", "evict 0"]);

@@ -74,7 +74,7 @@ fn a_wrong_image_stops_at_the_first_pod_although_the_cluster_could_do_without_mo
     world.run(600);
     assert_eq!(world.story.iter().filter(|step| step.starts_with("evict")).count(), 1, "{:?}", world.story);
     let (_, decided) = world.decide();
-    assert!(message(&decided.progress).contains("the others keep the old one"), "{:?}", decided.progress);
+    assert!(message(&decided.progress).contains("the other pods keep the old spec"), "{:?}", decided.progress);
     world.edit(|spec| spec.image = Some("good:3".into()));
     world.run_until_rest(600);
     world.assert_healthy();

@@ -9,7 +9,7 @@ use mizuya_operator::{
         observed::{Intent, NodeReplies},
         plan::{
             plan,
-            progress::Progress,
+            progress::ClusterProgress,
             step::{KubernetesWrite, NodeCall, Step},
         },
     },
@@ -93,7 +93,7 @@ fn a_removal_that_leaves_too_little_memory_is_blocked_with_the_missing_bytes() {
     assert_eq!(reason(&decided.progress), "ScaleInBlocked");
     let text = message(&decided.progress);
     assert!(text.contains("take 192Mi, but 2 nodes with 2 copies of each key can hold 160Mi (32Mi missing)"), "{text}");
-    assert!(matches!(decided.progress, Progress::Blocked { .. }));
+    assert!(matches!(decided.progress, ClusterProgress::Blocked { .. }));
     world.run(30);
     assert_eq!(world.story, ["apply Settings"]);
 

@@ -6,7 +6,7 @@ use mizuya_operator::{
         names::Child,
         observed::{Credentials, PodState, credentials::NamedSecret, diagnosis},
         plan::plan,
-        report::{Failure, FailureKind, Outcome, report},
+        report::{ApplyOutcome, Failure, FailureKind, report},
     },
 };
 use mizuya_wire::admin::Problem;
@@ -167,9 +167,9 @@ fn a_sidecar_or_init_container_that_keeps_a_pod_from_being_ready_is_named() {
             container("proxy", &waits("ErrImagePull")),
             "can't start: ImagePullBackOff: no such image; see kubectl describe",
         ),
-        (container("proxy", &json!({ "terminated": { "exitCode": 3 } })), "has ended with exit code 3"),
-        (crashes, "has ended with exit code 3; see kubectl logs quickstart-1 -c proxy"),
-        (container("proxy", &runs), "runs, but is not ready"),
+        (container("proxy", &json!({ "terminated": { "exitCode": 3 } })), "exited with code 3"),
+        (crashes, "exited with code 3; see kubectl logs quickstart-1 -c proxy"),
+        (container("proxy", &runs), "is running, but is not ready"),
     ] {
         for status in [with_init(&other), json!({ "containerStatuses": [container("node", &runs), other] })] {
             let progress = plan(&observe(status)).progress;
@@ -190,7 +190,7 @@ fn a_write_that_stays_forbidden_waits_for_a_person() {
             world.now += seconds;
             let failure = Failure { message: "cannot apply Service quickstart: exceeded quota".into(), kind };
             let (observed, decided) = world.decide();
-            let status = report(&observed, &decided, &Outcome { done: Vec::new(), failure: Some(failure) }).status;
+            let status = report(&observed, &decided, &ApplyOutcome { done: Vec::new(), failure: Some(failure) }).status;
             condition(world.cluster.status.insert(status), "Stalled").reason
         };
         assert_eq!([0, 1, 14, 60].map(&mut fails_after), ["NotStalled", "NotStalled", expected, expected]);
@@ -206,7 +206,7 @@ fn a_pod_for_invalidation_that_has_no_log_is_explained() {
         [(None, "exceeded quota"), (Some("databse"), "the Secret databse does not exist: create it")]
     {
         observed.diagnosis.missing_database_secret = secret.map(str::to_owned);
-        let status = report(&observed, &plan(&observed), &Outcome::default()).status;
+        let status = report(&observed, &plan(&observed), &ApplyOutcome::default()).status;
         let message = condition(&status, "InvalidationReady").message;
         assert!(message.contains(expected), "{message}");
     }
@@ -214,8 +214,7 @@ fn a_pod_for_invalidation_that_has_no_log_is_explained() {
 
 #[test]
 fn a_certificate_that_has_expired_is_a_problem() {
-    for (year, expected) in [(2020, "tls.crt has expired at 2020-01-01T00:00:00Z"), (2100, "no node reports a problem")]
-    {
+    for (year, expected) in [(2020, "tls.crt expired at 2020-01-01T00:00:00Z"), (2100, "no node reports a problem")] {
         let mut params = rcgen::CertificateParams::new(["cache".to_owned()]).unwrap();
         params.not_after = rcgen::date_time_ymd(year, 1, 1);
         let key = rcgen::KeyPair::generate().unwrap();

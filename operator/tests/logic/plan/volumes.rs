@@ -1,7 +1,7 @@
 //! The size of the nodes' volumes: of new caches, of existing ones, and after a change of their memory.
 
 use mizuya_operator::{
-    crd::{CacheClusterSpec, Keep, Storage},
+    crd::{CacheClusterSpec, RetentionPolicy, Storage},
     logic::names::Child,
 };
 
@@ -63,7 +63,7 @@ fn volumes_that_are_too_small_are_reported_until_a_new_size_enlarges_them_withou
 #[test]
 fn the_cache_cluster_owns_the_volumes_only_while_they_are_to_be_deleted_with_it() {
     let mut world = cache("256Mi", None);
-    for (keep, owners) in [(Keep::Retain, &[][..]), (Keep::Delete, &["cluster-uid"])] {
+    for (keep, owners) in [(RetentionPolicy::Retain, &[][..]), (RetentionPolicy::Delete, &["cluster-uid"])] {
         world.edit(|spec| spec.storage.as_mut().unwrap().retention.when_deleted = keep);
         world.run_until_rest(60);
         assert!(world.kubernetes.claims.values().all(|claim| claim.owners == owners), "{keep:?}");

@@ -5,7 +5,7 @@ use mizuya_operator::{
     logic::{
         names::Child,
         plan::plan,
-        report::{Outcome, report},
+        report::{ApplyOutcome, report},
     },
 };
 use serde_json::Value;
@@ -48,7 +48,7 @@ fn zone_field(world: &World) -> (Option<String>, String) {
     let field = sources.iter().find_map(field);
     assert_eq!(field.is_some(), set.to_string().contains("MIZUYA_ZONE_FILE"));
     let observed = world.observe();
-    let status = report(&observed, &plan(&observed), &Outcome::default()).status;
+    let status = report(&observed, &plan(&observed), &ApplyOutcome::default()).status;
     let known = status.conditions.into_iter().find(|condition| condition.type_ == "ZonesKnown").unwrap();
     (field, known.reason)
 }

@@ -25,18 +25,18 @@ use mizuya_operator::{
         observed::{
             Credentials, Diagnosis, KubernetesState, NodeReplies, Observed,
             diagnosis::{Subject, Warning},
-            ended_runs,
+            exited_processes,
             node_sizes::{self, Size},
             nodes::NodeReply,
         },
         operator_facts::OperatorFacts,
         plan::{
             Plan, plan,
-            progress::Progress,
+            progress::ClusterProgress,
             rotation,
             step::{KubernetesWrite, NodeCall, Step},
         },
-        report::{Outcome, report},
+        report::{ApplyOutcome, report},
     },
 };
 use nodes::Nodes;
@@ -232,12 +232,12 @@ impl World {
         };
         let to_read = kubernetes.revisions_to_read();
         kubernetes.revisions.retain(|name, _| to_read.contains(name));
-        let first = self.ask(kubernetes.nodes_to_ask(random));
+        let first = self.ask(kubernetes.nodes_to_poll(random));
         let mut nodes = NodeReplies::new(Identity::of(&self.cluster), first);
-        nodes.extend(self.ask(kubernetes.more_nodes_to_ask(&nodes, &self.credentials)));
+        nodes.extend(self.ask(kubernetes.more_nodes_to_poll(&nodes, &self.credentials)));
         let now = Timestamp::from_second(self.now).unwrap();
-        let mut ended = ended_runs::silent_runs(&nodes);
-        ended.retain(|run| ended_runs::runs_nothing(kubernetes.pods.get(&run.member)));
+        let mut exited = exited_processes::unreachable_incarnations(&nodes);
+        exited.retain(|incarnation| exited_processes::cannot_have_a_process(kubernetes.pods.get(&incarnation.member)));
         let diagnosis = Diagnosis {
             lost_nodes: self.kubernetes.lost_nodes(),
             warnings: self.warnings.clone(),
@@ -247,7 +247,7 @@ impl World {
         Observed {
             kubernetes,
             nodes,
-            ended,
+            exited,
             diagnosis,
             credentials: self.credentials.clone(),
             operator: self.operator.clone(),
@@ -257,12 +257,12 @@ impl World {
     }
 
     fn ask(&self, ordinals: BTreeSet<u32>) -> BTreeMap<u32, NodeReply> {
-        let is_silent = |ordinal: u32| {
+        let none_replied = |ordinal: u32| {
             let is_lost = self.kubernetes.pods.get(&ordinal).is_some_and(|pod| pod.lost.is_some());
             is_lost || self.silent.get(&ordinal).is_some_and(|until| *until > self.now)
         };
         let reply = |ordinal: u32| {
-            if is_silent(ordinal) {
+            if none_replied(ordinal) {
                 return (ordinal, Err("timed out".to_owned()));
             }
             let pod = &self.kubernetes.pods[&ordinal];
@@ -304,7 +304,7 @@ impl World {
         if at_most < decided.steps.len() {
             return;
         }
-        let report = report(observed, decided, &Outcome { done, failure: None });
+        let report = report(observed, decided, &ApplyOutcome { done, failure: None });
         if self.cluster.status.as_ref() != Some(&report.status) {
             self.writes += 1;
             self.cluster.status = Some(report.status);
@@ -441,7 +441,7 @@ impl World {
             let before = self.writes;
             let decided = self.reconcile(usize::MAX);
             self.tick();
-            quiet = if self.writes == before && decided.progress == Progress::Complete { quiet + 1 } else { 0 };
+            quiet = if self.writes == before && decided.progress == ClusterProgress::Complete { quiet + 1 } else { 0 };
             if quiet >= 10 {
                 return;
             }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use mizuya_operator::{
     crd::CacheCluster,
-    logic::observed::{Intent, Run},
+    logic::observed::{Incarnation, Intent},
 };
 use mizuya_wire::admin::{
     CopySet, Intent as WireIntent, LiveSettings, MemberState, MemberSummary, StatusReply, Totals,
@@ -118,7 +118,7 @@ impl Nodes {
     }
 
     /// Handles the operator's report that an incarnation has exited, and checks that it is true.
-    pub fn report_ended(&self, run: Run) -> String {
+    pub fn report_ended(&self, run: Incarnation) -> String {
         let member = &self.members[&run.member];
         assert!(!member.running || member.generation != run.generation, "{run:?} runs");
         format!("report that {} has ended", run.member)

@@ -63,7 +63,7 @@ impl Secrets {
         let files = changed(change, &present, id, now).unwrap();
         let child = change.target();
         let former = self.observed.get(&child).and_then(|secret| secret.rotated_at.as_ref());
-        let rotated_at = request.filter(|_| change.answers_a_request()).or(former).cloned();
+        let rotated_at = request.filter(|_| change.fulfills_rotation_request()).or(former).cloned();
         self.version += 1;
         self.observed.insert(child, OwnSecret::new(id, &files, self.version.to_string(), rotated_at));
         self.holders.insert(child, Arc::new(Holder::new(&files)));

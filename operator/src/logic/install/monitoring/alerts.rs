@@ -56,7 +56,7 @@ const ALERTS: [Alert; 22] = [
         pending: "1m",
         // The minimum, because a node that has just started reaches no primary.
         expression: "min by (namespace, cache) (mizuya_partitions_unavailable) > 0",
-        summary: "No pod reaches the primary of some partitions",
+        summary: "Some partitions have no reachable primary",
         description: "Commands fail for the keys of {{ $value }} partitions of CACHE.",
     },
     Alert {
@@ -66,7 +66,7 @@ const ALERTS: [Alert; 22] = [
         expression: "sum by (namespace, cache) (rate(mizuya_error_replies_total{code=~\"CLUSTERQUORUM|OUTCOMEUNKNOWN|\
             OVERLOADED|READQUORUM|UNAVAILABLE|WRITEQUORUM\"}[2m])) / \
             sum by (namespace, cache) (rate(mizuya_client_commands_total[2m])) > 0.01",
-        summary: "Commands fail because of the cache, not because of the client",
+        summary: "Commands fail with server-side errors",
         description: "{{ $value | humanizePercentage }} of the commands to CACHE fail.",
     },
     Alert {
@@ -100,8 +100,8 @@ const ALERTS: [Alert; 22] = [
         pending: "10m",
         // Needed because `MizuyaCopiesMissing` ignores copies for which no running pod is left.
         expression: "max by (namespace, cache) (mizuya_members{state=\"down\"}) > 0",
-        summary: "The cache runs without some of its pods",
-        description: "Members of CACHE that are down: {{ $value }}. Another failure can cost the quorum or keys.",
+        summary: "Some pods of the cache are down",
+        description: "Members of CACHE that are down: {{ $value }}. Another failure can lose the quorum or keys.",
     },
     Alert {
         name: "MizuyaPodDown",
@@ -124,7 +124,7 @@ const ALERTS: [Alert; 22] = [
         severity: Severity::Warning,
         pending: "15m",
         expression: "max by (namespace, cache) (mizuya_cache_stalled) == 1",
-        summary: "The operator can't apply the spec without help",
+        summary: "The operator can't apply the spec until a user acts",
         description: "The condition Stalled of CACHE is True. `kubectl describe cc` names the cause.",
     },
     Alert {
@@ -151,7 +151,7 @@ const ALERTS: [Alert; 22] = [
         severity: Severity::Warning,
         pending: "15m",
         expression: "max by (namespace, cache, pod) (rate(mizuya_process_cpu_seconds_total[5m]) / mizuya_cpu_cores) > 0.8",
-        summary: "A pod is close to the CPU that it can use",
+        summary: "A pod is using most of its available CPU",
         description: "The pod {{ $labels.pod }} of CACHE uses {{ $value | humanizePercentage }} of its CPU.",
     },
     Alert {
@@ -169,7 +169,7 @@ const ALERTS: [Alert; 22] = [
         pending: "15m",
         expression: "mizuya_memory_budget_bytes < mizuya_max_bytes",
         summary: "A pod is near its memory limit and holds fewer entries than configured",
-        description: "The pod {{ $labels.pod }} of CACHE has cut the memory of its entries to {{ $value | humanize1024 }}B.",
+        description: "The pod {{ $labels.pod }} of CACHE has reduced its memory budget for entries to {{ $value | humanize1024 }}B.",
     },
     Alert {
         name: "MizuyaAtMaxReplicas",
@@ -211,7 +211,7 @@ const ALERTS: [Alert; 22] = [
         // The gauge keeps the delay of the last commit, however old that commit is.
         expression: "max by (namespace, cache) \
             (mizuya_invalidation_delay_seconds and rate(mizuya_invalidation_changes_total[2m]) > 0) > 5",
-        summary: "Changed rows invalidate their keys late",
+        summary: "Invalidation lags behind the database",
         description: "CACHE invalidates keys {{ $value | humanizeDuration }} after the commit in PostgreSQL.",
     },
     Alert {

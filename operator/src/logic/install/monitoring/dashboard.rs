@@ -107,7 +107,9 @@ fn health() -> Section {
             .red_from(1.0)
             .help("Members that the other pods have declared down."),
         Panel::stat("Commands", "ops", &rate("client_commands")),
-        Panel::stat("p99", "s", &quantile(0.99, DATA_COMMANDS, "le")).red_from(0.025).help("Of reads and writes."),
+        Panel::stat("p99", "s", &quantile(0.99, DATA_COMMANDS, "le"))
+            .red_from(0.025)
+            .help("Covers read and write commands."),
         Panel::stat("Hit ratio", "percentunit", &hit_ratio_query()),
         Panel::stat("Memory", "percentunit", "sum(mizuya_bytes{CACHE}) / sum(mizuya_max_bytes{CACHE})")
             .help("A full cache is normal. The miss-ratio curve shows whether more memory would help."),
@@ -226,7 +228,7 @@ fn replication() -> Section {
             .series("missing copies", "max(mizuya_partitions_short_of_copies{CACHE})")
             .series("moving", "max(mizuya_partitions_moving{CACHE})"),
         Panel::graph("Primaries by pod", "none").series("{{pod}}", "max by (pod) (mizuya_primaries{CACHE})").stacked(),
-        Panel::graph("Data sent to build copies", "Bps").series("{{pod}}", &rate_by("pod", "moved_bytes")).stacked(),
+        Panel::graph("Data sent to sync replicas", "Bps").series("{{pod}}", &rate_by("pod", "moved_bytes")).stacked(),
     ];
     Section { title: "Replication", lines: vec![line] }
 }

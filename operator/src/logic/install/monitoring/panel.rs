@@ -98,7 +98,7 @@ impl Panel {
             let conversion = json!({ "targetField": "nodes", "destinationType": to });
             json!({ "id": "convertFieldType", "options": { "conversions": [conversion] } })
         };
-        let names = json!({ "Value #A": "present number of pods", "Value #B": "other numbers of pods" });
+        let names = json!({ "Value #A": "current number of pods", "Value #B": "other numbers of pods" });
         // Labels are strings, so 10 would come before 2. The chart's axis needs strings again.
         panel.0["transformations"] = json!([
             { "id": "merge", "options": {} },

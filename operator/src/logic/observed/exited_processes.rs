@@ -1,7 +1,7 @@
 //! Determines which cache node processes have certainly exited, so that the others need not wait for them (rule O28,
 //! ended processes).
 //!
-//! A *run* is one incarnation of a member: one process from start to exit. Each has its own generation, while the pod's
+//! An *incarnation* of a member is one process from start to exit. Each has its own generation, while the pod's
 //! name stays the same. So the order matters:
 //!
 //! 1. The nodes report the generation of a member that they can't reach.
@@ -18,7 +18,7 @@ use super::{nodes::NodeReplies, pod::PodState};
 
 /// One incarnation of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Run {
+pub struct Incarnation {
     /// The ordinal of the member's pod.
     pub member: u32,
     /// Unique per incarnation.
@@ -26,18 +26,20 @@ pub struct Run {
 }
 
 /// Returns the incarnations that are in some node's topology, but that no polled node can reach.
-pub fn silent_runs(nodes: &NodeReplies) -> BTreeSet<Run> {
-    let run = |summary: &MemberSummary| Some(Run { member: nodes.ordinal(summary)?, generation: summary.generation });
-    let replied = nodes.successful().map(|(member, reply)| Run { member, generation: reply.generation });
-    let heard = nodes.all_members().filter(|summary| summary.reachable).filter_map(run);
-    let heard: BTreeSet<Run> = heard.chain(replied).collect();
-    let silent = nodes.successful().flat_map(|(_, reply)| reply.members.iter().filter(|member| matters(reply, member)));
-    silent.filter_map(run).filter(|run| !heard.contains(run)).collect()
+pub fn unreachable_incarnations(nodes: &NodeReplies) -> BTreeSet<Incarnation> {
+    let incarnation =
+        |summary: &MemberSummary| Some(Incarnation { member: nodes.ordinal(summary)?, generation: summary.generation });
+    let replied = nodes.successful().map(|(member, reply)| Incarnation { member, generation: reply.generation });
+    let heard = nodes.all_members().filter(|summary| summary.reachable).filter_map(incarnation);
+    let heard: BTreeSet<Incarnation> = heard.chain(replied).collect();
+    let silent =
+        nodes.successful().flat_map(|(_, reply)| reply.members.iter().filter(|member| may_be_awaited(reply, member)));
+    silent.filter_map(incarnation).filter(|incarnation| !heard.contains(incarnation)).collect()
 }
 
 /// Whether a node may be waiting for this member. A member that left for a restart is not waited for while the others
 /// have a quorum.
-fn matters(reply: &StatusReply, member: &MemberSummary) -> bool {
+fn may_be_awaited(reply: &StatusReply, member: &MemberSummary) -> bool {
     let has_quorum = reply.voters_reachable >= reply.member_quorum;
     // A peer that was configured and has never started has no generation.
     !member.reachable && member.generation != 0 && !(has_quorum && member.state() == MemberState::Away)
@@ -45,7 +47,7 @@ fn matters(reply: &StatusReply, member: &MemberSummary) -> bool {
 
 /// Whether no process can be running in this pod. A terminated container proves nothing, because the kubelet may have
 /// restarted it already. Neither does a pod on an unreachable Kubernetes node.
-pub fn runs_nothing(pod: Option<&PodState>) -> bool {
+pub fn cannot_have_a_process(pod: Option<&PodState>) -> bool {
     pod.is_none_or(|pod| pod.finished || pod.kubernetes_node.is_none())
 }
 
@@ -102,12 +104,12 @@ mod tests {
                 )
             })
             .collect();
-        let found = silent_runs(&NodeReplies::new(id.clone(), replies));
-        found.into_iter().map(|run| (run.member, run.generation)).collect()
+        let found = unreachable_incarnations(&NodeReplies::new(id.clone(), replies));
+        found.into_iter().map(|incarnation| (incarnation.member, incarnation.generation)).collect()
     }
 
     #[test]
-    fn a_run_is_silent_if_no_node_hears_it() {
+    fn an_incarnation_is_unreachable_if_no_node_reaches_it() {
         use MemberState::{Active, Away, Down};
         let reply = |generation, members| Reply { generation, members, has_quorum: true };
         let heard = |ordinal, generation| Member { ordinal, generation, state: Active, is_heard: true };
@@ -147,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_pod_in_which_nothing_can_run_proves_that_a_run_has_ended() {
+    fn only_a_pod_that_cannot_have_a_process_proves_an_exit() {
         let pod = |node: Option<&str>, phase: &str, container: &str| {
             let status = serde_json::json!({
                 "phase": phase,
@@ -157,8 +159,8 @@ mod tests {
             let pod = serde_json::json!({ "metadata": { "name": "a-1" }, "spec": { "nodeName": node, "containers": [] }, "status": status });
             PodState::of(&serde_json::from_value(pod).unwrap())
         };
-        let ended = |pod: &PodState| runs_nothing(Some(pod));
-        assert!(runs_nothing(None));
+        let ended = |pod: &PodState| cannot_have_a_process(Some(pod));
+        assert!(cannot_have_a_process(None));
         assert!(ended(&pod(None, "Pending", "waiting")));
         assert!(ended(&pod(Some("machine"), "Failed", "terminated")));
         assert!(ended(&pod(Some("machine"), "Succeeded", "terminated")));
