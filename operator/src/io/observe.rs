@@ -175,8 +175,8 @@ impl Observer {
         Ok(Some(Observed { kubernetes, nodes, exited, diagnosis, credentials, operator, now, random }))
     }
 
-    /// Finds silent members whose process has certainly exited. Pods are read after the nodes have reported the
-    /// silence, and by name, because their labels may have been removed.
+    /// Finds unreachable members whose process has certainly exited. Pods are read after the nodes have reported the
+    /// failure, and by name, because their labels may have been removed.
     async fn exited_processes(
         &self,
         kubernetes: &KubernetesState,

@@ -79,7 +79,7 @@ impl fmt::Display for Shortfall {
     }
 }
 
-/// Checks whether the cache may change to `layout`.
+/// Checks whether the cache may change to `cluster_size`.
 pub fn check(observed: &Observed, cluster_size: ClusterSize) -> Result<(), Shortfall> {
     let entries = entry_bytes(observed);
     let capacity = cluster_size.capacity(observed);

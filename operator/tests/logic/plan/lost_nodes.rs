@@ -165,7 +165,7 @@ fn nodes_are_told_who_has_ended_but_not_who_may_still_run() {
 }
 
 #[test]
-fn a_lost_machine_is_named_with_the_way_out() {
+fn a_lost_machine_is_named_with_the_remedy() {
     let mut world = World::settled(3);
     lose_node(&mut world, 1);
     let ready = condition(&world.observe(), "Ready");

@@ -257,12 +257,12 @@ impl World {
     }
 
     fn ask(&self, ordinals: BTreeSet<u32>) -> BTreeMap<u32, NodeReply> {
-        let none_replied = |ordinal: u32| {
+        let is_silent = |ordinal: u32| {
             let is_lost = self.kubernetes.pods.get(&ordinal).is_some_and(|pod| pod.lost.is_some());
             is_lost || self.silent.get(&ordinal).is_some_and(|until| *until > self.now)
         };
         let reply = |ordinal: u32| {
-            if none_replied(ordinal) {
+            if is_silent(ordinal) {
                 return (ordinal, Err("timed out".to_owned()));
             }
             let pod = &self.kubernetes.pods[&ordinal];
