@@ -16,12 +16,12 @@ use std::{
 use bytes::Bytes;
 use clap::Parser;
 use mizuya_cluster::{
-    Mirroring, Node,
+    NearCacheConfig, Node,
     config::{Config, Identity},
     effects::Effects,
     membership::{
         failure_detector::{Destination, FailureDetector, LivenessChange, Output},
-        member::{Generation, MemberName, ProtocolRange, State},
+        member::{Generation, MemberName, MemberState, ProtocolRange},
     },
     message::Message,
     topology::{
@@ -162,7 +162,7 @@ fn planning(topology: &Topology) -> Row {
         ..CoordinatorInput::default()
     };
     let joining = next_topology(topology, &asks, counter, BaseState::Committed).unwrap();
-    let caught_up = joining.in_state(State::Joining).map(|member| member.id).collect();
+    let caught_up = joining.in_state(MemberState::Joining).map(|member| member.id).collect();
     let joins = CoordinatorInput { caught_up, votes_may_move: true, ..asks };
     let plan = |base: &Topology, input: &CoordinatorInput| {
         let one = || {
@@ -240,7 +240,7 @@ impl Cluster {
         for from in 0..members {
             for to in (0..members).filter(|to| *to != from) {
                 let name = cluster.names[to].clone();
-                cluster.with(from, |node, clock, effects| node.stream_up(&name, clock, effects));
+                cluster.with(from, |node, clock, effects| node.peers().stream_up(&name, clock, effects));
                 cluster.detectors[from].stream_works(&name);
             }
         }
@@ -268,9 +268,9 @@ impl Cluster {
     fn flush(&mut self, from: usize, peer: &MemberName) {
         let to = self.index_of(peer.as_str());
         loop {
-            let mut messages = self.nodes[from].take_control_messages(peer);
+            let mut messages = self.nodes[from].peers().take_control_messages(peer);
             if messages.is_empty() {
-                messages = self.nodes[from].take_messages(peer, FRAME_BYTES, self.clock());
+                messages = self.nodes[from].peers().take_messages(peer, FRAME_BYTES, self.clock());
             }
             if messages.is_empty() {
                 return;
@@ -288,8 +288,8 @@ impl Cluster {
     fn apply_output(&mut self, member: usize, output: Output) {
         for (to, datagram) in output.datagrams {
             let to = match &to {
-                Destination::Member(name, _) => self.index_of(name.as_str()),
-                Destination::Peer(host, _) => self.index_of(host),
+                Destination::Member { name, .. } => self.index_of(name.as_str()),
+                Destination::Peer { host, .. } => self.index_of(host),
             };
             if let Some(traffic) = &mut self.traffic {
                 traffic.datagrams += 1;
@@ -299,8 +299,8 @@ impl Cluster {
         }
         for change in output.changes {
             self.with(member, |node, clock, effects| match &change {
-                LivenessChange::Up(name, start) => node.member_up(name, *start, clock, effects),
-                LivenessChange::Down(name, start) => node.member_down(name, *start, clock, effects),
+                LivenessChange::Up(name, start) => node.peers().member_up(name, *start, clock, effects),
+                LivenessChange::Down(name, start) => node.peers().member_down(name, *start, clock, effects),
             });
         }
     }
@@ -326,7 +326,7 @@ impl Cluster {
                 let took = on_cpu(|| {
                     // No client sends commands here, so no message is left half done.
                     self.with(to, |node, clock, effects| {
-                        drop(node.receive(&name, start, message, clock, random, effects))
+                        drop(node.peers().receive(&name, start, message, clock, random, effects))
                     });
                 });
                 if is_topology {
@@ -380,7 +380,7 @@ impl Cluster {
         self.running[member] = false;
         let name = self.names[member].clone();
         for other in (0..self.nodes.len()).filter(|other| *other != member) {
-            self.with(other, |node, clock, effects| node.stream_down(&name, clock, effects));
+            self.with(other, |node, clock, effects| node.peers().stream_down(&name, clock, effects));
             let mut output = Output::default();
             self.detectors[other].stream_broke(&name, Millis(self.now), &mut output);
             self.apply_output(other, output);
@@ -434,10 +434,10 @@ fn config(names: &[MemberName], member: usize, partitions: u16) -> Config {
         bootstrap_timeout: Duration::from_secs(5),
         rejoin_timeout: Duration::from_mins(1),
         restore: None,
-        mirroring: Mirroring::default(),
-        reply_room: 1 << 20,
+        near_cache: NearCacheConfig::default(),
+        total_reply_credit: 1 << 20,
         isolation: Isolation::Auto,
-        keeps_nothing: false,
+        is_disabled: false,
         move_rate: 2 << 20,
     }
 }

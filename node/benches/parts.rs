@@ -11,7 +11,7 @@ use bytes::Bytes;
 use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
 use mizuya_cluster::{
     flat::{Append, AppendsWriter, write_record},
-    membership::member::{Generation, Member, MemberId, MemberName, ProtocolRange, State},
+    membership::member::{Generation, Member, MemberId, MemberName, MemberState, ProtocolRange},
     message::Message,
     topology::{
         Assignment, ClusterId, Epoch, LiveSettings, Topology,
@@ -124,7 +124,7 @@ fn topology() -> Topology {
         id: MemberId(number),
         name: MemberName::from(format!("sessions-{number}.sessions-peers.default.svc").as_str()),
         generation: Generation(u64::from(number) + 1),
-        state: State::Active,
+        state: MemberState::Active,
         has_vote: true,
         client_port: 3320,
         peer_port: 3322,

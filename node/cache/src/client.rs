@@ -23,7 +23,7 @@ use crate::{
     adaptive_timeout::AdaptiveTimeout,
     connection::Connection,
     fill_command::FillCommand,
-    interface::{Cache, CacheError, Item, CacheResult, Stats},
+    interface::{Cache, CacheError, CacheFuture, Item, Stats},
     near_cache::Ticket,
 };
 
@@ -77,7 +77,7 @@ impl Client {
     }
 
     /// Moves a slow `FETCH` to a background task. Hands the call back if too many are abandoned already.
-    fn abandon(&self, key: &str, call: CacheResult<'static, Fetched>) -> Option<CacheResult<'static, Fetched>> {
+    fn abandon(&self, key: &str, call: CacheFuture<'static, Fetched>) -> Option<CacheFuture<'static, Fetched>> {
         let mut abandoned = self.abandoned.lock();
         while abandoned.try_join_next().is_some() {}
         if abandoned.len() >= MAX_ABANDONED {
@@ -184,7 +184,7 @@ fn local(ttl: Duration) -> Duration {
 }
 
 impl Cache for Client {
-    fn get<'a>(&'a self, key: &'a str) -> CacheResult<'a, Bytes> {
+    fn get<'a>(&'a self, key: &'a str) -> CacheFuture<'a, Bytes> {
         async move {
             if let Some(value) = self.fetcher.near_hit(key) {
                 return Ok(value);
@@ -202,7 +202,7 @@ impl Cache for Client {
         .boxed()
     }
 
-    fn set_with_ttl<'a>(&'a self, key: &'a str, value: Bytes, ttl: Duration) -> CacheResult<'a, ()> {
+    fn set_with_ttl<'a>(&'a self, key: &'a str, value: Bytes, ttl: Duration) -> CacheFuture<'a, ()> {
         async move {
             match self.connection.change(&set(key, &value, ttl), key).await? {
                 Some(_) => Ok(()),
@@ -212,7 +212,7 @@ impl Cache for Client {
         .boxed()
     }
 
-    fn delete<'a>(&'a self, key: &'a str) -> CacheResult<'a, ()> {
+    fn delete<'a>(&'a self, key: &'a str) -> CacheFuture<'a, ()> {
         async move {
             match self.connection.change(cmd("DEL").arg(key), key).await? {
                 Some(_) => Ok(()),
@@ -222,7 +222,7 @@ impl Cache for Client {
         .boxed()
     }
 
-    fn exists<'a>(&'a self, key: &'a str) -> CacheResult<'a, bool> {
+    fn exists<'a>(&'a self, key: &'a str) -> CacheFuture<'a, bool> {
         async move {
             match self.connection.read(cmd("EXISTS").arg(key)).await? {
                 None => self.connection.local.exists(key).await,
@@ -233,7 +233,7 @@ impl Cache for Client {
         .boxed()
     }
 
-    fn get_multi<'a>(&'a self, keys: &'a [String]) -> CacheResult<'a, Vec<Item>> {
+    fn get_multi<'a>(&'a self, keys: &'a [String]) -> CacheFuture<'a, Vec<Item>> {
         async move {
             let mut values: Vec<Option<Bytes>> = keys.iter().map(|key| self.fetcher.near_hit(key)).collect();
             let missing: Vec<usize> = (0..keys.len()).filter(|at| values[*at].is_none()).collect();
@@ -257,11 +257,11 @@ impl Cache for Client {
         .boxed()
     }
 
-    fn fetch<'a>(&'a self, key: &'a str, lease: Duration) -> CacheResult<'a, Fetched> {
+    fn fetch<'a>(&'a self, key: &'a str, lease: Duration) -> CacheFuture<'a, Fetched> {
         self.fetcher.fetch(key, lease).boxed()
     }
 
-    fn fetch_or_bypass<'a>(&'a self, key: &'a str, lease: Duration) -> CacheResult<'a, Fetched> {
+    fn fetch_or_bypass<'a>(&'a self, key: &'a str, lease: Duration) -> CacheFuture<'a, Fetched> {
         async move {
             let Some(limit) = self.fetcher.timeout.lock().current() else { return self.fetch(key, lease).await };
             // The call owns its arguments, because it continues in a task of its own if it is too slow.
@@ -280,7 +280,7 @@ impl Cache for Client {
         .boxed()
     }
 
-    fn renew<'a>(&'a self, key: &'a str, token: &'a Bytes, lease: Duration) -> CacheResult<'a, bool> {
+    fn renew<'a>(&'a self, key: &'a str, token: &'a Bytes, lease: Duration) -> CacheFuture<'a, bool> {
         async move {
             // Send it with the shorter read timeouts, so that a retry happens before the lease expires.
             match self.connection.read(&to_redis(&FillCommand::renew(key, token, lease))).await? {
@@ -291,7 +291,13 @@ impl Cache for Client {
         .boxed()
     }
 
-    fn fill<'a>(&'a self, key: &'a str, token: &'a Bytes, value: Option<Bytes>, ttl: Duration) -> CacheResult<'a, bool> {
+    fn fill<'a>(
+        &'a self,
+        key: &'a str,
+        token: &'a Bytes,
+        value: Option<Bytes>,
+        ttl: Duration,
+    ) -> CacheFuture<'a, bool> {
         async move {
             match self.connection.write(&to_redis(&FillCommand::fill(key, token, value.clone(), ttl))).await? {
                 Some(reply) => Ok(reply != Value::Nil),
@@ -301,12 +307,12 @@ impl Cache for Client {
         .boxed()
     }
 
-    fn give_up<'a>(&'a self, key: &'a str, token: &'a Bytes) -> CacheResult<'a, ()> {
+    fn give_up<'a>(&'a self, key: &'a str, token: &'a Bytes) -> CacheFuture<'a, ()> {
         self.fetcher.give_up(key, token).boxed()
     }
 
     /// While the cluster is unreachable, the sizes are those of the fallback cache.
-    fn stats(&self) -> CacheResult<'_, Stats> {
+    fn stats(&self) -> CacheFuture<'_, Stats> {
         async move {
             let local = self.connection.local.stats().await?;
             let info = self.connection.read(cmd("INFO").arg(&["memory", "stats", "keyspace"])).await?;
@@ -327,7 +333,7 @@ impl Cache for Client {
         .boxed()
     }
 
-    fn ping(&self) -> CacheResult<'_, ()> {
+    fn ping(&self) -> CacheFuture<'_, ()> {
         async move {
             match self.connection.read(cmd("EXISTS").arg("mizuya")).await {
                 // The node answered, although this user may not read the probe key.
@@ -340,7 +346,7 @@ impl Cache for Client {
         .boxed()
     }
 
-    fn close(&self) -> CacheResult<'_, ()> {
+    fn close(&self) -> CacheFuture<'_, ()> {
         async move {
             self.keeper.abort();
             self.connection.close();

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures::{FutureExt, future::ready};
 use mizuya_wire::fill::Fetched;
 
-use crate::interface::{Cache, CacheError, Item, Outcome, Stats};
+use crate::interface::{Cache, CacheError, CacheFuture, Item, Stats};
 
 #[derive(Debug, Default)]
 pub(crate) struct Disabled {
@@ -18,61 +18,61 @@ pub(crate) struct Disabled {
 }
 
 impl Disabled {
-    fn answer<T: Send + 'static>(&self, value: Result<T, CacheError>) -> Outcome<'_, T> {
+    fn answer<T: Send + 'static>(&self, value: Result<T, CacheError>) -> CacheFuture<'_, T> {
         let closed = self.closed.load(Ordering::Relaxed);
         ready(if closed { Err(CacheError::Closed) } else { value }).boxed()
     }
 }
 
 impl Cache for Disabled {
-    fn get<'a>(&'a self, _: &'a str) -> Outcome<'a, Bytes> {
+    fn get<'a>(&'a self, _: &'a str) -> CacheFuture<'a, Bytes> {
         self.misses.fetch_add(1, Ordering::Relaxed);
         self.answer(Err(CacheError::NotFound))
     }
 
-    fn set_with_ttl<'a>(&'a self, _: &'a str, _: Bytes, _: Duration) -> Outcome<'a, ()> {
+    fn set_with_ttl<'a>(&'a self, _: &'a str, _: Bytes, _: Duration) -> CacheFuture<'a, ()> {
         self.answer(Ok(()))
     }
 
-    fn delete<'a>(&'a self, _: &'a str) -> Outcome<'a, ()> {
+    fn delete<'a>(&'a self, _: &'a str) -> CacheFuture<'a, ()> {
         self.answer(Ok(()))
     }
 
-    fn exists<'a>(&'a self, _: &'a str) -> Outcome<'a, bool> {
+    fn exists<'a>(&'a self, _: &'a str) -> CacheFuture<'a, bool> {
         self.answer(Ok(false))
     }
 
-    fn get_multi<'a>(&'a self, keys: &'a [String]) -> Outcome<'a, Vec<Item>> {
+    fn get_multi<'a>(&'a self, keys: &'a [String]) -> CacheFuture<'a, Vec<Item>> {
         self.misses.fetch_add(keys.len() as u64, Ordering::Relaxed);
         self.answer(Ok(Vec::new()))
     }
 
-    fn fetch<'a>(&'a self, _: &'a str, _: Duration) -> Outcome<'a, Fetched> {
+    fn fetch<'a>(&'a self, _: &'a str, _: Duration) -> CacheFuture<'a, Fetched> {
         self.misses.fetch_add(1, Ordering::Relaxed);
         self.answer(Ok(Fetched::Refresh { old: None, token: None }))
     }
 
-    fn renew<'a>(&'a self, _: &'a str, _: &'a Bytes, _: Duration) -> Outcome<'a, bool> {
+    fn renew<'a>(&'a self, _: &'a str, _: &'a Bytes, _: Duration) -> CacheFuture<'a, bool> {
         self.answer(Ok(false))
     }
 
-    fn fill<'a>(&'a self, _: &'a str, _: &'a Bytes, _: Option<Bytes>, _: Duration) -> Outcome<'a, bool> {
+    fn fill<'a>(&'a self, _: &'a str, _: &'a Bytes, _: Option<Bytes>, _: Duration) -> CacheFuture<'a, bool> {
         self.answer(Ok(false))
     }
 
-    fn give_up<'a>(&'a self, _: &'a str, _: &'a Bytes) -> Outcome<'a, ()> {
+    fn give_up<'a>(&'a self, _: &'a str, _: &'a Bytes) -> CacheFuture<'a, ()> {
         self.answer(Ok(()))
     }
 
-    fn stats(&self) -> Outcome<'_, Stats> {
+    fn stats(&self) -> CacheFuture<'_, Stats> {
         self.answer(Ok(Stats { misses: self.misses.load(Ordering::Relaxed), ..Stats::default() }))
     }
 
-    fn ping(&self) -> Outcome<'_, ()> {
+    fn ping(&self) -> CacheFuture<'_, ()> {
         self.answer(Ok(()))
     }
 
-    fn close(&self) -> Outcome<'_, ()> {
+    fn close(&self) -> CacheFuture<'_, ()> {
         self.closed.store(true, Ordering::Relaxed);
         ready(Ok(())).boxed()
     }

@@ -10,7 +10,7 @@ use futures::{
 use mizuya_wire::fill::Fetched;
 
 /// The future that a call on a cache returns.
-pub type Outcome<'a, T> = BoxFuture<'a, Result<T, CacheError>>;
+pub type CacheFuture<'a, T> = BoxFuture<'a, Result<T, CacheError>>;
 /// A key with its value.
 pub type Item = (String, Bytes);
 
@@ -111,7 +111,7 @@ pub trait Cache: fmt::Debug + Send + Sync {
     /// # Ok(())
     /// # }
     /// ```
-    fn get<'a>(&'a self, key: &'a str) -> Outcome<'a, Bytes>;
+    fn get<'a>(&'a self, key: &'a str) -> CacheFuture<'a, Bytes>;
 
     /// Stores a value without a TTL. Mode `single` may reject the value without an error, and always rejects one above
     /// `max_cost`.
@@ -130,7 +130,7 @@ pub trait Cache: fmt::Debug + Send + Sync {
     /// # Ok(())
     /// # }
     /// ```
-    fn set<'a>(&'a self, key: &'a str, value: Bytes) -> Outcome<'a, ()> {
+    fn set<'a>(&'a self, key: &'a str, value: Bytes) -> CacheFuture<'a, ()> {
         self.set_with_ttl(key, value, Duration::ZERO)
     }
 
@@ -150,7 +150,7 @@ pub trait Cache: fmt::Debug + Send + Sync {
     /// # Ok(())
     /// # }
     /// ```
-    fn set_with_ttl<'a>(&'a self, key: &'a str, value: Bytes, ttl: Duration) -> Outcome<'a, ()>;
+    fn set_with_ttl<'a>(&'a self, key: &'a str, value: Bytes, ttl: Duration) -> CacheFuture<'a, ()>;
 
     /// Removes a key, and ends the lease of a caller that is filling it. A missing key is no error.
     ///
@@ -166,7 +166,7 @@ pub trait Cache: fmt::Debug + Send + Sync {
     /// # Ok(())
     /// # }
     /// ```
-    fn delete<'a>(&'a self, key: &'a str) -> Outcome<'a, ()>;
+    fn delete<'a>(&'a self, key: &'a str) -> CacheFuture<'a, ()>;
 
     /// Returns whether a key exists, without counting a hit or a miss.
     ///
@@ -183,7 +183,7 @@ pub trait Cache: fmt::Debug + Send + Sync {
     /// # Ok(())
     /// # }
     /// ```
-    fn exists<'a>(&'a self, key: &'a str) -> Outcome<'a, bool>;
+    fn exists<'a>(&'a self, key: &'a str) -> CacheFuture<'a, bool>;
 
     /// Returns the keys that exist, with their values.
     ///
@@ -201,7 +201,7 @@ pub trait Cache: fmt::Debug + Send + Sync {
     /// # Ok(())
     /// # }
     /// ```
-    fn get_multi<'a>(&'a self, keys: &'a [String]) -> Outcome<'a, Vec<Item>>;
+    fn get_multi<'a>(&'a self, keys: &'a [String]) -> CacheFuture<'a, Vec<Item>>;
 
     /// Stores several values that expire after `ttl`. Zero means no TTL.
     ///
@@ -220,7 +220,7 @@ pub trait Cache: fmt::Debug + Send + Sync {
     /// # Ok(())
     /// # }
     /// ```
-    fn set_multi_with_ttl(&self, items: Vec<Item>, ttl: Duration) -> Outcome<'_, ()> {
+    fn set_multi_with_ttl(&self, items: Vec<Item>, ttl: Duration) -> CacheFuture<'_, ()> {
         async move {
             let writes = items.iter().map(|(key, value)| self.set_with_ttl(key, value.clone(), ttl));
             join_all(writes).await.into_iter().collect()
@@ -249,7 +249,7 @@ pub trait Cache: fmt::Debug + Send + Sync {
     /// # Ok(())
     /// # }
     /// ```
-    fn fetch<'a>(&'a self, key: &'a str, lease: Duration) -> Outcome<'a, Fetched>;
+    fn fetch<'a>(&'a self, key: &'a str, lease: Duration) -> CacheFuture<'a, Fetched>;
 
     /// Calls [`fetch`](Cache::fetch) with an adaptive timeout. If a cluster answers its client more slowly than about
     /// the p99.99 of recent calls, the result is [`Fetched::Refresh`] without a token: the caller reads the database
@@ -271,7 +271,7 @@ pub trait Cache: fmt::Debug + Send + Sync {
     /// # Ok(())
     /// # }
     /// ```
-    fn fetch_or_bypass<'a>(&'a self, key: &'a str, lease: Duration) -> Outcome<'a, Fetched> {
+    fn fetch_or_bypass<'a>(&'a self, key: &'a str, lease: Duration) -> CacheFuture<'a, Fetched> {
         self.fetch(key, lease)
     }
 
@@ -294,7 +294,7 @@ pub trait Cache: fmt::Debug + Send + Sync {
     /// # Ok(())
     /// # }
     /// ```
-    fn renew<'a>(&'a self, key: &'a str, token: &'a Bytes, lease: Duration) -> Outcome<'a, bool>;
+    fn renew<'a>(&'a self, key: &'a str, token: &'a Bytes, lease: Duration) -> CacheFuture<'a, bool>;
 
     /// Stores the value that a caller has loaded after [`Fetched::Refresh`]. `None` caches a negative result for a few
     /// seconds. Returns false, and stores nothing, if the lease is over or the key has changed since: the value may be
@@ -315,7 +315,8 @@ pub trait Cache: fmt::Debug + Send + Sync {
     /// # Ok(())
     /// # }
     /// ```
-    fn fill<'a>(&'a self, key: &'a str, token: &'a Bytes, value: Option<Bytes>, ttl: Duration) -> Outcome<'a, bool>;
+    fn fill<'a>(&'a self, key: &'a str, token: &'a Bytes, value: Option<Bytes>, ttl: Duration)
+    -> CacheFuture<'a, bool>;
 
     /// Releases a fill lease without storing a value, so that another caller can fill the key immediately.
     ///
@@ -333,7 +334,7 @@ pub trait Cache: fmt::Debug + Send + Sync {
     /// # Ok(())
     /// # }
     /// ```
-    fn give_up<'a>(&'a self, key: &'a str, token: &'a Bytes) -> Outcome<'a, ()>;
+    fn give_up<'a>(&'a self, key: &'a str, token: &'a Bytes) -> CacheFuture<'a, ()>;
 
     /// Returns the statistics. A client of a cluster sends `INFO` for them; the other modes only read counters.
     ///
@@ -351,7 +352,7 @@ pub trait Cache: fmt::Debug + Send + Sync {
     /// # Ok(())
     /// # }
     /// ```
-    fn stats(&self) -> Outcome<'_, Stats>;
+    fn stats(&self) -> CacheFuture<'_, Stats>;
 
     /// Checks that the cache can answer.
     ///
@@ -369,7 +370,7 @@ pub trait Cache: fmt::Debug + Send + Sync {
     /// # Ok(())
     /// # }
     /// ```
-    fn ping(&self) -> Outcome<'_, ()>;
+    fn ping(&self) -> CacheFuture<'_, ()>;
 
     /// Blocks until admission, eviction and [`stats`](Cache::stats) reflect all earlier writes. Only mode `single`
     /// defers them.
@@ -402,5 +403,5 @@ pub trait Cache: fmt::Debug + Send + Sync {
     /// # Ok(())
     /// # }
     /// ```
-    fn close(&self) -> Outcome<'_, ()>;
+    fn close(&self) -> CacheFuture<'_, ()>;
 }

@@ -33,7 +33,7 @@ pub use mizuya_wire::{
     settings::{Settings, SettingsError},
 };
 
-pub use self::interface::{Cache, CacheError, Item, CacheResult, Stats};
+pub use self::interface::{Cache, CacheError, CacheFuture, Item, Stats};
 
 /// The error of [`open`].
 #[derive(Debug, thiserror::Error)]

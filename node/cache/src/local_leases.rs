@@ -7,7 +7,7 @@ use bytes::Bytes;
 use mizuya_store::{
     clock::{Clock, Millis},
     commands::{
-        self, Args, Context, Database, FillBudget, MAX_KEY_BYTES, MAX_VALUE_BYTES, CacheResult, Samples, command_table,
+        self, Args, CacheFuture, Context, Database, FillBudget, MAX_KEY_BYTES, MAX_VALUE_BYTES, Samples, command_table,
     },
     entries::{Cause, Op, Store},
     resp::Reply,
@@ -88,7 +88,7 @@ impl LocalLeases {
             fills: Some(&self.fills),
             samples: &self.samples,
         };
-        let mut outcome = CacheResult::default();
+        let mut outcome = CacheFuture::default();
         let reply = match command_table::lookup(words) {
             Ok(command) => commands::execute(command, words, &mut self.store, &context, None, &mut outcome),
             Err(error) => error,

@@ -28,7 +28,7 @@ use parking_lot::Mutex;
 
 use crate::{
     fill_command::FillCommand,
-    interface::{Cache, CacheError, Item, Outcome, Stats},
+    interface::{Cache, CacheError, CacheFuture, Item, Stats},
     local_leases::check_key,
 };
 
@@ -90,7 +90,7 @@ impl Member {
 }
 
 impl Cache for Member {
-    fn get<'a>(&'a self, key: &'a str) -> Outcome<'a, Bytes> {
+    fn get<'a>(&'a self, key: &'a str) -> CacheFuture<'a, Bytes> {
         async move {
             match self.call(GET, &[key.as_bytes()]).await? {
                 Reply::Bulk(value) => Ok(value),
@@ -101,15 +101,15 @@ impl Cache for Member {
         .boxed()
     }
 
-    fn set_with_ttl<'a>(&'a self, key: &'a str, value: Bytes, ttl: Duration) -> Outcome<'a, ()> {
+    fn set_with_ttl<'a>(&'a self, key: &'a str, value: Bytes, ttl: Duration) -> CacheFuture<'a, ()> {
         async move { self.store(key, &value, ttl).await }.boxed()
     }
 
-    fn delete<'a>(&'a self, key: &'a str) -> Outcome<'a, ()> {
+    fn delete<'a>(&'a self, key: &'a str) -> CacheFuture<'a, ()> {
         async move { self.call(DEL, &[key.as_bytes()]).await.map(drop) }.boxed()
     }
 
-    fn exists<'a>(&'a self, key: &'a str) -> Outcome<'a, bool> {
+    fn exists<'a>(&'a self, key: &'a str) -> CacheFuture<'a, bool> {
         async move {
             match self.call(EXISTS, &[key.as_bytes()]).await? {
                 Reply::Integer(count) => Ok(count > 0),
@@ -119,7 +119,7 @@ impl Cache for Member {
         .boxed()
     }
 
-    fn get_multi<'a>(&'a self, keys: &'a [String]) -> Outcome<'a, Vec<Item>> {
+    fn get_multi<'a>(&'a self, keys: &'a [String]) -> CacheFuture<'a, Vec<Item>> {
         async move {
             let mut found = Vec::new();
             for (key, got) in keys.iter().zip(join_all(keys.iter().map(|key| self.get(key))).await) {
@@ -134,7 +134,7 @@ impl Cache for Member {
         .boxed()
     }
 
-    fn fetch<'a>(&'a self, key: &'a str, lease: Duration) -> Outcome<'a, Fetched> {
+    fn fetch<'a>(&'a self, key: &'a str, lease: Duration) -> CacheFuture<'a, Fetched> {
         async move {
             let reply = self.call_fill(FillCommand::fetch(key, lease)).await?;
             decode_fetch_reply(&reply).ok_or_else(|| CacheError::unexpected(&reply))
@@ -142,19 +142,25 @@ impl Cache for Member {
         .boxed()
     }
 
-    fn renew<'a>(&'a self, key: &'a str, token: &'a Bytes, lease: Duration) -> Outcome<'a, bool> {
+    fn renew<'a>(&'a self, key: &'a str, token: &'a Bytes, lease: Duration) -> CacheFuture<'a, bool> {
         async move { Ok(self.call_fill(FillCommand::renew(key, token, lease)).await? == Reply::Integer(1)) }.boxed()
     }
 
-    fn fill<'a>(&'a self, key: &'a str, token: &'a Bytes, value: Option<Bytes>, ttl: Duration) -> Outcome<'a, bool> {
+    fn fill<'a>(
+        &'a self,
+        key: &'a str,
+        token: &'a Bytes,
+        value: Option<Bytes>,
+        ttl: Duration,
+    ) -> CacheFuture<'a, bool> {
         async move { Ok(self.call_fill(FillCommand::fill(key, token, value, ttl)).await? != Reply::Nil) }.boxed()
     }
 
-    fn give_up<'a>(&'a self, key: &'a str, token: &'a Bytes) -> Outcome<'a, ()> {
+    fn give_up<'a>(&'a self, key: &'a str, token: &'a Bytes) -> CacheFuture<'a, ()> {
         async move { self.call_fill(FillCommand::release(key, token)).await.map(drop) }.boxed()
     }
 
-    fn stats(&self) -> Outcome<'_, Stats> {
+    fn stats(&self) -> CacheFuture<'_, Stats> {
         let status = self.engine.status();
         let members = status.members.iter().filter_map(|member| member.totals);
         let stats = members.fold(Stats::default(), |sum, totals| Stats {
@@ -168,11 +174,11 @@ impl Cache for Member {
         ready(self.check_open().map(|()| stats)).boxed()
     }
 
-    fn ping(&self) -> Outcome<'_, ()> {
+    fn ping(&self) -> CacheFuture<'_, ()> {
         ready(self.check_open().and_then(|()| self.engine.ready().map_err(CacheError::Unavailable))).boxed()
     }
 
-    fn close(&self) -> Outcome<'_, ()> {
+    fn close(&self) -> CacheFuture<'_, ()> {
         async move {
             let server = self.server.lock().take();
             if let Some(server) = server {

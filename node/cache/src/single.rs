@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 
 use crate::{
     fill_command::FillCommand,
-    interface::{Cache, CacheError, Item, Outcome, Stats},
+    interface::{Cache, CacheError, CacheFuture, Item, Stats},
     local_leases::LocalLeases,
 };
 
@@ -154,15 +154,15 @@ impl Single {
 }
 
 impl Cache for Single {
-    fn get<'a>(&'a self, key: &'a str) -> Outcome<'a, Bytes> {
+    fn get<'a>(&'a self, key: &'a str) -> CacheFuture<'a, Bytes> {
         ready(self.open().and_then(|()| self.read(key).ok_or(CacheError::NotFound))).boxed()
     }
 
-    fn set_with_ttl<'a>(&'a self, key: &'a str, value: Bytes, ttl: Duration) -> Outcome<'a, ()> {
+    fn set_with_ttl<'a>(&'a self, key: &'a str, value: Bytes, ttl: Duration) -> CacheFuture<'a, ()> {
         ready(self.open().map(|()| self.write(key, value, ttl))).boxed()
     }
 
-    fn delete<'a>(&'a self, key: &'a str) -> Outcome<'a, ()> {
+    fn delete<'a>(&'a self, key: &'a str) -> CacheFuture<'a, ()> {
         let delete = |()| {
             let mut leases = self.leases.lock();
             leases.end(key);
@@ -171,32 +171,38 @@ impl Cache for Single {
         ready(self.open().map(delete)).boxed()
     }
 
-    fn exists<'a>(&'a self, key: &'a str) -> Outcome<'a, bool> {
+    fn exists<'a>(&'a self, key: &'a str) -> CacheFuture<'a, bool> {
         ready(self.open().map(|()| self.entries.contains_key(key))).boxed()
     }
 
-    fn get_multi<'a>(&'a self, keys: &'a [String]) -> Outcome<'a, Vec<Item>> {
+    fn get_multi<'a>(&'a self, keys: &'a [String]) -> CacheFuture<'a, Vec<Item>> {
         let found = |()| keys.iter().filter_map(|key| Some((key.clone(), self.read(key)?))).collect();
         ready(self.open().map(found)).boxed()
     }
 
-    fn fetch<'a>(&'a self, key: &'a str, lease: Duration) -> Outcome<'a, Fetched> {
+    fn fetch<'a>(&'a self, key: &'a str, lease: Duration) -> CacheFuture<'a, Fetched> {
         ready(self.fetch_now(key, lease)).boxed()
     }
 
-    fn renew<'a>(&'a self, key: &'a str, token: &'a Bytes, lease: Duration) -> Outcome<'a, bool> {
+    fn renew<'a>(&'a self, key: &'a str, token: &'a Bytes, lease: Duration) -> CacheFuture<'a, bool> {
         ready(self.execute(&FillCommand::renew(key, token, lease)).map(|reply| reply == Reply::Integer(1))).boxed()
     }
 
-    fn fill<'a>(&'a self, key: &'a str, token: &'a Bytes, value: Option<Bytes>, ttl: Duration) -> Outcome<'a, bool> {
+    fn fill<'a>(
+        &'a self,
+        key: &'a str,
+        token: &'a Bytes,
+        value: Option<Bytes>,
+        ttl: Duration,
+    ) -> CacheFuture<'a, bool> {
         ready(self.fill_now(key, token, value, ttl)).boxed()
     }
 
-    fn give_up<'a>(&'a self, key: &'a str, token: &'a Bytes) -> Outcome<'a, ()> {
+    fn give_up<'a>(&'a self, key: &'a str, token: &'a Bytes) -> CacheFuture<'a, ()> {
         ready(self.execute(&FillCommand::release(key, token)).map(drop)).boxed()
     }
 
-    fn stats(&self) -> Outcome<'_, Stats> {
+    fn stats(&self) -> CacheFuture<'_, Stats> {
         let stats = Stats {
             hits: self.hits.load(Ordering::Relaxed),
             misses: self.misses.load(Ordering::Relaxed),
@@ -208,7 +214,7 @@ impl Cache for Single {
         ready(self.open().map(|()| stats)).boxed()
     }
 
-    fn ping(&self) -> Outcome<'_, ()> {
+    fn ping(&self) -> CacheFuture<'_, ()> {
         ready(self.open()).boxed()
     }
 
@@ -216,7 +222,7 @@ impl Cache for Single {
         self.entries.run_pending_tasks();
     }
 
-    fn close(&self) -> Outcome<'_, ()> {
+    fn close(&self) -> CacheFuture<'_, ()> {
         self.closed.store(true, Ordering::Relaxed);
         self.clear();
         ready(Ok(())).boxed()

@@ -10,7 +10,7 @@ use mizuya_cluster::{
     Node,
     membership::{
         failure_detector::FailureDetector,
-        member::{Generation, MemberName, State},
+        member::{Generation, MemberName, MemberState},
     },
     multi::{Task, Watched},
     origin::RequestId,
@@ -148,7 +148,7 @@ impl Nodes {
     }
 
     /// The state of a node as a member of the newest topology.
-    pub(crate) fn state(&self, host: usize) -> Option<State> {
+    pub(crate) fn state(&self, host: usize) -> Option<MemberState> {
         self.topology()?.named(&self.names[host]).map(|member| member.state)
     }
 
@@ -161,6 +161,8 @@ impl Nodes {
 
     /// Whether a node that departs holds no partition any more.
     pub(crate) fn is_empty(&self, host: usize) -> bool {
-        self.node(host).map(Node::leave_progress).is_some_and(|p| p.drained && p.primaries + p.replicas == 0)
+        self.node(host)
+            .map(|node| node.admin().leave_progress())
+            .is_some_and(|p| p.drained && p.primaries + p.replicas == 0)
     }
 }

@@ -11,7 +11,7 @@ use rand::{RngExt, rngs::StdRng};
 use crate::world::PARTITIONS;
 
 /// TTL of a near cache entry, in milliseconds.
-pub(crate) const MIRROR_LIFETIME: u64 = 100;
+pub(crate) const NEAR_CACHE_TTL: u64 = 100;
 
 /// Memory budgets that no history reaches.
 const UNLIMITED_BYTES: u64 = 1 << 30;
@@ -35,7 +35,7 @@ pub(crate) struct ClusterSpec {
     /// About how many bytes of messages fit into one frame. If few, a copy is built in many chunks.
     pub(crate) frame_bytes: usize,
     /// Reply credit for other nodes' replies, in bytes. If it is small, values are fetched separately.
-    pub(crate) reply_room: u64,
+    pub(crate) total_reply_credit: u64,
     pub(crate) variation: Variation,
 }
 
@@ -45,7 +45,7 @@ pub(crate) enum Variation {
     None,
     /// Nodes put remote keys into their near cache after the first read. Invalidation messages may be lost, so that
     /// only the TTL removes an entry.
-    Mirrors {
+    NearCache {
         lose_invalidations: bool,
     },
     /// Clients send commands without waiting for answers.
@@ -73,7 +73,7 @@ impl ClusterSpec {
         gossip: false,
         max_bytes: UNLIMITED_BYTES,
         frame_bytes: 64 << 10,
-        reply_room: 1 << 20,
+        total_reply_credit: 1 << 20,
         variation: Variation::None,
     };
 
@@ -112,7 +112,7 @@ impl ClusterSpec {
             },
             frame_bytes: if rng.random_bool(0.5) { 300 } else { 64 << 10 },
             // Enough for OK and numbers.
-            reply_room: if rng.random_ratio(1, 4) { 8 } else { 1 << 20 },
+            total_reply_credit: if rng.random_ratio(1, 4) { 8 } else { 1 << 20 },
             ..Self::THREE_NODES
         }
     }
@@ -122,7 +122,7 @@ impl ClusterSpec {
     pub(crate) fn vary(&mut self, seed: u64, fault_model: FaultModel) {
         let keeps_all = matches!(fault_model, FaultModel::PlannedOnly | FaultModel::Linearizable);
         self.variation = match seed % 5 {
-            0 => Variation::Mirrors { lose_invalidations: seed.is_multiple_of(2) },
+            0 => Variation::NearCache { lose_invalidations: seed.is_multiple_of(2) },
             1 if keeps_all && !self.evicts() => Variation::Pipelines,
             2 => Variation::PartialCuts,
             3 => Variation::HashSeed(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15)),
@@ -166,8 +166,8 @@ impl ClusterSpec {
     }
 
     /// Whether the near cache may answer reads, with slightly stale values.
-    pub(crate) fn is_mirrored(&self) -> bool {
-        matches!(self.variation, Variation::Mirrors { .. }) && self.read_quorum == 1
+    pub(crate) fn uses_near_cache(&self) -> bool {
+        matches!(self.variation, Variation::NearCache { .. }) && self.read_quorum == 1
     }
 }
 

@@ -20,7 +20,7 @@ use crate::{
     membership::member::MemberName,
     message::{MemberReport, Message},
     origin::Origin,
-    partitions::{Partitions, room::RoomContext},
+    partitions::{Partitions, eviction::EvictionContext},
     peers::Outboxes,
     recent_reads::{Reads, RecentReads},
     replica::{ReadyReply, Replica},
@@ -62,7 +62,7 @@ impl Shared {
             oversized_values: load(&counters.oversized_values),
             replication_lag_ms: load(&counters.replication_lag_ms),
             fills: partitions.protection.fills.begun(),
-            hits: load(&counters.mirror_hits),
+            hits: load(&counters.near_cache_hits),
             misses: load(&self.executor.misses_without_store),
             ..Totals::default()
         };
@@ -71,11 +71,11 @@ impl Shared {
             let keys = replica.store.visible_len() as u64;
             *(if replica.is_primary() { &mut totals.keys } else { &mut totals.replica_keys }) += keys;
             totals.protected_bytes += replica.store.protected_bytes();
-            totals.commands += replica.served.commands;
-            totals.hits += replica.served.hits;
-            totals.misses += replica.served.misses;
-            totals.moved_keys += replica.moved.0;
-            totals.moved_bytes += replica.moved.1;
+            totals.commands += replica.counts.commands;
+            totals.hits += replica.counts.hits;
+            totals.misses += replica.counts.misses;
+            totals.moved_keys += replica.moved_keys;
+            totals.moved_bytes += replica.moved_bytes;
         }
         let recent = counters.recent_reads.lock().of(Reads { hits: totals.hits, misses: totals.misses });
         Totals { recent_hits: recent.hits, recent_misses: recent.misses, ..totals }
@@ -126,8 +126,8 @@ pub(crate) struct Counters {
     pub(crate) diverged_copies: AtomicU64,
     pub(crate) restored_partitions: AtomicU64,
     pub(crate) restored_lossy: AtomicU64,
-    /// Reads that a mirror answered.
-    pub(crate) mirror_hits: AtomicU64,
+    /// Reads that the near cache answered.
+    pub(crate) near_cache_hits: AtomicU64,
     recent_reads: Mutex<RecentReads>,
     heartbeat_report: Mutex<CachedReport>,
     /// A snapshot is on the volume now.
@@ -155,8 +155,13 @@ impl<'a> CallContext<'a> {
         self.clock.now
     }
 
-    pub(crate) fn room(&mut self) -> RoomContext<'_> {
-        RoomContext { clock: self.clock, random: self.random, outboxes: &self.shared.outboxes, effects: self.effects }
+    pub(crate) fn eviction_context(&mut self) -> EvictionContext<'_> {
+        EvictionContext {
+            clock: self.clock,
+            random: self.random,
+            outboxes: &self.shared.outboxes,
+            effects: self.effects,
+        }
     }
 
     pub(crate) fn own_name(&self) -> &'a MemberName {

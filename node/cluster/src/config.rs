@@ -26,7 +26,8 @@ pub struct Config {
     pub timing: Timing,
     /// Host and peer port of the other nodes.
     pub peers: Vec<(String, u16)>,
-    /// Budget of all entries at the start. [`Node::max_bytes`](crate::Node::max_bytes) returns the current value.
+    /// Budget of all entries at the start. [`MemoryApi::max_bytes`](crate::api::MemoryApi::max_bytes) returns the
+    /// current value.
     pub max_bytes: u64,
     /// The eviction policy, applied when the budget is used up.
     pub eviction: Eviction,
@@ -36,16 +37,16 @@ pub struct Config {
     pub rejoin_timeout: Duration,
     /// Which snapshots may be used; none: there is no volume.
     pub restore: Option<Restore>,
-    /// Near cache settings (rule C4, mirrors).
-    pub mirroring: Mirroring,
+    /// Near cache settings (rule C4, near cache).
+    pub near_cache: NearCacheConfig,
     /// Bytes always reserved for replies from other members (rule M1, long replies).
-    pub reply_room: u64,
+    pub total_reply_credit: u64,
     /// Rate limit per peer, in bytes per second, for transferring partitions that are only being moved.
     pub move_rate: u64,
     /// See rule X10, limits of isolation.
     pub isolation: Isolation,
     /// Mode `disabled`: every command works as on an empty cache.
-    pub keeps_nothing: bool,
+    pub is_disabled: bool,
 }
 
 impl Config {
@@ -100,14 +101,14 @@ impl Identity {
 
 /// Near cache settings.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Mirroring {
+pub struct NearCacheConfig {
     /// TTL of a near cache entry. Zero disables the near cache.
-    pub lasts: Duration,
+    pub ttl: Duration,
     /// A key is hot once it has this many reads in the current and the previous window.
     pub hot_reads: u32,
 }
 
-impl Mirroring {
+impl NearCacheConfig {
     /// Fewer than 50 reads per second don't burden a primary, and refreshing the near cache would still cost 10 per
     /// second.
     pub const HOT_READS: u32 = 10;

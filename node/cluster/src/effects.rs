@@ -16,13 +16,13 @@ pub struct Effects {
     pub replies: Vec<(RequestId, Reply)>,
     /// Progress of long replies, which are fetched in pieces.
     pub long_replies: Vec<(RequestId, LongReply)>,
-    /// Peers that have messages waiting: see [`Node::take_messages`](crate::Node::take_messages).
+    /// Peers that have messages waiting: see [`PeersApi::take_messages`](crate::api::PeersApi::take_messages).
     pub wake: BTreeSet<MemberName>,
     /// Peers that have messages of the control lane waiting: see
-    /// [`Node::take_control_messages`](crate::Node::take_control_messages).
+    /// [`PeersApi::take_control_messages`](crate::api::PeersApi::take_control_messages).
     pub wake_control: BTreeSet<MemberName>,
     /// Events, a gap or a confirmation wait for this member's clients: see
-    /// [`Node::take_events`](crate::Node::take_events).
+    /// [`SubscriptionsApi::take_events`](crate::api::SubscriptionsApi::take_events).
     pub has_events: bool,
     /// Log lines.
     pub notices: Vec<Notice>,
@@ -35,14 +35,14 @@ pub struct Effects {
     pub erase: bool,
     /// Entries that were dropped in bulk. The server frees them in small steps, so that no core is blocked for long.
     pub discarded: Vec<Discarded>,
-    /// The sum of what commands report as their [`work`](mizuya_store::commands::Outcome::work).
+    /// The sum of what commands report as their [`work`](mizuya_store::commands::CommandOutcome::work).
     pub work: usize,
 }
 
 impl Effects {
     /// Whether the caller should let other tasks of its thread run before it continues (rule M3, short work).
     #[inline]
-    pub fn took_long(&self) -> bool {
+    pub fn exceeds_time_slice(&self) -> bool {
         self.work > MAX_WORK_AT_ONCE
     }
 
@@ -61,9 +61,10 @@ impl Effects {
 /// replies).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LongReply {
-    /// The peer buffers this many bytes; request them with [`Node::fetch_reply`](crate::Node::fetch_reply) and this id.
-    /// A later `Held` for the same request, with a higher id, replaces this one.
-    Held { id: u64, bytes: u64 },
+    /// The peer buffers this many bytes; request them with
+    /// [`RequestsApi::fetch_reply`](crate::api::RequestsApi::fetch_reply) and this id. A later `Remote` for the same
+    /// request, with a higher id, replaces this one.
+    Remote { id: u64, bytes: u64 },
     /// The next bytes, in RESP3.
     Piece { id: u64, bytes: Bytes },
     /// The member is gone, and the rest of the reply with it.
@@ -86,8 +87,8 @@ pub enum Level {
 }
 
 /// A topology for the server to write and fsync before it calls
-/// [`Node::topology_written`](crate::Node::topology_written). The server may skip a request once it has written one
-/// with a higher number.
+/// [`VolumeApi::topology_written`](crate::api::VolumeApi::topology_written). The server may skip a request once it has
+/// written one with a higher number.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Persist {
     /// Rises with each request.

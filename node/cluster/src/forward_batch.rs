@@ -35,7 +35,7 @@ pub struct ForwardBatch {
     pub epoch: u64,
     pub database: Database,
     /// Bytes that the sender has reserved for each reply that it can take in pieces (rule M1, long replies).
-    pub room: u32,
+    pub reply_credit: u32,
     /// Identifies the client's connection in the whole cluster.
     pub connection: u64,
     /// `CLIENT NO-TOUCH`.
@@ -132,12 +132,12 @@ impl ReplyBatchWriter {
         self.0.is_empty()
     }
 
-    /// Moves the reply out of `encoded`. Returns false, and changes nothing, if the reply is longer than `room` or than
-    /// [`MAX_ITEM_BYTES`].
+    /// Moves the reply out of `encoded`. Returns false, and changes nothing, if the reply is longer than `reply_credit`
+    /// or than [`MAX_ITEM_BYTES`].
     #[inline]
-    pub(crate) fn push_encoded(&mut self, id: u64, encoded: &mut OutputBuffer, room: u32) -> bool {
+    pub(crate) fn push_encoded(&mut self, id: u64, encoded: &mut OutputBuffer, reply_credit: u32) -> bool {
         let length = encoded.remaining();
-        let fits = length <= MAX_ITEM_BYTES.min(room as usize);
+        let fits = length <= MAX_ITEM_BYTES.min(reply_credit as usize);
         if fits {
             self.begin_reply(id, length);
             encoded.move_to(&mut self.0);
@@ -146,8 +146,8 @@ impl ReplyBatchWriter {
     }
 
     /// As [`ReplyBatchWriter::push_encoded`], for a reply that is not encoded yet.
-    pub(crate) fn push(&mut self, id: u64, reply: &Reply, room: u32) -> bool {
-        let most = MAX_ITEM_BYTES.min(room as usize);
+    pub(crate) fn push(&mut self, id: u64, reply: &Reply, reply_credit: u32) -> bool {
+        let most = MAX_ITEM_BYTES.min(reply_credit as usize);
         let encoded = (reply.size_hint() <= most).then(|| reply.to_resp3());
         let Some(encoded) = encoded.filter(|encoded| encoded.len() <= most) else { return false };
         self.begin_reply(id, encoded.len());

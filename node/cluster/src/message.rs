@@ -12,7 +12,7 @@
 //! | asking the coordinator | `Request` |
 //! | replication, from primary to copy and back | [`Appends`], [`Chunk`], [`Digests`]; [`Confirms`] |
 //! | handing a partition over | `Usage` |
-//! | commands of clients | [`ForwardBatch`], [`Forward`]; [`ReplyBatch`], [`Forwarded`]; `Fetch`, `MirrorsEnd` |
+//! | commands | [`ForwardBatch`], [`Forward`]; [`ReplyBatch`], [`Forwarded`]; `Fetch`, `NearCacheInvalidation` |
 //! | pub/sub and other events | `Interests`, `Events` |
 
 use std::sync::Arc;
@@ -30,7 +30,7 @@ use crate::{
     event::{Event, EventBatch, InterestUpdate},
     flat::{Appends, Confirms},
     forward_batch::{ForwardBatch, ReplyBatch},
-    membership::member::{Generation, MemberId, MemberName, ProtocolRange, State},
+    membership::member::{Generation, MemberId, MemberName, MemberState, ProtocolRange},
     topology::{
         ClusterId, Epoch, LiveSettings, Topology,
         copy_report::{CopyId, Demotion},
@@ -96,9 +96,9 @@ pub type MatchedRules = [u64; 4];
 
 /// What a member asks the coordinator for, again and again until the committed topology shows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum TopologyChange {
     /// Cordon, uncordon, leave or away.
-    SetState(MemberName, State),
+    SetState(MemberName, MemberState),
     /// Remove a member that is down and will not return, or that has left.
     Forget(MemberName),
     /// Ignored unless their generation is higher than the present one.
@@ -156,10 +156,10 @@ pub struct Forward {
     pub partition: Partition,
     pub database: Database,
     pub body: Request,
-    /// The sender asks whether it may mirror the value (rule C4, mirrors).
-    pub mirrors: bool,
-    /// Bytes of the reply that the sender has room for (rule M1, long replies).
-    pub room: u32,
+    /// The sender wants to keep the value in its near cache (rule C4, near cache).
+    pub wants_near_cache: bool,
+    /// Bytes of the reply that the sender has reserved (rule M1, long replies).
+    pub reply_credit: u32,
     /// Names the command. The same if it is sent again, with another id (rule R1, refills).
     pub request: u64,
     /// Names the client's connection in the whole cluster, whose requests keep their order (rule X6, waiters).
@@ -175,14 +175,15 @@ pub enum Forwarded {
     Reply {
         /// In RESP3.
         bytes: Bytes,
-        /// Milliseconds, from when the forward was sent, for which the value may be mirrored; 0: not at all.
-        mirror: u64,
+        /// Milliseconds, from when the forward was sent, for which the near cache may keep the value. May be 0.
+        near_cache_ms: u64,
     },
     /// It was certainly not executed. Best sent again once the topology with this counter is known.
     NotExecuted(u64),
-    /// The command was executed. Its reply has this many bytes, for which the sender had no room: it asks for them by `Fetch`.
-    Held(u64),
-    /// The next bytes of a held reply, in RESP3.
+    /// The command was executed. Its reply has this many bytes, more than the reply credit, so the sender has to
+    /// `Fetch` them.
+    Buffered(u64),
+    /// The next bytes of a buffered reply, in RESP3.
     Piece(Bytes),
 }
 
@@ -249,7 +250,7 @@ pub enum Message {
     /// Asks for the committed topology.
     TopologyWanted,
     /// To the coordinator.
-    Request(Change),
+    Request(TopologyChange),
     Appends(Appends),
     Chunk(Chunk),
     Digests(Digests),
@@ -268,15 +269,15 @@ pub enum Message {
         id: u64,
         outcome: Forwarded,
     },
-    /// Asks for the next bytes of a held reply. 0: it is not needed any more.
+    /// Asks for the next bytes of a buffered reply. 0: it is not needed any more.
     Fetch {
         /// Of the forward.
         id: u64,
         bytes: u64,
     },
-    /// From a primary: the value of a key has changed, or those of all keys. Whoever mirrors it should stop (rule C4,
-    /// mirrors).
-    MirrorsEnd {
+    /// From a primary: the value of a key has changed, or those of all keys. Near caches should drop those values
+    /// (rule C4, near cache).
+    NearCacheInvalidation {
         partition: Partition,
         /// None: all keys.
         key: Option<Bytes>,
@@ -328,7 +329,7 @@ impl Message {
             | Self::Replies(ReplyBatch(bytes))
             | Self::Confirms(Confirms(bytes))
             | Self::Forwarded { outcome: Forwarded::Reply { bytes, .. } | Forwarded::Piece(bytes), .. } => bytes.len(),
-            Self::MirrorsEnd { key: Some(key), .. } => key.len(),
+            Self::NearCacheInvalidation { key: Some(key), .. } => key.len(),
             Self::Interests(update) => update.counts.iter().map(|(interest, _)| 16 + interest.name.len()).sum(),
             Self::Events(batch) => batch.events.iter().map(Event::weight).sum(),
             Self::Propose(topology) | Self::Committed { topology, .. } => topology.partitions.len() * 24,

@@ -26,9 +26,9 @@ pub enum Origin {
         /// How often the command was forwarded.
         hops: u8,
         /// The member asks whether it may keep the value in its near cache.
-        mirrors: bool,
+        wants_near_cache: bool,
         /// The member's reply credit: the bytes of the reply that it can accept.
-        room: u32,
+        reply_credit: u32,
         /// Identifies the command. Unchanged when the command is resent.
         request: u64,
         /// Names the client's connection.

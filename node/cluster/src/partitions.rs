@@ -1,10 +1,10 @@
 //! This member's part in every partition, and the one account of their memory.
 //!
 //! Each partition has a lock of its own. What a change adds or frees is charged with the [`Account`]; a primary that would pass
-//! the budget evicts first (rule W4, expiry and eviction): see [`room`]. Copies never evict by themselves: they ask
+//! the budget evicts first (rule W4, expiry and eviction): see [`eviction`]. Copies never evict by themselves: they ask
 //! their primary.
 
-pub(crate) mod room;
+pub(crate) mod eviction;
 
 use std::{
     collections::BTreeMap,
@@ -56,7 +56,7 @@ const MIN_LOG_BYTES: usize = 64 << 10;
 /// Fewer bytes don't count as growth: the next write evicts about as much beyond its own needs.
 const MIN_GROWTH: usize = 16 << 10;
 /// After this many entries, a tick counts no further partitions for new quotas, and looks for no further victims.
-pub(crate) const TICK_LOOKS_AT: usize = 20_000;
+pub(crate) const MAX_ENTRIES_PER_TICK: usize = 20_000;
 
 pub(crate) struct Partitions {
     replicas: Box<[Mutex<Replica>]>,
@@ -308,7 +308,7 @@ impl Partitions {
             }
             let mut removed = 0;
             let mut limit = 0;
-            while removed >= limit && limit < batches * EXPIRED_BATCH && room::may_remove_more(&replica) {
+            while removed >= limit && limit < batches * EXPIRED_BATCH && eviction::may_remove_more(&replica) {
                 limit += EXPIRED_BATCH;
                 removed += self.remove_batch(&mut replica, clock) + self.remove_expired_fields(&mut replica, clock);
             }

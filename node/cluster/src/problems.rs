@@ -236,7 +236,12 @@ mod tests {
 
     #[test]
     fn a_member_that_is_down_for_ten_minutes_is_named_with_the_command_that_removes_it() {
-        let topology = topology(&[("a", MemberState::Active), ("b", MemberState::Down), ("c", MemberState::Away), ("d", MemberState::Down)]);
+        let topology = topology(&[
+            ("a", MemberState::Active),
+            ("b", MemberState::Down),
+            ("c", MemberState::Away),
+            ("d", MemberState::Down),
+        ]);
         let heard = |name: &MemberName| if name.as_str() == "d" { Millis(60_000) } else { Millis(0) };
         let lost = |minutes: u64| lost_members(&topology, heard, Millis(minutes * 60_000));
         assert_eq!(lost(9), []);

@@ -116,8 +116,8 @@ pub(crate) fn receive_appends(from: &MemberName, appends: &Appends, cx: &mut Cal
     }
 }
 
-/// Releases the replies that have waited for these confirmations, and calls `on_log_capacity` for each partition. Returns the
-/// remaining confirmations if that has taken long (rule M3, short work).
+/// Releases the replies that have waited for these confirmations, and calls `on_log_capacity` for each partition.
+/// Returns the remaining confirmations if that has taken long (rule M3, short work).
 pub(crate) fn receive_confirms(
     from: &MemberName,
     member: MemberId,

@@ -7,7 +7,7 @@ use crate::{
     membership::member::MemberName,
     message::Message,
     peers::pacing::{Frame, Pace, Purpose},
-    replica::{CHUNK_BYTES, Limit, Outgoing},
+    replica::{CHUNK_BYTES, FrameLimit, Outgoing},
 };
 
 /// Messages for a peer, of about `max_bytes`; empty: nothing now. Live changes, commands and everything else go before
@@ -27,7 +27,7 @@ pub(crate) fn take_messages(shared: &Shared, peer: &MemberName, max_bytes: usize
     let mut live = Outgoing::for_partitions(outbox.send_queue().len(), max_bytes);
     while bytes + live.weight() < max_bytes {
         let Some(partition) = outbox.send_queue().take() else { break };
-        let limit = Limit { bytes: max_bytes - bytes - live.weight(), chunk: None };
+        let limit = FrameLimit { bytes: max_bytes - bytes - live.weight(), chunk: None };
         let unsent = partitions.lock(partition).messages_for(peer, limit, clock.now, &mut live);
         if unsent.entries {
             outbox.build(partition);
@@ -43,13 +43,13 @@ pub(crate) fn take_messages(shared: &Shared, peer: &MemberName, max_bytes: usize
         messages.extend(others);
         bytes += others_bytes;
     }
-    let frame = if bytes >= max_bytes { Frame::Full } else { Frame::HasRoom };
+    let frame = if bytes >= max_bytes { Frame::Full } else { Frame::HasSpace };
     outbox.frame_taken(frame);
     if frame == Frame::Full {
         outbox.pace(Pace::on_congestion);
     }
     if let Some(partition) = outbox.next_building(frame, clock.now) {
-        let limit = Limit { bytes: max_bytes, chunk: Some(CHUNK_BYTES.min(max_bytes)) };
+        let limit = FrameLimit { bytes: max_bytes, chunk: Some(CHUNK_BYTES.min(max_bytes)) };
         let mut chunk = Outgoing::default();
         let unsent = partitions.lock(partition).messages_for(peer, limit, clock.now, &mut chunk);
         if unsent.changes {

@@ -3,8 +3,8 @@ mod budget;
 mod digests;
 mod fairness;
 mod forwards;
-mod near_cache;
 mod moves;
+mod near_cache;
 mod quorums;
 mod refills;
 
@@ -42,8 +42,8 @@ struct Net {
 
 /// What both streams to a peer would send next.
 fn take_all(sender: &Node, to: &MemberName, max_bytes: usize, clock: Clock) -> Vec<Message> {
-    let mut messages = sender.take_control_messages(to);
-    messages.extend(sender.take_messages(to, max_bytes, clock));
+    let mut messages = sender.peers().take_control_messages(to);
+    messages.extend(sender.peers().take_messages(to, max_bytes, clock));
     messages
 }
 
@@ -64,10 +64,10 @@ impl Net {
         for (from, to) in net.pairs() {
             let (_, peer, generation) = &net.nodes[to];
             let node = &net.nodes[from].0;
-            node.member_up(peer, *generation, clock, &mut Effects::default());
-            node.stream_up(peer, clock, &mut Effects::default());
+            node.peers().member_up(peer, *generation, clock, &mut Effects::default());
+            node.peers().stream_up(peer, clock, &mut Effects::default());
         }
-        net.until("ready", |net| net.nodes.iter().all(|(node, ..)| node.ready(net.clock).is_ok()));
+        net.until("ready", |net| net.nodes.iter().all(|(node, ..)| node.reports().ready(net.clock).is_ok()));
         net
     }
 
@@ -80,7 +80,7 @@ impl Net {
     fn until(&mut self, what: &str, reached: impl Fn(&Self) -> bool) {
         let limit = self.clock.now + Duration::from_mins(1);
         while !reached(self) {
-            assert!(self.clock.now < limit, "not {what}: {:?}", self.nodes[0].0.ready(self.clock));
+            assert!(self.clock.now < limit, "not {what}: {:?}", self.nodes[0].0.reports().ready(self.clock));
             self.step();
         }
     }
@@ -107,7 +107,7 @@ impl Net {
         for message in messages {
             let mut next = Some(message);
             while let Some(message) = next {
-                next = receiver.receive(name, *generation, message, self.clock, 1, effects);
+                next = receiver.peers().receive(name, *generation, message, self.clock, 1, effects);
             }
         }
         carried
@@ -125,9 +125,9 @@ impl Net {
             let node = &self.nodes[from].0;
             let peer = &self.nodes[to];
             if from == number || to == number {
-                node.stream_down(&peer.1, self.clock, &mut Effects::default());
-                node.member_up(&peer.1, peer.2, self.clock, &mut Effects::default());
-                node.stream_up(&peer.1, self.clock, &mut Effects::default());
+                node.peers().stream_down(&peer.1, self.clock, &mut Effects::default());
+                node.peers().member_up(&peer.1, peer.2, self.clock, &mut Effects::default());
+                node.peers().stream_up(&peer.1, self.clock, &mut Effects::default());
             }
         }
     }
@@ -135,7 +135,7 @@ impl Net {
     fn cut(&mut self, one: usize, other: usize) {
         for (from, to) in [(one, other), (other, one)] {
             self.cut.insert((from, to));
-            self.nodes[from].0.stream_down(&self.nodes[to].1, self.clock, &mut Effects::default());
+            self.nodes[from].0.peers().stream_down(&self.nodes[to].1, self.clock, &mut Effects::default());
         }
     }
 
@@ -161,7 +161,9 @@ impl Net {
         let args: Vec<Bytes> = args.iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
         let request_id = RequestId { connection: 1, request: 0, part: 0 };
         let mut effects = Effects::default();
-        if let Some(reply) = self.nodes[through].0.submit(request_id, partition, &args, self.clock, 1, &mut effects) {
+        if let Some(reply) =
+            self.nodes[through].0.requests().submit(request_id, partition, &args, self.clock, 1, &mut effects)
+        {
             return reply;
         }
         let limit = self.clock.now + Duration::from_mins(1);
@@ -175,7 +177,11 @@ impl Net {
 
     /// Who answers for a partition now.
     fn serving(&self, partition: Partition) -> Vec<&MemberName> {
-        self.nodes.iter().filter(|(node, ..)| node.serves(partition, self.clock.now)).map(|(_, name, _)| name).collect()
+        self.nodes
+            .iter()
+            .filter(|(node, ..)| node.requests().serves(partition, self.clock.now))
+            .map(|(_, name, _)| name)
+            .collect()
     }
 }
 
@@ -206,7 +212,7 @@ fn config(name: &MemberName, all: &[MemberName], live: LiveSettings, generation:
         near_cache: NearCacheConfig { ttl: Duration::from_millis(100), hot_reads: 2 },
         total_reply_credit: 1 << 20,
         isolation: Isolation::Auto,
-        keeps_nothing: false,
+        is_disabled: false,
         move_rate: 2 << 20,
     }
 }
@@ -227,14 +233,14 @@ fn a_request_never_overtakes_an_earlier_one_of_its_connection_that_waits_for_the
     let partition = (0..PARTITIONS).map(Partition).find(of_b).expect("b is primary of a partition");
     let count = 10;
     let mut effects = Effects::default();
-    a.stream_down(b, net.clock, &mut effects);
+    a.peers().stream_down(b, net.clock, &mut effects);
     for request in 0..count {
         if request == count / 2 {
-            a.stream_up(b, net.clock, &mut effects);
+            a.peers().stream_up(b, net.clock, &mut effects);
         }
         let request_id = RequestId { connection: 1, request, part: 0 };
         let args = [Bytes::from_static(b"INCR"), Bytes::from_static(b"key")];
-        assert_eq!(a.submit(request_id, partition, &args, net.clock, 1, &mut effects), None);
+        assert_eq!(a.requests().submit(request_id, partition, &args, net.clock, 1, &mut effects), None);
     }
     let mut replies = Vec::new();
     while replies.len() < count as usize {
@@ -264,7 +270,7 @@ fn a_member_that_all_lost_answers_no_more_before_its_successors_do() {
         assert!(net.clock.now < limit, "the others take over");
         net.step();
         if net.clock.now == down_at {
-            net.nodes[0].0.member_down(&lost, generation, net.clock, &mut Effects::default());
+            net.nodes[0].0.peers().member_down(&lost, generation, net.clock, &mut Effects::default());
         }
         if net.clock.now == lost_at {
             assert!(all().any(|partition| net.serving(partition) == [&lost]), "the second one hears it");
@@ -285,22 +291,22 @@ fn copies_that_cannot_be_reached_in_one_direction_are_named() {
     let mut net = Net::new(3, MemberQuorum::Auto);
     let a = net.nodes[0].1.clone();
     let c = net.nodes[2].1.clone();
-    let short = |net: &Net| net.nodes[1].0.status(net.clock).partitions_short_of_copies;
+    let short = |net: &Net| net.nodes[1].0.reports().status(net.clock).partitions_short_of_copies;
     net.until("whole", |net| short(net) == 0);
     // The last member still reaches the first, so it is not down; but copies of the first one's partitions starve.
     net.cut.insert((0, 2));
-    net.nodes[0].0.stream_down(&c, net.clock, &mut Effects::default());
+    net.nodes[0].0.peers().stream_down(&c, net.clock, &mut Effects::default());
     assert_eq!(net.set(0, net.held_by(0, 2)), Reply::OK);
     assert!(short(&net) > 0);
-    net.until("told", |net| !net.nodes[0].0.stalled_copies(net.clock).is_empty());
-    let problems = net.nodes[0].0.stalled_copies(net.clock);
+    net.until("told", |net| !net.nodes[0].0.reports().stalled_copies(net.clock).is_empty());
+    let problems = net.nodes[0].0.reports().stalled_copies(net.clock);
     let expected = format!("{a} has no connection to that node");
     assert!(problems.len() == 1 && problems[0].subject == c.as_str(), "{problems:?}");
     assert!(problems[0].message.contains(&expected), "{problems:?}");
     // The way is open again.
     net.cut.clear();
-    net.nodes[0].0.stream_up(&c, net.clock, &mut Effects::default());
-    net.until("whole", |net| short(net) == 0 && net.nodes[0].0.stalled_copies(net.clock).is_empty());
+    net.nodes[0].0.peers().stream_up(&c, net.clock, &mut Effects::default());
+    net.until("whole", |net| short(net) == 0 && net.nodes[0].0.reports().stalled_copies(net.clock).is_empty());
 }
 
 #[test]
@@ -309,6 +315,6 @@ fn a_primary_that_cannot_reach_the_coordinator_tells_it_of_a_lost_copy_through_a
     let a = net.nodes[0].1.clone();
     let partition = net.held_by(1, 0);
     net.cut.insert((1, 0));
-    net.nodes[1].0.stream_down(&a, net.clock, &mut Effects::default());
+    net.nodes[1].0.peers().stream_down(&a, net.clock, &mut Effects::default());
     assert_eq!(net.set(1, partition), Reply::OK);
 }

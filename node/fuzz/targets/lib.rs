@@ -35,7 +35,7 @@ use mizuya_node::{
 };
 use mizuya_store::{
     clock::{Clock, Millis},
-    commands::{self, Args, Context, Database, FillBudget, Outcome, Route, Samples, borrow_args, command_table},
+    commands::{self, Args, CommandOutcome, Context, Database, FillBudget, Route, Samples, borrow_args, command_table},
     entries::Store,
     resp::{Limits, Protocol, Reply, Request, RequestParser},
     rules,
@@ -99,7 +99,7 @@ fn execute(args: &Args<'_>, store: &mut Store) {
         fills: Some(&fills),
         samples: &samples,
     };
-    let mut outcome = Outcome::default();
+    let mut outcome = CommandOutcome::default();
     let reply = match command_table::lookup(args).and_then(|command| Ok((command, commands::route(command, args, 1)?)))
     {
         Err(error) => error,
@@ -122,7 +122,7 @@ fn execute(args: &Args<'_>, store: &mut Store) {
 
 fn execute_scan(args: &Args<'_>, store: &mut Store, context: &Context<'_>) {
     if let Ok(command) = command_table::lookup(args) {
-        commands::execute(command, args, store, context, None, &mut Outcome::default());
+        commands::execute(command, args, store, context, None, &mut CommandOutcome::default());
     }
 }
 

@@ -18,7 +18,7 @@
 //! | [`invalidations`] | deletes responses after a write, also when the cluster returns later |
 //! | [`tags`] | invalidates all responses that have a tag |
 //! | [`body_memory`] | limits the memory of bodies in transit |
-//! | [`load`], [`usual_time`] | limits concurrent requests, and notices when an origin hangs |
+//! | [`load`], [`latency_estimate`] | limits concurrent requests, and notices when an origin hangs |
 //! | [`origin`] | the HTTP client |
 //! | [`warm`] | tells other caches what to prefetch |
 
@@ -29,6 +29,7 @@ mod fallback;
 mod freshness;
 mod invalidations;
 mod json_hash;
+mod latency_estimate;
 mod load;
 mod origin;
 mod proxy;
@@ -40,7 +41,6 @@ mod storage;
 mod stored;
 mod tags;
 mod upstream;
-mod usual_time;
 mod warm;
 
 pub use self::{

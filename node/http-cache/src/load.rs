@@ -80,8 +80,14 @@ impl Drop for Place {
 
 impl Load {
     pub(crate) fn new(limit: Option<u32>) -> Arc<Self> {
-        let state =
-            LoadState { limit, running: 0, accepts: 1.0, halved: None, rests_until: None, latency: LatencyEstimate::default() };
+        let state = LoadState {
+            limit,
+            running: 0,
+            accepts: 1.0,
+            halved: None,
+            rests_until: None,
+            latency: LatencyEstimate::default(),
+        };
         Arc::new(Self { state: Mutex::new(state), turn: tokio::sync::Mutex::default(), freed: Notify::new() })
     }
 
@@ -208,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn the_usual_time_follows_the_slowest_responses() {
+    fn the_latency_estimate_follows_the_slowest_responses() {
         let load = Load::new(None);
         let respond = |milliseconds: [u64; 2], times: usize| {
             for number in 0..times {

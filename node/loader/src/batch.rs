@@ -16,7 +16,7 @@ use crate::{
     connection::{Connection, QUERY_TIMEOUT, QueryError},
     database_secret::Secret,
     errors,
-    queue::{Outcome, Wanted},
+    queue::{LoadOutcome, Wanted},
     shared::Shared,
     statement::Statement,
     warm,
@@ -167,7 +167,7 @@ fn resolve_from_cache(shared: &Shared, wanted: Wanted, reply: Result<LoaderReply
 
 /// Fills the key and answers its waiters. They get the row even if the fill is rejected, because they were waiting
 /// before the query was sent.
-async fn finish(shared: &Shared, Claimed { wanted, token }: Claimed, outcome: Outcome, ttl: Duration) {
+async fn finish(shared: &Shared, Claimed { wanted, token }: Claimed, outcome: LoadOutcome, ttl: Duration) {
     match (token, &outcome) {
         (Some(token), Ok(row)) => {
             let is_stored = shared.cache.fill(&wanted.key, &token, row.as_deref(), ttl).await;

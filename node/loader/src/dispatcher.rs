@@ -97,8 +97,8 @@ impl Dispatcher {
 
     fn next_wake(&self) -> Option<Instant> {
         let housekeeping = (!self.tables.is_empty()).then(|| Instant::now() + HOUSEKEEPING_INTERVAL);
-        let has_room = self.batches.len() < self.limit();
-        let due = self.tables.iter().filter(|_| has_room).filter_map(|table| table.queue.next_due());
+        let has_capacity = self.batches.len() < self.limit();
+        let due = self.tables.iter().filter(|_| has_capacity).filter_map(|table| table.queue.next_due());
         due.chain(housekeeping).min()
     }
 

@@ -41,7 +41,7 @@ pub use self::{
     statistics::{Failure, Statistics},
 };
 use self::{
-    queue::{Outcome, Purpose, Waiter, Wanted},
+    queue::{LoadOutcome, Purpose, Waiter, Wanted},
     shared::Shared,
 };
 
@@ -110,7 +110,7 @@ impl Loader {
         keys: &[Bytes],
         purpose: Purpose,
         deadline: Instant,
-    ) -> Result<Vec<oneshot::Receiver<Outcome>>, Reply> {
+    ) -> Result<Vec<oneshot::Receiver<LoadOutcome>>, Reply> {
         let mut wanted = Vec::with_capacity(keys.len());
         let mut receivers = Vec::with_capacity(keys.len());
         for key in keys {
@@ -129,7 +129,7 @@ impl Loader {
     }
 
     /// Waits for a row, and falls back on a stale one if the query is slow or fails (rule G10, nil and failures).
-    async fn read(&self, key: &Bytes, receiver: oneshot::Receiver<Outcome>, deadline: Instant) -> Outcome {
+    async fn read(&self, key: &Bytes, receiver: oneshot::Receiver<LoadOutcome>, deadline: Instant) -> LoadOutcome {
         let stale_if_slow = async {
             sleep(self.shared.counters.slow_query_time()).await;
             self.cached(key).await
@@ -145,7 +145,7 @@ impl Loader {
         }
     }
 
-    async fn receive(&self, receiver: oneshot::Receiver<Outcome>, deadline: Instant) -> Outcome {
+    async fn receive(&self, receiver: oneshot::Receiver<LoadOutcome>, deadline: Instant) -> LoadOutcome {
         timeout_at(deadline, receiver).await.ok().and_then(Result::ok).unwrap_or_else(|| {
             self.shared.counters.timeouts.add(1);
             Err(errors::timed_out())
@@ -153,7 +153,7 @@ impl Loader {
     }
 
     /// Returns the fresh or stale result that is in the cache now, if any.
-    async fn cached(&self, key: &Bytes) -> Option<Outcome> {
+    async fn cached(&self, key: &Bytes) -> Option<LoadOutcome> {
         let cache = &self.shared.cache;
         match cache.peek(key).await.ok()? {
             LoaderReply::Fresh(row) => Some(cache.charge_row(row).map(Some)),

@@ -17,7 +17,7 @@ const MAX_BATCH: usize = 256;
 const MAX_BACKOFF: Duration = Duration::from_millis(32);
 
 /// A row, `None` if the database has none, or an error reply.
-pub(crate) type Outcome = Result<Option<Bytes>, Reply>;
+pub(crate) type LoadOutcome = Result<Option<Bytes>, Reply>;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Purpose {
@@ -33,7 +33,7 @@ pub(crate) enum Purpose {
 pub(crate) struct Waiter {
     pub(crate) purpose: Purpose,
     pub(crate) deadline: Instant,
-    pub(crate) sender: oneshot::Sender<Outcome>,
+    pub(crate) sender: oneshot::Sender<LoadOutcome>,
     pub(crate) _memory: Reservation,
     pub(crate) _counted: Reservation,
 }
@@ -67,7 +67,7 @@ impl Wanted {
         Self { backoff: (self.backoff * 2).clamp(Duration::from_millis(1), MAX_BACKOFF), ..self }
     }
 
-    pub(crate) fn resolve(self, outcome: &Outcome) {
+    pub(crate) fn resolve(self, outcome: &LoadOutcome) {
         for Waiter { purpose, sender, .. } in self.waiters {
             let is_emptied = purpose != Purpose::Read && matches!(outcome, Ok(Some(_)));
             // Fails if the caller has given up.

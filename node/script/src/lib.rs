@@ -9,7 +9,7 @@
 //! | `prelude.lua` | the table `redis`, and what keeps scripts apart |
 //! | [`commands`] | `redis.call` |
 //! | [`values`] | replies as Lua values, and back |
-//! | [`json`], [`msgpack`], [`layout`], [`bits`] | the libraries `cjson`, `cmsgpack`, `struct` and `bit` |
+//! | [`json`], [`msgpack`], [`lua_struct`], [`bits`] | the libraries `cjson`, `cmsgpack`, `struct` and `bit` |
 //! | [`patterns`] | `string.find` and its relatives |
 //! | [`suspendable`] | scripts that wait for other nodes |
 //! | [`limits`] | what ends a script that takes too long or too much |
@@ -17,8 +17,8 @@
 mod bits;
 mod commands;
 mod json;
-mod layout;
 mod limits;
+mod lua_struct;
 mod msgpack;
 mod patterns;
 mod suspendable;
@@ -43,7 +43,7 @@ use self::{
 };
 pub use self::{
     limits::{Interrupt, InterruptRequest, Limits},
-    suspendable::{Progress, Suspendable},
+    suspendable::{ScriptProgress, Suspendable},
 };
 
 /// Idle interpreters that a thread keeps. Creating one takes as long as a hundred short scripts.
@@ -178,7 +178,7 @@ impl Interpreter {
         host.set("execute", commands.function(&lua)?)?;
         host.set("cjson", json::library(&lua, &json)?)?;
         host.set("cmsgpack", msgpack::library(&lua, &watch)?)?;
-        host.set("struct", layout::library(&lua, &watch)?)?;
+        host.set("struct", lua_struct::library(&lua, &watch)?)?;
         host.set("bit", bits::library(&lua)?)?;
         let timed = watch.clone();
         let sha1hex = move |_: &Lua, text: mlua::LuaString| timed.check().map(|()| sha(&text.as_bytes()));

@@ -26,7 +26,7 @@ thread_local! {
 
 /// Where a script has stopped.
 #[derive(Debug)]
-pub enum Progress {
+pub enum ScriptProgress {
     /// It waits for the reply to this command.
     Command(Vec<Bytes>),
     /// It has computed for a while. Any `Ok` resumes it.
@@ -37,7 +37,7 @@ pub enum Progress {
 /// A reply for the script, or the reason why it must stop.
 type Input = Result<Reply, Reply>;
 /// With the bytes that the script has allocated, and its CPU time.
-type Output = (Progress, usize, Duration);
+type Output = (ScriptProgress, usize, Duration);
 
 /// One run of a script. Dropping it stops the script.
 pub struct Suspendable {
@@ -71,12 +71,12 @@ impl Suspendable {
                 unsafe { &*yielder }.suspend((progress, timed.allocated(lua.used_memory()), timed.used_before.get()))
             };
             let pause = suspend.clone();
-            watch.pause.replace(Some(Box::new(move || pause(Progress::Paused).map(drop))));
+            watch.pause.replace(Some(Box::new(move || pause(ScriptProgress::Paused).map(drop))));
             let keys = borrow_args(&script.keys);
             let args = borrow_args(&script.args);
             let call = Call { text: &script.source, keys: &keys, args: &args, limits, random };
             let ran = interpreter.within(limits, |interpreter| {
-                interpreter.run(call, &mut |args| watch.suspended(|| suspend(Progress::Command(copy_args(args)))))
+                interpreter.run(call, &mut |args| watch.suspended(|| suspend(ScriptProgress::Command(copy_args(args)))))
             });
             watch.pause.take();
             (interpreter, ran)
@@ -85,9 +85,9 @@ impl Suspendable {
     }
 
     /// Continues with the reply to the script's command, or stops it with an `Err`. The first call's input is ignored.
-    pub fn resume(&mut self, input: Result<Reply, Reply>) -> Progress {
+    pub fn resume(&mut self, input: Result<Reply, Reply>) -> ScriptProgress {
         let Some(mut coroutine) = self.coroutine.take() else {
-            return Progress::Ended(Ran::failed(Reply::error("ERR the script has ended")));
+            return ScriptProgress::Ended(Ran::failed(Reply::error("ERR the script has ended")));
         };
         match coroutine.resume(input) {
             CoroutineResult::Yield((progress, memory, time)) => {
@@ -105,7 +105,7 @@ impl Suspendable {
                 });
                 self.memory = 0;
                 self.work = ran.work;
-                Progress::Ended(ran)
+                ScriptProgress::Ended(ran)
             }
         }
     }

@@ -346,9 +346,9 @@ fn suspendable(source: &'static str) -> Suspendable {
 }
 
 /// Resumes until the script does more than pause.
-fn next(script: &mut Suspendable, input: Result<Reply, Reply>) -> Progress {
+fn next(script: &mut Suspendable, input: Result<Reply, Reply>) -> ScriptProgress {
     let mut progress = script.resume(input);
-    while matches!(progress, Progress::Paused) {
+    while matches!(progress, ScriptProgress::Paused) {
         progress = script.resume(Ok(Reply::Nil));
     }
     progress
@@ -359,13 +359,15 @@ fn many_scripts_wait_on_one_thread_also_inside_pcall_and_continue_on_another() {
     let source = "local _, n = pcall(function() for n in function() return redis.call('next') end do return n end end) return n + 1";
     let mut scripts: Vec<_> = (0..200).map(|_| suspendable(source)).collect();
     for script in &mut scripts {
-        assert!(matches!(next(script, Ok(Reply::Nil)), Progress::Command(args) if args == ["next"]));
+        assert!(matches!(next(script, Ok(Reply::Nil)), ScriptProgress::Command(args) if args == ["next"]));
     }
     // Dropping stops a script that waits.
     scripts.truncate(150);
     let finish = move || {
         for (number, mut script) in (0..).zip(scripts) {
-            let Progress::Ended(ran) = next(&mut script, Ok(Reply::Integer(number))) else { panic!("it goes on") };
+            let ScriptProgress::Ended(ran) = next(&mut script, Ok(Reply::Integer(number))) else {
+                panic!("it goes on")
+            };
             assert_eq!(ran.result, Ok(Reply::Integer(number + 1)));
         }
     };
@@ -377,11 +379,11 @@ fn a_script_that_computes_pauses_and_can_be_stopped_there() {
     let endless = "local s = ('x'):rep(500000) while true do pcall(function() while true do end end) end";
     let mut script = suspendable(endless);
     while script.memory() < 500_000 {
-        assert!(matches!(script.resume(Ok(Reply::Nil)), Progress::Paused));
+        assert!(matches!(script.resume(Ok(Reply::Nil)), ScriptProgress::Paused));
     }
-    let Progress::Ended(ran) = script.resume(Err(Reply::error("ERR killed"))) else { panic!("it goes on") };
+    let ScriptProgress::Ended(ran) = script.resume(Err(Reply::error("ERR killed"))) else { panic!("it goes on") };
     assert_eq!(ran.result, Err(Reply::error("ERR killed")));
-    let Progress::Ended(ran) = next(&mut suspendable(endless), Ok(Reply::Nil)) else { panic!("it goes on") };
+    let ScriptProgress::Ended(ran) = next(&mut suspendable(endless), Ok(Reply::Nil)) else { panic!("it goes on") };
     assert!(matches!(ran.result, Err(Reply::Error(text)) if text.contains("took longer")));
 }
 
@@ -389,6 +391,6 @@ fn a_script_that_computes_pauses_and_can_be_stopped_there() {
 fn the_deepest_nesting_fits_the_stack_of_a_script_that_waits() {
     let source = "local function f(n) if n > 0 then return select(2, pcall(f, n - 1)) end
         return #cjson.encode(cjson.decode(('['):rep(999) .. '1' .. (']'):rep(999))) end return f(190)";
-    let Progress::Ended(ran) = next(&mut suspendable(source), Ok(Reply::Nil)) else { panic!("it goes on") };
+    let ScriptProgress::Ended(ran) = next(&mut suspendable(source), Ok(Reply::Nil)) else { panic!("it goes on") };
     assert_eq!(ran.result, Ok(Reply::Integer(1999)));
 }

@@ -30,7 +30,7 @@ pub(crate) async fn run(port: ClientPort) {
     for check in 1_u64.. {
         sleep(CHECK_EVERY).await;
         let now = engine.clock().now;
-        if !node.is_cut_off(now) {
+        if !node.reports().is_cut_off(now) {
             admission.admit();
         } else if !admission.drain_signal().is_given() {
             tracing::warn!(
@@ -39,7 +39,7 @@ pub(crate) async fn run(port: ClientPort) {
             admission.close_connections();
         }
         if check % CHECKS_PER_COUNT == 0 {
-            clients.move_away(excess(&node.client_connections(now), now), now);
+            clients.move_away(excess(&node.reports().client_connections(now), now), now);
         }
     }
 }

@@ -10,7 +10,7 @@ use mizuya_store::{
     commands::{
         Access,
         command_table::{self, Command, Cost},
-        refuses_size,
+        is_size_error,
     },
     entries::GOLDEN_STEP,
     resp::Reply,
@@ -168,7 +168,7 @@ impl CommandStats {
         let code = text.split(' ').next();
         let index = ERROR_CODES.iter().position(|known| Some(*known) == code).unwrap_or(ERROR_CODES.len() - 1);
         self.errors[index].fetch_add(1, Ordering::Relaxed);
-        if refuses_size(text) {
+        if is_size_error(text) {
             self.count_oversized_value();
         }
     }

@@ -232,7 +232,7 @@ struct ReadBackpressure {
     /// Bytes of the last read that the throttle has not seen.
     unthrottled_bytes: usize,
     /// If the connection holds much of what its client has sent.
-    share: Option<Box<InputReservation>>,
+    reservation: Option<Box<InputReservation>>,
 }
 
 /// Whether more commands are accepted.
@@ -359,8 +359,8 @@ impl Connection {
                     while let Ok(replies) = late_replies.try_recv() {
                         session.receive_replies(replies);
                     }
-                    if let Some(share) = &mut backpressure.share {
-                        share.reset_stall_timer();
+                    if let Some(reservation) = &mut backpressure.reservation {
+                        reservation.reset_stall_timer();
                     }
                 }
                 count = read(throttled, backpressure, reader, input, wanted), if wanted > 0 => {
@@ -394,7 +394,7 @@ impl Connection {
         if delayed_until.is_some() || throttled.is_some() {
             self.reset_stall_timers();
         } else {
-            self.check_share(intake)?;
+            self.check_reservation(intake)?;
         }
         let deadline = delayed_until.or_else(|| self.next_deadline(&phase, throttled.as_deref()));
         let deadline = deadline.into_iter().chain(self.session.task_deadline()).min();
@@ -460,33 +460,34 @@ impl Connection {
             return Intake::Open;
         }
         let memory = &self.registration.port.memory;
-        let share = self.backpressure.share.get_or_insert_with(|| Box::new(InputReservation::new(memory.clone())));
-        Intake::Full(share.until())
+        let reservation =
+            self.backpressure.reservation.get_or_insert_with(|| Box::new(InputReservation::new(memory.clone())));
+        Intake::Full(reservation.until())
     }
 
     /// The node itself makes the client wait.
     fn reset_stall_timers(&mut self) {
-        if let Some(share) = &mut self.backpressure.share {
-            share.reset_stall_timer();
+        if let Some(reservation) = &mut self.backpressure.reservation {
+            reservation.reset_stall_timer();
         }
     }
 
     /// An error if the client has to continue and doesn't, while it holds memory that others wait for, or has no room to send more.
-    fn check_share(&mut self, intake: Intake) -> io::Result<()> {
-        let Some(share) = &mut self.backpressure.share else { return Ok(()) };
+    fn check_reservation(&mut self, intake: Intake) -> io::Result<()> {
+        let Some(reservation) = &mut self.backpressure.reservation else { return Ok(()) };
         let waits_for_node = !self.session.has_output() && self.input.len() == 0;
         if waits_for_node {
-            share.reset_stall_timer();
+            reservation.reset_stall_timer();
             return Ok(());
         }
         let text = match intake {
-            Intake::Open if share.is_wanted() => {
+            Intake::Open if reservation.is_wanted() => {
                 "the client stalled while holding buffer memory that other clients need"
             }
             Intake::Full(_) => "the client pipelined too many commands without reading the replies",
             Intake::Open | Intake::Paused => return Ok(()),
         };
-        if Instant::now() < share.until() { Ok(()) } else { Err(io::Error::new(io::ErrorKind::TimedOut, text)) }
+        if Instant::now() < reservation.until() { Ok(()) } else { Err(io::Error::new(io::ErrorKind::TimedOut, text)) }
     }
 
     /// Executes what can be executed now. Returns whether a command continues after other clients of this thread.
@@ -500,11 +501,11 @@ impl Connection {
         if self.session.is_broken() {
             return Err(io::Error::other("a push message or part of a reply was lost"));
         }
-        if let Some(share) = &mut self.backpressure.share {
+        if let Some(reservation) = &mut self.backpressure.reservation {
             let input_bytes = self.input.len() + self.session.pending_request_bytes();
-            share.shrink(input_bytes);
+            reservation.shrink(input_bytes);
             if input_bytes < SMALL_COMMAND && !self.session.has_output() {
-                self.backpressure.share = None;
+                self.backpressure.reservation = None;
             }
         }
         Ok(self.session.should_yield())
@@ -536,8 +537,8 @@ impl Connection {
     }
 
     fn count_written(&mut self, count: usize) -> io::Result<()> {
-        if let Some(share) = &mut self.backpressure.share {
-            share.on_client_progress(count);
+        if let Some(reservation) = &mut self.backpressure.reservation {
+            reservation.on_client_progress(count);
         }
         self.session.count_written(count)
     }
@@ -546,8 +547,8 @@ impl Connection {
         self.session.count_read(count);
         self.read_size = next_size(self.read_size, count);
         self.backpressure.unthrottled_bytes = count;
-        if let Some(share) = &mut self.backpressure.share {
-            share.on_client_progress(count);
+        if let Some(reservation) = &mut self.backpressure.reservation {
+            reservation.on_client_progress(count);
         }
         if count == 0 {
             self.input_end = InputEnd::ByClient;
@@ -584,7 +585,9 @@ impl Connection {
             // The read continues by itself.
             _ if throttled.is_some() => None,
             // There may be memory again, or others may wait for that of this client. Nothing here would tell.
-            _ if self.backpressure.share.is_some() || self.session.has_unprocessed_input() => Some(Instant::now() + MEMORY_CHECK),
+            _ if self.backpressure.reservation.is_some() || self.session.has_unprocessed_input() => {
+                Some(Instant::now() + MEMORY_CHECK)
+            }
             Phase::Reading { idle_until } => *idle_until,
             Phase::Answering(_) | Phase::Closing => None,
         }
@@ -600,16 +603,19 @@ impl Connection {
         let mut needs_memory = false;
         if input_bytes > SMALL_COMMAND {
             let memory = &self.registration.port.memory;
-            let share = self.backpressure.share.get_or_insert_with(|| Box::new(InputReservation::new(memory.clone())));
-            needs_memory = !share.try_grow(input_bytes);
+            let reservation =
+                self.backpressure.reservation.get_or_insert_with(|| Box::new(InputReservation::new(memory.clone())));
+            needs_memory = !reservation.try_grow(input_bytes);
         }
-        let is_careful = throttle.is_some() || rate.is_some() || needs_memory;
-        is_careful.then(|| Box::new(ThrottledRead { rate, throttle, input_bytes }))
+        let must_wait = throttle.is_some() || rate.is_some() || needs_memory;
+        must_wait.then(|| Box::new(ThrottledRead { rate, throttle, input_bytes }))
     }
 
     /// The throttle, if it is on and applies: to large reads, after one that brought something.
     fn throttle(&self, wanted: usize) -> Option<Arc<ReadThrottle>> {
-        if self.backpressure.unthrottled_bytes == 0 || wanted.max(self.backpressure.unthrottled_bytes) < *READ_BYTES.end() {
+        if self.backpressure.unthrottled_bytes == 0
+            || wanted.max(self.backpressure.unthrottled_bytes) < *READ_BYTES.end()
+        {
             return None;
         }
         let throttle = &self.registration.port.throttle;
@@ -737,8 +743,8 @@ impl ThrottledRead {
             // They are paid, also if this future is dropped before it has read anything.
             backpressure.unthrottled_bytes = 0;
         }
-        if let Some(share) = &mut backpressure.share {
-            share.grow(input_bytes).await;
+        if let Some(reservation) = &mut backpressure.reservation {
+            reservation.grow(input_bytes).await;
         }
     }
 }

@@ -49,7 +49,7 @@ pub(crate) async fn run(port: ClientPort) {
         engine.until_events().await;
         // Read first, so that a gap from before the confirmation is delivered before a connection is woken for it.
         let confirmed = engine.node().events().confirmed();
-        fan_out.deliver(engine.call(|node, clock, _, effects| node.take_events(clock, effects))).await;
+        fan_out.deliver(engine.call(|node, clock, _, effects| node.subscriptions().take_events(clock, effects))).await;
         port.pushes.take_confirmed(confirmed).into_iter().for_each(|connection| engine.replies().wake(connection));
         fan_out.end_turn().await;
     }

@@ -193,7 +193,9 @@ impl LongReply {
                     values.next().unwrap_or(Reply::Nil).encode(protocol, out);
                     true
                 }
-                Source::Remote(remote) if remote.is_lost && remote.received.is_empty() => return self.fail(protocol, out),
+                Source::Remote(remote) if remote.is_lost && remote.received.is_empty() => {
+                    return self.fail(protocol, out);
+                }
                 Source::Remote(remote) => {
                     if !remote.received.is_empty() {
                         begin(&mut self.is_begun, self.is_list, self.order.len(), protocol, out);
@@ -307,7 +309,8 @@ mod tests {
 
     #[test]
     fn a_part_that_could_not_be_read_again_is_not_taken_for_missing_keys() {
-        let orders = [(vec![vec![0], vec![1, 2]], WriteProgress::Broken), (vec![vec![2], vec![0, 1]], WriteProgress::Done)];
+        let orders =
+            [(vec![vec![0], vec![1, 2]], WriteProgress::Broken), (vec![vec![2], vec![0, 1]], WriteProgress::Done)];
         for (order, expected) in orders {
             let here = PartReply::Here(Reply::Array(vec![Reply::Integer(1)]));
             let parts = [here, PartReply::Remote(RemoteReply::new(1, 100))];

@@ -102,12 +102,12 @@ impl PortContext {
             member: self.engine.identity().name.to_string(),
             uptime_ms: clock.now.since(self.engine.started()),
             traffic: Some(self.traffic()),
-            databases: node.database_sizes(clock),
-            map_keys: if request.maps { node.map_sizes().collect() } else { HashMap::new() },
-            keys: request.keys.then(|| node.key_activity(clock)),
+            databases: node.reports().database_sizes(clock),
+            map_keys: if request.maps { node.reports().map_sizes().collect() } else { HashMap::new() },
+            keys: request.keys.then(|| node.reports().key_activity(clock)),
             slow_log: if request.slow_log { self.slow_log.commands() } else { Vec::new() },
             clients: if request.clients { self.clients.groups() } else { Vec::new() },
-            totals: Some(node.totals()),
+            totals: Some(node.reports().totals()),
             client_list: request
                 .client_list
                 .as_ref()
@@ -135,7 +135,7 @@ impl ClientPort {
         let first_id = (engine.identity().generation.0 % (1 << 20) + 1) << 32;
         let context = PortContext {
             throttle,
-            memory: Arc::new(ClientMemory::new(engine.node().max_bytes())),
+            memory: Arc::new(ClientMemory::new(engine.node().memory().max_bytes())),
             access,
             admission: Admission::default(),
             clients: Arc::new(Clients::new(first_id)),
@@ -185,7 +185,7 @@ impl ClientPort {
     /// connection and drops the replies buffered for other nodes' clients. Returns whether a connection was closed.
     pub(crate) fn drop_unread_replies(&self) -> bool {
         let PortContext { engine, memory, clients, .. } = &*self.context;
-        engine.drop_held_replies();
+        engine.drop_buffered_replies();
         let slowest = if memory.replies.is_full() { clients.slowest_reader(MAX_UNREAD_WHEN_FULL) } else { None };
         slowest.inspect(|id| engine.replies().end(*id)).is_some()
     }

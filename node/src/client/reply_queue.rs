@@ -16,7 +16,7 @@ use smallvec::SmallVec;
 
 use super::{
     command_stats::CommandStats,
-    long_reply::{HeldReply, LongReply, PartReply, Progress},
+    long_reply::{LongReply, PartReply, RemoteReply, WriteProgress},
 };
 use crate::engine::reply_router::LateReply;
 
@@ -33,7 +33,7 @@ struct Entry {
     protocol: Protocol,
     /// Counted until all earlier requests are answered too, because a batch stays in memory until its last reply.
     request_bytes: u32,
-    state: State,
+    state: ReplyState,
 }
 
 /// A request for one partition whose reply is passed on as it is.
@@ -45,7 +45,7 @@ pub(super) struct SingleRequest {
     pub(super) bytes: u32,
 }
 
-enum State {
+enum ReplyState {
     Ready(Reply),
     Single(SingleRequest),
     /// At least one part is unanswered.
@@ -54,7 +54,7 @@ enum State {
     Long(Box<LongReply>),
 }
 
-impl State {
+impl ReplyState {
     fn long(replies: impl IntoIterator<Item = PartReply>, merge: Option<&ReplyMerge>) -> Self {
         LongReply::new(replies, merge).map_or_else(Self::Ready, |long| Self::Long(Box::new(long)))
     }
@@ -80,21 +80,21 @@ impl Parts {
     }
 
     /// With the reply to each part.
-    fn merged(self) -> State {
+    fn merged(self) -> ReplyState {
         let Self { replies, merge, .. } = self;
         let is_begun = matches!(merge, Some(ReplyMerge::NextItems(_)));
         let is_long = replies.iter().any(|reply| match reply {
             Some(PartReply::Here(reply)) => is_begun && reply.is_error(),
-            Some(PartReply::Held(_)) => true,
+            Some(PartReply::Remote(_)) => true,
             None => false,
         });
         let replies = replies.into_iter().flatten();
         if is_long {
-            return State::long(replies, merge.as_ref());
+            return ReplyState::long(replies, merge.as_ref());
         }
         let mut replies =
             replies.filter_map(|reply| if let PartReply::Here(reply) = reply { Some(reply) } else { None });
-        State::Ready(match merge {
+        ReplyState::Ready(match merge {
             Some(merge) => merge.merge(replies.collect()),
             None => replies.next().unwrap_or(Reply::Nil),
         })
@@ -124,16 +124,16 @@ pub(super) struct ReplyQueue {
     /// About how many bytes the replies take that wait for earlier ones.
     waiting_bytes: usize,
     /// How much other members hold.
-    held_kib: u32,
+    remote_kib: u32,
     awaited: AwaitedPartitions,
 }
 
 impl Entry {
-    fn held_bytes(&self) -> u64 {
+    fn remote_bytes(&self) -> u64 {
         match &self.state {
-            State::Parts(parts) => parts.replies.iter().flatten().map(PartReply::held_bytes).sum(),
-            State::Long(long) => long.held_bytes(),
-            State::Ready(_) | State::Single(_) => 0,
+            ReplyState::Parts(parts) => parts.replies.iter().flatten().map(PartReply::remote_bytes).sum(),
+            ReplyState::Long(long) => long.remote_bytes(),
+            ReplyState::Ready(_) | ReplyState::Single(_) => 0,
         }
     }
 }
@@ -158,13 +158,13 @@ impl ReplyQueue {
     }
 
     /// Bytes that other members hold.
-    pub(super) fn held_bytes(&self) -> usize {
-        self.held_kib as usize * KIB as usize
+    pub(super) fn remote_bytes(&self) -> usize {
+        self.remote_kib as usize * KIB as usize
     }
 
-    fn count_held_bytes(&mut self) {
-        let bytes: u64 = self.queue.iter().map(Entry::held_bytes).sum();
-        self.held_kib = u32::try_from(bytes / KIB).unwrap_or(u32::MAX);
+    fn count_remote_bytes(&mut self) {
+        let bytes: u64 = self.queue.iter().map(Entry::remote_bytes).sum();
+        self.remote_kib = u32::try_from(bytes / KIB).unwrap_or(u32::MAX);
     }
 
     /// The number that the next request will have.
@@ -192,7 +192,7 @@ impl ReplyQueue {
             self.first += 1;
         } else {
             self.waiting_bytes += reply.size_hint();
-            self.push(Entry { protocol, request_bytes: 0, state: State::Ready(reply) });
+            self.push(Entry { protocol, request_bytes: 0, state: ReplyState::Ready(reply) });
         }
     }
 
@@ -214,7 +214,7 @@ impl ReplyQueue {
         stats: &CommandStats,
     ) {
         match parts.merged() {
-            State::Ready(reply) => {
+            ReplyState::Ready(reply) => {
                 stats.count_reply(&reply);
                 self.push_ready(reply, protocol, out);
             }
@@ -230,12 +230,12 @@ impl ReplyQueue {
             }
         }
         self.unanswered += parts.weight();
-        self.push(Entry { protocol, request_bytes: parts.request_bytes, state: State::Parts(Box::new(parts)) });
+        self.push(Entry { protocol, request_bytes: parts.request_bytes, state: ReplyState::Parts(Box::new(parts)) });
     }
 
     /// As [`ReplyQueue::push_pending`], for the most frequent kind of request.
     pub(super) fn push_single(&mut self, request: SingleRequest, protocol: Protocol, epoch: u64) {
-        self.push(Entry { protocol, request_bytes: request.bytes, state: State::Single(request) });
+        self.push(Entry { protocol, request_bytes: request.bytes, state: ReplyState::Single(request) });
         self.awaited.sent(request.partition, epoch);
         self.unanswered += request.weight;
     }
@@ -268,9 +268,9 @@ impl ReplyQueue {
             LateReply::Close => return Received::Close,
             LateReply::Wake => return Received::Nothing,
             LateReply::Whole(reply) => PartReply::Here(reply),
-            LateReply::Long(effects::LongReply::Held { id, bytes }) => {
-                self.held_kib = self.held_kib.saturating_add((bytes / KIB) as u32);
-                PartReply::Held(HeldReply::new(id, bytes))
+            LateReply::Long(effects::LongReply::Remote { id, bytes }) => {
+                self.remote_kib = self.remote_kib.saturating_add((bytes / KIB) as u32);
+                PartReply::Remote(RemoteReply::new(id, bytes))
             }
             LateReply::Long(effects::LongReply::Piece { id, bytes }) => {
                 return self.change_long(request_id.request, |long| long.receive(id, &bytes));
@@ -281,31 +281,31 @@ impl ReplyQueue {
         };
         let Some(index) = self.index(request_id.request) else { return Received::Nothing };
         match &mut self.queue[index].state {
-            State::Ready(_) => return Received::Nothing,
-            State::Single(request) => {
+            ReplyState::Ready(_) => return Received::Nothing,
+            ReplyState::Single(request) => {
                 self.awaited.answered(request.partition);
                 self.unanswered -= request.weight;
                 let state = match reply {
-                    PartReply::Here(reply) => State::Ready(reply),
-                    held @ PartReply::Held(_) => State::long([held], None),
+                    PartReply::Here(reply) => ReplyState::Ready(reply),
+                    remote @ PartReply::Remote(_) => ReplyState::long([remote], None),
                 };
                 self.complete(index, state, out, stats);
                 return Received::Nothing;
             }
-            State::Long(long) => {
+            ReplyState::Long(long) => {
                 long.replace(request_id.part as usize, reply);
-                self.count_held_bytes();
+                self.count_remote_bytes();
                 return Received::Nothing;
             }
-            State::Parts(parts) => {
+            ReplyState::Parts(parts) => {
                 let part = request_id.part as usize;
                 let Some(place) = parts.replies.get_mut(part) else { return Received::Nothing };
                 match (&place, &reply) {
                     (None, _) => {}
                     // The member that held it is gone.
-                    (Some(PartReply::Held(_)), _) => {
+                    (Some(PartReply::Remote(_)), _) => {
                         *place = Some(reply);
-                        self.count_held_bytes();
+                        self.count_remote_bytes();
                         return Received::Nothing;
                     }
                     _ => return Received::Nothing,
@@ -324,28 +324,28 @@ impl ReplyQueue {
     /// All parts of this request are answered.
     fn merge(&mut self, index: usize, out: &mut OutputBuffer, stats: &CommandStats) -> Received {
         let entry = &mut self.queue[index];
-        let State::Parts(parts) = std::mem::replace(&mut entry.state, State::Ready(Reply::Nil)) else {
+        let ReplyState::Parts(parts) = std::mem::replace(&mut entry.state, ReplyState::Ready(Reply::Nil)) else {
             return Received::Nothing;
         };
-        let held: Vec<u64> = parts.replies.iter().flatten().filter_map(PartReply::held_id).collect();
+        let remote: Vec<u64> = parts.replies.iter().flatten().filter_map(PartReply::remote_id).collect();
         let state = parts.merged();
-        let has_failed = matches!(state, State::Ready(_)) && !held.is_empty();
+        let has_failed = matches!(state, ReplyState::Ready(_)) && !remote.is_empty();
         self.complete(index, state, out, stats);
         if has_failed {
-            self.count_held_bytes();
-            return Received::Forget(held);
+            self.count_remote_bytes();
+            return Received::Forget(remote);
         }
         Received::Nothing
     }
 
     /// Stores the state of a request that is answered completely, and writes the replies whose turn has come.
-    fn complete(&mut self, index: usize, state: State, out: &mut OutputBuffer, stats: &CommandStats) {
-        if let State::Ready(reply) = &state {
+    fn complete(&mut self, index: usize, state: ReplyState, out: &mut OutputBuffer, stats: &CommandStats) {
+        if let ReplyState::Ready(reply) = &state {
             stats.count_reply(reply);
             self.waiting_bytes += reply.size_hint();
         }
         self.queue[index].state = state;
-        while let Some(Entry { request_bytes, state: State::Ready(_) | State::Long(_), .. }) =
+        while let Some(Entry { request_bytes, state: ReplyState::Ready(_) | ReplyState::Long(_), .. }) =
             self.queue.get(self.answered as usize)
         {
             self.request_bytes = self.request_bytes.saturating_sub(*request_bytes);
@@ -357,7 +357,7 @@ impl ReplyQueue {
     }
 
     fn change_long(&mut self, request: u64, change: impl FnOnce(&mut LongReply)) -> Received {
-        if let Some(Entry { state: State::Long(long), .. }) = self.entry(request) {
+        if let Some(Entry { state: ReplyState::Long(long), .. }) = self.entry(request) {
             change(long);
         }
         Received::Nothing
@@ -365,12 +365,12 @@ impl ReplyQueue {
 
     /// Writes more of the long reply at the front of the queue, until about `window` bytes wait for the client. None: the
     /// reply at the front is no long one, or is not there yet.
-    pub(super) fn write_long(&mut self, out: &mut OutputBuffer, window: usize) -> Option<Progress> {
-        let Entry { protocol, state: State::Long(long), .. } = self.queue.front_mut()? else { return None };
+    pub(super) fn write_long(&mut self, out: &mut OutputBuffer, window: usize) -> Option<WriteProgress> {
+        let Entry { protocol, state: ReplyState::Long(long), .. } = self.queue.front_mut()? else { return None };
         let progress = long.write(*protocol, out, window);
-        if progress == Progress::Done {
+        if progress == WriteProgress::Done {
             self.pop();
-            self.count_held_bytes();
+            self.count_remote_bytes();
             self.flush(out);
         }
         Some(progress)
@@ -378,7 +378,7 @@ impl ReplyQueue {
 
     /// Writes the replies at the front of the queue.
     fn flush(&mut self, out: &mut OutputBuffer) {
-        while let Some(Entry { protocol, state: State::Ready(reply), .. }) = self.queue.front() {
+        while let Some(Entry { protocol, state: ReplyState::Ready(reply), .. }) = self.queue.front() {
             reply.encode(*protocol, out);
             self.waiting_bytes -= reply.size_hint();
             self.pop();
@@ -448,8 +448,8 @@ mod tests {
         let mut queue = ReplyQueue::default();
         let mut out = OutputBuffer::default();
         (0..3).for_each(|_| queue.push_single(one(1), Protocol::Resp2, 5));
-        let held = LateReply::Long(effects::LongReply::Held { id: 7, bytes: 9 << 20 });
-        queue.receive(request_id(0, 0), held, &mut out, &STATS);
+        let remote = LateReply::Long(effects::LongReply::Remote { id: 7, bytes: 9 << 20 });
+        queue.receive(request_id(0, 0), remote, &mut out, &STATS);
         queue.receive(request_id(1, 0), LateReply::Whole(Reply::OK), &mut out, &STATS);
         assert_eq!((queue.in_flight(), queue.request_bytes()), (3, 100));
     }
@@ -486,12 +486,12 @@ mod tests {
         let replies = smallvec![None, None];
         let merge = Some(ReplyMerge::InOrder(vec![vec![0], vec![1]]));
         queue.push_pending(Parts { partitions, replies, merge, values: 2, request_bytes: 0 }, Protocol::Resp2, 5);
-        let held = LateReply::Long(effects::LongReply::Held { id: 7, bytes: 9 << 20 });
-        queue.receive(request_id(0, 0), held, &mut out, &STATS);
-        assert_eq!(queue.held_bytes(), 9 << 20);
+        let remote = LateReply::Long(effects::LongReply::Remote { id: 7, bytes: 9 << 20 });
+        queue.receive(request_id(0, 0), remote, &mut out, &STATS);
+        assert_eq!(queue.remote_bytes(), 9 << 20);
         let received = queue.receive(request_id(0, 1), LateReply::Whole(Reply::error("ERR no")), &mut out, &STATS);
-        assert!(matches!(received, Received::Forget(held) if held == [7]));
-        assert_eq!((queue.held_bytes(), queue.in_flight(), written(&mut out).as_str()), (0, 0, "-ERR no\r\n"));
+        assert!(matches!(received, Received::Forget(remote) if remote == [7]));
+        assert_eq!((queue.remote_bytes(), queue.in_flight(), written(&mut out).as_str()), (0, 0, "-ERR no\r\n"));
     }
 
     #[test]

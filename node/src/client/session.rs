@@ -39,7 +39,7 @@ use tokio::time::Instant;
 
 use self::{
     loads::PendingLoads,
-    parsing::{Group, KeyCommand, Kind, Parsed, limits},
+    parsing::{CommandGroup, KeyCommand, ParsedCommand, ParsedKind, limits},
     pushes::PushState,
     tasks::Waits,
     timing::Timings,
@@ -48,7 +48,7 @@ use self::{
 use super::{
     access::{CommandRate, Login},
     clients::Client,
-    long_reply::Progress,
+    long_reply::WriteProgress,
     port::PortContext,
     reply_queue::{Received, ReplyQueue},
 };
@@ -73,7 +73,7 @@ const MAX_UNREAD_BEFORE_LOGIN: usize = 16 << 10;
 
 /// Whether and how the connection ends.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum End {
+enum CloseState {
     Open,
     /// After the replies to what was accepted, because of `QUIT`.
     AfterReplies,
@@ -85,7 +85,7 @@ enum End {
 
 /// Whether a command was executed or sent to the partition's primary.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Outcome {
+enum Dispatch {
     Accepted,
     /// It must wait for earlier commands; nothing was done.
     MustWait,
@@ -106,21 +106,21 @@ pub(super) struct Session {
     parser: RequestParser,
     replies: ReplyQueue,
     output: OutputBuffer,
-    backlog: Backlog,
+    deferred: DeferredWork,
     transaction: TransactionState,
     login: Login,
-    end: End,
+    close_state: CloseState,
     charged: Charged,
 }
 
 /// What can't be done now. Boxed, because an idle connection should take little memory.
 #[derive(Default)]
-struct Backlog {
+struct DeferredWork {
     waits: Option<Box<Waits>>,
     /// A long reply continues when the client has read what is written of it.
     waits_for_reader: bool,
     /// The limits did not allow to execute all of the input.
-    is_stopped: bool,
+    has_unprocessed_input: bool,
     /// The last commands took long, so other clients of this thread go first.
     yields: bool,
     write_delay: Option<Box<WriteDelay>>,
@@ -149,9 +149,9 @@ impl Session {
             login,
             replies: ReplyQueue::default(),
             output: OutputBuffer::default(),
-            backlog: Backlog::default(),
+            deferred: DeferredWork::default(),
             transaction: TransactionState::default(),
-            end: End::Open,
+            close_state: CloseState::Open,
             charged: Charged::default(),
         }
     }
@@ -160,17 +160,17 @@ impl Session {
         &self.client
     }
 
-    pub(super) fn is_over(&self) -> bool {
-        self.end != End::Open
+    pub(super) fn is_closing(&self) -> bool {
+        self.close_state != CloseState::Open
     }
 
     /// Whether the connection must be closed at once, because the client can't be told otherwise that a reply is incomplete.
     pub(super) fn is_broken(&self) -> bool {
-        self.end == End::Broken
+        self.close_state == CloseState::Broken
     }
 
     pub(super) fn is_refused(&self) -> bool {
-        self.end == End::Refused
+        self.close_state == CloseState::Refused
     }
 
     /// Whether every command has its reply; replies may still wait to be written.
@@ -179,19 +179,19 @@ impl Session {
     }
 
     /// Whether the last call of [`Session::process`] has left commands in the input.
-    pub(super) fn is_stopped(&self) -> bool {
-        self.backlog.is_stopped
+    pub(super) fn has_unprocessed_input(&self) -> bool {
+        self.deferred.has_unprocessed_input
     }
 
     /// Whether [`Session::process`] can do more now: the client has read its replies, or there is memory again.
     pub(super) fn can_resume(&self) -> bool {
-        self.backlog.is_stopped && self.accepts_commands()
-            || self.backlog.waits_for_reader && !self.has_output()
+        self.deferred.has_unprocessed_input && self.accepts_commands()
+            || self.deferred.waits_for_reader && !self.has_output()
             || self.gets_pushes() && self.has_pushes_to_take()
     }
 
     /// Bytes of commands that were taken from the input and are not answered.
-    pub(super) fn kept_bytes(&self) -> usize {
+    pub(super) fn pending_request_bytes(&self) -> usize {
         self.queued_bytes() + self.blocking_bytes() + self.replies.request_bytes()
     }
 
@@ -226,21 +226,21 @@ impl Session {
 
     /// Whether a long reply continues only when the client has read more.
     pub(super) fn waits_for_reader(&self) -> bool {
-        self.backlog.waits_for_reader
+        self.deferred.waits_for_reader
     }
 
     /// Whether replies are held back, by a drill or for the rest of their pipeline.
     #[inline]
     pub(super) fn is_delayed(&mut self) -> bool {
         let written = self.replies.written_requests();
-        self.backlog.write_delay.take_if(|delay| {
+        self.deferred.write_delay.take_if(|delay| {
             delay.awaited_requests.is_some_and(|awaited| written >= awaited) || delay.until <= Instant::now()
         });
-        self.backlog.write_delay.is_some()
+        self.deferred.write_delay.is_some()
     }
 
     pub(super) fn delayed_until(&self) -> Option<Instant> {
-        self.backlog.write_delay.as_ref().map(|delay| delay.until)
+        self.deferred.write_delay.as_ref().map(|delay| delay.until)
     }
 
     /// Lets the replies to all commands so far leave in one write, as Redis answers one read with one write. They come from
@@ -248,12 +248,12 @@ impl Session {
     fn write_replies_together(&mut self) {
         let awaited_requests = Some(self.replies.next_request());
         let delay = || Box::new(WriteDelay { until: Instant::now() + MAX_PIPELINE_DELAY, awaited_requests });
-        self.backlog.write_delay.get_or_insert_with(delay);
+        self.deferred.write_delay.get_or_insert_with(delay);
     }
 
     /// Shows a command to drills and monitors.
     #[cold]
-    fn observe(&mut self, batch: &mut Batch, group: &Group<'_>, parsed: &Parsed) {
+    fn observe(&mut self, batch: &mut Batch, group: &CommandGroup<'_>, parsed: &ParsedCommand) {
         if self.port.engine.node().protection().delays_reads() {
             self.delay(group, parsed);
         }
@@ -262,16 +262,17 @@ impl Session {
         }
     }
 
-    fn delay(&mut self, group: &Group<'_>, parsed: &Parsed) {
-        let (Kind::OneKey(KeyCommand { command, .. }, args) | Kind::Other(command, args)) = &parsed.kind else {
+    fn delay(&mut self, group: &CommandGroup<'_>, parsed: &ParsedCommand) {
+        let (ParsedKind::OneKey(KeyCommand { command, .. }, args) | ParsedKind::Other(command, args)) = &parsed.kind
+        else {
             return;
         };
         let delay = self.port.engine.node().protection().read_delay(command, &group.args[args.clone()]);
         // Not longer because of later commands: they could hold back the first reply for ever.
-        let is_drilled = self.backlog.write_delay.as_ref().is_some_and(|delay| delay.awaited_requests.is_none());
+        let is_drilled = self.deferred.write_delay.as_ref().is_some_and(|delay| delay.awaited_requests.is_none());
         if !delay.is_zero() && !is_drilled {
             let until = Instant::now() + delay;
-            self.backlog.write_delay = Some(Box::new(WriteDelay { until, awaited_requests: None }));
+            self.deferred.write_delay = Some(Box::new(WriteDelay { until, awaited_requests: None }));
         }
     }
 
@@ -286,7 +287,7 @@ impl Session {
     }
 
     /// For [`Clients::slowest_reader`](super::clients::Clients::slowest_reader).
-    pub(super) fn show_unread(&mut self) {
+    pub(super) fn report_unread_bytes(&mut self) {
         self.client.set_unread(self.output.remaining());
         self.charge_memory();
     }
@@ -311,14 +312,14 @@ impl Session {
     /// Whether the client's next command can be executed now.
     #[inline]
     pub(super) fn accepts_commands(&self) -> bool {
-        self.end == End::Open && !self.is_blocked() && self.has_room_for_commands()
+        self.close_state == CloseState::Open && !self.is_blocked() && self.is_within_limits()
     }
 
     /// Whether the limits allow one more command.
-    fn has_room_for_commands(&self) -> bool {
+    fn is_within_limits(&self) -> bool {
         let unread = self.unread_bytes();
         self.replies.in_flight() < MAX_IN_FLIGHT
-            && unread + self.replies.held_bytes() < self.port.memory.replies.limit()
+            && unread + self.replies.remote_bytes() < self.port.memory.replies.limit()
             && (unread < MAX_UNREAD_BEFORE_LOGIN || self.login.is_authenticated())
             && self.replies.request_bytes() < self.port.memory.requests.limit()
     }
@@ -327,18 +328,18 @@ impl Session {
     pub(super) fn process(&mut self, input: &[u8]) -> usize {
         self.continue_long_reply();
         self.finish_timing();
-        self.backlog.yields = false;
-        self.backlog.loads.take_if(|_| self.replies.is_empty());
+        self.deferred.yields = false;
+        self.deferred.loads.take_if(|_| self.replies.is_empty());
         self.charge_memory();
         if !self.login.refresh(&self.port.access) {
-            self.end = End::AfterReplies;
+            self.close_state = CloseState::AfterReplies;
         }
         if self.gets_pushes() {
             self.receive_pushes();
         }
-        if input.is_empty() && self.backlog.waits.is_none() {
+        if input.is_empty() && self.deferred.waits.is_none() {
             self.client.set_buffered(0, self.output.remaining());
-            self.backlog.is_stopped = false;
+            self.deferred.has_unprocessed_input = false;
             return 0;
         }
         let mut batch = self.port.engine.batch();
@@ -348,16 +349,16 @@ impl Session {
         let mut taken = 0;
         let node = self.port.engine.node();
         let is_observed = node.protection().delays_reads() || node.events().has_monitors();
-        let mut group = Group { commands: SmallVec::new(), args: SmallVec::new(), inline: Vec::new() };
+        let mut group = CommandGroup { commands: SmallVec::new(), args: SmallVec::new(), inline: Vec::new() };
         loop {
-            if self.backlog.waits.is_some() {
+            if self.deferred.waits.is_some() {
                 self.continue_waits(&mut batch);
             }
             if self.gets_pushes() && taken < input.len() {
                 self.take_pushes();
             }
-            self.backlog.is_stopped = !self.accepts_commands() || batch.effects.took_long();
-            if self.backlog.is_stopped {
+            self.deferred.has_unprocessed_input = !self.accepts_commands() || batch.effects.exceeds_time_slice();
+            if self.deferred.has_unprocessed_input {
                 break;
             }
             self.parse_group(&input[taken..], &batch.context, &mut group);
@@ -366,7 +367,7 @@ impl Session {
             }
             self.prefetch(&mut group.commands);
             for parsed in &group.commands {
-                if !self.accepts_commands() || batch.effects.took_long() {
+                if !self.accepts_commands() || batch.effects.exceeds_time_slice() {
                     // The rest of the group is parsed again later.
                     self.parser.reset();
                     break;
@@ -383,12 +384,12 @@ impl Session {
                     self.finish_timing();
                 }
                 taken += parsed.length;
-                let is_command = !matches!(parsed.kind, Kind::Empty | Kind::ProtocolError(_));
+                let is_command = !matches!(parsed.kind, ParsedKind::Empty | ParsedKind::ProtocolError(_));
                 executed += u64::from(is_command);
                 last = command.or(last);
             }
         }
-        if !self.replies.is_empty() && was_answered && executed > 1 && !self.backlog.is_stopped {
+        if !self.replies.is_empty() && was_answered && executed > 1 && !self.deferred.has_unprocessed_input {
             self.write_replies_together();
         }
         if let Some(command) = last {
@@ -401,49 +402,55 @@ impl Session {
         self.client.set_buffered(input.len() - taken, self.output.remaining());
         self.charge_memory();
         self.finish_timing();
-        self.backlog.yields = batch.effects.took_long();
+        self.deferred.yields = batch.effects.exceeds_time_slice();
         self.port.engine.finish(batch);
         taken
     }
 
     /// Executes a command of a group, or holds it if it must wait. Returns its entry in the command table, if it has one.
-    fn execute_parsed(&mut self, batch: &mut Batch, group: &Group<'_>, parsed: &Parsed) -> Option<&'static Command> {
+    fn execute_parsed(
+        &mut self,
+        batch: &mut Batch,
+        group: &CommandGroup<'_>,
+        parsed: &ParsedCommand,
+    ) -> Option<&'static Command> {
         let is_special =
-            !self.login.may_do_everything() || self.is_in_transaction() || batch.has_loads || self.gets_pushes();
+            !self.login.is_unrestricted() || self.is_in_transaction() || batch.has_loads || self.gets_pushes();
         if is_special
-            && let Kind::OneKey(KeyCommand { command, .. }, args) | Kind::Other(command, args) = &parsed.kind
-            && self.refuses_or_queues(batch, command, &group.args[args.clone()])
+            && let ParsedKind::OneKey(KeyCommand { command, .. }, args) | ParsedKind::Other(command, args) =
+                &parsed.kind
+            && self.reject_or_queue(batch, command, &group.args[args.clone()])
         {
             return Some(command);
         }
         match &parsed.kind {
-            Kind::OneKey(key_command, args) => {
+            ParsedKind::OneKey(key_command, args) => {
                 let args = &group.args[args.clone()];
-                if self.execute_on_partition(batch, *key_command, args) == Outcome::MustWait {
-                    self.hold(Output::Command(copy_args(args)));
+                if self.execute_on_partition(batch, *key_command, args) == Dispatch::MustWait {
+                    self.defer(Output::Command(copy_args(args)));
                 }
                 Some(key_command.command)
             }
-            Kind::Other(command, args) => {
+            ParsedKind::Other(command, args) => {
                 let args = &group.args[args.clone()];
-                if self.execute(batch, command, args) == Outcome::MustWait {
-                    self.hold(Output::Command(copy_args(args)));
+                if self.execute(batch, command, args) == Dispatch::MustWait {
+                    self.defer(Output::Command(copy_args(args)));
                 }
                 Some(command)
             }
-            Kind::Inline => self.execute_inline(batch, &group.inline),
-            Kind::Invalid(error, command) => {
+            ParsedKind::Inline => self.execute_inline(batch, &group.inline),
+            ParsedKind::Invalid(error, command) => {
                 self.refuse_transaction();
                 self.answer((**error).clone());
                 *command
             }
-            Kind::Empty => None,
-            Kind::ProtocolError(error) => {
-                if matches!(error, ProtocolError::LongArg(..)) && self.login.is_authenticated() {
+            ParsedKind::Empty => None,
+            ParsedKind::ProtocolError(error) => {
+                if matches!(error, ProtocolError::LongArg { .. }) && self.login.is_authenticated() {
                     self.port.command_stats.count_oversized_value();
                 }
                 self.answer(Reply::error(format!("ERR Protocol error: {error}")));
-                self.end = End::Refused;
+                self.close_state = CloseState::Refused;
                 None
             }
         }
@@ -452,7 +459,7 @@ impl Session {
     fn execute_inline(&mut self, batch: &mut Batch, line: &[Bytes]) -> Option<&'static Command> {
         if line.first().is_some_and(|word| HTTP.iter().any(|http| word.eq_ignore_ascii_case(http))) {
             self.answer(Reply::error("ERR Protocol error: this port speaks the Redis protocol, not HTTP"));
-            self.end = End::Refused;
+            self.close_state = CloseState::Refused;
             return None;
         }
         let args = borrow_args(line);
@@ -461,10 +468,10 @@ impl Session {
                 if self.port.command_stats.count_call(command) {
                     self.start_timing(command, &args);
                 }
-                if !self.refuses_or_queues(batch, command, &args)
-                    && self.execute(batch, command, &args) == Outcome::MustWait
+                if !self.reject_or_queue(batch, command, &args)
+                    && self.execute(batch, command, &args) == Dispatch::MustWait
                 {
-                    self.hold(Output::Command(line.to_vec()));
+                    self.defer(Output::Command(line.to_vec()));
                 }
                 Some(command)
             }
@@ -490,8 +497,8 @@ impl Session {
         let Some(reply) = self.receive_for_task(request_id, reply) else { return };
         let Some(reply) = self.receive_miss(request_id, reply) else { return };
         match self.replies.receive(request_id, reply, &mut self.output, &self.port.command_stats) {
-            Received::Forget(held) => held.into_iter().for_each(|id| self.port.engine.fetch_reply(id, 0)),
-            Received::Close if self.output.remaining() > MAX_UNREAD_WHEN_FULL => self.end = End::Broken,
+            Received::Forget(remote) => remote.into_iter().for_each(|id| self.port.engine.fetch_reply(id, 0)),
+            Received::Close if self.output.remaining() > MAX_UNREAD_WHEN_FULL => self.close_state = CloseState::Broken,
             // A client that was to lose its connection may have read its replies meanwhile.
             Received::Close | Received::Nothing => {}
         }
@@ -499,23 +506,23 @@ impl Session {
 
     /// Whether a command continues after other clients of this thread.
     pub(super) fn should_yield(&self) -> bool {
-        self.backlog.yields || self.backlog.waits.is_some() && self.has_ready_task()
+        self.deferred.yields || self.deferred.waits.is_some() && self.has_ready_task()
     }
 
     /// Writes more of a long reply if the client has read what was written, and asks for more of it.
     fn continue_long_reply(&mut self) {
-        self.backlog.waits_for_reader = false;
+        self.deferred.waits_for_reader = false;
         while let Some(progress) = self.replies.write_long(&mut self.output, self.port.memory.window()) {
             match progress {
-                Progress::Done => {}
-                Progress::Wait => return,
-                Progress::Full => {
-                    self.backlog.waits_for_reader = true;
+                WriteProgress::Done => {}
+                WriteProgress::Wait => return,
+                WriteProgress::Full => {
+                    self.deferred.waits_for_reader = true;
                     return;
                 }
-                Progress::Fetch { id, bytes } => return self.port.engine.fetch_reply(id, bytes),
-                Progress::Broken => {
-                    self.end = End::Broken;
+                WriteProgress::Fetch { id, bytes } => return self.port.engine.fetch_reply(id, bytes),
+                WriteProgress::Broken => {
+                    self.close_state = CloseState::Broken;
                     return;
                 }
             }

@@ -75,7 +75,8 @@ impl LocalClient {
         let (sender, receiver) = oneshot::channel();
         self.waiting.lock().insert(request, sender);
         let database = Database::default();
-        let routed = RoutedCommand { command, partition, database, args: &with_name, hint: None, may_use_mirror: true };
+        let routed =
+            RoutedCommand { command, partition, database, args: &with_name, hint: None, may_use_near_cache: true };
         let request_id = RequestId { connection: self.connection, request, part: 0 };
         let reply = match self.engine.submit(request_id, routed) {
             Some(reply) => reply,

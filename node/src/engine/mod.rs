@@ -75,7 +75,7 @@ pub struct Engine {
 }
 
 /// Returns the bytes that are reserved for replies of other members when entries may take `max_bytes`.
-pub(crate) fn reply_room(max_bytes: u64) -> u64 {
+pub(crate) fn total_reply_credit(max_bytes: u64) -> u64 {
     const SHARE: u64 = 16;
     const MAX_BYTES: u64 = 64 << 20;
     (max_bytes / SHARE).min(MAX_BYTES)
@@ -96,9 +96,9 @@ impl Engine {
     pub fn new(settings: Settings, config: Config, volume: Option<VolumeQueue>, now: Clock) -> Self {
         let node = Node::new(config, now);
         set_rules(&node, &settings, &settings.dmap_name);
-        node.set_sizing(settings.sizing);
+        node.admin().set_sizing(settings.sizing);
         Self {
-            max_bytes: watch::Sender::new(node.max_bytes()),
+            max_bytes: watch::Sender::new(node.memory().max_bytes()),
             node,
             settings,
             replies: ReplyRouter::default(),
@@ -131,7 +131,7 @@ impl Engine {
 
     /// Changes `max_memory`, and the limits that are derived from it.
     pub(crate) fn resize(&self, max_bytes: u64) {
-        self.node.resize(max_bytes, reply_room(max_bytes));
+        self.node.memory().resize(max_bytes, total_reply_credit(max_bytes));
         self.max_bytes.send_replace(max_bytes);
     }
 
@@ -191,7 +191,7 @@ impl Engine {
     #[inline]
     pub fn batch(&self) -> Batch {
         Batch {
-            context: self.node.batch(self.clock(), rand::random()),
+            context: self.node.requests().begin_batch(self.clock(), rand::random()),
             effects: Effects::default(),
             has_loads: !self.node.protection().rules().loads().is_empty(),
         }
@@ -200,7 +200,7 @@ impl Engine {
     /// Executes or forwards a command of a batch. None: the [`ReplyRouter`] delivers the reply later. A value may be written
     /// to `writer` instead of being returned.
     #[inline]
-    pub fn submit_in(
+    pub fn submit_in_batch(
         &self,
         batch: &mut Batch,
         request_id: RequestId,
@@ -210,13 +210,13 @@ impl Engine {
         if self.settings.mode == Mode::Disabled {
             return Some(self.execute_on_empty_store(batch, command));
         }
-        self.node.submit_in(&mut batch.context, request_id, command, writer, &mut batch.effects)
+        self.node.requests().submit_in_batch(&mut batch.context, request_id, command, writer, &mut batch.effects)
     }
 
-    /// As [`Engine::submit_in`], for a single command.
+    /// As [`Engine::submit_in_batch`], for a single command.
     pub fn submit(&self, request_id: RequestId, command: RoutedCommand<'_>) -> Option<Reply> {
         let mut batch = self.batch();
-        let reply = self.submit_in(&mut batch, request_id, command, None);
+        let reply = self.submit_in_batch(&mut batch, request_id, command, None);
         self.finish(batch);
         reply
     }
@@ -224,13 +224,13 @@ impl Engine {
     /// Sends the forwards of a batch, and applies its effects.
     #[inline]
     pub fn finish(&self, mut batch: Batch) {
-        self.node.send_forwards(&mut batch.context, &mut batch.effects);
+        self.node.requests().send_forwards(&mut batch.context, &mut batch.effects);
         self.apply(batch.effects);
     }
 
     /// Asks for so many bytes more of a reply that another member holds.
     pub fn fetch_reply(&self, id: u64, bytes: u64) {
-        self.call(|node, _, _, effects| node.fetch_reply(id, bytes, effects));
+        self.call(|node, _, _, effects| node.requests().fetch_reply(id, bytes, effects));
     }
 
     /// Answers a request that a task of this node has executed.
@@ -239,31 +239,32 @@ impl Engine {
     }
 
     /// Drops replies that this node holds for others, if they are many.
-    pub(crate) fn drop_held_replies(&self) {
-        self.call(|node, _, _, effects| node.drop_held_replies(effects));
+    pub(crate) fn drop_buffered_replies(&self) {
+        self.call(|node, _, _, effects| node.memory().drop_buffered_replies(effects));
     }
 
     /// A client sends no more: answers its requests that wait for a value.
     pub fn unblock_fetches_of(&self, connection: u64) {
-        self.call(|node, clock, _, effects| node.unblock_fetches_of(connection, clock, effects));
+        self.call(|node, clock, _, effects| node.requests().unblock_fetches_of(connection, clock, effects));
     }
 
     /// Forgets a connection: nobody waits for its replies any more.
     pub fn close_connection(&self, id: u64) {
         self.replies.close(id);
-        self.call(|node, _, _, effects| node.connection_closed(id, effects));
+        self.call(|node, _, _, effects| node.requests().connection_closed(id, effects));
     }
 
     /// Writes the values of these keys of the default map to the client, if all are here and can be read at once. False:
     /// nothing was written.
-    pub fn read_all(
+    pub fn try_local_mget(
         &self,
         batch: &mut Batch,
         keys: &[(Partition, &[u8])],
         part: ListPart,
         writer: ReplyWriter<'_>,
     ) -> bool {
-        self.settings.mode != Mode::Disabled && self.node.read_all(&mut batch.context, keys, part, writer)
+        self.settings.mode != Mode::Disabled
+            && self.node.requests().try_local_mget(&mut batch.context, keys, part, writer)
     }
 
     /// Mode `disabled`: every command works as on an empty cache, and nothing is kept.
@@ -294,7 +295,7 @@ impl Engine {
     /// Passes each effect to the part of the server that carries it out.
     pub fn apply(&self, mut effects: Effects) {
         for connection in self.replies.deliver(&mut effects) {
-            self.node.connection_closed(connection, &mut effects);
+            self.node.requests().connection_closed(connection, &mut effects);
         }
         if !effects.wake.is_empty() {
             self.links.wake(&effects.wake, Lane::Data);
@@ -328,7 +329,8 @@ impl Engine {
         }
     }
 
-    /// Waits until [`Node::take_events`] has something. Only one task may call this.
+    /// Waits until [`SubscriptionsApi::take_events`](mizuya_cluster::api::SubscriptionsApi::take_events) has something.
+    /// Only one task may call this.
     pub(crate) async fn until_events(&self) {
         self.has_events.notified().await;
     }
@@ -357,7 +359,7 @@ impl Engine {
 
     /// Whether clients should be sent here, or why not (rule O10, readiness).
     pub fn ready(&self) -> Result<(), String> {
-        if self.settings.mode == Mode::Disabled { Ok(()) } else { self.node.ready(self.clock()) }
+        if self.settings.mode == Mode::Disabled { Ok(()) } else { self.node.reports().ready(self.clock()) }
     }
 
     /// Waits until the cluster has continued without this node, so that the process has to restart. The log says why.
@@ -368,7 +370,7 @@ impl Engine {
 
     /// What the admin service, `/_stats` and the status page show.
     pub fn status(&self) -> admin::StatusReply {
-        let mut status = self.node.status(self.clock());
+        let mut status = self.node.reports().status(self.clock());
         self.mode().clone_into(&mut status.mode);
         if let Err(reason) = self.ready() {
             status.not_ready_because = reason;

@@ -173,7 +173,7 @@ impl Gossip {
                 Destination::Peer { host, port } => (host.as_str(), *port),
             };
             let name = MemberName::from(host);
-            if self.engine.links().get(&name).is_none() && self.engine.node().is_removed(&name) {
+            if self.engine.links().get(&name).is_none() && self.engine.node().peers().is_removed(&name) {
                 self.addresses.forget(host);
                 continue;
             }
@@ -191,9 +191,9 @@ impl Gossip {
             self.engine.call(|node, clock, _, effects| match change {
                 LivenessChange::Up(name, generation) => {
                     self.engine.links().peer_is_alive(&name);
-                    node.member_up(&name, generation, clock, effects);
+                    node.peers().member_up(&name, generation, clock, effects);
                 }
-                LivenessChange::Down(name, generation) => node.member_down(&name, generation, clock, effects),
+                LivenessChange::Down(name, generation) => node.peers().member_down(&name, generation, clock, effects),
             });
         }
     }

@@ -63,7 +63,7 @@ pub(super) struct Volume {
 impl Volume {
     fn read(engine: &Engine) -> Self {
         let Some(volume) = engine.volume() else { return Self::default() };
-        let (restored_partitions, restored_lossy) = engine.node().restored();
+        let (restored_partitions, restored_lossy) = engine.node().volume().restored_partitions();
         Self {
             snapshots: volume.stats().snapshots(),
             snapshot_failures: volume.stats().failures(),
@@ -108,15 +108,15 @@ impl Values {
             status: access.complete(engine.status()),
             connections: engine.replies().connection_count(),
             traffic: clients.traffic(),
-            evicted_ages: engine.node().evicted_ages(),
+            evicted_ages: engine.node().reports().evicted_ages(),
             cpu_cores: usable_cores(clients.thread_count()),
             refused: Refused { peers: refusals.callers(), datagrams: refusals.datagrams(), requests: access.denials() },
             resident: resident(),
-            near_cache_hits: engine.node().near_cache_hits(),
+            near_cache_hits: engine.node().reports().near_cache_hits(),
             protection: engine.node().protection().metrics(),
             slowed_reads: throttle.waits(),
             limited_reads: access.limited_reads(),
-            budget: engine.node().budget(),
+            budget: engine.node().memory().budget(),
             volume: Volume::read(engine),
             loads: clients.loads().loader.statistics().unwrap_or_default(),
             are_rows_too_old: !clients.loads().too_old().is_empty(),

@@ -72,5 +72,5 @@ async fn metrics(State(port): State<HttpPort>) -> impl IntoResponse {
 
 async fn stats(State(port): State<HttpPort>) -> impl IntoResponse {
     let status = port.access.complete(port.engine.status());
-    Json(Stats::new(status, &port.engine.node().topology(), port.clients.traffic()))
+    Json(Stats::new(status, &port.engine.node().reports().topology(), port.clients.traffic()))
 }

@@ -48,7 +48,7 @@ impl Defrag {
 
     /// Works for one time slice, if a process with `resident` bytes needs it.
     pub(super) fn run_slice(&mut self, node: &Node, headroom: &Headroom, resident: u64) -> Slice {
-        if Headroom::may_be_fragmented(resident, node.bytes()) && Instant::now() >= self.paused_until {
+        if Headroom::may_be_fragmented(resident, node.memory().bytes()) && Instant::now() >= self.paused_until {
             self.round.get_or_insert_default();
         }
         let Some(round) = &mut self.round else { return Slice::NothingFreed };
@@ -63,7 +63,7 @@ impl Defrag {
         round.partition = 0;
         let waste = round.usage.select_sparse_pages(headroom.defrag_bytes(resident));
         let former_waste = Some(self.former_waste).filter(|_| !headroom.is_short(resident));
-        if is_worth_moving(waste, former_waste, node.bytes()) {
+        if is_worth_moving(waste, former_waste, node.memory().bytes()) {
             self.former_waste = waste;
         } else {
             self.paused_until = Instant::now() + MIN_PAUSE.max(round.worked * PAUSE_FACTOR);
@@ -87,7 +87,7 @@ impl Round {
         let began = Instant::now();
         let partitions = node.config().partitions;
         while self.partition < partitions && began.elapsed() < TIME_SLICE {
-            let next = node.defragment(Partition(self.partition), self.cursor, &mut self.usage);
+            let next = node.memory().defragment(Partition(self.partition), self.cursor, &mut self.usage);
             self.partition += u16::from(next.is_none());
             self.cursor = next.unwrap_or_default();
         }

@@ -22,13 +22,13 @@ const PAUSE: Duration = Duration::from_millis(4);
 pub struct ReadThrottle {
     is_on: watch::Sender<bool>,
     /// Bytes read that don't yet add up to a pause.
-    unpaid: Mutex<usize>,
+    unthrottled_bytes: Mutex<usize>,
     waits: AtomicU64,
 }
 
 impl Default for ReadThrottle {
     fn default() -> Self {
-        Self { is_on: watch::Sender::new(false), unpaid: Mutex::default(), waits: AtomicU64::new(0) }
+        Self { is_on: watch::Sender::new(false), unthrottled_bytes: Mutex::default(), waits: AtomicU64::new(0) }
     }
 }
 
@@ -50,13 +50,13 @@ impl ReadThrottle {
 
     /// Waits for the pause that reading `bytes` incurs, or until the throttle is off. A cancelled wait is not charged.
     pub(crate) async fn wait(&self, bytes: usize) {
-        let mut unpaid = self.unpaid.lock().await;
-        let (pause, rest) = pause(*unpaid + bytes);
+        let mut unthrottled_bytes = self.unthrottled_bytes.lock().await;
+        let (pause, rest) = pause(*unthrottled_bytes + bytes);
         if self.is_on() && !pause.is_zero() {
             let _ = timeout(pause, self.is_on.subscribe().wait_for(|is_on| !is_on)).await;
             self.waits.fetch_add(1, Ordering::Relaxed);
         }
-        *unpaid = rest;
+        *unthrottled_bytes = rest;
     }
 }
 

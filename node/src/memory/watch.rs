@@ -78,7 +78,7 @@ impl Watch {
         clients: Arc<ClientMemory>,
         settings: watch::Receiver<MemorySettings>,
     ) -> Self {
-        let max_bytes = engine.node().max_bytes();
+        let max_bytes = engine.node().memory().max_bytes();
         Self {
             engine,
             threads,
@@ -108,12 +108,13 @@ impl Watch {
         let now = self.engine.clock().now;
         let mut resident = resident_anonymous();
         self.follow_limits(resident);
-        self.huge_pages.allow(self.headroom.can_afford_huge_pages(resident) && !self.engine.node().is_being_filled());
+        self.huge_pages
+            .allow(self.headroom.can_afford_huge_pages(resident) && !self.engine.node().peers().is_receiving_copies());
         let is_short = self.headroom.is_short(resident);
         let grew = self.headroom.is_growth(resident.saturating_sub(self.held));
         let is_due = now >= self.returned + RETURN_EVERY;
         let creeps = resident > self.held && self.headroom.is_near_limit(resident);
-        let spares = Headroom::has_much_spare(resident, self.engine.node().bytes());
+        let spares = Headroom::has_much_spare(resident, self.engine.node().memory().bytes());
         let is_overdue = spares && now >= self.returned + RETURN_SPARE_EVERY;
         let slice = self.defrag.run_slice(self.engine.node(), &self.headroom, resident);
         if is_short && (grew || is_due || creeps) || is_overdue || slice == Slice::PagesFreed {
@@ -139,16 +140,16 @@ impl Watch {
         let MemorySettings { max_memory, limit } = *self.settings.borrow();
         let limits = MemoryLimits::new(max_memory, container.into_iter().chain(limit).min());
         let node = self.engine.node();
-        if limits == (MemoryLimits { entries: node.max_bytes(), process: self.headroom.limit() }) {
+        if limits == (MemoryLimits { entries: node.memory().max_bytes(), process: self.headroom.limit() }) {
             return;
         }
-        self.headroom.resize(limits.process, limits.entries, resident, node.bytes());
+        self.headroom.resize(limits.process, limits.entries, resident, node.memory().bytes());
         self.clients.resize(limits.entries);
         self.engine.resize(limits.entries);
         tracing::info!(
             limit_mib = limits.process >> 20,
             max_memory_mib = limits.entries >> 20,
-            entries_mib = node.bytes() >> 20,
+            entries_mib = node.memory().bytes() >> 20,
             "the memory limits have changed"
         );
         limits.warn_if_unexpected(max_memory);
@@ -169,22 +170,22 @@ impl Watch {
 
     fn adjust_budget(&mut self, resident: u64, now: Millis) {
         let node = self.engine.node();
-        let entries = node.bytes();
-        let before = node.budget();
+        let entries = node.memory().bytes();
+        let before = node.memory().budget();
         // Discount in-flight data, which is bounded and short-lived. Entries evicted for it would be missed for much
         // longer.
-        let on_its_way = (self.clients.sent() + node.log_bytes()) as u64;
+        let on_its_way = (self.clients.sent() + node.memory().log_bytes()) as u64;
         let lasting =
             if self.headroom.is_near_limit(resident) { resident } else { resident.saturating_sub(on_its_way) };
         let budget = self.headroom.budget_for(lasting, entries);
-        node.set_budget(budget);
+        node.memory().set_budget(budget);
         if budget < before && entries > budget && self.logs.budget.allows(now, LOG_EVERY) {
             tracing::warn!(
                 process_mib = resident >> 20,
                 limit_mib = self.headroom.limit() >> 20,
                 entries_mib = entries >> 20,
                 budget_mib = budget >> 20,
-                max_memory_mib = node.max_bytes() >> 20,
+                max_memory_mib = node.memory().max_bytes() >> 20,
                 "the process is near its memory limit: entries are evicted below max_memory, because of connection \
                  buffers or memory fragmentation; raise the container's memory limit or lower max_memory"
             );

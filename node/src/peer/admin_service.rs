@@ -102,10 +102,10 @@ impl AdminService {
     async fn request_change(&self, change: TopologyChange) -> Result<Response<ChangeReply>, Status> {
         let node = self.engine.node();
         let deadline = Instant::now() + CHANGE_TIMEOUT;
-        if !node.shows(&change) {
-            node.change(change.clone(), self.engine.clock());
+        if !node.admin().is_committed(&change) {
+            node.admin().request_change(change.clone(), self.engine.clock());
         }
-        while !node.shows(&change) {
+        while !node.admin().is_committed(&change) {
             if Instant::now() >= deadline {
                 if self.waits_for_copies(&change) {
                     break;
@@ -153,7 +153,7 @@ impl Admin for AdminService {
 
     async fn table(&self, request: Request<TopologyRequest>) -> Result<Response<TopologyReply>, Status> {
         self.check_caller(&request)?;
-        Ok(Response::new(self.engine.node().topology()))
+        Ok(Response::new(self.engine.node().reports().topology()))
     }
 
     async fn cordon(&self, request: Request<CordonRequest>) -> Result<Response<ChangeReply>, Status> {
@@ -169,7 +169,9 @@ impl Admin for AdminService {
         self.check_caller(&request)?;
         let member = request.into_inner().member;
         match self.state_of(&member)? {
-            MemberState::Active | MemberState::Cordoned | MemberState::Leaving(_) => self.set(&member, MemberState::Active).await,
+            MemberState::Active | MemberState::Cordoned | MemberState::Leaving(_) => {
+                self.set(&member, MemberState::Active).await
+            }
             state => Err(wrong_state(&member, state, "only a running member can be uncordoned")),
         }
     }
@@ -202,7 +204,9 @@ impl Admin for AdminService {
         let name = MemberName::from(member.as_str());
         match self.topology()?.named(&name).map(|found| found.state) {
             // A member that is already removed is no error, so that the call can be repeated.
-            None | Some(MemberState::Down | MemberState::Away) => self.request_change(TopologyChange::Forget(name)).await,
+            None | Some(MemberState::Down | MemberState::Away) => {
+                self.request_change(TopologyChange::Forget(name)).await
+            }
             Some(state) => Err(wrong_state(
                 &member,
                 state,
@@ -215,7 +219,7 @@ impl Admin for AdminService {
         self.check_caller(&request)?;
         let ReportEndedRequest { member, generation } = request.into_inner();
         let member = MemberName::from(member.as_str());
-        self.engine.node().process_ended(&member, Generation(generation), self.engine.clock());
+        self.engine.node().admin().process_ended(&member, Generation(generation), self.engine.clock());
         Ok(Response::new(ReportEndedReply {}))
     }
 

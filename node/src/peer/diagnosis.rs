@@ -54,8 +54,8 @@ pub(crate) async fn run(engine: Arc<Engine>) {
     loop {
         time::sleep(CHECK_EVERY).await;
         let clock = engine.clock();
-        let mut peers = engine.node().peers_to_connect(clock);
-        peers.retain(|(name, _)| !engine.node().is_removed(name));
+        let mut peers = engine.node().peers().peers_to_connect(clock);
+        peers.retain(|(name, _)| !engine.node().peers().is_removed(name));
         client_ports.retain(|name, _| peers.iter().any(|(peer, _)| peer == name));
         let checks = peers.into_iter().map(|(name, port)| {
             let last = client_ports.get(&name).cloned();
@@ -63,15 +63,15 @@ pub(crate) async fn run(engine: Arc<Engine>) {
             check.run(last)
         });
         let findings: Vec<Findings> = stream::iter(checks).buffer_unordered(MAX_CONCURRENT_CHECKS).collect().await;
-        let mut problems = engine.node().misdirected_peers();
-        problems.extend(engine.node().stalled_copies(clock));
+        let mut problems = engine.node().reports().misdirected_peers();
+        problems.extend(engine.node().reports().stalled_copies(clock));
         for Findings { peer, problems: found, client_port } in findings {
             problems.extend(found);
             client_ports.extend(client_port.map(|checked| (peer, checked)));
         }
         problems.extend(client_ports.values().filter_map(|checked| checked.problem.clone()));
         engine.problems().update(problems, FoundBy::Server, clock.now);
-        engine.problems().update(engine.node().status(clock).problems, FoundBy::Node, clock.now);
+        engine.problems().update(engine.node().reports().status(clock).problems, FoundBy::Node, clock.now);
     }
 }
 

@@ -160,7 +160,7 @@ async fn apply_messages(
             break;
         }
         has_entries |= next.iter().any(|message| matches!(message, Message::Chunk(_)));
-        engine.node().prefetch_for(&next);
+        engine.node().peers().prefetch_for(&next);
         for mut message in next {
             if let Message::Appends(Appends { sent, .. }) = &mut message {
                 // The time since the frame arrived must not prolong TTLs (rule W9, time left).
@@ -169,8 +169,14 @@ async fn apply_messages(
             let mut rest = Some(message);
             while let Some(message) = rest {
                 number += 1;
-                rest =
-                    engine.node().receive(from, generation, message, clock, random.wrapping_add(number), &mut effects);
+                rest = engine.node().peers().receive(
+                    from,
+                    generation,
+                    message,
+                    clock,
+                    random.wrapping_add(number),
+                    &mut effects,
+                );
                 if effects.exceeds_time_slice() {
                     engine.apply(std::mem::take(&mut effects));
                     yield_now().await;
@@ -214,7 +220,7 @@ impl<'a> DataStream<'a> {
         let number = open.begin(peer);
         let stream = Self { streams, peer, number };
         let engine = &streams.port.engine;
-        engine.call(|node, clock, _, effects| node.replies_lost(peer, clock, effects));
+        engine.call(|node, clock, _, effects| node.peers().replies_lost(peer, clock, effects));
         stream
     }
 }
@@ -225,9 +231,9 @@ impl Drop for DataStream<'_> {
         if let Some(has_another) = open.end(self.peer, self.number) {
             // Under the lock, so that what the end of a stream does comes before the beginning of the next.
             self.streams.port.engine.call(|node, clock, _, effects| {
-                node.replies_lost(self.peer, clock, effects);
+                node.peers().replies_lost(self.peer, clock, effects);
                 if has_another {
-                    node.replies_go_on(self.peer);
+                    node.peers().replies_resumed(self.peer);
                 }
             });
         }

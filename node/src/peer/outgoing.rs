@@ -76,7 +76,7 @@ pub(crate) async fn run(port: PeerPort, stop: CancellationToken) {
     let mut tasks = JoinSet::new();
     let mut running: BTreeMap<(MemberName, u16), CancellationToken> = BTreeMap::new();
     loop {
-        let wanted = port.engine.node().peers_to_connect(port.engine.clock());
+        let wanted = port.engine.node().peers().peers_to_connect(port.engine.clock());
         running.retain(|peer, task| {
             let keep = wanted.contains(peer);
             if !keep {
@@ -157,7 +157,7 @@ impl PeerStreams {
         let calls_itself = Some(MemberName::from(answer.member.as_str())).filter(|own_name| *own_name != self.name);
         self.link.set_up(calls_itself, engine.clock().now);
         tracing::debug!(peer = %self.name, port = self.peer_port, "opened the streams");
-        engine.call(|node, clock, _, effects| node.stream_up(&self.name, clock, effects));
+        engine.call(|node, clock, _, effects| node.peers().stream_up(&self.name, clock, effects));
         self.port.report(StreamEvent::Up(self.name.clone()));
         Ok((frames, control))
     }
@@ -261,7 +261,7 @@ impl PeerStreams {
         let was_up = self.link.set_down(shown, engine.clock().now);
         tracing::debug!(peer = %self.name, %error, "no stream to the peer");
         if was_up {
-            engine.call(|node, clock, _, effects| node.stream_down(&self.name, clock, effects));
+            engine.call(|node, clock, _, effects| node.peers().stream_down(&self.name, clock, effects));
             self.port.report(StreamEvent::Down(self.name.clone()));
         }
     }
@@ -271,7 +271,7 @@ impl PeerStreams {
     async fn send_messages(&self, mut frames: SplitSink<Frames, Frame>) -> StreamError {
         loop {
             // While a replica is being built on the peer, yield to this thread's other connections between chunks.
-            if self.port.engine.node().is_building_copies_for(&self.name) {
+            if self.port.engine.node().peers().is_building_copies_for(&self.name) {
                 yield_now().await;
             }
             let next = self.next_frames();
@@ -289,7 +289,7 @@ impl PeerStreams {
     async fn send_control_messages(&self, mut frames: SplitSink<Frames, Frame>) -> StreamError {
         loop {
             let now = self.port.engine.clock().now;
-            let messages = self.port.engine.node().take_control_messages(&self.name);
+            let messages = self.port.engine.node().peers().take_control_messages(&self.name);
             let messages = messages.into_iter().map(|message| convert::to_wire(message, now)).collect();
             let frame = Frame { messages, datagrams: self.link.take_datagrams(), opening: None };
             if frame.messages.is_empty() && frame.datagrams.is_empty() {
@@ -305,9 +305,9 @@ impl PeerStreams {
         let node = self.port.engine.node();
         tokio::select! {
             () = self.link.has_messages() => self.until_quiet().await,
-            () = time::sleep(POLL_INTERVAL), if node.is_building_copies_for(&self.name) => {
+            () = time::sleep(POLL_INTERVAL), if node.peers().is_building_copies_for(&self.name) => {
                 if asleep.elapsed() > POLL_INTERVAL + LATE {
-                    node.report_late_send(&self.name);
+                    node.peers().report_late_send(&self.name);
                 }
             }
         }
@@ -329,7 +329,7 @@ impl PeerStreams {
 
     fn next_frames(&self) -> SmallVec<[Frame; 1]> {
         let clock = self.port.engine.clock();
-        frames_of(self.port.engine.node().take_messages(&self.name, FRAME_BYTES, clock), &self.name, clock.now)
+        frames_of(self.port.engine.node().peers().take_messages(&self.name, FRAME_BYTES, clock), &self.name, clock.now)
     }
 }
 

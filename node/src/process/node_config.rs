@@ -3,7 +3,7 @@
 use std::{thread, time::Duration};
 
 use mizuya_cluster::{
-    Mirroring,
+    NearCacheConfig,
     config::{Config, Identity},
     membership::member::{Generation, MemberName, ProtocolRange},
     topology::{LiveSettings, electorate::MaxVoters},
@@ -13,7 +13,7 @@ use mizuya_wire::{
     settings::{Mode, Settings},
 };
 
-use crate::{engine::reply_room, memory::limit::MemoryLimits};
+use crate::{engine::total_reply_credit, memory::limit::MemoryLimits};
 
 /// Rebalancing bandwidth to one peer, in bytes per second and core: a small share of what a core can send.
 const MOVE_RATE_PER_CORE: u64 = 1 << 20;
@@ -56,9 +56,9 @@ pub(super) fn node_config(settings: &Settings, hash_seed: u64, zone: String) -> 
         rejoin_timeout: settings.rejoin_timeout,
         restore: settings.data_dir.is_some().then_some(settings.restore),
         isolation: settings.isolation,
-        keeps_nothing: settings.mode == Mode::Disabled,
-        mirroring: Mirroring { lasts: settings.near_cache_ttl, hot_reads: Mirroring::HOT_READS },
-        reply_room: reply_room(max_bytes),
+        is_disabled: settings.mode == Mode::Disabled,
+        near_cache: NearCacheConfig { ttl: settings.near_cache_ttl, hot_reads: NearCacheConfig::HOT_READS },
+        total_reply_credit: total_reply_credit(max_bytes),
         move_rate: thread::available_parallelism().map_or(1, |cores| cores.get() as u64) * MOVE_RATE_PER_CORE,
     }
 }

@@ -247,7 +247,7 @@ impl Server {
         let on_load = move |settings: &Settings| {
             loads.loader.configure(settings.loads.as_ref());
             engine.set_rules(settings);
-            engine.node().set_sizing(settings.sizing);
+            engine.node().admin().set_sizing(settings.sizing);
             if let Some(log_filter) = &log_filter {
                 log_filter.set(&settings.log);
             }
@@ -262,7 +262,7 @@ impl Server {
             let before: Option<Vec<String>> = listed_peers.lock().replace(settings.peers.clone());
             let removed = before.into_iter().flatten().filter(|peer| !settings.peers.contains(peer));
             let names = removed.filter_map(|peer| Some(MemberName::from(parse_peer(&peer)?.0.as_str())));
-            engine.node().remove_peers(names, engine.clock());
+            engine.node().peers().remove_peers(names, engine.clock());
             wanted.send_if_modified(|origins| {
                 let is_new = *origins != settings.origins;
                 origins.clone_from(&settings.origins);
@@ -412,7 +412,7 @@ async fn tick_data(clients: ClientPort, refusals: Arc<Refusals>) {
     for count in 0_u64.. {
         ticks.tick().await;
         if count % TICKS_PER_USAGE_UPDATE == 0 {
-            engine.node().set_usage(ProcessUsage {
+            engine.node().reports().set_usage(ProcessUsage {
                 connections: engine.replies().connection_count(),
                 rejected_callers: refusals.callers(),
                 cpu_time: ClockId::CLOCK_PROCESS_CPUTIME_ID.now().map(Duration::from).unwrap_or_default(),

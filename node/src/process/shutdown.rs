@@ -85,11 +85,11 @@ pub async fn leave(server: Server, settle: Duration) -> u64 {
     tracing::info!(connections = engine.replies().connection_count(), "leaving the cluster");
     let left_behind = hand_over(&engine, began + engine.settings().leave_timeout).await;
     sleep_until(began + settle).await;
-    engine.node().unblock_fetches();
+    engine.node().requests().unblock_fetches();
     server.client_port().close();
     until(Instant::now() + DRAIN_TIMEOUT, || engine.replies().connection_count() == 0).await;
-    engine.call(|node, clock, _, effects| node.finish_leave(clock, effects));
-    until(Instant::now() + GOODBYE_TIMEOUT, || engine.node().leave_progress().gone).await;
+    engine.call(|node, clock, _, effects| node.admin().finish_leave(clock, effects));
+    until(Instant::now() + GOODBYE_TIMEOUT, || engine.node().admin().leave_progress().gone).await;
     let _ = timeout(GOODBYE_TIMEOUT, server.leave_gossip()).await;
     if let Some(volume) = engine.volume() {
         volume.write_final_snapshot().await;
@@ -102,12 +102,12 @@ pub async fn leave(server: Server, settle: Duration) -> u64 {
 /// Hands the primaries over. Returns the number of keys that no remaining member has.
 async fn hand_over(engine: &Engine, deadline: Instant) -> u64 {
     let node = engine.node();
-    node.begin_leave(Intent::Restart, engine.clock());
-    if !until(deadline, || node.leave_progress().drained).await {
-        let primaries = node.leave_progress().primaries;
+    node.admin().begin_leave(Intent::Restart, engine.clock());
+    if !until(deadline, || node.admin().leave_progress().drained).await {
+        let primaries = node.admin().leave_progress().primaries;
         tracing::error!(primaries, "timed out before all primaries were handed over; raise leave_timeout");
     }
-    let keys = node.left_behind();
+    let keys = node.admin().unreplicated_keys();
     if keys > 0 && engine.volume().is_some() {
         tracing::info!(keys, "some keys are now only on this node's volume: no remaining node has a copy");
     } else if keys > 0 {

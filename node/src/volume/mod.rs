@@ -88,9 +88,9 @@ pub(crate) fn start(folder: &Path, engine: &Arc<Engine>, inbox: VolumeInbox) -> 
 
 fn recover(folder: &Path, keys: &Keys, engine: &Engine) -> Result<(), StartError> {
     let node = engine.node();
-    let mut recovery = node.recover();
+    let mut recovery = node.volume().recover();
     let mut unreadable = Vec::new();
-    let check_header = |header: &_| node.recover().check_header(header);
+    let check_header = |header: &_| node.volume().recover().check_header(header);
     let unusable = |reason: &dyn std::fmt::Display| format!("the snapshot on the volume can't be used: {reason}");
     let take = |pass, section| match pass {
         Pass::Check => recovery.measure(&section),
@@ -119,7 +119,7 @@ fn recover(folder: &Path, keys: &Keys, engine: &Engine) -> Result<(), StartError
     if !unreadable.is_empty() {
         let what = unreadable.join("; ");
         tracing::error!("{what}");
-        node.report_unreadable(what);
+        node.volume().report_unreadable(what);
     }
     Ok(())
 }
@@ -159,8 +159,8 @@ impl TopologyWriter {
             let restore = engine.settings().restore;
             let works = match self.write(&persist.topology, restore) {
                 Ok(()) => {
-                    let in_time =
-                        engine.call(|node, clock, _, effects| node.topology_written(persist.number, clock, effects));
+                    let in_time = engine
+                        .call(|node, clock, _, effects| node.volume().topology_written(persist.number, clock, effects));
                     if !in_time {
                         // The write was too slow, and the node has continued without the volume.
                         self.disown(restore);
@@ -224,7 +224,7 @@ impl TopologyWriter {
             let began = Instant::now();
             match self.folder.claim().and_then(|()| topology_file::try_write(self.folder.path(), topology)) {
                 Ok(()) if began.elapsed() < PROMPT => {
-                    engine.call(|node, clock, _, effects| node.volume_returned(clock, effects));
+                    engine.call(|node, clock, _, effects| node.volume().write_recovered(clock, effects));
                     return true;
                 }
                 Ok(()) => {}
@@ -238,7 +238,7 @@ impl TopologyWriter {
             free_disk_space(self.folder.path());
         }
         let reason = format!("{}: {error}", self.folder.path().display());
-        engine.call(|node, clock, _, effects| node.volume_failed(&reason, clock, effects));
+        engine.call(|node, clock, _, effects| node.volume().write_failed(&reason, clock, effects));
     }
 }
 
@@ -290,11 +290,11 @@ impl SnapshotWriter {
         let erased = self.folder.claim().and_then(|()| snapshot_file::erase(self.folder.path()));
         // A departing member doesn't wait for a failing volume: its peers know that it has left, and won't use its
         // snapshot.
-        engine.node().snapshot_erased();
+        engine.node().volume().snapshot_erased();
         if let Err(error) = &erased {
             let reason = format!("cannot remove the snapshot in {}: {error}", self.folder.path().display());
             tracing::error!("{reason}");
-            engine.node().snapshot_failed(reason);
+            engine.node().volume().snapshot_failed(reason);
         }
         erased.is_ok()
     }
@@ -312,14 +312,14 @@ impl SnapshotWriter {
         match self.folder.claim().and_then(|()| snapshot_file::write(folder, &self.keys, sections, clock)) {
             Ok(bytes) => {
                 queue.stats().count_snapshot(bytes);
-                node.snapshot_written();
+                node.volume().snapshot_written();
                 tracing::info!(bytes, ms = engine.clock().now.since(clock.now), "wrote a snapshot");
                 true
             }
             Err(error) => {
                 queue.stats().count_failure();
                 let reason = format!("cannot write a snapshot to {}: {error}", folder.display());
-                if node.snapshot_failed(reason.clone()) {
+                if node.volume().snapshot_failed(reason.clone()) {
                     tracing::error!("{reason}; trying again");
                 }
                 if atomic_file::is_full(&error) {
@@ -339,19 +339,19 @@ impl SnapshotWriter {
     /// Persists the state after the node has stopped serving: writes the final snapshot, and waits for the other thread
     /// to write the newest topology.
     fn leave_everything(&mut self, engine: &Engine, queue: &VolumeQueue) {
-        if engine.node().has_departed() {
+        if engine.node().volume().has_departed() {
             self.erase(engine);
             let _ = topology_file::erase(self.folder.path());
         } else {
-            engine.call(|node, _, _, effects| node.retire(effects));
+            engine.call(|node, _, _, effects| node.volume().retire(effects));
             let deadline = Instant::now() + RETRY_LAST_FOR;
             while !self.write(engine, queue, Occasion::Last) && Instant::now() < deadline {
                 thread::sleep(RETRY_AFTER);
             }
-            while !engine.node().topology_is_stored() && Instant::now() < deadline {
+            while !engine.node().volume().topology_is_stored() && Instant::now() < deadline {
                 thread::sleep(CHECK_TOPOLOGY_EVERY);
             }
-            if engine.node().topology_is_stored()
+            if engine.node().volume().topology_is_stored()
                 && let Err(error) = topology_file::copy(self.folder.path())
             {
                 tracing::warn!("cannot copy the topology in {}: {error}", self.folder.path().display());
@@ -376,7 +376,7 @@ fn fingerprint(content: &[u8]) -> String {
 
 /// Returns the sections of a snapshot of this node, or `None` if none should be written now.
 fn sections(node: &Node, clock: Clock) -> Option<impl Iterator<Item = Section> + '_> {
-    let header = node.snapshot_header(clock)?;
+    let header = node.volume().snapshot_header(clock)?;
     let partitions = header.partitions;
     Some(std::iter::once(Section::Header(header)).chain(partition_sections(node, partitions)))
 }
@@ -403,11 +403,11 @@ fn partition_sections(node: &Node, partitions: u16) -> impl Iterator<Item = Sect
 
 /// Reads a partition page by page. Returns `None` if this member has no complete copy, or loses it meanwhile.
 fn read_partition(node: &Node, partition: Partition) -> Option<PartitionSnapshot> {
-    let mut read = node.snapshot_page(partition, None, PAGE_BYTES)?;
+    let mut read = node.volume().snapshot_page(partition, None, PAGE_BYTES)?;
     while !read.is_complete() {
         // A thread that has just slept is unlikely to be preempted while it holds the partition's lock.
         thread::sleep(PAUSE);
-        read = node.snapshot_page(partition, Some(read), PAGE_BYTES)?;
+        read = node.volume().snapshot_page(partition, Some(read), PAGE_BYTES)?;
     }
     Some(read)
 }

@@ -117,8 +117,8 @@ pub(super) enum Pass {
     Load,
 }
 
-/// Passes every section of the folder's snapshot to `take`, once per [`Pass`]. `check_header` returns why a header does not
-/// belong to this member. After an error, the sections passed so far are valid, but others are missing.
+/// Passes every section of the folder's snapshot to `take`, once per [`Pass`]. `check_header` returns why a header does
+/// not belong to this member. After an error, the sections passed so far are valid, but others are missing.
 pub(super) fn read(
     folder: &Path,
     keys: &Keys,

@@ -18,7 +18,7 @@ pub mod clock;
 pub mod commands;
 pub mod entries;
 pub mod loaded_keys;
-mod nothing;
+mod negative_entries;
 pub mod partition;
 pub mod resp;
 pub mod rules;

@@ -16,7 +16,7 @@ use crate::{
     clock::{Clock, Millis},
     entries::{Database, GroupRule, Groups, mix},
     loaded_keys::LoadedKeys,
-    nothing::means_nothing,
+    negative_entries::is_negative_entry,
 };
 
 pub(crate) const CRC: Crc<u32> = Crc::<u32>::new(&CRC_32_ISO_HDLC);
@@ -283,7 +283,7 @@ impl Rules {
             let jitter = rule.map_or(0, |rule| rule.jitter);
             (default_ttl > 0).then(|| Millis(clock.now.0 + shortened(default_ttl, jitter, random).max(1)))
         });
-        let negative = rule.filter(|rule| !rule.negative_ttl.is_zero() && means_nothing(value));
+        let negative = rule.filter(|rule| !rule.negative_ttl.is_zero() && is_negative_entry(value));
         let latest = negative.map(|rule| clock + rule.negative_ttl);
         expires.into_iter().chain(latest).min()
     }

@@ -1,5 +1,5 @@
 //! A node answers reads of another member's hot key from its near cache, for as long as the settings allow (rule C4,
-//! mirrors).
+//! near cache).
 
 use std::time::{Duration, Instant};
 
@@ -23,15 +23,15 @@ fn remote_key(member: &Member) -> String {
 }
 
 /// Reads a key until the near cache answers. Returns the last value.
-async fn read_until_mirrored(member: &Member, client: &mut Client, key: &str) -> Vec<u8> {
+async fn read_until_cached(member: &Member, client: &mut Client, key: &str) -> Vec<u8> {
     let began = Instant::now();
-    let before = member.engine().node().mirror_hits();
+    let before = member.engine().node().reports().near_cache_hits();
     loop {
         let value = client.ask(&format!("GET {key}")).await;
-        if member.engine().node().mirror_hits() > before {
+        if member.engine().node().reports().near_cache_hits() > before {
             return value;
         }
-        assert!(began.elapsed() < LIMIT, "a hot key is mirrored");
+        assert!(began.elapsed() < LIMIT, "a hot key enters the near cache");
     }
 }
 
@@ -51,7 +51,7 @@ async fn a_hot_key_is_answered_by_the_node_that_received_the_read() {
         assert_eq!(client.ask(&format!("SET {key} {number}")).await, b"+OK\r\n");
         let value = format!("${}\r\n{number}\r\n", number.to_string().len());
         assert_eq!(second.ask(&format!("GET {key}")).await, value.as_bytes());
-        assert_eq!(read_until_mirrored(&members[0], &mut client, &key).await, value.as_bytes());
+        assert_eq!(read_until_cached(&members[0], &mut client, &key).await, value.as_bytes());
         // A write through another node is seen once the near cache entry expires.
         assert_eq!(other.ask(&format!("SET {key} elsewhere")).await, b"+OK\r\n");
         tokio::time::sleep(MAX_NEAR_CACHE_TTL).await;
@@ -63,7 +63,7 @@ async fn a_hot_key_is_answered_by_the_node_that_received_the_read() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_mirror_does_not_outlive_its_value() {
+async fn a_near_cache_entry_does_not_outlive_its_value() {
     const LIFE: Duration = Duration::from_millis(60);
     let place = Place::new();
     let settings = |settings| Settings { near_cache_ttl: MAX_NEAR_CACHE_TTL, ..settings };
@@ -73,8 +73,8 @@ async fn a_mirror_does_not_outlive_its_value() {
     let mut client = port.client().await;
     // The key is hot before it has a TTL.
     assert_eq!(client.ask(&format!("SET {key} value")).await, b"+OK\r\n");
-    read_until_mirrored(&members[0], &mut client, &key).await;
-    let before = members[0].engine().node().mirror_hits();
+    read_until_cached(&members[0], &mut client, &key).await;
+    let before = members[0].engine().node().reports().near_cache_hits();
     let mut late = 0;
     for _ in 0..10 {
         client.ask(&format!("SET {key} value PX {}", LIFE.as_millis())).await;
@@ -89,7 +89,7 @@ async fn a_mirror_does_not_outlive_its_value() {
         }
     }
     assert_eq!(late, 0, "reads of a value whose time was over");
-    assert!(members[0].engine().node().mirror_hits() > before);
+    assert!(members[0].engine().node().reports().near_cache_hits() > before);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -103,5 +103,5 @@ async fn without_the_setting_every_read_goes_to_the_primary() {
     for _ in 0..1000 {
         assert_eq!(client.ask(&format!("GET {key}")).await, b"$5\r\nvalue\r\n");
     }
-    assert_eq!(members[0].engine().node().mirror_hits(), 0);
+    assert_eq!(members[0].engine().node().reports().near_cache_hits(), 0);
 }

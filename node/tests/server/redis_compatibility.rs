@@ -420,7 +420,7 @@ fn write_through(engine: &Engine, thread: u64) -> u64 {
         let args = ["SET".into(), (number % 1000).to_string().into(), Bytes::from(value)];
         let request_id = RequestId { connection: thread, request: number, part: 0 };
         assert_eq!(submit(engine, request_id, partition, &args), Some(Reply::OK));
-        most = most.max(engine.node().bytes());
+        most = most.max(engine.node().memory().bytes());
     }
     most
 }

@@ -172,7 +172,7 @@ pub fn submit(engine: &Engine, request_id: RequestId, partition: Partition, args
     let command = command_table::lookup(args).unwrap();
     engine.submit(
         request_id,
-        RoutedCommand { command, partition, database: Database::default(), args, hint: None, may_use_mirror: true },
+        RoutedCommand { command, partition, database: Database::default(), args, hint: None, may_use_near_cache: true },
     )
 }
 

@@ -37,24 +37,27 @@ impl Cluster {
         match arrival {
             Arrival::StreamUp(peer) => {
                 let peer = name_of(peer);
-                node.stream_up(&peer, clock, &mut effects);
+                node.peers().stream_up(&peer, clock, &mut effects);
                 self.apply_effects(host, effects);
                 self.detector_sees_stream(host, &peer, true);
             }
             Arrival::StreamDown(peer) => {
                 let peer = name_of(peer);
-                node.stream_down(&peer, clock, &mut effects);
+                node.peers().stream_down(&peer, clock, &mut effects);
                 self.apply_effects(host, effects);
                 self.detector_sees_stream(host, &peer, false);
             }
             Arrival::IncomingStreamEnded(peer) if self.world.network.stream(peer, host).is_some() => {}
             Arrival::IncomingStream(peer) | Arrival::IncomingStreamEnded(peer) => {
-                node.replies_lost(&name_of(peer), clock, &mut effects);
+                node.peers().replies_lost(&name_of(peer), clock, &mut effects);
                 self.apply_effects(host, effects);
             }
             Arrival::MemberStatus { host: about, generation, up } => {
-                let change = if up { Node::member_up } else { Node::member_down };
-                change(node, &name_of(about), generation, clock, &mut effects);
+                if up {
+                    node.peers().member_up(&name_of(about), generation, clock, &mut effects);
+                } else {
+                    node.peers().member_down(&name_of(about), generation, clock, &mut effects);
+                }
                 self.apply_effects(host, effects);
             }
             Arrival::Frame { from, stream, ends, messages } => {
@@ -80,15 +83,16 @@ impl Cluster {
         for mut message in messages {
             convert_deadlines(&mut message, |left| Millis(clock.now.0.wrapping_add(left.0)));
             let random = self.world.rng.random();
-            let loses_invalidations = self.spec.variation == Variation::Mirrors { lose_invalidations: true };
-            if loses_invalidations && matches!(message, Message::MirrorsEnd { .. }) {
+            let loses_invalidations = self.spec.variation == Variation::NearCache { lose_invalidations: true };
+            if loses_invalidations && matches!(message, Message::NearCacheInvalidation { .. }) {
                 continue;
             }
             let is_answer = matches!(message, Message::Forwarded { .. } | Message::Replies(_));
             let replies = effects.replies.len();
             let mut rest = Some(message);
             while let Some(message) = rest {
-                rest = process.node.receive(self.nodes.name(from), sender, message, clock, random, &mut effects);
+                rest =
+                    process.node.peers().receive(self.nodes.name(from), sender, message, clock, random, &mut effects);
             }
             if is_answer {
                 forwarded.extend(effects.replies.drain(replies..));
@@ -121,7 +125,7 @@ impl Cluster {
             let mut batch: Vec<Command> = Vec::new();
             while let Some((id, partition, args)) = waiting.front() {
                 if !awaited.may_send(*partition, epoch) {
-                    self.world.statistics.held_commands += 1;
+                    self.world.statistics.deferred_commands += 1;
                     break;
                 }
                 if batch.first().is_some_and(|(_, _, first)| may_need_task(first) || may_need_task(args)) {
@@ -156,19 +160,20 @@ impl Cluster {
             return;
         }
         let Some(process) = self.nodes.process(host) else { return };
-        let mut batch = process.node.batch(process.clock.read(self.world.now), self.world.rng.random());
+        let mut batch =
+            process.node.requests().begin_batch(process.clock.read(self.world.now), self.world.rng.random());
         let mut effects = Effects::default();
         for (id, partition, args) in commands {
-            let mirror_hits = process.node.mirror_hits();
+            let near_cache_hits = process.node.reports().near_cache_hits();
             let reply = submit(&process.node, &mut batch, id, partition, &args, &mut effects);
-            let mirror_hits = process.node.mirror_hits() - mirror_hits;
-            self.world.statistics.mirror_reads += mirror_hits;
-            if mirror_hits == 0 && reply.as_ref().is_some_and(|reply| !reply.is_error()) {
+            let near_cache_hits = process.node.reports().near_cache_hits() - near_cache_hits;
+            self.world.statistics.near_cache_reads += near_cache_hits;
+            if near_cache_hits == 0 && reply.as_ref().is_some_and(|reply| !reply.is_error()) {
                 self.world.report(self.monitor.answered_at_once(process, partition.index()));
             }
             effects.replies.extend(reply.map(|reply| (id, reply)));
         }
-        process.node.send_forwards(&mut batch, &mut effects);
+        process.node.requests().send_forwards(&mut batch, &mut effects);
         self.apply_effects(host, effects);
     }
 
@@ -223,7 +228,7 @@ impl Cluster {
         self.command_answered(host, request);
         let Some(process) = self.nodes.process_mut(host) else { return };
         let (id, missing) = match reply {
-            LongReply::Held { id, bytes } => {
+            LongReply::Remote { id, bytes } => {
                 process.long_replies.insert(request, (BytesMut::new(), bytes));
                 (id, bytes)
             }
@@ -239,7 +244,11 @@ impl Cluster {
         };
         if missing > 0 {
             let mut effects = Effects::default();
-            process.node.fetch_reply(id, if in_pieces { missing.div_ceil(2) } else { missing }, &mut effects);
+            process.node.requests().fetch_reply(
+                id,
+                if in_pieces { missing.div_ceil(2) } else { missing },
+                &mut effects,
+            );
             return self.apply_effects(host, effects);
         }
         if let Some((received, _)) = process.long_replies.remove(&request) {
@@ -272,9 +281,10 @@ fn submit(
     };
     let mut output = BytesMut::new();
     let writer = ReplyWriter { sink: &mut output, protocol: Protocol::Resp3 };
-    let hint = command.key_of_default_map(args).map(|key| node.hint(key));
-    let command = RoutedCommand { command, partition, database: Database::default(), args, hint, may_use_mirror: true };
-    let reply = node.submit_in(batch, id, command, Some(writer), effects)?;
+    let hint = command.key_of_default_map(args).map(|key| node.requests().lookup_hint(key));
+    let command =
+        RoutedCommand { command, partition, database: Database::default(), args, hint, may_use_near_cache: true };
+    let reply = node.requests().submit_in_batch(batch, id, command, Some(writer), effects)?;
     let written = (reply == Reply::Written).then(|| Reply::from_resp3(&output.freeze()).expect("a complete reply"));
     Some(written.unwrap_or(reply))
 }

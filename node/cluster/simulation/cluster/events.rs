@@ -33,7 +33,7 @@ impl Cluster {
     pub(super) fn deliver_events(&mut self, host: usize) {
         let Some(node) = self.nodes.node(host) else { return };
         let mut effects = Effects::default();
-        let delivery = node.take_events(self.clock(host), &mut effects);
+        let delivery = node.subscriptions().take_events(self.clock(host), &mut effects);
         self.deliver_to_subscriber(host, &delivery, &mut effects);
         if let Some(deliveries) = self.recorded_deliveries.get_mut(&host) {
             deliveries.push(delivery);
@@ -48,7 +48,7 @@ impl Cluster {
         let Some(subscriber) = pubsub.open_subscriber(process.generation) else { return };
         if delivery.has_gap {
             subscriber.is_closed = true;
-            process.node.remove_interests(&interests(pubsub), clock, effects);
+            process.node.subscriptions().remove_interests(&interests(pubsub), clock, effects);
             return self.world.log(|| format!("node-{host} closes its subscriber"));
         }
         if subscriber.ticket <= process.node.events().confirmed() {
@@ -68,7 +68,11 @@ impl Cluster {
         let generation = process.generation;
         let mut effects = Effects::default();
         if pubsub.open_subscriber(generation).is_none() {
-            let ticket = process.node.add_interests(&interests(pubsub), clock, &mut effects).expect("few channels");
+            let ticket = process
+                .node
+                .subscriptions()
+                .add_interests(&interests(pubsub), clock, &mut effects)
+                .expect("few channels");
             let received = Vec::new();
             pubsub.subscribers.push(Subscriber {
                 host,
@@ -79,7 +83,7 @@ impl Cluster {
                 received,
             });
         }
-        if pubsub.is_publishing && process.node.backlog().requests < MAX_WAITING {
+        if pubsub.is_publishing && process.node.reports().backlog().requests < MAX_WAITING {
             let sent = pubsub.next_step();
             let partition = Partition((pubsub.messages.len() * 7 / 5 % pubsub.channels.len()) as u16);
             let payload = Bytes::from(sent.to_string());
@@ -87,7 +91,7 @@ impl Cluster {
             let epoch = self.nodes.topology().map(|topology| topology.assignment(partition).epoch);
             pubsub.messages.insert(payload, Published { partition, epoch, sent, answered: None });
             let id = RequestId { connection: PUBLISHER_CONNECTION, request: OF_PUBLISHER | sent, part: 0 };
-            let reply = process.node.submit(id, partition, &args, clock, sent, &mut effects);
+            let reply = process.node.requests().submit(id, partition, &args, clock, sent, &mut effects);
             effects.replies.extend(reply.map(|reply| (id, reply)));
         }
         self.apply_effects(host, effects);

@@ -67,8 +67,8 @@ impl Cluster {
     fn apply_output(&mut self, host: usize, output: Output) {
         for (to, bytes) in output.datagrams {
             let to = match &to {
-                Destination::Member(name, _) => host_of(name),
-                Destination::Peer(host, _) => host_of(&MemberName::from(host.as_str())),
+                Destination::Member { name, .. } => host_of(name),
+                Destination::Peer { host, .. } => host_of(&MemberName::from(host.as_str())),
             };
             let Some(generation) = self.nodes.generation_of(to).filter(|_| to != host) else { continue };
             let world = &mut self.world;
@@ -81,9 +81,11 @@ impl Cluster {
             let clock = process.clock.read(self.world.now);
             let mut effects = Effects::default();
             match change {
-                LivenessChange::Up(name, generation) => process.node.member_up(&name, generation, clock, &mut effects),
+                LivenessChange::Up(name, generation) => {
+                    process.node.peers().member_up(&name, generation, clock, &mut effects)
+                }
                 LivenessChange::Down(name, generation) => {
-                    process.node.member_down(&name, generation, clock, &mut effects)
+                    process.node.peers().member_down(&name, generation, clock, &mut effects)
                 }
             }
             self.apply_effects(host, effects);

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use mizuya_cluster::{
-    Mirroring, Node,
+    NearCacheConfig, Node,
     config::{Config, Identity},
     effects::Effects,
     membership::member::{Generation, ProtocolRange},
@@ -17,7 +17,7 @@ use super::Cluster;
 use crate::{
     invariants::memory_and_queues_are_bounded,
     nodes::{Pipelines, Process, Tasks, name_of},
-    spec::{MIRROR_LIFETIME, Variation},
+    spec::{NEAR_CACHE_TTL, Variation},
     world::{ClockSkew, Event, HOSTS, MAPS},
 };
 
@@ -70,7 +70,7 @@ impl Cluster {
 
     fn config(&self, host: usize, generation: Generation) -> Config {
         let spec = &self.spec;
-        let mirror_lifetime = if matches!(spec.variation, Variation::Mirrors { .. }) { MIRROR_LIFETIME } else { 0 };
+        let near_cache_ttl = if matches!(spec.variation, Variation::NearCache { .. }) { NEAR_CACHE_TTL } else { 0 };
         Config {
             identity: Identity {
                 cluster_name: "sim".to_owned(),
@@ -100,11 +100,11 @@ impl Cluster {
             bootstrap_timeout: Duration::from_millis(if spec.members == 1 { 500 } else { 10_000 }),
             rejoin_timeout: Duration::from_mins(1),
             restore: self.world.disks.restore,
-            mirroring: Mirroring { lasts: Duration::from_millis(mirror_lifetime), hot_reads: 1 },
-            reply_room: spec.reply_room,
+            near_cache: NearCacheConfig { ttl: Duration::from_millis(near_cache_ttl), hot_reads: 1 },
+            total_reply_credit: spec.total_reply_credit,
             move_rate: 2 << 20,
             isolation: self.isolation,
-            keeps_nothing: false,
+            is_disabled: false,
         }
     }
 

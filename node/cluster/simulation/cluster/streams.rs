@@ -15,7 +15,7 @@ impl Cluster {
     pub(super) fn check_streams(&mut self, host: usize, generation: Generation) {
         let Some(process) = self.nodes.generation(host, generation) else { return };
         let clock = process.clock.read(self.world.now);
-        let wanted = if process.is_paused { Vec::new() } else { process.node.peers_to_connect(clock) };
+        let wanted = if process.is_paused { Vec::new() } else { process.node.peers().peers_to_connect(clock) };
         for (peer, _) in wanted {
             let to = host_of(&peer);
             if self.world.network.stream(host, to).is_none() && !self.world.network.connecting[host][to] {
@@ -86,8 +86,8 @@ impl Cluster {
             }
             let name = self.nodes.name(to);
             let mut messages = match lane {
-                Lane::Control => process.node.take_control_messages(name),
-                Lane::Data => process.node.take_messages(name, self.spec.frame_bytes, clock),
+                Lane::Control => process.node.peers().take_control_messages(name),
+                Lane::Data => process.node.peers().take_messages(name, self.spec.frame_bytes, clock),
             };
             if messages.is_empty() {
                 if std::mem::replace(&mut lane, Lane::Data) == Lane::Data {

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use mizuya_cluster::{
     LocalScript, RoutedCommand,
     effects::{Effects, LongReply},
-    multi::{Caller, Output, Progress, Task},
+    multi::{Caller, Output, Task, TaskProgress},
     origin::RequestId,
 };
 use mizuya_store::{
@@ -38,7 +38,7 @@ impl Cluster {
         let Some(process) = self.nodes.process_mut(host) else { return false };
         let number = OF_TASK | (process.tasks.started + 1);
         let mut context =
-            || process.node.task_context(RequestId { request: number, ..client }, self.world.rng.random());
+            || process.node.requests().task_context(RequestId { request: number, ..client }, self.world.rng.random());
         let task = if args[0] == b"MULTI" {
             let mut queue = CommandQueue::default();
             args[1..].split(|word| word == b";").for_each(|command| queue.push(command));
@@ -66,10 +66,11 @@ impl Cluster {
         let Some(partition) = only_partition(command, args, self.spec.partitions) else { return false };
         let Some(process) = self.nodes.process(host) else { return false };
         let database = Database::default();
-        let routed = RoutedCommand { command, partition, database, args, hint: None, may_use_mirror: false };
-        let mut batch = process.node.batch(process.clock.read(self.world.now), self.world.rng.random());
+        let routed = RoutedCommand { command, partition, database, args, hint: None, may_use_near_cache: false };
+        let mut batch =
+            process.node.requests().begin_batch(process.clock.read(self.world.now), self.world.rng.random());
         let mut effects = Effects::default();
-        let result = process.node.try_local_script(&mut batch, client, routed, None, &mut effects);
+        let result = process.node.requests().try_local_script(&mut batch, client, routed, None, &mut effects);
         self.apply_effects(host, effects);
         if let LocalScript::Answered(reply) = &result {
             self.answer_client(host, client.request, reply, true);
@@ -102,17 +103,17 @@ impl Cluster {
         let clock = process.clock.read(self.world.now);
         let mut effects = Effects::default();
         let reply = loop {
-            match process.node.advance(&mut task, clock, &mut effects) {
-                Progress::Done(reply) => break Some(reply),
+            match process.node.requests().advance(&mut task, clock, &mut effects) {
+                TaskProgress::Done(reply) => break Some(reply),
                 // No simulated time passes, because how often a task yields depends on the real clock.
-                Progress::Yield => effects.work = 0,
-                Progress::Emit(Output::Watched(keys)) => process.tasks.watched = keys,
-                Progress::Emit(output) => panic!("no simulated client takes {output:?}"),
-                Progress::Compute(id, job) => {
+                TaskProgress::Yield => effects.work = 0,
+                TaskProgress::Emit(Output::Watched(keys)) => process.tasks.watched = keys,
+                TaskProgress::Emit(output) => panic!("no simulated client takes {output:?}"),
+                TaskProgress::Compute(id, job) => {
                     job();
                     task.receive(id.part, Reply::OK);
                 }
-                Progress::Wait(until) => {
+                TaskProgress::Wait(until) => {
                     if let Some(until) = until {
                         let wake = Event::Deliver(host, process.generation, Arrival::TaskTimer(number));
                         self.world.schedule(self.world.now + until.since(clock.now).max(1), wake);
@@ -133,7 +134,7 @@ impl Cluster {
         let Some(process) = self.nodes.process_mut(host) else { return };
         let mut effects = Effects::default();
         for (task, _) in std::mem::take(&mut process.tasks.running).into_values() {
-            process.node.abandon(task, process.clock.read(self.world.now), &mut effects);
+            process.node.requests().abandon(task, process.clock.read(self.world.now), &mut effects);
         }
         self.apply_effects(host, effects);
     }

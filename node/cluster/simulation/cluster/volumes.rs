@@ -31,7 +31,7 @@ impl Cluster {
             return;
         }
         let disk = &self.world.disks.hosts[host];
-        let mut recovery = node.recover();
+        let mut recovery = node.volume().recover();
         let mut reader = Reader::new(clock);
         reader.push(disk.snapshot.as_deref().unwrap_or_default());
         let sections: Vec<Section> = std::iter::from_fn(|| reader.next_section().ok().flatten()).collect();
@@ -59,7 +59,7 @@ impl Cluster {
         if erase {
             self.world.disks.hosts[host].snapshot = None;
             if let Some(node) = self.nodes.node(host) {
-                node.snapshot_erased();
+                node.volume().snapshot_erased();
             }
         }
     }
@@ -76,12 +76,12 @@ impl Cluster {
         if self.world.disks.restore.is_none() {
             return self.crash(host);
         }
-        if node.has_departed() {
+        if node.volume().has_departed() {
             self.world.disks.hosts[host] = Disk::default();
             return self.crash(host);
         }
         let mut effects = Effects::default();
-        node.retire(&mut effects);
+        node.volume().retire(&mut effects);
         self.apply_effects(host, effects);
         self.begin_snapshot(host, true);
     }
@@ -90,7 +90,7 @@ impl Cluster {
     pub(crate) fn begin_snapshot(&mut self, host: usize, then_exit: bool) {
         let clock = self.clock(host);
         let Some(node) = self.nodes.node(host) else { return };
-        let Some(header) = node.snapshot_header(clock) else {
+        let Some(header) = node.volume().snapshot_header(clock) else {
             if then_exit {
                 self.crash(host);
             }
@@ -117,7 +117,7 @@ impl Cluster {
                     let clock = self.clock(host);
                     let mut effects = Effects::default();
                     if let Some(node) = self.nodes.node(host) {
-                        node.topology_written(persist.number, clock, &mut effects);
+                        node.volume().topology_written(persist.number, clock, &mut effects);
                     }
                     self.apply_effects(host, effects);
                 }
@@ -134,7 +134,7 @@ impl Cluster {
                 let bytes = snapshot.bytes.to_vec();
                 if self.write_to_disk(|disks| disks.hosts[host].snapshot = Some(bytes)) {
                     if let Some(node) = self.nodes.node(host) {
-                        node.snapshot_written();
+                        node.volume().snapshot_written();
                     }
                     if snapshot.then_exit {
                         self.crash(host);
@@ -150,7 +150,7 @@ impl Cluster {
         let clock = self.clock(host);
         let mut effects = Effects::default();
         if let Some(node) = self.nodes.node(host) {
-            node.volume_failed("it is full", clock, &mut effects);
+            node.volume().write_failed("it is full", clock, &mut effects);
         }
         self.apply_effects(host, effects);
     }
@@ -160,8 +160,8 @@ impl Cluster {
         self.world.disks.hosts[host].is_full = false;
         let clock = self.clock(host);
         let mut effects = Effects::default();
-        if let Some(node) = self.nodes.node(host).filter(|node| !node.topology_is_stored()) {
-            node.volume_returned(clock, &mut effects);
+        if let Some(node) = self.nodes.node(host).filter(|node| !node.volume().topology_is_stored()) {
+            node.volume().write_recovered(clock, &mut effects);
         }
         self.apply_effects(host, effects);
     }
@@ -171,7 +171,7 @@ impl Cluster {
         let clock = self.clock(host);
         let partition = Partition(snapshot.next_partition);
         let Some(node) = self.nodes.node(host) else { return };
-        match node.snapshot_page(partition, snapshot.read.take(), PAGE_BYTES) {
+        match node.volume().snapshot_page(partition, snapshot.read.take(), PAGE_BYTES) {
             Some(read) if !read.is_complete() => snapshot.read = Some(read),
             Some(PartitionSnapshot { last, final_of, exact, entries, .. }) => {
                 let count = entries.len() as u64;

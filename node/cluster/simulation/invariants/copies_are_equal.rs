@@ -37,7 +37,7 @@ pub(crate) fn check(nodes: &Nodes) -> Option<Violation> {
         let held = |id| {
             let member = topology.member(id)?;
             let process = nodes.processes().find(|process| process.generation == member.generation)?;
-            let (last, records) = process.node.holding(partition);
+            let (last, records) = process.node.reports().dump_partition(partition);
             Some((last, comparable(records)))
         };
         let mut copies = assignment.in_sync();

@@ -36,7 +36,8 @@ impl AnsweredEpochs {
 pub(crate) fn check(nodes: &Nodes, now: u64) -> Option<Violation> {
     (0..PARTITIONS).find_map(|number| {
         let partition = Partition(number);
-        let serving = nodes.processes().filter(|process| process.node.serves(partition, process.clock.read(now).now));
+        let serving =
+            nodes.processes().filter(|process| process.node.requests().serves(partition, process.clock.read(now).now));
         let mut primaries = serving.filter_map(|process| {
             let routing = process.node.routing();
             let topology = routing.topology.as_ref()?;

@@ -16,7 +16,7 @@ const TOLERATED_PART: u64 = 32;
 const MAX_WAITING: usize = 200;
 
 pub(crate) fn check(process: &Process, budget: u64) -> Option<Violation> {
-    let backlog = process.node.backlog();
+    let backlog = process.node.reports().backlog();
     if backlog.bytes > budget + budget / TOLERATED_PART + TOLERATED_EXCESS {
         return Some(Violation::new(NAME, format!("{} bytes are held, the budget is {budget}", backlog.bytes)));
     }
@@ -25,14 +25,14 @@ pub(crate) fn check(process: &Process, budget: u64) -> Option<Violation> {
 }
 
 /// A node was sent a longer reply than it had asked for (rule M1, long replies).
-pub(crate) fn reply_without_room(bytes: usize, room: u32) -> Violation {
-    Violation::new(NAME, format!("a reply of {bytes} bytes was sent to a node that has room for {room}"))
+pub(crate) fn reply_exceeds_credit(bytes: usize, reply_credit: u32) -> Violation {
+    Violation::new(NAME, format!("a reply of {bytes} bytes was sent to a node that has room for {reply_credit}"))
 }
 
 /// Checks that all queues are empty. Call this once clients have been idle for a while.
 pub(crate) fn check_at_rest(nodes: &Nodes, budget: u64) -> Option<Violation> {
     nodes.processes().find_map(|process| {
-        let backlog = process.node.backlog();
+        let backlog = process.node.reports().backlog();
         (backlog.bytes > budget || backlog.requests > 0 || backlog.changes > 0)
             .then(|| Violation::new(NAME, format!("at rest there is still {backlog:?}")))
     })

@@ -8,7 +8,7 @@ use std::{
 
 use mizuya_cluster::{
     forward_batch::BatchedCommand,
-    membership::member::{Generation, State},
+    membership::member::{Generation, MemberState},
     message::{Forwarded, Message},
     topology::{Epoch, SyncState, Topology},
 };
@@ -114,15 +114,16 @@ impl Monitor {
             Message::Prepare(epoch) => self.topology_proposed(*epoch, statistics),
             Message::Forward(forward) => {
                 let writes = forward.body.access() == Access::Write;
-                self.forwards.insert((from, forward.id), (forward.partition.index(), writes, forward.room));
+                self.forwards.insert((from, forward.id), (forward.partition.index(), writes, forward.reply_credit));
             }
             Message::ForwardBatch(batch) => {
                 let mut input = &batch.commands[..];
                 let commands = std::iter::from_fn(|| BatchedCommand::read(&mut input));
                 for (BatchedCommand { partition, args, .. }, id) in commands.zip(batch.first_id..) {
                     let command = command_table::lookup(&args).expect("a known command");
-                    let room = if command.has_plain_reply() { batch.room } else { u32::MAX };
-                    self.forwards.insert((from, id), (partition.index(), command.access == Access::Write, room));
+                    let reply_credit = if command.has_plain_reply() { batch.reply_credit } else { u32::MAX };
+                    self.forwards
+                        .insert((from, id), (partition.index(), command.access == Access::Write, reply_credit));
                     statistics.batched_commands += u64::from(id != batch.first_id);
                 }
             }
@@ -141,9 +142,9 @@ impl Monitor {
         if matches!(reply.first(), Some(b'-' | b'!')) {
             return None;
         }
-        let (partition, writes, room) = self.forwards.remove(&(to, id))?;
-        if reply.len() > room as usize {
-            return Some(memory_and_queues_are_bounded::reply_without_room(reply.len(), room));
+        let (partition, writes, reply_credit) = self.forwards.remove(&(to, id))?;
+        if reply.len() > reply_credit as usize {
+            return Some(memory_and_queues_are_bounded::reply_exceeds_credit(reply.len(), reply_credit));
         }
         writes.then(|| self.write_acknowledged(process, partition)).flatten()
     }
@@ -151,7 +152,7 @@ impl Monitor {
     fn topology_proposed(&mut self, epoch: Epoch, statistics: &mut Statistics) {
         let Some(base) = &self.newest else { return };
         let proposers = self.proposers.entry(base.epoch).or_default();
-        statistics.rival_proposals += u64::from(proposers.insert(epoch.proposer) && proposers.len() == 2);
+        statistics.competing_proposals += u64::from(proposers.insert(epoch.proposer) && proposers.len() == 2);
     }
 
     /// A node answers a command at once, without waiting for its copies.
@@ -257,7 +258,7 @@ fn count_changes(before: &Topology, topology: &Topology, statistics: &mut Statis
         let former = before.member(member.id);
         let was = former.map(|member| member.state);
         statistics.moved_votes += u64::from(former.is_some_and(|former| former.has_vote && !member.has_vote));
-        let is_cancelled = matches!(was, Some(State::Leaving(_))) && member.state == State::Active;
+        let is_cancelled = matches!(was, Some(MemberState::Leaving(_))) && member.state == MemberState::Active;
         statistics.cancelled_drains += u64::from(is_cancelled);
     }
 }

@@ -1,7 +1,7 @@
 //! A cluster without faults agrees on one topology, in which every running node is an active member, and answers every
 //! command. Otherwise clients are sent in circles, or a member is left out for good.
 
-use mizuya_cluster::membership::member::State;
+use mizuya_cluster::membership::member::MemberState;
 
 use crate::{nodes::Nodes, world::Violation};
 
@@ -19,7 +19,7 @@ pub(crate) fn holds(nodes: &Nodes) -> bool {
         }
         running += 1;
     }
-    topology.live().count() == running && topology.members.iter().all(|member| member.state == State::Active)
+    topology.live().count() == running && topology.members.iter().all(|member| member.state == MemberState::Active)
 }
 
 /// Checks the invariant. Call this after `limit` milliseconds without faults.

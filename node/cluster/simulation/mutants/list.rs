@@ -216,7 +216,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "scenarios::losses::a_cluster_starts_with_whom_it_has_and_the_others_join_later",
     ),
     mutant(
-        "rivals_start_with_the_same_member",
+        "two_clusters_start_with_the_same_member",
         "scenarios::losses::two_nodes_that_do_not_reach_each_other_start_no_two_clusters_with_a_third",
     ),
     mutant(
@@ -314,7 +314,7 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     mutant("read_returns_a_value_that_may_be_lost", linearizable::NAME),
     mutant("write_with_unknown_outcome_is_retried", linearizable::NAME),
     mutant("read_is_repeated_after_a_later_write", linearizable::NAME),
-    mutant("held_read_is_repeated_after_a_later_write", linearizable::NAME),
+    mutant("buffered_read_is_repeated_after_a_later_write", linearizable::NAME),
     mutant("returned_commands_wait_behind_later_ones", planned_changes_refuse_nothing::NAME),
     mutant("lost_replies_are_not_noticed", planned_changes_refuse_nothing::NAME),
     mutant("numbers_of_forwards_are_reused", no_foreign_value::NAME),
@@ -352,9 +352,9 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "scenarios::volumes::a_partition_waits_until_its_only_copy_has_restarted",
     ),
     // C: what clients see
-    mutant("mirror_survives_a_write_through_its_node", no_stale_read::NAME),
-    mutant("mirror_keeps_an_answer_from_before_a_write", no_stale_read::NAME),
-    mutant("mirror_lives_too_long", no_stale_read::NAME),
+    mutant("near_cache_survives_a_write_through_its_node", no_stale_read::NAME),
+    mutant("near_cache_keeps_a_reply_from_before_a_write", no_stale_read::NAME),
+    mutant("near_cache_ignores_its_ttl", no_stale_read::NAME),
     mutant("old_entries_survive_an_empty_start", no_stale_read::NAME),
     mutant(
         "member_without_a_lease_is_kept_while_it_answers_datagrams",
@@ -420,7 +420,7 @@ pub(crate) const UNCAUGHT: &[(Mutant, &str)] = &[
         "redundant: no member is declared down that was heard within the suspicion time",
     ),
     (
-        mutant("held_reply_is_forgotten_with_its_holder", planned_changes_refuse_nothing::NAME),
+        mutant("remote_reply_is_forgotten_with_its_peer", planned_changes_refuse_nothing::NAME),
         "redundant: clients repeat a read that is not answered in time",
     ),
     (
@@ -455,7 +455,7 @@ pub(crate) const UNCAUGHT: &[(Mutant, &str)] = &[
         mutant("votes_move_at_once", "scenarios::voters::former_voters_give_no_lease"),
         "rare: a stream breaks between three topologies that are committed within a heartbeat, and then the network splits",
     ),
-    (mutant("later_request_overtakes_a_detour", linearizable::NAME), "rare: one history in 9,000"),
+    (mutant("later_request_overtakes_a_relayed_one", linearizable::NAME), "rare: one history in 9,000"),
     (
         mutant("late_topology_ends_a_handover", former_primary_is_silent::NAME),
         "rare: one history in 60,000. A unit test covers it",

@@ -65,6 +65,9 @@ fn a_field_expires_in_time_after_a_failover_and_is_removed_everywhere() {
         cluster.run_for(4000);
         assert_eq!(cluster.ask(replica, "HLEN hash"), Reply::Integer(1), "seed {seed}");
         cluster.run_for(10_000);
-        assert!(cluster.nodes.processes().all(|process| process.node.holding(partition).1.is_empty()), "seed {seed}");
+        assert!(
+            cluster.nodes.processes().all(|process| process.node.reports().dump_partition(partition).1.is_empty()),
+            "seed {seed}"
+        );
     }
 }

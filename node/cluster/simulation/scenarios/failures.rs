@@ -1,7 +1,7 @@
 //! Nodes crash, and copies that missed something must not take over.
 
 use bytes::Bytes;
-use mizuya_cluster::{message::Change, topology::LiveSettings};
+use mizuya_cluster::{message::TopologyChange, topology::LiveSettings};
 use mizuya_store::{partition::partition_of, resp::Reply};
 use mizuya_wire::settings::{Environment, Environments};
 
@@ -130,7 +130,7 @@ fn a_copy_is_not_promoted_once_writes_are_acknowledged_without_it() {
     for partition in 0..usize::from(PARTITIONS) {
         let (mut cluster, primary, replica) = with_replica_out_of_sync(partition, 60);
         let live = LiveSettings { generation: 10, ..LiveSettings::default() };
-        cluster.request_change(replica, Change::Settings(live));
+        cluster.request_change(replica, TopologyChange::Settings(live));
         cluster.wait_until("the primary alone is enough for a write", |c| {
             let topology = c.nodes.node(primary).and_then(|node| node.routing().topology.clone());
             topology.is_some_and(|topology| topology.live == live)

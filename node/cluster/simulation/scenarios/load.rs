@@ -115,9 +115,9 @@ fn small_entries_give_way_only_as_fast_as_copies_confirm_it() {
     time_of(&mut cluster, 0, &set, &Reply::OK);
     cluster.world.network.extra_delay[primary][copy] = 100;
     let node = cluster.nodes.node(primary).expect("the primary runs");
-    node.set_budget(1);
+    node.memory().set_budget(1);
     cluster.run_for(200);
-    let waiting = cluster.nodes.node(primary).expect("the primary runs").backlog().changes;
+    let waiting = cluster.nodes.node(primary).expect("the primary runs").reports().backlog().changes;
     assert!((1..1000).contains(&waiting), "{waiting}");
 }
 

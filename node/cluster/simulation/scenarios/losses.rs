@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use mizuya_cluster::{membership::member::Intent, message::Change};
+use mizuya_cluster::{membership::member::Intent, message::TopologyChange};
 use mizuya_store::{partition::Partition, resp::Reply};
 use mizuya_wire::{quorum::MemberQuorum, settings::Restore};
 
@@ -24,7 +24,8 @@ impl Cluster {
     fn answers(&self) -> bool {
         let serves = |partition: u16| {
             self.nodes.processes().any(|process| {
-                !process.is_paused && process.node.serves(Partition(partition), process.clock.read(self.world.now).now)
+                !process.is_paused
+                    && process.node.requests().serves(Partition(partition), process.clock.read(self.world.now).now)
             })
         };
         (0..PARTITIONS).all(serves)
@@ -47,9 +48,9 @@ impl Cluster {
     /// A node hands over its primaries, leaves and ends, as on SIGTERM.
     fn stop_in_order(&mut self, host: usize) {
         self.begin_leave(host, Intent::Restart);
-        self.run_until(5000, |c| c.nodes.node(host).is_none_or(|node| node.leave_progress().drained));
+        self.run_until(5000, |c| c.nodes.node(host).is_none_or(|node| node.admin().leave_progress().drained));
         self.finish_leave(host);
-        self.run_until(1000, |c| c.nodes.node(host).is_none_or(|node| node.leave_progress().gone));
+        self.run_until(1000, |c| c.nodes.node(host).is_none_or(|node| node.admin().leave_progress().gone));
         self.crash(host);
     }
 
@@ -137,7 +138,7 @@ fn nobody_waits_for_a_process_that_has_certainly_ended() {
     assert!(!cluster.answers(), "{}", cluster.trace());
     for host in [0, 2] {
         let clock = cluster.clock(host);
-        cluster.nodes.node(host).expect("it runs").process_ended(&name_of(1), ended, clock);
+        cluster.nodes.node(host).expect("it runs").admin().process_ended(&name_of(1), ended, clock);
     }
     let waited = cluster.wait_until_it_answers();
     assert!(waited < 3000, "{waited} ms\n{}", cluster.trace());
@@ -174,7 +175,7 @@ fn the_last_node_goes_on_when_the_others_are_forgotten() {
     cluster.run_for(6000);
     let forgotten = |c: &Cluster| c.nodes.topology().is_some_and(|topology| topology.named(&name_of(0)).is_none());
     for _ in 0..20 {
-        cluster.request_change(0, Change::Forget(name_of(0)));
+        cluster.request_change(0, TopologyChange::Forget(name_of(0)));
         cluster.run_until(1000, forgotten);
     }
     assert!(forgotten(&cluster), "{}", cluster.trace());
@@ -199,7 +200,9 @@ fn half_of_a_cluster_does_not_go_on() {
     cluster.run_for(2 * SILENCE_LIMIT);
     let serves = |c: &Cluster, host: usize| {
         let now = c.clock(host).now;
-        c.nodes.node(host).is_some_and(|node| (0..PARTITIONS).any(|partition| node.serves(Partition(partition), now)))
+        c.nodes
+            .node(host)
+            .is_some_and(|node| (0..PARTITIONS).any(|partition| node.requests().serves(Partition(partition), now)))
     };
     assert!((0..4).all(|host| !serves(&cluster, host)), "{}", cluster.trace());
     for host in [0, 1] {

@@ -20,8 +20,8 @@ mod voters;
 use bytes::Bytes;
 use mizuya_cluster::{
     effects::Effects,
-    membership::member::{Intent, State},
-    message::Change,
+    membership::member::{Intent, MemberState},
+    message::TopologyChange,
     origin::RequestId,
 };
 use mizuya_store::{
@@ -84,11 +84,11 @@ impl Cluster {
 
     /// Asks for a node to be emptied, so that it can be removed.
     fn drain(&mut self, host: usize) {
-        self.request_change(host, Change::SetState(name_of(host), State::Leaving(Intent::Depart)));
+        self.request_change(host, TopologyChange::SetState(name_of(host), MemberState::Leaving(Intent::Depart)));
     }
 
     fn cancel_drain(&mut self, host: usize) {
-        self.request_change(host, Change::SetState(name_of(host), State::Active));
+        self.request_change(host, TopologyChange::SetState(name_of(host), MemberState::Active));
     }
 
     #[track_caller]
@@ -99,7 +99,7 @@ impl Cluster {
     #[track_caller]
     fn wait_until_handed_over(&mut self, host: usize) {
         self.wait_until("the node has handed over its primaries", |c| {
-            c.nodes.node(host).is_some_and(|node| node.leave_progress().drained)
+            c.nodes.node(host).is_some_and(|node| node.admin().leave_progress().drained)
         });
     }
 
@@ -108,7 +108,7 @@ impl Cluster {
     fn leave_topology(&mut self, host: usize) {
         self.finish_leave(host);
         self.wait_until("the node has left the topology", |c| {
-            c.nodes.node(host).is_some_and(|node| node.leave_progress().gone)
+            c.nodes.node(host).is_some_and(|node| node.admin().leave_progress().gone)
         });
     }
 
@@ -134,7 +134,8 @@ impl Cluster {
     fn execute_on(&mut self, random: u64, host: usize, partition: Partition, args: &[Bytes]) -> Option<Reply> {
         let mut effects = Effects::default();
         let node = self.nodes.node(host).expect("the node runs");
-        let reply = node.submit(request_of_scenario(host), partition, args, self.clock(host), random, &mut effects);
+        let reply =
+            node.requests().submit(request_of_scenario(host), partition, args, self.clock(host), random, &mut effects);
         self.apply_effects(host, effects);
         reply
     }

@@ -1,8 +1,8 @@
 //! Nodes join, restart and depart, and settings change, while clients work.
 
 use mizuya_cluster::{
-    membership::member::{Intent, State},
-    message::Change,
+    membership::member::{Intent, MemberState},
+    message::TopologyChange,
     topology::LiveSettings,
 };
 use mizuya_wire::settings::{Environment, Environments};
@@ -82,7 +82,7 @@ fn a_higher_factor_and_quorum_refuse_no_command_while_copies_are_built() {
     cluster.run_for(500);
     for (generation, factor, write_quorum) in [(10, 3, 3), (11, 1, 1), (12, 3, 2)] {
         let live = LiveSettings { generation, factor, write_quorum, ..LiveSettings::default() };
-        cluster.request_change(0, Change::Settings(live));
+        cluster.request_change(0, TopologyChange::Settings(live));
         cluster.wait_until("the settings are committed", |c| {
             let topology = |host| c.nodes.node(host).and_then(|node| node.routing().topology.clone());
             (0..3).all(|host| topology(host).is_some_and(|topology| topology.live == live))
@@ -156,7 +156,7 @@ pub(super) fn restart(cluster: &mut Cluster, host: usize) {
 fn a_departing_node_can_leave_after_its_only_peer_crashed() {
     let mut cluster = Cluster::healthy(ClusterSpec { members: 2, factor: 1, ..ClusterSpec::THREE_NODES }, 32);
     // Node 1 gets the request itself.
-    cluster.request_change(0, Change::SetState(name_of(1), State::Leaving(Intent::Depart)));
+    cluster.request_change(0, TopologyChange::SetState(name_of(1), MemberState::Leaving(Intent::Depart)));
     cluster.wait_until_empty(1);
     cluster.crash(0);
     cluster.begin_leave(1, Intent::Restart);

@@ -4,7 +4,7 @@
 use std::sync::Mutex;
 
 use bytes::Bytes;
-use mizuya_cluster::membership::member::{Intent, State};
+use mizuya_cluster::membership::member::{Intent, MemberState};
 use mizuya_store::{partition::Partition, resp::Reply};
 
 use crate::{
@@ -109,7 +109,7 @@ fn subscribers_are_closed_when_a_member_is_declared_down() {
     let mut cluster = Cluster::subscribed(2);
     cluster.faults.absent.insert(1);
     cluster.crash(1);
-    cluster.wait_until("the node is down", |c| c.nodes.state(1) == Some(State::Down));
+    cluster.wait_until("the node is down", |c| c.nodes.state(1) == Some(MemberState::Down));
     cluster.run_for(200);
     cluster.assert_closed(0);
     cluster.assert_closed(2);

@@ -63,7 +63,7 @@ impl CachingClient {
         let mut effects = Effects::default();
         let node = cluster.nodes.node(HOST).unwrap();
         let interest = Interest::new(InterestKind::Prefix, b"");
-        let ticket = node.add_interests(&[interest], cluster.clock(HOST), &mut effects).unwrap();
+        let ticket = node.subscriptions().add_interests(&[interest], cluster.clock(HOST), &mut effects).unwrap();
         let mut client = Self { generation: cluster.nodes.generation_of(HOST), ..Self::default() };
         client.tracking.enable(CONNECTION, Listener::default(), ticket, node, cluster.clock(HOST).now);
         cluster.apply_effects(HOST, effects);
@@ -143,7 +143,7 @@ impl CachingClient {
 
             let serves = |host: &usize| {
                 let node = cluster.nodes.node(*host).filter(|_| !cluster.nodes.is_paused(*host));
-                node.is_some_and(|node| node.serves(key.partition(), cluster.clock(*host).now))
+                node.is_some_and(|node| node.requests().serves(key.partition(), cluster.clock(*host).now))
             };
             let Some(primary) = cluster.nodes.running().into_iter().find(serves) else { continue };
             let differs = cluster.execute(primary, &get(*key)).is_some_and(|value| value != cached.value);

@@ -153,7 +153,7 @@ fn scripts_that_create_large_values_wait_for_eviction() {
         cluster
             .begin(primary, &words(&format!("EVAL return(redis.call('SETRANGE',KEYS[1],1000000,'x')) 1 {{t}}{key}")));
     }
-    let bytes = |cluster: &Cluster| cluster.nodes.node(primary).unwrap().bytes();
+    let bytes = |cluster: &Cluster| cluster.nodes.node(primary).unwrap().memory().bytes();
     while cluster.answers.len() < 30 {
         assert!(bytes(&cluster) < MAX_BYTES + (2 << 20), "{} bytes", bytes(&cluster));
         cluster.run_for(1);

@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use mizuya_cluster::{Node, membership::member::Intent};
+use mizuya_cluster::membership::member::Intent;
 use mizuya_store::resp::Reply;
 use mizuya_wire::{admin::Totals, settings::Restore};
 use rand::{RngExt, SeedableRng, rngs::StdRng};
@@ -54,12 +54,12 @@ impl Cluster {
         let end = self.world.now + 3000;
         for host in &hosts {
             let left = end.saturating_sub(self.world.now).max(1);
-            self.run_until(left, |c| c.nodes.node(*host).is_none_or(|node| node.leave_progress().drained));
+            self.run_until(left, |c| c.nodes.node(*host).is_none_or(|node| node.admin().leave_progress().drained));
             self.run_for_up_to(300);
             self.finish_leave(*host);
         }
         for host in &hosts {
-            self.run_until(1000, |c| c.nodes.node(*host).is_none_or(|node| node.leave_progress().gone));
+            self.run_until(1000, |c| c.nodes.node(*host).is_none_or(|node| node.admin().leave_progress().gone));
             self.shut_down(*host);
         }
         self.wait_until("all processes have ended", |c| c.nodes.running().is_empty());
@@ -127,7 +127,7 @@ impl Cluster {
     /// Adds up a number in the status of all nodes.
     fn sum(&self, number: fn(&Totals) -> u64) -> u64 {
         let of = |host: usize| {
-            let status = self.nodes.node(host).map(|node| node.status(self.clock(host)));
+            let status = self.nodes.node(host).map(|node| node.reports().status(self.clock(host)));
             status.and_then(|status| status.totals).map_or(0, |totals| number(&totals))
         };
         self.nodes.running().into_iter().map(of).sum()
@@ -504,7 +504,7 @@ fn a_node_that_restarts_with_less_memory_loads_what_fits_and_its_copies_become_e
         cluster.spec.max_bytes = LOWERED;
         cluster.start(lowered);
         cluster.spec.max_bytes = spec.max_bytes;
-        let bytes = |cluster: &Cluster| cluster.nodes.node(lowered).map_or(0, Node::bytes);
+        let bytes = |cluster: &Cluster| cluster.nodes.node(lowered).map_or(0, |node| node.memory().bytes());
         assert!(bytes(&cluster) <= LOWERED + LOWERED / 64, "seed {seed}: {} bytes", bytes(&cluster));
         cluster.start_all(0..spec.members);
         cluster.run_for(5000);

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    spec::{ClusterSpec, MIRROR_LIFETIME},
+    spec::{ClusterSpec, NEAR_CACHE_TTL},
     world::EntryKey,
 };
 
@@ -163,7 +163,7 @@ pub(crate) struct Rules {
     /// How much longer than its time to live an entry may stay: as long as the network held its change back (rule W9,
     /// time left).
     pub(crate) extra_lifetime: u64,
-    /// Maximum staleness of a reply from the near cache (rule C4, mirrors).
+    /// Maximum staleness of a reply from the near cache (rule C4, near cache).
     staleness: u64,
 }
 
@@ -174,7 +174,7 @@ impl Rules {
             evicts: spec.evicts(),
             extra_lifetime: MAX_NETWORK_DELAY,
             // Clocks leave out parts of a millisecond.
-            staleness: if spec.is_mirrored() { MIRROR_LIFETIME + 2 } else { 0 },
+            staleness: if spec.uses_near_cache() { NEAR_CACHE_TTL + 2 } else { 0 },
         }
     }
 

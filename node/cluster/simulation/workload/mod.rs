@@ -200,7 +200,7 @@ impl Clients {
 
     /// Two keys are used more than others, so that commands for one key overlap.
     fn random_key(&self, world: &mut World) -> u32 {
-        let hot = world.rng.random_ratio(if self.spec.is_mirrored() { 2 } else { 1 }, 3);
+        let hot = world.rng.random_ratio(if self.spec.uses_near_cache() { 2 } else { 1 }, 3);
         world.rng.random_range(0..if hot { 2 } else { KEYS })
     }
 
@@ -382,7 +382,7 @@ impl Clients {
             self.succeeded(&request, reply, now)
         };
         if let Some(client) = request.client.filter(|_| self.spec.variation != Variation::Pipelines) {
-            let pause = if self.spec.is_mirrored() || self.logs.is_some() { MAX_SHORT_PAUSE } else { MAX_PAUSE };
+            let pause = if self.spec.uses_near_cache() || self.logs.is_some() { MAX_SHORT_PAUSE } else { MAX_PAUSE };
             let at = now + world.rng.random_range(1..pause);
             world.schedule(at, Event::ClientCommand(client));
         }

@@ -76,7 +76,7 @@ impl Statistics {
             ("expired leases", self.expired_leases),
             ("cancelled drains", self.cancelled_drains),
             ("votes that moved to another member", self.moved_votes),
-            ("reads answered by a mirror", self.near_cache_reads),
+            ("reads answered by the near cache", self.near_cache_reads),
             ("replies that another node held", self.fetched_replies),
             ("commands that waited for earlier ones", self.deferred_commands),
             ("commands that shared a batch with an earlier one", self.batched_commands),

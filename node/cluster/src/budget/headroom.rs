@@ -75,7 +75,7 @@ impl Headroom {
     }
 
     /// Whether there is enough free memory to afford the overhead of huge pages.
-    pub fn has_room_for_huge_pages(&self, resident: u64) -> bool {
+    pub fn can_afford_huge_pages(&self, resident: u64) -> bool {
         resident + FREE_FOR_HUGE_PAGES < self.limit
     }
 
@@ -173,7 +173,7 @@ mod tests {
         assert_eq!([850, 851, 920, 921].map(at), [(false, false), (true, false), (true, false), (true, true)]);
         assert_eq!([2, 3].map(|bytes| headroom.is_growth(bytes)), [false, true]);
         let small = Headroom::new(256 << 20, 160 << 20);
-        assert_eq!([191, 192].map(|mib| small.has_room_for_huge_pages(mib << 20)), [true, false]);
+        assert_eq!([191, 192].map(|mib| small.can_afford_huge_pages(mib << 20)), [true, false]);
     }
 
     #[test]

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     call::CallContext,
-    membership::member::{Generation, Member, MemberId, MemberName, State},
+    membership::member::{Generation, Member, MemberId, MemberName, MemberState},
     topology::{Topology, proposer::Replaced},
 };
 
@@ -63,7 +63,7 @@ impl Absences {
 impl Control {
     /// Whether any generation of the member sends heartbeats or hellos.
     fn is_present(&self, member: &Member, now: Millis) -> bool {
-        let hello = self.introductions.hellos().get(&member.name);
+        let hello = self.handshakes.hellos().get(&member.name);
         self.reachability.reaches(member, now) || hello.is_some_and(|received| received.is_fresh(now))
     }
 
@@ -76,7 +76,7 @@ impl Control {
         let quorum = topology.quorum as usize;
         let has_quorum = topology.voters().filter(remembers).count() >= quorum;
         let silent = topology.voters().filter(is_silent).count();
-        let members = topology.members.iter().filter(|member| member.state != State::Joining);
+        let members = topology.members.iter().filter(|member| member.state != MemberState::Joining);
         let present = members.filter(|member| !is_silent(member)).count();
         let are_most = present * 2 > topology.size() || mutant!("half_of_the_members_go_on");
         let may_go_on = !has_quorum && silent < quorum && are_most;
@@ -116,12 +116,12 @@ impl Control {
     /// or exited while in contact with this member.
     pub(super) fn may_be_outdated(&self, topology: &Topology, answered: &BTreeSet<MemberId>, lease: Duration) -> bool {
         let remembers = |member: &Member| {
-            let hello = self.introductions.hellos().get(&member.name);
+            let hello = self.handshakes.hellos().get(&member.name);
             hello.is_some_and(|received| received.hello.saved.topology.is_some())
         };
         let may_have_decided = |member: &&Member| {
             !answered.contains(&member.id)
-                && member.state != State::Away
+                && member.state != MemberState::Away
                 && !remembers(member)
                 && !self.reachability.heartbeats.ended_in_contact(member, lease)
         };
@@ -140,7 +140,7 @@ impl Control {
             let memory = received.hello.saved.topology.as_ref();
             memory.is_some_and(|memory| memory.cluster == topology.cluster && memory.epoch > topology.epoch)
         };
-        let hellos = self.introductions.hellos().values();
+        let hellos = self.handshakes.hellos().values();
         let settled = hellos.filter(|received| received.is_fresh(now) && received.since + lease <= now);
         let restarted = settled
             .filter(|received| !knows_more(received))
@@ -160,7 +160,7 @@ impl Control {
             .filter(|member| self.received_requests.is_to_be_forgotten(&member.name, now) && silent(&member.name));
         let never_ran = topology.members.iter().filter(|member| {
             let contact = self.reachability.heartbeats.get(&member.name);
-            contact.is_some_and(|contact| self.introductions.never_ran_since(member, contact))
+            contact.is_some_and(|contact| self.handshakes.never_ran_since(member, contact))
         });
         let known = restarted.chain(forgotten.chain(never_ran).map(|member| member.id));
         known.chain(self.ended(topology, cx)).collect()

@@ -8,8 +8,8 @@ use std::{collections::BTreeMap, time::Duration};
 use mizuya_store::clock::Millis;
 
 use crate::{
-    membership::member::{MemberId, MemberName, State},
-    message::Change,
+    membership::member::{MemberId, MemberName, MemberState},
+    message::TopologyChange,
     replica::CopyReports,
     topology::{
         LiveSettings, Topology,
@@ -28,9 +28,9 @@ const MAX_KEPT: usize = 65_536;
 
 /// This member's pending requests.
 pub(crate) struct OwnRequests {
-    changes: Vec<(Change, Millis)>,
+    changes: Vec<(TopologyChange, Millis)>,
     /// What this member's primaries report, as of the last tick.
-    reports: Vec<Change>,
+    reports: Vec<TopologyChange>,
     next: Millis,
 }
 
@@ -40,10 +40,11 @@ impl OwnRequests {
     }
 
     /// Adds a request, replacing an earlier one with the same subject.
-    pub(super) fn add(&mut self, change: Change, now: Millis) {
-        let same_subject = |known: &Change| match (known, &change) {
-            (Change::SetState(a, _), Change::SetState(b, _)) | (Change::Forget(a), Change::Forget(b)) => a == b,
-            (Change::Settings(_), Change::Settings(_)) => true,
+    pub(super) fn add(&mut self, change: TopologyChange, now: Millis) {
+        let same_subject = |known: &TopologyChange| match (known, &change) {
+            (TopologyChange::SetState(a, _), TopologyChange::SetState(b, _))
+            | (TopologyChange::Forget(a), TopologyChange::Forget(b)) => a == b,
+            (TopologyChange::Settings(_), TopologyChange::Settings(_)) => true,
             _ => false,
         };
         self.changes.retain(|(known, _)| !same_subject(known));
@@ -54,15 +55,15 @@ impl OwnRequests {
     /// Replaces the reports of the last tick.
     pub(super) fn report(&mut self, reports: Vec<CopyReports>) {
         let changes = |reports: CopyReports| {
-            let in_sync = reports.in_sync.into_iter().map(Change::CopyInSync);
-            in_sync.chain(reports.lost.into_iter().map(|(copy_id, lost)| Change::CopyLost(copy_id, lost)))
+            let in_sync = reports.in_sync.into_iter().map(TopologyChange::CopyInSync);
+            in_sync.chain(reports.lost.into_iter().map(|(copy_id, lost)| TopologyChange::CopyLost(copy_id, lost)))
         };
         self.reports = reports.into_iter().flat_map(changes).collect();
     }
 
     /// Whether requests are due to be sent. Drops those that have expired or that the topology reflects.
     pub(super) fn is_due(&mut self, topology: &Topology, now: Millis) -> bool {
-        self.changes.retain(|(change, until)| now < *until && !is_shown(topology, change));
+        self.changes.retain(|(change, until)| now < *until && !is_committed_in(topology, change));
         let due = now >= self.next && !(self.changes.is_empty() && self.reports.is_empty());
         if due {
             self.next = Millis(now.0 + RESEND_EVERY);
@@ -70,23 +71,23 @@ impl OwnRequests {
         due
     }
 
-    pub(super) fn take(&mut self) -> Vec<Change> {
+    pub(super) fn take(&mut self) -> Vec<TopologyChange> {
         let changes = self.changes.iter().map(|(change, _)| change.clone());
         changes.chain(std::mem::take(&mut self.reports)).collect()
     }
 }
 
 /// Whether the topology already reflects a change.
-pub(crate) fn is_shown(topology: &Topology, change: &Change) -> bool {
+pub(crate) fn is_committed_in(topology: &Topology, change: &TopologyChange) -> bool {
     match change {
-        Change::SetState(name, state) => topology.named(name).is_none_or(|member| {
+        TopologyChange::SetState(name, state) => topology.named(name).is_none_or(|member| {
             member.state == *state
-                || matches!((member.state, state), (State::Leaving(_), State::Leaving(_)))
+                || matches!((member.state, state), (MemberState::Leaving(_), MemberState::Leaving(_)))
                 || !member.state.is_live()
         }),
-        Change::Forget(name) => topology.named(name).is_none(),
-        Change::Settings(live) => topology.live.generation >= live.generation,
-        Change::CopyInSync(_) | Change::CopyLost(..) => true,
+        TopologyChange::Forget(name) => topology.named(name).is_none(),
+        TopologyChange::Settings(live) => topology.live.generation >= live.generation,
+        TopologyChange::CopyInSync(_) | TopologyChange::CopyLost(..) => true,
     }
 }
 
@@ -94,7 +95,7 @@ pub(crate) fn is_shown(topology: &Topology, change: &Change) -> bool {
 #[derive(Default)]
 pub(crate) struct ReceivedRequests {
     /// Keyed by member ID, so that a late request can't affect the next generation of the same name.
-    pub(super) states: BTreeMap<MemberId, (State, Millis)>,
+    pub(super) states: BTreeMap<MemberId, (MemberState, Millis)>,
     pub(super) forget: BTreeMap<MemberName, Millis>,
     pub(super) live: Option<LiveSettings>,
     pub(super) in_sync: BTreeMap<CopyId, Millis>,
@@ -102,24 +103,24 @@ pub(crate) struct ReceivedRequests {
 }
 
 impl ReceivedRequests {
-    pub(super) fn add(&mut self, change: Change, committed: &Topology, now: Millis) {
+    pub(super) fn add(&mut self, change: TopologyChange, committed: &Topology, now: Millis) {
         let until = now + KEPT_FOR;
         match change {
-            Change::SetState(name, state) => {
+            TopologyChange::SetState(name, state) => {
                 if let Some(member) = committed.named(&name).filter(|member| member.state.is_live()) {
                     self.states.insert(member.id, (state, until));
                 }
             }
-            Change::Forget(name) if self.forget.len() < MAX_KEPT => {
+            TopologyChange::Forget(name) if self.forget.len() < MAX_KEPT => {
                 self.forget.insert(name, until);
             }
-            Change::Settings(live) if self.live.is_none_or(|known| known.generation < live.generation) => {
+            TopologyChange::Settings(live) if self.live.is_none_or(|known| known.generation < live.generation) => {
                 self.live = Some(live);
             }
-            Change::CopyInSync(copy_id) if self.in_sync.len() < MAX_KEPT => {
+            TopologyChange::CopyInSync(copy_id) if self.in_sync.len() < MAX_KEPT => {
                 self.in_sync.insert(copy_id, until);
             }
-            Change::CopyLost(copy_id, lost) if self.lost.len() < MAX_KEPT => {
+            TopologyChange::CopyLost(copy_id, lost) if self.lost.len() < MAX_KEPT => {
                 let known = self.lost.get(&copy_id).map_or(lost, |(known, _)| *known);
                 self.lost.insert(copy_id, (lost.max(known), until));
             }

@@ -81,7 +81,8 @@ impl Control {
             let partition = Partition(number as u16);
             let former = before.map(|before| &before.partitions[number]);
             lost += u64::from(former.is_some_and(|former| was_lost(former, assignment)));
-            let caught_up = |version: &Version| ServeFrom::Version { version: *version, deadline: cx.now() + HANDOVER_TIMEOUT };
+            let caught_up =
+                |version: &Version| ServeFrom::Version { version: *version, deadline: cx.now() + HANDOVER_TIMEOUT };
             let change = RoleChange {
                 me,
                 counter: topology.epoch.counter,

@@ -5,8 +5,8 @@ use mizuya_store::clock::Millis;
 use super::Control;
 use crate::{
     call::Shared,
-    membership::member::{Intent, State},
-    message::Change,
+    membership::member::{Intent, MemberState},
+    message::TopologyChange,
     topology::{Routing, next_topology::drained},
 };
 
@@ -45,8 +45,11 @@ impl Control {
         self.departure.intent = Some(intent);
         let routing = shared.view.routing();
         let member = routing.topology.as_ref().and_then(|topology| topology.member(routing.me?));
-        if !matches!(member.map(|member| member.state), None | Some(State::Leaving(_))) {
-            self.request(Change::SetState(shared.config.identity.name.clone(), State::Leaving(intent)), now);
+        if !matches!(member.map(|member| member.state), None | Some(MemberState::Leaving(_))) {
+            self.request(
+                TopologyChange::SetState(shared.config.identity.name.clone(), MemberState::Leaving(intent)),
+                now,
+            );
         }
     }
 
@@ -54,10 +57,14 @@ impl Control {
     pub(crate) fn finish_leave(&mut self, shared: &Shared, now: Millis) {
         let routing = shared.view.routing();
         let Some((topology, me)) = routing.topology.as_ref().zip(routing.me) else { return };
-        let departs = topology.member(me).is_some_and(|member| member.state == State::Leaving(Intent::Depart));
+        let departs = topology.member(me).is_some_and(|member| member.state == MemberState::Leaving(Intent::Depart));
         let holds = topology.partitions.iter().any(|assignment| assignment.holds(me));
         let name = shared.config.identity.name.clone();
-        let change = if departs && !holds { Change::Forget(name) } else { Change::SetState(name, State::Away) };
+        let change = if departs && !holds {
+            TopologyChange::Forget(name)
+        } else {
+            TopologyChange::SetState(name, MemberState::Away)
+        };
         self.departure.said_goodbye = true;
         self.resign(shared);
         self.request(change, now);
@@ -85,7 +92,7 @@ impl Control {
             None => self.departure.has_begun(),
             Some(me) => {
                 let holds = topology.partitions.iter().any(|assignment| assignment.holds(me.id));
-                me.state == State::Leaving(Intent::Depart) && !holds
+                me.state == MemberState::Leaving(Intent::Depart) && !holds
             }
         })
     }

@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, time::Duration};
 use mizuya_store::clock::Millis;
 
 use crate::{
-    membership::member::{Generation, Member, MemberId, MemberName, State},
+    membership::member::{Generation, Member, MemberId, MemberName, MemberState},
     message::MemberReport,
     topology::{Epoch, Topology},
 };
@@ -150,12 +150,14 @@ impl Heartbeats {
         lease: Duration,
     ) -> Option<Millis> {
         let resigned = |member: &Member| match member.state {
-            State::Away => true,
-            State::Leaving(_) => before.is_none_or(|before| !before.partitions.iter().any(|a| a.holds(member.id))),
+            MemberState::Away => true,
+            MemberState::Leaving(_) => {
+                before.is_none_or(|before| !before.partitions.iter().any(|a| a.holds(member.id)))
+            }
             _ => false,
         };
         let runs = |name: &MemberName, generation: Generation| match topology.with_generation(name, generation) {
-            Some(member) => !member.state.is_live() && member.state != State::Away,
+            Some(member) => !member.state.is_live() && member.state != MemberState::Away,
             None => !before.and_then(|before| before.with_generation(name, generation)).is_some_and(resigned),
         };
         let running = self.granted.iter().filter(|((name, generation), _)| runs(name, *generation));
@@ -244,8 +246,8 @@ mod tests {
 
     const LEASE: Duration = Duration::from_millis(800);
 
-    fn topology(states: [State; 3]) -> Topology {
-        let member = |(number, state): (usize, State)| Member {
+    fn topology(states: [MemberState; 3]) -> Topology {
+        let member = |(number, state): (usize, MemberState)| Member {
             id: MemberId(number as u32),
             name: MemberName::from(["a", "b", "c"][number]),
             generation: Generation(number as u64),
@@ -284,7 +286,7 @@ mod tests {
 
     #[test]
     fn a_topology_without_a_member_waits_for_the_lease_that_was_confirmed_to_it() {
-        let before = topology([State::Active; 3]);
+        let before = topology([MemberState::Active; 3]);
         let mut heartbeats = Heartbeats::default();
         let b = MemberName::from("b");
         let c = MemberName::from("c");
@@ -293,20 +295,23 @@ mod tests {
         heartbeats.grant(&c, Generation(2), Millis(500));
         let until = |after: &Topology, heartbeats: &Heartbeats| heartbeats.granted_until(after, Some(&before), LEASE);
         assert_eq!(until(&before, &heartbeats), None);
-        let down = topology([State::Active, State::Active, State::Down]);
+        let down = topology([MemberState::Active, MemberState::Active, MemberState::Down]);
         assert_eq!(until(&down, &heartbeats), Some(Millis(1300)));
         // A member that is away has handed over, and has no lease.
-        assert_eq!(until(&topology([State::Active, State::Active, State::Away]), &heartbeats), None);
+        assert_eq!(until(&topology([MemberState::Active, MemberState::Active, MemberState::Away]), &heartbeats), None);
         let mut replaced = before.clone();
         replaced.members[2].generation = Generation(9);
         assert_eq!(until(&replaced, &heartbeats), Some(Millis(1300)));
         heartbeats.retain(&down);
-        assert_eq!(until(&topology([State::Active, State::Down, State::Down]), &heartbeats), Some(Millis(1700)));
+        assert_eq!(
+            until(&topology([MemberState::Active, MemberState::Down, MemberState::Down]), &heartbeats),
+            Some(Millis(1700))
+        );
     }
 
     #[test]
     fn a_member_that_departs_with_empty_hands_has_no_lease() {
-        let states = [State::Active, State::Leaving(Intent::Depart), State::Leaving(Intent::Depart)];
+        let states = [MemberState::Active, MemberState::Leaving(Intent::Depart), MemberState::Leaving(Intent::Depart)];
         let before = topology(states);
         let mut heartbeats = Heartbeats::default();
         heartbeats.grant(&MemberName::from("b"), Generation(1), Millis(900));

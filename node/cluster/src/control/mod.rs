@@ -20,15 +20,15 @@
 pub(crate) mod absent;
 pub(crate) mod bootstrap;
 pub(crate) mod change_requests;
+pub(crate) mod cluster_merge;
 mod committed;
 mod coordinator;
 pub(crate) mod departure;
-mod heartbeats;
 pub(crate) mod handshake;
+mod heartbeats;
 mod persistence;
 pub(crate) mod reachability;
 pub(crate) mod recovery;
-pub(crate) mod cluster_merge;
 #[cfg(test)]
 mod tests;
 pub(crate) mod volume;
@@ -43,12 +43,12 @@ use self::{
     absent::Absences,
     bootstrap::mismatch,
     change_requests::{OwnRequests, ReceivedRequests},
+    cluster_merge::ClusterMerge,
     coordinator::Coordinator,
     departure::Departure,
-    heartbeats::{Heartbeat, sent_at, stamp},
     handshake::{HELLO_INTERVAL, Handshakes},
+    heartbeats::{Heartbeat, sent_at, stamp},
     reachability::{Reachability, Verdict},
-    cluster_merge::ClusterMerge,
     volume::Volume,
     voting::PendingAccept,
 };
@@ -57,7 +57,7 @@ use crate::{
     config::Config,
     effects::Level,
     membership::member::{Generation, Member, MemberName},
-    message::{TopologyChange, Hello, Message, Refusal},
+    message::{Hello, Message, Refusal, TopologyChange},
     replica::CopyReports,
     topology::{Epoch, Topology, proposer::HandedOver, voter::Voter},
 };
@@ -184,7 +184,7 @@ impl Control {
             }
             Message::TopologyWanted => self.send_topology(from.name, cx),
             Message::Request(change) => self.requested(from.name, change, cx),
-            // Data: see `Node::receive`.
+            // Data: see `PeersApi::receive`.
             Message::Appends(_)
             | Message::Chunk(_)
             | Message::Digests(_)

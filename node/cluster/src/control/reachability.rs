@@ -18,9 +18,9 @@ use std::{
 use mizuya_store::clock::Millis;
 use mizuya_wire::settings::Timing;
 
-use super::{heartbeats::Heartbeats, introductions::Introductions};
+use super::{handshake::Handshakes, heartbeats::Heartbeats};
 use crate::{
-    membership::member::{Generation, Member, MemberId, MemberName, State},
+    membership::member::{Generation, Member, MemberId, MemberName, MemberState},
     topology::{Epoch, Topology},
 };
 
@@ -172,7 +172,7 @@ impl Reachability {
             let contact = self.heartbeats.get(&member.name);
             contact.is_some_and(|contact| contact.generation == member.generation && contact.committed.counter > 0)
         };
-        topology.in_state(State::Joining).filter(has_topology).map(|member| member.id).collect()
+        topology.in_state(MemberState::Joining).filter(has_topology).map(|member| member.id).collect()
     }
 
     /// Returns the live members whose heartbeats don't arrive here.
@@ -205,7 +205,7 @@ impl Reachability {
     pub(super) fn down(
         &mut self,
         topology: &Topology,
-        introductions: &Introductions,
+        handshakes: &Handshakes,
         now: Millis,
     ) -> BTreeSet<(MemberName, Generation)> {
         let suspicion = self.timing.suspicion;
@@ -222,7 +222,7 @@ impl Reachability {
                 return false;
             }
             let heartbeat = self.heartbeats.get(&member.name).filter(|known| known.generation == member.generation);
-            let hello = introductions.of(member).map(|received| received.at);
+            let hello = handshakes.of(member).map(|received| received.at);
             let last_heard = heartbeat.map(|contact| contact.heard).max(hello);
             let lease_lost = self.lease_lost.get(&(member.name.clone(), member.generation));
             let lease_ended = last_heard.unwrap_or_default() + self.timing.longest_lease;

@@ -5,12 +5,12 @@ use mizuya_wire::settings::Environment;
 
 use super::{
     coordinator::{Coordinator, MOVE_INTERVAL},
+    handshake::Handshakes,
     heartbeats::{Heartbeat, Heartbeats},
-    introductions::Introductions,
     reachability::{Reachability, Verdict},
 };
 use crate::{
-    membership::member::{Generation, Intent, Member, MemberId, MemberName, ProtocolRange, State},
+    membership::member::{Generation, Intent, Member, MemberId, MemberName, MemberState, ProtocolRange},
     message::{Hello, MemberReport},
     topology::{
         Assignment, ClusterId, Epoch, LiveSettings, SyncState, Topology,
@@ -27,7 +27,7 @@ fn topology() -> Topology {
         id: MemberId(number),
         name: MemberName::from(format!("node-{number}").as_str()),
         generation: Generation(1),
-        state: State::Active,
+        state: MemberState::Active,
         has_vote: true,
         client_port: 3320,
         peer_port: 3322,
@@ -68,7 +68,7 @@ fn a_topology_that_only_continues_a_move_can_wait_and_no_other_one() {
     let down = CoordinatorInput { down: [(MemberName::from("node-2"), Generation(1))].into(), ..moves(2) };
     assert!(!coordinator.can_wait(&topology, &down, at));
     let mut leaving = topology.clone();
-    leaving.members[2].state = State::Leaving(Intent::Depart);
+    leaving.members[2].state = MemberState::Leaving(Intent::Depart);
     assert!(!coordinator.can_wait(&leaving, &moves(2), at));
     let mut short = topology.clone();
     short.partitions[0].copies[1].sync_state = SyncState::Building;
@@ -84,7 +84,7 @@ fn copies_are_urgent_where_there_are_too_few_or_a_member_leaves() {
     short.partitions[0].copies[1].sync_state = SyncState::Building;
     assert!(is_urgent(&short));
     let mut leaving = topology.clone();
-    leaving.members[1].state = State::Leaving(Intent::Restart);
+    leaving.members[1].state = MemberState::Leaving(Intent::Restart);
     assert!(is_urgent(&leaving));
 }
 
@@ -117,12 +117,12 @@ fn the_late_hello_of_a_replaced_generation_is_ignored() {
     let name = &before.members[1].name;
     let mut after = before.clone();
     after.members[1].generation = Generation(2);
-    let mut introductions = Introductions::new(at);
-    introductions.admitted(Some(&before), &after, at);
-    introductions.accept(name, hello(name, 1), at);
-    assert!(introductions.joiners(at).is_empty());
-    introductions.accept(name, hello(name, 3), at);
-    assert_eq!(introductions.joiners(at)[name].generation, Generation(3));
+    let mut handshakes = Handshakes::new(at);
+    handshakes.admitted(Some(&before), &after, at);
+    handshakes.accept(name, hello(name, 1), at);
+    assert!(handshakes.joiners(at).is_empty());
+    handshakes.accept(name, hello(name, 3), at);
+    assert_eq!(handshakes.joiners(at)[name].generation, Generation(3));
 }
 
 #[test]
@@ -132,19 +132,19 @@ fn a_removed_member_is_missed_by_nobody_until_another_process_of_its_name_says_h
     let name = &before.members[2].name;
     let mut after = before.clone();
     after.members.truncate(2);
-    let mut introductions = Introductions::new(at);
-    introductions.accept(name, hello(name, 1), at);
-    introductions.admitted(Some(&before), &after, at);
-    assert!(introductions.is_removed(name) && !introductions.is_removed(&before.members[1].name));
-    assert!(!introductions.is_forgotten(name, Millis(9_000)), "it has to learn that it was removed");
-    assert!(introductions.is_forgotten(name, Millis(11_000)));
-    introductions.accept(name, hello(name, 1), Millis(12_000));
-    assert!(introductions.is_removed(name) && !introductions.is_forgotten(name, Millis(20_000)), "it still runs");
-    introductions.accept(name, hello(name, 2), Millis(30_000));
-    assert!(!introductions.is_removed(name));
-    introductions.admitted(Some(&before), &after, at);
-    introductions.admitted(Some(&after), &before, at);
-    assert!(!introductions.is_removed(name), "it is a member again");
+    let mut handshakes = Handshakes::new(at);
+    handshakes.accept(name, hello(name, 1), at);
+    handshakes.admitted(Some(&before), &after, at);
+    assert!(handshakes.is_removed(name) && !handshakes.is_removed(&before.members[1].name));
+    assert!(!handshakes.is_forgotten(name, Millis(9_000)), "it has to learn that it was removed");
+    assert!(handshakes.is_forgotten(name, Millis(11_000)));
+    handshakes.accept(name, hello(name, 1), Millis(12_000));
+    assert!(handshakes.is_removed(name) && !handshakes.is_forgotten(name, Millis(20_000)), "it still runs");
+    handshakes.accept(name, hello(name, 2), Millis(30_000));
+    assert!(!handshakes.is_removed(name));
+    handshakes.admitted(Some(&before), &after, at);
+    handshakes.admitted(Some(&after), &before, at);
+    assert!(!handshakes.is_removed(name), "it is a member again");
 }
 
 /// A delayed hello has admitted a process that had already exited, while a newer process of its name runs.
@@ -154,11 +154,11 @@ fn a_member_that_never_ran_is_told_from_one_that_just_started() {
     let mut heartbeats = Heartbeats::default();
     let name = topology.members[1].name.clone();
     topology.members[1].generation = Generation(2);
-    let mut introductions = Introductions::new(Millis(0));
-    introductions.accept(&name, hello(&name, 2), Millis(5_000));
+    let mut handshakes = Handshakes::new(Millis(0));
+    handshakes.accept(&name, hello(&name, 2), Millis(5_000));
     let mut never_ran = |generation, now| {
         heartbeats.answer(&name, Generation(generation), Millis(now), Millis(0), false);
-        introductions.never_ran_since(&topology.members[1], heartbeats.get(&name).expect("a contact"))
+        handshakes.never_ran_since(&topology.members[1], heartbeats.get(&name).expect("a contact"))
     };
     assert!(!never_ran(1, 4_000) && !never_ran(1, 14_999), "these may be the last messages of its predecessor");
     assert!(never_ran(1, 15_000));
@@ -185,7 +185,7 @@ fn an_old_verdict_does_not_remove_a_member_that_others_hear() {
                 silent,
             };
             reachability.heartbeats.heartbeat(&name(1), Generation(1), heartbeat, now);
-            down = reachability.down(&topology, &Introductions::new(now), now);
+            down = reachability.down(&topology, &Handshakes::new(now), now);
         }
         assert_eq!(down.is_empty(), heard, "{down:?}");
     }
@@ -196,14 +196,14 @@ fn an_old_verdict_does_not_remove_a_member_that_others_hear() {
 fn a_member_that_dies_while_it_joins_a_single_one_is_down() {
     let mut topology = topology();
     topology.members.truncate(2);
-    topology.members[1].state = State::Joining;
+    topology.members[1].state = MemberState::Joining;
     topology.members[1].has_vote = false;
     topology.quorum = 1;
     let own = topology.members[0].name.clone();
     let lost = topology.members[1].name.clone();
     let mut reachability = Reachability::new(own, Environment::Lan.timing(), Millis(0));
     reachability.detected(&lost, Generation(1), Verdict::Down);
-    let mut down = |at| reachability.down(&topology, &Introductions::new(at), at);
+    let mut down = |at| reachability.down(&topology, &Handshakes::new(at), at);
     assert!(down(Millis(0)).is_empty(), "it has only begun to listen");
     assert!(down(Millis(5000)).contains(&(lost, Generation(1))));
 }

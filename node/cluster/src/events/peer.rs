@@ -7,7 +7,7 @@ use mizuya_store::clock::Millis;
 use super::{feed::Feed, table::Table};
 use crate::{
     event::{Event, EventBatch, InterestKind, InterestUpdate},
-    membership::member::{Generation, MemberName, State},
+    membership::member::{Generation, MemberName, MemberState},
 };
 
 /// The peer learns of delivered events after so many bytes, or else at the next tick.
@@ -112,8 +112,8 @@ impl Peer {
     }
 
     /// A stream may stall without ending. Only a member that tracks keys gets keepalives, and so can rely on this.
-    pub(super) fn is_heard(&self, patience: Duration, now: Millis) -> bool {
-        now < self.last_heard + patience || mutant!("tracking_trusts_a_stalled_stream")
+    pub(super) fn is_heard(&self, suspicion_time: Duration, now: Millis) -> bool {
+        now < self.last_heard + suspicion_time || mutant!("tracking_trusts_a_stalled_stream")
     }
 
     pub(super) fn note_heard(&mut self, now: Millis) {
@@ -121,10 +121,10 @@ impl Peer {
     }
 
     /// Returns whether a batch has become due, so that the peer knows that its invalidations arrive (rule I5, missed changes).
-    pub(super) fn keep_alive(&mut self, patience: Duration, now: Millis) -> bool {
+    pub(super) fn keep_alive(&mut self, suspicion_time: Duration, now: Millis) -> bool {
         let is_due = now >= self.next_keepalive && !self.interests.of(InterestKind::Prefix).is_empty();
         if is_due {
-            self.next_keepalive = now + patience / KEEPALIVES_PER_SUSPICION;
+            self.next_keepalive = now + suspicion_time / KEEPALIVES_PER_SUSPICION;
             self.owes_batch = true;
         }
         is_due
@@ -216,9 +216,10 @@ impl Peer {
         is_late
     }
 
-    /// For a primary that has not confirmed the promised interests. Its confirmation may be on the way, so it gets `patience`.
-    pub(super) fn serves_uninformed(&mut self, patience: Duration, now: Millis) -> Continuity {
-        let is_gap = self.source != Source::Broken && now >= *self.uninformed_since.get_or_insert(now) + patience;
+    /// For a primary that has not confirmed the promised interests. Its confirmation may be on the way, so it gets
+    /// `suspicion_time`.
+    pub(super) fn serves_uninformed(&mut self, suspicion_time: Duration, now: Millis) -> Continuity {
+        let is_gap = self.source != Source::Broken && now >= *self.uninformed_since.get_or_insert(now) + suspicion_time;
         if is_gap {
             self.source = Source::Broken;
             self.uninformed_since = None;
@@ -227,13 +228,19 @@ impl Peer {
     }
 
     /// For a process that is no live member in the topology of `epoch`. Returns whether its state can be dropped.
-    pub(super) fn is_gone(&mut self, state: Option<State>, epoch: u64, patience: Duration, now: Millis) -> bool {
+    pub(super) fn is_gone(
+        &mut self,
+        state: Option<MemberState>,
+        epoch: u64,
+        suspicion_time: Duration,
+        now: Millis,
+    ) -> bool {
         if self.member_at.is_none_or(|member_at| member_at > epoch) {
             return now >= self.created + STRANGER_TIMEOUT;
         }
         // After a planned leave, the topology may overtake the last batch.
-        let may_finish = self.source == Source::Open && state != Some(State::Down);
-        self.received.is_empty() && (!may_finish || now >= *self.gone_since.get_or_insert(now) + patience)
+        let may_finish = self.source == Source::Open && state != Some(MemberState::Down);
+        self.received.is_empty() && (!may_finish || now >= *self.gone_since.get_or_insert(now) + suspicion_time)
     }
 
     /// The process is gone. It has made a gap unless it has sent its last event, or the gap is known.

@@ -34,7 +34,7 @@ pub(super) struct Stream {
     changed: BTreeSet<Interest>,
 }
 
-pub(super) struct State {
+pub(super) struct EventsState {
     pub(super) interests: Table,
     /// Of `interests` and `keyspace`. 0: both were never used.
     pub(super) version: u64,
@@ -48,7 +48,7 @@ pub(super) struct State {
     pub(super) is_leaving: bool,
 }
 
-impl State {
+impl EventsState {
     pub(super) fn new() -> Self {
         Self {
             interests: Table::default(),
@@ -134,10 +134,17 @@ impl State {
     }
 
     /// Forgets the processes that are no members any more.
-    pub(super) fn remove_gone(&mut self, topology: &Topology, patience: Duration, now: Millis, effects: &mut Effects) {
+    pub(super) fn remove_gone(
+        &mut self,
+        topology: &Topology,
+        suspicion_time: Duration,
+        now: Millis,
+        effects: &mut Effects,
+    ) {
         let is_gone = |(name, generation): &Process, peer: &mut Peer| {
             let state = topology.with_generation(name, *generation).map(|member| member.state);
-            !state.is_some_and(member::State::is_live) && peer.is_gone(state, topology.epoch.counter, patience, now)
+            !state.is_some_and(member::MemberState::is_live)
+                && peer.is_gone(state, topology.epoch.counter, suspicion_time, now)
         };
         let endings: Vec<_> = self.peers.extract_if(.., is_gone).map(|(_, peer)| peer.ending(self.promised)).collect();
         for ending in endings {
@@ -146,18 +153,24 @@ impl State {
     }
 
     /// Sends the table again to members that don't confirm it, and finds primaries that lack it.
-    pub(super) fn check_members(&mut self, routing: &Routing, patience: Duration, now: Millis, effects: &mut Effects) {
+    pub(super) fn check_members(
+        &mut self,
+        routing: &Routing,
+        suspicion_time: Duration,
+        now: Millis,
+        effects: &mut Effects,
+    ) {
         let Some(topology) = &routing.topology else { return };
         let Self { version, promised, .. } = *self;
         for member in topology.live().filter(|member| Some(member.id) != routing.me) {
             let peer = self.peer((member.name.clone(), member.generation), now);
             peer.member_at = Some(routing.epoch);
-            if peer.keep_alive(patience, now) || peer.report_delivered() {
+            if peer.keep_alive(suspicion_time, now) || peer.report_delivered() {
                 effects.wake_peer(&member.name);
             }
             let needs_resend = peer.needs_resend(version, now);
             if peer.confirmed < promised && topology.holdings(member.id).primaries > 0 {
-                let continuity = peer.serves_uninformed(patience, now);
+                let continuity = peer.serves_uninformed(suspicion_time, now);
                 self.note(continuity, effects);
             }
             if let Some(stream) = self.streams.get_mut(&member.name).filter(|_| needs_resend) {

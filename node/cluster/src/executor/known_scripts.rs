@@ -21,22 +21,33 @@ const MAX_BYTES: usize = 8 << 20;
 /// Bytes of each beside its source.
 const OVERHEAD: usize = 200;
 
+/// The partitions that one run of a script needed.
+#[derive(Clone, Copy)]
+pub(crate) enum Locality {
+    OnePartition,
+    SeveralPartitions,
+}
+
 #[derive(Debug)]
 pub(crate) struct KnownScript {
     pub(crate) sha: Bytes,
     pub(crate) source: Bytes,
-    has_stayed: AtomicBool,
-    has_left: AtomicBool,
+    ran_in_one_partition: AtomicBool,
+    needed_other_partitions: AtomicBool,
 }
 
 impl KnownScript {
     /// Whether it has always stayed in the partition of its `KEYS`. Then later commands of a pipeline need not wait for it.
     pub(crate) fn stays_in_its_partition(&self) -> bool {
-        self.has_stayed.load(Ordering::Relaxed) && !self.has_left.load(Ordering::Relaxed)
+        self.ran_in_one_partition.load(Ordering::Relaxed) && !self.needed_other_partitions.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn record_run(&self, has_stayed: bool) {
-        if has_stayed { &self.has_stayed } else { &self.has_left }.store(true, Ordering::Relaxed);
+    pub(crate) fn record_run(&self, locality: Locality) {
+        let seen = match locality {
+            Locality::OnePartition => &self.ran_in_one_partition,
+            Locality::SeveralPartitions => &self.needed_other_partitions,
+        };
+        seen.store(true, Ordering::Relaxed);
     }
 }
 
@@ -60,7 +71,12 @@ impl KnownScripts {
         let new = || {
             *bytes += source.len() + OVERHEAD;
             let source = Bytes::copy_from_slice(source);
-            Arc::new(KnownScript { sha: sha.clone(), source, has_stayed: false.into(), has_left: false.into() })
+            Arc::new(KnownScript {
+                sha: sha.clone(),
+                source,
+                ran_in_one_partition: false.into(),
+                needed_other_partitions: false.into(),
+            })
         };
         by_sha.entry(sha.clone()).or_insert_with(new).clone()
     }

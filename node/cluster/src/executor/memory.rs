@@ -12,11 +12,11 @@ use parking_lot::Mutex;
 const FREE_BYTES: usize = 64 << 10;
 
 pub(crate) struct MemoryPool {
-    state: Mutex<State>,
+    state: Mutex<PoolState>,
 }
 
 #[derive(Default)]
-struct State {
+struct PoolState {
     capacity: usize,
     used: usize,
     is_overdrawn: bool,
@@ -33,7 +33,7 @@ pub(crate) struct Reservation {
 
 impl MemoryPool {
     pub(crate) fn new(capacity: usize) -> Self {
-        Self { state: Mutex::new(State { capacity, ..State::default() }) }
+        Self { state: Mutex::new(PoolState { capacity, ..PoolState::default() }) }
     }
 
     pub(crate) fn set_capacity(&self, capacity: usize) {

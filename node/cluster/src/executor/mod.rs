@@ -44,7 +44,7 @@ pub struct Executor {
     max_value: AtomicUsize,
     pub(crate) default_map: Bytes,
     pub(crate) isolation: Isolation,
-    pub(crate) keeps_nothing: bool,
+    pub(crate) is_disabled: bool,
     /// Misses in mode `disabled`, in which no partition counts them.
     pub(crate) misses_without_store: AtomicU64,
     pub(crate) known_scripts: KnownScripts,
@@ -71,7 +71,7 @@ impl Executor {
             max_value: AtomicUsize::new(max_value),
             default_map: Bytes::copy_from_slice(config.identity.default_map.as_bytes()),
             isolation: config.isolation,
-            keeps_nothing: config.keeps_nothing,
+            is_disabled: config.is_disabled,
             misses_without_store: AtomicU64::new(0),
             known_scripts: KnownScripts::default(),
             running_scripts: RunningScripts::default(),

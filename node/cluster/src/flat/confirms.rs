@@ -9,8 +9,8 @@ use mizuya_store::{
 
 use super::varint::{Malformed, Reader, flag, put_number};
 
-/// Two bits for [`Confirm::wanted_room`].
-const WANTED_ROOM: u8 = 0b11;
+/// Two bits for [`Confirm::eviction_request`].
+const EVICTION_REQUEST: u8 = 0b11;
 const GAP: u8 = 1 << 2;
 const HAS_ENTRIES: u8 = 1 << 3;
 const DIFFERS: u8 = 1 << 4;
@@ -42,7 +42,7 @@ pub struct Confirm {
     pub read_barrier: u64,
     /// Its member is over its memory budget: the primary should evict such entries in this partition (rule W4, expiry
     /// and eviction).
-    pub wanted_room: Option<Victims>,
+    pub eviction_request: Option<Victims>,
 }
 
 /// Encoded confirmations.
@@ -63,7 +63,7 @@ impl Confirms {
 /// `epoch`: of the confirmation before.
 #[inline]
 fn read(input: &mut Reader<'_>, epoch: &mut u64) -> Result<Confirm, Malformed> {
-    let flags = input.flags(WANTED_ROOM | GAP | HAS_ENTRIES | DIFFERS | NEEDS_ENTRIES)?;
+    let flags = input.flags(EVICTION_REQUEST | GAP | HAS_ENTRIES | DIFFERS | NEEDS_ENTRIES)?;
     let partition = input.partition()?;
     *epoch ^= input.number()?;
     Ok(Confirm {
@@ -77,7 +77,7 @@ fn read(input: &mut Reader<'_>, epoch: &mut u64) -> Result<Confirm, Malformed> {
         gap: flags & GAP != 0,
         has_entries: flags & HAS_ENTRIES != 0,
         differs: flags & DIFFERS != 0,
-        wanted_room: match flags & WANTED_ROOM {
+        eviction_request: match flags & EVICTION_REQUEST {
             0 => None,
             1 => Some(Victims::Old),
             2 => Some(Victims::Unprotected),
@@ -99,7 +99,7 @@ impl ConfirmsWriter {
         if self.flat.is_empty() {
             self.flat.reserve(FIRST_CAPACITY);
         }
-        let wanted_room = match confirm.wanted_room {
+        let eviction_request = match confirm.eviction_request {
             None => 0,
             Some(Victims::Old) => 1,
             Some(Victims::Unprotected) => 2,
@@ -107,7 +107,7 @@ impl ConfirmsWriter {
         };
         let out = &mut self.flat;
         out.push(
-            wanted_room
+            eviction_request
                 | flag(GAP, confirm.gap)
                 | flag(HAS_ENTRIES, confirm.has_entries)
                 | flag(DIFFERS, confirm.differs)

@@ -76,9 +76,9 @@ fn append() -> impl Strategy<Value = Sent> {
 
 fn confirm() -> impl Strategy<Value = Confirm> {
     let numbers = [number(), number(), number(), number()];
-    let wanted_room = option::of(select(&Victims::ALL[..]));
-    (any::<(u16, [bool; 3])>(), numbers, version(), option::of(number()), wanted_room).prop_map(
-        |((partition, [gap, has_entries, differs]), numbers, version, needs_from, wanted_room)| {
+    let eviction_request = option::of(select(&Victims::ALL[..]));
+    (any::<(u16, [bool; 3])>(), numbers, version(), option::of(number()), eviction_request).prop_map(
+        |((partition, [gap, has_entries, differs]), numbers, version, needs_from, eviction_request)| {
             let [epoch, since, needs_piece, read_barrier] = numbers;
             Confirm {
                 partition: Partition(partition),
@@ -91,7 +91,7 @@ fn confirm() -> impl Strategy<Value = Confirm> {
                 has_entries,
                 differs,
                 read_barrier,
-                wanted_room,
+                eviction_request,
             }
         },
     )

@@ -64,9 +64,9 @@ pub struct Setup {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Destination {
     /// Name and gossip port.
-    Member(MemberName, u16),
+    Member { name: MemberName, port: u16 },
     /// Host and port of a configured peer that is not known by name yet.
-    Peer(String, u16),
+    Peer { host: String, port: u16 },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -146,7 +146,7 @@ impl FailureDetector {
                 let (sender, number) = codec::read_probe(body)?;
                 let own = self.foca.identity();
                 output.datagrams.push((
-                    Destination::Member(sender.name.clone(), sender.port),
+                    Destination::Member { name: sender.name.clone(), port: sender.port },
                     codec::write_probe(codec::ANSWER, own, number),
                 ));
                 Some(sender.name)
@@ -229,7 +229,7 @@ impl FailureDetector {
         for (host, port) in self.peers.clone() {
             let _ = self.foca.announce(Speaker::anyone(port), &mut self.events);
             while let Some((_, data)) = self.events.to_send() {
-                output.datagrams.push((Destination::Peer(host.clone(), port), codec::swim(&data)));
+                output.datagrams.push((Destination::Peer { host: host.clone(), port }, codec::swim(&data)));
             }
         }
         self.settle(now, output);
@@ -240,7 +240,7 @@ impl FailureDetector {
         let own = self.foca.identity().clone();
         for doubt in self.doubts.values_mut().filter(|doubt| doubt.next <= now && now < doubt.until) {
             doubt.next = now + every;
-            let to = Destination::Member(doubt.speaker.name.clone(), doubt.speaker.port);
+            let to = Destination::Member { name: doubt.speaker.name.clone(), port: doubt.speaker.port };
             output.datagrams.push((to, codec::write_probe(codec::PROBE, &own, doubt.number)));
         }
         let over: Vec<Doubt> = self.doubts.values().filter(|doubt| doubt.until <= now).cloned().collect();
@@ -281,7 +281,7 @@ impl FailureDetector {
     /// Drains foca's pending datagrams, timers and notifications.
     fn settle(&mut self, now: Millis, output: &mut Output) {
         while let Some((to, data)) = self.events.to_send() {
-            output.datagrams.push((Destination::Member(to.name, to.port), codec::swim(&data)));
+            output.datagrams.push((Destination::Member { name: to.name, port: to.port }, codec::swim(&data)));
         }
         while let Some((after, timer)) = self.events.to_schedule() {
             self.timers_made += 1;

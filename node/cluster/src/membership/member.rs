@@ -80,7 +80,7 @@ pub enum Intent {
 
 /// State of a member in the topology (rule T7, member states).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum State {
+pub enum MemberState {
     /// Known, but not a voter until it has a committed topology.
     Joining,
     /// Takes partitions.
@@ -95,7 +95,7 @@ pub enum State {
     Down,
 }
 
-impl State {
+impl MemberState {
     /// Whether the process is believed to run.
     pub fn is_live(self) -> bool {
         matches!(self, Self::Joining | Self::Active | Self::Cordoned | Self::Leaving(_))
@@ -108,7 +108,7 @@ pub struct Member {
     pub id: MemberId,
     pub name: MemberName,
     pub generation: Generation,
-    pub state: State,
+    pub state: MemberState,
     /// Whether the member counts for the quorum, running or not. A joining member doesn't (rules T6 and T11, the
     /// topology).
     pub has_vote: bool,

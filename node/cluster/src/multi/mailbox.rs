@@ -38,7 +38,10 @@ pub type Job = Box<dyn FnOnce() + Send>;
 pub(super) enum Intent {
     Emit(Output),
     /// With the part whose reply says that the job is done.
-    Compute { part: u32, job: Job },
+    Compute {
+        part: u32,
+        job: Job,
+    },
     Yield,
     Sleep(Millis),
 }
@@ -79,7 +82,7 @@ pub(super) struct Mailbox {
     pub(super) clock: Clock,
     /// With the numbers of their parts.
     pub(super) unsent: VecDeque<(u32, Outgoing)>,
-    /// Held replies by id, with the bytes to ask for. 0: the reply is not needed.
+    /// Remote replies by id, with the bytes to ask for. 0: the reply is not needed.
     pub(super) fetches: Vec<(u64, u64)>,
     pub(super) intent: Option<Intent>,
     /// As [`Effects::work`](crate::effects::Effects::work).

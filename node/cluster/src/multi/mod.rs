@@ -1,8 +1,8 @@
 //! Commands with several steps: scripts, transactions, `SCAN`, and commands whose keys are in several partitions.
 //!
 //! Each is an `async fn` against a [`Router`](router::Router), and runs as a [`Task`]. A task does no IO and needs no
-//! runtime: the server and the simulation call [`Node::advance`](crate::Node::advance), and hand it the replies to its
-//! requests. From the bottom up:
+//! runtime: the server and the simulation call [`RequestsApi::advance`](crate::api::RequestsApi::advance), and hand it
+//! the replies to its requests. From the bottom up:
 //!
 //! | module | what it does |
 //! |---|---|
@@ -36,6 +36,6 @@ pub use self::{
     mailbox::{Job, Output},
     router::TaskContext,
     script::Caller,
-    task::{Progress, Task},
+    task::{Task, TaskProgress},
     transaction::Watched,
 };

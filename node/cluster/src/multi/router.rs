@@ -42,7 +42,7 @@ pub(super) const ABORTED: Reply = Reply::Declined(Declined::Aborted);
 /// The reply, or an error reply.
 pub(super) type CommandResult = Result<Reply, Reply>;
 
-/// From [`Node::task_context`](crate::Node::task_context).
+/// From [`RequestsApi::task_context`](crate::api::RequestsApi::task_context).
 pub struct TaskContext {
     pub(crate) executor: Arc<Executor>,
     pub(crate) rules: Arc<Rules>,
@@ -232,7 +232,7 @@ impl Router {
     /// Sends requests, and returns a reply for each. A read whose reply doesn't fit in memory is
     /// [`Declined::TooLarge`].
     pub(super) async fn exchange(&mut self, requests: Vec<Outgoing>) -> Vec<Reply> {
-        if self.executor.keeps_nothing {
+        if self.executor.is_disabled {
             return requests.iter().map(|outgoing| self.answer_without_store(outgoing)).collect();
         }
         if requests.is_empty() {

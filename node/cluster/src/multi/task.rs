@@ -40,7 +40,7 @@ const ARG_WORK: usize = 300;
 const WAKE_UP: u32 = u32::MAX;
 
 /// Where a task has stopped.
-pub enum Progress {
+pub enum TaskProgress {
     /// It waits for replies, or until this time.
     Wait(Option<Millis>),
     /// It continues after other clients of this thread.
@@ -53,8 +53,8 @@ pub enum Progress {
     Done(Reply),
 }
 
-/// A command with several steps. Give it to [`Node::advance`](crate::Node::advance) until it is done, or else to
-/// [`Node::abandon`](crate::Node::abandon).
+/// A command with several steps. Give it to [`RequestsApi::advance`](crate::api::RequestsApi::advance) until it is
+/// done, or else to [`RequestsApi::abandon`](crate::api::RequestsApi::abandon).
 pub struct Task {
     future: Pin<Box<dyn Future<Output = CommandResult> + Send>>,
     mailbox: Arc<Mutex<Mailbox>>,
@@ -188,7 +188,7 @@ impl Task {
         self.mailbox.lock().receive_long(part, reply);
     }
 
-    pub(crate) fn advance(&mut self, requests: &Requests, cx: &mut CallContext<'_>) -> Progress {
+    pub(crate) fn advance(&mut self, requests: &Requests, cx: &mut CallContext<'_>) -> TaskProgress {
         self.mailbox.lock().clock = cx.clock;
         let progress = loop {
             let poll = self.future.as_mut().poll(&mut Context::from_waker(&self.waker));
@@ -196,14 +196,16 @@ impl Task {
             let mut mailbox = self.mailbox.lock();
             cx.effects.work += std::mem::take(&mut mailbox.work);
             break match (poll, mailbox.intent.take()) {
-                (Poll::Ready(result), _) => Progress::Done(result.unwrap_or_else(|error| error)),
-                (_, Some(Intent::Emit(output))) => Progress::Emit(output),
-                (_, Some(Intent::Compute(part, job))) => Progress::Compute(RequestId { part, ..self.id }, job),
-                (_, Some(Intent::Sleep(until))) => Progress::Wait(Some(until)),
-                (_, Some(Intent::Yield)) => Progress::Yield,
-                (_, None) if !mailbox.unsent.is_empty() || is_answered && cx.effects.took_long() => Progress::Yield,
+                (Poll::Ready(result), _) => TaskProgress::Done(result.unwrap_or_else(|error| error)),
+                (_, Some(Intent::Emit(output))) => TaskProgress::Emit(output),
+                (_, Some(Intent::Compute { part, job })) => TaskProgress::Compute(RequestId { part, ..self.id }, job),
+                (_, Some(Intent::Sleep(until))) => TaskProgress::Wait(Some(until)),
+                (_, Some(Intent::Yield)) => TaskProgress::Yield,
+                (_, None) if !mailbox.unsent.is_empty() || is_answered && cx.effects.exceeds_time_slice() => {
+                    TaskProgress::Yield
+                }
                 (_, None) if is_answered => continue,
-                (_, None) => Progress::Wait(None),
+                (_, None) => TaskProgress::Wait(None),
             };
         };
         wake_others(cx);
@@ -219,7 +221,7 @@ impl Task {
         let mut has_sent = false;
         while let Some((part, next)) = mailbox.unsent.pop_front() {
             // The commits of an attempt all leave at once, whatever becomes of the task (rule X4, commits).
-            if has_sent && cx.effects.took_long() && !matches!(next.request, Request::Call(_)) {
+            if has_sent && cx.effects.exceeds_time_slice() && !matches!(next.request, Request::Call(_)) {
                 mailbox.unsent.push_front((part, next));
                 break;
             }

@@ -73,19 +73,19 @@ impl Outboxes {
         }
     }
 
-    /// This primary has news for all of its copies, and perhaps for mirrors and subscribers.
+    /// This primary has news for all of its copies, and perhaps for near caches and subscribers.
     pub(crate) fn schedule_replication(&self, replica: &mut Replica, now: Millis, effects: &mut Effects) {
         replica.schedule_appends(|name| self.outbox(name).send_queue().clone(), effects);
-        if !replica.mirror_grants.is_empty() {
-            self.end_mirrors(replica, now, effects);
+        if !replica.near_cache_grants.is_empty() {
+            self.invalidate_near_caches(replica, now, effects);
         }
         replica.release_events(effects);
     }
 
     #[cold]
-    fn end_mirrors(&self, replica: &mut Replica, now: Millis, effects: &mut Effects) {
-        for (to, key) in replica.mirror_grants.take_due(now) {
-            self.send(&to, Message::MirrorsEnd { partition: replica.partition(), key }, effects);
+    fn invalidate_near_caches(&self, replica: &mut Replica, now: Millis, effects: &mut Effects) {
+        for (to, key) in replica.near_cache_grants.take_due(now) {
+            self.send(&to, Message::NearCacheInvalidation { partition: replica.partition(), key }, effects);
         }
     }
 
@@ -93,7 +93,7 @@ impl Outboxes {
         // Each outbox is locked once.
         let mut batches: SmallVec<[(MemberName, ReplyBatchWriter); 4]> = SmallVec::new();
         for (origin, reply) in due {
-            if let Origin::Peer { name, id, room, .. } = &origin {
+            if let Origin::Peer { name, id, reply_credit, .. } = &origin {
                 let index = batches.iter().position(|(peer, _)| peer == name).unwrap_or_else(|| {
                     batches.push((name.clone(), ReplyBatchWriter::default()));
                     batches.len() - 1
@@ -102,7 +102,7 @@ impl Outboxes {
                 if replies.len() >= FULL_BATCH_BYTES {
                     self.send_replies(name, std::mem::take(replies), effects);
                 }
-                if replies.push(*id, &reply, *room) {
+                if replies.push(*id, &reply, *reply_credit) {
                     continue;
                 }
             }
@@ -120,52 +120,52 @@ impl Outboxes {
         }
     }
 
-    /// `mirror`: for how many milliseconds the peer that asked may mirror the value (rule C4, mirrors).
-    pub(crate) fn reply(&self, origin: Origin, reply: Reply, mirror: u64, effects: &mut Effects) {
+    /// `near_cache_ms`: for how many milliseconds the requesting peer may cache the value (rule C4, near cache).
+    pub(crate) fn reply(&self, origin: Origin, reply: Reply, near_cache_ms: u64, effects: &mut Effects) {
         match origin {
             Origin::Client(request_id) => effects.replies.push((request_id, reply)),
-            Origin::Peer { room: u32::MAX, .. } if reply.size_hint() > MAX_WHOLE_REPLY => {
+            Origin::Peer { reply_credit: u32::MAX, .. } if reply.size_hint() > MAX_WHOLE_REPLY => {
                 let error = Reply::error(
                     "ERR executed, but the reply is too long; read large collections with HSCAN, SSCAN or ranges",
                 );
                 self.reply(origin, error, 0, effects);
             }
-            Origin::Peer { name, id, room, .. } if reply.size_hint() <= room as usize => {
-                let outcome = Forwarded::Reply { bytes: reply.to_resp3(), mirror };
+            Origin::Peer { name, id, reply_credit, .. } if reply.size_hint() <= reply_credit as usize => {
+                let outcome = Forwarded::Reply { bytes: reply.to_resp3(), near_cache_ms };
                 self.send(&name, Message::Forwarded { id, outcome }, effects);
             }
             Origin::Peer { .. } => {
                 let mut encoded = OutputBuffer::for_peer(0);
                 reply.encode_for_peer(&mut encoded);
-                self.reply_encoded(origin, encoded, mirror, effects);
+                self.reply_encoded(origin, encoded, near_cache_ms, effects);
             }
         }
     }
 
-    /// For a reply to a peer that is already written as [`Reply::from_resp3`] reads it. If it is longer than the peer has room
-    /// for, it is kept here until the peer fetches it (rule M1, long replies).
-    pub(crate) fn reply_encoded(&self, origin: Origin, reply: OutputBuffer, mirror: u64, effects: &mut Effects) {
-        let Origin::Peer { name, id, room, .. } = origin else { return };
-        if reply.remaining() <= room as usize || mutant!("long_replies_are_pushed") {
-            let outcome = Forwarded::Reply { bytes: reply.into_bytes(), mirror };
+    /// For a reply to a peer that is already written as [`Reply::from_resp3`] reads it. If it is longer than the reply
+    /// credit, it is kept here until the peer fetches it (rule M1, long replies).
+    pub(crate) fn reply_encoded(&self, origin: Origin, reply: OutputBuffer, near_cache_ms: u64, effects: &mut Effects) {
+        let Origin::Peer { name, id, reply_credit, .. } = origin else { return };
+        if reply.remaining() <= reply_credit as usize || mutant!("long_replies_are_pushed") {
+            let outcome = Forwarded::Reply { bytes: reply.into_bytes(), near_cache_ms };
             self.send(&name, Message::Forwarded { id, outcome }, effects);
-        } else if self.outbox(&name).hold(id, reply) {
+        } else if self.outbox(&name).buffer_reply(id, reply) {
             effects.wake_peer(&name);
         }
     }
 
-    /// A peer has room for more of a held reply.
+    /// A peer requests more of a buffered reply.
     pub(crate) fn fetch(&self, by: &MemberName, id: u64, bytes: u64, effects: &mut Effects) {
         if self.outbox(by).fetch(id, bytes) {
             effects.wake_peer(by);
         }
     }
 
-    /// Memory is short: see [`Outbox::drop_held`].
-    pub(crate) fn drop_held(&self, most: u64, instead: &Reply, effects: &mut Effects) {
+    /// Memory is short: see [`Outbox::drop_buffered_replies`].
+    pub(crate) fn drop_buffered_replies(&self, most: u64, instead: &Reply, effects: &mut Effects) {
         let instead = instead.to_resp3();
         for (name, outbox) in self.by_peer.read().iter() {
-            if outbox.drop_held(most, &instead) {
+            if outbox.drop_buffered_replies(most, &instead) {
                 effects.wake_peer(name);
             }
         }
@@ -176,7 +176,7 @@ impl Outboxes {
         let outboxes = self.by_peer.read();
         let waits = outboxes.iter().filter(|(_, outbox)| {
             outbox.pace(|pace| pace.tick(move_rate, clock.now));
-            outbox.builds()
+            outbox.is_building_copies()
         });
         effects.wake.extend(waits.map(|(name, _)| name.clone()));
     }

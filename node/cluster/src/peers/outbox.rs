@@ -20,7 +20,7 @@ use crate::{
 pub(crate) const MAX_WAITING: usize = 65_536;
 /// Space that is reserved for a frame's messages.
 const TAKEN: usize = 1024;
-/// Most bytes of a held reply in one message.
+/// Most bytes of a buffered reply in one message.
 const PIECE_BYTES: usize = 128 << 10;
 
 pub(crate) struct Outbox {
@@ -28,7 +28,7 @@ pub(crate) struct Outbox {
     send_queue: Arc<SendQueue>,
 }
 
-struct Held {
+struct BufferedReply {
     reply: OutputBuffer,
     is_begun: bool,
 }
@@ -37,14 +37,14 @@ struct Held {
 struct Inner {
     open: bool,
     /// The peer has a stream to this member too: it has sent something since this member's own stream last broke.
-    heard: bool,
+    has_return_stream: bool,
     messages: VecDeque<Message>,
     /// Short replies, which share one message until it is full or taken. They need no order with other messages.
     replies: ReplyBatchWriter,
     control_messages: VecDeque<Message>,
-    /// Replies for which the peer had no room, by the id of its forward.
-    held: BTreeMap<u64, Held>,
-    /// Changes go first into the next frame, because there was no room for them in this one.
+    /// Replies that exceed the peer's reply credit, by the id of its forward.
+    buffered: BTreeMap<u64, BufferedReply>,
+    /// Changes go first into the next frame, because they did not fit into this one.
     changes_first: bool,
     /// Partitions whose entries the peer still needs.
     building: BTreeSet<Partition>,
@@ -56,7 +56,7 @@ impl Inner {
         self.messages.clear();
         self.replies = ReplyBatchWriter::default();
         self.control_messages.clear();
-        self.held.clear();
+        self.buffered.clear();
     }
 
     fn seal_replies(&mut self) {
@@ -81,26 +81,26 @@ impl Outbox {
     pub(crate) fn close(&self) {
         let mut inner = self.inner.lock();
         inner.open = false;
-        inner.heard = false;
+        inner.has_return_stream = false;
         inner.drop_messages();
         self.send_queue.close();
         inner.building.clear();
         inner.pace = Pace::default();
     }
 
-    pub(crate) fn heard(&self) {
-        self.inner.lock().heard = true;
+    pub(crate) fn return_stream_up(&self) {
+        self.inner.lock().has_return_stream = true;
     }
 
     /// Nothing was received on the peer's newest stream yet.
     pub(crate) fn return_stream_down(&self) {
-        self.inner.lock().heard = false;
+        self.inner.lock().has_return_stream = false;
     }
 
     /// Whether a command can be sent and its answer can come back.
-    pub(crate) fn answers(&self) -> bool {
+    pub(crate) fn is_connected(&self) -> bool {
         let inner = self.inner.lock();
-        inner.open && inner.heard
+        inner.open && inner.has_return_stream
     }
 
     pub(crate) fn is_open(&self) -> bool {
@@ -122,7 +122,7 @@ impl Outbox {
     /// As [`Outbox::push`], for a request. Also returns false if the reply could not come back.
     pub(crate) fn push_request(&self, message: Message) -> bool {
         let mut inner = self.inner.lock();
-        let fits = inner.open && inner.heard && inner.messages.len() < MAX_WAITING;
+        let fits = inner.open && inner.has_return_stream && inner.messages.len() < MAX_WAITING;
         if fits {
             inner.messages.push_back(message);
         }
@@ -143,21 +143,21 @@ impl Outbox {
     }
 
     /// Keeps a reply until the peer fetches it, and tells the peer how long it is.
-    pub(crate) fn hold(&self, id: u64, reply: OutputBuffer) -> bool {
+    pub(crate) fn buffer_reply(&self, id: u64, reply: OutputBuffer) -> bool {
         let mut inner = self.inner.lock();
         if inner.open {
-            let outcome = Forwarded::Held(reply.remaining() as u64);
+            let outcome = Forwarded::Buffered(reply.remaining() as u64);
             inner.messages.push_back(Message::Forwarded { id, outcome });
-            inner.held.insert(id, Held { reply, is_begun: false });
+            inner.buffered.insert(id, BufferedReply { reply, is_begun: false });
         }
         inner.open
     }
 
-    /// The peer has room for this many bytes of a held reply. With 0 it doesn't need the rest.
+    /// The peer requests this many bytes of a buffered reply. With 0 it doesn't need the rest.
     pub(crate) fn fetch(&self, id: u64, mut bytes: u64) -> bool {
         let mut inner = self.inner.lock();
-        let Inner { held, messages, .. } = &mut *inner;
-        let Some(Held { reply, is_begun }) = held.get_mut(&id) else { return false };
+        let Inner { buffered, messages, .. } = &mut *inner;
+        let Some(BufferedReply { reply, is_begun }) = buffered.get_mut(&id) else { return false };
         *is_begun = true;
         let is_needed = bytes > 0;
         while bytes > 0 && reply.has_remaining() {
@@ -166,20 +166,21 @@ impl Outbox {
             messages.push_back(Message::Forwarded { id, outcome: Forwarded::Piece(piece) });
         }
         if !is_needed || !reply.has_remaining() {
-            held.remove(&id);
+            buffered.remove(&id);
         }
         is_needed
     }
 
-    /// Drops held replies if they have more than this many bytes together, except those of which the peer has a part. It gets this
-    /// reply instead.
-    pub(crate) fn drop_held(&self, most: u64, instead: &Bytes) -> bool {
+    /// Drops buffered replies if they have more than this many bytes together, except those of which the peer has a
+    /// part. It gets this reply instead.
+    pub(crate) fn drop_buffered_replies(&self, most: u64, instead: &Bytes) -> bool {
         let mut inner = self.inner.lock();
-        let Inner { held, messages, .. } = &mut *inner;
-        let is_much = held.values().map(|held| held.reply.remaining() as u64).sum::<u64>() > most;
-        let dropped = held
-            .extract_if(.., |_, held| is_much && (!held.is_begun || mutant!("reply_is_dropped_after_its_first_piece")));
-        let outcome = || Forwarded::Reply { bytes: instead.clone(), mirror: 0 };
+        let Inner { buffered, messages, .. } = &mut *inner;
+        let is_much = buffered.values().map(|buffered| buffered.reply.remaining() as u64).sum::<u64>() > most;
+        let dropped = buffered.extract_if(.., |_, buffered| {
+            is_much && (!buffered.is_begun || mutant!("reply_is_dropped_after_its_first_piece"))
+        });
+        let outcome = || Forwarded::Reply { bytes: instead.clone(), near_cache_ms: 0 };
         let before = messages.len();
         messages.extend(dropped.map(|(id, _)| Message::Forwarded { id, outcome: outcome() }));
         messages.len() > before
@@ -219,7 +220,7 @@ impl Outbox {
     }
 
     /// Whether chunks wait until the pace allows them.
-    pub(crate) fn builds(&self) -> bool {
+    pub(crate) fn is_building_copies(&self) -> bool {
         let inner = self.inner.lock();
         inner.open && !inner.building.is_empty()
     }

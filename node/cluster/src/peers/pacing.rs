@@ -46,10 +46,10 @@ struct Quickest {
     period_began: Millis,
 }
 
-/// Whether a frame has room for more than the live messages that wait.
+/// Whether a frame has space for more than the live messages that wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Frame {
-    HasRoom,
+    HasSpace,
     /// More live messages may wait.
     Full,
 }
@@ -103,7 +103,7 @@ impl Pace {
         self.left > 0
             && !self.under_way.contains_key(&partition)
             && self.bytes() < self.window()
-            && (frame == Frame::HasRoom || now.since(self.sent) >= STARVED)
+            && (frame == Frame::HasSpace || now.since(self.sent) >= STARVED)
     }
 
     pub(crate) fn sent(&mut self, partition: Partition, bytes: usize, purpose: Purpose, now: Millis) {
@@ -206,7 +206,7 @@ mod tests {
                 pace.answered(partition, now);
             }
             for partition in (0..16).map(Partition) {
-                if pace.allows(partition, Frame::HasRoom, now) {
+                if pace.allows(partition, Frame::HasSpace, now) {
                     pace.sent(partition, CHUNK, purpose, now);
                     sent += CHUNK;
                 }
@@ -282,7 +282,7 @@ mod tests {
         pace.sent(Partition(1), CHUNK, Purpose::Urgent, Millis(1100));
         pace.answered(Partition(1), Millis(1101));
         pace.tick(PLANNED as u64, Millis(1180));
-        assert!(pace.allows(Partition(1), Frame::HasRoom, Millis(1180)));
+        assert!(pace.allows(Partition(1), Frame::HasSpace, Millis(1180)));
         assert!(!pace.allows(Partition(1), Frame::Full, Millis(1180)));
         assert!(pace.allows(Partition(1), Frame::Full, Millis(1100 + STARVED)));
     }
@@ -293,9 +293,9 @@ mod tests {
         pace.tick(PLANNED as u64, Millis(1000));
         pace.sent(Partition(1), CHUNK, Purpose::Urgent, Millis(1000));
         pace.tick(PLANNED as u64, Millis(1020));
-        assert!(!pace.allows(Partition(1), Frame::HasRoom, Millis(1020)));
+        assert!(!pace.allows(Partition(1), Frame::HasSpace, Millis(1020)));
         pace.tick(PLANNED as u64, Millis(1000) + CHUNK_TIMEOUT);
-        assert!(pace.allows(Partition(1), Frame::HasRoom, Millis(1000) + CHUNK_TIMEOUT));
+        assert!(pace.allows(Partition(1), Frame::HasSpace, Millis(1000) + CHUNK_TIMEOUT));
     }
 
     proptest! {
@@ -320,7 +320,7 @@ mod tests {
                         pace.tick(PLANNED as u64, now);
                     }
                     _ => {
-                        let frame = if is_congested { Frame::Full } else { Frame::HasRoom };
+                        let frame = if is_congested { Frame::Full } else { Frame::HasSpace };
                         if pace.allows(Partition(partition), frame, now) {
                             largest = largest.max(bytes);
                             total += bytes as i64;

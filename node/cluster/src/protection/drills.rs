@@ -17,19 +17,25 @@ pub(super) struct Drills {
     /// The start of the current second, and the count of drill misses at that time.
     second: (Millis, u64),
     /// Drills that have ended. They don't restart when the settings are reloaded.
-    ended: BTreeMap<String, (Drill, End)>,
+    ended: BTreeMap<String, (Drill, DrillEnd)>,
 }
 
 /// Why a drill is over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum End {
+pub(super) enum DrillEnd {
     InTime,
     TooManyReads,
 }
 
 impl Drills {
     /// Returns the drills that end now. `reads` counts the misses that drills have caused since this member started.
-    pub(super) fn ending(&mut self, running: &Running, reads: u64, members: usize, clock: Clock) -> Vec<(String, End)> {
+    pub(super) fn ending(
+        &mut self,
+        running: &Running,
+        reads: u64,
+        members: usize,
+        clock: Clock,
+    ) -> Vec<(String, DrillEnd)> {
         if clock.now.since(self.second.0) >= 1000 {
             self.second = (clock.now, reads);
         }
@@ -38,8 +44,8 @@ impl Drills {
         for (prefix, drill) in running {
             let share = u64::from(drill.max_reads_per_second).div_ceil(members.max(1) as u64);
             let end = match () {
-                () if drill.until <= clock.wall / 1000 => End::InTime,
-                () if share > 0 && in_this_second > share => End::TooManyReads,
+                () if drill.until <= clock.wall / 1000 => DrillEnd::InTime,
+                () if share > 0 && in_this_second > share => DrillEnd::TooManyReads,
                 () => continue,
             };
             self.ended.insert(prefix.clone(), (*drill, end));
@@ -56,7 +62,7 @@ impl Drills {
 
     /// Returns the drills that were aborted for causing too many misses.
     pub(super) fn stopped(&self) -> Running {
-        let stopped = self.ended.iter().filter(|(_, (_, end))| *end == End::TooManyReads);
+        let stopped = self.ended.iter().filter(|(_, (_, end))| *end == DrillEnd::TooManyReads);
         stopped.map(|(prefix, (drill, _))| (prefix.clone(), *drill)).collect()
     }
 }
@@ -77,12 +83,12 @@ mod tests {
         for (millis, reads) in [(1000, 1000), (1900, 1050), (2000, 1060), (2900, 1110)] {
             assert_eq!(drills.ending(&running, reads, 2, at(millis)), [], "{millis}");
         }
-        assert_eq!(drills.ending(&running, 1111, 2, at(2950)), [("a".to_owned(), End::TooManyReads)]);
+        assert_eq!(drills.ending(&running, 1111, 2, at(2950)), [("a".to_owned(), DrillEnd::TooManyReads)]);
         assert_eq!(drills.over(&running), ["a"]);
         let later = Running::from([("a".to_owned(), Drill { until: 1030, ..drill })]);
         assert!(drills.over(&later).is_empty());
         assert_eq!(drills.ending(&later, 1120, 2, at(4000)), []);
-        assert_eq!(drills.ending(&later, 1125, 2, at(30_000)), [("a".to_owned(), End::InTime)]);
+        assert_eq!(drills.ending(&later, 1125, 2, at(30_000)), [("a".to_owned(), DrillEnd::InTime)]);
         assert_eq!(drills.over(&later), ["a"]);
     }
 }

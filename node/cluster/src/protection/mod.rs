@@ -31,14 +31,14 @@ use arc_swap::{ArcSwap, Guard};
 use bytes::Bytes;
 use mizuya_store::{
     clock::Clock,
-    commands::{Args, FillBudget, CommandOutcome, Samples, command_table::Command},
+    commands::{Args, CommandOutcome, FillBudget, Samples, command_table::Command},
     rules::{self, Rules},
 };
 use mizuya_wire::settings::{Drill, Eviction};
 use parking_lot::Mutex;
 
 use self::{
-    drills::{Drills, DrillEnd},
+    drills::{DrillEnd, Drills},
     quotas::Quotas,
 };
 use crate::{

@@ -98,10 +98,11 @@ impl Quotas {
         self.accounts.iter().any(|account| account.excess() > 0)
     }
 
-    /// Returns the bytes that a partition must free in each group, as one of `held` partitions on this node. The
-    /// partition keeps its share of the limit: the excess may be in replicas, which only their primaries can evict.
-    pub(crate) fn surplus(&self, store: &Store, held: usize) -> GroupBytes {
-        let share = |account: &Account| account.budget() / held.max(1) as u64;
+    /// Returns the bytes that a partition must free in each group, as one of `nonempty_partitions` partitions on this
+    /// node. The partition keeps its share of the limit: the excess may be in replicas, which only their primaries can
+    /// evict.
+    pub(crate) fn surplus(&self, store: &Store, nonempty_partitions: usize) -> GroupBytes {
+        let share = |account: &Account| account.budget() / nonempty_partitions.max(1) as u64;
         let of_group = |(account, bytes): (&Account, &u64)| account.excess().min(bytes.saturating_sub(share(account)));
         self.accounts.iter().zip(store.group_bytes()).map(of_group).collect()
     }

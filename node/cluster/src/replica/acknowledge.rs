@@ -59,7 +59,9 @@ impl Replica {
             return ServingState::NotPrimary;
         }
         match primary.serve_from {
-            ServeFrom::Version { version, deadline } if self.last < version && now < deadline => ServingState::Starting(deadline),
+            ServeFrom::Version { version, deadline } if self.last < version && now < deadline => {
+                ServingState::Starting(deadline)
+            }
             _ => ServingState::Serving,
         }
     }

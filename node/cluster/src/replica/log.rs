@@ -142,7 +142,7 @@ impl Log {
 
     /// Forgets the records up to this sequence.
     #[inline]
-    pub(super) fn forget_to(&mut self, sequence: u64) {
+    pub(super) fn trim_to(&mut self, sequence: u64) {
         while let Some(slot) = self.slots.front().filter(|slot| slot.version.sequence <= sequence) {
             self.bytes -= slot.bytes();
             self.base = slot.version;
@@ -254,7 +254,7 @@ mod tests {
             for (step, number) in steps {
                 let sequence = log.base.sequence + (number % (log.len() + 1)) as u64;
                 match step {
-                    0 => log.forget_to(sequence),
+                    0 => log.trim_to(sequence),
                     1 => log.shrink(),
                     2 => {
                         values.truncate(sequence as usize);
@@ -283,10 +283,10 @@ mod tests {
         let mut log = Log::default();
         for sequence in 1..=5_000 {
             log.push(version(sequence), &mut put(&[7; LONG_DATA - 1]));
-            log.forget_to(sequence.saturating_sub(1_000));
+            log.trim_to(sequence.saturating_sub(1_000));
             assert!(log.flat.capacity() <= SPARE_BYTES + log.bytes() * 5 / 4, "{} at {sequence}", log.flat.capacity());
         }
-        log.forget_to(4_999);
+        log.trim_to(4_999);
         log.shrink();
         assert!(log.flat.capacity() <= SPARE_BYTES && log.slots.capacity() <= SPARE_RECORDS);
     }

@@ -18,7 +18,7 @@
 //! | [`stream`] | the primary's side of replication: what each copy is sent next, and what it has confirmed |
 //! | [`following`] | the copy's side: applies changes, chunks and digests |
 //! | [`role_change`] | a topology makes this member primary, copy or neither |
-//! | [`observe`], [`key_events`], [`mirror_grants`] | changes become events, and end mirrors |
+//! | [`observe`], [`key_events`], [`near_cache_grants`] | changes become events, and invalidate near caches |
 //! | [`undo`] | takes back what a script has changed |
 //! | [`locks`] | locks and private copies of isolated commands |
 //! | [`recovered`] | entries from a snapshot, until they get a role |
@@ -31,7 +31,7 @@ mod following;
 mod key_events;
 pub(crate) mod locks;
 mod log;
-pub(crate) mod mirror_grants;
+pub(crate) mod near_cache_grants;
 mod observe;
 mod outgoing;
 mod primary;
@@ -48,7 +48,7 @@ use bytes::Bytes;
 pub use mizuya_store::entries::Victims;
 use mizuya_store::{
     clock::Millis,
-    commands::{Outcome, request::KeySet},
+    commands::{CommandOutcome, request::KeySet},
     entries::Store,
     partition::Partition,
     resp::Reply,
@@ -61,10 +61,10 @@ pub use self::{
     outgoing::Outgoing,
     recovered::{PartitionSnapshot, Recovered},
     role_change::RoleChange,
-    stream::{CopyReports, Limit, Unsent},
+    stream::{CopyReports, FrameLimit, Unsent},
 };
 use self::{
-    following::Following, locks::Locks, log::Log, mirror_grants::MirrorGrants, observe::PendingEvents,
+    following::Following, locks::Locks, log::Log, near_cache_grants::NearCacheGrants, observe::PendingEvents,
     primary::Primary, undo::Undo,
 };
 pub use crate::replica::{
@@ -85,10 +85,10 @@ pub const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long writes are accepted that have to wait for copies which are being built.
 pub const MAX_WAIT_FOR_NEW_COPY: Duration = Duration::from_secs(1);
 /// How long a primary waits for an answer before it sends again.
-pub const RESEND: Duration = Duration::from_millis(200);
+pub const RESEND_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long a primary that hands over waits until its last writes are confirmed (rule T2, commits).
 pub const FREEZE: Duration = Duration::from_millis(500);
-/// As [`RESEND`], for a chunk: copies need longer for those.
+/// As [`RESEND_TIMEOUT`], for a chunk: copies need longer for those.
 pub const CHUNK_TIMEOUT: Duration = Duration::from_secs(1);
 /// Between two digests that an in-sync copy is compared by.
 pub const COMPARE_EVERY: Duration = Duration::from_secs(30);
@@ -117,22 +117,23 @@ pub struct Replica {
     undo: Option<Undo>,
     /// Set while the entries wait for a topology to give them a role.
     recovered: Option<Recovered>,
-    /// Entries and bytes that were sent to build copies.
-    pub moved: (u64, u64),
-    pub served: Served,
+    /// Entries that were sent to build copies, and their size.
+    pub moved_keys: u64,
+    pub moved_bytes: u64,
+    pub counts: CommandCounts,
     pub(crate) events: Arc<Events>,
     /// The map of database 0.
     default_map: Bytes,
     /// While changes are watched: the connection whose command runs, as [`KeyChange::writer`](crate::event::KeyChange::writer).
     pub(crate) writer: u64,
     pending_events: PendingEvents,
-    pub(crate) mirror_grants: MirrorGrants,
+    pub(crate) near_cache_grants: NearCacheGrants,
 }
 
 /// Counts executed commands, under the partition's lock: a counter that all threads share would cost each of them more than
 /// the command itself.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Served {
+pub struct CommandCounts {
     pub commands: u64,
     /// Keys that were read and found.
     pub hits: u64,
@@ -140,11 +141,11 @@ pub struct Served {
     pub misses: u64,
 }
 
-impl Served {
-    pub fn count(&mut self, done: &Outcome<'_>) {
+impl CommandCounts {
+    pub fn count(&mut self, outcome: &CommandOutcome<'_>) {
         self.commands += 1;
-        self.hits += u64::from(done.hits);
-        self.misses += u64::from(done.misses);
+        self.hits += u64::from(outcome.hits);
+        self.misses += u64::from(outcome.misses);
     }
 
     /// For a command that read one key.
@@ -173,13 +174,14 @@ impl Replica {
             role: Role::None,
             undo: None,
             recovered: None,
-            moved: (0, 0),
-            served: Served::default(),
+            moved_keys: 0,
+            moved_bytes: 0,
+            counts: CommandCounts::default(),
             events: Arc::default(),
             default_map: Bytes::new(),
             writer: 0,
             pending_events: PendingEvents::default(),
-            mirror_grants: MirrorGrants::default(),
+            near_cache_grants: NearCacheGrants::default(),
         }
     }
 

@@ -1,4 +1,5 @@
-//! The one place where changes become events and end mirrors: commands, commits, expiry and eviction all pass it (rules E3 and E4, events).
+//! The one place where changes become events and invalidate near caches: commands, commits, expiry and eviction all
+//! pass it (rules E3 and E4, events).
 
 use std::collections::VecDeque;
 
@@ -47,14 +48,14 @@ impl Replica {
     /// Whether [`Replica::observe`] may have something to do.
     #[inline]
     pub(super) fn is_observed(&self) -> bool {
-        self.events.watches_changes() || !self.mirror_grants.is_empty()
+        self.events.watches_changes() || !self.near_cache_grants.is_empty()
     }
 
     /// Called when the change has its version, and before the store changes. An evicted entry is gone already.
     #[cold]
     pub(super) fn observe(&mut self, change: &Change<'_>) {
         if !self.is_private() {
-            self.mirror_grants.note_change(change.entry().map(|(_, key)| key));
+            self.near_cache_grants.note_change(change.entry().map(|(_, key)| key));
         }
         if self.events.watches_changes() {
             self.announce_change(change);
@@ -64,7 +65,7 @@ impl Replica {
     /// For commands that end entries without a change for each key, such as `INVALIDATEPREFIX`.
     #[cold]
     pub(crate) fn observe_all_keys(&mut self) {
-        self.mirror_grants.note_change(None);
+        self.near_cache_grants.note_change(None);
         if self.events.has_prefixes() {
             self.queue_event(Event::PartitionChanged(self.partition));
         }

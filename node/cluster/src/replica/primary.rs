@@ -25,7 +25,7 @@ pub(super) struct Primary {
     pub(super) acknowledged: u64,
     pub(super) read_barrier: u64,
     /// Since when it hands over: a topology that gives the role to another member was accepted.
-    pub(super) frozen: Option<Millis>,
+    pub(super) frozen_since: Option<Millis>,
     pub(super) locks: Locks,
 }
 
@@ -63,11 +63,12 @@ impl Primary {
         let counts =
             |copy: &&CopyProgress| copy.state.in_sync() || mutant!("incomplete_copies_count_for_the_write_quorum");
         let holders = 1 + self.copies.iter().filter(counts).filter(|copy| copy.flow.has_confirmed(sequence)).count();
-        holders >= self.write_quorum && (self.successors_have(sequence) || mutant!("silent_copies_are_not_waited_for"))
+        holders >= self.write_quorum
+            && (self.promotable_copies_have(sequence) || mutant!("silent_copies_are_not_waited_for"))
     }
 
     /// Whether every copy that may be promoted has a change.
-    pub(super) fn successors_have(&self, sequence: u64) -> bool {
+    pub(super) fn promotable_copies_have(&self, sequence: u64) -> bool {
         self.copies.iter().filter(|copy| copy.state.may_be_promoted()).all(|copy| copy.last_known() >= Some(sequence))
     }
 
@@ -88,5 +89,5 @@ pub enum ServeFrom {
     Now,
     /// When it has this version, which the former primary reported, or at this time: whatever is missing then was never
     /// acknowledged (rule T2, commits).
-    Version(Version, Millis),
+    Version { version: Version, deadline: Millis },
 }

@@ -198,7 +198,8 @@ impl Replica {
         let hands_over = change.hands_over && !mutant!("late_topology_ends_a_handover");
         primary.locks.is_closing = hands_over;
         // With locks, the handover isn't confirmed yet. Its confirmation freezes the partition.
-        primary.frozen_since = primary.frozen_since.or((!primary.locks.are_held(now)).then_some(now)).filter(|_| hands_over);
+        primary.frozen_since =
+            primary.frozen_since.or((!primary.locks.are_held(now)).then_some(now)).filter(|_| hands_over);
         primary.write_quorum = change.write_quorum as usize;
         primary.read_quorum = change.read_quorum as usize;
         let mut former = std::mem::take(&mut primary.copies);

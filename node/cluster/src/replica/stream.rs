@@ -12,7 +12,7 @@ use mizuya_store::{
 };
 
 use super::{
-    CHUNK_TIMEOUT, COMPARE_EVERY, MAX_LOG_BYTES, RANGE_BYTES, RANGES, RESEND, ReadyReply, Replica, Role,
+    CHUNK_TIMEOUT, COMPARE_EVERY, MAX_LOG_BYTES, RANGE_BYTES, RANGES, RESEND_TIMEOUT, ReadyReply, Replica, Role,
     copy_progress::CopyProgress,
     copy_state::{Build, ChunkState, CopyState, Step},
     log::{RECORD_OVERHEAD, Span},
@@ -40,7 +40,7 @@ pub struct CopyReports {
 
 /// How much a partition may add to a frame.
 #[derive(Clone, Copy, Debug)]
-pub struct Limit {
+pub struct FrameLimit {
     /// About this many bytes of live changes.
     pub bytes: usize,
     /// About this many bytes of existing entries. None: no chunk is allowed.
@@ -69,7 +69,7 @@ impl Replica {
     }
 
     /// Adds the next messages for a peer to `outgoing`.
-    pub fn messages_for(&mut self, to: &MemberName, limit: Limit, now: Millis, outgoing: &mut Outgoing) -> Unsent {
+    pub fn messages_for(&mut self, to: &MemberName, limit: FrameLimit, now: Millis, outgoing: &mut Outgoing) -> Unsent {
         match &mut self.role {
             Role::None => Unsent::default(),
             Role::Follower(_) => {
@@ -84,7 +84,13 @@ impl Replica {
         }
     }
 
-    fn stream_for(&mut self, to: &MemberName, limit: Limit, now: Millis, outgoing: &mut Outgoing) -> Option<Unsent> {
+    fn stream_for(
+        &mut self,
+        to: &MemberName,
+        limit: FrameLimit,
+        now: Millis,
+        outgoing: &mut Outgoing,
+    ) -> Option<Unsent> {
         let partition = self.partition;
         let last = self.last;
         let Role::Primary(primary) = &mut self.role else { return None };
@@ -102,10 +108,10 @@ impl Replica {
         let flow = &mut copy.flow;
         let Some(position) = &mut flow.position else {
             // How far the copy is, is not known yet: ask.
-            if flow.asked.is_some_and(|asked| now < asked + RESEND) {
+            if flow.requested_at.is_some_and(|requested_at| now < requested_at + RESEND_TIMEOUT) {
                 return None;
             }
-            flow.asked = Some(now);
+            flow.requested_at = Some(now);
             append(Span::empty(last), None);
             return None;
         };
@@ -124,11 +130,11 @@ impl Replica {
                 && (*is_comparison_due || has_new_barrier)
             {
                 *is_comparison_due = false;
-                copy.compared = now;
+                copy.compared_at = now;
                 digest = Some(self.store.digest());
             }
             flow.read_barrier_sent = read_barrier;
-            flow.asked = Some(now);
+            flow.requested_at = Some(now);
             append(span, digest);
         }
         let has_more = position.sent < last.sequence;
@@ -136,7 +142,7 @@ impl Replica {
         let unsent = Unsent { changes: has_more, entries: build.is_some() };
         if let Some((build, max_bytes)) = build.zip(limit.chunk) {
             build.chunk = ChunkState::Sent(now);
-            flow.asked = Some(now);
+            flow.requested_at = Some(now);
             let at = last;
             let from = build.next;
             let max_bytes = match build.step {
@@ -150,9 +156,9 @@ impl Replica {
             };
             let (entries, next, piece) = read_chunk(&self.store, from, build.next_piece, max_bytes);
             if piece.is_none_or(|piece| piece.next.is_none()) {
-                self.moved.0 += entries.len() as u64;
+                self.moved_keys += entries.len() as u64;
             }
-            self.moved.1 += entries.iter().map(|record| (RECORD_OVERHEAD + record.op.size()) as u64).sum::<u64>();
+            self.moved_bytes += entries.iter().map(|record| (RECORD_OVERHEAD + record.op.size()) as u64).sum::<u64>();
             let window_start = self.store.window_start();
             let chunk = Chunk { partition, epoch, at, window_start, from, next, entries, piece };
             outgoing.push(Message::Chunk(chunk));
@@ -184,8 +190,8 @@ impl Replica {
             // A late message about a former copy on this member, which was emptied since.
             return false;
         }
-        copy.flow.heard = now;
-        copy.wanted_room = confirm.wanted_room.or(copy.wanted_room);
+        copy.flow.heard_at = now;
+        copy.eviction_request = confirm.eviction_request.or(copy.eviction_request);
         copy.has_entries = confirm.has_entries;
         copy.flow.read_barrier_confirmed = copy.flow.read_barrier_confirmed.max(confirm.read_barrier);
         if copy.state.holds_high_watermark() {
@@ -208,7 +214,7 @@ impl Replica {
             }
             copy.finish_catch_up(primary.acknowledged);
         }
-        copy.flow.asked = copy.awaits_answer().then_some(now);
+        copy.flow.requested_at = copy.awaits_answer().then_some(now);
         self.release_replies(due);
         self.trim(MAX_LOG_BYTES);
         matches!(&self.role, Role::Primary(primary) if primary.copies.iter().any(|copy| copy.is_on(from) && copy.wants_more(last.sequence, primary.read_barrier)))
@@ -225,7 +231,7 @@ impl Replica {
             // Copies that are being built are started again rather than waited for.
             keep_after = keep_after.max(primary.high_watermark(self.last.sequence));
         }
-        self.log.forget_to(mutant!("log_is_never_trimmed", keep_after, 0));
+        self.log.trim_to(mutant!("log_is_never_trimmed", keep_after, 0));
         let base = self.log.base().sequence;
         let Role::Primary(primary) = &mut self.role else { return };
         let is_behind = |copy: &&mut CopyProgress| copy.flow.confirmed().is_some_and(|confirmed| confirmed < base);
@@ -246,19 +252,19 @@ impl Replica {
         let mut reports = CopyReports::default();
         let Role::Primary(primary) = &mut self.role else { return reports };
         for copy in &mut primary.copies {
-            if copy.flow.asked.is_some_and(|asked| now >= asked + RESEND) {
+            if copy.flow.requested_at.is_some_and(|requested_at| now >= requested_at + RESEND_TIMEOUT) {
                 copy.flow.send_again();
             }
             copy.give_up_chunk(now - CHUNK_TIMEOUT);
             if let CopyState::InSync { is_comparison_due, .. } = &mut copy.state {
-                *is_comparison_due |= now >= copy.compared + COMPARE_EVERY;
+                *is_comparison_due |= now >= copy.compared_at + COMPARE_EVERY;
             }
-            let waits = copy.flow.asked.is_some() || copy.wants_more(last.sequence, primary.read_barrier);
+            let waits = copy.flow.requested_at.is_some() || copy.wants_more(last.sequence, primary.read_barrier);
             if !waits {
-                copy.flow.heard = now;
+                copy.flow.heard_at = now;
             }
             let silent = quorum_reachable_since
-                .is_some_and(|since| now >= copy.flow.heard.max(since) + replica_timeout)
+                .is_some_and(|since| now >= copy.flow.heard_at.max(since) + replica_timeout)
                 || quorum_reachable_since.is_none() && mutant!("isolated_primary_gives_up_its_copies");
             if silent {
                 // A copy that should have started empty may not know that yet, and still have older entries.
@@ -284,7 +290,7 @@ impl Replica {
             Role::Primary(primary) => Some(primary.copies.iter()),
             _ => None,
         };
-        let silent = move |copy: &&CopyProgress| !copy.state.in_sync() && copy.flow.heard + time <= now;
+        let silent = move |copy: &&CopyProgress| !copy.state.in_sync() && copy.flow.heard_at + time <= now;
         copies.into_iter().flatten().filter(silent).map(|copy| &copy.name)
     }
 

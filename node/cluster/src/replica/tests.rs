@@ -180,25 +180,25 @@ fn first_chunk(primary: &Replica) -> Chunk {
 
 fn messages_for(replica: &mut Replica, to: MemberId, chunk: Option<usize>, now: Millis) -> Vec<Message> {
     let mut outgoing = Outgoing::default();
-    replica.messages_for(&name(to), Limit { bytes: 1 << 20, chunk }, now, &mut outgoing);
+    replica.messages_for(&name(to), FrameLimit { bytes: 1 << 20, chunk }, now, &mut outgoing);
     outgoing.into_messages(now).collect()
 }
 
 /// Returns whether the primary is to be answered.
 fn receive(copy: &mut Replica, messages: &[Message], now: Millis) -> bool {
-    let mut answers = false;
+    let mut needs_confirm = false;
     for message in messages {
-        answers |= match message {
+        needs_confirm |= match message {
             Message::Appends(appends) => {
                 let (append, mut changes) = appends.decode(now).unwrap().remove(0);
-                copy.append(&append, &mut changes).answers
+                copy.append(&append, &mut changes).needs_confirm
             }
             Message::Chunk(chunk) => copy.apply_chunk(chunk),
             Message::Digests(digests) => copy.compare_digests(digests),
             other => panic!("{other:?}"),
         };
     }
-    answers
+    needs_confirm
 }
 
 fn confirms_of(copy: &mut Replica, primary: MemberId) -> Vec<Confirm> {
@@ -225,27 +225,27 @@ fn while_a_copy_takes_long_to_be_built_only_the_first_writes_wait_for_it() {
         former_primary: None,
     };
     change_role_with(&mut primary, A, &assignment, 2, 2);
-    assert_eq!(primary.refuses_write(CLOCK.now), None);
+    assert_eq!(primary.write_quorum_error(CLOCK.now), None);
     let sequence = primary.apply_and_log([write.change()]);
     let origin = Origin::Client(RequestId { connection: 1, request: 1, part: 0 });
     assert_eq!(primary.answer_write(&origin, Reply::OK, sequence, CLOCK.now), None);
     let late = CLOCK.now + MAX_WAIT_FOR_NEW_COPY;
-    assert_eq!(primary.refuses_write(Millis(late.0 - 1)), None);
-    let Some(Reply::Error(text)) = primary.refuses_write(late) else { panic!("it waits for the copy") };
+    assert_eq!(primary.write_quorum_error(Millis(late.0 - 1)), None);
+    let Some(Reply::Error(text)) = primary.write_quorum_error(late) else { panic!("it waits for the copy") };
     assert!(text.starts_with("WRITEQUORUM not executed: ") && text.contains("1 of the 2 copies"), "{text}");
     // Also when nothing waits any more.
     let later = CLOCK.now + WRITE_TIMEOUT;
     let mut due = Vec::new();
-    primary.overdue(later, &mut due);
+    primary.time_out_requests(later, &mut due);
     assert_eq!(due.len(), 1);
-    assert!(primary.refuses_write(later).is_some());
+    assert!(primary.write_quorum_error(later).is_some());
     // A silent one comes back by itself.
     assignment.copies[1].sync_state = SyncState::Eligible;
     change_role_with(&mut primary, A, &assignment, 3, 2);
-    assert_eq!(primary.refuses_write(later), None);
+    assert_eq!(primary.write_quorum_error(later), None);
     assignment.copies[1].sync_state = SyncState::InSync;
     change_role_with(&mut primary, A, &assignment, 4, 2);
-    assert_eq!(primary.refuses_write(later), None);
+    assert_eq!(primary.write_quorum_error(later), None);
 }
 
 #[test]
@@ -269,7 +269,7 @@ fn a_late_word_of_a_copy_that_was_removed_says_nothing_of_the_one_that_was_added
         read_barrier: 0,
         digest: None,
     };
-    assert!(copy.append(&append, &mut []).answers);
+    assert!(copy.append(&append, &mut []).needs_confirm);
     let late = said(&mut copy);
     for replica in [(&mut primary, A), (&mut copy, B)] {
         change_role(replica.0, replica.1, &with(&[first]), 3);
@@ -286,7 +286,7 @@ fn a_late_word_of_a_copy_that_was_removed_says_nothing_of_the_one_that_was_added
     assert!(claims(&mut primary).is_empty());
     // The same word of the new copy would do.
     append.previous = Version::default();
-    assert!(copy.append(&append, &mut []).answers);
+    assert!(copy.append(&append, &mut []).needs_confirm);
     let now = Confirm { version: late.version, since: said(&mut copy).since, ..late };
     primary.on_confirm(B, &now, CLOCK.now, &mut Vec::new());
     assert_eq!(claims(&mut primary).len(), 1);
@@ -408,14 +408,15 @@ fn what_did_not_change_does_not_travel() {
     let mut copy = keeper(&kept, true);
     follow(&mut primary, &mut copy, Vec::new());
     assert_eq!(all(&copy), all(&primary));
-    let (entries, bytes) = primary.moved;
+    let entries = primary.moved_keys;
+    let bytes = primary.moved_bytes;
     assert!(entries < 200 && bytes < 3 * RANGE_BYTES as u64, "{entries} entries, {bytes} bytes of 5000 travelled");
 
     let mut empty = Replica::new(Partition(0), 7);
     let mut primary = self::primary();
     commit(&mut primary, (0..5000).map(|key| put(key, &[1; 200])));
     follow(&mut primary, &mut empty, Vec::new());
-    assert_eq!(primary.moved.0, 5000);
+    assert_eq!(primary.moved_keys, 5000);
 }
 
 #[test]
@@ -512,7 +513,7 @@ fn a_copy_that_is_being_built_does_not_hold_up_writes() {
     assert!(matches!(&first[..], [Message::Chunk(_)]), "{first:?}");
     let value = vec![2; 64 << 10];
     for _ in 0..2 * MAX_LOG_BYTES / value.len() {
-        assert!(primary.has_log_room(MAX_LOG_BYTES));
+        assert!(primary.has_log_capacity(MAX_LOG_BYTES));
         commit(&mut primary, [put(1, &value)]);
     }
 }
@@ -579,7 +580,7 @@ fn a_list_that_grows_faster_than_its_pieces_travel_is_copied() {
     let mut copy = Replica::new(Partition(0), 7);
     follow(&mut primary, &mut copy, (1..100).rev().map(|round| push(round, 50)).collect());
     assert_eq!(copy.store.read_from(0, usize::MAX), primary.store.read_from(0, usize::MAX));
-    assert!(primary.moved.1 < primary.store.bytes() / 4, "the pieces went on as long as the list grew");
+    assert!(primary.moved_bytes < primary.store.bytes() / 4, "the pieces went on as long as the list grew");
 }
 
 /// The three clocks have nothing in common (rule W9, time left).

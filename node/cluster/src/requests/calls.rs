@@ -16,7 +16,7 @@ use mizuya_store::{
 
 use super::{
     Requests,
-    execute::{Execution, answers, known_command, too_large},
+    execute::{Execution, can_serve, known_command, too_large},
     transactions::{Halt, answer_together},
 };
 use crate::{
@@ -39,23 +39,23 @@ pub(super) struct RoutedCall<'a> {
 }
 
 fn declined(reason: Declined) -> Execution {
-    Execution::Answered(Reply::Declined(reason), 0)
+    Execution::Answered { reply: Reply::Declined(reason), near_cache_ms: 0 }
 }
 
 impl Requests {
     pub(super) fn execute_call(&self, routed: RoutedCall<'_>, cx: &mut CallContext<'_>) -> Execution {
         let RoutedCall { origin, partition, call, wanted } = routed;
         let now = cx.now();
-        Self::make_room_for_call(call, cx);
+        Self::free_memory_for_call(call, cx);
         let mut replica = cx.shared.partitions.lock(partition);
-        if !answers(&mut replica, now, cx.shared) && call.action != CallAction::Release {
+        if !can_serve(&mut replica, now, cx.shared) && call.action != CallAction::Release {
             return declined(Declined::NotNow);
         }
         let Some(locks) = replica.locks_mut() else { return declined(Declined::NotNow) };
         let known = locks.take(call.attempt, now);
         let new = || Attempt::new(now, cx.shared.partitions.uncommitted.clone());
         match (&call.action, known) {
-            (CallAction::Release, _) => Execution::Answered(Reply::OK, 0),
+            (CallAction::Release, _) => Execution::Answered { reply: Reply::OK, near_cache_ms: 0 },
             (CallAction::Lock(_) | CallAction::Begin(_), None) if !locks.accepts_attempts() => {
                 declined(Declined::NotNow)
             }
@@ -66,7 +66,7 @@ impl Requests {
                 let mut attempt = new();
                 attempt.keys = keys.clone();
                 locks.insert(call.attempt, attempt);
-                Execution::Answered(Reply::OK, 0)
+                Execution::Answered { reply: Reply::OK, near_cache_ms: 0 }
             }
             (CallAction::Begin(commands), known) => {
                 self.run(&mut replica, routed, known.unwrap_or_else(new), commands, cx)
@@ -105,7 +105,7 @@ impl Requests {
             return declined(Declined::Conflict);
         }
         if let Some(refusal) = refusal(replica, &attempt, commands, cx) {
-            return Execution::Answered(refusal, 0);
+            return Execution::Answered { reply: refusal, near_cache_ms: 0 };
         }
         attempt.keys.extend(&keys);
         attempt.has_written |= commands.access() == Access::Write;
@@ -134,7 +134,7 @@ impl Requests {
         cx.clock = present;
         let reply = match result {
             Ok(reply) if attempt.changed_bytes() <= MAX_PROCESSED_BYTES => reply,
-            Err(Halt::Failed(reply)) => return Execution::Answered(reply, 0),
+            Err(Halt::Failed(reply)) => return Execution::Answered { reply, near_cache_ms: 0 },
             Ok(_) | Err(Halt::Locked(_)) => return declined(Declined::TooLarge),
         };
         let lease = attempt.until.min(cx.shared.view.lease_until()).since(now);
@@ -158,11 +158,11 @@ impl Requests {
     }
 
     /// Evicts what the commands of a `Run` will need. To be called while no partition is locked.
-    fn make_room_for_call(call: &Call, cx: &mut CallContext<'_>) {
+    fn free_memory_for_call(call: &Call, cx: &mut CallContext<'_>) {
         let Some(commands) = call.commands() else { return };
         for step in commands.steps.iter().filter(|step| step.access() == Access::Write) {
             if let Step::Command(_, args) = step {
-                Self::make_room(&borrow_args(args), cx);
+                Self::free_memory(&borrow_args(args), cx);
             }
         }
     }
@@ -178,13 +178,13 @@ fn keep(replica: &mut Replica, id: AttemptId, attempt: Attempt) {
 /// nor fail.
 fn refusal(replica: &mut Replica, attempt: &Attempt, commands: &Transaction, cx: &CallContext<'_>) -> Option<Reply> {
     if commands.access() == Access::Read {
-        return replica.refuses_read();
+        return replica.read_quorum_error();
     }
     let partitions = &cx.shared.partitions;
-    let must_wait = !replica.has_log_room(partitions.log_limit())
+    let must_wait = !replica.has_log_capacity(partitions.log_limit())
         || partitions.is_growing_too_fast()
         || attempt.uncommitted_by_others() > partitions.max_value();
-    (replica.refuses_write(cx.now()).or_else(|| replica.refuses_read()))
+    (replica.write_quorum_error(cx.now()).or_else(|| replica.read_quorum_error()))
         .or_else(|| too_large(&commands.words(), partitions.budget()))
         .or_else(|| must_wait.then_some(Reply::Declined(Declined::NotNow)))
 }

@@ -10,7 +10,7 @@ use std::{
 
 use mizuya_store::{
     clock::Millis,
-    commands::{fetch_patience, is_wait_reply, wait_reply},
+    commands::{fetch_wait_time, is_wait_reply, wait_reply},
     resp::Reply,
 };
 use parking_lot::Mutex;
@@ -27,16 +27,16 @@ const LONGEST_WAIT: Duration = Duration::from_secs(10);
 
 /// How long a `FETCH` waits for a value. By default it doesn't.
 #[derive(Clone, Copy, Default)]
-pub(super) struct Patience {
+pub(super) struct FetchDeadline {
     until: Millis,
     pause: u32,
 }
 
-impl Patience {
+impl FetchDeadline {
     /// Reads `WAIT milliseconds` of a `FETCH`. Only the member that the client is connected to waits.
     #[inline]
     pub(super) fn of(routed: RoutedCommand<'_>, now: Millis) -> Self {
-        let wait = routed.command.is_fetch().then(|| fetch_patience(routed.args)).flatten();
+        let wait = routed.command.is_fetch().then(|| fetch_wait_time(routed.args)).flatten();
         wait.map_or_else(Self::default, |time| Self { until: now + time.min(LONGEST_WAIT), pause: PAUSES.0 })
     }
 
@@ -46,13 +46,13 @@ impl Patience {
 }
 
 #[derive(Default)]
-pub(super) struct Delayed {
+pub(crate) struct Delayed {
     /// By the time of the next attempt, and their own number.
     requests: Mutex<BTreeMap<(Millis, u64), Envelope>>,
     /// Of them, to be read without the lock.
     count: AtomicUsize,
     /// This member leaves. The next tick answers all of them, and their clients ask another one.
-    is_over: AtomicBool,
+    is_unblocked: AtomicBool,
 }
 
 impl Delayed {
@@ -74,54 +74,54 @@ impl Delayed {
             requests.extract_if(.., |_, request| is_of_it(request)).map(|(_, taken)| taken).collect()
         })
     }
-}
 
-impl Requests {
     pub(crate) fn unblock_fetches(&self) {
-        self.delayed.is_over.store(true, Ordering::Relaxed);
+        self.is_unblocked.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn unblock_fetches_of(&self, connection: u64, cx: &mut CallContext<'_>) {
-        self.delayed.take(connection).into_iter().for_each(|request| cx.reply(request.origin, wait_reply()));
+        self.take(connection).into_iter().for_each(|request| cx.reply(request.origin, wait_reply()));
     }
 
     /// Whether the client waits for something better than this reply.
     #[inline]
-    pub(super) fn waits_for_more(&self, patience: Patience, reply: &Reply, now: Millis) -> bool {
-        now < patience.until
+    pub(super) fn should_retry_fetch(&self, fetch_deadline: FetchDeadline, reply: &Reply, now: Millis) -> bool {
+        now < fetch_deadline.until
             && is_wait_reply(reply)
-            && self.delayed.count.load(Ordering::Relaxed) < MOST
-            && !self.delayed.is_over.load(Ordering::Relaxed)
+            && self.count.load(Ordering::Relaxed) < MOST
+            && !self.is_unblocked.load(Ordering::Relaxed)
     }
 
     pub(super) fn try_later(&self, mut request: Envelope, now: Millis) {
-        let Patience { until, pause } = &mut request.patience;
+        let FetchDeadline { until, pause } = &mut request.fetch_deadline;
         let at = (now + Duration::from_millis(u64::from(*pause))).min(*until);
         *pause = PAUSES.1.min(*pause * 2);
-        request.detoured = false;
-        self.delayed.change(|requests| requests.insert((at, request.order), request));
+        request.relayed = false;
+        self.change(|requests| requests.insert((at, request.order), request));
     }
 
     /// Sends a reply, unless the client waits for a better one.
-    pub(super) fn answer(&self, request: Envelope, reply: Reply, mirror: u64, cx: &mut CallContext<'_>) {
-        if self.waits_for_more(request.patience, &reply, cx.now()) {
+    pub(super) fn reply_or_retry(&self, request: Envelope, reply: Reply, near_cache_ms: u64, cx: &mut CallContext<'_>) {
+        if self.should_retry_fetch(request.fetch_deadline, &reply, cx.now()) {
             return self.try_later(request, cx.now());
         }
-        cx.shared.outboxes.reply(request.origin, reply, mirror, cx.effects);
+        cx.shared.outboxes.reply(request.origin, reply, near_cache_ms, cx.effects);
     }
+}
 
+impl Requests {
     pub(super) fn serve_delayed(&self, cx: &mut CallContext<'_>) {
         if self.delayed.count.load(Ordering::Relaxed) == 0 {
             return;
         }
-        let is_over = self.delayed.is_over.load(Ordering::Relaxed);
-        let later = if is_over { Millis(u64::MAX) } else { Millis(cx.now().0 + 1) };
+        let is_unblocked = self.delayed.is_unblocked.load(Ordering::Relaxed);
+        let later = if is_unblocked { Millis(u64::MAX) } else { Millis(cx.now().0 + 1) };
         let due = self.delayed.change(|requests| {
             let later = requests.split_off(&(later, 0));
             std::mem::replace(requests, later)
         });
         for request in due.into_values() {
-            self.serve_in_turn(Queued { request, deadline: cx.clock + MAX_QUEUE_WAIT, epoch: 0 }, cx);
+            self.serve_in_order(Queued { request, deadline: cx.clock + MAX_QUEUE_WAIT, epoch: 0 }, cx);
         }
     }
 }

@@ -1,18 +1,18 @@
 //! Executes commands on partitions whose primary is this member (rules W2, W4 and W7, writes and replication; rule Q1,
 //! confirmed reads).
 //!
-//! 1. [`Requests::admit`] makes room for a write, locks the partition, and checks that this member and the quorums allow an answer.
+//! 1. [`Requests::admit`] frees memory for a write, locks the partition, and checks the lease and the quorums.
 //! 2. [`Requests::execute_locked`] keeps the reply until enough copies have confirmed.
 //! 3. [`Requests::execute_on_store`] runs the command with the rules of [`protection`](crate::protection), and makes its changes.
 //!
-//! Most commands only read a value. [`Requests::read_at_once`] and [`Requests::read_all`] do that in one step where no rule and no quorum
-//! is in the way.
+//! Most commands only read a value. [`Requests::try_local_get`] and [`Requests::try_local_mget`] do that in one step
+//! where no rule and no quorum is in the way.
 
 use bytes::Bytes;
 use mizuya_store::{
     clock::Millis,
     commands::{
-        self, Access, Args, Context, Lookup, Outcome, borrow_args,
+        self, Access, Args, CommandOutcome, Context, Lookup, borrow_args,
         command_table::{self, Cost},
         loaded::is_unusable_row,
         request::KeySet,
@@ -33,8 +33,8 @@ use crate::{
 
 /// What became of a command that was to be executed here.
 pub(super) enum Execution {
-    /// With the milliseconds for which the member that asked may mirror the value.
-    Answered(Reply, u64),
+    /// The requesting member may keep the value in its near cache for `near_cache_ms`.
+    Answered { reply: Reply, near_cache_ms: u64 },
     /// It was executed, and its reply waits until copies have confirmed it.
     AwaitsCopies,
     /// It was not executed, and may wait until this time.
@@ -46,21 +46,21 @@ pub(super) enum Execution {
 impl Execution {
     /// None: the reply waits for replicas.
     pub(super) fn of(reply: Option<Reply>) -> Self {
-        reply.map_or(Self::AwaitsCopies, |reply| Self::Answered(reply, 0))
+        reply.map_or(Self::AwaitsCopies, |reply| Self::Answered { reply, near_cache_ms: 0 })
     }
 }
 
 /// What a request needs before it can be executed.
 #[derive(Clone, Copy)]
-pub(super) struct Needs<'a> {
+pub(super) struct Requirements<'a> {
     pub(super) access: Access,
     /// If it writes, it may store much more than it contains (rule M4, growth).
     pub(super) may_grow: bool,
-    pub(super) words: &'a Args<'a>,
+    pub(super) args: &'a Args<'a>,
 }
 
 /// A command has made its changes, and copies may not have them yet.
-pub(super) struct Done {
+pub(super) struct Executed {
     pub(super) reply: Reply,
     /// Sequence of its last change, if it made any.
     pub(super) last_change: Option<u64>,
@@ -69,14 +69,14 @@ pub(super) struct Done {
     pub(super) written: usize,
 }
 
-impl Done {
+impl Executed {
     fn unchanged(reply: Reply) -> Self {
         Self { reply, last_change: None, changes: 0, written: 0 }
     }
 }
 
 /// Whether this member may answer for a partition now. At no time two members may (rule T2, commits; rule W7, leases).
-pub(super) fn answers(replica: &mut Replica, now: Millis, shared: &Shared) -> bool {
+pub(super) fn can_serve(replica: &mut Replica, now: Millis, shared: &Shared) -> bool {
     replica.begin_serving(now) == ServingState::Serving && (shared.view.has_lease(now) || mutant!("lease_is_ignored"))
 }
 
@@ -86,7 +86,7 @@ fn write_value(replica: &mut Replica, key: Key<'_>, now: Millis, writer: &mut Re
     if found != Lookup::Hit {
         writer.nil();
     }
-    replica.served.count_read(found != Lookup::Miss);
+    replica.counts.count_read(found != Lookup::Miss);
 }
 
 /// Then the command itself decides whether the value is served (rule R1, refills).
@@ -98,7 +98,7 @@ fn is_expired_but_stored(replica: &mut Replica, key: Key<'_>, now: Millis, share
 impl Requests {
     /// Answers a client's `GET` directly from where the value is stored, if that needs no other member; false: nothing was
     /// done. It does what [`Requests::execute`] would do in fewer steps, because this is what caches are asked most.
-    pub(super) fn read_at_once(
+    pub(super) fn try_local_get(
         routed: &RoutedCommand<'_>,
         now: Millis,
         writer: &mut ReplyWriter<'_>,
@@ -108,8 +108,8 @@ impl Requests {
             return false;
         };
         let mut replica = shared.partitions.lock(routed.partition);
-        if !answers(&mut replica, now, shared)
-            || !replica.answers_reads_at_once() && !mutant!("fast_path_ignores_the_read_quorum")
+        if !can_serve(&mut replica, now, shared)
+            || !replica.can_read_locally() && !mutant!("fast_path_ignores_the_read_quorum")
             || replica.has_locks() && !reads_ignore_locks()
         {
             return false;
@@ -132,13 +132,13 @@ impl Requests {
             }
             writer.nil();
         }
-        replica.served.count_read(found == Lookup::Hit);
+        replica.counts.count_read(found == Lookup::Hit);
         true
     }
 
     /// Reads these keys of the default map at one moment, as a list that goes directly to the client, if that needs no other
     /// member; false: nothing was done. Nothing else locks more than one partition.
-    pub(crate) fn read_all(
+    pub(crate) fn try_local_mget(
         &self,
         batch: &mut BatchContext,
         keys: &[(Partition, &[u8])],
@@ -149,7 +149,8 @@ impl Requests {
         let now = batch.clock.now;
         let partitions = &shared.partitions;
         let rules = partitions.protection.rules();
-        if rules.hide_keys() || !keys.iter().all(|(partition, _)| self.is_here(&batch.routing, *partition)) {
+        if rules.hide_keys() || !keys.iter().all(|(partition, _)| self.can_execute_locally(&batch.routing, *partition))
+        {
             return false;
         }
         let mut sought: SmallVec<[(LookupHint, usize); 64]> =
@@ -166,7 +167,7 @@ impl Requests {
             }
             sought[at].1 = replicas.len() - 1;
         }
-        if !replicas.iter_mut().all(|replica| answers(replica, now, shared) && replica.answers_reads_at_once())
+        if !replicas.iter_mut().all(|replica| can_serve(replica, now, shared) && replica.can_read_locally())
             || replicas.iter().any(|replica| replica.has_locks())
         {
             return false;
@@ -201,9 +202,9 @@ impl Requests {
     }
 
     #[inline]
-    pub(super) fn make_room(words: &Args<'_>, cx: &mut CallContext<'_>) {
-        if !cx.shared.partitions.is_ready_for(words) {
-            cx.shared.partitions.evict_for_write(words, &mut cx.room());
+    pub(super) fn free_memory(args: &Args<'_>, cx: &mut CallContext<'_>) {
+        if !cx.shared.partitions.has_memory_for(args) {
+            cx.shared.partitions.evict_for_write(args, &mut cx.eviction_context());
         }
     }
 
@@ -211,35 +212,37 @@ impl Requests {
     #[inline]
     pub(super) fn admit<'a>(
         partition: Partition,
-        needs: Needs<'_>,
+        requirements: Requirements<'_>,
         deadline: Millis,
         cx: &mut CallContext<'a>,
     ) -> Result<MutexGuard<'a, Replica>, Execution> {
         let now = cx.now();
         let partitions = &cx.shared.partitions;
-        let writes = needs.access == Access::Write;
+        let writes = requirements.access == Access::Write;
         if writes {
-            Self::make_room(needs.words, cx);
-            if needs.may_grow && partitions.is_growing_too_fast() {
+            Self::free_memory(requirements.args, cx);
+            if requirements.may_grow && partitions.is_growing_too_fast() {
                 return Err(Execution::RetryUntil(deadline));
             }
         }
         let mut replica = partitions.lock(partition);
-        if !answers(&mut replica, now, cx.shared) {
+        if !can_serve(&mut replica, now, cx.shared) {
             return Err(Execution::RetryUntil(match replica.serving_state(now) {
                 ServingState::Starting(at) if at <= now + MAX_QUEUE_WAIT => deadline.max(at),
                 _ => deadline,
             }));
         }
-        if writes && !replica.has_log_room(partitions.log_limit()) {
+        if writes && !replica.has_log_capacity(partitions.log_limit()) {
             return Err(Execution::RetryUntil(deadline));
         }
-        let refusal = match needs.access {
-            Access::Write => replica.refuses_write(now).or_else(|| too_large(needs.words, partitions.budget())),
-            Access::Read => replica.refuses_read(),
+        let refusal = match requirements.access {
+            Access::Write => {
+                replica.write_quorum_error(now).or_else(|| too_large(requirements.args, partitions.budget()))
+            }
+            Access::Read => replica.read_quorum_error(),
         };
         match refusal {
-            Some(refusal) => Err(Execution::Answered(refusal, 0)),
+            Some(refusal) => Err(Execution::Answered { reply: refusal, near_cache_ms: 0 }),
             None => Ok(replica),
         }
     }
@@ -257,8 +260,8 @@ impl Requests {
         if command.is_publish() {
             return Self::execute_publish(origin, routed, deadline, cx);
         }
-        let needs = Needs { access: command.access, may_grow: command.cost == Cost::Large, words: args };
-        let mut replica = match Self::admit(partition, needs, deadline, cx) {
+        let requirements = Requirements { access: command.access, may_grow: command.cost == Cost::Large, args };
+        let mut replica = match Self::admit(partition, requirements, deadline, cx) {
             Ok(replica) => replica,
             Err(execution) => return execution,
         };
@@ -267,10 +270,10 @@ impl Requests {
         {
             return Execution::Locked(keys);
         }
-        let may_mirror = matches!(origin, Origin::Peer { mirrors: true, .. });
-        let mirror = if may_mirror { self.mirrors.allow(&mut replica, routed, origin, cx) } else { 0 };
+        let wants_near_cache = matches!(origin, Origin::Peer { wants_near_cache: true, .. });
+        let near_cache_ms = if wants_near_cache { self.near_cache.allow(&mut replica, routed, origin, cx) } else { 0 };
         let reply = self.execute_locked(&mut replica, origin, routed, writer, cx);
-        reply.map_or(Execution::AwaitsCopies, |reply| Execution::Answered(reply, mirror))
+        reply.map_or(Execution::AwaitsCopies, |reply| Execution::Answered { reply, near_cache_ms })
     }
 
     /// As [`Requests::execute`], for a command that was queued. A value for another member is `encoded` as it travels.
@@ -285,11 +288,20 @@ impl Requests {
         let args = &borrow_args(args);
         let Some(command) = command else {
             let error = command_table::lookup(args).err();
-            return Execution::Answered(error.unwrap_or_else(|| Reply::error("ERR unknown command")), 0);
+            return Execution::Answered {
+                reply: error.unwrap_or_else(|| Reply::error("ERR unknown command")),
+                near_cache_ms: 0,
+            };
         };
         let hint = cx.shared.partitions.hint_for(command, *database, args);
-        let routed =
-            RoutedCommand { command, partition: *partition, database: *database, args, hint, may_use_mirror: false };
+        let routed = RoutedCommand {
+            command,
+            partition: *partition,
+            database: *database,
+            args,
+            hint,
+            may_use_near_cache: false,
+        };
         let goes_back = command.access == Access::Read && matches!(origin, Origin::Peer { .. });
         let writer = goes_back.then_some(ReplyWriter { sink: encoded, protocol: Protocol::Resp3 });
         self.execute(origin, routed, queued.deadline, writer, cx)
@@ -307,7 +319,7 @@ impl Requests {
         let command = routed.command;
         let clock = cx.clock;
         let before = replica.last().sequence;
-        let Done { reply, last_change, changes, .. } = self.execute_on_store(replica, origin, routed, writer, cx);
+        let Executed { reply, last_change, changes, .. } = self.execute_on_store(replica, origin, routed, writer, cx);
         if let Some(sequence) = last_change {
             // `SMOVE` removes and adds: a copy must not take over with one of the two (rule W11, batches).
             if changes > 1 && !mutant!("copy_gets_a_part_of_a_command") {
@@ -346,7 +358,7 @@ impl Requests {
         routed: RoutedCommand<'_>,
         writer: Option<ReplyWriter<'_>>,
         cx: &mut CallContext<'_>,
-    ) -> Done {
+    ) -> Executed {
         let RoutedCommand { command, args, hint, .. } = routed;
         let clock = cx.clock;
         let random = cx.random;
@@ -355,9 +367,9 @@ impl Requests {
         let rules = protection.rules();
         // Writing directly would bypass the rules for stale values and hidden keys, and the wait for copies.
         let is_plain = !rules.any_serves_stale() && !rules.hide_keys();
-        let writer = writer.filter(|_| is_plain && command.access == Access::Read && replica.answers_reads_at_once());
+        let writer = writer.filter(|_| is_plain && command.access == Access::Read && replica.can_read_locally());
         let can_change = command.access == Access::Write
-            || replica.has_log_room(partitions.log_limit()) && replica.refuses_write(clock.now).is_none();
+            || replica.has_log_capacity(partitions.log_limit()) && replica.write_quorum_error(clock.now).is_none();
         let context = Context {
             clock,
             random,
@@ -370,35 +382,35 @@ impl Requests {
             fills: can_change.then_some(&protection.fills),
             samples: &protection.samples,
         };
-        let mut done = Outcome::default();
+        let mut outcome = CommandOutcome::default();
         replica.store.no_touch = self.no_touch.applies_to(origin) && command.name != "touch";
-        let reply = commands::execute(command, args, &mut replica.store, &context, writer, &mut done);
+        let reply = commands::execute(command, args, &mut replica.store, &context, writer, &mut outcome);
         replica.store.no_touch = false;
-        replica.served.count(&done);
-        protection.count(&rules, &done);
-        cx.effects.work += done.work;
+        replica.counts.count(&outcome);
+        protection.count(&rules, &outcome);
+        cx.effects.work += outcome.work;
         let is_watched = partitions.events.watches_changes();
         if is_watched {
             replica.writer = origin.connection(cx.shared.config.identity.generation);
-            replica.announce_command(command, args, &done.changes, &context);
+            replica.announce_command(command, args, &outcome.changes, &context);
         }
-        if done.changes.is_empty() {
-            return Done::unchanged(reply);
+        if outcome.changes.is_empty() {
+            return Executed::unchanged(reply);
         }
-        let written = done.changes.iter().map(|change| change.value_len() + replica.copied_by(change)).sum();
+        let written = outcome.changes.iter().map(|change| change.value_len() + replica.copied_by(change)).sum();
         cx.effects.work += written / 4;
         if command.cost == Cost::Large && !replica.is_private() {
             partitions.count_growth(written);
         }
-        let changes = done.changes.len();
-        let sequence = partitions.apply_within_budget(replica, done.changes, random);
+        let changes = outcome.changes.len();
+        let sequence = partitions.apply_within_budget(replica, outcome.changes, random);
         if is_watched {
             replica.queue_command_messages();
         }
         if command.writes_all_keys() {
             replica.observe_all_keys();
         }
-        Done { reply, last_change: Some(sequence), changes, written }
+        Executed { reply, last_change: Some(sequence), changes, written }
     }
 }
 

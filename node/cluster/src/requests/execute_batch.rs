@@ -12,7 +12,8 @@ use mizuya_store::{
 use smallvec::SmallVec;
 
 use super::{
-    BatchContext, MIN_PREFETCH_BATCH, Requests, RoutedCommand, SMALL_REPLY, execute::Execution, forward_table::room_for,
+    BatchContext, MIN_PREFETCH_BATCH, Requests, RoutedCommand, SMALL_REPLY, execute::Execution,
+    forward_table::credit_for,
 };
 use crate::{
     call::{CallContext, Shared},
@@ -96,7 +97,7 @@ impl Requests {
                 }
                 id = id.wrapping_add(1);
                 input = received.rest;
-                if run.effects.took_long() && !input.is_empty() {
+                if run.effects.exceeds_time_slice() && !input.is_empty() {
                     return Some(ForwardBatch { first_id: id, commands: batch.commands.slice_ref(input), ..*batch });
                 }
             }
@@ -109,39 +110,41 @@ impl Requests {
         let BatchedCommand { partition, request, ref args } = received.batched;
         let ForwardBatch { database, connection, no_touch, .. } = *run.batch;
         let is_next = |_: &_| {
-            self.is_here(&run.context.routing, partition) || mutant!("batched_command_overtakes_the_primarys_queue")
+            self.can_execute_locally(&run.context.routing, partition)
+                || mutant!("batched_command_overtakes_the_primarys_queue")
         };
         let Some(command) = received.command.filter(is_next) else { return false };
-        let routed = RoutedCommand { command, partition, database, args, hint: received.hint, may_use_mirror: false };
-        let room = room_for(command, run.batch.room);
+        let routed =
+            RoutedCommand { command, partition, database, args, hint: received.hint, may_use_near_cache: false };
+        let reply_credit = credit_for(command, run.batch.reply_credit);
         let origin = || Origin::Peer {
             name: run.from.clone(),
             id,
             hops: 1,
-            mirrors: false,
-            room,
+            wants_near_cache: false,
+            reply_credit,
             request,
             connection,
             no_touch,
         };
         let clock = run.context.clock;
         let mut writer = ReplyWriter { sink: &mut run.encoded, protocol: Protocol::Resp3 };
-        let execution = if !no_touch && Self::read_at_once(&routed, clock.now, &mut writer, run.shared) {
-            Execution::Answered(Reply::Written, 0)
+        let execution = if !no_touch && Self::try_local_get(&routed, clock.now, &mut writer, run.shared) {
+            Execution::Answered { reply: Reply::Written, near_cache_ms: 0 }
         } else {
             let writer = (command.access == Access::Read).then_some(writer);
             let mut cx = run.context.call(run.shared, run.effects);
             self.execute(&origin(), routed, clock + MAX_QUEUE_WAIT, writer, &mut cx)
         };
         match execution {
-            Execution::Answered(Reply::Written, _) => {
-                if !run.replies.push_encoded(id, &mut run.encoded, room) {
+            Execution::Answered { reply: Reply::Written, .. } => {
+                if !run.replies.push_encoded(id, &mut run.encoded, reply_credit) {
                     let reply = std::mem::replace(&mut run.encoded, OutputBuffer::for_peer(SMALL_REPLY));
                     run.shared.outboxes.reply_encoded(origin(), reply, 0, run.effects);
                 }
             }
-            Execution::Answered(reply, _) => {
-                if !run.replies.push(id, &reply, room) {
+            Execution::Answered { reply, .. } => {
+                if !run.replies.push(id, &reply, reply_credit) {
                     run.shared.outboxes.reply(origin(), reply, 0, run.effects);
                 }
             }
@@ -176,10 +179,22 @@ impl Run<'_> {
     /// Copies the arguments, because the forward may wait for long and must not keep the whole frame in memory.
     fn unbatch(&self, id: u64, received: &Received<'_>) -> Forward {
         let BatchedCommand { partition, request, ref args } = received.batched;
-        let ForwardBatch { epoch, database, room, connection, no_touch, .. } = *self.batch;
-        let room = received.command.map_or(room, |command| room_for(command, room));
+        let ForwardBatch { epoch, database, reply_credit, connection, no_touch, .. } = *self.batch;
+        let reply_credit = received.command.map_or(reply_credit, |command| credit_for(command, reply_credit));
         let body = Request::Command(copy_args(args));
-        Forward { id, epoch, hops: 1, partition, database, body, mirrors: false, room, request, connection, no_touch }
+        Forward {
+            id,
+            epoch,
+            hops: 1,
+            partition,
+            database,
+            body,
+            wants_near_cache: false,
+            reply_credit,
+            request,
+            connection,
+            no_touch,
+        }
     }
 
     fn send_replies(&mut self) {

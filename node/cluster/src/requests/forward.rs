@@ -87,9 +87,9 @@ impl Requests {
         let id = forwards.next_id();
         let number = forwards.sent() + 1;
         let read = self.near_cache.forwarded(&queued.request, number, since, cx.now());
-        let Envelope { partition, database, body, hot, origin, takes_pieces, .. } = &queued.request;
+        let Envelope { partition, database, body, hot, origin, accepts_long_reply, .. } = &queued.request;
         let wants_near_cache = *hot && via == primary;
-        let reply_credit = if *takes_pieces { forwards.credits.reserve(1) } else { u32::MAX };
+        let reply_credit = if *accepts_long_reply { forwards.credits.reserve(1) } else { u32::MAX };
         let request = queued.request.origin.request(cx.shared.config.identity.generation);
         let request = mutant!("repeated_read_counts_as_another_reader", request, id);
         let forward = Forward {
@@ -116,7 +116,7 @@ impl Requests {
         }
         cx.effects.wake_peer(&via);
         if keeps_order {
-            let is_direct = via == primary || mutant!("later_request_overtakes_a_detour");
+            let is_direct = via == primary || mutant!("later_request_overtakes_a_relayed_one");
             self.queues.forwarded(*partition, is_direct.then_some(&via));
         }
         let Queued { request, deadline: may_wait_until, .. } = queued;
@@ -138,7 +138,8 @@ impl Requests {
         hops: u8,
         cx: &CallContext<'_>,
     ) -> Option<(MemberName, Arc<Outbox>)> {
-        let answering = |name: &MemberName| Some(cx.shared.outboxes.outbox(name)).filter(|outbox| outbox.is_connected());
+        let answering =
+            |name: &MemberName| Some(cx.shared.outboxes.outbox(name)).filter(|outbox| outbox.is_connected());
         let reachable = answering(primary);
         let may_relay = hops < MAX_HOPS && !request.relayed;
         match self.queues.open_forwards(request.partition) {
@@ -172,9 +173,29 @@ impl Requests {
 
     /// Another member forwards a command to this one.
     pub(crate) fn receive_forward(&self, from: &MemberName, forward: Forward, cx: &mut CallContext<'_>) {
-        let Forward { id, epoch, hops, partition, database, body, wants_near_cache, reply_credit, request, connection, no_touch } =
-            forward;
-        let origin = Origin::Peer { name: from.clone(), id, hops, wants_near_cache, reply_credit, request, connection, no_touch };
+        let Forward {
+            id,
+            epoch,
+            hops,
+            partition,
+            database,
+            body,
+            wants_near_cache,
+            reply_credit,
+            request,
+            connection,
+            no_touch,
+        } = forward;
+        let origin = Origin::Peer {
+            name: from.clone(),
+            id,
+            hops,
+            wants_near_cache,
+            reply_credit,
+            request,
+            connection,
+            no_touch,
+        };
         let own_epoch = cx.shared.view.routing().epoch;
         if cx.shared.partitions.get(partition).is_none() || matches!(&body, Request::Command(args) if args.is_empty()) {
             return cx.send(from, Message::Forwarded { id, outcome: Forwarded::NotExecuted(own_epoch) });
@@ -225,7 +246,7 @@ impl Requests {
         drop(forwards);
         let reply = Reply::from_resp3(bytes).unwrap_or_else(unreadable_reply);
         if let Some(remote) = remote {
-            // Whoever held the reply had no memory for it any more.
+            // The primary dropped the buffered reply to free memory.
             let partition = remote.request.partition;
             let was_executed = remote.request.access() == Access::Write;
             cx.reply(remote.request.origin, if was_executed { outcome_unknown(partition) } else { reply });
@@ -236,7 +257,7 @@ impl Requests {
             self.near_cache.read_answered(&request, read, &reply, near_cache_ms, cx.shared);
         }
         let partition = request.keeps_order().then_some(request.partition);
-        self.answer(request, reply, 0, cx);
+        self.delayed.reply_or_retry(request, reply, 0, cx);
         partition
     }
 
@@ -263,7 +284,7 @@ impl Requests {
         partition
     }
 
-    /// A primary says that a key's value, or those of all keys, have changed (rule C4, mirrors).
+    /// A primary says that a key's value, or those of all keys, have changed (rule C4, near cache).
     pub(crate) fn invalidate_near_cache(&self, partition: Partition, key: Option<&Bytes>, cx: &CallContext<'_>) {
         if cx.shared.partitions.get(partition).is_some() {
             // What was asked for already may have been answered before the change.

@@ -16,8 +16,8 @@ use mizuya_store::{
 use super::{
     Envelope,
     later_writes::LaterWrites,
-    long_replies::{HeldReplies, Room},
-    mirror::ForwardedRead,
+    long_replies::{RemoteReplies, ReplyCredits},
+    near_cache::ForwardedRead,
 };
 use crate::{
     forward_batch::BatchedCommand,
@@ -34,9 +34,9 @@ pub(super) struct Forwards {
     /// Unanswered commands in `batches`.
     batched: usize,
     /// Replies that other members hold for this one.
-    pub(super) held: HeldReplies,
+    pub(super) remote: RemoteReplies,
     pub(super) later_writes: LaterWrites,
-    pub(super) room: Room,
+    pub(super) credits: ReplyCredits,
 }
 
 pub(super) struct Open {
@@ -48,10 +48,10 @@ pub(super) struct Open {
     pub(super) deadline: Millis,
     /// How long the request may wait here if a third member gives it back.
     pub(super) may_wait_until: Millis,
-    /// Set for a read whose answer may become a mirror.
+    /// Set for a read whose reply may enter the near cache.
     pub(super) read: Option<ForwardedRead>,
     /// Bytes that are reserved for the reply.
-    pub(super) room: u32,
+    pub(super) reply_credit: u32,
 }
 
 /// Commands of one connection for one primary.
@@ -84,13 +84,13 @@ pub(super) struct OpenBatch {
     pub(super) sent: Millis,
     pub(super) deadline: Millis,
     /// Bytes that are reserved for each reply that can be taken in pieces.
-    pub(super) room: u32,
+    pub(super) reply_credit: u32,
     pub(super) unanswered: usize,
 }
 
-/// The bytes that a command of a batch may have for its reply, if the batch has reserved `room` for each.
-pub(super) fn room_for(command: &Command, room: u32) -> u32 {
-    if command.has_plain_reply() { room } else { u32::MAX }
+/// The bytes that a command of a batch may have for its reply, if the batch has reserved `reply_credit` for each.
+pub(super) fn credit_for(command: &Command, reply_credit: u32) -> u32 {
+    if command.has_plain_reply() { reply_credit } else { u32::MAX }
 }
 
 impl Commands {
@@ -105,7 +105,7 @@ impl Commands {
         let body = Request::Command(copy_request(command, &self.decode(index).args));
         let order = self.first_order + index as u64;
         let envelope = Envelope::new(Origin::Client(*request_id), *partition, Some(command), body, order);
-        Envelope { database: self.database, takes_pieces: command.has_plain_reply(), ..envelope }
+        Envelope { database: self.database, accepts_long_reply: command.has_plain_reply(), ..envelope }
     }
 }
 
@@ -129,7 +129,7 @@ impl OpenBatch {
         Some(Open {
             since: entry.since,
             read: self.for_near_cache(index).filter(|_| entry.command.is_get()),
-            room: room_for(entry.command, self.room),
+            reply_credit: credit_for(entry.command, self.reply_credit),
             request: self.commands.envelope(index),
             via: self.commands.primary.clone(),
             deadline: self.deadline,
@@ -141,16 +141,16 @@ impl OpenBatch {
 
 impl Forwards {
     /// Ids of different generations must differ: an answer to a former one may still be on its way.
-    pub(super) fn new(generation: u64, room: u64) -> Self {
+    pub(super) fn new(generation: u64, total_credit: u64) -> Self {
         Self {
             first_id: generation,
             last_id: generation,
             open: BTreeMap::new(),
             batches: BTreeMap::new(),
             batched: 0,
-            held: HeldReplies::default(),
+            remote: RemoteReplies::default(),
             later_writes: LaterWrites::default(),
-            room: Room::new(room),
+            credits: ReplyCredits::new(total_credit),
         }
     }
 
@@ -171,7 +171,7 @@ impl Forwards {
 
     /// Includes the commands whose replies other members hold.
     pub(super) fn count(&self) -> usize {
-        self.unanswered() + self.held.len()
+        self.unanswered() + self.remote.len()
     }
 
     pub(super) fn add_batch(&mut self, first_id: u64, batch: OpenBatch) {
@@ -180,10 +180,10 @@ impl Forwards {
         self.batches.insert(first_id, batch);
     }
 
-    /// Removes a forward, whether it is in a batch or not, and releases the room for its reply.
+    /// Removes a forward, whether it is in a batch or not, and releases its reply credit.
     pub(super) fn remove(&mut self, id: u64) -> Option<Open> {
         let open = self.open.remove(&id).or_else(|| self.unbatch(id))?;
-        self.room.release(open.room);
+        self.credits.release(open.reply_credit);
         Some(open)
     }
 
@@ -220,7 +220,7 @@ impl Forwards {
                 let is_new = batch.mark_answered(index);
                 if is_new {
                     self.batched -= 1;
-                    self.room.release(room_for(batch.commands.entries[index].command, batch.room));
+                    self.credits.release(credit_for(batch.commands.entries[index].command, batch.reply_credit));
                 }
                 each(is_new.then_some((batch, index)));
             }
@@ -248,7 +248,7 @@ impl Forwards {
         while let Some((&id, _)) = self.open.first_key_value().filter(|(_, open)| now >= open.deadline) {
             late.extend(self.remove(id));
         }
-        let oldest = [self.open.keys().next().copied(), self.batches.keys().next().copied(), self.held.oldest()];
+        let oldest = [self.open.keys().next().copied(), self.batches.keys().next().copied(), self.remote.oldest()];
         self.later_writes.forget_before(oldest.into_iter().flatten().min().unwrap_or(u64::MAX));
         late
     }

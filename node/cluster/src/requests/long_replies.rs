@@ -1,14 +1,14 @@
-//! Replies of other members that are longer than the room for them (rule M1, long replies).
+//! Replies of other members that are longer than their reply credit (rule M1, long replies).
 //!
-//! A member that forwards a command reserves some room for the reply and says how much. If the reply is longer, the primary
-//! holds it and only tells its length. The server then fetches it piece by piece, as fast as its client reads. So a client that
-//! asks for much and reads little costs no memory, and holds up nobody else.
+//! A member that forwards a command reserves memory for the reply and sends the amount as *reply credit*. If the reply
+//! is longer, the primary holds it and only tells its length. The server then fetches it piece by piece, as fast as its
+//! client reads. So a client that asks for much and reads little costs no memory, and holds up nobody else.
 //!
 //! A primary that is short of memory drops what it holds and sends an error instead, except where a client has a part already.
 //!
 //! ```text
-//! client ── GET ──▶ member ── Forward, room 16 KiB ─▶ primary   executes, and holds 1 MiB
-//!                          ◀── Held, 1 MiB ──────────
+//! client ── GET ──▶ member ── Forward, credit 16 KiB ▶ primary   executes, and buffers 1 MiB
+//!                          ◀── Buffered, 1 MiB ──────
 //!                          ── Fetch 256 KiB ────────▶
 //! client ◀─ 128 KiB ─      ◀── Piece, Piece ─────────           … until all is fetched
 //! ```
@@ -28,40 +28,40 @@ use crate::{
 };
 
 /// Room for one reply.
-const ROOM: RangeInclusive<i64> = (1 << 10)..=(64 << 10);
-/// A reply gets this part of the room that is left, so that later ones get some too.
+const CREDIT_BYTES: RangeInclusive<i64> = (1 << 10)..=(64 << 10);
+/// A reply gets this part of the remaining credit, so that later ones get some too.
 const SHARE: i64 = 1024;
 
 /// Memory for replies that other members send without being asked again.
-pub(super) struct Room {
+pub(super) struct ReplyCredits {
     capacity: i64,
     /// Exceeds the capacity under load, because each reply gets a little.
     reserved: i64,
 }
 
-impl Room {
+impl ReplyCredits {
     pub(super) fn new(bytes: u64) -> Self {
         Self { capacity: i64::try_from(bytes).unwrap_or(i64::MAX), reserved: 0 }
     }
 
     /// Reserves the same number of bytes for each of `replies`, and returns that number.
     pub(super) fn reserve(&mut self, replies: usize) -> u32 {
-        let least = self.capacity.min(*ROOM.start());
-        let room = ((self.capacity - self.reserved) / SHARE).clamp(least, *ROOM.end());
-        self.reserved += room * replies as i64;
-        room as u32
+        let least = self.capacity.min(*CREDIT_BYTES.start());
+        let credit = ((self.capacity - self.reserved) / SHARE).clamp(least, *CREDIT_BYTES.end());
+        self.reserved += credit * replies as i64;
+        credit as u32
     }
 
     /// `u32::MAX` stands for a reply that is needed whole, for which nothing was reserved.
-    pub(super) fn release(&mut self, room: u32) {
-        if room < u32::MAX {
-            self.reserved -= i64::from(room);
+    pub(super) fn release(&mut self, credit: u32) {
+        if credit < u32::MAX {
+            self.reserved -= i64::from(credit);
         }
     }
 }
 
 /// A reply to a client's request that another member holds.
-pub(super) struct HeldReply {
+pub(super) struct RemoteReply {
     pub(super) request: Envelope,
     pub(super) request_id: RequestId,
     pub(super) via: MemberName,
@@ -75,16 +75,16 @@ pub(super) struct HeldReply {
 
 /// All of them, by the id of the forward.
 #[derive(Default)]
-pub(super) struct HeldReplies {
-    replies: BTreeMap<u64, HeldReply>,
+pub(super) struct RemoteReplies {
+    replies: BTreeMap<u64, RemoteReply>,
 }
 
-impl HeldReplies {
-    pub(super) fn add(&mut self, id: u64, reply: HeldReply) {
+impl RemoteReplies {
+    pub(super) fn add(&mut self, id: u64, reply: RemoteReply) {
         self.replies.insert(id, reply);
     }
 
-    pub(super) fn remove(&mut self, id: u64) -> Option<HeldReply> {
+    pub(super) fn remove(&mut self, id: u64) -> Option<RemoteReply> {
         self.replies.remove(&id)
     }
 
@@ -109,13 +109,13 @@ impl HeldReplies {
         for (id, reply) in self.replies.extract_if(.., |_, reply| reply.via == *peer) {
             if reply.is_begun {
                 cx.effects.long_replies.push((reply.request_id, LongReply::Lost { id }));
-            } else if !mutant!("held_reply_is_forgotten_with_its_holder") {
+            } else if !mutant!("remote_reply_is_forgotten_with_its_peer") {
                 // Another primary, such as this member, may have executed later writes without a forward.
                 let partition = reply.request.partition;
                 let topology = routing.topology.as_ref();
                 let is_same = topology.is_some_and(|topology| topology.assignment(partition).epoch == reply.since);
-                let may_repeat =
-                    later_writes.may_repeat(id, &reply.request) || mutant!("held_read_is_repeated_after_a_later_write");
+                let may_repeat = later_writes.may_repeat(id, &reply.request)
+                    || mutant!("buffered_read_is_repeated_after_a_later_write");
                 unseen.push((is_same && may_repeat, reply.request));
             }
         }
@@ -126,47 +126,48 @@ impl HeldReplies {
 impl Requests {
     pub(super) fn receive_piece(&self, id: u64, bytes: Bytes, cx: &mut CallContext<'_>) {
         let mut forwards = self.forwards.lock();
-        let Some(reply) = forwards.held.replies.get_mut(&id) else { return };
+        let Some(reply) = forwards.remote.replies.get_mut(&id) else { return };
         reply.is_begun = true;
         reply.rest = reply.rest.saturating_sub(bytes.len() as u64);
         let request_id = reply.request_id;
         let is_last = reply.rest == 0;
         if is_last {
-            forwards.held.replies.remove(&id);
+            forwards.remote.replies.remove(&id);
         }
         cx.effects.long_replies.push((request_id, LongReply::Piece { id, bytes }));
     }
 
     pub(crate) fn fetch_reply(&self, id: u64, bytes: u64, shared: &Shared, effects: &mut Effects) {
         let mut forwards = self.forwards.lock();
-        if let Some(reply) = forwards.held.replies.get(&id) {
+        if let Some(reply) = forwards.remote.replies.get(&id) {
             shared.outboxes.send(&reply.via, Message::Fetch { id, bytes }, effects);
         }
         if bytes == 0 {
-            forwards.held.remove(id);
+            forwards.remote.remove(id);
         }
     }
 
-    /// Memory is short. Whoever holds more replies than a member has room for loses those that no client has begun to read.
-    pub(crate) fn drop_held_replies(&self, shared: &Shared, effects: &mut Effects) {
-        let reply_room = self.forwards.lock().room.capacity.unsigned_abs();
-        shared.outboxes.drop_held(reply_room, &overloaded(), effects);
+    /// Drops a peer's buffered replies that no client has begun to read, if together they exceed the total reply
+    /// credit.
+    pub(crate) fn drop_buffered_replies(&self, shared: &Shared, effects: &mut Effects) {
+        let total_reply_credit = self.forwards.lock().credits.capacity.unsigned_abs();
+        shared.outboxes.drop_buffered_replies(total_reply_credit, &overloaded(), effects);
     }
 
-    pub(crate) fn set_reply_room(&self, bytes: u64) {
-        let room = &mut self.forwards.lock().room;
-        *room = Room { reserved: room.reserved, ..Room::new(bytes) };
+    pub(crate) fn set_total_reply_credit(&self, bytes: u64) {
+        let credits = &mut self.forwards.lock().credits;
+        *credits = ReplyCredits { reserved: credits.reserved, ..ReplyCredits::new(bytes) };
     }
 
     pub(crate) fn connection_closed(&self, connection: u64, shared: &Shared, effects: &mut Effects) {
         drop(self.delayed.take(connection));
         self.no_touch.set(connection, false);
         let mut forwards = self.forwards.lock();
-        if forwards.held.len() == 0 {
+        if forwards.remote.len() == 0 {
             return;
         }
-        let is_closed = |_: &u64, reply: &mut HeldReply| reply.request_id.connection == connection;
-        for (id, reply) in forwards.held.replies.extract_if(.., is_closed) {
+        let is_closed = |_: &u64, reply: &mut RemoteReply| reply.request_id.connection == connection;
+        for (id, reply) in forwards.remote.replies.extract_if(.., is_closed) {
             shared.outboxes.send(&reply.via, Message::Fetch { id, bytes: 0 }, effects);
         }
     }

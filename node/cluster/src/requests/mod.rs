@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! submit ── primary here? ── yes ─ execute ──────────── reply now, or when enough copies have confirmed
-//!                          └ no ── mirror of a hot key? ── reply now
+//!                          └ no ── in the near cache? ──── reply now
 //!                                └ forward, in a batch ─ reply when the primary has answered
 //! neither is possible ──── queue ─ tried again at every tick and with every new topology
 //! a key is locked ──────── queue ─ tried again when a lock ends
@@ -84,7 +84,7 @@ const SMALL_REPLY: usize = 256;
 /// All requests that this member works on.
 pub(crate) struct Requests {
     queues: Queues,
-    delayed: Delayed,
+    pub(crate) delayed: Delayed,
     forwards: Mutex<Forwards>,
     pub(crate) near_cache: NearCache,
     pub(crate) no_touch: NoTouch,
@@ -101,12 +101,12 @@ struct Envelope {
     command: Option<&'static Command>,
     body: Request,
     /// Its client's node takes a long reply in pieces (rule M1, long replies).
-    takes_pieces: bool,
+    accepts_long_reply: bool,
     /// Its place among all requests that came to this member.
     order: u64,
     /// It went to a member that is not the primary (rule F3, relays).
     relayed: bool,
-    /// A client's read of a hot key: the answer may become a mirror (rule C4, mirrors).
+    /// A client's read of a hot key: the reply may enter the near cache (rule C4, near cache).
     hot: bool,
     fetch_deadline: FetchDeadline,
 }
@@ -119,7 +119,7 @@ impl Envelope {
             database: Database::default(),
             command,
             body,
-            takes_pieces: false,
+            accepts_long_reply: false,
             order,
             relayed: false,
             hot: false,
@@ -161,9 +161,9 @@ pub struct RoutedCommand<'a> {
     pub database: Database,
     /// Its name and arguments.
     pub args: &'a Args<'a>,
-    /// Where its key is, if that is known: see [`Node::hint`](crate::Node::hint).
+    /// Where its key is, if that is known: see [`RequestsApi::lookup_hint`](crate::api::RequestsApi::lookup_hint).
     pub hint: Option<LookupHint>,
-    /// Its connection waits for no other reply of this partition, so a mirror may answer it.
+    /// Its connection waits for no other reply of this partition, so the near cache may answer it.
     pub may_use_near_cache: bool,
 }
 
@@ -177,7 +177,7 @@ pub enum ListPart {
 }
 
 /// State of the commands that were read together: one topology, one reading of the clock, and the forwards that are not sent
-/// yet. Must be given to [`Node::send_forwards`](crate::Node::send_forwards) after the last command.
+/// yet. Must be given to [`RequestsApi::send_forwards`](crate::api::RequestsApi::send_forwards) after the last command.
 pub struct BatchContext {
     routing: Guard<Arc<Routing>>,
     clock: Clock,
@@ -253,7 +253,7 @@ impl Requests {
         let to_envelope = |hot| {
             let body = Request::Command(commands::copy_request(command, args));
             let request = self.envelope(Origin::Client(request_id), partition, Some(command), body);
-            Envelope { database, hot, fetch_deadline, takes_pieces: command.has_plain_reply(), ..request }
+            Envelope { database, hot, fetch_deadline, accepts_long_reply: command.has_plain_reply(), ..request }
         };
         let mut deadline = clock + MAX_QUEUE_WAIT;
         let is_local = self.can_execute_locally(&batch.routing, partition);
@@ -267,8 +267,10 @@ impl Requests {
             }
             let mut cx = CallContext { shared, clock, random, effects };
             match self.execute(&Origin::Client(request_id), routed, deadline, writer, &mut cx) {
-                Execution::Answered { reply, .. } if self.should_retry_fetch(fetch_deadline, &reply, clock.now) => {
-                    self.try_later(to_envelope(false), clock.now);
+                Execution::Answered { reply, .. }
+                    if self.delayed.should_retry_fetch(fetch_deadline, &reply, clock.now) =>
+                {
+                    self.delayed.try_later(to_envelope(false), clock.now);
                     return None;
                 }
                 Execution::Answered { reply, .. } => return Some(reply),
@@ -289,7 +291,10 @@ impl Requests {
                     return Some(near_cache::reply(value, writer));
                 }
                 NearCacheLookup::Hot => hot = true,
-                NearCacheLookup::Cold if !fetch_deadline.waits() && self.add_to_forward_batch(batch, request_id, routed, shared, effects) => {
+                NearCacheLookup::Cold
+                    if !fetch_deadline.waits()
+                        && self.add_to_forward_batch(batch, request_id, routed, shared, effects) =>
+                {
                     return None;
                 }
                 NearCacheLookup::Cold => {}
@@ -316,7 +321,7 @@ impl Requests {
         cx: &mut CallContext<'_>,
     ) -> Option<Reply> {
         let request = self.envelope(Origin::Client(request_id), partition, command_in(&body), body);
-        let request = Envelope { database, takes_pieces: true, ..request };
+        let request = Envelope { database, accepts_long_reply: true, ..request };
         let earlier = cx.effects.replies.len();
         self.serve_in_order(Queued { request, deadline: cx.clock + MAX_QUEUE_WAIT, epoch: 0 }, cx);
         let own = cx.effects.replies[earlier..].iter().position(|(id, _)| *id == request_id)?;
@@ -388,13 +393,17 @@ impl Requests {
                 RoutedCall { origin: &queued.request.origin, partition, call, wanted: waiters.keys() },
                 cx,
             ),
-            Request::KillScripts => Execution::Answered { reply: cx.shared.executor.running_scripts.kill(), near_cache_ms: 0 },
+            Request::KillScripts => {
+                Execution::Answered { reply: cx.shared.executor.running_scripts.kill(), near_cache_ms: 0 }
+            }
         };
         match execution {
             Execution::Answered { reply: Reply::Written, near_cache_ms } => {
                 cx.shared.outboxes.reply_encoded(queued.request.origin, encoded, near_cache_ms, cx.effects);
             }
-            Execution::Answered { reply, near_cache_ms } => self.answer(queued.request, reply, near_cache_ms, cx),
+            Execution::Answered { reply, near_cache_ms } => {
+                self.delayed.reply_or_retry(queued.request, reply, near_cache_ms, cx)
+            }
             Execution::AwaitsCopies => {}
             Execution::RetryUntil(deadline) => return Err(NotServed::Later(Queued { deadline, ..queued })),
             Execution::Locked(keys) => return Err(NotServed::Locked(queued, keys)),

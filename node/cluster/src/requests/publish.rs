@@ -9,7 +9,7 @@ use mizuya_store::{
 
 use super::{
     Requests, RoutedCommand,
-    execute::{Execution, Needs},
+    execute::{Execution, Requirements},
 };
 use crate::{
     call::CallContext,
@@ -43,15 +43,15 @@ impl Requests {
         deadline: Millis,
         cx: &mut CallContext<'_>,
     ) -> Execution {
-        // A message is not stored, so its arguments need no room.
-        let needs = Needs { access: Access::Write, may_grow: false, words: &[] };
-        let mut replica = match Self::admit(routed.partition, needs, deadline, cx) {
+        // A message is not stored, so its arguments need no memory.
+        let requirements = Requirements { access: Access::Write, may_grow: false, args: &[] };
+        let mut replica = match Self::admit(routed.partition, requirements, deadline, cx) {
             Ok(replica) => replica,
             Err(execution) => return execution,
         };
         let Published { reply, recipients, paced_backlog } = match publish(&mut replica, routed, cx) {
             Ok(published) => published,
-            Err(error) => return Execution::Answered(error, 0),
+            Err(error) => return Execution::Answered { reply: error, near_cache_ms: 0 },
         };
         let sequence = replica.last().sequence;
         let reply = if recipients.backlog() > paced_backlog {
@@ -90,7 +90,7 @@ pub(super) fn publish(
             "OVERLOADED not executed: messages are published faster than a node can deliver them; try again later",
         ));
     }
-    replica.served.commands += 1;
+    replica.counts.commands += 1;
     let mut paced_backlog = PACED_BACKLOG;
     if let Some(event) = addressing.event {
         let work = MESSAGE_WORK + addressing.work + SUBSCRIBER_WORK * addressing.receivers as usize;

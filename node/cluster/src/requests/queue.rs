@@ -332,7 +332,7 @@ impl Requests {
         }
     }
 
-    /// A copy has confirmed changes, so there may be room for the next one.
+    /// A copy has confirmed changes, so the log may have capacity for the next write.
     pub(crate) fn on_log_capacity(&self, partition: Partition, cx: &mut CallContext<'_>) {
         if !self.queues.is_empty(partition) {
             self.serve_queue(partition, cx);

@@ -32,7 +32,7 @@ use crate::{
     replica::{MAX_QUEUE_WAIT, Replica},
 };
 
-/// The result of [`Node::try_local_script`](crate::Node::try_local_script).
+/// The result of [`RequestsApi::try_local_script`](crate::api::RequestsApi::try_local_script).
 #[derive(Debug, PartialEq)]
 pub enum LocalScript {
     Answered(Reply),
@@ -62,7 +62,7 @@ impl Requests {
         effects: &mut Effects,
     ) -> LocalScript {
         let RoutedCommand { command, partition, database, args, .. } = routed;
-        if shared.executor.keeps_nothing || !self.can_execute_locally(&batch.routing, partition) {
+        if shared.executor.is_disabled || !self.can_execute_locally(&batch.routing, partition) {
             return LocalScript::NeedsTask;
         }
         let known = shared.executor.known_scripts.called_by(command, args);

@@ -59,7 +59,7 @@ impl UnsentBatch {
 
 impl Requests {
     /// Adds a client's command to the batch for its primary. Returns false if the command has to go alone.
-    pub(super) fn collect(
+    pub(super) fn add_to_forward_batch(
         &self,
         batch: &mut BatchContext,
         request_id: RequestId,
@@ -115,7 +115,7 @@ impl Requests {
         let Err(commands) = self.try_send_batch(commands, session, batch, shared, effects) else { return };
         for index in 0..commands.entries.len() {
             let queued = Queued { request: commands.envelope(index), deadline: batch.clock + MAX_QUEUE_WAIT, epoch: 0 };
-            self.serve_in_turn(queued, &mut batch.call(shared, effects));
+            self.serve_in_order(queued, &mut batch.call(shared, effects));
         }
     }
 
@@ -140,13 +140,13 @@ impl Requests {
             return Err(commands);
         }
         let first_id = forwards.next_id();
-        let with_room = entries.iter().filter(|entry| entry.command.has_plain_reply()).count();
-        let room = forwards.room.reserve(with_room);
+        let with_credit = entries.iter().filter(|entry| entry.command.has_plain_reply()).count();
+        let reply_credit = forwards.credits.reserve(with_credit);
         let message = Message::ForwardBatch(ForwardBatch {
             first_id,
             epoch: batch.epoch(),
             database: session.database,
-            room,
+            reply_credit,
             connection: Origin::Client(entries[0].request_id).connection(shared.config.identity.generation),
             no_touch: session.no_touch,
             commands: encoded.clone(),
@@ -154,16 +154,16 @@ impl Requests {
         let open = OpenBatch {
             unanswered: entries.len(),
             commands,
-            first_number: self.mirrors.is_on().then(|| forwards.sent() + 1),
+            first_number: self.near_cache.is_on().then(|| forwards.sent() + 1),
             sent: batch.clock.now,
             deadline: batch.clock + FORWARD_TIMEOUT,
-            room,
+            reply_credit,
         };
-        // Before the batch leaves, so that nobody sees the effect of a write and then an older mirror.
-        self.end_mirrors_of(&open);
+        // Before the batch leaves, so that nobody sees the effect of a write and then an older value in the near cache.
+        self.invalidate_near_cache_for(&open);
         // Under the lock, so that commands leave in the order of their ids.
         if !outbox.push_request(message) {
-            (0..with_room).for_each(|_| forwards.room.release(room));
+            (0..with_credit).for_each(|_| forwards.credits.release(reply_credit));
             return Err(open.commands);
         }
         effects.wake_peer(&open.commands.primary);
@@ -172,10 +172,10 @@ impl Requests {
         Ok(())
     }
 
-    fn end_mirrors_of(&self, batch: &OpenBatch) {
+    fn invalidate_near_cache_for(&self, batch: &OpenBatch) {
         for (index, entry) in batch.commands.entries.iter().enumerate() {
             let Some(sent) = batch.for_near_cache(index) else { return };
-            self.mirrors.command_forwarded(entry.command, entry.partition, &batch.commands.decode(index).args, sent);
+            self.near_cache.command_forwarded(entry.command, entry.partition, &batch.commands.decode(index).args, sent);
         }
     }
 
@@ -201,7 +201,7 @@ impl Requests {
             batched.push(found.map(|(batch, index)| {
                 let entry = &batch.commands.entries[index];
                 if let Some(read) = batch.for_near_cache(index).filter(|_| entry.command.is_get()) {
-                    self.mirrors.answered(batch.commands.decode(index).args[1], &read, None);
+                    self.near_cache.answered(batch.commands.decode(index).args[1], &read, None);
                 }
                 (entry.request_id, entry.partition)
             }));
@@ -213,7 +213,11 @@ impl Requests {
                 cx.effects.replies.push((request_id, reply));
                 self.forward_ended(partition, cx);
             } else {
-                self.receive_outcome(id, Forwarded::Reply { bytes: replies.0.slice_ref(encoded), mirror: 0 }, cx);
+                self.receive_outcome(
+                    id,
+                    Forwarded::Reply { bytes: replies.0.slice_ref(encoded), near_cache_ms: 0 },
+                    cx,
+                );
             }
         }
     }

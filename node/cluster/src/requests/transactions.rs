@@ -17,7 +17,7 @@ use mizuya_store::{
 
 use super::{
     Envelope, Requests, RoutedCommand,
-    execute::{Execution, Needs},
+    execute::{Execution, Requirements},
     publish::publish,
     queue::Queued,
 };
@@ -36,7 +36,7 @@ impl Halt {
 }
 
 /// What a transaction or script has used so far. Other clients of the partition wait for it (rule M3, short work).
-pub(super) struct Allowance {
+pub(super) struct ExecutionBudget {
     reply_bytes: usize,
     written_bytes: usize,
     /// As many as the request has may be written without counting: the client's own values are in memory already.
@@ -44,7 +44,7 @@ pub(super) struct Allowance {
     work_before: usize,
 }
 
-impl Allowance {
+impl ExecutionBudget {
     pub(super) fn new(request_bytes: usize, cx: &CallContext<'_>) -> Self {
         Self { reply_bytes: 0, written_bytes: 0, request_bytes, work_before: cx.effects.work }
     }
@@ -68,12 +68,12 @@ impl Requests {
     pub(super) fn execute_together(&self, queued: &Queued, cx: &mut CallContext<'_>) -> Execution {
         let Envelope { origin, partition, database, body, .. } = &queued.request;
         let words = body.words();
-        let needs = Needs { access: body.access(), may_grow: body.cost() == Cost::Large, words: &words };
+        let requirements = Requirements { access: body.access(), may_grow: body.cost() == Cost::Large, args: &words };
         let scope = Scope { origin, partition: *partition, database: *database };
-        Self::execute_atomically(scope, needs, queued.deadline, cx, |replica, cx| match body {
+        Self::execute_atomically(scope, requirements, queued.deadline, cx, |replica, cx| match body {
             Request::Script(script) => {
                 replica.begin_undoable();
-                self.run_sent_script(replica, scope, script, &mut Allowance::new(size_of_args(&words), cx), cx)
+                self.run_sent_script(replica, scope, script, &mut ExecutionBudget::new(size_of_args(&words), cx), cx)
             }
             Request::Transaction(transaction) => {
                 if let Some(keys) = replica.has_locks().then(|| transaction.keys())
@@ -93,13 +93,13 @@ impl Requests {
     /// Calls `run` under the partition's lock. Its changes are replicated together, or undone if it halts.
     pub(super) fn execute_atomically(
         scope: Scope<'_>,
-        needs: Needs<'_>,
+        requirements: Requirements<'_>,
         deadline: Millis,
         cx: &mut CallContext<'_>,
         run: impl FnOnce(&mut Replica, &mut CallContext<'_>) -> Result<Reply, Halt>,
     ) -> Execution {
         let Scope { origin, partition, .. } = scope;
-        let mut replica = match Self::admit(partition, needs, deadline, cx) {
+        let mut replica = match Self::admit(partition, requirements, deadline, cx) {
             Ok(replica) => replica,
             Err(execution) => return execution,
         };
@@ -111,8 +111,8 @@ impl Requests {
         replica.keep_changes();
         match result {
             Err(Halt::Locked(keys)) => Execution::Locked(keys),
-            Err(Halt::Failed(reply)) => Execution::Answered(reply, 0),
-            Ok(reply) if needs.access == Access::Read && replica.last().sequence == before => {
+            Err(Halt::Failed(reply)) => Execution::Answered { reply, near_cache_ms: 0 },
+            Ok(reply) if requirements.access == Access::Read && replica.last().sequence == before => {
                 let reply = replica.answer_read(origin, reply, cx.now());
                 if reply.is_none() {
                     cx.schedule_replication(&mut replica);
@@ -142,7 +142,7 @@ impl Requests {
         }
         let stops = *at_limit == AtLimit::Stop;
         let max_reply_bytes = if stops && transaction.access() == Access::Read { MAX_READ_BYTES } else { usize::MAX };
-        let mut allowance = Allowance::new(size_of_args(&transaction.words()), cx);
+        let mut budget = ExecutionBudget::new(size_of_args(&transaction.words()), cx);
         let mut replies = Vec::with_capacity(steps.len());
         for step in steps {
             let result = match step {
@@ -151,19 +151,19 @@ impl Requests {
                     command_table::lookup(args).map_or_else(Ok, |command| {
                         let database = *database;
                         let routed =
-                            RoutedCommand { command, partition, database, args, hint: None, may_use_mirror: false };
-                        self.execute_step(replica, origin, routed, &mut allowance, cx)
+                            RoutedCommand { command, partition, database, args, hint: None, may_use_near_cache: false };
+                        self.execute_step(replica, origin, routed, &mut budget, cx)
                     })
                 }
-                Step::Script(..) if stops || allowance.is_used_up(cx) => Err(Halt::TOO_LARGE),
+                Step::Script(..) if stops || budget.is_used_up(cx) => Err(Halt::TOO_LARGE),
                 Step::Script(database, script) => {
                     let scope = Scope { origin, partition, database: *database };
-                    let result = self.run_sent_script(replica, scope, script, &mut allowance, cx);
-                    result.inspect(|reply| allowance.reply_bytes += reply.size_hint())
+                    let result = self.run_sent_script(replica, scope, script, &mut budget, cx);
+                    result.inspect(|reply| budget.reply_bytes += reply.size_hint())
                 }
             };
             match result {
-                Ok(reply) if allowance.reply_bytes <= max_reply_bytes => replies.push(reply),
+                Ok(reply) if budget.reply_bytes <= max_reply_bytes => replies.push(reply),
                 Err(halt) if !stops => return Err(halt),
                 _ => break,
             }
@@ -178,15 +178,15 @@ impl Requests {
         replica: &mut Replica,
         origin: &Origin,
         routed: RoutedCommand<'_>,
-        allowance: &mut Allowance,
+        budget: &mut ExecutionBudget,
         cx: &mut CallContext<'_>,
     ) -> Result<Reply, Halt> {
         let RoutedCommand { command, args, .. } = routed;
-        if allowance.is_used_up(cx) {
+        if budget.is_used_up(cx) {
             return Err(Halt::TOO_LARGE);
         }
         if command.is_publish() {
-            allowance.written_bytes += size_of_args(args);
+            budget.written_bytes += size_of_args(args);
             return Ok(publish(replica, routed, cx).map_or_else(|error| error, |published| published.reply));
         }
         // Each command needs its own random number.
@@ -197,7 +197,7 @@ impl Requests {
             // One by one, because it may name a long value many times.
             let read = |key: &&[u8]| {
                 let one = RoutedCommand { command: get, args: &[&b"get"[..], *key], ..routed };
-                let reply = self.execute_step(replica, origin, one, allowance, cx)?;
+                let reply = self.execute_step(replica, origin, one, budget, cx)?;
                 Ok(if reply.is_error() { Reply::Nil } else { reply })
             };
             return args[1..].iter().map(read).collect::<Result<_, _>>().map(Reply::Array);
@@ -206,9 +206,9 @@ impl Requests {
         let done = self.execute_on_store(replica, origin, RoutedCommand { hint, ..routed }, None, cx);
         if done.last_change.is_some() {
             // Keys take memory, too.
-            allowance.written_bytes += done.written.max(size_of_args(args));
+            budget.written_bytes += done.written.max(size_of_args(args));
         }
-        allowance.reply_bytes += done.reply.size_hint();
+        budget.reply_bytes += done.reply.size_hint();
         Ok(done.reply)
     }
 }

@@ -97,7 +97,10 @@ struct CountBody {
 pub(super) enum Content {
     Plain(Section),
     /// The entries that are still usable, and their original number in the file.
-    Entries(Vec<Record>, u64),
+    Entries {
+        records: Vec<Record>,
+        count: u64,
+    },
 }
 
 /// Returns the kind and body of a section.
@@ -192,7 +195,7 @@ pub(super) fn decode(kind: u8, body: Bytes, taken: u64, clock: Clock) -> Option<
             let entries = EntriesBody::decode(body).ok()?.entries;
             let count = entries.len() as u64;
             let records = entries.into_iter().filter_map(|entry| record(entry, taken, clock)).collect();
-            return Some(Content::Entries(records, count));
+            return Some(Content::Entries { records, count });
         }
         PARTITION_END => Section::PartitionEnd { entries: CountBody::decode(body).ok()?.count },
         END => Section::End { partitions: CountBody::decode(body).ok()?.count.try_into().ok()? },

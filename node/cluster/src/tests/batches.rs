@@ -13,7 +13,7 @@ impl Net {
     /// The first node reads these commands at once. Their requests are numbered from 0.
     fn submit_together(&self, commands: &[(Partition, &str)], effects: &mut Effects) {
         let node = &self.nodes[0].0;
-        let mut batch = node.batch(self.clock, 1);
+        let mut batch = node.requests().begin_batch(self.clock, 1);
         for ((partition, text), request) in commands.iter().zip(0..) {
             let args: Vec<&[u8]> = text.split(' ').map(str::as_bytes).collect();
             let routed = RoutedCommand {
@@ -22,12 +22,12 @@ impl Net {
                 database: Database::default(),
                 args: &args,
                 hint: None,
-                may_use_mirror: false,
+                may_use_near_cache: false,
             };
             let request_id = RequestId { connection: 1, request, part: 0 };
-            assert_eq!(node.submit_in(&mut batch, request_id, routed, None, effects), None);
+            assert_eq!(node.requests().submit_in_batch(&mut batch, request_id, routed, None, effects), None);
         }
-        node.send_forwards(&mut batch, effects);
+        node.requests().send_forwards(&mut batch, effects);
     }
 
     /// Takes the messages of the first node for another one, and returns the number of commands in each.
@@ -75,11 +75,11 @@ fn a_long_command_goes_alone_and_keeps_its_place() {
     let net = submit(&mut effects);
     let expected = [Reply::OK, Reply::Integer(1), Reply::OK, Reply::Integer(MAX_ITEM_BYTES as i64)];
     assert_eq!(net.replies_in_order(effects), expected);
-    assert_eq!(net.nodes[0].0.backlog().requests, 0);
+    assert_eq!(net.nodes[0].0.reports().backlog().requests, 0);
 }
 
 #[test]
-fn a_long_reply_in_a_batch_is_held_and_its_command_runs_once() {
+fn a_long_reply_in_a_batch_is_buffered_and_its_command_runs_once() {
     let mut net = Net::new(2, MemberQuorum::Auto);
     let partition = net.held_by(1, 0);
     assert_eq!(net.call(1, partition, &["SET", "key", &"x".repeat(100_000)]), Reply::OK);
@@ -87,7 +87,7 @@ fn a_long_reply_in_a_batch_is_held_and_its_command_runs_once() {
     net.submit_together(&["GET key", "GETSET key a", "GET key"].map(|text| (partition, text)), &mut effects);
     while net.carry(&mut effects) > 0 {}
     let held = effects.long_replies.iter().map(|(request_id, reply)| match reply {
-        LongReply::Held { bytes, .. } if *bytes > 100_000 => request_id.request,
+        LongReply::Remote { bytes, .. } if *bytes > 100_000 => request_id.request,
         other => panic!("{other:?}"),
     });
     assert_eq!(held.collect::<Vec<_>>(), [0, 1]);
@@ -105,7 +105,7 @@ fn a_batch_that_takes_long_is_executed_in_several_calls() {
     for message in take_all(sender, &net.nodes[1].1, 1 << 20, net.clock) {
         let mut rest = Some(message);
         while let Some(message) = rest {
-            rest = net.nodes[1].0.receive(name, *generation, message, net.clock, 1, &mut Effects::default());
+            rest = net.nodes[1].0.peers().receive(name, *generation, message, net.clock, 1, &mut Effects::default());
             calls += 1;
         }
     }
@@ -121,6 +121,6 @@ fn each_command_of_an_unanswered_batch_times_out_with_its_own_error() {
     assert_eq!(net.commands_by_message(1), [2]);
     let replies: Vec<_> = (0..400).flat_map(|_| net.step().replies).map(|(_, reply)| reply).collect();
     assert!(matches!(&replies[..], [read, write] if read.promises_no_effect() && write.starts_with("OUTCOMEUNKNOWN")));
-    assert_eq!(net.nodes[0].0.backlog().requests, 0);
+    assert_eq!(net.nodes[0].0.reports().backlog().requests, 0);
     assert_eq!(net.set(0, partition), Reply::OK);
 }

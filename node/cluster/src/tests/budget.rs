@@ -26,16 +26,16 @@ fn a_cut_takes_from_all_partitions_alike_and_a_write_takes_little() {
     let all = (0..PARTITIONS).map(Partition);
     all.clone().for_each(|partition| fill(&mut net, partition, 40));
     let node = &net.nodes[0].0;
-    let before = net.nodes[0].0.bytes();
+    let before = net.nodes[0].0.memory().bytes();
     let budget = before / 3;
-    node.set_budget(budget);
+    node.memory().set_budget(budget);
     fill(&mut net, Partition(0), 1);
     assert!(bytes(&net, Partition(0)) > 40 * VALUE as u64 - (20 << 10), "one write does not empty its partition");
-    assert!(net.nodes[0].0.bytes() > budget);
+    assert!(net.nodes[0].0.memory().bytes() > budget);
     for _ in 0..3 {
         net.step();
     }
-    let left = net.nodes[0].0.bytes();
+    let left = net.nodes[0].0.memory().bytes();
     assert!((budget * 8 / 10..=budget).contains(&left), "{left} of {budget}");
     for partition in all.skip(1) {
         let left = bytes(&net, partition);
@@ -47,13 +47,13 @@ fn a_cut_takes_from_all_partitions_alike_and_a_write_takes_little() {
 fn accounted_bytes_stay_within_a_budget_that_was_cut_and_come_back_with_it() {
     let mut net = Net::new(1, MemberQuorum::Fixed(1));
     let budget = 20 * VALUE as u64;
-    net.nodes[0].0.set_budget(budget);
+    net.nodes[0].0.memory().set_budget(budget);
     fill(&mut net, Partition(3), 100);
-    assert!(net.nodes[0].0.bytes() <= budget);
-    net.nodes[0].0.set_budget(u64::MAX);
-    assert_eq!(net.nodes[0].0.budget(), net.nodes[0].0.config().max_bytes);
+    assert!(net.nodes[0].0.memory().bytes() <= budget);
+    net.nodes[0].0.memory().set_budget(u64::MAX);
+    assert_eq!(net.nodes[0].0.memory().budget(), net.nodes[0].0.config().max_bytes);
     fill(&mut net, Partition(3), 100);
-    assert!(net.nodes[0].0.bytes() > 100 * VALUE as u64);
+    assert!(net.nodes[0].0.memory().bytes() > 100 * VALUE as u64);
 }
 
 #[test]
@@ -62,14 +62,14 @@ fn a_copy_whose_budget_was_cut_has_its_primary_make_room() {
     let partition = net.held_by(0, 1);
     fill(&mut net, partition, 300);
     let budget = 100 * VALUE as u64;
-    net.nodes[1].0.set_budget(budget);
+    net.nodes[1].0.memory().set_budget(budget);
     // Every confirmation asks for room.
     for _ in 0..10 {
         fill(&mut net, partition, 1);
         net.step();
     }
-    assert!(net.nodes[1].0.bytes() <= budget, "{}", net.nodes[1].0.bytes());
-    assert!(net.nodes[0].0.bytes() > 0);
+    assert!(net.nodes[1].0.memory().bytes() <= budget, "{}", net.nodes[1].0.memory().bytes());
+    assert!(net.nodes[0].0.memory().bytes() > 0);
 }
 
 /// No further write comes that would make the copy ask again.
@@ -79,22 +79,22 @@ fn a_copy_gets_its_room_also_if_another_one_was_behind_when_it_asked() {
     let mut net = Net::with(3, live);
     let partition = net.held_by(0, 1);
     fill(&mut net, partition, 300);
-    let budget = net.nodes[1].0.bytes() - (32 << 10);
-    net.nodes[1].0.set_budget(budget);
+    let budget = net.nodes[1].0.memory().bytes() - (32 << 10);
+    net.nodes[1].0.memory().set_budget(budget);
     // The third node hears nothing for a moment.
     net.cut.extend([(0, 2), (2, 0)]);
     for request in 0..300 {
         let request_id = RequestId { connection: 1, request, part: 0 };
         let args = [Bytes::from_static(b"SET"), Bytes::from(format!("more {request}")), Bytes::from_static(b"value")];
-        net.nodes[0].0.submit(request_id, partition, &args, net.clock, 1, &mut Effects::default());
+        net.nodes[0].0.requests().submit(request_id, partition, &args, net.clock, 1, &mut Effects::default());
     }
     net.step();
-    assert!(net.nodes[1].0.bytes() > budget);
+    assert!(net.nodes[1].0.memory().bytes() > budget);
     net.cut.clear();
     for _ in 0..50 {
         net.step();
     }
-    assert!(net.nodes[1].0.bytes() <= budget, "{} of {budget}", net.nodes[1].0.bytes());
+    assert!(net.nodes[1].0.memory().bytes() <= budget, "{} of {budget}", net.nodes[1].0.memory().bytes());
 }
 
 /// A removal takes more memory than a small entry, on both sides, until the copy has confirmed it.
@@ -109,14 +109,14 @@ fn entries_are_evicted_only_as_fast_as_copies_confirm_it() {
         assert_eq!(net.call(0, partition, &std::iter::once("MSET").chain(pairs).collect::<Vec<_>>()), Reply::OK);
     }
     let node = &net.nodes[0].0;
-    node.set_budget(1);
+    node.memory().set_budget(1);
     for _ in 0..20 {
         net.clock.now = net.clock.now + Duration::from_millis(20);
         node.tick(net.clock, 1, &mut Effects::default());
     }
-    let waiting = node.backlog().changes;
+    let waiting = node.reports().backlog().changes;
     assert!((1..1000).contains(&waiting), "{waiting}");
-    net.until("empty", |net| net.nodes[0].0.bytes() < 1000);
+    net.until("empty", |net| net.nodes[0].0.memory().bytes() < 1000);
 }
 
 /// There may be a thousand partitions, and each log could take more than the entries.
@@ -125,7 +125,7 @@ fn the_logs_of_all_partitions_share_a_limit() {
     const WRITES_PER_TICK: u64 = 8;
     let mut net = Net::new(2, MemberQuorum::Fixed(1));
     let value = "v".repeat(50_000);
-    let here = |partition: &Partition| net.nodes[0].0.serves(*partition, net.clock.now);
+    let here = |partition: &Partition| net.nodes[0].0.requests().serves(*partition, net.clock.now);
     let served: Vec<Partition> = (0..PARTITIONS).map(Partition).filter(here).collect();
     // The copies hear nothing, and writes wait for them.
     net.cut.extend([(0, 1), (1, 0)]);
@@ -133,7 +133,7 @@ fn the_logs_of_all_partitions_share_a_limit() {
         let args = ["SET", "key", &value].map(|word| Bytes::copy_from_slice(word.as_bytes()));
         let node = &net.nodes[0].0;
         let request_id = RequestId { connection: request, request, part: 0 };
-        node.submit(request_id, *partition, &args, net.clock, 1, &mut Effects::default());
+        node.requests().submit(request_id, *partition, &args, net.clock, 1, &mut Effects::default());
         if request % WRITES_PER_TICK == 0 {
             net.clock.now = net.clock.now + Duration::from_millis(1);
             node.tick(net.clock, 1, &mut Effects::default());
@@ -153,7 +153,7 @@ fn keys_with_a_limit_make_room_for_each_other_only() {
         |rule: &KeyRule| Rules::new(&[MapSettings { rules: vec![rule.clone()], ..MapSettings::default() }], "map");
     // Each partition has the map's name.
     (0..PARTITIONS).for_each(|partition| fill(&mut net, Partition(partition), 5));
-    let others = net.nodes[0].0.bytes();
+    let others = net.nodes[0].0.memory().bytes();
     let value = "v".repeat(VALUE);
     let write = |net: &mut Net, count: usize| {
         for number in 0..count {
@@ -162,7 +162,7 @@ fn keys_with_a_limit_make_room_for_each_other_only() {
             net.call(0, partition, &[if number % 2 == 0 { "SET" } else { "SADD" }, &key, &value]);
         }
     };
-    let noisy = |net: &Net| net.nodes[0].0.bytes() - others;
+    let noisy = |net: &Net| net.nodes[0].0.memory().bytes() - others;
     write(&mut net, 200);
     assert!(noisy(&net) > 3 * limit);
     // Existing entries count too.
@@ -195,13 +195,13 @@ fn entries_that_are_to_go_last_go_when_nothing_else_is_left() {
     let budget = 100 * VALUE as u64;
     for (member, other) in [(0, 1), (1, 0)] {
         net.nodes.iter().for_each(|(node, ..)| node.protection().set_rules(rules.clone()));
-        net.nodes[other].0.set_budget(u64::MAX);
-        net.nodes[member].0.set_budget(budget);
+        net.nodes[other].0.memory().set_budget(u64::MAX);
+        net.nodes[member].0.memory().set_budget(budget);
         for _ in 0..10 {
             fill(&mut net, partition, 300);
             net.step();
         }
-        let bytes = net.nodes[member].0.bytes();
+        let bytes = net.nodes[member].0.memory().bytes();
         // A copy that is over its budget has 64 KiB evicted at a time.
         assert!((budget / 3..=budget + budget / 64 + 2 * VALUE as u64).contains(&bytes), "{member}: {bytes}");
     }
@@ -216,7 +216,7 @@ fn send(net: &mut Net, through: usize, number: u64, partition: Partition, args: 
         net.step();
     }
     let node = &net.nodes[through].0;
-    let reply = node.submit(request_id, partition, &args, net.clock, mix(number), &mut effects);
+    let reply = node.requests().submit(request_id, partition, &args, net.clock, mix(number), &mut effects);
     reply.unwrap_or_else(|| {
         loop {
             if let Some((_, reply)) = net.step().replies.pop() {
@@ -247,7 +247,7 @@ fn a_hash_tag_that_fills_the_memory_makes_room_for_keys_that_are_used_more() {
             missed += u64::from(number >= OTHERS * ROUNDS / 2);
             send(&mut net, 0, number, partition, &["SET", &key, &value[..VALUE / 2]]);
         }
-        assert!(net.nodes[0].0.bytes() <= limit);
+        assert!(net.nodes[0].0.memory().bytes() <= limit);
     }
     assert!(missed < OTHERS * ROUNDS / 2 / 100, "{missed} of {} reads missed", OTHERS * ROUNDS / 2);
 }
@@ -283,9 +283,9 @@ fn writes_in_a_full_cache_do_not_wait_for_each_other_and_stay_within_the_budget(
             let args = [Bytes::from_static(b"SET"), Bytes::from(format!("{thread}:{number}")), value.clone()];
             let partition = Partition((number % THREADS) as u16);
             let random = mix(number * THREADS + thread);
-            let reply = node.submit(request_id, partition, &args, clock, random, &mut Effects::default());
+            let reply = node.requests().submit(request_id, partition, &args, clock, random, &mut Effects::default());
             assert_eq!(reply, Some(Reply::OK));
-            assert!(node.bytes() <= node.config().max_bytes);
+            assert!(node.memory().bytes() <= node.config().max_bytes);
         }
     };
     std::thread::scope(|scope| {
@@ -293,5 +293,5 @@ fn writes_in_a_full_cache_do_not_wait_for_each_other_and_stay_within_the_budget(
             scope.spawn(move || write(thread));
         }
     });
-    assert!(node.bytes() > node.config().max_bytes * 9 / 10);
+    assert!(node.memory().bytes() > node.config().max_bytes * 9 / 10);
 }

@@ -38,7 +38,7 @@ impl Net {
     }
 
     fn is_whole(&self) -> bool {
-        self.nodes.iter().all(|(node, ..)| node.status(self.clock).partitions_short_of_copies == 0)
+        self.nodes.iter().all(|(node, ..)| node.reports().status(self.clock).partitions_short_of_copies == 0)
     }
 }
 
@@ -90,7 +90,7 @@ fn a_copy_that_differs_does_not_count_for_a_read() {
     let args = [Bytes::from_static(b"GET"), Bytes::from_static(b"key")];
     let request_id = RequestId { connection: 1, request: 7, part: 0 };
     let mut effects = Effects::default();
-    assert_eq!(net.nodes[0].0.submit(request_id, partition, &args, net.clock, 1, &mut effects), None);
+    assert_eq!(net.nodes[0].0.requests().submit(request_id, partition, &args, net.clock, 1, &mut effects), None);
     while net.carry(&mut effects) > 0 {}
     // The copy has answered, and said that it is not whole.
     assert_eq!((net.diverged(1), &effects.replies[..]), (1, &[][..]));

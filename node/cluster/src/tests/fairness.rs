@@ -11,14 +11,14 @@ fn frames_until_sent(net: &Net, busy: Partition, other: Partition) -> usize {
     let set = |partition: Partition, value: String, number: usize| {
         let args = ["SET".to_owned(), format!("key-{number}"), value].map(Bytes::from);
         let request_id = RequestId { connection: 1, request: number as u64, part: 0 };
-        node.submit(request_id, partition, &args, net.clock, 1, &mut Effects::default());
+        node.requests().submit(request_id, partition, &args, net.clock, 1, &mut Effects::default());
     };
     let long = || "v".repeat(2 * FRAME);
     set(busy, long(), 0);
     set(other, "short".to_owned(), 0);
     for number in 1..100 {
         set(busy, long(), number);
-        let frame = node.take_messages(&net.nodes[1].1, FRAME, net.clock);
+        let frame = node.peers().take_messages(&net.nodes[1].1, FRAME, net.clock);
         let is_other = |message: &Message| {
             let Message::Appends(appends) = message else { return false };
             appends
@@ -69,13 +69,13 @@ fn writes_to_all_partitions_take_one_message_and_are_answered_by_one_confirmatio
     for (request, partition) in (0..).zip(&own) {
         let args = ["SET", "key", "value"].map(Bytes::from);
         let request_id = RequestId { connection: 1, request, part: 0 };
-        assert_eq!(net.nodes[0].0.submit(request_id, *partition, &args, net.clock, 1, &mut effects), None);
+        assert_eq!(net.nodes[0].0.requests().submit(request_id, *partition, &args, net.clock, 1, &mut effects), None);
     }
     for (from, to) in [(&net.nodes[0], &net.nodes[1]), (&net.nodes[1], &net.nodes[0])] {
         assert!(effects.replies.is_empty());
-        let mut frame = from.0.take_messages(&to.1, 1 << 20, net.clock);
+        let mut frame = from.0.peers().take_messages(&to.1, 1 << 20, net.clock);
         assert_eq!(frame.len(), 1, "{frame:?}");
-        to.0.receive(&from.1, from.2, frame.remove(0), net.clock, 1, &mut effects);
+        to.0.peers().receive(&from.1, from.2, frame.remove(0), net.clock, 1, &mut effects);
     }
     assert!(own.len() > 1);
     assert_eq!(effects.replies.len(), own.len());

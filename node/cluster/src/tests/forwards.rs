@@ -22,20 +22,20 @@ impl Net {
     fn cut_one_way(&mut self, from: usize, to: usize) -> Effects {
         let mut effects = Effects::default();
         self.cut.insert((from, to));
-        self.nodes[from].0.stream_down(&self.nodes[to].1, self.clock, &mut effects);
+        self.nodes[from].0.peers().stream_down(&self.nodes[to].1, self.clock, &mut effects);
         effects
     }
 
     fn mend(&mut self, from: usize, to: usize) {
         self.cut.remove(&(from, to));
-        self.nodes[from].0.stream_up(&self.nodes[to].1, self.clock, &mut Effects::default());
+        self.nodes[from].0.peers().stream_up(&self.nodes[to].1, self.clock, &mut Effects::default());
     }
 
     /// A client's command through a node, without waiting for its answer.
     fn submit(&self, through: usize, partition: Partition, request: u64, args: &[&str], effects: &mut Effects) {
         let args: Vec<Bytes> = args.iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
         let request_id = RequestId { connection: 1, request, part: 0 };
-        let reply = self.nodes[through].0.submit(request_id, partition, &args, self.clock, 1, effects);
+        let reply = self.nodes[through].0.requests().submit(request_id, partition, &args, self.clock, 1, effects);
         effects.replies.extend(reply.map(|reply| (request_id, reply)));
     }
 
@@ -81,9 +81,9 @@ fn commands_are_forwarded_while_a_stream_can_bring_the_reply() {
     let peer = &net.nodes[1].1;
     let mut effects = Effects::default();
     for has_another in [true, false] {
-        net.nodes[0].0.replies_lost(peer, net.clock, &mut effects);
+        net.nodes[0].0.peers().replies_lost(peer, net.clock, &mut effects);
         if has_another {
-            net.nodes[0].0.replies_go_on(peer);
+            net.nodes[0].0.peers().replies_resumed(peer);
         }
         net.submit(0, partition, u64::from(has_another), &["GET", "key"], &mut effects);
         let messages = take_all(&net.nodes[0].0, peer, 1 << 20, net.clock);
@@ -107,7 +107,7 @@ fn a_command_goes_through_a_third_member_once_and_then_waits_for_its_primary() {
         net.nodes[0].0.tick(net.clock, 1, &mut effects);
         for message in take_all(&net.nodes[0].0, &b, 1 << 20, net.clock) {
             forwards += usize::from(matches!(message, Message::Forward(_)));
-            net.nodes[1].0.receive(&net.nodes[0].1, net.nodes[0].2, message, net.clock, 1, &mut effects);
+            net.nodes[1].0.peers().receive(&net.nodes[0].1, net.nodes[0].2, message, net.clock, 1, &mut effects);
         }
         net.carry_from(1, 0, &mut effects);
     }
@@ -178,11 +178,11 @@ fn a_command_does_not_overtake_an_earlier_one_that_is_on_its_way_back() {
             body: Request::Command(args),
             connection: 1,
             no_touch: false,
-            mirrors: false,
-            room: 1024,
+            wants_near_cache: false,
+            reply_credit: 1024,
             request: id,
         };
-        net.nodes[1].0.receive(&a, net.nodes[0].2, Message::Forward(forward), net.clock, 1, &mut effects);
+        net.nodes[1].0.peers().receive(&a, net.nodes[0].2, Message::Forward(forward), net.clock, 1, &mut effects);
         let messages = take_all(&net.nodes[1].0, &a, 1 << 20, net.clock);
         messages.iter().any(
             |message| matches!(message, Message::Forwarded { id: of, outcome: Forwarded::NotExecuted(_) } if *of == id),
@@ -207,7 +207,7 @@ fn a_primary_that_moves_while_commands_are_on_their_way_is_not_felt() {
         let count = 200;
         for request in 0..count {
             if request == 10 {
-                net.nodes[2].0.begin_leave(Intent::Restart, net.clock);
+                net.nodes[2].0.admin().begin_leave(Intent::Restart, net.clock);
             }
             // The new primary's own clients ask while what it had sent to the former one comes back to it.
             net.submit(1, partition, request, &["INCR", "key"], &mut effects);
@@ -238,12 +238,12 @@ fn a_primary_that_is_short_of_memory_drops_replies_that_no_client_has_begun_to_r
     }
     while net.carry(&mut effects) > 0 {}
     let held = std::mem::take(&mut effects.long_replies);
-    let (RequestId { request: begun, .. }, LongReply::Held { id, bytes }) = held[0] else { panic!("{held:?}") };
+    let (RequestId { request: begun, .. }, LongReply::Remote { id, bytes }) = held[0] else { panic!("{held:?}") };
     assert_eq!(held.len() as u64, READS);
-    net.nodes[0].0.fetch_reply(id, 10, &mut effects);
+    net.nodes[0].0.requests().fetch_reply(id, 10, &mut effects);
     while net.carry(&mut effects) > 0 {}
-    net.nodes[2].0.drop_held_replies(&mut effects);
-    net.nodes[0].0.fetch_reply(id, bytes - 10, &mut effects);
+    net.nodes[2].0.memory().drop_buffered_replies(&mut effects);
+    net.nodes[0].0.requests().fetch_reply(id, bytes - 10, &mut effects);
     while net.carry(&mut effects) > 0 {}
     let pieces = effects.long_replies.iter().map(|(request_id, reply)| match reply {
         LongReply::Piece { bytes, .. } if request_id.request == begun => bytes.len() as u64,
@@ -280,18 +280,18 @@ fn messages_for_partitions_that_are_not_there_change_nothing() {
         body: Request::Command(args),
         connection: 1,
         no_touch: false,
-        mirrors: false,
-        room: u32::MAX,
+        wants_near_cache: false,
+        reply_credit: u32::MAX,
         request: 1,
     };
     let both = [Message::Appends(appends.finish(net.clock.now).unwrap()), Message::Forward(forward)];
     let messages: Vec<Message> = std::iter::repeat_n(both, MIN_PREFETCH_BATCH).flatten().collect();
-    node.prefetch_for(&messages);
-    let bytes = node.bytes();
+    node.peers().prefetch_for(&messages);
+    let bytes = node.memory().bytes();
     for message in messages {
-        node.receive(name, generation, message, net.clock, 1, &mut Effects::default());
+        node.peers().receive(name, generation, message, net.clock, 1, &mut Effects::default());
     }
-    assert_eq!(node.bytes(), bytes);
+    assert_eq!(node.memory().bytes(), bytes);
 }
 
 #[test]
@@ -301,7 +301,7 @@ fn malformed_appends_and_confirmations_are_dropped_and_logged_once() {
     let mut effects = Effects::default();
     let appends = Appends { flat: noise.clone(), ..Appends::default() };
     for message in [Message::Confirms(Confirms(noise)), Message::Appends(appends)] {
-        net.nodes[0].0.receive(&net.nodes[1].1, net.nodes[1].2, message, net.clock, 1, &mut effects);
+        net.nodes[0].0.peers().receive(&net.nodes[1].1, net.nodes[1].2, message, net.clock, 1, &mut effects);
     }
     let [notice] = &effects.notices[..] else { panic!("{:?}", effects.notices) };
     assert!(notice.text.contains("malformed replication message"), "{}", notice.text);

@@ -30,13 +30,15 @@ fn existing_entries_go_after_live_changes_and_commands_in_each_frame() {
     let mut frames = 0;
     let mut effects = Effects::default();
     let b = net.nodes[1].1.clone();
-    while net.nodes[1].0.routing().me.is_none() || net.nodes[0].0.status(net.clock).partitions_short_of_copies > 0 {
+    while net.nodes[1].0.routing().me.is_none()
+        || net.nodes[0].0.reports().status(net.clock).partitions_short_of_copies > 0
+    {
         net.clock.now = net.clock.now + Duration::from_millis(20);
         net.nodes.iter().for_each(|(node, ..)| node.tick(net.clock, 1, &mut effects));
         for partition in (0..PARTITIONS).map(Partition) {
             let args = ["SET", "live", "value"].map(|word| Bytes::copy_from_slice(word.as_bytes()));
             let request_id = RequestId { connection: 2, request: u64::from(partition.0), part: 0 };
-            net.nodes[0].0.submit(request_id, partition, &args, net.clock, 1, &mut effects);
+            net.nodes[0].0.requests().submit(request_id, partition, &args, net.clock, 1, &mut effects);
         }
         loop {
             let frame = take_all(&net.nodes[0].0, &b, 96 << 10, net.clock);
@@ -47,7 +49,7 @@ fn existing_entries_go_after_live_changes_and_commands_in_each_frame() {
             }
             let said = frame.len();
             for message in frame {
-                net.nodes[1].0.receive(&net.nodes[0].1, net.nodes[0].2, message, net.clock, 1, &mut effects);
+                net.nodes[1].0.peers().receive(&net.nodes[0].1, net.nodes[0].2, message, net.clock, 1, &mut effects);
             }
             if said + net.carry(&mut effects) == 0 {
                 break;
@@ -78,7 +80,7 @@ fn a_peer_that_answers_nothing_is_sent_a_bounded_number_of_bytes() {
             frame.retain(|message| sent == 0 || !matches!(message, Message::Appends(_) | Message::Chunk(Chunk { .. })));
             let said = frame.len();
             for message in frame {
-                net.nodes[1].0.receive(&a, generation, message, net.clock, 1, &mut effects);
+                net.nodes[1].0.peers().receive(&a, generation, message, net.clock, 1, &mut effects);
             }
             if said + net.carry_from(1, 0, &mut effects) == 0 {
                 break;

@@ -28,7 +28,7 @@ impl Net {
         let suspicion = Environment::Local.timing().suspicion;
         self.pass(suspicion * 2);
         for other in 0..self.nodes.len() {
-            self.nodes[other].0.member_down(&name, generation, self.clock, &mut Effects::default());
+            self.nodes[other].0.peers().member_down(&name, generation, self.clock, &mut Effects::default());
         }
         self.pass(suspicion);
     }
@@ -70,7 +70,7 @@ fn a_copy_that_cannot_be_reached_delays_a_write_until_a_topology_removes_it_and_
         assert!(net.timed(0, partition, &SET).1 <= SOON);
         net.cut.insert((0, 1));
         let b = net.nodes[1].1.clone();
-        net.nodes[0].0.stream_down(&b, net.clock, &mut Effects::default());
+        net.nodes[0].0.peers().stream_down(&b, net.clock, &mut Effects::default());
         let (answer, took) = net.timed(0, partition, &SET);
         assert_eq!(answer, format!("{:?}", Reply::OK));
         assert!((timeout..timeout * 2).contains(&took), "{took} ms");
@@ -119,7 +119,7 @@ fn a_read_that_asks_copies_is_not_answered_with_what_a_copy_lacks_that_may_be_pr
     assert_eq!(net.set(0, partition), Reply::OK);
     net.cut.insert((0, 1));
     let b = net.nodes[1].1.clone();
-    net.nodes[0].0.stream_down(&b, net.clock, &mut Effects::default());
+    net.nodes[0].0.peers().stream_down(&b, net.clock, &mut Effects::default());
     assert_eq!(net.call(0, partition, &get), found(b"value"));
     net.pass(timeout * 2);
     assert_eq!(net.in_sync(0, partition), 2);
@@ -155,16 +155,16 @@ fn changes_that_a_copy_does_not_confirm_are_kept_within_a_bound_and_then_writes_
     assert_eq!(net.set(0, partition), Reply::OK);
     net.cut.insert((0, 1));
     let b = net.nodes[1].1.clone();
-    net.nodes[0].0.stream_down(&b, net.clock, &mut Effects::default());
+    net.nodes[0].0.peers().stream_down(&b, net.clock, &mut Effects::default());
     let value = Bytes::from(vec![b'v'; 256 << 10]);
     let args = [Bytes::from_static(b"SET"), Bytes::from_static(b"key"), value.clone()];
     let mut effects = Effects::default();
     let count = 2 * MAX_LOG_BYTES / value.len();
     for request in 0..count as u64 {
         let request_id = RequestId { connection: 1, request, part: 0 };
-        assert_eq!(net.nodes[0].0.submit(request_id, partition, &args, net.clock, 1, &mut effects), None);
+        assert_eq!(net.nodes[0].0.requests().submit(request_id, partition, &args, net.clock, 1, &mut effects), None);
     }
-    let kept = net.nodes[0].0.backlog().changes * value.len();
+    let kept = net.nodes[0].0.reports().backlog().changes * value.len();
     assert!((1..MAX_LOG_BYTES + 2 * value.len()).contains(&kept), "{kept} bytes");
     // They are executed once the copy is removed.
     while effects.replies.len() < count {
@@ -185,7 +185,7 @@ fn requests_that_wait_are_kept_within_a_bound_and_then_refused() {
     let args = SET.map(|word| Bytes::copy_from_slice(word.as_bytes()));
     for request in 0..=MOST {
         let request_id = RequestId { connection: 1, request, part: 0 };
-        assert_eq!(net.nodes[0].0.submit(request_id, partition, &args, net.clock, 1, &mut effects), None);
+        assert_eq!(net.nodes[0].0.requests().submit(request_id, partition, &args, net.clock, 1, &mut effects), None);
     }
     let [(request_id, Reply::Error(text))] = &effects.replies[..] else { panic!("{:?}", effects.replies.len()) };
     assert_eq!(request_id.request, MOST);
@@ -197,7 +197,12 @@ fn writer(net: &Net, partition: Partition) -> (bool, Bytes) {
     let node = &net.nodes[0].0;
     let mut output = bytes::BytesMut::new();
     let writer = ReplyWriter { sink: &mut output, protocol: Protocol::Resp2 };
-    let answered = node.read_all(&mut node.batch(net.clock, 1), &[(partition, b"key")], ListPart::Whole, writer);
+    let answered = node.requests().try_local_mget(
+        &mut node.requests().begin_batch(net.clock, 1),
+        &[(partition, b"key")],
+        ListPart::Whole,
+        writer,
+    );
     (answered, output.freeze())
 }
 

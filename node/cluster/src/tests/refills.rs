@@ -24,7 +24,7 @@ fn of_many_readers_that_come_together_one_renews_the_value() {
     for reader in 0..10 {
         let request_id = RequestId { connection: reader, request: 1, part: 0 };
         let args = ["GET", "key"].map(|word| Bytes::copy_from_slice(word.as_bytes()));
-        replies.extend(net.nodes[(reader % 2) as usize].0.submit(
+        replies.extend(net.nodes[(reader % 2) as usize].0.requests().submit(
             request_id,
             partition,
             &args,
@@ -44,7 +44,7 @@ fn of_many_readers_that_come_together_one_renews_the_value() {
 fn submit(net: &Net, through: usize, connection: u64, partition: Partition, args: &str) -> Option<Reply> {
     let request_id = RequestId { connection, request: 1, part: 0 };
     let args: Vec<Bytes> = args.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
-    net.nodes[through].0.submit(request_id, partition, &args, net.clock, connection, &mut Effects::default())
+    net.nodes[through].0.requests().submit(request_id, partition, &args, net.clock, connection, &mut Effects::default())
 }
 
 fn words(reply: &Reply) -> Vec<String> {
@@ -68,7 +68,7 @@ fn a_reader_can_wait_for_the_value_that_another_one_fills_in() {
     // The waiting client may be gone, so it must not get the fill lease.
     assert_eq!(submit(&net, 0, 9, partition, "FETCH key WAIT 5000"), None);
     let mut effects = Effects::default();
-    net.nodes[0].0.unblock_fetches_of(9, net.clock, &mut effects);
+    net.nodes[0].0.requests().unblock_fetches_of(9, net.clock, &mut effects);
     assert_eq!(words(&effects.replies[0].1)[..2], ["absent", "wait"]);
     let mut replies = Vec::new();
     for _ in 0..20 {

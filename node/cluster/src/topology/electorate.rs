@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use mizuya_wire::quorum::MemberQuorum;
 
 use super::Topology;
-use crate::membership::member::{Intent, Member, MemberId, MemberName, State};
+use crate::membership::member::{Intent, Member, MemberId, MemberName, MemberState};
 
 /// The maximum number of voters. There is one more while a vote is being transferred.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,13 +23,15 @@ impl Default for MaxVoters {
 impl Topology {
     /// Whether all members vote, apart from those that are joining or down.
     pub fn all_vote(&self) -> bool {
-        self.members.iter().all(|member| member.has_vote || matches!(member.state, State::Joining | State::Down))
+        self.members
+            .iter()
+            .all(|member| member.has_vote || matches!(member.state, MemberState::Joining | MemberState::Down))
     }
 
     /// Returns the cluster size that `auto` and majorities are based on: all members, running or not, except joining
     /// ones (rule T6, generations; rule V1, lost voters).
     pub(crate) fn size(&self) -> usize {
-        self.members.iter().filter(|member| member.state != State::Joining).count()
+        self.members.iter().filter(|member| member.state != MemberState::Joining).count()
     }
 
     /// Whether there are more members than voter seats.
@@ -93,7 +95,7 @@ impl Topology {
             self.members[at].has_vote = true;
             None
         } else {
-            let down = surplus.filter(|id| self.member(*id).is_some_and(|member| member.state == State::Down));
+            let down = surplus.filter(|id| self.member(*id).is_some_and(|member| member.state == MemberState::Down));
             down.filter(|_| self.may_end_a_vote())
         };
         self.members.iter_mut().filter(|member| Some(member.id) == loser).for_each(|member| member.has_vote = false);
@@ -104,7 +106,7 @@ impl Topology {
     pub(crate) fn move_all_votes(&mut self, max_voters: MaxVoters) {
         let elected = electorate(&self.members, max_voters);
         self.members.iter_mut().filter(|member| elected.contains(&member.id)).for_each(|member| member.has_vote = true);
-        let is_surplus = |member: &Member| member.has_vote && member.state == State::Down;
+        let is_surplus = |member: &Member| member.has_vote && member.state == MemberState::Down;
         while self.may_end_a_vote()
             && let Some(at) = self.members.iter().position(is_surplus)
         {
@@ -117,10 +119,10 @@ impl Topology {
 fn electorate(members: &[Member], MaxVoters(max_voters): MaxVoters) -> BTreeSet<MemberId> {
     let mut elected: Vec<&Member> = Vec::with_capacity(max_voters);
     let can_vote = |member: &&Member| match member.state {
-        State::Active | State::Cordoned => true,
+        MemberState::Active | MemberState::Cordoned => true,
         // A restarting member keeps its vote, because it returns soon.
-        State::Away | State::Leaving(Intent::Restart) => member.has_vote,
-        State::Joining | State::Leaving(Intent::Depart) | State::Down => false,
+        MemberState::Away | MemberState::Leaving(Intent::Restart) => member.has_vote,
+        MemberState::Joining | MemberState::Leaving(Intent::Depart) | MemberState::Down => false,
     };
     while elected.len() < max_voters {
         let voters_in = |zone: &str| elected.iter().filter(|member| member.zone == zone).count();
@@ -147,7 +149,7 @@ mod tests {
             id: MemberId(number),
             name: MemberName::from(format!("node-{number}").as_str()),
             generation: Generation(u64::from(number)),
-            state: State::Active,
+            state: MemberState::Active,
             has_vote: true,
             client_port: 3320,
             peer_port: 3322,
@@ -204,10 +206,10 @@ mod tests {
         topology.quorum = topology.wanted_quorum(MaxVoters::default());
         assert_eq!((settle(&mut topology), voters(&topology)), (4, vec![0, 1, 2, 3, 4]));
         // The vote goes to a zone that has only one voter.
-        topology.members[1].state = State::Down;
+        topology.members[1].state = MemberState::Down;
         assert_eq!((settle(&mut topology), voters(&topology)), (2, vec![0, 2, 3, 4, 5]));
-        topology.members[2].state = State::Away;
-        topology.members[3].state = State::Leaving(Intent::Depart);
+        topology.members[2].state = MemberState::Away;
+        topology.members[3].state = MemberState::Leaving(Intent::Depart);
         assert_eq!((settle(&mut topology), voters(&topology)), (2, vec![0, 2, 4, 5, 6]));
     }
 
@@ -215,8 +217,8 @@ mod tests {
     fn a_vote_ends_if_nobody_can_take_it() {
         let mut topology = cluster(6, 1);
         topology.elect(MaxVoters::default());
-        topology.members[5].state = State::Down;
-        topology.members[4].state = State::Down;
+        topology.members[5].state = MemberState::Down;
+        topology.members[4].state = MemberState::Down;
         assert_eq!((settle(&mut topology), voters(&topology)), (1, vec![0, 1, 2, 3]));
     }
 
@@ -229,11 +231,11 @@ mod tests {
             let mut topology = cluster(members, 1);
             topology.elect(MaxVoters::default());
             for (lost, expected) in expected.into_iter().enumerate() {
-                topology.members[lost].state = State::Down;
+                topology.members[lost].state = MemberState::Down;
                 settle(&mut topology);
                 assert_eq!((topology.quorum, topology.voters().count()), expected, "{lost} lost of {members}");
             }
-            topology.members.iter_mut().for_each(|member| member.state = State::Active);
+            topology.members.iter_mut().for_each(|member| member.state = MemberState::Active);
             settle(&mut topology);
             assert_eq!(topology.voters().count(), members as usize);
         }
@@ -244,8 +246,8 @@ mod tests {
         let mut topology = cluster(5, 1);
         topology.live.member_quorum = MemberQuorum::Fixed(4);
         topology.elect(MaxVoters::default());
-        topology.members[0].state = State::Down;
-        topology.members[1].state = State::Down;
+        topology.members[0].state = MemberState::Down;
+        topology.members[1].state = MemberState::Down;
         settle(&mut topology);
         assert_eq!((topology.quorum, topology.voters().count()), (4, 4));
     }

@@ -31,7 +31,7 @@ use mizuya_wire::quorum::MemberQuorum;
 
 use self::electorate::MaxVoters;
 pub use self::view::Routing;
-use crate::membership::member::{Generation, Intent, Member, MemberId, MemberName, ProtocolRange, State};
+use crate::membership::member::{Generation, Intent, Member, MemberId, MemberName, MemberState, ProtocolRange};
 
 /// Orders topologies: by counter, then by proposer (rule T1, two rounds).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -209,9 +209,9 @@ impl Topology {
     /// counts only where it holds a copy already; one that is away for a restart is expected back.
     pub fn copies_possible(&self, assignment: &Assignment) -> usize {
         let may = self.members.iter().filter(|member| match member.state {
-            State::Down | State::Leaving(_) => false,
-            State::Cordoned => assignment.holds(member.id),
-            State::Joining | State::Active | State::Away => true,
+            MemberState::Down | MemberState::Leaving(_) => false,
+            MemberState::Cordoned => assignment.holds(member.id),
+            MemberState::Joining | MemberState::Active | MemberState::Away => true,
         });
         (self.live.factor as usize).min(may.count().max(1))
     }
@@ -224,7 +224,7 @@ impl Topology {
     /// Whether a partition's copies should be built at full speed: it is under-replicated, or a leaving member is
     /// waiting to drop its copy.
     pub fn is_urgent(&self, assignment: &Assignment) -> bool {
-        let leaves = |copy: &Copy| self.member(copy.member).is_some_and(|m| matches!(m.state, State::Leaving(_)));
+        let leaves = |copy: &Copy| self.member(copy.member).is_some_and(|m| matches!(m.state, MemberState::Leaving(_)));
         self.is_short(assignment) || assignment.copies.iter().any(leaves)
     }
 
@@ -289,7 +289,8 @@ impl Topology {
     /// Returns the protocol versions that all live or returning members support. The newest is in use, so new messages
     /// and fields are not sent until every member supports them (rule T12, protocol versions).
     pub fn protocols(&self) -> ProtocolRange {
-        let every = self.members.iter().filter(|member| member.state != State::Down).map(|member| member.protocols);
+        let every =
+            self.members.iter().filter(|member| member.state != MemberState::Down).map(|member| member.protocols);
         every.reduce(ProtocolRange::intersection).unwrap_or(ProtocolRange::SUPPORTED)
     }
 
@@ -315,10 +316,10 @@ impl Topology {
 
     /// Whether every live member is leaving for a restart.
     pub(crate) fn all_restart(&self) -> bool {
-        self.live().all(|member| member.state == State::Leaving(Intent::Restart))
+        self.live().all(|member| member.state == MemberState::Leaving(Intent::Restart))
     }
 
-    pub fn in_state(&self, state: State) -> impl Iterator<Item = &Member> {
+    pub fn in_state(&self, state: MemberState) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(move |member| member.state == state)
     }
 }

@@ -29,7 +29,7 @@ use super::{
     placement::{Seat, Target, place},
 };
 use crate::{
-    membership::member::{Generation, Intent, Member, MemberId, MemberName, ProtocolRange, State},
+    membership::member::{Generation, Intent, Member, MemberId, MemberName, MemberState, ProtocolRange},
     topology::{
         copy_report::{CopyId, Demotion},
         saved_state::{SavedPartition, SnapshotIndex},
@@ -54,7 +54,7 @@ pub struct Joiner {
 
 impl Joiner {
     /// Builds the joiner's entry in a topology, without a vote.
-    pub(crate) fn member(&self, id: MemberId, name: &MemberName, state: State) -> Member {
+    pub(crate) fn member(&self, id: MemberId, name: &MemberName, state: MemberState) -> Member {
         Member {
             id,
             name: name.clone(),
@@ -86,7 +86,7 @@ pub struct CoordinatorInput {
     /// Members that left for a restart and didn't return in time.
     pub overdue: BTreeSet<MemberId>,
     /// Member states requested by users, the operator, or the members themselves.
-    pub states: BTreeMap<MemberId, State>,
+    pub states: BTreeMap<MemberId, MemberState>,
     /// Members that will not return.
     pub forget: BTreeSet<MemberName>,
     pub live: Option<LiveSettings>,
@@ -204,10 +204,13 @@ pub fn first_topology(mut topology: Topology, max_voters: MaxVoters) -> Topology
 
 /// Whether a leaving member has nothing left that its intent must move away (rule L1, leaving).
 pub fn drained(topology: &Topology, id: MemberId) -> bool {
-    let Some(State::Leaving(intent)) = topology.member(id).map(|member| member.state) else { return false };
-    let nobody_left =
-        !topology.members.iter().any(|m| matches!(m.state, State::Active | State::Cordoned | State::Joining));
-    let stays = |copy: MemberId| topology.member(copy).is_some_and(|member| !matches!(member.state, State::Leaving(_)));
+    let Some(MemberState::Leaving(intent)) = topology.member(id).map(|member| member.state) else { return false };
+    let nobody_left = !topology
+        .members
+        .iter()
+        .any(|m| matches!(m.state, MemberState::Active | MemberState::Cordoned | MemberState::Joining));
+    let stays =
+        |copy: MemberId| topology.member(copy).is_some_and(|member| !matches!(member.state, MemberState::Leaving(_)));
     nobody_left
         || mutant!("departing_member_does_not_wait_for_its_copies")
         || topology.partitions.iter().all(|assignment| match intent {
@@ -223,7 +226,8 @@ pub fn drained(topology: &Topology, id: MemberId) -> bool {
 /// Returns how many in-sync copies a partition needs on staying members before a leaving member may drop its own: the
 /// write quorum, capped by the number of staying members.
 fn copies_to_stay(topology: &Topology) -> usize {
-    let staying = topology.members.iter().filter(|m| matches!(m.state, State::Active | State::Cordoned)).count();
+    let staying =
+        topology.members.iter().filter(|m| matches!(m.state, MemberState::Active | MemberState::Cordoned)).count();
     (topology.live.write_quorum as usize).min(staying).max(1)
 }
 
@@ -235,18 +239,18 @@ impl Next<'_> {
         // Remove a failed joiner instead of marking it down, which would count it toward the quorum (rule T6,
         // generations).
         self.topology.members.retain(|member| {
-            member.state != State::Joining || !is_down(member) || mutant!("dead_joining_member_is_a_voter")
+            member.state != MemberState::Joining || !is_down(member) || mutant!("dead_joining_member_is_a_voter")
         });
         for member in &mut self.topology.members {
             let down = is_down(member);
             if member.state.is_live() && down {
-                member.state = State::Down;
+                member.state = MemberState::Down;
             }
-            if member.state == State::Away && input.overdue.contains(&member.id) {
-                member.state = State::Down;
+            if member.state == MemberState::Away && input.overdue.contains(&member.id) {
+                member.state = MemberState::Down;
             }
             let Some(wanted) = input.states.get(&member.id).copied() else { continue };
-            if member.state.is_live() && member.state != State::Joining && wanted != member.state {
+            if member.state.is_live() && member.state != MemberState::Joining && wanted != member.state {
                 member.state = wanted;
             }
         }
@@ -255,14 +259,14 @@ impl Next<'_> {
     /// Cancels departures while all other members are restarting, or the last of those would exit with the only copies
     /// (rule L1, leaving). The departure has to be requested again.
     fn keep_somebody(&mut self) {
-        let any = |is: fn(State) -> bool| self.topology.members.iter().any(|member| is(member.state));
-        let stays = any(|state| matches!(state, State::Active | State::Cordoned | State::Joining));
-        let restarts = any(|state| state == State::Leaving(Intent::Restart));
+        let any = |is: fn(MemberState) -> bool| self.topology.members.iter().any(|member| is(member.state));
+        let stays = any(|state| matches!(state, MemberState::Active | MemberState::Cordoned | MemberState::Joining));
+        let restarts = any(|state| state == MemberState::Leaving(Intent::Restart));
         if stays || !restarts || mutant!("last_member_leaves_with_the_only_copies") {
             return;
         }
-        let departs = |member: &&mut Member| member.state == State::Leaving(Intent::Depart);
-        self.topology.members.iter_mut().filter(departs).for_each(|member| member.state = State::Active);
+        let departs = |member: &&mut Member| member.state == MemberState::Leaving(Intent::Depart);
+        self.topology.members.iter_mut().filter(departs).for_each(|member| member.state = MemberState::Active);
     }
 
     /// A new generation takes the place of the former one. New members join without a vote.
@@ -289,10 +293,10 @@ impl Next<'_> {
         let all_vote = !self.topology.some_vote_for_all(input.max_voters);
         let gets_vote = all_vote && !self.topology.is_full(input.max_voters);
         let may_promote = input.votes_may_move || !gets_vote;
-        let is_ready = |member: &Member| member.state == State::Joining && input.caught_up.contains(&member.id);
+        let is_ready = |member: &Member| member.state == MemberState::Joining && input.caught_up.contains(&member.id);
         let promoted = self.topology.members.iter_mut().find(|member| may_promote && is_ready(member));
         if let Some(member) = promoted {
-            member.state = State::Active;
+            member.state = MemberState::Active;
             member.has_vote = gets_vote;
         } else {
             let topology = &self.topology;
@@ -322,8 +326,8 @@ impl Next<'_> {
     fn admit(&mut self, name: &MemberName, joiner: &Joiner, former: Option<&Member>) {
         let id = MemberId(self.topology.next_member);
         self.topology.next_member += 1;
-        let is_new = former.is_none_or(|former| former.state == State::Joining);
-        let member = joiner.member(id, name, if is_new { State::Joining } else { State::Active });
+        let is_new = former.is_none_or(|former| former.state == MemberState::Joining);
+        let member = joiner.member(id, name, if is_new { MemberState::Joining } else { MemberState::Active });
         let has_vote = former.is_some_and(|former| former.has_vote);
         self.topology.members.push(Member { has_vote, ..member });
     }
@@ -346,12 +350,12 @@ impl Next<'_> {
         }
     }
 
-    fn state(&self, id: MemberId) -> Option<State> {
+    fn state(&self, id: MemberId) -> Option<MemberState> {
         self.topology.member(id).map(|member| member.state)
     }
 
     fn is_leaving(&self, id: MemberId) -> bool {
-        matches!(self.state(id), Some(State::Leaving(_)))
+        matches!(self.state(id), Some(MemberState::Leaving(_)))
     }
 
     /// Removes copies on members that are down, and promotes an in-sync or eligible copy where that was the primary.
@@ -460,7 +464,7 @@ impl Next<'_> {
 
     fn move_towards_target(&mut self, restoring: Option<&Restoring>) {
         let Some(target) = self.target() else { return };
-        let away = self.topology.in_state(State::Away).next().is_some();
+        let away = self.topology.in_state(MemberState::Away).next().is_some();
         let mut builds: BTreeMap<MemberId, usize> = BTreeMap::new();
         for copy in self.topology.partitions.iter().flat_map(|assignment| &assignment.copies) {
             *builds.entry(copy.member).or_default() += usize::from(!copy.in_sync());
@@ -483,8 +487,10 @@ impl Next<'_> {
     /// Computes the target placement. Returns `None` while no member can take partitions.
     fn target(&self) -> Option<Target> {
         let topology = &self.topology;
-        let seated = |state: State| matches!(state, State::Active | State::Cordoned | State::Leaving(Intent::Restart));
-        let taking = topology.members.iter().any(|member| member.state == State::Active);
+        let seated = |state: MemberState| {
+            matches!(state, MemberState::Active | MemberState::Cordoned | MemberState::Leaving(Intent::Restart))
+        };
+        let taking = topology.members.iter().any(|member| member.state == MemberState::Active);
         if !taking {
             return None;
         }
@@ -504,12 +510,14 @@ impl Next<'_> {
 
     /// Suspends rebalancing while a member is cordoned or away: only missing copies are added.
     fn keep_while_unsettled(&self, partition: usize, wanted: &mut Vec<MemberId>) {
-        let quiet = |m: &Member| !matches!(m.state, State::Cordoned | State::Away | State::Leaving(Intent::Restart));
+        let quiet = |m: &Member| {
+            !matches!(m.state, MemberState::Cordoned | MemberState::Away | MemberState::Leaving(Intent::Restart))
+        };
         if self.topology.members.iter().all(quiet) {
             return;
         }
         let factor = self.topology.live.factor as usize;
-        let departs = |id: MemberId| self.state(id) == Some(State::Leaving(Intent::Depart));
+        let departs = |id: MemberId| self.state(id) == Some(MemberState::Leaving(Intent::Depart));
         let current: Vec<MemberId> = self.topology.partitions[partition]
             .copies
             .iter()
@@ -519,25 +527,29 @@ impl Next<'_> {
         let added: Vec<MemberId> = wanted
             .iter()
             .copied()
-            .filter(|id| !current.contains(id) && self.state(*id) == Some(State::Active))
+            .filter(|id| !current.contains(id) && self.state(*id) == Some(MemberState::Active))
             .collect();
         *wanted = current;
-        let room = factor.saturating_sub(wanted.len());
-        wanted.extend(added.into_iter().take(room));
+        let vacancies = factor.saturating_sub(wanted.len());
+        wanted.extend(added.into_iter().take(vacancies));
     }
 
     /// Adjusts the target so that a restarting member keeps its copies but is no primary, and enough other copies exist
     /// for a write.
     fn pass_over_restarting(&self, partition: usize, wanted: &mut Vec<MemberId>) {
-        let restarts = |id: &MemberId| self.state(*id) == Some(State::Leaving(Intent::Restart));
+        let restarts = |id: &MemberId| self.state(*id) == Some(MemberState::Leaving(Intent::Restart));
         if !wanted.iter().any(restarts) {
             return;
         }
         wanted.sort_by_key(restarts);
         let staying = wanted.iter().filter(|id| !restarts(id)).count();
         let needed = copies_to_stay(&self.topology);
-        let mut spare: Vec<MemberId> =
-            self.topology.in_state(State::Active).map(|member| member.id).filter(|id| !wanted.contains(id)).collect();
+        let mut spare: Vec<MemberId> = self
+            .topology
+            .in_state(MemberState::Active)
+            .map(|member| member.id)
+            .filter(|id| !wanted.contains(id))
+            .collect();
         let seats = spare.len();
         spare.sort_by_key(|id| (rotation(partition, *id, seats), *id));
         let extra: Vec<MemberId> = spare.into_iter().take(needed.saturating_sub(staying)).collect();
@@ -584,13 +596,13 @@ impl Next<'_> {
             mutant!("oldest_snapshot_is_restored", keepers.max_by_key(last), keepers.min_by_key(last))
                 .map(|(id, _)| *id)
         };
-        let away = last.iter().any(|copy| self.state(copy.member) == Some(State::Away));
+        let away = last.iter().any(|copy| self.state(copy.member) == Some(MemberState::Away));
         match best(&mut keepers.iter().filter(|(_, kept)| is_final(kept))) {
-            Some(id) if self.state(id) == Some(State::Joining) => Source::Wait,
+            Some(id) if self.state(id) == Some(MemberState::Joining) => Source::Wait,
             Some(id) => Source::Snapshot(id),
             None if away && !mutant!("partition_does_not_wait_for_its_last_copy") => Source::Wait,
             None if restoring.lossy => {
-                let voters = |id: MemberId| self.state(id) != Some(State::Joining);
+                let voters = |id: MemberId| self.state(id) != Some(MemberState::Joining);
                 best(&mut keepers.iter().filter(|(id, _)| voters(*id))).map_or(Source::Nobody, Source::Snapshot)
             }
             None => Source::Nobody,
@@ -618,7 +630,8 @@ impl Next<'_> {
         let needed = copies_to_stay(&self.topology);
         for id in wanted {
             let assignment = &self.topology.partitions[partition];
-            let takes = matches!(self.state(*id), Some(State::Active)) && !mutant!("lost_copies_are_not_replaced");
+            let takes =
+                matches!(self.state(*id), Some(MemberState::Active)) && !mutant!("lost_copies_are_not_replaced");
             let takes_writes = assignment.copies.len() >= needed;
             let rests = away && takes_writes;
             let building = builds.entry(*id).or_default();
@@ -675,9 +688,9 @@ impl Next<'_> {
 fn removable(topology: &Topology, member: &Member) -> bool {
     let holds = topology.partitions.iter().any(|assignment| assignment.holds(member.id));
     match member.state {
-        State::Down | State::Away | State::Joining => true,
-        State::Leaving(_) => !holds,
-        State::Active | State::Cordoned => false,
+        MemberState::Down | MemberState::Away | MemberState::Joining => true,
+        MemberState::Leaving(_) => !holds,
+        MemberState::Active | MemberState::Cordoned => false,
     }
 }
 

@@ -12,7 +12,7 @@ use std::{
 use mizuya_store::{clock::Millis, partition::Partition, version::Version};
 
 use super::{Epoch, Topology};
-use crate::membership::member::{Member, MemberId, State};
+use crate::membership::member::{Member, MemberId, MemberState};
 
 /// Last versions that former primaries reported, for their successors.
 pub type HandedOver = Vec<(Partition, Version)>;
@@ -61,7 +61,8 @@ pub fn enough(topology: &Topology, answers: &BTreeSet<MemberId>, replaced: &Repl
 
 /// Whether every member that may remember topologies has answered or been replaced: the voters, and live non-voters.
 fn all(topology: &Topology, answers: &BTreeSet<MemberId>, replaced: &Replaced) -> bool {
-    let remembers = |member: &&Member| member.has_vote || (member.state.is_live() && member.state != State::Joining);
+    let remembers =
+        |member: &&Member| member.has_vote || (member.state.is_live() && member.state != MemberState::Joining);
     let mut members = topology.members.iter().filter(remembers);
     members.all(|member| answers.contains(&member.id) || replaced.contains(&member.id))
 }
@@ -171,7 +172,7 @@ mod tests {
             id: MemberId(number),
             name: MemberName::from(["a", "b", "c"][number as usize]),
             generation: Generation(u64::from(number)),
-            state: State::Active,
+            state: MemberState::Active,
             has_vote: true,
             client_port: 3320,
             peer_port: 3322,

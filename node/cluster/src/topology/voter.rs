@@ -66,7 +66,7 @@ impl Voter {
     /// Accepts a proposal that names this member, unless a higher epoch was promised.
     pub fn accept(&mut self, topology: &Arc<Topology>, now: Millis, proposal_timeout: Duration) -> Acceptance {
         let foreign = self.cluster().is_some_and(|cluster| cluster != topology.cluster);
-        if foreign || self.is_rival_of_first(topology, now) {
+        if foreign || self.competes_with_first(topology, now) {
             return Acceptance::NotForMe;
         }
         let first_of_cluster =
@@ -88,10 +88,10 @@ impl Voter {
 
     /// Whether the topology comes from a competitor of the first topology's proposer that has not asked for a promise
     /// since.
-    fn is_rival_of_first(&self, topology: &Topology, now: Millis) -> bool {
+    fn competes_with_first(&self, topology: &Topology, now: Millis) -> bool {
         let is_new = self.committed.is_none() && self.holds_to_first.is_some_and(|until| now < until);
         let other = |known: &Arc<Topology>| known.epoch.proposer != topology.epoch.proposer;
-        !mutant!("rivals_start_with_the_same_member")
+        !mutant!("two_clusters_start_with_the_same_member")
             && is_new
             && self.promised != topology.epoch
             && self.accepted.as_ref().is_some_and(other)

@@ -147,7 +147,7 @@ impl Tracking {
     /// Records a read. Call it before the read is sent, and deliver later invalidations after its reply (rule I2, tracked reads).
     pub fn read(&mut self, connection: u64, key: &[u8], node: &Node, out: &mut Invalidations) {
         self.table.add(partition_of(key, node.config().partitions), key, connection);
-        while self.table.bytes() as u64 > (node.max_bytes() / MEMORY_SHARE).min(MAX_TABLE_BYTES)
+        while self.table.bytes() as u64 > (node.memory().max_bytes() / MEMORY_SHARE).min(MAX_TABLE_BYTES)
             && let Some((partition, key)) = self.table.oldest()
         {
             self.invalidate(partition, &key, out);
@@ -235,7 +235,7 @@ impl Tracking {
         if node.events().confirmed() < self.first_ticket {
             return;
         }
-        let followed = followed_partitions(node, |partition| node.receives_events_of(partition, now));
+        let followed = followed_partitions(node, |partition| node.subscriptions().receives_events_of(partition, now));
         let is_unchanged =
             |index: usize| followed[index].is_some() && self.followed.get(index) == Some(&followed[index]);
         let changed: Vec<_> =

@@ -63,7 +63,7 @@ impl Exchange {
                 Role::Wait if can_share && waited <= self.upstream.max_latency() + LEASE => {}
                 Role::Wait | Role::Alone => return Ok(self.await_fill(found, None).await),
             }
-            if self.patience(&found).is_some_and(|patience| waited > patience)
+            if self.response_timeout(&found).is_some_and(|response_timeout| waited > response_timeout)
                 && let Some(stale) = self.serve_stale_if_error(&found).await
             {
                 return Ok(stale);
@@ -152,8 +152,8 @@ impl Exchange {
     async fn await_fill(&self, found: Found, lease: Option<Lease>) -> Response<Body> {
         // Spawn the fill, so that it continues for the waiters if this client disconnects.
         let mut fill = tokio::spawn(self.clone().fill(found.clone(), lease));
-        if let Some(patience) = self.patience(&found) {
-            if let Ok(response) = timeout(patience, joined(&mut fill)).await {
+        if let Some(response_timeout) = self.response_timeout(&found) {
+            if let Ok(response) = timeout(response_timeout, joined(&mut fill)).await {
                 return response;
             }
             if let Some(stale) = self.serve_stale_if_error(&found).await {
@@ -164,8 +164,8 @@ impl Exchange {
     }
 
     /// Returns the latency after which a stale response is served instead, or `None` if there is no stale response.
-    fn patience(&self, found: &Found) -> Option<Duration> {
-        found.response.as_ref().map(|stale| self.upstream.load.patience(stale.took))
+    fn response_timeout(&self, found: &Found) -> Option<Duration> {
+        found.response.as_ref().map(|stale| self.upstream.load.response_timeout(stale.took))
     }
 
     async fn serve_cached_error(&self, error: Response<Bytes>, found: &Found) -> Response<Body> {

@@ -213,7 +213,7 @@ impl Login {
 
     /// Whether every command is allowed.
     #[inline]
-    pub(super) fn may_do_everything(&self) -> bool {
+    pub(super) fn is_unrestricted(&self) -> bool {
         matches!(&self.user, Some(user) if user.permissions.is_none())
     }
 
@@ -238,7 +238,7 @@ impl Login {
     }
 
     /// Checks a request against the user's ACL. Returns the error if it is denied.
-    pub(super) fn refuses(
+    pub(super) fn check_acl(
         &self,
         command: &Command,
         args: &Args<'_>,

@@ -59,10 +59,10 @@ impl ShortArgs {
 
 pub(in crate::client) struct SlowLog {
     member: String,
-    state: Mutex<State>,
+    state: Mutex<SlowLogState>,
 }
 
-struct State {
+struct SlowLogState {
     next_id: u64,
     /// The newest first.
     commands: VecDeque<SlowCommand>,
@@ -70,7 +70,7 @@ struct State {
 
 impl SlowLog {
     pub(in crate::client) fn new(member: String, first_id: u64) -> Self {
-        Self { member, state: Mutex::new(State { next_id: first_id, commands: VecDeque::new() }) }
+        Self { member, state: Mutex::new(SlowLogState { next_id: first_id, commands: VecDeque::new() }) }
     }
 
     pub(in crate::client) fn add(&self, args: &ShortArgs, duration: Duration, client: &Client, unix_time_ms: u64) {
@@ -83,7 +83,7 @@ impl SlowLog {
             client_address: client.peer().to_string(),
             client_name: printable(client.labels.lock().name.as_bytes(), MAX_ARG_BYTES),
         };
-        let State { next_id, commands } = &mut *self.state.lock();
+        let SlowLogState { next_id, commands } = &mut *self.state.lock();
         commands.truncate(SLOW_LOG_LENGTH - 1);
         commands.push_front(SlowCommand { id: *next_id, ..command });
         *next_id += 1;

@@ -11,7 +11,7 @@ use super::{CommandContext, help, subcommand};
 use crate::client::access::{Refusal, User};
 
 const LOG_ENTRIES: usize = 10;
-const ELSEWHERE: &str =
+const USERS_ARE_READ_ONLY: &str =
     "ERR users are managed in spec.auth of the CacheCluster, or in the folder auth.dir of a standalone node";
 
 const HELP: &[&str] = &[
@@ -37,7 +37,7 @@ pub(super) fn answer(args: &[Bytes], context: &CommandContext<'_>) -> Reply {
     let users = context.access.users();
     match &subcommand(args)[..] {
         "cat" => categories(&args[2..]),
-        "deluser" | "setuser" => Reply::error(ELSEWHERE),
+        "deluser" | "setuser" => Reply::error(USERS_ARE_READ_ONLY),
         "dryrun" => match users.find(&args[2]) {
             None => Reply::error(format!("ERR User '{}' not found", String::from_utf8_lossy(&args[2]))),
             Some(user) => dry_run(user, &args[3..], context),

@@ -5,7 +5,7 @@ use std::{fmt::Write, sync::Arc};
 
 use bytes::Bytes;
 use mizuya_cluster::{
-    membership::member::{Member, MemberId, MemberName, State},
+    membership::member::{Member, MemberId, MemberName, MemberState},
     topology::{Assignment, ClusterId, Copy, SyncState, Topology},
 };
 use mizuya_store::{
@@ -82,7 +82,7 @@ fn single_node(topology: &Topology, endpoint: &Endpoint) -> Option<Topology> {
     let member = Member {
         name: MemberName::from(endpoint.host.as_str()),
         client_port: endpoint.port,
-        state: State::Active,
+        state: MemberState::Active,
         ..topology.members.first()?.clone()
     };
     let copy = Copy { member: member.id, sync_state: SyncState::InSync, since: 0 };

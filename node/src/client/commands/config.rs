@@ -94,7 +94,7 @@ fn parameters(context: &CommandContext<'_>) -> Vec<(&'static str, String)> {
         ("cluster-enabled", text(if redis_mode(engine) == "cluster" { "yes" } else { "no" })),
         ("databases", Database::COUNT.to_string()),
         ("maxclients", connections.limit().to_string()),
-        ("maxmemory", engine.node().max_bytes().to_string()),
+        ("maxmemory", engine.node().memory().max_bytes().to_string()),
         ("maxmemory-policy", text(policy(settings.eviction))),
         ("maxmemory-samples", text("10")),
         (KEYSPACE_EVENTS, KeyspaceFlags(engine.node().events().keyspace_flags()).to_string()),

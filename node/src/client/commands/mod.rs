@@ -60,7 +60,7 @@ impl CommandContext<'_> {
 
     fn set_no_touch(&self, is_on: bool) {
         self.client.no_touch.store(is_on, Ordering::Relaxed);
-        self.engine.node().set_no_touch(self.client.id, is_on);
+        self.engine.node().requests().set_no_touch(self.client.id, is_on);
     }
 
     fn select(&mut self, database: Database) {

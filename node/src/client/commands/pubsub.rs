@@ -56,8 +56,8 @@ pub(super) fn answer(args: &[Bytes], context: &CommandContext<'_>) -> Reply {
 fn channels(kind: InterestKind, pattern: &[u8], context: &CommandContext<'_>) -> Result<Reply, Reply> {
     check_name(pattern)?;
     let mut matcher = Matcher::new(pattern);
-    let is_committed_in =
+    let is_shown =
         |name: &Bytes| matcher.matches(name) && context.login.may_subscribe(&Interest { kind, name: name.clone() });
-    let names = context.engine.node().events().names(kind).into_iter().filter(is_committed_in).map(Reply::Bulk).collect();
+    let names = context.engine.node().events().names(kind).into_iter().filter(is_shown).map(Reply::Bulk).collect();
     matcher.work().map(|_| Reply::Array(names))
 }

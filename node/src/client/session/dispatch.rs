@@ -15,7 +15,7 @@ use mizuya_store::{
 use smallvec::{SmallVec, smallvec};
 
 use super::{
-    Outcome, Session,
+    Dispatch, Session,
     long_list::is_long_list,
     parsing::{KeyCommand, limits},
     tracking::is_tracking_command,
@@ -32,21 +32,21 @@ use crate::{
 
 impl Session {
     /// Executes any command whose arguments fit it.
-    pub(super) fn execute(&mut self, batch: &mut Batch, command: &'static Command, args: &Args<'_>) -> Outcome {
+    pub(super) fn execute(&mut self, batch: &mut Batch, command: &'static Command, args: &Args<'_>) -> Dispatch {
         if is_long_list(command, args.len()) {
             self.start(batch, Task::long_list(self.task_context().0, args));
-            return Outcome::Accepted;
+            return Dispatch::Accepted;
         }
-        if command.is_watch() && self.refuses_watch(args) {
-            return Outcome::Accepted;
+        if command.is_watch() && self.reject_watch(args) {
+            return Dispatch::Accepted;
         }
-        if command.is_mget() && self.read_all(batch, args, ListPart::Whole) {
-            return Outcome::Accepted;
+        if command.is_mget() && self.try_local_mget(batch, args, ListPart::Whole) {
+            return Dispatch::Accepted;
         }
         if command.is_mget() && batch.has_loads {
             return self.execute_list(batch, args, ReplyMerge::InOrder).unwrap_or_else(|error| {
                 self.answer(error);
-                Outcome::Accepted
+                Dispatch::Accepted
             });
         }
         match commands::route(command, args, self.port.engine.partitions()) {
@@ -63,20 +63,20 @@ impl Session {
                 self.set_config(batch, &args[2..]);
             }
             Ok(Route::Connection) if command.name == "wait" && !self.replies.awaited().is_empty() => {
-                return Outcome::MustWait;
+                return Dispatch::MustWait;
             }
             // The connection's earlier messages must find its subscriptions as they were.
             Ok(Route::Connection) if command.changes_subscriptions() && !self.replies.awaited().is_empty() => {
-                return Outcome::MustWait;
+                return Dispatch::MustWait;
             }
             Ok(Route::Connection) if command.changes_subscriptions() => self.change_subscriptions(batch, command, args),
             // Subscribers must find the connection's earlier writes (rule P2, order after writes).
             Ok(Route::Partition(partition)) if command.is_publish() && !self.replies.awaited().has_only(partition) => {
-                return Outcome::MustWait;
+                return Dispatch::MustWait;
             }
             // The reply must reflect all earlier commands.
             Ok(Route::Connection) if may_ask_all_nodes(command, args) && !self.replies.is_empty() => {
-                return Outcome::MustWait;
+                return Dispatch::MustWait;
             }
             Ok(Route::Connection) if command.name != "script" => {
                 match self.execute_on_connection(command, &copy_args(args)) {
@@ -96,7 +96,7 @@ impl Session {
             // Not `FLUSHDB`, which has to look at each entry where a partition has several databases. The task of `RANDOMKEY`
             // hides keys that the user may not read.
             Ok(Route::AllPartitions(merge))
-                if command.access == Access::Read && (!command.is_random_key() || self.login.may_do_everything()) =>
+                if command.access == Access::Read && (!command.is_random_key() || self.login.is_unrestricted()) =>
             {
                 let all: Vec<_> = (0..self.port.engine.partitions()).map(Partition).collect();
                 return self.execute_in_parts(batch, command, &all, merge, |_| args);
@@ -107,7 +107,7 @@ impl Session {
                 self.start(batch, Task::command(context, caller, command, args, route));
             }
         }
-        Outcome::Accepted
+        Dispatch::Accepted
     }
 
     /// `CONFIG SET`. Answers when all members have the value (rule Y2, keyspace flags).
@@ -115,7 +115,8 @@ impl Session {
         let node = self.port.engine.node();
         match connection_commands::parse_config_set(pairs, node.events()) {
             Ok(flags) => {
-                let ticket = node.set_keyspace_flags(flags.0, batch.context.clock(), &mut batch.effects);
+                let ticket =
+                    node.subscriptions().set_keyspace_flags(flags.0, batch.context.clock(), &mut batch.effects);
                 self.answer_when_confirmed(Reply::OK, ticket);
             }
             Err(error) => self.answer(error),
@@ -145,7 +146,7 @@ impl Session {
             login: &mut self.login,
             protocol: self.protocol,
             database: self.database,
-            is_over: false,
+            is_closing: false,
         };
         let reply = connection_commands::answer(command, args, &mut context);
         self.protocol = context.protocol;
@@ -153,7 +154,7 @@ impl Session {
         if matches!(command.name, "reset" | "unwatch") {
             self.transaction = TransactionState::default();
         }
-        if context.is_over {
+        if context.is_closing {
             self.end_after_reply();
         }
         if command.name == "reset" {
@@ -166,14 +167,14 @@ impl Session {
     }
 
     /// Writes the values of an `MGET` directly from the store to the output. False: nothing was done.
-    pub(super) fn read_all<'a>(&mut self, batch: &mut Batch, args: &Args<'a>, part: ListPart) -> bool {
+    pub(super) fn try_local_mget<'a>(&mut self, batch: &mut Batch, args: &Args<'a>, part: ListPart) -> bool {
         if !self.replies.is_empty() || !self.database.is_default() || self.client.no_touch.load(Ordering::Relaxed) {
             return false;
         }
         let partition = |key: &&'a [u8]| Some((partition(key, self.port.engine.partitions()).ok()?, *key));
         let Some(keys) = args[1..].iter().map(partition).collect::<Option<SmallVec<[_; 64]>>>() else { return false };
         let writer = ReplyWriter { sink: &mut self.output, protocol: self.protocol };
-        let is_written = self.port.engine.read_all(batch, &keys, part, writer);
+        let is_written = self.port.engine.try_local_mget(batch, &keys, part, writer);
         if is_written {
             self.answer(Reply::Written);
         }
@@ -192,10 +193,10 @@ impl Session {
     }
 
     #[inline]
-    pub(super) fn execute_on_partition(&mut self, batch: &mut Batch, command: KeyCommand, args: &Args<'_>) -> Outcome {
+    pub(super) fn execute_on_partition(&mut self, batch: &mut Batch, command: KeyCommand, args: &Args<'_>) -> Dispatch {
         let KeyCommand { command, partition, hint } = command;
         if !self.may_send(&[partition]) {
-            return Outcome::MustWait;
+            return Dispatch::MustWait;
         }
         let request_id = self.request_id(0);
         let request = RoutedCommand {
@@ -204,29 +205,29 @@ impl Session {
             database: self.database,
             args,
             hint: hint.filter(|_| self.database.is_default()),
-            may_use_mirror: self.database.is_default()
+            may_use_near_cache: self.database.is_default()
                 && !self.gets_pushes()
                 && !self.replies.awaited().contains(partition),
         };
         // Only the reply to the oldest command can be written directly.
         let writer = self.replies.is_empty().then_some(ReplyWriter { sink: &mut self.output, protocol: self.protocol });
-        let mut reply = self.port.engine.submit_in(batch, request_id, request, writer);
+        let mut reply = self.port.engine.submit_in_batch(batch, request_id, request, writer);
         if let Some(reply) = reply.take_if(|reply| !is_not_loaded(reply)) {
             self.answer(reply);
         } else {
             if batch.has_loads {
                 self.expect_miss(command, 0, args);
             }
-            self.await_reply(command, partition, args, batch.context.epoch());
+            self.reserve_reply_slot(command, partition, args, batch.context.epoch());
             if let Some(miss) = reply {
                 self.receive_reply(request_id, LateReply::Whole(miss));
             }
         }
-        Outcome::Accepted
+        Dispatch::Accepted
     }
 
     /// Reserves the place of the newest command in the reply queue.
-    fn await_reply(&mut self, command: &Command, partition: Partition, args: &Args<'_>, epoch: u64) {
+    fn reserve_reply_slot(&mut self, command: &Command, partition: Partition, args: &Args<'_>, epoch: u64) {
         let values = command.values_in_reply(args.len());
         let weight = if command.is_publish() {
             self.publish_weight(command, args)
@@ -258,9 +259,9 @@ impl Session {
         partitions: &[Partition],
         merge: ReplyMerge,
         args: impl Fn(usize) -> &'a Args<'a>,
-    ) -> Outcome {
+    ) -> Dispatch {
         if !self.may_send(partitions) {
-            return Outcome::MustWait;
+            return Dispatch::MustWait;
         }
         let submit = |(part, partition): (usize, &Partition)| {
             let request = RoutedCommand {
@@ -269,9 +270,9 @@ impl Session {
                 database: self.database,
                 args: args(part),
                 hint: None,
-                may_use_mirror: false,
+                may_use_near_cache: false,
             };
-            self.port.engine.submit_in(batch, self.request_id(part as u32), request, None)
+            self.port.engine.submit_in_batch(batch, self.request_id(part as u32), request, None)
         };
         let mut replies: SmallVec<[Option<Reply>; 1]> = partitions.iter().enumerate().map(submit).collect();
         let mut misses = Vec::new();
@@ -295,6 +296,6 @@ impl Session {
         for (request_id, miss) in misses {
             self.receive_reply(request_id, LateReply::Whole(miss));
         }
-        Outcome::Accepted
+        Dispatch::Accepted
     }
 }

@@ -54,7 +54,7 @@ impl Session {
 
     /// Answers a command that would write a loaded key (rule G7, no writes). Otherwise picks some of its keys for
     /// `compareOneIn`.
-    pub(super) fn refuses_because_of_loads(&mut self, command: &Command, args: &Args<'_>) -> bool {
+    pub(super) fn reject_for_loads(&mut self, command: &Command, args: &Args<'_>) -> bool {
         let rules = self.port.engine.node().protection().rules();
         if rules.loads().is_empty() {
             return false;
@@ -87,7 +87,7 @@ impl Session {
         {
             return;
         }
-        let reads = &mut self.backlog.loads.get_or_insert_default().reads;
+        let reads = &mut self.deferred.loads.get_or_insert_default().reads;
         let new = || Read { command, unanswered: HashMap::new(), missed: Vec::new() };
         reads
             .entry(self.replies.next_request())
@@ -99,7 +99,7 @@ impl Session {
     /// Holds back the reply of a part that missed. Returns any other reply unchanged.
     #[inline]
     pub(super) fn receive_miss(&mut self, id: RequestId, reply: LateReply) -> Option<LateReply> {
-        let Some(PendingLoads { reads, tasks }) = self.backlog.loads.as_deref_mut() else { return Some(reply) };
+        let Some(PendingLoads { reads, tasks }) = self.deferred.loads.as_deref_mut() else { return Some(reply) };
         let read = reads.get_mut(&id.request).filter(|_| !matches!(reply, LateReply::Close));
         let Some(read) = read else { return Some(reply) };
         let Some(args) = read.unanswered.remove(&id.part) else { return Some(reply) };

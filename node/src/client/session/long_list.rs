@@ -12,7 +12,7 @@ use mizuya_store::{
     resp::{Reply, ReplyWriter},
 };
 
-use super::{End, Outcome, Session};
+use super::{CloseState, Dispatch, Session};
 use crate::engine::Batch;
 
 const MGET: usize = command_table::position("mget");
@@ -26,27 +26,27 @@ pub(super) fn is_long_list(command: &Command, args: usize) -> bool {
 impl Session {
     /// Reads the next keys of a long `MGET`, once the values before them are written. With `length`, these are its
     /// first keys.
-    pub(super) fn read_items(&mut self, batch: &mut Batch, args: &Args<'_>, length: Option<usize>) -> Outcome {
+    pub(super) fn read_items(&mut self, batch: &mut Batch, args: &Args<'_>, length: Option<usize>) -> Dispatch {
         let command = &command_table::all()[MGET];
         if !self.replies.is_empty() {
-            return Outcome::MustWait;
+            return Dispatch::MustWait;
         }
         if let Some(length) = length {
             // Permissions may have changed while the command waited.
-            if !self.login.may_do_everything() && self.refuses(batch, command, args) {
+            if !self.login.is_unrestricted() && self.reject_by_acl(batch, command, args) {
                 self.abandon_top_task();
-                return Outcome::Accepted;
+                return Dispatch::Accepted;
             }
             ReplyWriter { sink: &mut self.output, protocol: self.protocol }.array(length);
         }
-        if !self.read_all(batch, args, ListPart::Items) {
+        if !self.try_local_mget(batch, args, ListPart::Items) {
             if self.execute_list(batch, args, ReplyMerge::NextItems).is_err() {
-                self.end = End::Broken;
+                self.close_state = CloseState::Broken;
             }
             // The reply is complete already if a part has failed. Then the connection ends.
             self.continue_long_reply();
         }
-        Outcome::Accepted
+        Dispatch::Accepted
     }
 
     /// Sends the parts of an `MGET` to their partitions. `merge` takes the positions of each part's keys.
@@ -55,7 +55,7 @@ impl Session {
         batch: &mut Batch,
         args: &Args<'_>,
         merge: fn(Vec<Vec<usize>>) -> ReplyMerge,
-    ) -> Result<Outcome, Reply> {
+    ) -> Result<Dispatch, Reply> {
         let command = &command_table::all()[MGET];
         let keys = &args[1..];
         // A part with loaded keys may be read again later. Other keys must be read now, before the connection's next

@@ -10,8 +10,8 @@ use mizuya_store::{
 };
 
 use super::{
-    End, Session,
-    parsing::{Group, KeyCommand, Kind, Parsed},
+    CloseState, Session,
+    parsing::{CommandGroup, KeyCommand, ParsedCommand, ParsedKind},
 };
 use crate::{client::pushes::monitors::MonitoredCommand, engine::Batch};
 
@@ -23,7 +23,7 @@ fn interest() -> [Interest; 1] {
 
 impl Session {
     pub(super) fn is_monitor(&self) -> bool {
-        self.backlog.pushes.as_ref().is_some_and(|state| state.is_monitor)
+        self.deferred.pushes.as_ref().is_some_and(|state| state.is_monitor)
     }
 
     /// Answers when all members report their commands.
@@ -31,7 +31,11 @@ impl Session {
         if self.is_monitor() {
             return self.answer(Reply::OK);
         }
-        match self.port.engine.node().add_interests(&interest(), batch.context.clock(), &mut batch.effects) {
+        match self.port.engine.node().subscriptions().add_interests(
+            &interest(),
+            batch.context.clock(),
+            &mut batch.effects,
+        ) {
             Ok(ticket) => {
                 let mailbox = self.mailbox();
                 self.port.pushes.monitors.add(mailbox);
@@ -46,38 +50,40 @@ impl Session {
         if self.is_monitor() {
             self.push_state().is_monitor = false;
             self.port.pushes.monitors.remove(self.client.id);
-            self.port.engine.call(|node, clock, _, effects| node.remove_interests(&interest(), clock, effects));
+            self.port
+                .engine
+                .call(|node, clock, _, effects| node.subscriptions().remove_interests(&interest(), clock, effects));
         }
     }
 
     pub(super) fn write_monitor_line(&mut self, line: &Reply) {
         // Permissions may have changed since `MONITOR`.
         let command: &Command = &command_table::all()[MONITOR];
-        let refusal = self.login.refuses(command, &[b"monitor"], self.database, b"");
+        let refusal = self.login.check_acl(command, &[b"monitor"], self.database, b"");
         let refusal = refusal.map(|refusal| refusal.reply_to(command.name));
         let line = refusal.as_ref().unwrap_or(line);
         self.write_push(line);
         if line.is_error() {
-            self.end = End::AfterReplies;
+            self.close_state = CloseState::AfterReplies;
         }
     }
 
     /// Sends a command to the monitors of all nodes.
     #[cold]
-    pub(super) fn report_to_monitors(&self, batch: &mut Batch, group: &Group<'_>, parsed: &Parsed) {
+    pub(super) fn report_to_monitors(&self, batch: &mut Batch, group: &CommandGroup<'_>, parsed: &ParsedCommand) {
         let inline = borrow_args(&group.inline);
         let (command, args) = match &parsed.kind {
-            Kind::OneKey(KeyCommand { command, .. }, args) | Kind::Other(command, args) => {
+            ParsedKind::OneKey(KeyCommand { command, .. }, args) | ParsedKind::Other(command, args) => {
                 (Some(*command), &group.args[args.clone()])
             }
-            Kind::Inline => (command_table::lookup(&inline).ok(), &inline[..]),
-            Kind::Invalid(..) | Kind::Empty | Kind::ProtocolError(_) => return,
+            ParsedKind::Inline => (command_table::lookup(&inline).ok(), &inline[..]),
+            ParsedKind::Invalid(..) | ParsedKind::Empty | ParsedKind::ProtocolError(_) => return,
         };
         // Unauthenticated clients must not be able to trip a monitor's rate limit.
         let Some(command) = command.filter(|_| self.login.is_authenticated()) else { return };
         let monitored = MonitoredCommand { command, args, database: self.next_database(), peer: self.client.peer() };
         if let Some(line) = self.port.pushes.monitors.line(&monitored, batch.context.clock().now) {
-            self.port.engine.node().emit(Event::Monitored(line), &mut batch.effects);
+            self.port.engine.node().subscriptions().emit(Event::Monitored(line), &mut batch.effects);
         }
     }
 }

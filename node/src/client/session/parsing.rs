@@ -40,34 +40,34 @@ pub(super) fn limits(login: &Login, port: &PortContext) -> Limits {
 }
 
 /// A group of commands that were parsed and are not executed yet.
-pub(super) struct Group<'a> {
-    pub(super) commands: SmallVec<[Parsed; GROUP]>,
+pub(super) struct CommandGroup<'a> {
+    pub(super) commands: SmallVec<[ParsedCommand; GROUP]>,
     /// The arguments of all commands, one after the other.
     pub(super) args: SmallVec<[&'a [u8]; 3 * GROUP]>,
     /// Arguments of the last command, if it was sent as a plain line.
     pub(super) inline: Vec<Bytes>,
 }
 
-pub(super) struct Parsed {
-    pub(super) kind: Kind,
+pub(super) struct ParsedCommand {
+    pub(super) kind: ParsedKind,
     /// Bytes of input that it takes.
     pub(super) length: usize,
 }
 
-impl Parsed {
+impl ParsedCommand {
     /// None if its name is unknown, or was not looked up yet.
     #[inline]
     pub(super) fn command(&self) -> Option<&'static Command> {
         match self.kind {
-            Kind::OneKey(KeyCommand { command, .. }, _) | Kind::Other(command, _) => Some(command),
-            Kind::Invalid(_, command) => command,
-            Kind::Inline | Kind::Empty | Kind::ProtocolError(_) => None,
+            ParsedKind::OneKey(KeyCommand { command, .. }, _) | ParsedKind::Other(command, _) => Some(command),
+            ParsedKind::Invalid(_, command) => command,
+            ParsedKind::Inline | ParsedKind::Empty | ParsedKind::ProtocolError(_) => None,
         }
     }
 }
 
-pub(super) enum Kind {
-    /// A command for one key, and where its arguments are in [`Group::args`].
+pub(super) enum ParsedKind {
+    /// A command for one key, and where its arguments are in [`CommandGroup::args`].
     OneKey(KeyCommand, Range<usize>),
     /// Any other command.
     Other(&'static Command, Range<usize>),
@@ -89,7 +89,7 @@ pub(super) struct KeyCommand {
 }
 
 impl Session {
-    pub(super) fn parse_group<'a>(&mut self, buffer: &'a [u8], batch: &BatchContext, group: &mut Group<'a>) {
+    pub(super) fn parse_group<'a>(&mut self, buffer: &'a [u8], batch: &BatchContext, group: &mut CommandGroup<'a>) {
         group.commands.clear();
         group.args.clear();
         let mut at = 0;
@@ -103,19 +103,19 @@ impl Session {
             let first = group.args.len();
             let (kind, length) = match self.parser.next(&buffer[at..], |arg| group.args.push(arg)) {
                 Ok(None) => break,
-                Ok(Some((Request::Empty, length))) => (Kind::Empty, length),
+                Ok(Some((Request::Empty, length))) => (ParsedKind::Empty, length),
                 Ok(Some((Request::Inline(args), length))) => {
                     group.inline = args;
-                    (Kind::Inline, length)
+                    (ParsedKind::Inline, length)
                 }
                 Ok(Some((Request::Multibulk, length))) => {
                     let range = first..group.args.len();
                     (self.look_up(&group.args[first..], range, batch), length)
                 }
-                Err(error) => (Kind::ProtocolError(error), 0),
+                Err(error) => (ParsedKind::ProtocolError(error), 0),
             };
-            let is_last = matches!(kind, Kind::Inline | Kind::ProtocolError(_));
-            group.commands.push(Parsed { kind, length });
+            let is_last = matches!(kind, ParsedKind::Inline | ParsedKind::ProtocolError(_));
+            group.commands.push(ParsedCommand { kind, length });
             at += length;
             if is_last {
                 break;
@@ -124,7 +124,7 @@ impl Session {
     }
 
     #[inline]
-    fn look_up(&self, args: &Args<'_>, range: Range<usize>, batch: &BatchContext) -> Kind {
+    fn look_up(&self, args: &Args<'_>, range: Range<usize>, batch: &BatchContext) -> ParsedKind {
         let command = match command_table::lookup(args) {
             Ok(command) => command,
             Err(error) => return invalid(error, args),
@@ -132,25 +132,25 @@ impl Session {
         match commands::partition_of_only_key(command, args, self.port.engine.partitions()) {
             Some(partition) => {
                 let key = command.key_of_default_map(args).filter(|_| batch.is_primary_of(partition));
-                let hint = key.map(|key| self.port.engine.node().hint(key));
-                Kind::OneKey(KeyCommand { command, partition, hint }, range)
+                let hint = key.map(|key| self.port.engine.node().requests().lookup_hint(key));
+                ParsedKind::OneKey(KeyCommand { command, partition, hint }, range)
             }
-            None => Kind::Other(command, range),
+            None => ParsedKind::Other(command, range),
         }
     }
 
-    pub(super) fn prefetch(&self, commands: &mut [Parsed]) {
+    pub(super) fn prefetch(&self, commands: &mut [ParsedCommand]) {
         if commands.len() < MIN_PREFETCH_BATCH {
             return;
         }
-        self.port.engine.node().prefetch(commands, |parsed| match &mut parsed.kind {
-            Kind::OneKey(KeyCommand { partition, hint: Some(hint), .. }, _) => Some((*partition, hint)),
+        self.port.engine.node().requests().prefetch(commands, |parsed| match &mut parsed.kind {
+            ParsedKind::OneKey(KeyCommand { partition, hint: Some(hint), .. }, _) => Some((*partition, hint)),
             _ => None,
         });
     }
 }
 
 #[cold]
-fn invalid(error: Reply, args: &Args<'_>) -> Kind {
-    Kind::Invalid(Box::new(error), args.first().and_then(|name| command_table::find(name)))
+fn invalid(error: Reply, args: &Args<'_>) -> ParsedKind {
+    ParsedKind::Invalid(Box::new(error), args.first().and_then(|name| command_table::find(name)))
 }

@@ -9,11 +9,11 @@ impl Session {
     /// Returns whether the request was answered without being executed: the ACL denies it, it writes a loaded key, or
     /// it was queued in a transaction.
     #[cold]
-    pub(super) fn refuses_or_queues(&mut self, batch: &Batch, command: &'static Command, args: &Args<'_>) -> bool {
-        if !self.login.may_do_everything() && self.refuses_in(self.next_database(), batch, command, args)
-            || self.refuses_because_of_loads(command, args)
-            || self.answers_for_subscriber(command, args)
-            || self.refuses_because_of_tracking(command, args)
+    pub(super) fn reject_or_queue(&mut self, batch: &Batch, command: &'static Command, args: &Args<'_>) -> bool {
+        if !self.login.is_unrestricted() && self.reject_by_acl_in(self.next_database(), batch, command, args)
+            || self.reject_for_loads(command, args)
+            || self.answer_for_subscriber(command, args)
+            || self.reject_for_tracking(command, args)
         {
             self.refuse_transaction();
             return true;
@@ -26,11 +26,11 @@ impl Session {
     }
 
     /// Replies with an error if the ACL denies the request, and returns whether it did.
-    pub(super) fn refuses(&mut self, batch: &Batch, command: &'static Command, args: &Args<'_>) -> bool {
-        self.refuses_in(self.database, batch, command, args)
+    pub(super) fn reject_by_acl(&mut self, batch: &Batch, command: &'static Command, args: &Args<'_>) -> bool {
+        self.reject_by_acl_in(self.database, batch, command, args)
     }
 
-    pub(super) fn refuses_in(
+    pub(super) fn reject_by_acl_in(
         &mut self,
         database: Database,
         batch: &Batch,
@@ -38,7 +38,7 @@ impl Session {
         args: &Args<'_>,
     ) -> bool {
         let default_map = &self.port.engine.settings().dmap_name;
-        let Some(refusal) = self.login.refuses(command, args, database, default_map.as_bytes()) else {
+        let Some(refusal) = self.login.check_acl(command, args, database, default_map.as_bytes()) else {
             return false;
         };
         let (reason, object) = match &refusal {

@@ -11,7 +11,7 @@ use mizuya_store::{
     resp::{Reply, Sink},
 };
 
-use super::{End, Session, subscriptions::Subscriptions, tracking_options::TrackingOptions};
+use super::{CloseState, Session, subscriptions::Subscriptions, tracking_options::TrackingOptions};
 use crate::client::{
     port::PortContext,
     pushes::{Mailbox, Push, PushKind},
@@ -52,7 +52,7 @@ impl Drop for Confirmation {
 
 impl Session {
     pub(super) fn push_state(&mut self) -> &mut PushState {
-        self.backlog.pushes.get_or_insert_with(|| {
+        self.deferred.pushes.get_or_insert_with(|| {
             let PortContext { engine, memory, pushes, .. } = &*self.port;
             self.client.gets_pushes.store(true, Ordering::Relaxed);
             let mailbox = Mailbox::new(self.client.id, engine.clone(), memory.clone(), pushes.closed_slow.clone());
@@ -72,7 +72,7 @@ impl Session {
     /// Whether the connection has to wake for pushes while it is idle.
     #[inline]
     pub(in crate::client) fn gets_pushes(&self) -> bool {
-        self.backlog.pushes.is_some()
+        self.deferred.pushes.is_some()
     }
 
     /// Whether the idle timeout spares the connection (rule P6, subscribers in a roll).
@@ -82,7 +82,7 @@ impl Session {
 
     /// The reply and all later commands wait until every member has confirmed the ticket.
     pub(super) fn answer_when_confirmed(&mut self, reply: Reply, ticket: InterestTicket) {
-        self.hold(Output::Reply(reply));
+        self.defer(Output::Reply(reply));
         let connection = self.client.id;
         self.port.pushes.await_confirmation(connection, ticket);
         let until = self.port.engine.clock().now + CONFIRMATION_TIMEOUT;
@@ -90,21 +90,21 @@ impl Session {
     }
 
     /// A command with several steps may be in the middle of its reply (rule E7, order of pushes).
-    fn has_room_for_pushes(&self, max_unread: usize) -> bool {
+    fn can_buffer_pushes(&self, max_unread: usize) -> bool {
         self.accepts_commands() && self.unread_bytes() < max_unread
     }
 
     /// Whether [`Session::receive_pushes`] would take some.
     pub(super) fn has_pushes_to_take(&self) -> bool {
         let is_waiting = |state: &PushState| state.mailbox.queued_bytes() > 0;
-        self.backlog.pushes.as_deref().is_some_and(is_waiting) && self.has_room_for_pushes(PUSH_WINDOW)
+        self.deferred.pushes.as_deref().is_some_and(is_waiting) && self.can_buffer_pushes(PUSH_WINDOW)
     }
 
     /// Takes as many pushes as the client is likely to read soon, or ends the connection if its mailbox was closed.
     #[cold]
     pub(super) fn receive_pushes(&mut self) {
-        if self.backlog.pushes.as_ref().is_some_and(|state| state.mailbox.is_closed()) {
-            self.end = End::Broken;
+        if self.deferred.pushes.as_ref().is_some_and(|state| state.mailbox.is_closed()) {
+            self.close_state = CloseState::Broken;
         }
         self.take_pushes_up_to(PUSH_WINDOW);
     }
@@ -116,8 +116,8 @@ impl Session {
     }
 
     fn take_pushes_up_to(&mut self, max_unread: usize) {
-        while self.has_room_for_pushes(max_unread)
-            && let Some(push) = self.backlog.pushes.as_ref().and_then(|state| state.mailbox.pop())
+        while self.can_buffer_pushes(max_unread)
+            && let Some(push) = self.deferred.pushes.as_ref().and_then(|state| state.mailbox.pop())
         {
             match push.kind {
                 PushKind::Message if self.accepts_push(&push) => self.write_message(&push),
@@ -142,11 +142,11 @@ impl Session {
     /// Ends the connection if its user has lost the permission for the subscription (rule P7, permissions for channels).
     fn accepts_push(&mut self, push: &Push) -> bool {
         let Some(interest) = &push.interest else { return true };
-        if !self.backlog.pushes.as_ref().is_some_and(|state| state.subscriptions.contains(interest)) {
+        if !self.deferred.pushes.as_ref().is_some_and(|state| state.subscriptions.contains(interest)) {
             return false;
         }
         if !self.login.may_subscribe(interest) {
-            self.end = End::AfterReplies;
+            self.close_state = CloseState::AfterReplies;
             return false;
         }
         push.key.as_ref().is_none_or(|(database, key)| self.login.may_read(*database, key))
@@ -157,7 +157,7 @@ impl Session {
         self.end_subscriptions();
         self.end_tracking();
         self.end_monitor();
-        if let Some(state) = self.backlog.pushes.take() {
+        if let Some(state) = self.deferred.pushes.take() {
             state.mailbox.close();
             self.client.gets_pushes.store(false, Ordering::Relaxed);
         }

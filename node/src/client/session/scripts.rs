@@ -12,11 +12,17 @@ impl Session {
         let partition = only_partition(command, args, self.port.engine.partitions());
         let Some(partition) = partition.filter(|partition| self.may_send(&[*partition])) else { return false };
         let routed =
-            RoutedCommand { command, partition, database: self.database, args, hint: None, may_use_mirror: false };
+            RoutedCommand { command, partition, database: self.database, args, hint: None, may_use_near_cache: false };
         let permissions = self.login.permissions();
         let node = self.port.engine.node();
         let id = self.request_id(0);
-        match node.try_local_script(&mut batch.context, id, routed, permissions.as_deref(), &mut batch.effects) {
+        match node.requests().try_local_script(
+            &mut batch.context,
+            id,
+            routed,
+            permissions.as_deref(),
+            &mut batch.effects,
+        ) {
             LocalScript::Answered(reply) => self.answer(reply),
             LocalScript::AwaitsReplicas => self.await_slow_reply(batch, partition, size_of_args(args)),
             LocalScript::NeedsTask => return false,

@@ -53,7 +53,7 @@ fn kind_of(command: &Command) -> InterestKind {
 
 impl Session {
     pub(super) fn is_subscribed(&self) -> bool {
-        self.backlog.pushes.as_ref().is_some_and(|state| !state.subscriptions.is_empty())
+        self.deferred.pushes.as_ref().is_some_and(|state| !state.subscriptions.is_empty())
     }
 
     /// Returns the number of requests in flight that a `PUBLISH` counts as. The primary executes a member's forwards in order, so
@@ -137,8 +137,9 @@ impl Session {
         let state = self.push_state();
         let new: BTreeSet<_> = interests.iter().filter(|interest| !state.subscriptions.contains(interest)).collect();
         let new: Vec<_> = new.into_iter().cloned().collect();
-        port.pushes.subscribe(&state.mailbox, &new, node.max_bytes())?;
+        port.pushes.subscribe(&state.mailbox, &new, node.memory().max_bytes())?;
         let ticket = node
+            .subscriptions()
             .add_interests(&new, batch.context.clock(), &mut batch.effects)
             .inspect_err(|_| port.pushes.unsubscribe(state.mailbox.connection, &new))?;
         let acknowledge = |Interest { kind, name }| {
@@ -173,7 +174,10 @@ impl Session {
             return (replies, InterestTicket::default());
         }
         self.port.pushes.unsubscribe(self.client.id, &ended);
-        (replies, self.port.engine.node().remove_interests(&ended, batch.context.clock(), &mut batch.effects))
+        (
+            replies,
+            self.port.engine.node().subscriptions().remove_interests(&ended, batch.context.clock(), &mut batch.effects),
+        )
     }
 
     pub(super) fn end_subscriptions(&mut self) {
@@ -183,7 +187,7 @@ impl Session {
         let subscriptions = std::mem::take(&mut self.push_state().subscriptions);
         let ended: Vec<_> = KINDS.into_iter().flat_map(|kind| subscriptions.of(kind)).collect();
         self.port.pushes.unsubscribe(self.client.id, &ended);
-        self.port.engine.call(|node, clock, _, effects| node.remove_interests(&ended, clock, effects));
+        self.port.engine.call(|node, clock, _, effects| node.subscriptions().remove_interests(&ended, clock, effects));
         self.port.pushes.subscribers.fetch_sub(1, Ordering::Relaxed);
         self.update_client_list();
     }

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use mizuya_cluster::{
-    multi::{Caller, Output, Progress, Task, TaskContext},
+    multi::{Caller, Output, Task, TaskContext, TaskProgress},
     origin::RequestId,
 };
 use mizuya_store::{
@@ -22,7 +22,7 @@ use tokio::{
 };
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{End, Outcome, Session, pushes::Confirmation};
+use super::{CloseState, Dispatch, Session, pushes::Confirmation};
 use crate::{
     client::reply_queue::{SLOW_COMMAND_WEIGHT, SingleRequest},
     engine::{Batch, reply_router::LateReply},
@@ -42,7 +42,7 @@ enum Wait {
     /// For nothing but other clients of this thread.
     Turn(Task),
     /// For replies to the task's requests, or until this time.
-    Replies(Task, Option<Millis>),
+    Replies { task: Task, until: Option<Millis> },
     /// For the reply to a command that asks all nodes. The asking stops when the connection closes.
     Nodes { _asking: AbortOnDropHandle<()> },
     /// For all members to know the connection's interests.
@@ -53,7 +53,7 @@ impl Wait {
     fn task(&mut self) -> Option<&mut Task> {
         match self {
             Self::Output(_) | Self::Nodes { .. } | Self::Interests(_) => None,
-            Self::Begin(task) | Self::Turn(task) | Self::Replies(task, _) => Some(task),
+            Self::Begin(task) | Self::Turn(task) | Self::Replies { task, .. } => Some(task),
         }
     }
 
@@ -61,7 +61,7 @@ impl Wait {
         match self {
             Self::Output(Output::Command(args)) => size_of_args(args),
             Self::Output(_) | Self::Nodes { .. } | Self::Interests(_) => 0,
-            Self::Begin(task) | Self::Turn(task) | Self::Replies(task, _) => task.request_bytes,
+            Self::Begin(task) | Self::Turn(task) | Self::Replies { task, .. } => task.request_bytes,
         }
     }
 }
@@ -81,21 +81,21 @@ impl Session {
     /// Whether later commands have to wait.
     #[inline]
     pub(super) fn is_blocked(&self) -> bool {
-        self.backlog.waits.as_ref().is_some_and(|waits| !waits.stack.is_empty())
+        self.deferred.waits.as_ref().is_some_and(|waits| !waits.stack.is_empty())
     }
 
     /// The command that waits for other clients, such as for their lock.
     pub(in crate::client) fn interruptible_task(&mut self) -> Option<&mut Task> {
-        self.backlog.waits.as_mut()?.stack.last_mut()?.task().filter(|task| task.is_interruptible)
+        self.deferred.waits.as_mut()?.stack.last_mut()?.task().filter(|task| task.is_interruptible)
     }
 
     /// Bytes of the requests that block later commands.
     pub(super) fn blocking_bytes(&self) -> usize {
-        self.backlog.waits.iter().flat_map(|waits| &waits.stack).map(Wait::bytes).sum()
+        self.deferred.waits.iter().flat_map(|waits| &waits.stack).map(Wait::bytes).sum()
     }
 
     fn next_waits(&self) -> impl Iterator<Item = &Wait> {
-        self.backlog.waits.iter().flat_map(|waits| waits.pipelined.iter().chain(waits.stack.last()))
+        self.deferred.waits.iter().flat_map(|waits| waits.pipelined.iter().chain(waits.stack.last()))
     }
 
     /// Whether a task continues after other clients of this thread.
@@ -106,7 +106,7 @@ impl Session {
     /// When a task continues although no reply arrives.
     pub(in crate::client) fn task_deadline(&self) -> Option<Instant> {
         let until = |wait: &Wait| match wait {
-            Wait::Replies(_, until) => *until,
+            Wait::Replies { until, .. } => *until,
             Wait::Interests(confirmation) => Some(confirmation.until),
             _ => None,
         };
@@ -115,12 +115,12 @@ impl Session {
     }
 
     fn waits(&mut self) -> &mut Waits {
-        self.backlog.waits.get_or_insert_default()
+        self.deferred.waits.get_or_insert_default()
     }
 
     /// Keeps a command until it may be sent.
     #[cold]
-    pub(super) fn hold(&mut self, output: Output) {
+    pub(super) fn defer(&mut self, output: Output) {
         self.waits().stack.push(Wait::Output(output));
     }
 
@@ -137,8 +137,8 @@ impl Session {
     pub(super) fn end_after_reply(&mut self) {
         if self.is_blocked() {
             self.waits().ends_connection = true;
-        } else if self.end == End::Open {
-            self.end = End::AfterReplies;
+        } else if self.close_state == CloseState::Open {
+            self.close_state = CloseState::AfterReplies;
         }
     }
 
@@ -146,7 +146,7 @@ impl Session {
     pub(super) fn task_context(&self) -> (TaskContext, Caller) {
         let id = RequestId { connection: self.client.id, request: OF_TASK | self.replies.next_request(), part: 0 };
         let caller = Caller { database: self.database, permissions: self.login.permissions() };
-        (self.port.engine.node().task_context(id, rand::random()), caller)
+        (self.port.engine.node().requests().task_context(id, rand::random()), caller)
     }
 
     /// Starts the task of the newest command as soon as it may.
@@ -191,20 +191,20 @@ impl Session {
             }
         }
         while let Some(wait) = self.waits().stack.pop() {
-            if !self.continue_stack(batch, wait) || batch.effects.took_long() {
+            if !self.continue_stack(batch, wait) || batch.effects.exceeds_time_slice() {
                 break;
             }
         }
         if !self.is_blocked() && self.waits().ends_connection {
             self.end_after_reply();
         }
-        self.backlog.waits.take_if(|waits| waits.stack.is_empty() && waits.pipelined.is_empty());
+        self.deferred.waits.take_if(|waits| waits.stack.is_empty() && waits.pipelined.is_empty());
     }
 
     fn take_if_ready(&self, wait: Wait, now: Millis) -> Result<Task, Wait> {
         match wait {
             Wait::Begin(task) if self.replies.awaited().is_empty() => Ok(task),
-            Wait::Replies(task, Some(until)) if now >= until => Ok(task),
+            Wait::Replies { task, until: Some(until) } if now >= until => Ok(task),
             Wait::Turn(task) => Ok(task),
             wait => Err(wait),
         }
@@ -223,13 +223,13 @@ impl Session {
                 Err(stopped) => stopped,
             },
             Err(Wait::Output(output)) => match self.take_output(batch, output) {
-                Ok(()) => return self.end != End::Broken,
+                Ok(()) => return self.close_state != CloseState::Broken,
                 Err(output) => (Wait::Output(output), None),
             },
             Err(Wait::Nodes { .. }) if self.replies.is_empty() => return true,
             Err(Wait::Interests(confirmation)) if confirmation.is_done() => return true,
             Err(Wait::Interests(confirmation)) if batch.context.clock().now >= confirmation.until => {
-                self.end = End::Broken;
+                self.close_state = CloseState::Broken;
                 (Wait::Interests(confirmation), None)
             }
             Err(wait) => (wait, None),
@@ -244,32 +244,32 @@ impl Session {
     fn advance(&self, batch: &mut Batch, mut task: Task) -> Result<Reply, (Wait, Option<Output>)> {
         let engine = &self.port.engine;
         // The task's requests must not overtake the connection's earlier commands.
-        engine.node().send_forwards(&mut batch.context, &mut batch.effects);
-        Err(match engine.node().advance(&mut task, batch.context.clock(), &mut batch.effects) {
-            Progress::Done(reply) => return Ok(reply),
-            Progress::Wait(until) => (Wait::Replies(task, until), None),
-            Progress::Yield => (Wait::Turn(task), None),
-            Progress::Emit(output) => (Wait::Turn(task), Some(output)),
-            Progress::Compute(request_id, job) => {
+        engine.node().requests().send_forwards(&mut batch.context, &mut batch.effects);
+        Err(match engine.node().requests().advance(&mut task, batch.context.clock(), &mut batch.effects) {
+            TaskProgress::Done(reply) => return Ok(reply),
+            TaskProgress::Wait(until) => (Wait::Replies { task, until }, None),
+            TaskProgress::Yield => (Wait::Turn(task), None),
+            TaskProgress::Emit(output) => (Wait::Turn(task), Some(output)),
+            TaskProgress::Compute(request_id, job) => {
                 let engine = engine.clone();
                 spawn_blocking(move || {
                     job();
                     engine.answer(request_id, Reply::OK);
                 });
-                (Wait::Replies(task, None), None)
+                (Wait::Replies { task, until: None }, None)
             }
         })
     }
 
     /// Gives the output back if it has to wait.
     fn take_output(&mut self, batch: &mut Batch, output: Output) -> Result<(), Output> {
-        if self.end != End::Open && self.is_blocked() {
+        if self.close_state != CloseState::Open && self.is_blocked() {
             // The user is gone, and the client may have a part of the reply.
-            self.end = End::Broken;
+            self.close_state = CloseState::Broken;
             return Ok(());
         }
-        if self.end == End::Open && !self.has_room_for_commands() {
-            self.backlog.waits_for_reader |= self.has_output();
+        if self.close_state == CloseState::Open && !self.is_within_limits() {
+            self.deferred.waits_for_reader |= self.has_output();
             return Err(output);
         }
         batch.effects.work += OUTPUT_WORK;
@@ -277,12 +277,12 @@ impl Session {
             Output::Reply(reply) => self.answer(reply),
             Output::Watched(keys) => self.transaction.add_watched(keys),
             Output::Items { args, length } => {
-                if self.read_items(batch, &borrow_args(&args), length) == Outcome::MustWait {
+                if self.read_items(batch, &borrow_args(&args), length) == Dispatch::MustWait {
                     return Err(Output::Items { args, length });
                 }
             }
             Output::Command(args) => {
-                if self.execute_held(batch, &borrow_args(&args)) == Outcome::MustWait {
+                if self.execute_deferred(batch, &borrow_args(&args)) == Dispatch::MustWait {
                     return Err(Output::Command(args));
                 }
             }
@@ -290,14 +290,14 @@ impl Session {
         Ok(())
     }
 
-    fn execute_held(&mut self, batch: &mut Batch, args: &Args<'_>) -> Outcome {
+    fn execute_deferred(&mut self, batch: &mut Batch, args: &Args<'_>) -> Dispatch {
         match command_table::lookup(args) {
             Err(error) => self.answer(error),
             // Permissions may have changed while it waited.
-            Ok(command) if !self.login.may_do_everything() && self.refuses(batch, command, args) => {}
+            Ok(command) if !self.login.is_unrestricted() && self.reject_by_acl(batch, command, args) => {}
             Ok(command) => return self.execute(batch, command, args),
         }
-        Outcome::Accepted
+        Dispatch::Accepted
     }
 
     /// Passes a reply on to its task. Gives it back if it isn't for one.
@@ -306,7 +306,7 @@ impl Session {
         if request_id.request & OF_TASK == 0 {
             return Some(reply);
         }
-        let lists = self.backlog.waits.iter_mut().flat_map(|waits| [&mut waits.stack, &mut waits.pipelined]);
+        let lists = self.deferred.waits.iter_mut().flat_map(|waits| [&mut waits.stack, &mut waits.pipelined]);
         for list in lists {
             let is_its = |wait: &mut Wait| wait.task().is_some_and(|task| task.number() == request_id.request);
             let Some(wait) = list.iter_mut().position(is_its).map(|at| &mut list[at]) else { continue };
@@ -315,7 +315,7 @@ impl Session {
                 (Some(task), LateReply::Long(reply)) => task.receive_long(request_id.part, reply),
                 _ => {}
             }
-            if let Wait::Replies(_, until) = wait {
+            if let Wait::Replies { until, .. } = wait {
                 *until = Some(Millis(0));
             }
             break;
@@ -331,15 +331,15 @@ impl Session {
 
     /// Releases the locks of all tasks.
     pub(super) fn abandon_tasks(&mut self) {
-        if let Some(waits) = self.backlog.waits.take() {
+        if let Some(waits) = self.deferred.waits.take() {
             self.abandon(waits.stack.into_iter().chain(waits.pipelined));
         }
     }
 
     fn abandon(&self, waits: impl IntoIterator<Item = Wait>) {
         for wait in waits {
-            if let Wait::Begin(task) | Wait::Turn(task) | Wait::Replies(task, _) = wait {
-                self.port.engine.call(|node, clock, _, effects| node.abandon(task, clock, effects));
+            if let Wait::Begin(task) | Wait::Turn(task) | Wait::Replies { task, .. } = wait {
+                self.port.engine.call(|node, clock, _, effects| node.requests().abandon(task, clock, effects));
             }
         }
     }

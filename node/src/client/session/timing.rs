@@ -9,7 +9,7 @@ use mizuya_store::{
 
 use super::{
     Session,
-    parsing::{Kind, Parsed},
+    parsing::{ParsedCommand, ParsedKind},
 };
 use crate::client::{
     activity::slow_log::{SLOWER_THAN, ShortArgs},
@@ -41,8 +41,10 @@ struct Timed {
 impl Session {
     /// To be called before the command is executed.
     #[cold]
-    pub(super) fn start_timing_parsed(&mut self, parsed: &Parsed, args: &Args<'_>) {
-        if let (Some(command), Kind::OneKey(_, range) | Kind::Other(_, range)) = (parsed.command(), &parsed.kind) {
+    pub(super) fn start_timing_parsed(&mut self, parsed: &ParsedCommand, args: &Args<'_>) {
+        if let (Some(command), ParsedKind::OneKey(_, range) | ParsedKind::Other(_, range)) =
+            (parsed.command(), &parsed.kind)
+        {
             self.start_timing(command, &args[range.clone()]);
         }
     }
@@ -62,19 +64,19 @@ impl Session {
         let started = Instant::now();
         let weight = self.port.command_stats.begin_sample(command, started);
         let timed = Timed { request: self.replies.next_request(), started, command, args, route, weight };
-        self.backlog.timings.get_or_insert_default().commands.push_back(timed);
+        self.deferred.timings.get_or_insert_default().commands.push_back(timed);
     }
 
     /// Records the commands whose replies have reached the output.
     #[inline]
     pub(super) fn finish_timing(&mut self) {
-        if self.backlog.timings.is_some() {
+        if self.deferred.timings.is_some() {
             self.record_answered();
         }
     }
 
     fn record_answered(&mut self) {
-        let Some(Timings { commands, last_reply }) = self.backlog.timings.as_deref_mut() else { return };
+        let Some(Timings { commands, last_reply }) = self.deferred.timings.as_deref_mut() else { return };
         let written = self.replies.written_requests();
         let answered = commands.partition_point(|timed| timed.request < written);
         for Timed { started, command, args, route, weight, .. } in commands.drain(..answered) {
@@ -86,7 +88,7 @@ impl Session {
             }
         }
         if commands.is_empty() {
-            self.backlog.timings = None;
+            self.deferred.timings = None;
         }
     }
 }

@@ -25,11 +25,11 @@ pub(super) fn is_tracking_command(command: &Command, args: &Args<'_>) -> bool {
 
 impl Session {
     fn tracking(&self) -> Option<&TrackingOptions> {
-        self.backlog.pushes.as_ref()?.tracking.as_ref()
+        self.deferred.pushes.as_ref()?.tracking.as_ref()
     }
 
     fn tracking_mut(&mut self) -> Option<&mut TrackingOptions> {
-        self.backlog.pushes.as_mut()?.tracking.as_mut()
+        self.deferred.pushes.as_mut()?.tracking.as_mut()
     }
 
     /// Answers a command after which invalidations would be missed.
@@ -76,21 +76,21 @@ impl Session {
         let port = self.port.clone();
         let node = port.engine.node();
         let clock = batch.context.clock();
-        let ticket = node.add_interests(&options.interests(), clock, &mut batch.effects)?;
+        let ticket = node.subscriptions().add_interests(&options.interests(), clock, &mut batch.effects)?;
         port.pushes.trackers.enable(self.mailbox(), options.listener.clone(), ticket, &port.engine);
         if let Some(former) = self.push_state().tracking.replace(options) {
-            node.remove_interests(&former.interests(), clock, &mut batch.effects);
+            node.subscriptions().remove_interests(&former.interests(), clock, &mut batch.effects);
         }
         self.answer_when_confirmed(Reply::OK, ticket);
         Ok(())
     }
 
     pub(super) fn end_tracking(&mut self) {
-        if let Some(options) = self.backlog.pushes.as_mut().and_then(|state| state.tracking.take()) {
+        if let Some(options) = self.deferred.pushes.as_mut().and_then(|state| state.tracking.take()) {
             self.port.pushes.trackers.disable(self.client.id);
-            self.port
-                .engine
-                .call(|node, clock, _, effects| node.remove_interests(&options.interests(), clock, effects));
+            self.port.engine.call(|node, clock, _, effects| {
+                node.subscriptions().remove_interests(&options.interests(), clock, effects)
+            });
         }
     }
 
@@ -122,7 +122,7 @@ impl Session {
         }
     }
 
-    /// Call it right before a command is executed or held, so that no push comes between this and its reply.
+    /// Call it right before a command is executed or deferred, so that no push comes between this and its reply.
     pub(super) fn track(&mut self, command: &Command, args: &Args<'_>) {
         match command.name {
             _ if self.tracking().is_none() => return,

@@ -110,7 +110,7 @@ impl Session {
     }
 
     /// Answers a `WATCH` that can't be executed.
-    pub(super) fn refuses_watch(&mut self, args: &Args<'_>) -> bool {
+    pub(super) fn reject_watch(&mut self, args: &Args<'_>) -> bool {
         if self.transaction.open.is_some() {
             self.answer(Reply::error("ERR WATCH inside MULTI is not allowed"));
             return true;
@@ -164,10 +164,10 @@ impl Session {
 
     fn execute_transaction(&mut self, batch: &mut Batch, queue: CommandQueue, watched: Watched) {
         // Permissions may have changed meanwhile.
-        if !self.login.may_do_everything() {
+        if !self.login.is_unrestricted() {
             let mut database = self.database;
             for (command, args) in queue.iter() {
-                if self.refuses_in(database, batch, command, &args) {
+                if self.reject_by_acl_in(database, batch, command, &args) {
                     return;
                 }
                 database = selected_by(command, &args).unwrap_or(database);

@@ -183,22 +183,22 @@ pub(super) fn usage_in(usage: wire::Usage) -> Result<Message, Malformed> {
 
 pub(super) fn forwarded_out(id: u64, outcome: Forwarded) -> wire::Forwarded {
     use wire::forwarded::Outcome;
-    let (outcome, mirror) = match outcome {
-        Forwarded::Reply { bytes, mirror } => (Outcome::Reply(bytes), mirror),
+    let (outcome, near_cache_ms) = match outcome {
+        Forwarded::Reply { bytes, near_cache_ms } => (Outcome::Reply(bytes), near_cache_ms),
         Forwarded::NotExecuted(counter) => (Outcome::NotExecuted(counter), 0),
-        Forwarded::Held(bytes) => (Outcome::Held(bytes), 0),
+        Forwarded::Buffered(bytes) => (Outcome::Buffered(bytes), 0),
         Forwarded::Piece(bytes) => (Outcome::Piece(bytes), 0),
     };
-    wire::Forwarded { id, outcome: Some(outcome), mirror }
+    wire::Forwarded { id, outcome: Some(outcome), near_cache_ms }
 }
 
 /// None: an outcome that only newer versions know.
 pub(super) fn forwarded_in(forwarded: wire::Forwarded) -> Option<(u64, Forwarded)> {
     use wire::forwarded::Outcome;
     let outcome = match forwarded.outcome? {
-        Outcome::Reply(bytes) => Forwarded::Reply { bytes, mirror: forwarded.mirror },
+        Outcome::Reply(bytes) => Forwarded::Reply { bytes, near_cache_ms: forwarded.near_cache_ms },
         Outcome::NotExecuted(counter) => Forwarded::NotExecuted(counter),
-        Outcome::Held(bytes) => Forwarded::Held(bytes),
+        Outcome::Buffered(bytes) => Forwarded::Buffered(bytes),
         Outcome::Piece(bytes) => Forwarded::Piece(bytes),
     };
     Some((forwarded.id, outcome))

@@ -11,13 +11,21 @@ use mizuya_wire::peer::{self as wire, call::Action, forward::Body};
 use super::{Malformed, need, partition_in};
 
 pub(super) fn batch_out(batch: ForwardBatch) -> wire::ForwardBatch {
-    let ForwardBatch { first_id, epoch, database, room, connection, no_touch, commands } = batch;
-    wire::ForwardBatch { first_id, epoch, database: database.number().into(), room, connection, no_touch, commands }
+    let ForwardBatch { first_id, epoch, database, reply_credit, connection, no_touch, commands } = batch;
+    wire::ForwardBatch {
+        first_id,
+        epoch,
+        database: database.number().into(),
+        reply_credit,
+        connection,
+        no_touch,
+        commands,
+    }
 }
 
 pub(super) fn batch_in(batch: wire::ForwardBatch) -> Result<ForwardBatch, Malformed> {
-    let wire::ForwardBatch { first_id, epoch, database, room, connection, no_touch, commands } = batch;
-    Ok(ForwardBatch { first_id, epoch, database: database_in(database)?, room, connection, no_touch, commands })
+    let wire::ForwardBatch { first_id, epoch, database, reply_credit, connection, no_touch, commands } = batch;
+    Ok(ForwardBatch { first_id, epoch, database: database_in(database)?, reply_credit, connection, no_touch, commands })
 }
 
 pub(super) fn forward_out(forward: Forward) -> wire::Forward {
@@ -40,8 +48,8 @@ pub(super) fn forward_out(forward: Forward) -> wire::Forward {
         database: forward.database.number().into(),
         args,
         body,
-        mirrors: forward.mirrors,
-        room: forward.room,
+        wants_near_cache: forward.wants_near_cache,
+        reply_credit: forward.reply_credit,
         request: forward.request,
         connection: forward.connection,
         no_touch: forward.no_touch,
@@ -64,8 +72,8 @@ pub(super) fn forward_in(forward: wire::Forward) -> Result<Forward, Malformed> {
         partition: partition_in(forward.partition)?,
         database: database_in(forward.database)?,
         body,
-        mirrors: forward.mirrors,
-        room: forward.room,
+        wants_near_cache: forward.wants_near_cache,
+        reply_credit: forward.reply_credit,
         request: forward.request,
         connection: forward.connection,
         no_touch: forward.no_touch,

@@ -2,8 +2,8 @@ use bytes::Bytes;
 use mizuya_cluster::{
     event::{Event, EventBatch, Interest, InterestKind, InterestUpdate, KeyChange, KeyspaceSetting, Publication},
     forward_batch::ForwardBatch,
-    membership::member::{Intent, Member, MemberId, ProtocolRange, State},
-    message::{Change, Chunk, Digests, Forward, Forwarded},
+    membership::member::{Intent, Member, MemberId, MemberState, ProtocolRange},
+    message::{Chunk, Digests, Forward, Forwarded, TopologyChange},
     topology::{
         Assignment, ClusterId, Copy, LiveSettings, SyncState, Topology,
         copy_report::{CopyId, Demotion},
@@ -77,15 +77,15 @@ fn partition() -> impl Strategy<Value = Partition> {
     any::<u16>().prop_map(Partition)
 }
 
-fn state() -> impl Strategy<Value = State> {
+fn state() -> impl Strategy<Value = MemberState> {
     prop_oneof![
-        Just(State::Joining),
-        Just(State::Active),
-        Just(State::Cordoned),
-        Just(State::Leaving(Intent::Restart)),
-        Just(State::Leaving(Intent::Depart)),
-        Just(State::Away),
-        Just(State::Down),
+        Just(MemberState::Joining),
+        Just(MemberState::Active),
+        Just(MemberState::Cordoned),
+        Just(MemberState::Leaving(Intent::Restart)),
+        Just(MemberState::Leaving(Intent::Depart)),
+        Just(MemberState::Away),
+        Just(MemberState::Down),
     ]
 }
 
@@ -164,7 +164,7 @@ fn topology() -> impl Strategy<Value = Topology> {
             name,
             generation: Generation(generation),
             state,
-            has_vote: may_vote && state != State::Joining,
+            has_vote: may_vote && state != MemberState::Joining,
             client_port,
             peer_port,
             zone: "z".into(),
@@ -203,7 +203,7 @@ fn topology() -> impl Strategy<Value = Topology> {
     )
 }
 
-fn change() -> impl Strategy<Value = Change> {
+fn change() -> impl Strategy<Value = TopologyChange> {
     let claim = || {
         (partition(), any::<(u64, u32, u64)>()).prop_map(|(partition, (epoch, member, since))| CopyId {
             partition,
@@ -213,12 +213,12 @@ fn change() -> impl Strategy<Value = Change> {
         })
     };
     prop_oneof![
-        (name(), state()).prop_map(|(name, state)| Change::SetState(name, state)),
-        name().prop_map(Change::Forget),
-        live().prop_map(Change::Settings),
-        claim().prop_map(Change::CopyInSync),
-        claim().prop_map(|claim| Change::CopyLost(claim, Demotion::Silent)),
-        claim().prop_map(|claim| Change::CopyLost(claim, Demotion::Diverged)),
+        (name(), state()).prop_map(|(name, state)| TopologyChange::SetState(name, state)),
+        name().prop_map(TopologyChange::Forget),
+        live().prop_map(TopologyChange::Settings),
+        claim().prop_map(TopologyChange::CopyInSync),
+        claim().prop_map(|claim| TopologyChange::CopyLost(claim, Demotion::Silent)),
+        claim().prop_map(|claim| TopologyChange::CopyLost(claim, Demotion::Diverged)),
     ]
 }
 
@@ -264,9 +264,9 @@ fn control() -> impl Strategy<Value = Message> {
 fn data() -> impl Strategy<Value = Message> {
     let numbers = || (partition(), any::<u64>().prop_map(PartitionEpoch), version());
     let outcome = prop_oneof![
-        (bytes(), any::<u64>()).prop_map(|(bytes, mirror)| Forwarded::Reply { bytes, mirror }),
+        (bytes(), any::<u64>()).prop_map(|(bytes, near_cache_ms)| Forwarded::Reply { bytes, near_cache_ms }),
         any::<u64>().prop_map(Forwarded::NotExecuted),
-        any::<u64>().prop_map(Forwarded::Held),
+        any::<u64>().prop_map(Forwarded::Buffered),
         bytes().prop_map(Forwarded::Piece),
     ];
     prop_oneof![
@@ -292,7 +292,7 @@ fn data() -> impl Strategy<Value = Message> {
         }),
         bytes().prop_map(|flat| Message::Confirms(Confirms(flat))),
         (any::<(u64, u64, u8, bool, u32)>(), partition(), request()).prop_map(|(numbers, partition, body)| {
-            let (id, epoch, hops, mirrors, room) = numbers;
+            let (id, epoch, hops, wants_near_cache, reply_credit) = numbers;
             let database = Database::of_member((id % 16) as u8).unwrap_or_default();
             Message::Forward(Forward {
                 id,
@@ -301,22 +301,31 @@ fn data() -> impl Strategy<Value = Message> {
                 partition,
                 database,
                 body,
-                mirrors,
-                room,
+                wants_near_cache,
+                reply_credit,
                 request: id | 1,
                 connection: !id,
-                no_touch: !mirrors,
+                no_touch: !wants_near_cache,
             })
         }),
-        (any::<(u64, u64, u32, bool)>(), bytes()).prop_map(|((first_id, epoch, room, no_touch), commands)| {
+        (any::<(u64, u64, u32, bool)>(), bytes()).prop_map(|((first_id, epoch, reply_credit, no_touch), commands)| {
             let database = Database::of_member((first_id % 16) as u8).unwrap_or_default();
             let connection = !first_id;
-            Message::ForwardBatch(ForwardBatch { first_id, epoch, database, room, connection, no_touch, commands })
+            Message::ForwardBatch(ForwardBatch {
+                first_id,
+                epoch,
+                database,
+                reply_credit,
+                connection,
+                no_touch,
+                commands,
+            })
         }),
         bytes().prop_map(|bytes| Message::Replies(ReplyBatch(bytes))),
         any::<(u64, u64)>().prop_map(|(id, bytes)| Message::Fetch { id, bytes }),
         (any::<u64>(), outcome).prop_map(|(id, outcome)| Message::Forwarded { id, outcome }),
-        (partition(), option::of(bytes())).prop_map(|(partition, key)| Message::MirrorsEnd { partition, key }),
+        (partition(), option::of(bytes()))
+            .prop_map(|(partition, key)| Message::NearCacheInvalidation { partition, key }),
     ]
 }
 
@@ -416,7 +425,7 @@ fn a_deadline_travels_as_time_left_between_different_clocks() {
 fn a_kind_from_a_newer_version_is_ignored_and_a_malformed_message_is_an_error() {
     let newer = wire::Message::decode(&[0xfa, 0x07, 0x02, 0x08, 0x01][..]).unwrap();
     assert_eq!(from_wire(newer, NOW), Ok(None));
-    let wide = Kind::MirrorsEnd(wire::MirrorsEnd { partition: 70_000, key: None });
+    let wide = Kind::NearCacheInvalidation(wire::NearCacheInvalidation { partition: 70_000, key: None });
     assert_eq!(from_wire(wire::Message { kind: Some(wide) }, NOW), Err(Malformed::Range("partition", 70_000)));
     let empty = wire::Message { kind: Some(Kind::Heartbeat(Box::default())) };
     assert_eq!(from_wire(empty, NOW), Err(Malformed::Missing("accepted")));
@@ -464,8 +473,8 @@ fn values_are_shared_not_copied() {
         body: Request::Command(vec![value]),
         connection: 1,
         no_touch: false,
-        mirrors: false,
-        room: 0,
+        wants_near_cache: false,
+        reply_credit: 0,
         request: 1,
     };
     let Some(Kind::Forward(sent)) = to_wire(Message::Forward(forward), NOW).kind else { panic!("a forward") };

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use mizuya_cluster::{
-    membership::member::{Generation, Intent, Member, MemberId, MemberName, ProtocolRange, State},
-    message::Change,
+    membership::member::{Generation, Intent, Member, MemberId, MemberName, MemberState, ProtocolRange},
+    message::TopologyChange,
     topology::{
         Assignment, ClusterId, Copy, LiveSettings, SyncState, Topology,
         copy_report::{CopyId, Demotion},
@@ -127,7 +127,7 @@ fn member_in(member: wire::Member) -> Result<Member, Malformed> {
         name: MemberName::from(member.name.as_str()),
         generation: Generation(member.generation),
         state,
-        has_vote: !member.without_vote && state != State::Joining,
+        has_vote: !member.without_vote && state != MemberState::Joining,
         client_port: small(member.client_port, "client_port")?,
         peer_port: small(member.peer_port, "peer_port")?,
         zone: member.zone,
@@ -144,27 +144,27 @@ pub(super) fn protocols_in(range: Option<wire::ProtocolRange>) -> Result<Protoco
     Ok(ProtocolRange { oldest: range.oldest, newest: range.newest })
 }
 
-fn state_out(state: State) -> wire::State {
+fn state_out(state: MemberState) -> wire::State {
     match state {
-        State::Joining => wire::State::Joining,
-        State::Active => wire::State::Active,
-        State::Cordoned => wire::State::Cordoned,
-        State::Leaving(Intent::Restart) => wire::State::LeavingRestart,
-        State::Leaving(Intent::Depart) => wire::State::LeavingDepart,
-        State::Away => wire::State::Away,
-        State::Down => wire::State::Down,
+        MemberState::Joining => wire::State::Joining,
+        MemberState::Active => wire::State::Active,
+        MemberState::Cordoned => wire::State::Cordoned,
+        MemberState::Leaving(Intent::Restart) => wire::State::LeavingRestart,
+        MemberState::Leaving(Intent::Depart) => wire::State::LeavingDepart,
+        MemberState::Away => wire::State::Away,
+        MemberState::Down => wire::State::Down,
     }
 }
 
-fn state_in(state: i32) -> Result<State, Malformed> {
+fn state_in(state: i32) -> Result<MemberState, Malformed> {
     match wire::State::try_from(state) {
-        Ok(wire::State::Joining) => Ok(State::Joining),
-        Ok(wire::State::Active) => Ok(State::Active),
-        Ok(wire::State::Cordoned) => Ok(State::Cordoned),
-        Ok(wire::State::LeavingRestart) => Ok(State::Leaving(Intent::Restart)),
-        Ok(wire::State::LeavingDepart) => Ok(State::Leaving(Intent::Depart)),
-        Ok(wire::State::Away) => Ok(State::Away),
-        Ok(wire::State::Down) => Ok(State::Down),
+        Ok(wire::State::Joining) => Ok(MemberState::Joining),
+        Ok(wire::State::Active) => Ok(MemberState::Active),
+        Ok(wire::State::Cordoned) => Ok(MemberState::Cordoned),
+        Ok(wire::State::LeavingRestart) => Ok(MemberState::Leaving(Intent::Restart)),
+        Ok(wire::State::LeavingDepart) => Ok(MemberState::Leaving(Intent::Depart)),
+        Ok(wire::State::Away) => Ok(MemberState::Away),
+        Ok(wire::State::Down) => Ok(MemberState::Down),
         Ok(wire::State::Unspecified) | Err(_) => Err(Malformed::Range("state", u64::from(state.unsigned_abs()))),
     }
 }
@@ -223,16 +223,16 @@ fn live_in(live: wire::LiveSettings) -> LiveSettings {
     }
 }
 
-pub(super) fn change_out(change: Change) -> wire::Change {
+pub(super) fn change_out(change: TopologyChange) -> wire::Change {
     use wire::change::Kind;
     let kind = match change {
-        Change::SetState(member, state) => {
+        TopologyChange::SetState(member, state) => {
             Kind::SetState(wire::SetState { member: member.as_str().to_owned(), state: state_out(state).into() })
         }
-        Change::Forget(member) => Kind::Forget(member.as_str().to_owned()),
-        Change::Settings(live) => Kind::Settings(live_out(live)),
-        Change::CopyInSync(claim) => Kind::CopyInSync(claim_out(claim)),
-        Change::CopyLost(claim, lost) => {
+        TopologyChange::Forget(member) => Kind::Forget(member.as_str().to_owned()),
+        TopologyChange::Settings(live) => Kind::Settings(live_out(live)),
+        TopologyChange::CopyInSync(claim) => Kind::CopyInSync(claim_out(claim)),
+        TopologyChange::CopyLost(claim, lost) => {
             Kind::CopyLost(wire::Claim { keeps: lost == Demotion::Silent, ..claim_out(claim) })
         }
     };
@@ -240,17 +240,17 @@ pub(super) fn change_out(change: Change) -> wire::Change {
 }
 
 /// None: a kind that only newer versions know.
-pub(super) fn change_in(change: wire::Change) -> Result<Option<Change>, Malformed> {
+pub(super) fn change_in(change: wire::Change) -> Result<Option<TopologyChange>, Malformed> {
     use wire::change::Kind;
     let Some(kind) = change.kind else { return Ok(None) };
     Ok(Some(match kind {
-        Kind::SetState(set) => Change::SetState(MemberName::from(set.member.as_str()), state_in(set.state)?),
-        Kind::Forget(member) => Change::Forget(MemberName::from(member.as_str())),
-        Kind::Settings(live) => Change::Settings(live_in(live)),
-        Kind::CopyInSync(claim) => Change::CopyInSync(claim_in(claim)?),
+        Kind::SetState(set) => TopologyChange::SetState(MemberName::from(set.member.as_str()), state_in(set.state)?),
+        Kind::Forget(member) => TopologyChange::Forget(MemberName::from(member.as_str())),
+        Kind::Settings(live) => TopologyChange::Settings(live_in(live)),
+        Kind::CopyInSync(claim) => TopologyChange::CopyInSync(claim_in(claim)?),
         Kind::CopyLost(claim) => {
             let lost = if claim.keeps { Demotion::Silent } else { Demotion::Diverged };
-            Change::CopyLost(claim_in(claim)?, lost)
+            TopologyChange::CopyLost(claim_in(claim)?, lost)
         }
     }))
 }

@@ -121,7 +121,7 @@ fn parse(mut args: &Args<'_>, access: Access) -> Result<Vec<(Field, Operation)>,
 
 /// `BITFIELD key [GET encoding offset | OVERFLOW WRAP | SAT | FAIL | SET encoding offset value | INCRBY encoding offset
 /// increment ...]`
-pub(super) fn bit_field(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn bitfield(call: &mut CommandCall<'_, '_>) -> CommandResult {
     run(call, Access::Write)
 }
 

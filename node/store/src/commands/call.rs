@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
-use super::{Args, Context, Lookup, CommandOutcome, errors, write_value};
+use super::{Args, CommandOutcome, Context, Lookup, errors, write_value};
 use crate::{
     clock::Millis,
     entries::{

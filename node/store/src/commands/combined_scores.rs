@@ -129,37 +129,37 @@ impl Options {
 }
 
 /// `ZUNION numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM | MIN | MAX] [WITHSCORES]`
-pub(super) fn z_union(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn zunion(call: &mut CommandCall<'_, '_>) -> CommandResult {
     reply(call, Combination::Union)
 }
 
 /// `ZINTER numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM | MIN | MAX] [WITHSCORES]`
-pub(super) fn z_inter(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn zinter(call: &mut CommandCall<'_, '_>) -> CommandResult {
     reply(call, Combination::Intersection)
 }
 
 /// `ZDIFF numkeys key [key ...] [WITHSCORES]`
-pub(super) fn z_diff(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn zdiff(call: &mut CommandCall<'_, '_>) -> CommandResult {
     reply(call, Combination::Difference)
 }
 
 /// `ZUNIONSTORE destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM | MIN | MAX]`
-pub(super) fn z_union_store(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn zunionstore(call: &mut CommandCall<'_, '_>) -> CommandResult {
     store(call, Combination::Union)
 }
 
 /// `ZINTERSTORE destination numkeys key [key ...] [WEIGHTS weight [weight ...]] [AGGREGATE SUM | MIN | MAX]`
-pub(super) fn z_inter_store(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn zinterstore(call: &mut CommandCall<'_, '_>) -> CommandResult {
     store(call, Combination::Intersection)
 }
 
 /// `ZDIFFSTORE destination numkeys key [key ...]`
-pub(super) fn z_diff_store(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn zdiffstore(call: &mut CommandCall<'_, '_>) -> CommandResult {
     store(call, Combination::Difference)
 }
 
 /// `ZINTERCARD numkeys key [key ...] [LIMIT limit]`
-pub(super) fn z_inter_card(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn zintercard(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let (scores, options) = combined(call, &call.args[1..], Combination::Intersection, Purpose::Count)?;
     Ok(Reply::Integer(options.limit.unwrap_or(usize::MAX).min(scores.len()) as i64))
 }

@@ -28,17 +28,17 @@ pub(super) fn expire(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `PEXPIRE key milliseconds [NX | XX | GT | LT]`
-pub(super) fn p_expire(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn pexpire(call: &mut CommandCall<'_, '_>) -> CommandResult {
     expire_at_time(call, TimeForm::Milliseconds)
 }
 
 /// `EXPIREAT key unix-seconds [NX | XX | GT | LT]`
-pub(super) fn expire_at(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn expireat(call: &mut CommandCall<'_, '_>) -> CommandResult {
     expire_at_time(call, TimeForm::UnixSeconds)
 }
 
 /// `PEXPIREAT key unix-milliseconds [NX | XX | GT | LT]`
-pub(super) fn p_expire_at(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn pexpireat(call: &mut CommandCall<'_, '_>) -> CommandResult {
     expire_at_time(call, TimeForm::UnixMilliseconds)
 }
 
@@ -89,17 +89,17 @@ pub(super) fn ttl(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `PTTL key`
-pub(super) fn p_ttl(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn pttl(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(reply_deadline(call, |call, found| found.expires.map(|at| at.since(call.now()) as i64)))
 }
 
 /// `EXPIRETIME key`
-pub(super) fn expire_time(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn expiretime(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(reply_deadline(call, |call, found| found.expires.map(|at| seconds(call.context.clock.to_unix(at)))))
 }
 
 /// `PEXPIRETIME key`
-pub(super) fn p_expire_time(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn pexpiretime(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(reply_deadline(call, |call, found| found.expires.map(|at| call.context.clock.to_unix(at))))
 }
 

@@ -57,22 +57,22 @@ impl Life {
 }
 
 /// `HEXPIRE key seconds [NX | XX | GT | LT] FIELDS ...`
-pub(super) fn h_expire(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn hexpire(call: &mut CommandCall<'_, '_>) -> CommandResult {
     expire(call, TimeForm::Seconds)
 }
 
 /// `HPEXPIRE key milliseconds [NX | XX | GT | LT] FIELDS ...`
-pub(super) fn h_p_expire(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn hpexpire(call: &mut CommandCall<'_, '_>) -> CommandResult {
     expire(call, TimeForm::Milliseconds)
 }
 
 /// `HEXPIREAT key unix-seconds [NX | XX | GT | LT] FIELDS ...`
-pub(super) fn h_expire_at(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn hexpireat(call: &mut CommandCall<'_, '_>) -> CommandResult {
     expire(call, TimeForm::UnixSeconds)
 }
 
 /// `HPEXPIREAT key unix-milliseconds [NX | XX | GT | LT] FIELDS ...`
-pub(super) fn h_p_expire_at(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn hpexpireat(call: &mut CommandCall<'_, '_>) -> CommandResult {
     expire(call, TimeForm::UnixMilliseconds)
 }
 
@@ -96,7 +96,7 @@ fn expire(call: &mut CommandCall<'_, '_>, form: TimeForm) -> CommandResult {
 }
 
 /// `HPERSIST key FIELDS ...`
-pub(super) fn h_persist(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn hpersist(call: &mut CommandCall<'_, '_>) -> CommandResult {
     check_kind(call)?;
     let names = parse_fields(&call.args[2..], NOT_POSITIVE)?;
     change_lives(call, names, |life| {
@@ -128,22 +128,22 @@ fn change_lives(call: &mut CommandCall<'_, '_>, names: &Args<'_>, change: impl F
 }
 
 /// `HTTL key FIELDS ...`
-pub(super) fn h_ttl(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn httl(call: &mut CommandCall<'_, '_>) -> CommandResult {
     reply_deadlines(call, TimeForm::Seconds)
 }
 
 /// `HPTTL key FIELDS ...`
-pub(super) fn h_p_ttl(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn hpttl(call: &mut CommandCall<'_, '_>) -> CommandResult {
     reply_deadlines(call, TimeForm::Milliseconds)
 }
 
 /// `HEXPIRETIME key FIELDS ...`
-pub(super) fn h_expire_time(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn hexpiretime(call: &mut CommandCall<'_, '_>) -> CommandResult {
     reply_deadlines(call, TimeForm::UnixSeconds)
 }
 
 /// `HPEXPIRETIME key FIELDS ...`
-pub(super) fn h_p_expire_time(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn hpexpiretime(call: &mut CommandCall<'_, '_>) -> CommandResult {
     reply_deadlines(call, TimeForm::UnixMilliseconds)
 }
 
@@ -164,13 +164,13 @@ fn reply_deadlines(call: &mut CommandCall<'_, '_>, form: TimeForm) -> CommandRes
 }
 
 /// `HGETDEL key FIELDS ...`
-pub(super) fn h_get_del(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn hgetdel(call: &mut CommandCall<'_, '_>) -> CommandResult {
     check_kind(call)?;
     read_and_change(call, &call.args[2..], Some(Life::Over))
 }
 
 /// `HGETEX key [EX s | PX ms | EXAT unix-s | PXAT unix-ms | PERSIST] FIELDS ...`
-pub(super) fn h_get_ex(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn hgetex(call: &mut CommandCall<'_, '_>) -> CommandResult {
     check_kind(call)?;
     let option = call.arg(2).to_ascii_uppercase();
     match TimeForm::of_option(&option) {
@@ -204,7 +204,7 @@ fn read_and_change(call: &mut CommandCall<'_, '_>, args: &Args<'_>, new: Option<
 
 /// `HSETEX key [FNX | FXX] [EX s | PX ms | EXAT unix-s | PXAT unix-ms | KEEPTTL] FIELDS count field value [field value
 /// ...]`
-pub(super) fn h_set_ex(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn hsetex(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.arg(1);
     let SetFields { condition, life, pairs } = SetFields::parse(call)?;
     let found = call.collection_to_change(key, Kind::Hash)?;

@@ -22,12 +22,12 @@ fn bulk(bytes: &[u8]) -> Reply {
 }
 
 /// `HSET key field value [field value ...]`
-pub(super) fn h_set(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn hset(call: &mut CommandCall<'_, '_>) -> CommandResult {
     set_fields(call).map(Reply::Integer)
 }
 
 /// `HMSET key field value [field value ...]`
-pub(super) fn h_m_set(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn hmset(call: &mut CommandCall<'_, '_>) -> CommandResult {
     set_fields(call).map(|_| Reply::OK)
 }
 
@@ -49,7 +49,7 @@ fn set_fields(call: &mut CommandCall<'_, '_>) -> Result<i64, Reply> {
 }
 
 /// `HSETNX key field value`
-pub(super) fn h_set_nx(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn hsetnx(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.arg(1);
     let name = call.arg(2);
     let found = call.collection_to_change(key, Kind::Hash)?;
@@ -62,7 +62,7 @@ pub(super) fn h_set_nx(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `HGET key field`
-pub(super) fn h_get(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn hget(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let name = call.arg(2);
     let found = call.read_collection(call.arg(1), Kind::Hash)?;
     Ok(value_of(found.map(|found| found.elements), name))
@@ -73,7 +73,7 @@ fn value_of(fields: Option<CollectionView<'_>>, name: &[u8]) -> Reply {
 }
 
 /// `HMGET key field [field ...]`
-pub(super) fn h_m_get(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn hmget(call: &mut CommandCall<'_, '_>) -> CommandResult {
     values_of(call, &call.args[2..]).map(Reply::Array)
 }
 
@@ -97,35 +97,35 @@ pub(super) fn values_of(call: &mut CommandCall<'_, '_>, names: &[&[u8]]) -> Resu
 }
 
 /// `HGETALL key`
-pub(super) fn h_get_all(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn hgetall(call: &mut CommandCall<'_, '_>) -> CommandResult {
     call.reply_all_elements(Kind::Hash, Shape::Fields)
 }
 
 /// `HKEYS key`
-pub(super) fn h_keys(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn hkeys(call: &mut CommandCall<'_, '_>) -> CommandResult {
     call.reply_all_elements(Kind::Hash, Shape::Names)
 }
 
 /// `HVALS key`
-pub(super) fn h_vals(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn hvals(call: &mut CommandCall<'_, '_>) -> CommandResult {
     call.reply_all_elements(Kind::Hash, Shape::Values)
 }
 
 /// `HLEN key`
-pub(super) fn h_len(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn hlen(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let found = call.read_collection(call.arg(1), Kind::Hash)?;
     Ok(Reply::Integer(found.map_or(0, |found| found.elements.len() as i64)))
 }
 
 /// `HEXISTS key field`
-pub(super) fn h_exists(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn hexists(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let name = call.arg(2);
     let found = call.read_collection(call.arg(1), Kind::Hash)?;
     Ok(Reply::Integer(found.is_some_and(|found| found.elements.get(name).is_some()).into()))
 }
 
 /// `HSTRLEN key field`
-pub(super) fn h_str_len(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn hstrlen(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let name = call.arg(2);
     let found = call.read_collection(call.arg(1), Kind::Hash)?;
     let field = found.and_then(|found| found.elements.get(name));
@@ -133,7 +133,7 @@ pub(super) fn h_str_len(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `HDEL key field [field ...]`
-pub(super) fn h_del(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn hdel(call: &mut CommandCall<'_, '_>) -> CommandResult {
     call.remove_elements(call.arg(1), Kind::Hash, &call.args[2..]).map(Reply::Integer)
 }
 
@@ -143,7 +143,7 @@ fn incremented(name: &[u8], old: Option<Element<'_>>, data: &[u8]) -> Vec<u8> {
 }
 
 /// `HINCRBY key field increment`
-pub(super) fn h_incr_by(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn hincrby(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.arg(1);
     let name = call.arg(2);
     let by = call.integer(3)?;
@@ -159,7 +159,7 @@ pub(super) fn h_incr_by(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `HINCRBYFLOAT key field increment`
-pub(super) fn h_incr_by_float(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn hincrbyfloat(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.arg(1);
     let name = call.arg(2);
     let by = LongDouble::parse(call.arg(3)).ok_or_else(errors::not_a_float)?;
@@ -179,7 +179,7 @@ pub(super) fn h_incr_by_float(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`
-pub(super) fn h_scan(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn hscan(call: &mut CommandCall<'_, '_>) -> CommandResult {
     scan(call, Kind::Hash, Some(b"NOVALUES"), |field, options, out| {
         out.push(bulk(field.name));
         if !options.names_only {
@@ -189,7 +189,7 @@ pub(super) fn h_scan(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `HRANDFIELD key [count [WITHVALUES]]`
-pub(super) fn h_rand_field(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn hrandfield(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let with_values = match call.args.get(3) {
         None => false,
         Some(option) if option.eq_ignore_ascii_case(b"withvalues") && call.args.len() == 4 => true,

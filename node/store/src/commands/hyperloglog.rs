@@ -26,13 +26,13 @@ const DENSE_BYTES: usize = HEADER.len() + REGISTERS * 6 / 8;
 /// Redis' default for `hll-sparse-max-bytes`.
 const MAX_SPARSE_BYTES: usize = 3000;
 const MAX_SPARSE_RANK: u8 = 32;
-/// [`Outcome::work`](super::Outcome::work) to go through all registers.
+/// [`CommandOutcome::work`](super::CommandOutcome::work) to go through all registers.
 const WORK_OF_REGISTERS: usize = 20_000;
 /// Most keys of one command, which take about 100 ms.
 const MAX_KEYS: usize = 5000;
 
 /// `PFADD key [element ...]`
-pub(super) fn pf_add(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn pfadd(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.arg(1);
     let found = call.lookup_write(key);
     let mut updates = call.args[2..].iter().map(|element| index_and_rank(element));
@@ -53,12 +53,12 @@ pub(super) fn pf_add(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `PFCOUNT key [key ...]`
-pub(super) fn pf_count(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn pfcount(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(Reply::Integer(union(call)?.estimate()))
 }
 
 /// `PFMERGE destination [source ...]`
-pub(super) fn pf_merge(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn pfmerge(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let registers = union(call)?;
     let found = call.lookup_write(call.arg(1));
     call.update(call.arg(1), registers.encode(), found.as_ref());

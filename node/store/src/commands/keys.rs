@@ -54,7 +54,7 @@ pub(super) fn rename(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `RENAMENX key newkey`
-pub(super) fn rename_nx(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn renamenx(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let source = call.arg(1);
     let target = call.arg(2);
     let found = call.lookup_write(source).ok_or_else(|| Reply::error("ERR no such key"))?;
@@ -189,7 +189,7 @@ pub(super) fn watch(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `DBSIZE`
-pub(super) fn db_size(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn dbsize(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(Reply::Integer(call.store.map_len(call.map) as i64))
 }
 
@@ -197,7 +197,7 @@ pub(super) fn db_size(call: &mut CommandCall<'_, '_>) -> CommandResult {
 ///
 /// The draw is exponentially distributed, with the number of keys as its rate. So a partition's chance of the lowest
 /// draw is proportional to its key count (Efraimidis and Spirakis, "Weighted random sampling with a reservoir", 2006).
-pub(super) fn random_key(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn randomkey(call: &mut CommandCall<'_, '_>) -> CommandResult {
     /// Keys are drawn from so many neighbours, because the gaps between single ones differ.
     const CANDIDATES: usize = 8;
     let keys = call.store.map_len(call.map);
@@ -220,7 +220,7 @@ pub(super) fn random_key(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `FLUSHDB [ASYNC | SYNC]`.
-pub(super) fn flush_db(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn flushdb(call: &mut CommandCall<'_, '_>) -> CommandResult {
     check_flush(call)?;
     clear_database(call);
     Ok(Reply::OK)
@@ -246,7 +246,7 @@ pub(super) fn clear_database(call: &mut CommandCall<'_, '_>) {
 }
 
 /// `FLUSHALL [ASYNC | SYNC]`. Clears all maps, as Redis clears all databases.
-pub(super) fn flush_all(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn flushall(call: &mut CommandCall<'_, '_>) -> CommandResult {
     check_flush(call)?;
     if !call.store.is_empty() {
         call.clear(None);

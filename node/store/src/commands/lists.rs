@@ -26,12 +26,12 @@ const MIDDLE: u64 = 1 << 63;
 const MAX_MOVED: usize = 50_000;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum End {
+enum ListEnd {
     Left,
     Right,
 }
 
-impl End {
+impl ListEnd {
     fn parse(arg: &[u8]) -> Result<Self, Reply> {
         match &arg.to_ascii_lowercase()[..] {
             b"left" => Ok(Self::Left),
@@ -55,31 +55,31 @@ fn item(place: u64, data: &[u8]) -> Element<'_> {
 }
 
 /// `LPUSH key element [element ...]`
-pub(super) fn l_push(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    push_items(call, End::Left)
+pub(super) fn lpush(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    push_items(call, ListEnd::Left)
 }
 
 /// `RPUSH key element [element ...]`
-pub(super) fn r_push(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    push_items(call, End::Right)
+pub(super) fn rpush(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    push_items(call, ListEnd::Right)
 }
 
 /// `LPUSHX key element [element ...]`
-pub(super) fn l_push_x(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    push_to_existing(call, End::Left)
+pub(super) fn lpushx(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    push_to_existing(call, ListEnd::Left)
 }
 
 /// `RPUSHX key element [element ...]`
-pub(super) fn r_push_x(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    push_to_existing(call, End::Right)
+pub(super) fn rpushx(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    push_to_existing(call, ListEnd::Right)
 }
 
-fn push_to_existing(call: &mut CommandCall<'_, '_>, end: End) -> CommandResult {
+fn push_to_existing(call: &mut CommandCall<'_, '_>, end: ListEnd) -> CommandResult {
     let exists = call.collection_to_change(call.arg(1), Kind::List)?.is_some();
     if exists { push_items(call, end) } else { Ok(Reply::Integer(0)) }
 }
 
-fn push_items(call: &mut CommandCall<'_, '_>, end: End) -> CommandResult {
+fn push_items(call: &mut CommandCall<'_, '_>, end: ListEnd) -> CommandResult {
     let key = call.arg(1);
     let new = &call.args[2..];
     let found = call.collection_to_change(key, Kind::List)?;
@@ -94,29 +94,29 @@ fn append<'a>(
     call: &mut CommandCall<'a, '_>,
     key: &'a [u8],
     state: Option<CollectionState>,
-    end: End,
+    end: ListEnd,
     first: u64,
     new: &[&[u8]],
 ) -> Result<(), Reply> {
     let place = |at: usize| {
         let at = at as u64;
-        if end == End::Left { first.wrapping_sub(at) } else { first.wrapping_add(at) }
+        if end == ListEnd::Left { first.wrapping_sub(at) } else { first.wrapping_add(at) }
     };
     let edits = pack(new.iter().enumerate().map(|(at, data)| Edit::Put(item(place(at), data))));
     call.edit(key, Kind::List, state, edits)
 }
 
 /// `LPOP key [count]`
-pub(super) fn l_pop(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    pop(call, End::Left)
+pub(super) fn lpop(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    pop(call, ListEnd::Left)
 }
 
 /// `RPOP key [count]`
-pub(super) fn r_pop(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    pop(call, End::Right)
+pub(super) fn rpop(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    pop(call, ListEnd::Right)
 }
 
-fn pop(call: &mut CommandCall<'_, '_>, end: End) -> CommandResult {
+fn pop(call: &mut CommandCall<'_, '_>, end: ListEnd) -> CommandResult {
     let key = call.arg(1);
     let count = match call.args.len() {
         2 => None,
@@ -133,8 +133,8 @@ fn pop(call: &mut CommandCall<'_, '_>, end: End) -> CommandResult {
 }
 
 /// `LMPOP numkeys key [key ...] LEFT | RIGHT [COUNT count]`
-pub(super) fn l_m_pop(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let MultiPop { keys, end, count } = MultiPop::parse(call.args, |end| End::parse(end).ok())?;
+pub(super) fn lmpop(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    let MultiPop { keys, end, count } = MultiPop::parse(call.args, |end| ListEnd::parse(end).ok())?;
     for key in keys {
         if let Some(taken) = take(call, key, end, count)? {
             let items = taken.into_iter().map(Reply::Bulk).collect();
@@ -148,7 +148,7 @@ pub(super) fn l_m_pop(call: &mut CommandCall<'_, '_>) -> CommandResult {
 fn take<'a>(
     call: &mut CommandCall<'a, '_>,
     key: &'a [u8],
-    end: End,
+    end: ListEnd,
     count: usize,
 ) -> Result<Option<Vec<Bytes>>, Reply> {
     let Some(FoundCollection { elements, state }) = call.collection_to_change(key, Kind::List)? else {
@@ -157,9 +157,9 @@ fn take<'a>(
     let length = elements.len();
     let count = count.min(length);
     check_elements_at_once(count)?;
-    let places = if end == End::Left { 0..count } else { length - count..length };
+    let places = if end == ListEnd::Left { 0..count } else { length - count..length };
     let mut items: Vec<Bytes> = elements.range(places.clone()).map(|item| Bytes::copy_from_slice(item.data)).collect();
-    if end == End::Right {
+    if end == ListEnd::Right {
         items.reverse();
     }
     let edits = removals(elements.range(places));
@@ -188,7 +188,7 @@ fn remove<'a>(
 }
 
 /// `LLEN key`
-pub(super) fn l_len(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn llen(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let found = call.read_collection(call.arg(1), Kind::List)?;
     Ok(Reply::Integer(found.map_or(0, |found| found.elements.len() as i64)))
 }
@@ -200,7 +200,7 @@ fn index_in(length: usize, index: i64) -> Option<usize> {
 }
 
 /// `LINDEX key index`
-pub(super) fn l_index(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn lindex(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let index = call.integer(2);
     let Some(found) = call.read_collection(call.arg(1), Kind::List)? else { return Ok(Reply::Nil) };
     let index = index?;
@@ -222,7 +222,7 @@ pub(super) fn range_in(length: usize, start: i64, stop: i64) -> Range<usize> {
 }
 
 /// `LRANGE key start stop`
-pub(super) fn l_range(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn lrange(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let start = call.integer(2)?;
     let stop = call.integer(3)?;
     call.reply_elements(Kind::List, Shape::Values, |items| {
@@ -231,7 +231,7 @@ pub(super) fn l_range(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `LSET key index element`
-pub(super) fn l_set(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn lset(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.arg(1);
     let data = call.arg(3);
     let index = call.integer(2);
@@ -244,7 +244,7 @@ pub(super) fn l_set(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `LINSERT key BEFORE | AFTER pivot element`
-pub(super) fn l_insert(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn linsert(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.arg(1);
     let after = match &call.arg(2).to_ascii_lowercase()[..] {
         b"before" => 0,
@@ -295,7 +295,7 @@ fn inserted(items: CollectionView<'_>, index: usize, new: &[u8]) -> Result<Vec<u
 }
 
 /// `LREM key count element`
-pub(super) fn l_rem(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn lrem(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.arg(1);
     call.count_search_of(key);
     let count = call.integer(2)?;
@@ -319,7 +319,7 @@ pub(super) fn l_rem(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `LTRIM key start stop`
-pub(super) fn l_trim(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn ltrim(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.arg(1);
     let start = call.integer(2)?;
     let stop = call.integer(3)?;
@@ -339,7 +339,7 @@ pub(super) fn l_trim(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `LPOS key element [RANK rank] [COUNT matches] [MAXLEN length]`
-pub(super) fn l_pos(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn lpos(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let data = call.arg(2);
     let mut rank = 1;
     let mut count = None;
@@ -400,18 +400,18 @@ pub(super) fn l_pos(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `LMOVE source destination LEFT | RIGHT LEFT | RIGHT`
-pub(super) fn l_move(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let from = End::parse(call.arg(3))?;
-    let to = End::parse(call.arg(4))?;
+pub(super) fn lmove(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    let from = ListEnd::parse(call.arg(3))?;
+    let to = ListEnd::parse(call.arg(4))?;
     move_item(call, from, to)
 }
 
 /// `RPOPLPUSH source destination`
-pub(super) fn r_pop_l_push(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    move_item(call, End::Right, End::Left)
+pub(super) fn rpoplpush(call: &mut CommandCall<'_, '_>) -> CommandResult {
+    move_item(call, ListEnd::Right, ListEnd::Left)
 }
 
-fn move_item(call: &mut CommandCall<'_, '_>, from: End, to: End) -> CommandResult {
+fn move_item(call: &mut CommandCall<'_, '_>, from: ListEnd, to: ListEnd) -> CommandResult {
     let source = call.arg(1);
     let destination = call.arg(2);
     if source == destination {
@@ -429,12 +429,12 @@ fn move_item(call: &mut CommandCall<'_, '_>, from: End, to: End) -> CommandResul
 }
 
 /// Moves an item within a list.
-fn rotate(call: &mut CommandCall<'_, '_>, from: End, to: End) -> CommandResult {
+fn rotate(call: &mut CommandCall<'_, '_>, from: ListEnd, to: ListEnd) -> CommandResult {
     let key = call.arg(1);
     let Some(FoundCollection { elements, state }) = call.collection_to_change(key, Kind::List)? else {
         return Ok(Reply::Nil);
     };
-    let at = if from == End::Left { 0 } else { elements.len() - 1 };
+    let at = if from == ListEnd::Left { 0 } else { elements.len() - 1 };
     let Some(old) = elements.range(at..at + 1).next() else { return Ok(Reply::Nil) };
     let moved = Bytes::copy_from_slice(old.data);
     if from != to && elements.len() > 1 {

@@ -65,11 +65,11 @@ use self::{
     command_table::{Command, RequestPolicy},
 };
 pub use self::{
-    errors::refuses_size,
+    errors::is_size_error,
     fill_budget::{Fill, FillBudget},
     keys::{CopyOptions, parse_database},
     merge::ReplyMerge,
-    refill::{asks_for_long_lease, decode_fetch_reply, fetch_patience, is_wait_reply, wait_reply},
+    refill::{asks_for_long_lease, decode_fetch_reply, fetch_wait_time, is_wait_reply, wait_reply},
     route::{MAX_KEY_BYTES, MAX_KEYS_AT_ONCE, Route, partition, partition_of_only_key, route},
     samples::Samples,
     strings::MultiSet,
@@ -82,7 +82,7 @@ use crate::{
     rules::Rules,
 };
 
-/// Most [`work`](Outcome::work) of a transaction, or of one command that repeats a step: about 50 ms.
+/// Most [`work`](CommandOutcome::work) of a transaction, or of one command that repeats a step: about 50 ms.
 pub const MAX_WORK: usize = 50_000_000;
 
 /// Longest value that any node accepts, and longest argument of a request.
@@ -152,7 +152,7 @@ pub fn copy_request(command: &Command, args: &Args<'_>) -> Vec<Bytes> {
 
 /// The changes and statistics that a command returns besides its reply.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Outcome<'a> {
+pub struct CommandOutcome<'a> {
     /// Changes for the caller to make, in this order.
     pub changes: Changes<'a>,
     /// Keys that were read and exist, for `keyspace_hits`.
@@ -183,7 +183,7 @@ pub fn execute<'a>(
     store: &mut Store,
     context: &'a Context<'a>,
     writer: Option<ReplyWriter<'_>>,
-    outcome: &mut Outcome<'a>,
+    outcome: &mut CommandOutcome<'a>,
 ) -> Reply {
     use RequestPolicy::{AllPartitions, Channel, Connection, EachKey, OnePartition, Scan, Script, SingleKey};
     let handler = match command.request_policy {
@@ -215,7 +215,7 @@ pub fn execute<'a>(
         call.sample_write(command.keys.first);
     }
     result.unwrap_or_else(|error| {
-        *outcome = Outcome { work: outcome.work, ..Outcome::default() };
+        *outcome = CommandOutcome { work: outcome.work, ..CommandOutcome::default() };
         error
     })
 }

@@ -20,13 +20,13 @@ pub(super) fn decr(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `INCRBY key increment`
-pub(super) fn incr_by(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn incrby(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let by = call.integer(2)?;
     add(call, by)
 }
 
 /// `DECRBY key decrement`
-pub(super) fn decr_by(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn decrby(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let by = call.integer(2)?.checked_neg().ok_or_else(|| Reply::error("ERR decrement would overflow"))?;
     add(call, by)
 }
@@ -42,7 +42,7 @@ fn add(call: &mut CommandCall<'_, '_>, by: i64) -> CommandResult {
 }
 
 /// `INCRBYFLOAT key increment`
-pub(super) fn incr_by_float(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn incrbyfloat(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.arg(1);
     let old = call.lookup_write(key);
     let text = old.as_ref().map(StoredValue::string).transpose()?;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::{
-    Args, Context, Database, Outcome, Samples, borrow_args, command_table, execute,
+    Args, CommandOutcome, Context, Database, Samples, borrow_args, command_table, execute,
     request::{Request, RunReply, Step, Transaction},
 };
 use crate::{
@@ -76,7 +76,7 @@ impl Scratch {
             fills: None,
             samples: &Samples::default(),
         };
-        let mut outcome = Outcome::default();
+        let mut outcome = CommandOutcome::default();
         let reply = execute(command, args, &mut self.store, &context, None, &mut outcome);
         self.misses = self.misses.saturating_add(outcome.misses);
         for change in &outcome.changes {

@@ -82,7 +82,7 @@ impl AddOptions {
 }
 
 /// `ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member ...]`
-pub(super) fn z_add(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn zadd(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let (options, count) = AddOptions::parse(&call.args[2..])?;
     let (pairs, rest) = call.args[2 + count..].as_chunks();
     if !rest.is_empty() || pairs.is_empty() {
@@ -97,7 +97,7 @@ pub(super) fn z_add(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `ZINCRBY key increment member`
-pub(super) fn z_incr_by(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn zincrby(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let by = parse_double(call.arg(2))?;
     let name = call.arg(3);
     add(call, &AddOptions { increments: true, ..AddOptions::default() }, &[(by, name)])
@@ -140,19 +140,19 @@ fn add(call: &mut CommandCall<'_, '_>, options: &AddOptions, scores: &[(f64, &[u
 }
 
 /// `ZREM key member [member ...]`
-pub(super) fn z_rem(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn zrem(call: &mut CommandCall<'_, '_>) -> CommandResult {
     call.remove_elements(call.arg(1), Kind::SortedSet, &call.args[2..]).map(Reply::Integer)
 }
 
 /// `ZSCORE key member`
-pub(super) fn z_score(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn zscore(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let name = call.arg(2);
     let found = read(call)?.and_then(|members| members.get(name));
     Ok(found.map_or(Reply::Nil, |member| Reply::Double(member.score())))
 }
 
 /// `ZMSCORE key member [member ...]`
-pub(super) fn z_m_score(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn zmscore(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let names = &call.args[2..];
     let members = read(call)?;
     let score = |name: &&[u8]| {
@@ -163,17 +163,17 @@ pub(super) fn z_m_score(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `ZCARD key`
-pub(super) fn z_card(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn zcard(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(Reply::Integer(read(call)?.map_or(0, |members| members.len() as i64)))
 }
 
 /// `ZRANK key member [WITHSCORE]`
-pub(super) fn z_rank(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn zrank(call: &mut CommandCall<'_, '_>) -> CommandResult {
     position(call, Order::Ascending)
 }
 
 /// `ZREVRANK key member [WITHSCORE]`
-pub(super) fn z_rev_rank(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn zrevrank(call: &mut CommandCall<'_, '_>) -> CommandResult {
     position(call, Order::Descending)
 }
 
@@ -378,12 +378,12 @@ impl RangeOptions {
 }
 
 /// `ZRANGE key start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count] [WITHSCORES]`
-pub(super) fn z_range(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn zrange(call: &mut CommandCall<'_, '_>) -> CommandResult {
     RangeQuery::parse(&call.args[2..])?.reply(call)
 }
 
 /// `ZRANGESTORE destination source start stop [BYSCORE | BYLEX] [REV] [LIMIT offset count]`
-pub(super) fn z_range_store(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn zrangestore(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let destination = call.arg(1);
     let source = call.arg(2);
     let query = RangeQuery::parse(&call.args[3..])?;
@@ -404,7 +404,7 @@ pub(super) fn z_range_store(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `ZREVRANGE key start stop [WITHSCORES]`
-pub(super) fn z_rev_range(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn zrevrange(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let options = &call.args[4..];
     if !options.iter().all(|option| option.eq_ignore_ascii_case(b"withscores")) {
         return Err(errors::syntax());
@@ -415,22 +415,22 @@ pub(super) fn z_rev_range(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]`
-pub(super) fn z_range_by_score(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn zrangebyscore(call: &mut CommandCall<'_, '_>) -> CommandResult {
     bounded(call, Order::Ascending, Selection::scores)
 }
 
 /// `ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]`
-pub(super) fn z_rev_range_by_score(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn zrevrangebyscore(call: &mut CommandCall<'_, '_>) -> CommandResult {
     bounded(call, Order::Descending, Selection::scores)
 }
 
 /// `ZRANGEBYLEX key min max [LIMIT offset count]`
-pub(super) fn z_range_by_lex(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn zrangebylex(call: &mut CommandCall<'_, '_>) -> CommandResult {
     bounded(call, Order::Ascending, Selection::names)
 }
 
 /// `ZREVRANGEBYLEX key max min [LIMIT offset count]`
-pub(super) fn z_rev_range_by_lex(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn zrevrangebylex(call: &mut CommandCall<'_, '_>) -> CommandResult {
     bounded(call, Order::Descending, Selection::names)
 }
 
@@ -452,31 +452,31 @@ fn bounded<'a>(
 }
 
 /// `ZCOUNT key min max`
-pub(super) fn z_count(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn zcount(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let selection = Selection::scores(call.arg(2), call.arg(3))?;
     Ok(Reply::Integer(read(call)?.map_or(0, |members| selection.range(members, Order::Ascending).len() as i64)))
 }
 
 /// `ZLEXCOUNT key min max`
-pub(super) fn z_lex_count(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn zlexcount(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let selection = Selection::names(call.arg(2), call.arg(3))?;
     Ok(Reply::Integer(read(call)?.map_or(0, |members| selection.range(members, Order::Ascending).len() as i64)))
 }
 
 /// `ZREMRANGEBYRANK key start stop`
-pub(super) fn z_rem_range_by_rank(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn zremrangebyrank(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let selection = Selection::places(call.arg(2), call.arg(3))?;
     remove_range(call, call.arg(1), |members| selection.range(members, Order::Ascending)).map(Reply::Integer)
 }
 
 /// `ZREMRANGEBYSCORE key min max`
-pub(super) fn z_rem_range_by_score(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn zremrangebyscore(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let selection = Selection::scores(call.arg(2), call.arg(3))?;
     remove_range(call, call.arg(1), |members| selection.range(members, Order::Ascending)).map(Reply::Integer)
 }
 
 /// `ZREMRANGEBYLEX key min max`
-pub(super) fn z_rem_range_by_lex(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn zremrangebylex(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let selection = Selection::names(call.arg(2), call.arg(3))?;
     remove_range(call, call.arg(1), |members| selection.range(members, Order::Ascending)).map(Reply::Integer)
 }
@@ -502,12 +502,12 @@ fn remove_range<'a>(
 }
 
 /// `ZPOPMIN key [count]`
-pub(super) fn z_pop_min(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn zpopmin(call: &mut CommandCall<'_, '_>) -> CommandResult {
     pop(call, Order::Ascending)
 }
 
 /// `ZPOPMAX key [count]`
-pub(super) fn z_pop_max(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn zpopmax(call: &mut CommandCall<'_, '_>) -> CommandResult {
     pop(call, Order::Descending)
 }
 
@@ -552,7 +552,7 @@ fn take<'a>(
 }
 
 /// `ZMPOP numkeys key [key ...] MIN | MAX [COUNT count]`
-pub(super) fn z_m_pop(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn zmpop(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let MultiPop { keys, end: order, count } = MultiPop::parse(call.args, |end| match end {
         b"min" => Some(Order::Ascending),
         b"max" => Some(Order::Descending),
@@ -569,7 +569,7 @@ pub(super) fn z_m_pop(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `ZRANDMEMBER key [count [WITHSCORES]]`
-pub(super) fn z_rand_member(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn zrandmember(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let with_scores = match call.args.get(3..).unwrap_or_default() {
         [] => false,
         [option] if option.eq_ignore_ascii_case(b"withscores") => true,
@@ -586,7 +586,7 @@ pub(super) fn z_rand_member(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `ZSCAN key cursor [MATCH pattern] [COUNT count]`
-pub(super) fn z_scan(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn zscan(call: &mut CommandCall<'_, '_>) -> CommandResult {
     // Scores are strings here, in RESP3 too.
     scan(call, Kind::SortedSet, None, |member, _, out| {
         out.push(name(member));

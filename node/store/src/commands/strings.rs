@@ -75,7 +75,7 @@ fn replace<'a>(
 }
 
 /// `DELEX key [IFEQ value | IFNE value]`
-pub(super) fn del_ex(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn delex(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.arg(1);
     match call.args[2..] {
         [] | [STEP_OF, _] => {}
@@ -108,7 +108,7 @@ pub(super) fn set_until<'a>(call: &mut CommandCall<'a, '_>, key: &'a [u8], value
 }
 
 /// `SETNX key value`
-pub(super) fn set_nx(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn setnx(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.arg(1);
     let absent = call.lookup_write(key).is_none();
     if absent {
@@ -118,12 +118,12 @@ pub(super) fn set_nx(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `SETEX key seconds value`
-pub(super) fn set_ex(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn setex(call: &mut CommandCall<'_, '_>) -> CommandResult {
     set_with_ttl(call, TimeForm::Seconds)
 }
 
 /// `PSETEX key milliseconds value`
-pub(super) fn p_set_ex(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn psetex(call: &mut CommandCall<'_, '_>) -> CommandResult {
     set_with_ttl(call, TimeForm::Milliseconds)
 }
 
@@ -134,7 +134,7 @@ fn set_with_ttl(call: &mut CommandCall<'_, '_>, form: TimeForm) -> CommandResult
 }
 
 /// `GETSET key value`
-pub(super) fn get_set(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn getset(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let old = call.lookup_read(call.arg(1));
     let value = value_or_nil(old.as_ref())?;
     call.set(call.arg(1), call.arg(2), None);
@@ -142,7 +142,7 @@ pub(super) fn get_set(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `GETDEL key`
-pub(super) fn get_del(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn getdel(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let old = call.lookup_read(call.arg(1));
     let value = value_or_nil(old.as_ref())?;
     call.begin_fill_window(call.arg(1), DELETED);
@@ -154,7 +154,7 @@ pub(super) fn get_del(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `GETEX key [EX s | PX ms | EXAT unix-s | PXAT unix-ms | PERSIST]`
-pub(super) fn get_ex(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn getex(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.arg(1);
     let options = Options::parse(&call.args[2..], OptionsOf::GetEx)?;
     let Some(found) = call.lookup_read(key) else { return Ok(Reply::Nil) };
@@ -171,12 +171,12 @@ pub(super) fn get_ex(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `MGET key [key ...]`
-pub(super) fn m_get(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn mget(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(call.reply_values(&call.args[1..]))
 }
 
 /// `MSET key value [key value ...]`
-pub(super) fn m_set(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn mset(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let (pairs, rest) = call.args[1..].as_chunks();
     if !rest.is_empty() {
         return Err(errors::arity(call.name));
@@ -219,7 +219,7 @@ impl<'a> MultiSet<'a> {
 }
 
 /// `MSETNX` and `MSETEX`: see [`MultiSet`].
-pub(super) fn m_set_all(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn mset_all(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let MultiSet { pairs, must_exist, .. } = MultiSet::parse(call.name, call.args)?;
     let options = call.args.get(2 + 2 * pairs.len()..).unwrap_or_default();
     let expiry = Options::parse(options, OptionsOf::MSetEx)?.expiry;
@@ -236,7 +236,7 @@ pub(super) fn m_set_all(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `GETRANGE key start end`
-pub(super) fn get_range(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn getrange(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let start = call.integer(2)?;
     let end = call.integer(3)?;
     let found = call.lookup_read(call.arg(1));
@@ -249,7 +249,7 @@ pub(super) fn get_range(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `SETRANGE key offset value`
-pub(super) fn set_range(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn setrange(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.arg(1);
     let offset = usize::try_from(call.integer(2)?).map_err(|_| Reply::error("ERR offset is out of range"))?;
     let part = call.arg(3);
@@ -280,7 +280,7 @@ pub(super) fn append(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 /// `STRLEN key`
-pub(super) fn str_len(call: &mut CommandCall<'_, '_>) -> CommandResult {
+pub(super) fn strlen(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let found = call.lookup_read(call.arg(1));
     let value = found.as_ref().map(StoredValue::string).transpose()?;
     Ok(Reply::Integer(value.map_or(0, |value| value.len() as i64)))

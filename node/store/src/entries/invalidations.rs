@@ -154,7 +154,7 @@ impl Invalidations {
 
     /// Whether another invalidation fits. A refused client can use a shorter prefix, which gets twice the space, or the
     /// empty prefix, which is always accepted.
-    pub(super) fn has_room(&self, prefix: &[u8], most: usize) -> bool {
+    pub(super) fn has_capacity(&self, prefix: &[u8], most: usize) -> bool {
         let is_shorter_than_most = (OVERHEAD + prefix.len()) * self.by_name.len() < self.bytes;
         prefix.is_empty() || self.bytes < if is_shorter_than_most { 2 * most } else { most }
     }

@@ -24,6 +24,7 @@ mod digest;
 mod entry;
 mod eviction;
 mod field_deadlines;
+mod free_memory;
 mod groups;
 mod hash;
 mod hash_table;
@@ -32,7 +33,6 @@ mod key;
 mod key_events;
 mod largest;
 mod loading;
-mod make_room;
 mod map_names;
 mod maps;
 pub mod miniatures;
@@ -57,12 +57,12 @@ pub use self::{
     digest::RangeDigest,
     entry::{DEADLINE_BYTES, Entry, MIN_SHARED_VALUE, SLOT_BYTES, Value},
     eviction::{Policy, Victims},
+    free_memory::Evicted,
     groups::{GroupRule, Groups},
     hash::{HASH_BITS, HashOrder, mix},
     key::{Key, LookupHint},
     key_events::GOLDEN_STEP,
     loading::LoadPriority,
-    make_room::Evicted,
     map_names::{
         DELETED, DELETIONS, Database, FLUSHES, INVALIDATED, INVALIDATED_TAGS, INVALIDATIONS, SCRIPTS, is_hidden,
         is_invalidation, is_refills,
@@ -397,8 +397,8 @@ impl Store {
     }
 
     /// Whether one more prefix or tag can be invalidated, if all may take about `most` bytes.
-    pub fn has_room_for_invalidation(&self, kind: &[u8], name: &[u8], most: usize) -> bool {
-        self.invalidated.of_kind(kind).has_room(name, most)
+    pub fn has_invalidation_capacity(&self, kind: &[u8], name: &[u8], most: usize) -> bool {
+        self.invalidated.of_kind(kind).has_capacity(name, most)
     }
 
     /// The first step to prefetch an entry that will be looked up: its bucket in the hash table. A batch of commands

@@ -8,7 +8,7 @@ use std::{
 use mizuya_wire::settings::Eviction;
 use proptest::prelude::*;
 
-use super::{make_room::MIN_EVICTION, *};
+use super::{free_memory::MIN_EVICTION, *};
 use crate::version::PartitionEpoch;
 
 type Model = BTreeMap<(Bytes, Bytes), (Bytes, Option<Millis>, Version)>;

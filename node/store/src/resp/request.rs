@@ -59,7 +59,7 @@ pub enum ProtocolError {
     #[error("invalid bulk length")]
     BadLength,
     /// An argument is above the limit.
-    #[error("invalid bulk length: {0} bytes exceed the limit of {1}")]
+    #[error("invalid bulk length: {length} bytes exceed the limit of {limit}")]
     LongArg { length: i64, limit: usize },
     /// An argument is longer than its length says.
     #[error("expected CRLF after a word")]

@@ -145,7 +145,7 @@ async fn long_values_are_read_through_any_node_and_forgotten_when_the_client_goe
     });
     impatient.collect::<Vec<_>>().into_iter().for_each(|client| client.join().unwrap());
     let started = std::time::Instant::now();
-    while members.iter().any(|member| member.engine().node().backlog().requests > 0) {
+    while members.iter().any(|member| member.engine().node().reports().backlog().requests > 0) {
         assert!(started.elapsed() < LIMIT, "replies are still held");
         sleep(Duration::from_millis(10)).await;
     }

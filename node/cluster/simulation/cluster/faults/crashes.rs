@@ -162,10 +162,10 @@ impl Cluster {
         true
     }
 
-    pub(super) fn drop_held_replies(&mut self, host: usize) {
+    pub(super) fn drop_buffered_replies(&mut self, host: usize) {
         let mut effects = Effects::default();
         if let Some(node) = self.nodes.node(host) {
-            node.drop_held_replies(&mut effects);
+            node.memory().drop_buffered_replies(&mut effects);
         }
         self.apply_effects(host, effects);
     }

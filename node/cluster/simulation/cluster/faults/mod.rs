@@ -265,7 +265,7 @@ impl Cluster {
             }
             ActiveFault::Aftermath(until) | ActiveFault::Shortage(until, _) if now >= until => {}
             ActiveFault::Shortage(_, host) => {
-                self.drop_held_replies(host);
+                self.drop_buffered_replies(host);
                 return Some(fault);
             }
             ActiveFault::Restart(restart) => return self.step_restart(restart).map(ActiveFault::Restart),

@@ -4,8 +4,8 @@ use std::ops::Range;
 
 use mizuya_cluster::{
     effects::Effects,
-    membership::member::{Intent, State},
-    message::Change,
+    membership::member::{Intent, MemberState},
+    message::TopologyChange,
 };
 use mizuya_wire::quorum::MemberQuorum;
 use rand::RngExt;
@@ -80,9 +80,9 @@ impl Cluster {
         if !is_possible || self.faults.has_planned_change() || spec.member_quorum != MemberQuorum::Auto {
             return false;
         }
-        let victim = self.random_node().filter(|host| self.nodes.state(*host) == Some(State::Active));
+        let victim = self.random_node().filter(|host| self.nodes.state(*host) == Some(MemberState::Active));
         let Some(host) = victim else { return false };
-        self.request_change(host, Change::SetState(name_of(host), State::Leaving(Intent::Depart)));
+        self.request_change(host, TopologyChange::SetState(name_of(host), MemberState::Leaving(Intent::Depart)));
         let since = self.world.now;
         let cancelled_at = cancelled_after.map(|after| since + after);
         let departure = Departure { host, since, cancelled_at, leaving_since: None };
@@ -110,7 +110,7 @@ impl Cluster {
     }
 
     /// Sends a change to a random node, as the operator does, preferably not to the node that the change is about.
-    pub(crate) fn request_change(&mut self, about: usize, change: Change) {
+    pub(crate) fn request_change(&mut self, about: usize, change: TopologyChange) {
         let mut running = self.nodes.running();
         running.retain(|host| !self.nodes.is_paused(*host));
         let others: Vec<usize> = running.iter().copied().filter(|host| *host != about).collect();
@@ -122,7 +122,7 @@ impl Cluster {
         self.world.log(|| format!("node-{host} gets the request {change:?}"));
         let clock = self.clock(host);
         if let Some(node) = self.nodes.node(host) {
-            node.change(change, clock);
+            node.admin().request_change(change, clock);
         }
     }
 
@@ -131,7 +131,7 @@ impl Cluster {
         self.world.log(|| format!("node-{host} begins to leave: {intent:?}"));
         let clock = self.clock(host);
         if let Some(node) = self.nodes.node(host) {
-            node.begin_leave(intent, clock);
+            node.admin().begin_leave(intent, clock);
         }
     }
 
@@ -141,7 +141,7 @@ impl Cluster {
         let clock = self.clock(host);
         if let Some(node) = self.nodes.node(host) {
             let mut effects = Effects::default();
-            node.finish_leave(clock, &mut effects);
+            node.admin().finish_leave(clock, &mut effects);
             self.apply_effects(host, effects);
         }
     }
@@ -150,7 +150,7 @@ impl Cluster {
     pub(super) fn step_restart(&mut self, mut restart: Restart) -> Option<Restart> {
         let host = restart.host;
         let now = self.world.now;
-        let progress = self.nodes.node(host)?.leave_progress();
+        let progress = self.nodes.node(host)?.admin().leave_progress();
         match restart.leaving_since {
             None if progress.drained || now >= restart.deadline => {
                 self.finish_leave(host);
@@ -174,15 +174,15 @@ impl Cluster {
         let host = departure.host;
         let now = self.world.now;
         // If it crashed, it comes back as an ordinary member.
-        let progress = self.nodes.node(host)?.leave_progress();
+        let progress = self.nodes.node(host)?.admin().leave_progress();
         let state = self.nodes.state(host);
         let repeats = (now - departure.since) % 1000 < 20;
         if let Some(at) = departure.cancelled_at.filter(|at| now >= *at) {
-            if now > at + 100 && state == Some(State::Active) || matches!(state, None | Some(State::Down)) {
+            if now > at + 100 && state == Some(MemberState::Active) || matches!(state, None | Some(MemberState::Down)) {
                 return None;
             }
             if now < at + 20 || repeats {
-                self.request_change(host, Change::SetState(name_of(host), State::Active));
+                self.request_change(host, TopologyChange::SetState(name_of(host), MemberState::Active));
             }
         } else if let Some(since) = departure.leaving_since {
             if progress.gone || now > since + 5000 {
@@ -190,14 +190,14 @@ impl Cluster {
                 self.shut_down(host);
                 return None;
             }
-        } else if matches!(state, Some(State::Leaving(_))) {
+        } else if matches!(state, Some(MemberState::Leaving(_))) {
             if self.nodes.is_empty(host) && departure.cancelled_at.is_none() && self.others_are_active(host) {
                 self.begin_leave(host, Intent::Restart);
                 self.finish_leave(host);
                 departure.leaving_since = Some(now);
             }
         } else if repeats {
-            self.request_change(host, Change::SetState(name_of(host), State::Leaving(Intent::Depart)));
+            self.request_change(host, TopologyChange::SetState(name_of(host), MemberState::Leaving(Intent::Depart)));
         }
         Some(departure)
     }
@@ -205,7 +205,7 @@ impl Cluster {
     /// The operator removes no node while another one is missing.
     fn others_are_active(&self, host: usize) -> bool {
         let Some(topology) = self.nodes.topology() else { return false };
-        topology.members.iter().all(|member| member.name == name_of(host) || member.state == State::Active)
+        topology.members.iter().all(|member| member.name == name_of(host) || member.state == MemberState::Active)
     }
 
     /// Acts as the operator until the cluster is healthy: cancels unwanted drains, and removes members that will not
@@ -214,11 +214,11 @@ impl Cluster {
         let Some(topology) = self.nodes.topology() else { return };
         for member in &topology.members {
             let host = host_of(&member.name);
-            if matches!(member.state, State::Leaving(_)) && self.nodes.process(host).is_some() {
-                self.request_change(host, Change::SetState(member.name.clone(), State::Active));
+            if matches!(member.state, MemberState::Leaving(_)) && self.nodes.process(host).is_some() {
+                self.request_change(host, TopologyChange::SetState(member.name.clone(), MemberState::Active));
             }
             if !self.faults.expected.contains_key(&host) && self.nodes.process(host).is_none() {
-                self.request_change(host, Change::Forget(member.name.clone()));
+                self.request_change(host, TopologyChange::Forget(member.name.clone()));
             }
         }
     }

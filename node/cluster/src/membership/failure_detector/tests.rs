@@ -57,8 +57,8 @@ impl World {
             for (_, from, to, data) in due {
                 // A configured peer may be an alias: the part before the dash.
                 let host = match &to {
-                    Destination::Member(name, _) => name.as_str().to_owned(),
-                    Destination::Peer(host, _) => host.trim_end_matches("-alias").to_owned(),
+                    Destination::Member { name, .. } => name.as_str().to_owned(),
+                    Destination::Peer { host, .. } => host.trim_end_matches("-alias").to_owned(),
                 };
                 let Some(name) = self.members.keys().copied().find(|name| *name == host) else { continue };
                 if !self.cut.contains(&(from, name)) {

@@ -29,7 +29,7 @@ impl Cluster {
             id: MemberId(number),
             name: name(number),
             generation: Generation(u64::from(number)),
-            state: State::Active,
+            state: MemberState::Active,
             has_vote: true,
             client_port: 3320,
             peer_port: 3322,
@@ -64,7 +64,7 @@ impl Cluster {
             });
             let input = CoordinatorInput {
                 joiners: joiners.clone(),
-                caught_up: self.topology.in_state(State::Joining).map(|member| member.id).collect(),
+                caught_up: self.topology.in_state(MemberState::Joining).map(|member| member.id).collect(),
                 in_sync: claims.collect(),
                 recently_started: self.recently_started.clone(),
                 votes_may_move: true,

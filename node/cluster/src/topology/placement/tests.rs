@@ -86,8 +86,8 @@ impl Cluster {
     /// Whether each partition can have its copies in different zones without breaking a cap.
     fn is_separable(&self) -> bool {
         let cap = self.cap(self.copies()).min(self.copies() * self.cap(1));
-        let room: usize = self.zones().iter().map(|size| (size * cap).min(self.topology.len())).sum();
-        room >= self.topology.len() * self.copies()
+        let capacity: usize = self.zones().iter().map(|size| (size * cap).min(self.topology.len())).sum();
+        capacity >= self.topology.len() * self.copies()
     }
 
     fn shared_zones(&self) -> usize {

@@ -8,7 +8,7 @@ use mizuya_store::version::PartitionEpoch;
 
 use super::*;
 
-fn member(id: u32, name: &str, state: State) -> Member {
+fn member(id: u32, name: &str, state: MemberState) -> Member {
     Member {
         id: MemberId(id),
         name: MemberName::from(name),
@@ -42,7 +42,11 @@ fn topology(copies: &[&[(u32, bool)]]) -> Topology {
         live: LiveSettings::default(),
         quorum: 1,
         next_member: 4,
-        members: vec![member(1, "x-0", State::Active), member(2, "x-1", State::Active), member(3, "x-2", State::Down)],
+        members: vec![
+            member(1, "x-0", MemberState::Active),
+            member(2, "x-1", MemberState::Active),
+            member(3, "x-2", MemberState::Down),
+        ],
         partitions: copies.iter().map(assignment).collect(),
         closed: false,
     }

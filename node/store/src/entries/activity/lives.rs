@@ -42,7 +42,7 @@ impl Lives {
         let retired = |life: Life| (!life.has_expired).then_some(Finding::Retired(life));
         match event {
             LifeEvent::Stored => {
-                self.make_room();
+                self.free_slots();
                 let life = Life { stored_at: (now.0 / 1000) as u32, was_read: false, has_expired: false };
                 retired(self.0.insert(hash, life)?)
             }
@@ -70,7 +70,7 @@ impl Lives {
         }
     }
 
-    fn make_room(&mut self) {
+    fn free_slots(&mut self) {
         if self.0.len() < MAX_LIVES {
             return;
         }

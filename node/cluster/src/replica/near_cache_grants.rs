@@ -1,5 +1,5 @@
 //! Tracks which members may keep this partition's keys in their near cache, and which must be notified of a change
-//! (rule C4, mirrors).
+//! (rule C4, near cache).
 
 use std::time::Duration;
 
@@ -12,10 +12,10 @@ use crate::membership::member::MemberName;
 const MAX_GRANTS: usize = 64;
 
 #[derive(Default)]
-pub(crate) struct MirrorGrants {
+pub(crate) struct NearCacheGrants {
     grants: Vec<Grant>,
     /// The longest TTL of a near cache entry.
-    lasts: Duration,
+    ttl: Duration,
     /// Keys with a grant that have changed since the members were told. None stands for all keys.
     changed: Vec<Option<Bytes>>,
 }
@@ -29,14 +29,14 @@ struct Grant {
     quiet: Millis,
 }
 
-impl MirrorGrants {
+impl NearCacheGrants {
     #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.grants.is_empty()
     }
 
-    pub(crate) fn add(&mut self, key: &[u8], to: &MemberName, until: Millis, lasts: Duration) {
-        self.lasts = lasts;
+    pub(crate) fn add(&mut self, key: &[u8], to: &MemberName, until: Millis, ttl: Duration) {
+        self.ttl = ttl;
         let hash = hash_key(key);
         if let Some(known) = self.grants.iter_mut().find(|grant| grant.hash == hash && grant.to == *to) {
             known.until = known.until.max(until);
@@ -65,7 +65,7 @@ impl MirrorGrants {
             let hash = key.as_deref().map(hash_key);
             for grant in self.grants.iter_mut().filter(|grant| hash.is_none_or(|hash| grant.hash == hash)) {
                 if now < grant.until && now >= grant.quiet {
-                    grant.quiet = now + self.lasts;
+                    grant.quiet = now + self.ttl;
                     due.push((grant.to.clone(), key.clone()));
                 }
             }
@@ -86,17 +86,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_primary_remembers_some_mirrors_until_they_end_by_themselves() {
+    fn a_primary_remembers_a_limited_number_of_grants_until_they_expire() {
         let at = |millis| Millis(10_000 + millis);
         let name = |number: u64| MemberName::from(format!("member-{}", number % 3).as_str());
-        let add = |grants: &mut MirrorGrants, key: u64, member, until| {
+        let add = |grants: &mut NearCacheGrants, key: u64, member, until| {
             grants.add(&key.to_be_bytes(), &name(member), at(until), Duration::from_millis(100));
         };
-        let told = |grants: &mut MirrorGrants, key: Option<u64>, now| {
+        let told = |grants: &mut NearCacheGrants, key: Option<u64>, now| {
             grants.note_change(key.map(u64::to_be_bytes).as_ref().map(|key| &key[..]));
             grants.take_due(at(now)).into_iter().map(|(member, _)| member).collect::<Vec<_>>()
         };
-        let grants = &mut MirrorGrants::default();
+        let grants = &mut NearCacheGrants::default();
         let all = 2 * MAX_GRANTS as u64;
         for number in 0..all {
             add(grants, number, number, number);
@@ -107,7 +107,7 @@ mod tests {
         assert_eq!(told(grants, Some(all - 1), 0), [name(all - 1)]);
         assert_eq!(told(grants, Some(all - 1), 0), [], "once");
         add(grants, all - 1, all - 1, all + 50);
-        assert_eq!(told(grants, Some(all - 1), 99), [], "in the life of a mirror");
+        assert_eq!(told(grants, Some(all - 1), 99), [], "within one TTL");
         assert_eq!(told(grants, Some(all - 1), 100), [name(all - 1)]);
         add(grants, all, 0, all);
         add(grants, all, 1, all);

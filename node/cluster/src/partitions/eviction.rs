@@ -21,7 +21,7 @@ use mizuya_store::{
     entries::{Evicted, Victims, WINDOW_GENERATIONS, WINDOW_SHARE, mix},
 };
 
-use super::{Partitions, TICK_LOOKS_AT};
+use super::{MAX_ENTRIES_PER_TICK, Partitions};
 use crate::{
     budget::plan::Weights,
     effects::Effects,
@@ -54,14 +54,14 @@ const MAX_EVICTED: usize = 192;
 /// removal of a small entry takes four times the memory that it frees, on both the primary and the replica.
 const MAX_UNCONFIRMED: u64 = 192;
 /// Bytes that a primary evicts when a replica asks it to free memory.
-const ROOM_FOR_COPY: u64 = 16 << 10;
+const EVICTED_FOR_REPLICA: u64 = 16 << 10;
 /// Maximum number of primaries that are asked to free memory at a time.
 const MAX_ASKED: u64 = 64;
 /// The golden ratio as a part of 2^64. Steps of this length reach all tickets of a lottery evenly.
 const GOLDEN_STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// The context of an eviction, such as the current time and where to report effects.
-pub(crate) struct RoomContext<'a> {
+pub(crate) struct EvictionContext<'a> {
     pub(crate) clock: Clock,
     pub(crate) random: u64,
     pub(crate) outboxes: &'a Outboxes,
@@ -87,13 +87,13 @@ impl Partitions {
 
     /// Whether a write can skip [`Partitions::evict_for_write`].
     #[inline]
-    pub(crate) fn is_ready_for(&self, args: &Args<'_>) -> bool {
+    pub(crate) fn has_memory_for(&self, args: &Args<'_>) -> bool {
         self.account.missing(self.needed(args)) == 0 && !self.eviction.is_deal_due(self.account.bytes())
     }
 
     /// Evicts enough for a write, unless the write could never fit. Call this without holding a partition lock.
     #[cold]
-    pub(crate) fn evict_for_write(&self, args: &Args<'_>, cx: &mut RoomContext<'_>) {
+    pub(crate) fn evict_for_write(&self, args: &Args<'_>, cx: &mut EvictionContext<'_>) {
         let needed = self.needed(args);
         if needed > self.account.budget() || mutant!("victims_come_from_the_partition_that_is_written") {
             return;
@@ -105,7 +105,7 @@ impl Partitions {
         if self.eviction.is_deal_due(self.account.bytes()) || would_evict_protected {
             self.deal_tickets(cx);
         }
-        self.ask_for_room(missing, cx);
+        self.request_eviction(missing, cx);
         self.free(missing, MAX_EMPTY_DRAWS_OF_WRITE, cx);
     }
 
@@ -145,9 +145,9 @@ impl Partitions {
     }
 
     /// Evicts about this many bytes wherever this member is primary, with a new plan each time one is used up.
-    fn free(&self, mut bytes: u64, patience: usize, cx: &mut RoomContext<'_>) {
+    fn free(&self, mut bytes: u64, max_empty_draws: usize, cx: &mut EvictionContext<'_>) {
         for _ in Victims::ALL {
-            let freed = self.evict_anywhere(bytes, patience, cx);
+            let freed = self.evict_anywhere(bytes, max_empty_draws, cx);
             bytes = bytes.saturating_sub(freed.bytes);
             if bytes == 0 || !freed.has_stale_tickets {
                 return;
@@ -156,15 +156,15 @@ impl Partitions {
         }
     }
 
-    /// Evicts by the present plan. Gives up after `patience` draws in a row without a victim.
-    fn evict_anywhere(&self, bytes: u64, patience: usize, cx: &mut RoomContext<'_>) -> Freed {
+    /// Evicts by the present plan. Gives up after `max_empty_draws` draws in a row without a victim.
+    fn evict_anywhere(&self, bytes: u64, max_empty_draws: usize, cx: &mut EvictionContext<'_>) -> Freed {
         let mut freed = Freed::default();
         let plan = self.eviction.plan();
         let step = (bytes / DRAWS).clamp(DRAW_FREES.0, DRAW_FREES.1);
         let mut place = mix(cx.random);
         let mut evicted = 0;
         let mut fruitless = 0;
-        while freed.bytes < bytes && evicted < MOST_EVICTED && fruitless < patience {
+        while freed.bytes < bytes && evicted < MOST_EVICTED && fruitless < max_empty_draws {
             let Some(victims) = self.allowed(plan.own).filter(|_| plan.has_own) else { break };
             place = place.wrapping_add(GOLDEN_STEP);
             let mut replica = self.lock(self.eviction.primaries.draw(place));
@@ -175,7 +175,7 @@ impl Partitions {
             fruitless = if count == 0 { fruitless + 1 } else { 0 };
             freed.has_stale_tickets |= count == 0 && replica.store.evictable_bytes(victims) == 0;
         }
-        freed.has_stale_tickets &= fruitless == patience;
+        freed.has_stale_tickets &= fruitless == max_empty_draws;
         freed
     }
 
@@ -186,7 +186,7 @@ impl Partitions {
         bytes: u64,
         victims: Victims,
         random: u64,
-        cx: &mut RoomContext<'_>,
+        cx: &mut EvictionContext<'_>,
     ) -> usize {
         let is_served = replica.is_primary() && replica.begin_serving(cx.clock.now) == ServingState::Serving;
         if !is_served || !may_remove_more(replica) {
@@ -222,7 +222,7 @@ impl Partitions {
             evicted.protected += step.protected;
         }
         // The build of a new replica may restart, but must not retain a long log.
-        replica.has_log_room(self.log_limit());
+        replica.has_log_capacity(self.log_limit());
         self.eviction.count(evicted.entries, before - replica.store.bytes());
         evicted
     }
@@ -231,16 +231,16 @@ impl Partitions {
 
     /// Asks some primaries to evict. Replicas on this node use memory too, and only their primaries can evict. On
     /// average they free their share of these bytes.
-    fn ask_for_room(&self, bytes: u64, cx: &mut RoomContext<'_>) {
+    fn request_eviction(&self, bytes: u64, cx: &mut EvictionContext<'_>) {
         let Some(victims) = self.allowed(self.eviction.plan().asked) else { return };
         let mut place = mix(cx.random ^ GOLDEN_STEP);
         // A primary evicts more per request than most writes need.
-        let asked = (bytes + place % ROOM_FOR_COPY) / ROOM_FOR_COPY;
+        let asked = (bytes + place % EVICTED_FOR_REPLICA) / EVICTED_FOR_REPLICA;
         for _ in 0..asked.min(MAX_ASKED) {
             place = place.wrapping_add(GOLDEN_STEP);
             let mut replica = self.lock(self.eviction.held.draw(place));
             let partition = replica.partition();
-            if let Some(primary) = replica.ask_for_room(victims) {
+            if let Some(primary) = replica.request_eviction(victims) {
                 cx.outboxes.schedule_send(primary, partition, cx.effects);
             }
         }
@@ -248,19 +248,19 @@ impl Partitions {
 
     /// Evicts a little from this partition if a replica has asked for memory. Called after each confirmation, because
     /// the replica that delays evictions may not be the one that needs them.
-    pub(crate) fn make_room_for_copies(&self, replica: &mut Replica, cx: &mut RoomContext<'_>) {
+    pub(crate) fn evict_for_replicas(&self, replica: &mut Replica, cx: &mut EvictionContext<'_>) {
         if !may_remove_more(replica) {
             return;
         }
-        if let Some(victims) = replica.take_wanted_room() {
-            self.evict_from(replica, ROOM_FOR_COPY, victims, cx.random, cx);
+        if let Some(victims) = replica.take_eviction_request() {
+            self.evict_from(replica, EVICTED_FOR_REPLICA, victims, cx.random, cx);
         }
     }
 
     // ---- in each tick
 
     /// Evicts until entries fit their budget, which may have been lowered or exceeded by replicas.
-    pub(crate) fn evict_excess(&self, cx: &mut RoomContext<'_>) {
+    pub(crate) fn evict_excess(&self, cx: &mut EvictionContext<'_>) {
         let mut history = self.eviction.history.lock();
         history.observe(self.account.bytes(), self.account.budget(), cx.clock.now);
         // Even a node with plenty of free memory advances its window occasionally, because its replicas may ask it to
@@ -272,13 +272,13 @@ impl Partitions {
         self.deal_tickets(cx);
         let over = self.account.excess().min(TICK_FREES);
         if over > 0 {
-            self.ask_for_room(over.max(ROOM_FOR_COPY), cx);
+            self.request_eviction(over.max(EVICTED_FOR_REPLICA), cx);
             self.free(over, MAX_EMPTY_DRAWS_OF_TICK, cx);
         }
     }
 
     /// Moves the window of new entries on, and makes a new plan. To be called while no partition is locked.
-    fn deal_tickets(&self, cx: &RoomContext<'_>) {
+    fn deal_tickets(&self, cx: &EvictionContext<'_>) {
         let mut history = self.eviction.history.lock();
         let generation = self.account.budget() / WINDOW_SHARE / WINDOW_GENERATIONS;
         self.eviction.schedule_deal(self.account.bytes() + generation);
@@ -294,10 +294,10 @@ impl Partitions {
     }
 
     /// Evicts until each group of keys is below its limit. Writes don't do this, because their partition may have no
-    /// other entry of the group. `held` is the number of partitions with entries on this node.
-    pub(crate) fn keep_quotas(&self, held: usize, cx: &mut RoomContext<'_>) {
+    /// other entry of the group. `nonempty_partitions` is the number of partitions with entries on this node.
+    pub(crate) fn enforce_quotas(&self, nonempty_partitions: usize, cx: &mut EvictionContext<'_>) {
         let quotas = self.protection.quotas();
-        let mut searched = TICK_LOOKS_AT;
+        let mut searched = MAX_ENTRIES_PER_TICK;
         let first = (cx.random % self.replicas.len() as u64) as usize;
         for number in first..first + self.replicas.len() {
             if searched == 0 || !quotas.are_exceeded() {
@@ -308,7 +308,7 @@ impl Partitions {
             if !is_served || !quotas.are_counted_by(&replica.store) || !may_remove_more(&replica) {
                 continue;
             }
-            let mut wanted = quotas.surplus(&replica.store, held);
+            let mut wanted = quotas.surplus(&replica.store, nonempty_partitions);
             let random = cx.random.wrapping_add(number as u64);
             let evict = |replica: &mut Replica| replica.evict_groups(&mut wanted, &mut searched, random);
             let before = replica.store.bytes();

@@ -1,8 +1,8 @@
-//! Whether mirrors of hot keys spread the load of a few popular keys over all nodes. Sends the same number of reads through
-//! each of three members, with keys by Zipf's law, and measures the CPU time of each member and the commands that reach its
-//! partitions. A cluster with mirrors and one without are measured in measurements.
+//! Whether the near cache spreads the load of a few popular keys over all nodes. Sends the same number of reads through
+//! each of three members, with keys by Zipf's law, and measures the CPU time of each member and the commands that reach
+//! its partitions. A cluster with a near cache is compared with one without.
 //!
-//!     cargo bench --profile ci --workspace --bench mirrors -- --rounds 7
+//!     cargo bench --profile ci --workspace --bench near_cache -- --rounds 7
 
 #![allow(missing_docs, clippy::unwrap_used)]
 
@@ -68,13 +68,13 @@ struct Cluster {
 }
 
 impl Cluster {
-    async fn start(mirror: Duration, arguments: &Arguments) -> Self {
+    async fn start(ttl: Duration, arguments: &Arguments) -> Self {
         let place = Place::new();
         let settings = |member| Settings {
             environment: Environment::Lan,
             partitions: PARTITIONS,
             max_memory: Some(1 << 30),
-            near_cache_ttl: mirror,
+            near_cache_ttl: ttl,
             ..place.settings(member, MEMBERS)
         };
         let members = (1..=MEMBERS).map(|member| Process::start(&settings(member))).collect();
@@ -91,7 +91,7 @@ impl Cluster {
         Self { place, members }
     }
 
-    /// Prints the share of all reads that each member gets without mirrors.
+    /// Prints the share of all reads that each member gets without a near cache.
     async fn print_shares(&self, zipf: &Zipf) {
         let mut admin = self.place.admin(1).await;
         let topology = admin.table(TopologyRequest::default()).await.unwrap().into_inner();
@@ -160,7 +160,7 @@ impl Measurement {
         max_to_mean(self.commands.iter().map(|count| *count as f64))
     }
 
-    /// The share of reads that reached a partition, and not a mirror.
+    /// The share of reads that reached a partition, and not the near cache.
     fn share_executed(&self) -> f64 {
         self.commands.iter().sum::<u64>() as f64 / self.reads as f64
     }
@@ -220,8 +220,8 @@ async fn main() {
     let arguments = Arguments::parse();
     let zipf = Arc::new(Zipf::new(arguments.keys, arguments.exponent));
     let mut clusters = Vec::new();
-    for (what, mirror) in [("without mirrors", Duration::ZERO), ("with mirrors", MAX_NEAR_CACHE_TTL)] {
-        let cluster = Cluster::start(mirror, &arguments).await;
+    for (what, ttl) in [("no near cache", Duration::ZERO), ("near cache", MAX_NEAR_CACHE_TTL)] {
+        let cluster = Cluster::start(ttl, &arguments).await;
         print!("{what:16}");
         cluster.print_shares(&zipf).await;
         clusters.push((what, cluster, Vec::new()));

@@ -5,7 +5,7 @@
 const MAX_BYTES: usize = 200;
 const SPRING: &[u8] = b"\xac\xed\0\x05sr\0+org.springframework.cache.support.NullValue\0\0\0\0\0\0\0\x01\x02\0\0xp";
 
-pub(crate) fn means_nothing(value: &[u8]) -> bool {
+pub(crate) fn is_negative_entry(value: &[u8]) -> bool {
     if value.len() > MAX_BYTES {
         return false;
     }
@@ -43,7 +43,7 @@ mod tests {
             ),
         ];
         for (nothing, something) in cases {
-            assert!(means_nothing(nothing) && !means_nothing(something), "{}", nothing.escape_ascii());
+            assert!(is_negative_entry(nothing) && !is_negative_entry(something), "{}", nothing.escape_ascii());
         }
     }
 }

@@ -33,7 +33,7 @@ const LATEST_MESSAGE: Duration = Duration::from_secs(10);
 /// Maximum number of nodes in each of the maps below.
 const MAX_NODES: usize = 4096;
 
-pub(crate) struct Introductions {
+pub(crate) struct Handshakes {
     hellos: BTreeMap<MemberName, ReceivedHello>,
     refusals: BTreeMap<MemberName, Refused>,
     /// Replaced generations, with the time of their replacement. Their messages are delayed ones from before they
@@ -61,7 +61,7 @@ pub(crate) struct Refused {
     peer_port: Option<u16>,
 }
 
-impl Introductions {
+impl Handshakes {
     pub(super) fn new(now: Millis) -> Self {
         Self {
             hellos: BTreeMap::new(),
@@ -160,9 +160,9 @@ impl Introductions {
     /// Whether the member was admitted by a delayed hello of a process that had already exited. That is certain once
     /// only another generation of its name has been heard for `LATEST_MESSAGE`.
     pub(super) fn never_ran_since(&self, member: &Member, contact: &Contact) -> bool {
-        let introduced = self.of(member).map(|received| received.since);
+        let hello_at = self.of(member).map(|received| received.since);
         contact.generation != member.generation
-            && introduced.is_some_and(|introduced| contact.heard >= introduced.max(contact.since) + LATEST_MESSAGE)
+            && hello_at.is_some_and(|hello_at| contact.heard >= hello_at.max(contact.since) + LATEST_MESSAGE)
             && !mutant!("member_that_never_ran_is_waited_for")
     }
 
@@ -217,7 +217,7 @@ impl Introductions {
 
     /// Whether a node of this member's name is now in another cluster, which proves that the topology's generation has
     /// exited.
-    pub(super) fn is_elsewhere(&self, topology: &Topology, member: &Member, now: Millis) -> bool {
+    pub(super) fn is_in_other_cluster(&self, topology: &Topology, member: &Member, now: Millis) -> bool {
         let fresh = self.hellos.get(&member.name).filter(|received| received.is_fresh(now));
         let hello = fresh.map(|received| &received.hello).filter(|hello| hello.generation != member.generation);
         hello.and_then(|hello| hello.topology).is_some_and(|(cluster, _)| cluster != topology.cluster)

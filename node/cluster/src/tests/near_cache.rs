@@ -1,4 +1,4 @@
-//! The near cache (rule C4, mirrors). Two reads make a key hot here, so the second reply is cached.
+//! The near cache (rule C4, near cache). Two reads make a key hot here, so the second reply is cached.
 
 use std::sync::Arc;
 
@@ -15,17 +15,24 @@ impl Net {
     }
 
     /// Returns the reply from a node's near cache, if any.
-    fn mirrored(&self, through: usize, partition: Partition) -> Option<Reply> {
+    fn near_cache_reply(&self, through: usize, partition: Partition) -> Option<Reply> {
         let request_id = RequestId { connection: 9, request: 0, part: 0 };
         let args = [Bytes::from_static(b"GET"), Bytes::from_static(b"key")];
-        self.nodes[through].0.submit(request_id, partition, &args, self.clock, 1, &mut Effects::default())
+        self.nodes[through].0.requests().submit(request_id, partition, &args, self.clock, 1, &mut Effects::default())
     }
 
     /// Sends a command without waiting for its reply.
     fn send(&self, through: usize, partition: Partition, args: &[&str]) {
         let args: Vec<Bytes> = args.iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
         let request_id = RequestId { connection: 3, request: 0, part: 0 };
-        let reply = self.nodes[through].0.submit(request_id, partition, &args, self.clock, 1, &mut Effects::default());
+        let reply = self.nodes[through].0.requests().submit(
+            request_id,
+            partition,
+            &args,
+            self.clock,
+            1,
+            &mut Effects::default(),
+        );
         assert_eq!(reply, None);
     }
 
@@ -42,14 +49,14 @@ fn value(text: &'static str) -> Reply {
     Reply::Bulk(Bytes::from_static(text.as_bytes()))
 }
 
-/// The first node reads a hot key of the third. The mirror's forward is sent, answered after `way` milliseconds.
-fn mirrored_after(way: u64, set: &[&str]) -> (Net, Partition) {
+/// The first node reads a hot key of the third. The cached read is answered after `way` milliseconds.
+fn cached_after(way: u64, set: &[&str]) -> (Net, Partition) {
     let mut net = Net::new(3, MemberQuorum::Auto);
     let partition = net.held_by(2, 1);
     assert_eq!(net.call(2, partition, set), Reply::OK);
     net.send(0, partition, &["GET", "key"]);
     net.deliver();
-    assert_eq!(net.nodes[0].0.mirror_hits(), 0);
+    assert_eq!(net.nodes[0].0.reports().near_cache_hits(), 0);
     net.send(0, partition, &["GET", "key"]);
     net.later(way);
     net.deliver();
@@ -57,25 +64,25 @@ fn mirrored_after(way: u64, set: &[&str]) -> (Net, Partition) {
 }
 
 #[test]
-fn a_hot_key_is_answered_here_for_as_long_as_a_mirror_lives_from_its_forward_on() {
-    let (mut net, partition) = mirrored_after(60, &["SET", "key", "old"]);
-    assert_eq!(net.mirrored(0, partition), Some(value("old")));
+fn a_hot_key_is_cached_for_a_ttl_that_starts_with_its_forward() {
+    let (mut net, partition) = cached_after(60, &["SET", "key", "old"]);
+    assert_eq!(net.near_cache_reply(0, partition), Some(value("old")));
     net.send(2, partition, &["SET", "key", "new"]);
     net.later(LIFE - 60 - 1);
     assert_eq!(
-        net.mirrored(0, partition),
+        net.near_cache_reply(0, partition),
         Some(value("old")),
         "what the primary says of another's write is on its way"
     );
-    assert_eq!(net.nodes[0].0.mirror_hits(), 2);
+    assert_eq!(net.nodes[0].0.reports().near_cache_hits(), 2);
     net.later(1);
-    assert_eq!(net.mirrored(0, partition), None);
+    assert_eq!(net.near_cache_reply(0, partition), None);
     net.deliver();
     assert_eq!(net.get(0, partition), value("new"));
 }
 
 #[test]
-fn the_primary_ends_mirrors_of_what_is_changed_through_another_node() {
+fn the_primary_invalidates_keys_that_change_through_another_node() {
     let commands: [&[&str]; 6] = [
         &["SET", "key", "new"],
         &["APPEND", "key", "er"],
@@ -86,27 +93,27 @@ fn the_primary_ends_mirrors_of_what_is_changed_through_another_node() {
     ];
     for args in commands {
         for through in [1, 2] {
-            let (mut net, partition) = mirrored_after(0, &["SET", "key", "old"]);
-            assert_eq!(net.mirrored(0, partition), Some(value("old")), "{args:?}");
+            let (mut net, partition) = cached_after(0, &["SET", "key", "old"]);
+            assert_eq!(net.near_cache_reply(0, partition), Some(value("old")), "{args:?}");
             net.send(through, partition, args);
             net.deliver();
-            let hits = net.nodes[0].0.mirror_hits();
+            let hits = net.nodes[0].0.reports().near_cache_hits();
             assert_eq!(net.get(0, partition), net.get(2, partition), "{args:?} through {through}");
-            assert_eq!(net.nodes[0].0.mirror_hits(), hits, "{args:?} through {through}");
+            assert_eq!(net.nodes[0].0.reports().near_cache_hits(), hits, "{args:?} through {through}");
         }
     }
 }
 
 #[test]
-fn a_change_of_another_key_leaves_mirrors_as_they_are() {
-    let (net, partition) = mirrored_after(0, &["SET", "key", "old"]);
+fn a_change_of_another_key_invalidates_nothing() {
+    let (net, partition) = cached_after(0, &["SET", "key", "old"]);
     net.send(2, partition, &["SET", "other", "new"]);
     net.deliver();
-    assert_eq!(net.mirrored(0, partition), Some(value("old")));
+    assert_eq!(net.near_cache_reply(0, partition), Some(value("old")));
 }
 
 #[test]
-fn a_key_that_is_not_hot_or_not_there_is_not_mirrored() {
+fn a_cold_or_missing_key_is_not_cached() {
     let mut net = Net::new(3, MemberQuorum::Auto);
     let partition = net.held_by(2, 1);
     assert_eq!(net.set(2, partition), Reply::OK);
@@ -117,20 +124,20 @@ fn a_key_that_is_not_hot_or_not_there_is_not_mirrored() {
     for _ in 0..5 {
         assert_eq!(net.get(0, partition), Reply::Nil);
     }
-    assert_eq!(net.nodes[0].0.mirror_hits(), 0);
+    assert_eq!(net.nodes[0].0.reports().near_cache_hits(), 0);
 }
 
 #[test]
-fn a_value_is_not_mirrored_beyond_its_own_time() {
-    let (mut net, partition) = mirrored_after(0, &["SET", "key", "value", "PX", "30"]);
+fn a_value_is_not_cached_beyond_its_own_ttl() {
+    let (mut net, partition) = cached_after(0, &["SET", "key", "value", "PX", "30"]);
     net.later(29);
-    assert_eq!(net.mirrored(0, partition), Some(value("value")));
+    assert_eq!(net.near_cache_reply(0, partition), Some(value("value")));
     net.later(1);
     assert_eq!(net.get(0, partition), Reply::Nil);
 }
 
 #[test]
-fn whatever_else_passes_for_its_key_ends_a_mirror() {
+fn any_other_forwarded_command_for_a_key_invalidates_it() {
     let commands: [&[&str]; 8] = [
         &["SET", "key", "new"],
         &["DEL", "other", "key"],
@@ -142,12 +149,12 @@ fn whatever_else_passes_for_its_key_ends_a_mirror() {
         &["STRLEN", "key"],
     ];
     for args in commands {
-        let (net, partition) = mirrored_after(0, &["SET", "key", "old"]);
-        assert_eq!(net.mirrored(0, partition), Some(value("old")), "{args:?}");
+        let (net, partition) = cached_after(0, &["SET", "key", "old"]);
+        assert_eq!(net.near_cache_reply(0, partition), Some(value("old")), "{args:?}");
         net.send(0, partition, args);
-        assert_eq!(net.mirrored(0, partition), None, "{args:?} is under way");
+        assert_eq!(net.near_cache_reply(0, partition), None, "{args:?} is under way");
         net.deliver();
-        let expected = net.nodes[2].0.submit(
+        let expected = net.nodes[2].0.requests().submit(
             RequestId { connection: 5, request: 0, part: 0 },
             partition,
             &[Bytes::from_static(b"GET"), Bytes::from_static(b"key")],
@@ -155,21 +162,21 @@ fn whatever_else_passes_for_its_key_ends_a_mirror() {
             1,
             &mut Effects::default(),
         );
-        if let Some(found) = net.mirrored(0, partition) {
-            assert_eq!(Some(found), expected, "{args:?}: the read behind it made a mirror");
+        if let Some(found) = net.near_cache_reply(0, partition) {
+            assert_eq!(Some(found), expected, "{args:?}: the read behind it was cached");
         }
     }
 }
 
 #[test]
-fn a_command_for_another_key_leaves_a_mirror() {
-    let (net, partition) = mirrored_after(0, &["SET", "key", "old"]);
+fn a_command_for_another_key_invalidates_nothing() {
+    let (net, partition) = cached_after(0, &["SET", "key", "old"]);
     net.send(0, partition, &["SET", "other", "new"]);
-    assert_eq!(net.mirrored(0, partition), Some(value("old")));
+    assert_eq!(net.near_cache_reply(0, partition), Some(value("old")));
 }
 
 #[test]
-fn an_answer_that_was_under_way_when_a_write_passed_makes_no_mirror() {
+fn a_reply_that_was_in_flight_during_a_write_is_not_cached() {
     let mut net = Net::new(3, MemberQuorum::Auto);
     let partition = net.held_by(2, 1);
     assert_eq!(net.call(2, partition, &["SET", "key", "old"]), Reply::OK);
@@ -178,9 +185,9 @@ fn an_answer_that_was_under_way_when_a_write_passed_makes_no_mirror() {
     }
     net.send(0, partition, &["SET", "key", "new"]);
     net.deliver();
-    assert_eq!(net.mirrored(0, partition), None);
+    assert_eq!(net.near_cache_reply(0, partition), None);
     net.deliver();
-    assert_eq!(net.mirrored(0, partition), Some(value("new")));
+    assert_eq!(net.near_cache_reply(0, partition), Some(value("new")));
 }
 
 #[test]
@@ -191,41 +198,47 @@ fn a_read_through_a_node_finds_nothing_older_than_one_before_it() {
     net.send(0, partition, &["GET", "key"]);
     net.send(0, partition, &["GET", "key"]);
     net.carry_from(0, 2, &mut Effects::default());
-    // Sent before the answer to the other that becomes a mirror, executed after the write.
+    // Sent before the answer to the other that is cached, executed after the write.
     net.send(0, partition, &["GET", "key"]);
     assert!(net.carry_from(2, 0, &mut Effects::default()) > 0);
-    assert_eq!(net.mirrored(0, partition), Some(value("old")));
+    assert_eq!(net.near_cache_reply(0, partition), Some(value("old")));
     net.send(2, partition, &["SET", "key", "new"]);
     net.deliver();
-    assert_eq!(net.mirrored(0, partition), None, "it was sent before the primary spoke of the write");
+    assert_eq!(net.near_cache_reply(0, partition), None, "it was sent before the primary spoke of the write");
     net.deliver();
-    assert_eq!(net.mirrored(0, partition), Some(value("new")));
+    assert_eq!(net.near_cache_reply(0, partition), Some(value("new")));
 }
 
 #[test]
-fn a_client_that_waits_for_an_answer_of_the_partition_is_not_answered_by_a_mirror() {
-    let (net, partition) = mirrored_after(0, &["SET", "key", "old"]);
+fn a_client_with_a_pending_command_for_the_partition_bypasses_the_near_cache() {
+    let (net, partition) = cached_after(0, &["SET", "key", "old"]);
     let args = [b"GET".as_slice(), b"key"];
     let command = mizuya_store::commands::command_table::lookup(&args).expect("a command");
-    let ask = |may_use_mirror| RoutedCommand {
+    let ask = |may_use_near_cache| RoutedCommand {
         command,
         partition,
         database: Database::default(),
         args: &args,
         hint: None,
-        may_use_mirror,
+        may_use_near_cache,
     };
-    let submit = |may_use_mirror| {
+    let submit = |may_use_near_cache| {
         let request_id = RequestId { connection: 4, request: 0, part: 0 };
-        let batch = &mut net.nodes[0].0.batch(net.clock, 1);
-        net.nodes[0].0.submit_in(batch, request_id, ask(may_use_mirror), None, &mut Effects::default())
+        let batch = &mut net.nodes[0].0.requests().begin_batch(net.clock, 1);
+        net.nodes[0].0.requests().submit_in_batch(
+            batch,
+            request_id,
+            ask(may_use_near_cache),
+            None,
+            &mut Effects::default(),
+        )
     };
     assert_eq!(submit(false), None);
     assert_eq!(submit(true), Some(value("old")));
 }
 
 #[test]
-fn with_a_read_quorum_above_1_there_are_no_mirrors() {
+fn a_read_quorum_above_1_disables_the_near_cache() {
     let live = LiveSettings { read_quorum: 2, ..LiveSettings::default() };
     let mut net = Net::with(3, live);
     let partition = net.held_by(2, 1);
@@ -233,20 +246,20 @@ fn with_a_read_quorum_above_1_there_are_no_mirrors() {
     for _ in 0..5 {
         assert_eq!(net.get(0, partition), value("value"));
     }
-    assert_eq!(net.nodes[0].0.mirror_hits(), 0);
+    assert_eq!(net.nodes[0].0.reports().near_cache_hits(), 0);
 }
 
 #[test]
-fn under_another_epoch_of_its_partition_a_mirror_is_not_used() {
-    let (net, partition) = mirrored_after(0, &["SET", "key", "old"]);
+fn a_value_from_another_epoch_of_its_partition_is_not_used() {
+    let (net, partition) = cached_after(0, &["SET", "key", "old"]);
     let node = &net.nodes[0].0;
     let routing = node.routing();
     let mut topology = (**routing.topology.as_ref().expect("a topology")).clone();
     topology.partitions[partition.index()].epoch.0 += 1;
     node.shared.view.publish(&Arc::new(topology), routing.me);
-    assert_eq!(net.mirrored(0, partition), None);
+    assert_eq!(net.near_cache_reply(0, partition), None);
     // Nor does the answer to a forward of another epoch make one.
     node.shared.view.publish(routing.topology.as_ref().expect("a topology"), routing.me);
     net.deliver();
-    assert_eq!(net.mirrored(0, partition), None);
+    assert_eq!(net.near_cache_reply(0, partition), None);
 }

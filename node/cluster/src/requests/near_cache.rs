@@ -1,22 +1,23 @@
-//! Mirrors of hot remote keys (rule C4, mirrors).
+//! The near cache: short-lived copies of hot keys whose primary is another member (rule C4, near cache).
 //!
-//! When clients of one member read a key of another member often, each `GET` would be forwarded. Instead, the member asks the
-//! primary for a mirror: it may answer with the value that it got for up to 100 ms.
+//! Each `GET` of a remote key is normally forwarded. For a hot key, the member asks the primary for permission to serve
+//! the reply again for up to 100 ms.
 //!
-//! What keeps a mirror from showing the wrong value:
-//! - Its time counts from when the forward was *sent*, so its value was the key's value at most that long ago. It never
-//!   outlives the value's own TTL.
-//! - Every other command for the key that goes through this member ends it. Forwards carry rising numbers and are executed in
-//!   that order (rule F2, order of commands), so an answer becomes a mirror only if nothing with a higher number was
-//!   forwarded or answered for its key. A client that stays with one member sees its own writes, and never an older
-//!   value than before.
-//! - It belongs to one epoch of its partition. With a read quorum above 1 there are no mirrors.
+//! Three rules bound the staleness:
+//! - The TTL starts when the forward was *sent*, so a cached value was current at most that long ago. It never outlives
+//!   the value's own TTL.
+//! - Any other command for the key through this member invalidates it. Forwards have increasing numbers and are
+//!   executed in that order (rule F2, order of commands), so a reply is cached only if nothing with a higher number was
+//!   forwarded or answered for its key. A client that stays with one member reads its own writes, and reads are
+//!   monotonic.
+//! - A cached value belongs to one epoch of its partition. A read quorum above 1 disables the near cache.
 //!
-//! The primary remembers for a moment which member may mirror which key, and tells them when it changes: once in
-//! the life of a mirror. That makes changes of rarely changing keys visible at once, but nothing depends on it.
+//! The primary briefly remembers which member caches which key, and sends at most one invalidation per TTL. That makes
+//! changes of rarely written keys visible at once, but correctness doesn't depend on it.
 //!
-//! Keys are watched in small sets, each key with its reads of the last two windows; the coldest key of a set makes room. A
-//! cache library would read a clock of its own; here time is an argument, so that the simulation can drive it.
+//! Keys are watched in small sets, each key with its reads of the last two windows; the coldest key of a set is
+//! replaced. A cache library would read a clock of its own; here time is an argument, so that the simulation can drive
+//! it.
 
 #[cfg(test)]
 mod tests;
@@ -40,9 +41,9 @@ use parking_lot::Mutex;
 use super::{Envelope, Requests, RoutedCommand};
 use crate::{
     call::{CallContext, Shared},
-    config::Mirroring,
+    config::NearCacheConfig,
     origin::Origin,
-    replica::{Replica, mirror_grants::hash_key},
+    replica::{Replica, near_cache_grants::hash_key},
     topology::Routing,
 };
 
@@ -50,20 +51,20 @@ use crate::{
 const SETS: usize = 128;
 /// Keys that one set watches.
 const WAYS: usize = 8;
-/// Milliseconds in which reads are counted together. No mirror lives longer.
+/// Milliseconds in which reads are counted together. No cached value lives longer.
 const WINDOW: u64 = 100;
-/// Longer values are not mirrored.
+/// Longer values are not cached.
 const MAX_VALUE: usize = 64 << 10;
-/// Bytes of all mirrors.
+/// Limits the size of the whole near cache.
 const MAX_BYTES: usize = 4 << 20;
-/// Bytes counted for a mirror beside its key and value.
+/// Bytes counted for each entry besides its key and value.
 const OVERHEAD: usize = 128;
 
 /// What is known of a key that a client reads.
-pub(super) enum Seen {
+pub(super) enum NearCacheLookup {
     /// Its value, of a moment ago.
-    Mirrored(Bytes),
-    /// The primary should be asked for a mirror.
+    Hit(Bytes),
+    /// The primary should be asked for permission to cache the value.
     Hot,
     Cold,
 }
@@ -76,10 +77,10 @@ pub(crate) struct ForwardedRead {
     pub(super) epoch: PartitionEpoch,
 }
 
-pub(crate) struct Mirrors {
-    config: Mirroring,
+pub(crate) struct NearCache {
+    config: NearCacheConfig,
     sets: Box<[Mutex<Set>]>,
-    /// By partition: mirrors from before this number are void, because all keys were removed.
+    /// By partition: values from before this forward number are invalid, because all keys were removed.
     cleared: Box<[AtomicU64]>,
     bytes: AtomicUsize,
 }
@@ -91,7 +92,7 @@ struct Set {
     last: u64,
 }
 
-/// A key, by its hash: two that share one also share what ends their mirrors.
+/// A key, by its hash: keys with the same hash invalidate each other.
 struct Watched {
     hash: u64,
     window: u64,
@@ -100,10 +101,10 @@ struct Watched {
     before: u32,
     /// Highest number that was forwarded or answered.
     last: u64,
-    mirror: Option<Mirror>,
+    cached: Option<CachedValue>,
 }
 
-struct Mirror {
+struct CachedValue {
     key: Bytes,
     value: Bytes,
     epoch: PartitionEpoch,
@@ -111,7 +112,7 @@ struct Mirror {
     until: Millis,
 }
 
-impl Mirror {
+impl CachedValue {
     fn bytes(&self) -> usize {
         self.key.len() + self.value.len() + OVERHEAD
     }
@@ -142,7 +143,7 @@ impl Set {
     }
 
     /// Watches a key from now on, in place of the coldest one.
-    fn watch(&mut self, hash: u64, window: u64) -> (&mut Watched, Option<Mirror>) {
+    fn watch(&mut self, hash: u64, window: u64) -> (&mut Watched, Option<CachedValue>) {
         if let Some(at) = self.keys.iter().position(|watched| watched.hash == hash) {
             return (&mut self.keys[at], None);
         }
@@ -153,14 +154,14 @@ impl Set {
             self.last = self.last.max(former.last);
         }
         let at = self.keys.len();
-        self.keys.push(Watched { hash, window, reads: 0, before: 0, last: self.last, mirror: None });
-        (&mut self.keys[at], former.and_then(|former| former.mirror))
+        self.keys.push(Watched { hash, window, reads: 0, before: 0, last: self.last, cached: None });
+        (&mut self.keys[at], former.and_then(|former| former.cached))
     }
 }
 
-impl Mirrors {
-    pub(crate) fn new(config: Mirroring, partitions: u16) -> Self {
-        let on = !config.lasts.is_zero();
+impl NearCache {
+    pub(crate) fn new(config: NearCacheConfig, partitions: u16) -> Self {
+        let on = !config.ttl.is_zero();
         Self {
             config,
             sets: (0..if on { SETS } else { 0 }).map(|_| Mutex::default()).collect(),
@@ -178,26 +179,26 @@ impl Mirrors {
     }
 
     /// A client reads a key.
-    fn read(&self, partition: Partition, epoch: PartitionEpoch, key: &[u8], now: Millis) -> Seen {
+    fn read(&self, partition: Partition, epoch: PartitionEpoch, key: &[u8], now: Millis) -> NearCacheLookup {
         let hash = hash_key(key);
         let window = now.0 / WINDOW;
         let mut set = self.set(hash).lock();
         let (watched, former) = set.watch(hash, window);
         self.freed(former);
         watched.count(window);
-        let current = |mirror: &&Mirror| {
-            mirror.key == key
-                && mirror.epoch == epoch
-                && (now < mirror.until || mutant!("mirror_lives_too_long"))
-                && mirror.number >= self.cleared[partition.index()].load(Ordering::Acquire)
+        let current = |cached: &&CachedValue| {
+            cached.key == key
+                && cached.epoch == epoch
+                && (now < cached.until || mutant!("near_cache_ignores_its_ttl"))
+                && cached.number >= self.cleared[partition.index()].load(Ordering::Acquire)
         };
-        if let Some(mirror) = watched.mirror.as_ref().filter(current) {
-            return Seen::Mirrored(mirror.value.clone());
+        if let Some(cached) = watched.cached.as_ref().filter(current) {
+            return NearCacheLookup::Hit(cached.value.clone());
         }
-        if watched.heat(window) >= self.config.hot_reads { Seen::Hot } else { Seen::Cold }
+        if watched.heat(window) >= self.config.hot_reads { NearCacheLookup::Hot } else { NearCacheLookup::Cold }
     }
 
-    /// A request is forwarded under this number: the mirrors of its keys end, unless it is a `GET`.
+    /// Records a forwarded request. Unless it is a `GET`, its keys are invalidated.
     pub(super) fn forwarded(
         &self,
         request: &Envelope,
@@ -218,7 +219,7 @@ impl Mirrors {
         self.command_forwarded(command, request.partition, request.args(), ForwardedRead { number, at, epoch })
     }
 
-    /// As [`Mirrors::forwarded`], for a command. Returns `sent` if the command is a `GET`.
+    /// As [`NearCache::forwarded`], for a command. Returns `sent` if the command is a `GET`.
     pub(super) fn command_forwarded(
         &self,
         command: &Command,
@@ -229,13 +230,13 @@ impl Mirrors {
         if command.is_get() {
             return Some(sent);
         }
-        for key in command.affected_keys(args).filter(|_| !mutant!("mirror_survives_a_write_through_its_node")) {
+        for key in command.affected_keys(args).filter(|_| !mutant!("near_cache_survives_a_write_through_its_node")) {
             self.end(partition, key.map(AsRef::as_ref), sent.number);
         }
         None
     }
 
-    /// Ends the mirror of a key, or all of the partition, that was asked for before this number.
+    /// Invalidates the values of a key, or of the whole partition, that were requested before this forward number.
     pub(super) fn end(&self, partition: Partition, key: Option<&[u8]>, number: u64) {
         match key {
             _ if !self.is_on() => {}
@@ -244,7 +245,7 @@ impl Mirrors {
         }
     }
 
-    /// A forwarded read is answered. `millis`: for how long the primary allows a mirror.
+    /// A forwarded read is answered. `millis`: for how long the primary allows the value to be cached.
     pub(super) fn read_answered(
         &self,
         request: &Envelope,
@@ -264,83 +265,88 @@ impl Mirrors {
         self.answered(key, sent, allowed);
     }
 
-    /// The value becomes a mirror if the primary allowed one and nothing newer is known of the key.
+    /// Caches the value if the primary allowed that and nothing newer is known of the key.
     pub(super) fn answered(&self, key: &[u8], sent: &ForwardedRead, allowed: Option<(&Bytes, u64)>) {
-        let mirror = allowed.filter(|(value, _)| value.len() <= MAX_VALUE).map(|(value, millis)| Mirror {
+        let cached = allowed.filter(|(value, _)| value.len() <= MAX_VALUE).map(|(value, millis)| CachedValue {
             key: Bytes::copy_from_slice(key),
             // A copy, so that it doesn't keep the whole frame that it came in.
             value: Bytes::copy_from_slice(value),
             epoch: sent.epoch,
             number: sent.number,
-            until: sent.at + self.config.lasts.min(Duration::from_millis(millis)),
+            until: sent.at + self.config.ttl.min(Duration::from_millis(millis)),
         });
-        self.learn(key, sent.number, mirror);
+        self.learn(key, sent.number, cached);
     }
 
-    /// Something with this number passed or was answered for a key; from now on it has this mirror, or none.
-    fn learn(&self, key: &[u8], number: u64, mirror: Option<Mirror>) {
+    /// Records a forward or a reply for a key, and replaces the key's cached value unless a later one is known.
+    fn learn(&self, key: &[u8], number: u64, cached: Option<CachedValue>) {
         let hash = hash_key(key);
         let mut set = self.set(hash).lock();
         let Some(watched) = set.find(hash) else {
             set.last = set.last.max(number);
             return;
         };
-        if number < watched.last && !mutant!("mirror_keeps_an_answer_from_before_a_write") {
+        if number < watched.last && !mutant!("near_cache_keeps_a_reply_from_before_a_write") {
             return;
         }
         watched.last = number;
-        self.freed(watched.mirror.take());
-        if let Some(mirror) = mirror {
-            let bytes = mirror.bytes();
+        self.freed(watched.cached.take());
+        if let Some(cached) = cached {
+            let bytes = cached.bytes();
             if self.bytes.fetch_add(bytes, Ordering::Relaxed) + bytes <= MAX_BYTES {
-                watched.mirror = Some(mirror);
+                watched.cached = Some(cached);
             } else {
                 self.bytes.fetch_sub(bytes, Ordering::Relaxed);
             }
         }
     }
 
-    fn freed(&self, mirror: Option<Mirror>) {
-        if let Some(mirror) = mirror {
-            self.bytes.fetch_sub(mirror.bytes(), Ordering::Relaxed);
+    fn freed(&self, cached: Option<CachedValue>) {
+        if let Some(cached) = cached {
+            self.bytes.fetch_sub(cached.bytes(), Ordering::Relaxed);
         }
     }
 
-    /// Time passes: gives back what mirrors took whose time is over.
+    /// Frees expired values.
     pub(crate) fn tick(&self, now: Millis) {
         if self.bytes.load(Ordering::Relaxed) == 0 {
             return;
         }
         for set in &self.sets {
             for watched in &mut set.lock().keys {
-                self.freed(watched.mirror.take_if(|mirror| now >= mirror.until));
+                self.freed(watched.cached.take_if(|cached| now >= cached.until));
             }
         }
     }
 }
 
 impl Requests {
-    /// Whether a mirror answers a command whose primary is another member.
-    pub(super) fn mirrored(&self, routing: &Routing, routed: RoutedCommand<'_>, now: Millis) -> Seen {
-        let RoutedCommand { command, partition, args, may_use_mirror, .. } = routed;
-        let [_, key] = args else { return Seen::Cold };
+    /// Looks up the key of a command whose primary is another member.
+    pub(super) fn look_up_near_cache(
+        &self,
+        routing: &Routing,
+        routed: RoutedCommand<'_>,
+        now: Millis,
+    ) -> NearCacheLookup {
+        let RoutedCommand { command, partition, args, may_use_near_cache, .. } = routed;
+        let [_, key] = args else { return NearCacheLookup::Cold };
         // What waits may be a write of the same client.
-        if !self.mirrors.is_on() || !command.is_get() || !may_use_mirror || !self.queues.is_empty(partition) {
-            return Seen::Cold;
+        if !self.near_cache.is_on() || !command.is_get() || !may_use_near_cache || !self.queues.is_empty(partition) {
+            return NearCacheLookup::Cold;
         }
         let topology = routing.topology.as_ref().filter(|topology| topology.live.read_quorum <= 1);
-        let Some(topology) = topology else { return Seen::Cold };
+        let Some(topology) = topology else { return NearCacheLookup::Cold };
         let assignment = topology.assignment(partition);
         if assignment.primary() == routing.me {
-            return Seen::Cold;
+            return NearCacheLookup::Cold;
         }
-        self.mirrors.read(partition, assignment.epoch, key, now)
+        self.near_cache.read(partition, assignment.epoch, key, now)
     }
 }
 
 /// On the primary.
-impl Mirrors {
-    /// For how many milliseconds the member that asked may mirror the value that it gets; 0: not at all. Remembers that member.
+impl NearCache {
+    /// Returns the milliseconds for which the requesting member may cache the value, possibly 0, and records the grant.
     /// To be called before the partition changes.
     pub(super) fn allow(
         &self,
@@ -351,18 +357,18 @@ impl Mirrors {
     ) -> u64 {
         let [_, key] = routed.args else { return 0 };
         let Origin::Peer { name, .. } = origin else { return 0 };
-        if !self.is_on() || !routed.command.is_get() || !replica.answers_reads_at_once() {
+        if !self.is_on() || !routed.command.is_get() || !replica.can_read_locally() {
             return 0;
         }
         let entry = replica.store.peek(&cx.shared.partitions.default_map, *key, cx.now());
         let Some(entry) = entry.filter(|entry| entry.string().is_some_and(|value| value.len() <= MAX_VALUE)) else {
             return 0;
         };
-        // A mirror of a loaded row must not outlive the promise about its age (rule G11, maximum age).
+        // A cached copy of a loaded row must not outlive the promise about its age (rule G11, maximum age).
         let usable_until = cx.shared.partitions.protection.rules().loads().find(key).map(Template::usable_until);
         let left = entry.expires().into_iter().chain(usable_until).min().map_or(u64::MAX, |at| at.since(cx.now()));
-        let millis = left.min(self.config.lasts.as_millis() as u64);
-        replica.mirror_grants.add(key, name, cx.now() + Duration::from_millis(millis), self.config.lasts);
+        let millis = left.min(self.config.ttl.as_millis() as u64);
+        replica.near_cache_grants.add(key, name, cx.now() + Duration::from_millis(millis), self.config.ttl);
         millis
     }
 }

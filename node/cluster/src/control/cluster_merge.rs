@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use mizuya_store::clock::Millis;
 
-use super::{Control, introductions::MEMBER_HELLO_INTERVAL};
+use super::{Control, handshake::MEMBER_HELLO_INTERVAL};
 use crate::{
     call::CallContext,
     effects::Level,
@@ -36,7 +36,7 @@ struct Age {
 
 /// The state for deciding which of two clusters yields.
 #[derive(Default)]
-pub(crate) struct Rivalry {
+pub(crate) struct ClusterMerge {
     age: Option<Age>,
     /// When this member last had a lease.
     served: Option<Millis>,
@@ -44,7 +44,7 @@ pub(crate) struct Rivalry {
     pub(crate) gave_way: Option<(MemberName, Millis)>,
 }
 
-impl Rivalry {
+impl ClusterMerge {
     /// Returns the cluster's age in milliseconds: 0 without a cluster, otherwise at least 1.
     pub(super) fn age(&self, now: Millis) -> u64 {
         self.age.map_or(0, |known| (known.age + now.since(known.at)).max(1))
@@ -54,7 +54,7 @@ impl Rivalry {
         self.served.is_some_and(|at| now <= at + SERVED_LATELY)
     }
 
-    /// Starts counting the age at the first topology. Peers may know a greater age: see [`Rivalry::learn_age`].
+    /// Starts counting the age at the first topology. Peers may know a greater age: see [`ClusterMerge::learn_age`].
     pub(super) fn cluster_known(&mut self, now: Millis) {
         self.age = self.age.or(Some(Age { age: 1, at: now }));
     }
@@ -70,10 +70,10 @@ impl Rivalry {
 impl Control {
     /// Learns the cluster's age from the hellos of the members that admitted this one.
     pub(super) fn learn_cluster_age(&mut self, topology: &Topology, now: Millis) {
-        self.rivalry.cluster_known(now);
-        for received in self.introductions.hellos().values() {
+        self.cluster_merge.cluster_known(now);
+        for received in self.handshakes.hellos().values() {
             if received.hello.topology.is_some_and(|(cluster, _)| cluster == topology.cluster) {
-                self.rivalry.learn_age(received.hello.cluster_age + now.since(received.at), now);
+                self.cluster_merge.learn_age(received.hello.cluster_age + now.since(received.at), now);
             }
         }
     }
@@ -81,16 +81,16 @@ impl Control {
     pub(super) fn note_service(&mut self, cx: &CallContext<'_>) {
         let now = cx.now();
         if cx.shared.view.has_lease(now) {
-            self.rivalry.served = Some(now);
+            self.cluster_merge.served = Some(now);
         }
-        self.rivalry.gave_way = self.rivalry.gave_way.take().filter(|(_, at)| now < *at + REPORTED_FOR);
+        self.cluster_merge.gave_way = self.cluster_merge.gave_way.take().filter(|(_, at)| now < *at + REPORTED_FOR);
     }
 
     /// Sends a hello to known nodes that are not reachable as members, because they may be in another cluster.
     pub(super) fn greet_strangers(&mut self, cx: &mut CallContext<'_>) {
         let now = cx.now();
         let Some(topology) = self.voter.committed().cloned() else { return };
-        if self.departure.has_begun() || !self.introductions.is_due(now, MEMBER_HELLO_INTERVAL) {
+        if self.departure.has_begun() || !self.handshakes.is_due(now, MEMBER_HELLO_INTERVAL) {
             return;
         }
         let is_reached = |name: &MemberName| {
@@ -110,24 +110,31 @@ impl Control {
         let Some(own) = self.voter.committed() else { return };
         let Some((theirs, _)) = hello.topology else { return };
         if own.cluster == theirs {
-            return self.rivalry.learn_age(hello.cluster_age, now);
+            return self.cluster_merge.learn_age(hello.cluster_age, now);
         }
         let is_older_program = hello.cluster_age == 0;
         if is_older_program || self.departure.has_begun() {
             return;
         }
-        let this = (self.rivalry.served_lately(now), self.rivalry.age(now), own.cluster);
+        let this = (self.cluster_merge.served_lately(now), self.cluster_merge.age(now), own.cluster);
         let other = (hello.served_lately, hello.cluster_age, theirs);
         let name = &hello.name;
         if mutant!("older_cluster_gives_way", this < other, this > other) {
             let keys = cx.shared.totals().keys;
             cx.effects.must_restart = Some(format!(
-                "{name} is in another cluster of the same name, which {}; restarting to join it, without the {keys} keys here",
-                if other.0 && !this.0 { "serves clients, and this one doesn't" } else { "has run for longer" }
+                "{name} is in another cluster of the same name, which {}; restarting to join it, and discarding this \
+                 node's {keys} keys",
+                if other.0 && !this.0 { "is serving clients while this cluster is not" } else { "is older" }
             ));
-        } else if self.rivalry.gave_way.as_ref().is_none_or(|(known, _)| known != name) {
-            cx.log(Level::Warn, format!("{name} is in another cluster of the same name, which gives way to this one"));
-            self.rivalry.gave_way = Some((name.clone(), now));
+        } else if self.cluster_merge.gave_way.as_ref().is_none_or(|(known, _)| known != name) {
+            cx.log(
+                Level::Warn,
+                format!(
+                    "{name} is in another cluster of the same name, whose nodes will discard their \
+                                         keys and join this cluster"
+                ),
+            );
+            self.cluster_merge.gave_way = Some((name.clone(), now));
         }
     }
 }

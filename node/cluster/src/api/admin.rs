@@ -1,0 +1,71 @@
+//! Requests of administrators and the operator.
+
+use mizuya_store::clock::Clock;
+use mizuya_wire::settings::Sizing;
+
+use crate::{
+    Node,
+    control::{change_requests::is_committed_in, departure::LeaveProgress},
+    effects::Effects,
+    membership::member::{Generation, Intent, MemberName, MemberState},
+    message::TopologyChange,
+};
+
+/// A view of a [`Node`], returned by [`Node::admin`].
+#[derive(Clone, Copy)]
+pub struct AdminApi<'a> {
+    pub(crate) node: &'a Node,
+}
+
+impl AdminApi<'_> {
+    /// Asks the coordinator for a change, and retries until [`Self::is_committed`].
+    pub fn request_change(self, change: TopologyChange, clock: Clock) {
+        self.node.control.lock().request(change, clock.now);
+    }
+
+    /// Whether the committed topology contains a change.
+    pub fn is_committed(self, change: &TopologyChange) -> bool {
+        self.node.shared.view.routing().topology.as_ref().is_some_and(|topology| is_committed_in(topology, change))
+    }
+
+    /// Reports that a generation of a member has certainly exited, so this member need not wait for it. Later
+    /// generations are not affected.
+    pub fn process_ended(self, name: &MemberName, generation: Generation, clock: Clock) {
+        self.node.control.lock().absences.report_ended(name, generation, clock.now);
+    }
+
+    /// Configures the miss-ratio curve (rule Z2, windows).
+    pub fn set_sizing(self, settings: Sizing) {
+        self.node.sizing.lock().configure(settings);
+    }
+
+    /// Starts the handover or the drain that `intent` requires. A running drain continues.
+    pub fn begin_leave(self, intent: Intent, clock: Clock) {
+        self.node.control.lock().begin_leave(intent, &self.node.shared, clock.now);
+    }
+
+    /// Completes a leave. Afterwards, this member serves no requests.
+    pub fn finish_leave(self, clock: Clock, effects: &mut Effects) {
+        self.node.control.lock().finish_leave(&self.node.shared, clock.now);
+        self.node.events().finish(effects);
+    }
+
+    /// Returns the progress of the handover or drain.
+    pub fn leave_progress(self) -> LeaveProgress {
+        self.node.control.lock().leave_progress(&self.node.shared.view.routing())
+    }
+
+    /// Counts the keys that would be lost with this member, because no remaining member has an in-sync copy (rule L2,
+    /// shutdown).
+    pub fn unreplicated_keys(self) -> u64 {
+        let routing = self.node.shared.view.routing();
+        let Some((topology, me)) = routing.topology.as_ref().zip(routing.me) else { return 0 };
+        let stays =
+            |id| topology.member(id).is_some_and(|m| matches!(m.state, MemberState::Active | MemberState::Cordoned));
+        let nonempty_partitions =
+            self.node.shared.partitions.iter().zip(&topology.partitions).filter(|(_, assignment)| {
+                assignment.primary() == Some(me) && !assignment.in_sync().any(|copy| copy != me && stays(copy))
+            });
+        nonempty_partitions.map(|(replica, _)| replica.lock().store.len() as u64).sum()
+    }
+}

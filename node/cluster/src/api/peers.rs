@@ -1,0 +1,244 @@
+//! Streams, messages and liveness of other nodes.
+
+use std::collections::BTreeMap;
+
+use mizuya_store::{clock::Clock, commands::request::Request};
+use parking_lot::Mutex;
+use smallvec::SmallVec;
+
+use crate::{
+    Node,
+    call::CallContext,
+    control::{Sender, reachability::Verdict},
+    effects::Effects,
+    membership::member::{Generation, MemberId, MemberName},
+    message::{Forward, Lane, Message},
+    peers::pacing::Pace,
+    receiving,
+    requests::MIN_PREFETCH_BATCH,
+    sending,
+    topology::{Copy, SyncState},
+};
+
+/// A view of a [`Node`], returned by [`Node::peers`].
+#[derive(Clone, Copy)]
+pub struct PeersApi<'a> {
+    pub(crate) node: &'a Node,
+}
+
+impl PeersApi<'_> {
+    /// Reports an open stream to a peer. From now on, messages for the peer are queued until they are taken.
+    pub fn stream_up(self, peer: &MemberName, clock: Clock, effects: &mut Effects) {
+        self.node.shared.outboxes.outbox(peer).open();
+        self.node.events().stream_up(peer, effects);
+        self.node.control.lock().greet(peer, &mut self.node.call(clock, 0, effects));
+    }
+
+    /// Reports a broken stream to a peer. The messages in flight may or may not have arrived.
+    pub fn stream_down(self, peer: &MemberName, clock: Clock, effects: &mut Effects) {
+        self.node.shared.outboxes.outbox(peer).close();
+        self.node.events().stream_down(peer);
+        self.node.control.lock().reachability.heartbeats.stream_closed(peer, clock.now);
+        for replica in self.node.shared.partitions.iter() {
+            replica.lock().stream_broke(peer);
+        }
+        self.node.requests.stream_broke(peer, &mut self.node.call(clock, 0, effects));
+    }
+
+    /// Reports that a peer's data stream to this member began, or that its newest one ended. Replies on an earlier
+    /// stream will not arrive.
+    pub fn replies_lost(self, peer: &MemberName, clock: Clock, effects: &mut Effects) {
+        self.node.shared.outboxes.outbox(peer).return_stream_down();
+        self.node.events().incoming_stream_ended(peer, effects);
+        if !mutant!("lost_replies_are_not_noticed") {
+            self.node.requests.stream_broke(peer, &mut self.node.call(clock, 0, effects));
+        }
+    }
+
+    /// Reports, after [`Self::replies_lost`], that the peer has another data stream, so later replies will arrive.
+    pub fn replies_resumed(self, peer: &MemberName) {
+        self.node.shared.outboxes.outbox(peer).return_stream_up();
+    }
+
+    /// Takes about `max_bytes` of messages for a peer. The result is empty if there is nothing to send.
+    pub fn take_messages(self, peer: &MemberName, max_bytes: usize, clock: Clock) -> Vec<Message> {
+        sending::take_messages(&self.node.shared, peer, max_bytes, clock)
+    }
+
+    /// Takes the heartbeats, leases and votes for a peer, which have their own stream (rule T13, heartbeats first).
+    pub fn take_control_messages(self, peer: &MemberName) -> Vec<Message> {
+        self.node.shared.outboxes.outbox(peer).take_control()
+    }
+
+    /// Whether existing entries for a peer wait for the rate limit. If so, call [`Self::take_messages`] every
+    /// [`POLL_INTERVAL`](crate::POLL_INTERVAL) until it returns nothing: unused rate-limit tokens do not accumulate.
+    pub fn is_building_copies_for(self, peer: &MemberName) -> bool {
+        self.node.shared.outboxes.outbox(peer).is_building_copies()
+    }
+
+    /// Whether copies are being built on this member.
+    pub fn is_receiving_copies(self) -> bool {
+        let routing = self.node.shared.view.routing();
+        let Some((topology, me)) = routing.topology.as_ref().zip(routing.me) else { return false };
+        let builds = |copy: &Copy| copy.member == me && copy.sync_state == SyncState::Building;
+        topology.partitions.iter().any(|assignment| assignment.copies.iter().any(builds))
+    }
+
+    /// Reports that the task that sends to a peer had to wait for a core. Clients wait too, so partition moves slow
+    /// down.
+    pub fn report_late_send(self, peer: &MemberName) {
+        self.node.shared.outboxes.outbox(peer).pace(Pace::on_congestion);
+    }
+
+    /// Returns the names and peer ports of the members, the configured peers and the nodes that have sent a hello.
+    pub fn peers_to_connect(self, clock: Clock) -> Vec<(MemberName, u16)> {
+        let config = &self.node.shared.config;
+        let mut dial: BTreeMap<MemberName, u16> =
+            config.peers.iter().map(|(host, port)| (MemberName::from(host.as_str()), *port)).collect();
+        let control = self.node.control.lock();
+        dial.extend(control.handshakes.addresses());
+        dial.retain(|name, _| !control.handshakes.is_forgotten(name, clock.now));
+        drop(control);
+        if let Some(topology) = &self.node.shared.view.routing().topology {
+            dial.extend(topology.members.iter().map(|member| (member.name.clone(), member.peer_port)));
+        }
+        dial.remove(&config.identity.name);
+        dial.into_iter().collect()
+    }
+
+    /// Whether a former member or configured peer was removed, so that its absence is expected.
+    pub fn is_removed(self, name: &MemberName) -> bool {
+        self.node.control.lock().handshakes.is_removed(name)
+    }
+
+    /// Removes peers that are no longer configured, unless they are members.
+    pub fn remove_peers(self, names: impl IntoIterator<Item = MemberName>, clock: Clock) {
+        let routing = self.node.shared.view.routing();
+        let Some(topology) = &routing.topology else { return };
+        let mut control = self.node.control.lock();
+        for name in names.into_iter().filter(|name| topology.named(name).is_none()) {
+            control.handshakes.remove_peer(name, clock.now);
+        }
+    }
+
+    /// Prefetches the entries that forwarded commands in `messages` will look up.
+    pub fn prefetch_for(self, messages: &[Message]) {
+        if messages.len() < MIN_PREFETCH_BATCH {
+            return;
+        }
+        let partitions = &self.node.shared.partitions;
+        // Most commands name one key of the default map, in their first argument; a wrong guess costs little.
+        let asked = messages.iter().filter_map(|message| match message {
+            Message::Forward(Forward { partition, body: Request::Command(args), .. }) => {
+                Some((*partition, partitions.hint(args.get(1)?)))
+            }
+            _ => None,
+        });
+        let mut places: SmallVec<[_; 32]> = asked.collect();
+        partitions.prefetch(&mut places, |(partition, hint)| Some((*partition, hint)));
+    }
+
+    /// Handles a peer's message. If that exceeds the time slice, returns the rest of the message: the caller yields,
+    /// and then passes the rest in before the peer's next message.
+    pub fn receive(
+        self,
+        from: &MemberName,
+        generation: Generation,
+        message: Message,
+        clock: Clock,
+        random: u64,
+        effects: &mut Effects,
+    ) -> Option<Message> {
+        let partitions = &self.node.shared.partitions;
+        let mut cx = self.node.call(clock, random, effects);
+        match message {
+            Message::Appends(appends) => receiving::receive_appends(from, &appends, &mut cx),
+            Message::Chunk(chunk) if partitions.get(chunk.partition).is_some() => {
+                if partitions.change(chunk.partition, |replica| replica.apply_chunk(&chunk)) {
+                    cx.schedule_send(from, chunk.partition);
+                }
+            }
+            Message::Digests(digests) if partitions.get(digests.partition).is_some() => {
+                if partitions.lock(digests.partition).compare_digests(&digests) {
+                    cx.schedule_send(from, digests.partition);
+                }
+            }
+            Message::Confirms(confirms) => {
+                let member = self.member_id(from, generation)?;
+                let on_log_capacity =
+                    |partition, cx: &mut CallContext<'_>| self.node.requests.on_log_capacity(partition, cx);
+                return receiving::receive_confirms(from, member, &confirms, on_log_capacity, &mut cx)
+                    .map(Message::Confirms);
+            }
+            Message::Usage { partition, buckets } => {
+                if let Some(mut replica) = partitions.get(partition).map(Mutex::lock) {
+                    for usage in &buckets {
+                        replica.store.apply_usage(usage);
+                    }
+                }
+            }
+            Message::ForwardBatch(batch) => {
+                return self.node.requests.receive_batch(from, &batch, &mut cx).map(Message::ForwardBatch);
+            }
+            Message::Replies(replies) => self.node.requests.receive_replies(&replies, &mut cx),
+            Message::Forward(forward) => self.node.requests.receive_forward(from, forward, &mut cx),
+            Message::Forwarded { id, outcome } => self.node.requests.receive_outcome(id, outcome, &mut cx),
+            Message::Fetch { id, bytes } => self.node.shared.outboxes.fetch(from, id, bytes, cx.effects),
+            Message::NearCacheInvalidation { partition, key } => {
+                self.node.requests.invalidate_near_cache(partition, key.as_ref(), &cx)
+            }
+            Message::Interests(update) => {
+                self.node.events().receive_interests(
+                    (from.clone(), generation),
+                    &update,
+                    &self.node.shared.view,
+                    clock.now,
+                    effects,
+                );
+            }
+            Message::Events(batch) if batch.to == self.node.shared.config.identity.generation => {
+                self.node.events().receive_batch((from.clone(), generation), batch, clock.now, effects);
+                self.node.confirm_interests(clock, effects);
+                self.node.answer_publishers(clock.now, effects);
+            }
+            Message::Chunk(_) | Message::Digests(_) | Message::Events(_) => {}
+            control => {
+                // Only the data stream brings answers to forwarded commands.
+                if control.lane() == Lane::Data {
+                    self.node.shared.outboxes.outbox(from).return_stream_up();
+                }
+                self.node.control.lock().receive(Sender { name: from, generation }, control, &mut cx);
+                // A request that waited for a topology need not wait for the next tick too.
+                if cx.effects.topology_changed {
+                    let _interrupt = self.node.shared.executor.interrupt.request();
+                    self.node.requests.serve_all_queues(&mut cx);
+                }
+            }
+        }
+        None
+    }
+
+    /// Returns the ID of this generation of a member in the committed topology.
+    fn member_id(self, name: &MemberName, generation: Generation) -> Option<MemberId> {
+        let routing = self.node.shared.view.routing();
+        routing.topology.as_ref()?.with_generation(name, generation).map(|member| member.id)
+    }
+
+    /// Reports that the failure detector considers a member alive.
+    pub fn member_up(self, name: &MemberName, generation: Generation, clock: Clock, effects: &mut Effects) {
+        self.node.control.lock().detected(
+            Sender { name, generation },
+            Verdict::Up,
+            &mut self.node.call(clock, 0, effects),
+        );
+    }
+
+    /// Reports that the failure detector has declared a member down.
+    pub fn member_down(self, name: &MemberName, generation: Generation, clock: Clock, effects: &mut Effects) {
+        self.node.control.lock().detected(
+            Sender { name, generation },
+            Verdict::Down,
+            &mut self.node.call(clock, 0, effects),
+        );
+    }
+}

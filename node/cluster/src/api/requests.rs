@@ -1,0 +1,158 @@
+//! Commands of clients.
+
+use bytes::Bytes;
+use mizuya_store::{
+    clock::{Clock, Millis},
+    entries::LookupHint,
+    partition::Partition,
+    resp::{Reply, ReplyWriter},
+};
+
+use crate::{
+    Node,
+    effects::Effects,
+    multi::{Task, TaskContext, TaskProgress},
+    origin::RequestId,
+    replica::ServingState,
+    requests::{BatchContext, ListPart, RoutedCommand, scripts::LocalScript},
+};
+
+/// A view of a [`Node`], returned by [`Node::requests`].
+#[derive(Clone, Copy)]
+pub struct RequestsApi<'a> {
+    pub(crate) node: &'a Node,
+}
+
+impl RequestsApi<'_> {
+    /// Begins a batch of commands that were read together.
+    pub fn begin_batch(self, clock: Clock, random: u64) -> BatchContext {
+        BatchContext::new(&self.node.shared, clock, random)
+    }
+
+    /// Executes or forwards one command. `None` means that the reply comes later, in [`Effects::replies`].
+    pub fn submit(
+        self,
+        request_id: RequestId,
+        partition: Partition,
+        args: &[Bytes],
+        clock: Clock,
+        random: u64,
+        effects: &mut Effects,
+    ) -> Option<Reply> {
+        let batch = self.begin_batch(clock, random);
+        self.node.requests.submit_args(request_id, partition, args, batch, &self.node.shared, effects)
+    }
+
+    /// Executes or forwards one command of a batch. If the value is written directly to `writer`, the reply is
+    /// [`Reply::Written`]. A command for another primary waits in `batch` for [`Self::send_forwards`].
+    #[inline]
+    pub fn submit_in_batch(
+        self,
+        batch: &mut BatchContext,
+        request_id: RequestId,
+        routed: RoutedCommand<'_>,
+        writer: Option<ReplyWriter<'_>>,
+        effects: &mut Effects,
+    ) -> Option<Reply> {
+        self.node.requests.submit(batch, request_id, routed, writer, &self.node.shared, effects)
+    }
+
+    /// Runs `EVAL` or a variant without a [`Task`], if possible. All `KEYS` must be in the partition of `routed`.
+    /// `permissions` are the user's ACL rules, or `None` for an unrestricted user.
+    pub fn try_local_script(
+        self,
+        batch: &mut BatchContext,
+        request_id: RequestId,
+        routed: RoutedCommand<'_>,
+        permissions: Option<&[u8]>,
+        effects: &mut Effects,
+    ) -> LocalScript {
+        self.node.requests.try_local_script(batch, request_id, routed, permissions, &self.node.shared, effects)
+    }
+
+    /// Atomically reads keys of the default map and writes their values to `writer`. Returns false, and writes nothing,
+    /// if the read needs another member or the general path.
+    pub fn try_local_mget(
+        self,
+        batch: &mut BatchContext,
+        keys: &[(Partition, &[u8])],
+        part: ListPart,
+        writer: ReplyWriter<'_>,
+    ) -> bool {
+        self.node.requests.try_local_mget(batch, keys, part, writer, &self.node.shared)
+    }
+
+    /// Sends the commands that wait in `batch`. Call it after the last [`Self::submit_in_batch`], and before a [`Task`]
+    /// of the same connection advances (rule F4, batches).
+    #[inline]
+    pub fn send_forwards(self, batch: &mut BatchContext, effects: &mut Effects) {
+        self.node.requests.send_forwards(batch, &self.node.shared, effects);
+    }
+
+    /// Returns the position of a key of the default map in its hash table, for prefetching.
+    #[inline]
+    pub fn lookup_hint(self, key: &[u8]) -> LookupHint {
+        self.node.shared.partitions.hint(key)
+    }
+
+    /// Prefetches the entries of keys of the default map into the CPU cache. `key_of` returns an item's partition and
+    /// hint, and the hint is updated with the entry's position.
+    pub fn prefetch<T>(self, items: &mut [T], key_of: impl Fn(&mut T) -> Option<(Partition, &mut LookupHint)>) {
+        self.node.shared.partitions.prefetch(items, key_of);
+    }
+
+    /// Returns the context for a new [`Task`]. The task's requests differ from `id` only in their part number.
+    pub fn task_context(self, id: RequestId, random: u64) -> TaskContext {
+        TaskContext {
+            executor: self.node.shared.executor.clone(),
+            rules: self.node.protection().shared_rules(),
+            id,
+            random,
+            permissions: None,
+            has_keyspace_events: self.node.events().keyspace_flags() != 0,
+        }
+    }
+
+    /// Runs a task until it has to wait, has output for its connection, or exceeds its time slice.
+    pub fn advance(self, task: &mut Task, clock: Clock, effects: &mut Effects) -> TaskProgress {
+        task.advance(&self.node.requests, &mut self.node.call(clock, 0, effects))
+    }
+
+    /// Stops a task whose client has gone, and releases its locks.
+    pub fn abandon(self, task: Task, clock: Clock, effects: &mut Effects) {
+        task.abandon(&self.node.requests, &mut self.node.call(clock, 0, effects));
+    }
+
+    /// Requests the next `bytes` of a [`LongReply`](crate::effects::LongReply) that another member buffers. With 0, the
+    /// rest of the reply is discarded.
+    pub fn fetch_reply(self, id: u64, bytes: u64, effects: &mut Effects) {
+        self.node.requests.fetch_reply(id, bytes, &self.node.shared, effects);
+    }
+
+    /// Answers every `FETCH … WAIT` now. Call this before closing the clients' connections.
+    pub fn unblock_fetches(self) {
+        self.node.requests.delayed.unblock_fetches();
+    }
+
+    /// Answers the `FETCH … WAIT` of a client that has closed its input, and so could not fill the key.
+    pub fn unblock_fetches_of(self, connection: u64, clock: Clock, effects: &mut Effects) {
+        self.node.requests.delayed.unblock_fetches_of(connection, &mut self.node.call(clock, 0, effects));
+    }
+
+    /// Sets `CLIENT NO-TOUCH`, with which a connection's reads don't affect the eviction order.
+    pub fn set_no_touch(self, connection: u64, is_on: bool) {
+        self.node.requests.no_touch.set(connection, is_on);
+    }
+
+    /// Discards the replies that other members buffer for a closed connection.
+    pub fn connection_closed(self, connection: u64, effects: &mut Effects) {
+        self.node.requests.connection_closed(connection, &self.node.shared, effects);
+    }
+
+    /// Whether a command for the partition would be executed here at `now`. This is never true on two members at once
+    /// (rule T2, commits; rule W7, leases).
+    pub fn serves(self, partition: Partition, now: Millis) -> bool {
+        let serving_state = self.node.shared.partitions.lock(partition).serving_state(now);
+        self.node.shared.view.has_lease(now) && serving_state == ServingState::Serving
+    }
+}

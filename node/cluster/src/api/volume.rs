@@ -1,0 +1,103 @@
+//! Snapshots and the stored topology. The server does the file IO.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use mizuya_store::{clock::Clock, partition::Partition};
+
+use crate::{Node, control::recovery::Recovery, effects::Effects, replica::PartitionSnapshot, snapshot::Header};
+
+/// A view of a [`Node`], returned by [`Node::volume`].
+#[derive(Clone, Copy)]
+pub struct VolumeApi<'a> {
+    pub(crate) node: &'a Node,
+}
+
+impl<'a> VolumeApi<'a> {
+    /// Begins to restore the state from the volume. Call this before anything else.
+    pub fn recover(self) -> Recovery<'a> {
+        Recovery::new(&self.node.control, &self.node.shared)
+    }
+
+    /// Reports that a topology is on disk. Returns false if the volume has been declared failed meanwhile. Then the
+    /// file is out of date, and the server has to find out when the volume works again.
+    pub fn topology_written(self, number: u64, clock: Clock, effects: &mut Effects) -> bool {
+        self.node.control.lock().topology_written(number, &mut self.node.call(clock, 0, effects))
+    }
+
+    /// Reports that topologies can't be written. The member runs as if it had no volume until
+    /// [`Self::write_recovered`].
+    pub fn write_failed(self, why: &str, clock: Clock, effects: &mut Effects) {
+        self.node.control.lock().volume_failed(why, &mut self.node.call(clock, 0, effects));
+    }
+
+    /// Reports that the volume can be written again.
+    pub fn write_recovered(self, clock: Clock, effects: &mut Effects) {
+        self.node.control.lock().volume_returned(&mut self.node.call(clock, 0, effects));
+    }
+
+    /// Whether the newest topology that this member has accepted is on the volume.
+    pub fn topology_is_stored(self) -> bool {
+        let control = self.node.control.lock();
+        control.volume.works() && !control.volume.is_behind()
+    }
+
+    /// Reports an unusable file that an earlier generation left on the volume.
+    pub fn report_unreadable(self, what: String) {
+        self.node.control.lock().volume.unreadable = Some(what);
+    }
+
+    /// Reports that a new snapshot is on the volume.
+    pub fn snapshot_written(self) {
+        self.node.shared.counters.snapshot_stored.store(true, Ordering::Relaxed);
+        let mut control = self.node.control.lock();
+        control.volume.snapshot_failed = None;
+        control.volume.unreadable = None;
+    }
+
+    /// Reports that a snapshot could not be written or erased. Returns true for the first failure in a row.
+    pub fn snapshot_failed(self, why: String) -> bool {
+        self.node.control.lock().volume.snapshot_failed.replace(why).is_none()
+    }
+
+    /// Reports that the volume has no usable snapshot.
+    pub fn snapshot_erased(self) {
+        self.node.shared.counters.snapshot_stored.store(false, Ordering::Relaxed);
+        self.node.control.lock().volume.snapshot_failed = None;
+    }
+
+    /// Ends this member's role in every partition, so that its last snapshot is final (rule S1, restored snapshots).
+    pub fn retire(self, effects: &mut Effects) {
+        let due = self.node.control.lock().retire(&self.node.shared);
+        self.node.shared.outboxes.reply_all(due, effects);
+    }
+
+    /// Begins a snapshot. Returns `None` if no snapshot may be written now.
+    pub fn snapshot_header(self, clock: Clock) -> Option<Header> {
+        let recovering =
+            self.node.shared.partitions.iter().filter(|replica| replica.lock().recovered().is_some()).count();
+        self.node.control.lock().snapshot_header(recovering, &self.node.shared, clock)
+    }
+
+    /// Reads about `max_bytes` of a partition for a snapshot, continuing after `before`. Returns `None` if this member
+    /// has no complete copy.
+    pub fn snapshot_page(
+        self,
+        partition: Partition,
+        before: Option<PartitionSnapshot>,
+        max_bytes: usize,
+    ) -> Option<PartitionSnapshot> {
+        self.node.shared.partitions.lock(partition).snapshot_page(before, max_bytes)
+    }
+
+    /// Whether this member has left permanently, so that the contents of its volume are obsolete.
+    pub fn has_departed(self) -> bool {
+        self.node.control.lock().has_departed(&self.node.shared)
+    }
+
+    /// Returns the number of partitions restored from the volume, and how many of them had no final snapshot.
+    pub fn restored_partitions(self) -> (u64, u64) {
+        let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
+        let counters = &self.node.shared.counters;
+        (load(&counters.restored_partitions), load(&counters.restored_lossy))
+    }
+}
