@@ -62,10 +62,9 @@ impl AdminApi<'_> {
         let Some((topology, me)) = routing.topology.as_ref().zip(routing.me) else { return 0 };
         let stays =
             |id| topology.member(id).is_some_and(|m| matches!(m.state, MemberState::Active | MemberState::Cordoned));
-        let nonempty_partitions =
-            self.node.shared.partitions.iter().zip(&topology.partitions).filter(|(_, assignment)| {
-                assignment.primary() == Some(me) && !assignment.in_sync().any(|copy| copy != me && stays(copy))
-            });
-        nonempty_partitions.map(|(replica, _)| replica.lock().store.len() as u64).sum()
+        let unreplicated = self.node.shared.partitions.iter().zip(&topology.partitions).filter(|(_, assignment)| {
+            assignment.primary() == Some(me) && !assignment.in_sync().any(|copy| copy != me && stays(copy))
+        });
+        unreplicated.map(|(replica, _)| replica.lock().store.len() as u64).sum()
     }
 }
