@@ -74,6 +74,11 @@ fn check_config(file: &Path) -> anyhow::Result<ExitCode> {
 }
 
 fn run_node(run: &Run) -> anyhow::Result<ExitCode> {
+    allocator::scan_pages_rarely();
+    // For expiry, eviction, HTTP and the admin service. Connections and heartbeats have threads of their own.
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    // As early as possible, because PID 1 loses a signal that arrives before its handler.
+    let mut signals = runtime.block_on(async { Signals::listen() })?;
     let CheckedSettings { settings, warnings } = run.settings()?;
     let log_filter = log::start(&settings.log, run.log_format);
     // The flag overrides the settings file.
@@ -81,12 +86,8 @@ fn run_node(run: &Run) -> anyhow::Result<ExitCode> {
     for warning in warnings {
         tracing::warn!("{warning}");
     }
-    allocator::scan_pages_rarely();
     open_files::raise_limit();
-    // For expiry, eviction, HTTP and the admin service. Connections and heartbeats have threads of their own.
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let end = runtime.block_on(async {
-        let mut signals = Signals::listen()?;
         let server = tokio::select! {
             server = start(settings, run, log_filter) => server?,
             () = signals.next() => return anyhow::Ok(ExitReason::Left),

@@ -9,7 +9,7 @@ use k8s_openapi::{
 };
 use kube::{
     Api, Client,
-    api::{DeleteParams, EvictParams, Patch, PatchParams, PostParams, Preconditions},
+    api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions},
 };
 use mizuya_pki::{CA_KEY, Files};
 use serde_json::{Value, json};
@@ -100,9 +100,9 @@ impl KubernetesWriter {
                 info!(%cluster, %namespace, object = child.describe(cluster), "deleting");
                 self.delete(&id, *child, uid).await
             }
-            KubernetesWrite::EvictPod { pod, uid, resource_version } => {
+            KubernetesWrite::EvictPod { pod, uid, resource_version, grace_period_seconds } => {
                 info!(%cluster, %namespace, pod, "evicting");
-                self.evict(namespace, pod, uid, resource_version).await
+                self.evict(namespace, pod, uid, resource_version, *grace_period_seconds).await
             }
             KubernetesWrite::ResizePod { pod, uid, resources, annotation } => {
                 info!(%cluster, %namespace, pod, "resizing in place");
@@ -207,16 +207,25 @@ impl KubernetesWriter {
     }
 
     /// Excludes the pod from the disruption budget, then evicts it: see [`crate::logic::plan::rolling_restart`].
-    async fn evict(&self, namespace: &str, pod: &str, uid: &str, resource_version: &str) -> Result<(), StepError> {
+    async fn evict(
+        &self,
+        namespace: &str,
+        pod: &str,
+        uid: &str,
+        resource_version: &str,
+        grace_period_seconds: Option<u32>,
+    ) -> Result<(), StepError> {
         let labels = json!({ HANDED_OVER_LABEL: "true" });
         let metadata = json!({ "uid": uid, "resourceVersion": resource_version, "labels": labels });
         let labelled = self.patch_pod(namespace, pod, &metadata).await?;
         let unchanged =
             Preconditions { uid: Some(uid.to_owned()), resource_version: labelled.metadata.resource_version };
-        let delete_options = Some(DeleteParams::default().preconditions(unchanged));
-        let params = EvictParams { delete_options, ..EvictParams::default() };
+        let options = DeleteParams { grace_period_seconds, ..DeleteParams::default().preconditions(unchanged) };
+        // Not `Api::evict`: it misspells `deleteOptions`, so the API server ignores them.
+        let eviction = json!({ "apiVersion": "policy/v1", "kind": "Eviction", "metadata": { "name": pod }, "deleteOptions": options });
         let pods: Api<Pod> = Api::namespaced(self.client.clone(), namespace);
-        let evicted = pods.evict(pod, &params).await.map_err(KubernetesError::during(format!("evict pod {pod}")));
+        let evicted = pods.create_subresource::<_, Value>("eviction", pod, &PostParams::default(), &eviction).await;
+        let evicted = evicted.map_err(KubernetesError::during(format!("evict pod {pod}")));
         evicted.map(drop).map_err(|error| match error.refusing_budget() {
             Some(reason) => StepError::EvictionRefused { pod: pod.to_owned(), reason: reason.to_owned() },
             None => error.into(),

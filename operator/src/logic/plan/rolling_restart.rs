@@ -45,6 +45,9 @@ use crate::logic::observed::{Intent, Observed, PodState, nodes::is_leaving};
 const REASON: Reason = Reason::RollingOut;
 /// A running pod that stays unready for this long is evicted without a drain.
 const UNREADY_LIMIT_SECONDS: i64 = 60;
+/// A container that starts during its eviction may get SIGTERM before it has a handler, and PID 1 then ignores the
+/// signal. Such a pod would block the rolling restart for its whole grace period (rule O3, grace period).
+const GRACE_PERIOD_IF_NOT_RUNNING_SECONDS: u32 = 15;
 
 /// The outdated pod that is being restarted: its node is drained, or it is stopping.
 pub fn current_pod(observed: &Observed) -> Option<u32> {
@@ -136,7 +139,8 @@ fn evict(pod: &PodState) -> KubernetesWrite {
     let name = pod.name.clone();
     let uid = pod.uid.clone();
     let resource_version = pod.resource_version.clone();
-    KubernetesWrite::EvictPod { pod: name, uid, resource_version }
+    let grace_period_seconds = (!pod.running).then_some(GRACE_PERIOD_IF_NOT_RUNNING_SECONDS);
+    KubernetesWrite::EvictPod { pod: name, uid, resource_version, grace_period_seconds }
 }
 
 /// The restart of one pod.

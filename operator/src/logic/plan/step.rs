@@ -126,7 +126,13 @@ pub enum KubernetesWrite {
     /// Set an unowned `spec.replicas` to the actual size, through `/scale` (rule O4, number of nodes).
     CorrectScale { replicas: u32 },
     /// Exclude a pod from the disruption budget, then evict it. Its node must have been drained.
-    EvictPod { pod: String, uid: String, resource_version: String },
+    EvictPod {
+        pod: String,
+        uid: String,
+        resource_version: String,
+        /// Overrides the pod's `terminationGracePeriodSeconds`.
+        grace_period_seconds: Option<u32>,
+    },
     /// Ask for new resources in place (rule O12). The attempt is recorded on the pod even if it is refused.
     ResizePod {
         pod: String,
