@@ -1,8 +1,9 @@
-//! Connects `redis.call` to the function that executes the commands of the present run.
+//! Connects `redis.call` to the function that executes the commands of the current run.
 //!
-//! With the safe interface of `mlua`, each run would create a Lua function, and each argument a reference: together that costs more than
-//! the commands themselves. So an interpreter has one function for all runs, which reads its arguments where they are. The C functions
-//! used here neither allocate nor raise errors. `mlua` still creates all values, raises errors and catches panics.
+//! With the safe interface of `mlua`, each run would create a Lua function, and each argument a reference: together
+//! that costs more than the commands themselves. So an interpreter has one function for all runs, which reads its
+//! arguments in place. The C functions used here neither allocate nor raise errors. `mlua` still creates all values,
+//! raises errors and catches panics.
 
 #![allow(unsafe_code)] // reads Lua's stack, and lends a borrowed closure to a Lua function that outlives it
 
@@ -79,7 +80,8 @@ impl Commands {
     }
 }
 
-/// The arguments of a Rust function that Lua has called. Valid until that function returns, so only [`Commands::function`] names this type.
+/// The arguments of a Rust function that Lua has called. Valid until that function returns, so only
+/// [`Commands::function`] names this type.
 struct StackArguments {
     state: *mut ffi::lua_State,
     /// Positions on the stack.
@@ -104,8 +106,8 @@ impl StackArguments {
     fn read<'a>(&'a self, digits: &'a mut Digits, args: &mut SmallVec<[&'a [u8]; 8]>) -> bool {
         let mut numbers = SmallVec::<[_; 8]>::new();
         for position in self.positions.clone() {
-            // SAFETY: the position holds an argument. `lua_tolstring` gets only strings, so it converts nothing. The stack keeps a string
-            // from being collected, and Lua never moves or changes it.
+            // SAFETY: the position holds an argument. `lua_tolstring` gets only strings, so it converts nothing. The
+            // stack keeps a string from being collected, and Lua never moves or changes it.
             unsafe {
                 match ffi::lua_type(self.state, position) {
                     ffi::LUA_TSTRING => {

@@ -9,10 +9,10 @@ use crate::{limits::Watch, values::shortest_g};
 const MAX_DEPTH: usize = 1000;
 const NUMBER_DIGITS: usize = 14;
 
-/// What scripts can choose.
+/// Settings that a script can change.
 #[derive(Default)]
 pub(crate) struct Options {
-    /// Lists with gaps are objects: if most places are empty and the last one is far away.
+    /// Sparse arrays are encoded as objects if most slots are empty and the last index is large.
     sparse: Cell<(bool, f64, f64)>,
     encode_depth: Cell<usize>,
     decode_depth: Cell<usize>,
@@ -21,7 +21,7 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    /// What one script has chosen must not change the next one's results, which may be another user's.
+    /// Restores the defaults, so that one script's settings don't affect the next script, which may be another user's.
     pub(crate) fn reset(&self) {
         self.sparse.set((false, 2.0, 10.0));
         self.encode_depth.set(MAX_DEPTH);
@@ -139,7 +139,7 @@ fn encode_object(table: &Table, options: &Options, depth: usize, out: &mut Vec<u
     Ok(())
 }
 
-/// None: the table is an object. An empty one is, too.
+/// Returns `None` if the table is encoded as an object, as an empty table is.
 fn list_length(table: &Table, options: &Options) -> mlua::Result<Option<usize>> {
     let mut highest = 0.0_f64;
     let mut count = 0.0;
@@ -212,7 +212,7 @@ impl Parser<'_> {
         }
     }
 
-    /// Whether this byte comes next, which is skipped then.
+    /// Consumes the next byte if it equals `byte`.
     fn skips(&mut self, byte: u8) -> bool {
         self.skip_space();
         let is_next = self.text.get(self.at) == Some(&byte);

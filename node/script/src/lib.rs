@@ -1,18 +1,18 @@
 //! Lua scripts as Redis runs them: `EVAL` and its relatives.
 //!
-//! An interpreter runs one script at a time. It has no files and no network: whatever a script wants of the cache goes
-//! through the function that the caller gives to [`run`], or through a [`Suspendable`]. Scripts can't change what later ones see: globals and libraries are
-//! read-only, as in Redis.
+//! An interpreter runs one script at a time. It has no files and no network: a script reaches the cache only through
+//! the callback that is passed to [`run`], or through a [`Suspendable`]. Scripts can't affect later ones, because
+//! globals and libraries are read-only, as in Redis.
 //!
-//! | module | what is there |
+//! | module | contents |
 //! |---|---|
-//! | `prelude.lua` | the table `redis`, and what keeps scripts apart |
+//! | `prelude.lua` | the table `redis`, and the sandbox |
 //! | [`commands`] | `redis.call` |
 //! | [`values`] | replies as Lua values, and back |
 //! | [`json`], [`msgpack`], [`lua_struct`], [`bits`] | the libraries `cjson`, `cmsgpack`, `struct` and `bit` |
 //! | [`patterns`] | `string.find` and its relatives |
 //! | [`suspendable`] | scripts that wait for other nodes |
-//! | [`limits`] | what ends a script that takes too long or too much |
+//! | [`limits`] | time and memory limits |
 
 mod bits;
 mod commands;
@@ -48,17 +48,18 @@ pub use self::{
 
 /// Idle interpreters that a thread keeps. Creating one takes as long as a hundred short scripts.
 const MAX_IDLE: usize = 32;
-/// Bytes of compiled scripts and garbage that they may have together.
+/// Maximum bytes of compiled scripts and garbage in a thread's idle interpreters.
 const MAX_KEPT_BYTES: usize = 4 << 20;
-/// Compiled scripts that an interpreter may have, each of which takes a place on a stack of Lua.
+/// Maximum number of compiled scripts in an interpreter. Each takes a slot on a Lua stack.
 const MAX_COMPILED: usize = 500;
-/// An interpreter is also replaced after a script that took longer: the script may have filled Lua's string table with collisions.
+/// An interpreter is also replaced after a script that took longer: the script may have filled Lua's string table with
+/// collisions.
 const MAX_KEPT_AFTER: Duration = Duration::from_millis(10);
 /// Limits for compiling a script without running it.
 const COMPILE_LIMITS: Limits = Limits { time: Duration::from_millis(100), memory: MAX_KEPT_BYTES };
 const PRELUDE: &str = include_str!("prelude.lua");
 
-/// The name by which `EVALSHA` calls a script.
+/// Returns the SHA-1 by which `EVALSHA` calls a script.
 pub fn sha(text: &[u8]) -> String {
     let mut name = String::with_capacity(40);
     let digits = Sha1::digest(text).into_iter().flat_map(|byte| [byte >> 4, byte & 15]);
@@ -79,9 +80,9 @@ pub struct Call<'a> {
 
 #[derive(Debug)]
 pub struct Ran {
-    /// What the script returned, which may be an error. `Err`: it was stopped, by a limit or by the caller.
+    /// The script's reply, which may be an error. `Err` means that a limit or the caller aborted the script.
     pub result: Result<Reply, Reply>,
-    /// About how many nanoseconds it took.
+    /// Estimated duration in nanoseconds.
     pub work: usize,
 }
 
@@ -96,7 +97,7 @@ thread_local! {
     static IDLE: RefCell<Vec<Box<Interpreter>>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Runs a script. `execute` carries out its commands. The script can catch an error that is a reply, but an `Err` stops it.
+/// Runs a script, whose commands `execute` executes. The script can catch an error reply, but an `Err` aborts it.
 pub fn run(call: Call<'_>, interrupt: &Interrupt, mut execute: impl FnMut(&Args<'_>) -> Result<Reply, Reply>) -> Ran {
     with_interpreter(call.limits, |interpreter| {
         interpreter.watch.interrupt.replace(Some(interrupt.clone()));
@@ -125,7 +126,7 @@ fn with_interpreter(limits: Limits, run: impl FnOnce(&mut Interpreter) -> mlua::
 
 struct Interpreter {
     lua: Lua,
-    /// By their texts.
+    /// Compiled scripts by their source.
     compiled: HashMap<Vec<u8>, Function>,
     compiled_bytes: usize,
     /// The prelude's function that compiles a script.
@@ -235,7 +236,7 @@ impl Interpreter {
     }
 }
 
-/// Without a first line such as `#!lua flags=no-writes`, which the caller has checked. Line numbers stay.
+/// Strips a shebang line such as `#!lua flags=no-writes`, which the caller has checked. Line numbers are preserved.
 fn source(text: &[u8]) -> &[u8] {
     if !text.starts_with(b"#!") {
         return text;

@@ -1,7 +1,8 @@
-//! What ends a script that takes too long or too much: a time check every few instructions, and a memory limit.
+//! Aborts scripts that take too much time or memory, with a time check every few instructions and a memory limit.
 //!
-//! Lua's hook counts instructions only. Everything else that can take long calls [`Watch::check`] or [`Watch::count_value`] itself: the
-//! compiler, pattern matching, resuming a coroutine, and creating strings, which is slow if they collide in Lua's string table.
+//! Lua's hook counts only instructions. Everything else that can take long calls [`Watch::check`] or
+//! [`Watch::count_value`] itself: the compiler, pattern matching, resuming a coroutine, and creating strings, which is
+//! slow if they collide in Lua's string table.
 
 use std::{
     cell::{Cell, RefCell},
@@ -17,33 +18,35 @@ use mizuya_store::resp::Reply;
 use mlua::{HookTriggers, Lua, VmState};
 use nix::time::ClockId;
 
-/// Instructions between two checks. Few, because one instruction can take milliseconds: `a < b` compares strings of any length.
+/// Instructions between two checks. Few, because one instruction can take milliseconds: `a < b` compares strings of any
+/// length.
 const CHECK_EVERY: u32 = 16;
-/// Up to this time, the wall clock stands for the CPU time, which takes a system call to read. A script that can pause does so after this time.
+/// Up to this duration, wall time substitutes for CPU time, which takes a system call to read. A script that can pause
+/// does so after this time.
 const SHORT: Duration = Duration::from_millis(1);
 /// Values that our libraries create or encode between two checks.
 const VALUES_PER_CHECK: u32 = 16;
 
-/// For one run of a script.
+/// The limits for one run of a script.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Limits {
     /// CPU time, so that a short script doesn't fail when its container waits for its CPU quota.
     pub time: Duration,
-    /// Bytes that all of its values may take, besides its arguments. The same for its result.
+    /// Maximum bytes of the script's values, besides its arguments. Its result has the same limit.
     pub memory: usize,
 }
 
 impl Limits {
-    /// With about this much memory: 4 MiB at least, and 32 MiB at most.
+    /// Clamps `memory` to between 4 and 32 MiB.
     pub fn new(time: Duration, memory: usize) -> Self {
         Self { time, memory: memory.clamp(4 << 20, 32 << 20) }
     }
 }
 
-/// Ends scripts that hold a lock which urgent work needs. Under a CPU limit, their CPU time may stretch over seconds.
+/// Aborts scripts that hold a lock which urgent work needs. Under a CPU limit, their CPU time may stretch over seconds.
 ///
-/// While a request is open, a script ends once its time limit has passed on the wall clock. A script that has used less than a tenth of
-/// its CPU time is spared: it is short, and was only descheduled.
+/// While a request is open, a script is aborted once its time limit has passed on the wall clock. A script that has
+/// used less than a tenth of its CPU time is spared: it is short, and was only descheduled.
 #[derive(Clone, Debug, Default)]
 pub struct Interrupt(Arc<AtomicUsize>);
 
@@ -75,7 +78,7 @@ pub(crate) type Pause = Box<dyn Fn() -> Result<(), Reply>>;
 #[derive(Default)]
 pub(crate) struct Watch {
     limits: Cell<Limits>,
-    /// What the interpreter may have in all.
+    /// Memory limit of the whole interpreter.
     max_memory: Cell<usize>,
     /// The thread's CPU time when the script began or was resumed. None: it hasn't run for [`SHORT`] yet.
     cpu_before: Cell<Option<Duration>>,
@@ -85,7 +88,7 @@ pub(crate) struct Watch {
     pub(crate) used_before: Cell<Duration>,
     /// Nothing is due before this, so earlier checks need no CPU clock.
     next_check: Cell<Option<Instant>>,
-    /// Why the script has to end, whatever it catches.
+    /// Why the script is being aborted, even if it catches the error.
     stopped: RefCell<Option<Reply>>,
     values: Cell<u32>,
     /// None: the script keeps its thread until it ends.
@@ -101,7 +104,7 @@ impl Watch {
         })
     }
 
-    /// Fails once the time is over. Whatever can take long asks this now and then.
+    /// Fails once the time limit is reached. All long-running code calls this periodically.
     pub(crate) fn check(&self) -> mlua::Result<()> {
         if self.is_over() {
             return Err(ended());
@@ -128,8 +131,8 @@ impl Watch {
         Ok(())
     }
 
-    /// For each value that is written to a text or reply of this many bytes. That may be much more than Lua's memory has, if a table contains
-    /// another one many times.
+    /// Checks the limits for each value that is written to a text or reply of `bytes` so far. The output can be much
+    /// larger than Lua's memory, if a table contains another table many times.
     pub(crate) fn check_output(&self, bytes: usize) -> mlua::Result<()> {
         let most = self.limits.get().memory;
         if bytes > most {
@@ -145,7 +148,7 @@ impl Watch {
         if values.is_multiple_of(VALUES_PER_CHECK) { self.check() } else { Ok(()) }
     }
 
-    /// The error that ends the script. The first reason counts.
+    /// Returns the error that aborts the script. The first reason wins.
     pub(crate) fn stop(&self, reason: Reply) -> mlua::Error {
         self.stopped.borrow_mut().get_or_insert(reason);
         ended()
@@ -186,7 +189,7 @@ impl Watch {
         self.cpu_before.set(Some(cpu_time()));
         self.start_clock();
         if self.used_before.get() > self.limits.get().time {
-            // A script that waits often never runs until its next check otherwise.
+            // Otherwise a script that suspends often would never reach its next check.
             self.next_check.set(self.started.get());
         }
         result
@@ -202,7 +205,8 @@ impl Watch {
         self.max_memory.set(lua.used_memory() + self.limits.get().memory);
     }
 
-    /// Runs code of the script. Only that has a limit on memory: with one, `mlua` guards each of our calls, which takes longer than they do.
+    /// Runs the script's own code. Only that code has a memory limit, because with a limit `mlua` guards each host
+    /// call, which takes longer than the call itself.
     pub(crate) fn in_script<T>(&self, lua: &Lua, run: impl FnOnce() -> T) -> T {
         let _ = lua.set_memory_limit(self.max_memory.get());
         let result = run();
@@ -210,7 +214,7 @@ impl Watch {
         result
     }
 
-    /// Runs our code that the script has called, and checks the memory afterwards.
+    /// Runs host code that the script has called, and checks the memory afterwards.
     pub(crate) fn in_host<T>(&self, lua: &Lua, run: impl FnOnce() -> mlua::Result<T>) -> mlua::Result<T> {
         let _ = lua.set_memory_limit(0);
         let result = run();
@@ -234,7 +238,7 @@ fn ended() -> mlua::Error {
     mlua::Error::runtime("the script was aborted")
 }
 
-/// Of this thread.
+/// Returns this thread's CPU time.
 fn cpu_time() -> Duration {
     ClockId::CLOCK_THREAD_CPUTIME_ID.now().map(Duration::from).unwrap_or_default()
 }

@@ -20,9 +20,9 @@ enum Item {
     },
     Float,
     Double,
-    /// Ends with a zero.
+    /// A zero-terminated string.
     Text,
-    /// This many bytes; 0: as many as the number before says.
+    /// A string of this many bytes. With 0, the preceding number is the length.
     Fixed(usize),
     Padding,
 }
@@ -87,7 +87,7 @@ fn size(item: Item) -> usize {
     }
 }
 
-/// Bytes between `at` and the next place that is aligned for an item.
+/// Returns the padding from `at` to the item's alignment.
 fn gap(item: Item, at: usize, align: usize) -> usize {
     let wanted = match item {
         Item::Integer { .. } | Item::Float | Item::Double => size(item).min(align),
@@ -196,7 +196,7 @@ fn pack(format: &[u8], values: &Items, watch: &Watch) -> mlua::Result<Vec<u8>> {
     Ok(out)
 }
 
-/// The values, and the position behind them.
+/// Returns the values, and the position after them.
 fn unpack(lua: &Lua, format: &[u8], data: &[u8], mut at: usize) -> mlua::Result<Items> {
     let mut values = Items::new();
     let too_short = || mlua::Error::runtime("bad argument #2 to 'unpack' (data string too short)");
@@ -211,7 +211,7 @@ fn unpack(lua: &Lua, format: &[u8], data: &[u8], mut at: usize) -> mlua::Result<
             return Ok(());
         }
         let length = match item {
-            // The number before says how many.
+            // The preceding number is the length.
             Item::Fixed(0) => match values.pop() {
                 Some(Value::Number(length)) if length >= 0.0 => length as usize,
                 _ => return Err(mlua::Error::runtime("format 'c0' needs a previous size")),

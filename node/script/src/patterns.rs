@@ -1,5 +1,5 @@
-//! Lua's patterns, for `string.find` and its relatives. Lua's own functions can take for ever on some, and nothing could end them. Here
-//! every step counts. The rules are those of Lua 5.1, section 5.4.1 of its manual.
+//! Lua's patterns, for `string.find` and its relatives. Lua's own implementation can backtrack forever and can't be
+//! interrupted, so this one counts its steps. It follows section 5.4.1 of the Lua 5.1 manual.
 
 use std::{cell::Cell, ops::Range, rc::Rc};
 
@@ -11,7 +11,7 @@ use crate::{bits::Items, limits::Watch};
 const MAX_CAPTURES: usize = 32;
 /// Deepest nesting of parts that can match in several ways.
 const MAX_DEPTH: usize = 200;
-/// Steps between two looks at the time.
+/// Steps between two time checks.
 const CHECK_EVERY: usize = 10_000;
 
 pub(crate) fn library(lua: &Lua, watch: &Rc<Watch>) -> mlua::Result<Table> {
@@ -45,7 +45,8 @@ pub(crate) fn library(lua: &Lua, watch: &Rc<Watch>) -> mlua::Result<Table> {
         }
     };
     patterns.set("match", lua.create_function(first_match)?)?;
-    // For `gmatch` and `gsub`, which the prelude has: where the next match starts and ends, counted from 0, and its captures.
+    // For `gmatch` and `gsub`, which the prelude has: where the next match starts and ends, counted from 0, and its
+    // captures.
     let of_search = watch.clone();
     let search = move |lua: &Lua, (text, pattern, from, anchored): (LuaString, LuaString, usize, bool)| {
         let text = text.as_bytes();
@@ -64,7 +65,7 @@ fn nothing() -> Items {
     [Value::Nil].into_iter().collect()
 }
 
-/// Where a search begins; negative numbers count from the end.
+/// Returns the index at which a search begins. Negative numbers count from the end.
 fn first_place(init: Option<f64>, length: usize) -> usize {
     let init = init.unwrap_or(1.0) as i64;
     let init = if init < 0 { init + length as i64 + 1 } else { init };
@@ -77,9 +78,9 @@ fn failure(text: &str) -> mlua::Error {
 
 #[derive(Clone, Copy)]
 enum Length {
-    /// Its end isn't found yet.
+    /// The capture is not closed yet.
     Open,
-    /// `()` captures where it is.
+    /// `()` captures the current position.
     Position,
     Bytes(usize),
 }
@@ -115,7 +116,7 @@ impl<'a> Matcher<'a> {
         self.watch.check()
     }
 
-    /// The first match from a place on; with `^`, only the one right there.
+    /// Finds the first match at or after `from`, or with `^` only at `from`.
     fn search_anchored(&mut self, from: usize) -> mlua::Result<Option<Range<usize>>> {
         let Some(rest) = self.pattern.strip_prefix(b"^") else { return self.search(from) };
         self.pattern = rest;
@@ -132,7 +133,7 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
-    /// Where the text ends that the pattern matches from these places on.
+    /// Matches the pattern from index `pattern` against the text from `at`, and returns the end of the match.
     fn matched(&mut self, at: usize, pattern: usize) -> mlua::Result<Option<usize>> {
         if self.depth == MAX_DEPTH {
             return Err(failure("pattern too complex"));
@@ -290,7 +291,7 @@ impl<'a> Matcher<'a> {
         Ok(None)
     }
 
-    /// Where the class ends that begins here: `a`, `%a`, `.` or `[a-z]`.
+    /// Returns the end of the class that begins at `start`: `a`, `%a`, `.` or `[a-z]`.
     fn class_end(&self, start: usize) -> mlua::Result<usize> {
         match self.pattern[start] {
             b'%' if start + 1 == self.pattern.len() => Err(failure("malformed pattern (ends with '%')")),
@@ -344,7 +345,7 @@ impl<'a> Matcher<'a> {
         is_negated
     }
 
-    /// The captures of a match or, without any, all of it.
+    /// Returns the captures of a match, or the whole match if there are none.
     fn values(&self, lua: &Lua, found: Range<usize>) -> mlua::Result<Items> {
         if self.captures.is_empty() {
             return Ok([Value::String(lua.create_string(&self.text[found])?)].into_iter().collect());
@@ -360,7 +361,7 @@ impl<'a> Matcher<'a> {
     }
 }
 
-/// `%a` and its relatives; in upper case, what is not in them.
+/// Tests a class such as `%a`. Upper case negates it.
 fn is_in_class(byte: u8, class: u8) -> bool {
     let is_in = match class.to_ascii_lowercase() {
         b'a' => byte.is_ascii_alphabetic(),

@@ -1,11 +1,11 @@
--- What a script sees besides Lua itself. Called once, with what the host offers and the table of globals. Returns the function that compiles
--- a script.
+-- What a script sees besides Lua itself. Called once, with what the host offers and the table of globals. Returns the
+-- function that compiles a script.
 local host, globals = ...
 local error, pcall, xpcall, type, tostring, tonumber, select, setmetatable, rawget, rawset, pairs =
     error, pcall, xpcall, type, tostring, tonumber, select, setmetatable, rawget, rawset, pairs
 local gsub, sub, len, format, concat = string.gsub, string.sub, string.len, string.format, table.concat
 
--- Tables that no script may change. Each stands before the real one.
+-- Read-only proxies for the tables that no script may change.
 local protected = setmetatable({}, { __mode = "k" })
 
 local function modified()
@@ -93,7 +93,7 @@ function redis.setresp(version)
     host.set_protocol(version)
 end
 
--- Effects are replicated in any case, and nobody reads what scripts log.
+-- Effects are always replicated, and script logs are discarded.
 function redis.log() end
 function redis.set_repl() end
 function redis.replicate_commands() return true end
@@ -162,7 +162,7 @@ function strings.gsub(text, pattern, replacement, most)
 end
 strings.dump, strings.gfind = nil, strings.gmatch
 
--- The limit on time isn't checked within Lua's own functions. Only the limit on memory ends this one.
+-- The time limit isn't checked within Lua's own functions. Only the memory limit stops this one.
 local rep = string.rep
 function strings.rep(text, count)
     return text == "" and "" or rep(text, count)
@@ -198,7 +198,7 @@ function maths.random(...)
     return math.floor(share * (last - first + 1)) + first
 end
 
--- A script that catches errors would otherwise catch the one that is to end it, again and again.
+-- A script that catches errors would otherwise keep catching the error that aborts it.
 local function unless_over(...)
     if host.is_over() then error("the script was aborted", 0) end
     return ...
@@ -220,8 +220,8 @@ function coroutines.wrap(body)
     return function(...) return results_or_error(coroutines.resume(thread, ...)) end
 end
 
--- These write without asking the tables' protection, and run in one step from a position to the table's length. With a few gaps in the
--- right places, a small table has a length of a billion.
+-- These write without asking the tables' protection, and run in one step from a position to the table's length. With a
+-- few gaps in the right places, a small table has a length of a billion.
 local MAX_LENGTH = 4e6
 local function checked(target)
     if protected[target] then modified() end
@@ -256,7 +256,8 @@ local visible = {
     redis = protect(redis), server = protect(redis), cjson = protect(host.cjson), cmsgpack = protect(host.cmsgpack),
     struct = protect(host.struct), bit = protect(host.bit), os = protect({ clock = host.clock }),
 }
--- Lua's own function overflows an integer when it counts the results, and then writes beyond its stack (CVE-2025-46817).
+-- Lua's own function overflows an integer when it counts the results, and then writes beyond its stack
+-- (CVE-2025-46817).
 local MAX_RESULTS, MAX_INDEX = 8000, 2 ^ 31 - 1
 local unpack = unpack
 function visible.unpack(list, first, last)
@@ -277,7 +278,7 @@ local function with_error_text(ok, ...)
 end
 function visible.pcall(...) return with_error_text(unless_over(pcall(...))) end
 function visible.xpcall(call, handler)
-    -- Nothing could end a handler that is called because the time is over.
+    -- Nothing could abort a handler that is called for the timeout error.
     return unless_over(xpcall(call, function(err)
         return host.is_over() and err or handler(type(err) == "userdata" and host_error_text(err) or err)
     end))
@@ -294,8 +295,9 @@ local collectgarbage = collectgarbage
 function visible.collectgarbage(option)
     return option == "count" and collectgarbage("count") or 0
 end
--- The compiler takes quadratic time for some texts, so it reads them in pieces, with a time check before each. Scripts never get `load`
--- itself, and no garbage is collected meanwhile: a collection within a reader frees what the parser still uses (CVE-2025-49844).
+-- The compiler takes quadratic time for some texts, so it reads them in pieces, with a time check before each. Scripts
+-- never get `load` itself, and no garbage is collected meanwhile: a collection within a reader frees what the parser
+-- still uses (CVE-2025-49844).
 local PIECE_BYTES = 1024
 local load, byte = load, string.byte
 local function compile(text, name)

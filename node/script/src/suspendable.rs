@@ -1,7 +1,7 @@
 //! A script that waits for the replies to its commands without an OS thread.
 //!
-//! Lua 5.1 can't yield inside `pcall`, a metamethod or an iterator. So the whole interpreter runs on a stack of its own (a stackful
-//! coroutine), which is suspended at each command, and after each millisecond of computing.
+//! Lua 5.1 can't yield inside `pcall`, a metamethod or an iterator. So the whole interpreter runs on a stack of its own
+//! (a stackful coroutine), which is suspended at each command, and after each millisecond of computing.
 
 #![allow(unsafe_code)] // a suspended stack moves between threads with its task, which no safe type can express
 
@@ -24,7 +24,7 @@ thread_local! {
     static IDLE_STACKS: RefCell<Vec<DefaultStack>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Where a script has stopped.
+/// Why a script has suspended or ended.
 #[derive(Debug)]
 pub enum ScriptProgress {
     /// It waits for the reply to this command.
@@ -36,7 +36,7 @@ pub enum ScriptProgress {
 
 /// A reply for the script, or the reason why it must stop.
 type Input = Result<Reply, Reply>;
-/// With the bytes that the script has allocated, and its CPU time.
+/// The progress, the bytes that the script has allocated, and its CPU time.
 type Output = (ScriptProgress, usize, Duration);
 
 /// One run of a script. Dropping it stops the script.
@@ -47,9 +47,9 @@ pub struct Suspendable {
     work: usize,
 }
 
-// SAFETY: the coroutine's stack holds its own interpreter, with every `Rc` that points into it, and owned copies of the arguments. None of
-// it is bound to a thread: `mlua` and Lua keep their state in the interpreter, and the thread-local pools are used outside of the
-// coroutine only.
+// SAFETY: the coroutine's stack holds its own interpreter, with every `Rc` that points into it, and owned copies of the
+// arguments. None of it is bound to a thread: `mlua` and Lua keep their state in the interpreter, and the thread-local
+// pools are used outside of the coroutine only.
 unsafe impl Send for Suspendable {}
 
 impl Suspendable {
@@ -66,7 +66,8 @@ impl Suspendable {
             let lua = interpreter.lua.clone();
             let yielder = std::ptr::from_ref(yielder);
             let timed = watch.clone();
-            // SAFETY: the yielder lives as long as this function runs, and both copies of the closure are dropped before it returns.
+            // SAFETY: the yielder lives as long as this function runs, and both copies of the closure are dropped
+            // before it returns.
             let suspend = move |progress| {
                 unsafe { &*yielder }.suspend((progress, timed.allocated(lua.used_memory()), timed.used_before.get()))
             };
@@ -110,7 +111,7 @@ impl Suspendable {
         }
     }
 
-    /// About how many nanoseconds it has computed.
+    /// Returns the estimated nanoseconds that the script has computed.
     pub fn work(&self) -> usize {
         self.work
     }

@@ -68,7 +68,8 @@ fn lists_with_gaps_are_as_long_as_in_redis() {
     }
 }
 
-/// Each coroutine has its own stack. The arguments are garbage as soon as they are passed, and replies keep the collector running.
+/// Each coroutine has its own stack. The arguments are garbage as soon as they are passed, and replies keep the
+/// collector running.
 #[test]
 fn long_lists_of_arguments_are_read_from_the_stack_of_any_coroutine() {
     let script = "local function word(i) return i % 2 == 0 and i + 0.5 or ('k' .. i):rep(i % 5) end
@@ -244,7 +245,7 @@ fn nothing_outlives_its_time_or_memory() {
         "local s, t = ('x'):rep(2e5), {} for i = 1, 7000 do t[i] = s end return #struct.pack(('c0'):rep(7000), unpack(t))",
         "local e, t = {ok = ('x'):rep(2e5)}, {} for i = 1, 1000 do t[i] = e end return t",
     ] {
-        // On a slow machine the time ends first.
+        // On a slow machine the time limit is reached first.
         let error = text(large);
         assert!(error.contains("the result is longer than") || error.contains("the script took"), "{large}: {error}");
     }

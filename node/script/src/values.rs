@@ -15,7 +15,7 @@ use crate::{bits::Items, limits::Watch};
 /// Deepest list that a script can return: another node has to read it, maybe as a part of a transaction's reply.
 const MAX_DEPTH: usize = decode::MAX_DEPTH - 1;
 
-/// What one function of a library returns at most. Lua's stack takes no more.
+/// Maximum number of results of a library function, which is the limit of Lua's stack.
 const MAX_RESULTS: usize = 8000;
 
 pub(crate) fn add_result(results: &mut Items, value: Value) -> mlua::Result<()> {
@@ -28,7 +28,7 @@ pub(crate) fn add_result(results: &mut Items, value: Value) -> mlua::Result<()> 
 
 /// Converts between replies and the values of one interpreter.
 pub(crate) struct Conversion {
-    /// How replies look to a script: `redis.setresp` chooses.
+    /// The RESP version in which the script sees replies, set by `redis.setresp`.
     pub(crate) protocol: Cell<Protocol>,
     pub(crate) watch: Rc<Watch>,
     fields: Fields,
@@ -132,7 +132,8 @@ impl Conversion {
             let items = items.map(|item| Lazy(move |lua: &Lua| self.to_lua(lua, item)));
             return lua.create_sequence_from(items).map(Value::Table);
         }
-        // A nil leaves a gap, and the length of a table with gaps depends on how it has grown. In Redis it grows item by item.
+        // A nil leaves a gap, and the length of a table with gaps depends on how it has grown. In Redis it grows item
+        // by item.
         let list = lua.create_table()?;
         for (at, item) in items.enumerate() {
             list.raw_set(at + 1, self.to_lua(lua, item)?)?;
@@ -147,11 +148,11 @@ fn field(lua: &Lua, name: &LuaString, value: impl IntoLua) -> mlua::Result<Value
     Ok(Value::Table(table))
 }
 
-/// The texts of numbers, one after the other.
+/// The concatenated texts of numbers.
 pub(crate) type Digits = SmallVec<[u8; 64]>;
 
-/// Appends a number as Redis 8 turns it into an argument: the fewest digits that give the same number, with an exponent only if it is far
-/// from 1.
+/// Appends a number as Redis 8 turns it into an argument: the fewest digits that give the same number, with an exponent
+/// only if it is far from 1.
 pub(crate) fn write_number(number: f64, out: &mut Digits) {
     #[expect(clippy::float_cmp, reason = "only a whole number stays exactly the same")]
     if number.abs() <= 2_f64.powi(62) && (number as i64) as f64 == number {
@@ -172,7 +173,7 @@ fn float_text(number: f64) -> String {
         return scientific.to_lowercase();
     };
     let count = digits.bytes().filter(u8::is_ascii_digit).count() as i32;
-    // Of the last digit.
+    // The decimal exponent of the last digit.
     let scale = exponent + 1 - count;
     let is_plain = if scale >= 0 { exponent < count + 7 } else { scale > -7 || exponent.abs() < 4 };
     if is_plain { number.to_string() } else { format!("{digits}e{exponent:+}") }
@@ -209,7 +210,7 @@ pub(crate) fn shortest_g(number: f64, digits: usize) -> String {
 struct ReplyBuilder<'a> {
     watch: &'a Watch,
     fields: &'a Fields,
-    /// Of all that it has made.
+    /// Total bytes converted so far.
     bytes: usize,
 }
 

@@ -1,10 +1,11 @@
 //! One client's socket: reads commands into a buffer for the [`Session`], and writes the session's replies.
 //!
-//! Many clients send all of their commands before they read. So while a client has replies to read, the node reads on, and its commands
-//! wait in the buffer until the socket takes replies again. [`Phase`] says what a connection waits for. In no phase do both
+//! Many clients send a whole pipeline before they read. So the node keeps reading while replies are unsent, and buffers
+//! the commands until the socket is writable again. [`Phase`] says what a connection waits for. In no phase do both
 //! sides block on writing, so a pipeline can't deadlock.
 //!
-//! An idle connection takes less than 2 KiB (a test holds that): it has no read buffer, and what is rare is boxed.
+//! An idle connection takes less than 2 KiB, which a test checks: it has no read buffer, and rarely used state is
+//! boxed.
 
 use std::{
     cell::Cell,
@@ -51,26 +52,27 @@ use crate::{
 
 /// Bytes per read: starts with the minimum and doubles while reads fill it.
 const READ_BYTES: RangeInclusive<usize> = (4 << 10)..=(64 << 10);
-/// Maximum that is read at a time of an argument whose length is known.
+/// Maximum bytes per read of an argument whose length is known.
 const MAX_READ: usize = 1 << 20;
-/// Buffers that one write may take.
+/// Maximum number of buffers in one vectored write.
 const MAX_SLICES: usize = 64;
 /// A closed connection still reads for this long, and this many bytes; see [`Connection::close`].
 const LINGER: Duration = Duration::from_millis(250);
 const LINGER_BYTES: u64 = 1 << 20;
-/// The same for a client that sends something too large. It reads the error only after it has sent all of that.
+/// As [`LINGER`], for a client whose request is too large. It reads the error only after it has sent the whole request.
 const LINGER_REFUSED: Duration = Duration::from_secs(10);
 const LINGER_REFUSED_BYTES: u64 = 1 << 30;
-/// How long a client may take nothing of its last replies.
+/// How long a client may stall while it is sent its last replies.
 const LAST_REPLIES: Duration = Duration::from_secs(30);
-/// How often a connection that may not continue looks whether it may, and one that holds much whether others wait for it.
+/// Poll interval at which a paused connection checks whether it may continue, and one that holds much memory checks
+/// whether others wait for it.
 const MEMORY_CHECK: Duration = Duration::from_millis(100);
 const DISCARDED_AT_ONCE: usize = 16 << 10;
-/// Bytes that the kernel may hold for a client on top of those that are on their way. Its own limit is 4 MiB, which count for the
-/// container.
+/// Unsent bytes that the kernel may buffer for a client beyond those in flight. Its default is 4 MiB, which count
+/// against the container's limit.
 #[cfg(target_os = "linux")]
 const MAX_UNSENT: u32 = 128 << 10;
-/// After this long without data the kernel checks whether the client is still there.
+/// Idle time before TCP keepalive probes start.
 const KEEPALIVE: Duration = Duration::from_mins(5);
 
 /// Serves one client until either side closes the connection.
@@ -104,8 +106,8 @@ pub(super) fn run(stream: TcpStream, port: Arc<PortContext>) -> impl Future<Outp
     }
 }
 
-/// Waits until this thread has closed other connections and looked after those that stay. Thousands of clients may go at once, and it takes
-/// the kernel longer to close a connection than to serve a command.
+/// Limits a thread to closing one connection at a time, between serving the others. Thousands of clients may disconnect
+/// at once, and closing a connection takes the kernel longer than serving a command.
 async fn acquire_close_permit() -> Option<OwnedSemaphorePermit> {
     thread_local! {
         static TURN: Arc<Semaphore> = Arc::new(Semaphore::new(1));
@@ -115,7 +117,7 @@ async fn acquire_close_permit() -> Option<OwnedSemaphorePermit> {
     turn
 }
 
-/// Returns none if the client doesn't begin as this port demands, or goes.
+/// Returns `None` if the client disconnects, or doesn't meet the port's TLS requirements.
 async fn begin_tls(stream: TcpStream, port: Arc<PortContext>) -> Option<Connection> {
     const NO_TLS: &[u8] =
         b"-ERR this port accepts only TLS connections; use an address with rediss://, or the option --tls\r\n";
@@ -158,7 +160,7 @@ impl Input {
         }
     }
 
-    /// The buffer, with space for about `wanted` more bytes. One that holds much grows by as much again.
+    /// Returns the buffer with space for about `wanted` more bytes. A large buffer doubles.
     fn reserve(&mut self, wanted: usize) -> &mut BytesMut {
         let compact = if std::mem::take(&mut self.is_compact) { self.bytes.take() } else { None };
         let bytes = self.bytes.get_or_insert_with(|| READ_BUFFER.take().unwrap_or_default());
@@ -172,7 +174,7 @@ impl Input {
         bytes
     }
 
-    /// Nothing can be read now: gives the buffer back. A few remaining bytes are copied to a small one.
+    /// Releases the buffer while there is nothing to read. A few remaining bytes are copied to a small one.
     fn compact(&mut self) {
         match self.len() {
             0 => self.release_buffer(),
@@ -190,7 +192,7 @@ impl Input {
         self.is_compact = false;
         if let Some(mut bytes) = self.bytes.take() {
             bytes.clear();
-            // A larger one is freed, because other connections need no more.
+            // A larger buffer is freed, because other connections don't need that much.
             if !bytes.try_reclaim(2 * *READ_BYTES.end()) {
                 READ_BUFFER.set(Some(bytes));
             }
@@ -226,12 +228,12 @@ struct Connection {
     input_end: InputEnd,
 }
 
-/// What the next read has to wait for.
+/// The limits that the next read has to wait for.
 #[derive(Default)]
 struct ReadBackpressure {
     /// Bytes of the last read that the throttle has not seen.
     unthrottled_bytes: usize,
-    /// If the connection holds much of what its client has sent.
+    /// Set while the connection holds a large amount of input.
     reservation: Option<Box<InputReservation>>,
 }
 
@@ -239,45 +241,46 @@ struct ReadBackpressure {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum InputEnd {
     Open,
-    /// The node accepts no more.
+    /// The node accepts no more commands.
     ByNode,
-    /// The client sends no more.
+    /// The client has closed its sending side.
     ByClient,
 }
 
-/// What a connection waits for.
+/// The state of a connection, which determines what it waits for.
 enum Phase {
-    /// Everything is answered, and the client has its replies. It may send, until it has been idle for too long.
+    /// All replies are sent. The client may send more until the idle timeout.
     Reading { idle_until: Option<Instant> },
-    /// Commands or replies are on their way.
+    /// Commands or replies are in flight.
     Answering(Intake),
-    /// The node closes, and answers what the client still sends until this time. None: only what it has sent before
-    /// (rule L3, closed connections).
+    /// The node is closing the connection, and answers the commands that arrive before `until`. With `None`, it answers
+    /// only those already received (rule L3, closed connections).
     Draining { intake: Intake, until: Option<Instant> },
     /// Everything is answered, and no more is accepted. [`Connection::close`] does the rest.
     Closing,
 }
 
-/// Whether the node reads what a client sends while it waits for replies. A client with unread replies is still read from, up to a
-/// limit: otherwise one that sends its whole pipeline before it reads would deadlock.
+/// Whether the node reads from a client that is waiting for replies. It keeps reading from a client with unread
+/// replies, up to a limit. Otherwise a client that sends its whole pipeline before it reads would deadlock.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Intake {
     Open,
     /// Nothing is read now: earlier commands have to be answered first, or the connection is ending.
     Paused,
-    /// The client takes no replies, and has sent as much as may wait for that. Its connection ends at this time if it doesn't continue.
+    /// The client reads no replies, and its input buffer is full. It is disconnected at this time unless it makes
+    /// progress.
     Full(Instant),
 }
 
-/// What ends the present [`Phase`].
+/// The events that end the current [`Phase`].
 struct Wait {
-    /// How many bytes to read. 0: the client is not read from now.
+    /// How many bytes to read; 0 pauses reading.
     wanted: usize,
     throttled: Option<Box<ThrottledRead>>,
     writes: bool,
     awaits_replies: bool,
     deadline: Option<Instant>,
-    /// After that time no more is accepted.
+    /// No more input is accepted after the deadline.
     ends_input: bool,
 }
 
@@ -289,7 +292,7 @@ impl Connection {
         options.set_tcp_keepalive(&TcpKeepalive::new().with_time(KEEPALIVE))?;
         #[cfg(target_os = "linux")]
         options.set_tcp_notsent_lowat(MAX_UNSENT)?;
-        // A socket for both families shows IPv4 addresses as IPv6 ones.
+        // A dual-stack socket reports IPv4 addresses as IPv4-mapped IPv6 addresses.
         let canonical = |address: SocketAddr| SocketAddr::new(address.ip().to_canonical(), address.port());
         let peer = canonical(socket.peer_addr()?);
         let local = canonical(socket.local_addr()?);
@@ -325,8 +328,8 @@ impl Connection {
             let drains = draining.is_some() || drain_signal.is_given() || self.session.ends_with_this_reply();
             if !drains && !self.session.is_delayed() {
                 if self.session.has_output() {
-                    // All connections that are ready read first, then all write: a client that waits for the first reply is still
-                    // awake when the others arrive, and waking costs more than writing.
+                    // Let all ready connections read before any writes. A client that waits for the first reply is then
+                    // still awake when the others arrive, and waking it costs more than writing.
                     yield_now().await;
                 }
                 self.write_now()?;
@@ -342,7 +345,7 @@ impl Connection {
                 }
                 draining = Some(Box::new(new));
             }
-            // In one step: what has a name here takes memory of the connection while it waits.
+            // One statement, because every local variable here enlarges the future of a waiting connection.
             let Some(Wait { wanted, throttled, writes, awaits_replies, deadline, ends_input }) =
                 self.next_wait(draining.as_deref())?
             else {
@@ -379,7 +382,7 @@ impl Connection {
         }
     }
 
-    /// None: the connection should be closed.
+    /// Returns `None` if the connection should be closed.
     fn next_wait(&mut self, draining: Option<&Draining>) -> io::Result<Option<Wait>> {
         let phase = self.phase(draining);
         let intake = match phase {
@@ -389,7 +392,7 @@ impl Connection {
         };
         let wanted = if intake == Intake::Open { self.wanted_bytes() } else { 0 };
         let throttled = if wanted > 0 { self.throttled(wanted, draining) } else { None };
-        // A connection that ends has no time for a delay.
+        // A draining connection has no time for a delay.
         let delayed_until = self.session.delayed_until().filter(|_| draining.is_none());
         if delayed_until.is_some() || throttled.is_some() {
             self.reset_stall_timers();
@@ -410,7 +413,7 @@ impl Connection {
         Ok(Some(Wait { wanted, throttled, writes, awaits_replies, deadline, ends_input }))
     }
 
-    /// What to wait for, after everything was done that can be done now.
+    /// Returns the phase to wait in, after all possible work is done.
     fn phase(&mut self, draining: Option<&Draining>) -> Phase {
         let is_answered = self.is_answered();
         if is_answered && (self.session.is_closing() || self.input_end != InputEnd::Open) {
@@ -465,14 +468,14 @@ impl Connection {
         Intake::Full(reservation.until())
     }
 
-    /// The node itself makes the client wait.
+    /// Restarts the stall timers, because the node itself is making the client wait.
     fn reset_stall_timers(&mut self) {
         if let Some(reservation) = &mut self.backpressure.reservation {
             reservation.reset_stall_timer();
         }
     }
 
-    /// An error if the client has to continue and doesn't, while it holds memory that others wait for, or has no room to send more.
+    /// Fails if the client is stalled while it holds memory that others wait for, or while its input buffer is full.
     fn check_reservation(&mut self, intake: Intake) -> io::Result<()> {
         let Some(reservation) = &mut self.backpressure.reservation else { return Ok(()) };
         let waits_for_node = !self.session.has_output() && self.input.len() == 0;
@@ -490,7 +493,7 @@ impl Connection {
         if Instant::now() < reservation.until() { Ok(()) } else { Err(io::Error::new(io::ErrorKind::TimedOut, text)) }
     }
 
-    /// Executes what can be executed now. Returns whether a command continues after other clients of this thread.
+    /// Executes the commands that can run now. Returns whether a command has yielded to other clients of this thread.
     fn process(&mut self) -> io::Result<bool> {
         let session = &mut self.session;
         self.input.process(|bytes| {
@@ -558,7 +561,7 @@ impl Connection {
         }
     }
 
-    /// Whether replies can't be held back, because no command would be accepted before.
+    /// Whether replies must be sent now, because no further command would arrive or be accepted without them.
     fn needs_replies_to_continue(&self) -> bool {
         let is_full = self.session.waits_for_reader() || !self.session.accepts_commands();
         // A client may wait for `QUEUED` before it sends `EXEC`.
@@ -567,24 +570,25 @@ impl Connection {
 
     /// How much to read at once.
     fn wanted_bytes(&self) -> usize {
-        // A user with a limit shares it fairly if nobody reads much at a time.
+        // Small reads share a user's rate limit fairly between its connections.
         let largest = if self.session.rate().is_some() { *READ_BYTES.start() } else { self.read_size as usize };
         largest.max(self.missing_bytes())
     }
 
-    /// What the present command still needs, but not much more than has arrived: its client may never send the rest.
+    /// Returns the bytes that the current command still needs, but not much more than has arrived, because its client
+    /// may never send the rest.
     fn missing_bytes(&self) -> usize {
         let missing = self.session.missing_bytes(self.input.len());
         missing.min(self.input.len().clamp(*READ_BYTES.end(), MAX_READ))
     }
 
-    /// When to continue although nothing happens.
+    /// Returns when to wake up even if no event occurs.
     fn next_deadline(&self, phase: &Phase, throttled: Option<&ThrottledRead>) -> Option<Instant> {
         match phase {
             Phase::Draining { until: end, .. } => *end,
             // The read continues by itself.
             _ if throttled.is_some() => None,
-            // There may be memory again, or others may wait for that of this client. Nothing here would tell.
+            // Poll, because no event signals that memory is free again, or that others wait for this client's memory.
             _ if self.backpressure.reservation.is_some() || self.session.has_unprocessed_input() => {
                 Some(Instant::now() + MEMORY_CHECK)
             }
@@ -593,8 +597,7 @@ impl Connection {
         }
     }
 
-    /// None in the usual case, that the next bytes can be read at once. A connection that ends has too little time to be
-    /// throttled.
+    /// Returns `None` in the usual case that the next read needn't wait. A draining connection is never throttled.
     fn throttled(&mut self, wanted: usize, draining: Option<&Draining>) -> Option<Box<ThrottledRead>> {
         let may_throttle = draining.is_none();
         let throttle = if may_throttle { self.throttle(wanted) } else { None };
@@ -611,7 +614,7 @@ impl Connection {
         must_wait.then(|| Box::new(ThrottledRead { rate, throttle, input_bytes }))
     }
 
-    /// The throttle, if it is on and applies: to large reads, after one that brought something.
+    /// Returns the throttle if it is on and applies, which is to large reads after a read that returned data.
     fn throttle(&self, wanted: usize) -> Option<Arc<ReadThrottle>> {
         if self.backpressure.unthrottled_bytes == 0
             || wanted.max(self.backpressure.unthrottled_bytes) < *READ_BYTES.end()
@@ -622,11 +625,13 @@ impl Connection {
         throttle.is_on().then(|| throttle.clone())
     }
 
-    /// Closes the connection so that the client receives the last replies. They go out in one segment with the end of the
-    /// stream, so a client that has read them can see that no more will come. What the client still sends is read, because
-    /// closing a socket with unread bytes resets the connection, and the client may lose what it has not read yet.
+    /// Closes the connection so that the client receives the last replies. They go out in one segment with the end of
+    /// the stream, so a client that has read them can see that no more will come. What the client still sends is read,
+    /// because closing a socket with unread bytes resets the connection, and the client may lose what it has not read
+    /// yet.
     async fn close(&mut self) -> io::Result<()> {
-        // A pool that gets PONG sends its real command without another check. Without the reply it takes another connection.
+        // A pool that gets PONG sends its real command without another check. Without the reply it takes another
+        // connection.
         let withholds_pong = self.input_end == InputEnd::ByNode && self.session.has_only_pong();
         if self.input_end == InputEnd::ByNode {
             self.session.invalidate_before_close();
@@ -638,7 +643,7 @@ impl Connection {
         }
         self.writer.shutdown().await?;
         if self.input_end == InputEnd::ByClient {
-            // Thousands may go at once, so this does no more than it must.
+            // Thousands of clients may disconnect at once, so skip the remaining steps.
             return Ok(());
         }
         let is_refused = self.session.is_refused();
@@ -647,7 +652,8 @@ impl Connection {
         Ok(())
     }
 
-    /// The client may want to send everything before it reads, so what it sends is read and dropped meanwhile.
+    /// Writes the remaining replies. Input is discarded meanwhile, because the client may send everything before it
+    /// reads.
     async fn write_last_replies(&mut self) -> io::Result<()> {
         let mut deadline = Instant::now() + LAST_REPLIES;
         let Self { reader, writer, session, late_replies, input_end, .. } = self;
@@ -674,7 +680,7 @@ impl Connection {
     }
 }
 
-/// Reads until the end. Other connections of this thread go first after each part, because a client can send without end.
+/// Discards input until EOF. Yields after each read, because a client can send endlessly.
 async fn discard(mut reader: impl AsyncRead + Unpin) -> io::Result<()> {
     let mut part = vec![0; DISCARDED_AT_ONCE];
     while reader.read(&mut part).await? > 0 {
@@ -685,9 +691,9 @@ async fn discard(mut reader: impl AsyncRead + Unpin) -> io::Result<()> {
 
 /// A read that has to wait.
 struct ThrottledRead {
-    /// The limit of the user.
+    /// The user's rate limit.
     rate: Option<Arc<CommandRate>>,
-    /// For memory.
+    /// The throttle for memory pressure.
     throttle: Option<Arc<ReadThrottle>>,
     /// Bytes that the connection holds after this read.
     input_bytes: usize,
@@ -710,7 +716,8 @@ fn read<'a>(
     }
 }
 
-/// The buffer is taken for each attempt and given back when there is nothing to read, so that an idle connection has none.
+/// Takes the buffer for each attempt and releases it when there is nothing to read, so that an idle connection holds
+/// none.
 fn read_once<'a>(
     reader: &'a mut Reader,
     input: &'a mut Input,
@@ -740,7 +747,7 @@ impl ThrottledRead {
         }
         if let Some(throttle) = throttle {
             throttle.wait(backpressure.unthrottled_bytes).await;
-            // They are paid, also if this future is dropped before it has read anything.
+            // These bytes count as throttled, even if this future is dropped before it has read anything.
             backpressure.unthrottled_bytes = 0;
         }
         if let Some(reservation) = &mut backpressure.reservation {
@@ -753,7 +760,8 @@ fn now() -> Millis {
     read_clock().unwrap_or_default().now
 }
 
-/// Returns none at once without a deadline. An `async fn` would take more of a connection's memory.
+/// Returns a future for the deadline, which yields `None` immediately if there is none. An `async fn` would enlarge
+/// each connection.
 fn passed(deadline: Option<Instant>) -> OptionFuture<Pin<Box<Sleep>>> {
     deadline.map(|time| Box::pin(sleep_until(time))).into()
 }

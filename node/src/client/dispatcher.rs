@@ -1,8 +1,10 @@
-//! The task that gives this node's events to its connections. There is only one, so all connections see one order.
+//! The task that delivers this node's events to its connections. There is only one, so all connections see the same
+//! order.
 //!
-//! The costly part of a fan-out is the write to each socket. So the dispatcher first fills the mailboxes, and then wakes their connections:
-//! one write carries many messages. It wakes only a few at a time, because a thread runs its tasks in order: a forwarded and replicated
-//! command needs dozens of turns, and in each it would wait for all subscribers that are awake (rule E8, limits of pushes).
+//! The expensive part of a fan-out is the write to each socket. So the dispatcher first fills the mailboxes, and then
+//! wakes their connections, and one write carries many messages. It wakes only a few connections at a time, because a
+//! thread runs its tasks in FIFO order. A forwarded and replicated command is scheduled dozens of times, and would wait
+//! for all awake subscribers each time (rule E8, limits of pushes).
 
 use std::sync::Arc;
 
@@ -23,21 +25,22 @@ use super::{
 };
 use crate::threads::Threads;
 
-/// About the nanoseconds that a push into one mailbox takes.
+/// Estimated nanoseconds per push into one mailbox.
 const PUSH_WORK: usize = 100;
-/// The same for a step of pattern matching.
+/// Estimated nanoseconds per step of pattern matching.
 const STEP_WORK: usize = 3;
-/// After this much work other tasks get their turn.
+/// The dispatcher yields after this much work.
 const MAX_WORK_AT_ONCE: usize = 50_000;
 /// Connections that are woken at once, for each thread.
 const WAKEUPS_AT_ONCE: usize = 8;
 /// Connections are woken after so many bytes of pushes: half of what a mailbox may hold while memory is short.
 const MAX_UNWOKEN_BYTES: usize = 32 << 10;
-/// The same for the invalidations of all connections together, each of which has its own copy.
+/// Connections are also woken after this many bytes of invalidations in total, because each connection has its own copy
+/// of those.
 const MAX_UNSHARED_BYTES: usize = 512 << 10;
 /// Consecutive messages of a channel become one push, up to this [weight](Event::weight).
 const MAX_MERGED_WEIGHT: usize = 16 << 10;
-/// The invalidations of so many events share a write.
+/// The invalidations of this many events share a write.
 const CHANGES_AT_ONCE: usize = 128;
 
 /// Never returns.
@@ -63,7 +66,7 @@ struct FanOut<'a> {
     unwoken_bytes: usize,
     /// Connections that were woken and may not have run yet.
     woken: usize,
-    /// In this turn.
+    /// Work since the dispatcher last yielded.
     work: usize,
 }
 
@@ -141,7 +144,7 @@ impl FanOut<'_> {
         }
     }
 
-    /// `messages`: at least one, and all with the same receivers.
+    /// Delivers `messages`, which must not be empty and must all have the same receivers.
     async fn publish(&mut self, messages: &[Publication], patterns: &[Bytes]) {
         let first = &messages[0];
         let mut interests = vec![Interest { kind: first.kind(), name: Bytes::copy_from_slice(&first.channel) }];
@@ -218,7 +221,7 @@ impl FanOut<'_> {
     async fn let_connections_write(&mut self) {
         self.wake_all().await;
         if self.port.memory.replies.is_full() {
-            // Mailboxes may hold only little now, and other threads may be behind this one.
+            // The mailbox limit is low now, and other threads may lag behind this one.
             self.threads.until_woken_tasks_ran().await;
         }
         self.end_turn().await;

@@ -1,8 +1,8 @@
 //! Puts the replies of one connection into the order of its requests.
 //!
-//! Redis' protocol has no request ids: the third reply belongs to the third command. But commands may be answered by
-//! different members at different times, and one command may have parts for several partitions. So each request has an entry
-//! here from the first unanswered one on, and a reply is written when all before it are.
+//! RESP has no request ids: the third reply belongs to the third command. But different members answer at different
+//! times, and one command may have parts for several partitions. So every request from the first unanswered one on has
+//! an entry here, and a reply is written after all earlier replies.
 
 use std::collections::VecDeque;
 
@@ -22,7 +22,8 @@ use crate::engine::reply_router::LateReply;
 
 /// Larger collections are freed when all requests are answered, so that an idle connection takes little memory.
 const KEPT_CAPACITY: usize = 4;
-/// A command that may take long counts as so many in flight, so that a pipeline of them doesn't hold up the stream to another node.
+/// A potentially slow command counts as this many in flight, so that a pipeline of them doesn't block the stream to
+/// another node.
 pub(super) const SLOW_COMMAND_WEIGHT: u32 = 64;
 /// The capacity that follows [`KEPT_CAPACITY`], so that a pipeline doesn't grow the collections step by step.
 const PIPELINE_CAPACITY: usize = 28;
@@ -64,11 +65,11 @@ impl ReplyState {
 pub(super) struct Parts {
     /// Empty for a request to all nodes, which has one reply.
     pub(super) partitions: SmallVec<[Partition; 1]>,
-    /// In the same order; none: unanswered.
+    /// In the order of `partitions`; `None` while unanswered.
     pub(super) replies: SmallVec<[Option<PartReply>; 1]>,
-    /// How their replies become one. None: there is only one part.
+    /// How to merge the parts' replies; `None` if there is only one part.
     pub(super) merge: Option<ReplyMerge>,
-    /// Most values that the reply has, or [`SLOW_COMMAND_WEIGHT`].
+    /// Maximum number of values in the reply, or [`SLOW_COMMAND_WEIGHT`].
     pub(super) values: u32,
     /// Bytes of the request, which other members may keep until it is answered.
     pub(super) request_bytes: u32,
@@ -101,7 +102,7 @@ impl Parts {
     }
 }
 
-/// What to do after a reply was received.
+/// The action to take after a reply was received.
 pub(super) enum Received {
     Nothing,
     /// Replies that other members hold are not needed, because another part of their request has failed.
@@ -115,15 +116,15 @@ pub(super) struct ReplyQueue {
     queue: VecDeque<Entry>,
     /// Number of the request at the front.
     first: u64,
-    /// Parts or values of the unanswered requests, whichever is more for each.
+    /// Sum over the unanswered requests of their parts or values, whichever is more.
     unanswered: u32,
     /// Entries at the front that are answered, and only wait for the client to read.
     answered: u32,
-    /// Bytes of the requests after those.
+    /// Bytes of the requests behind the `answered` entries.
     request_bytes: u32,
-    /// About how many bytes the replies take that wait for earlier ones.
+    /// Estimated bytes of the replies that wait for earlier ones.
     waiting_bytes: usize,
-    /// How much other members hold.
+    /// Size of the replies that other members buffer.
     remote_kib: u32,
     awaited: AwaitedPartitions,
 }
@@ -143,7 +144,8 @@ impl ReplyQueue {
         self.queue.is_empty()
     }
 
-    /// Unanswered requests, or their parts or values where those are more: another member may have to hold a reply's values.
+    /// Returns the number of unanswered requests. A request counts once for each part or value, because another member
+    /// may have to buffer the values.
     pub(super) fn in_flight(&self) -> usize {
         self.queue.len().max(self.unanswered as usize)
     }
@@ -302,7 +304,7 @@ impl ReplyQueue {
                 let Some(place) = parts.replies.get_mut(part) else { return Received::Nothing };
                 match (&place, &reply) {
                     (None, _) => {}
-                    // The member that held it is gone.
+                    // The member that buffered the reply has failed.
                     (Some(PartReply::Remote(_)), _) => {
                         *place = Some(reply);
                         self.count_remote_bytes();
@@ -321,7 +323,7 @@ impl ReplyQueue {
         self.merge(index, out, stats)
     }
 
-    /// All parts of this request are answered.
+    /// Merges the replies of a request whose parts are all answered.
     fn merge(&mut self, index: usize, out: &mut OutputBuffer, stats: &CommandStats) -> Received {
         let entry = &mut self.queue[index];
         let ReplyState::Parts(parts) = std::mem::replace(&mut entry.state, ReplyState::Ready(Reply::Nil)) else {
@@ -363,8 +365,8 @@ impl ReplyQueue {
         Received::Nothing
     }
 
-    /// Writes more of the long reply at the front of the queue, until about `window` bytes wait for the client. None: the
-    /// reply at the front is no long one, or is not there yet.
+    /// Writes more of the long reply at the front of the queue, until about `window` bytes wait for the client. Returns
+    /// `None` if the front is not a long reply, or is unanswered.
     pub(super) fn write_long(&mut self, out: &mut OutputBuffer, window: usize) -> Option<WriteProgress> {
         let Entry { protocol, state: ReplyState::Long(long), .. } = self.queue.front_mut()? else { return None };
         let progress = long.write(*protocol, out, window);

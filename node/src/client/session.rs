@@ -1,11 +1,11 @@
 //! Per-connection state: parsing, dispatch and reply order.
 //!
-//! Commands are processed in groups of up to 16: first all of a group are parsed and looked up, then the memory that their
-//! keys are in is prefetched, then they are executed one after the other. The effects of all groups are applied at the end.
+//! Commands are processed in groups of up to 16. A group is first parsed and looked up, then its entries are
+//! prefetched, and then its commands are executed in order. The effects of all groups are applied at the end.
 //!
-//! A command must wait if an earlier one for the same partition is unanswered and the topology has changed since, because the
-//! two could go to different primaries and be executed in the wrong order (rule F2, order of commands). Then no more
-//! input is processed until it could be sent.
+//! A command must wait if an earlier one for the same partition is unanswered and the topology has changed since,
+//! because the two could go to different primaries and be reordered (rule F2, order of commands). No more input is
+//! processed until it is sent.
 
 mod dispatch;
 mod loads;
@@ -62,10 +62,11 @@ use crate::{
 
 /// Unanswered requests of one connection, or parts of requests, beyond which no more are accepted.
 pub const MAX_IN_FLIGHT: usize = 1024;
-/// First words of a line that a web browser sends. A page that a user visits could make it send commands in the lines behind.
+/// First words of the lines of an HTTP request. A web page could make a browser send commands in a request's body.
 const HTTP: [&[u8]; 2] = [b"post", b"host:"];
 
-/// The longest that replies wait for the other replies to the same read. Only a stalled command makes them wait that long.
+/// Maximum time that replies wait for the other replies to the same read. Only a stalled command makes them wait that
+/// long.
 const MAX_PIPELINE_DELAY: Duration = Duration::from_millis(10);
 
 /// Bytes of replies that a client may leave unread before it has authenticated.
@@ -77,7 +78,7 @@ enum CloseState {
     Open,
     /// After the replies to what was accepted, because of `QUIT`.
     AfterReplies,
-    /// The same, but the client sends something that is not accepted, and may continue with it for a while.
+    /// After those replies too, but because the client's input was refused. The client may keep sending for a while.
     Refused,
     /// At once: the rest of a reply is lost, or the client doesn't read while memory is short.
     Broken,
@@ -113,7 +114,7 @@ pub(super) struct Session {
     charged: Charged,
 }
 
-/// What can't be done now. Boxed, because an idle connection should take little memory.
+/// Work that has to wait. Boxed, because an idle connection should take little memory.
 #[derive(Default)]
 struct DeferredWork {
     waits: Option<Box<Waits>>,
@@ -132,7 +133,7 @@ struct DeferredWork {
 /// Keeps finished replies in the output for a while.
 struct WriteDelay {
     until: Instant,
-    /// The delay ends early once this many requests are answered. None: it is a drill's.
+    /// The delay ends early once this many requests are answered. `None` for a drill's delay.
     awaited_requests: Option<u64>,
 }
 
@@ -164,7 +165,8 @@ impl Session {
         self.close_state != CloseState::Open
     }
 
-    /// Whether the connection must be closed at once, because the client can't be told otherwise that a reply is incomplete.
+    /// Whether the connection must be closed at once, because the client can't be told otherwise that a reply is
+    /// incomplete.
     pub(super) fn is_broken(&self) -> bool {
         self.close_state == CloseState::Broken
     }
@@ -195,7 +197,8 @@ impl Session {
         self.queued_bytes() + self.blocking_bytes() + self.replies.request_bytes()
     }
 
-    /// Bytes of commands that may wait until the client reads its replies. Those of strangers never wait.
+    /// Returns how many bytes of commands may be buffered until the client reads its replies. Commands of
+    /// unauthenticated clients are never buffered.
     pub(super) fn max_queued_bytes(&self) -> usize {
         if self.login.is_authenticated() { limits(&self.login, &self.port).request } else { 0 }
     }
@@ -219,7 +222,7 @@ impl Session {
         self.client.has_just_pinged() && self.output.remaining() == PONG.len() && PONG.starts_with(self.output.chunk())
     }
 
-    /// Whether the client should connect to another node, and has a reply to take with it.
+    /// Whether the connection closes with the pending reply, for rebalancing.
     pub(super) fn ends_with_this_reply(&self) -> bool {
         self.has_output() && self.client.should_move() && !self.has_transaction_state() && !self.gets_pushes()
     }
@@ -243,8 +246,8 @@ impl Session {
         self.deferred.write_delay.as_ref().map(|delay| delay.until)
     }
 
-    /// Lets the replies to all commands so far leave in one write, as Redis answers one read with one write. They come from
-    /// several nodes, and a write for each node would cost more than the commands.
+    /// Sends the replies to all commands so far in one write, as Redis answers one read with one write. They come from
+    /// several nodes, and a write per node would cost more than the commands.
     fn write_replies_together(&mut self) {
         let awaited_requests = Some(self.replies.next_request());
         let delay = || Box::new(WriteDelay { until: Instant::now() + MAX_PIPELINE_DELAY, awaited_requests });
@@ -268,7 +271,7 @@ impl Session {
             return;
         };
         let delay = self.port.engine.node().protection().read_delay(command, &group.args[args.clone()]);
-        // Not longer because of later commands: they could hold back the first reply for ever.
+        // Later commands don't extend the delay, or they could hold back the first reply forever.
         let is_drilled = self.deferred.write_delay.as_ref().is_some_and(|delay| delay.awaited_requests.is_none());
         if !delay.is_zero() && !is_drilled {
             let until = Instant::now() + delay;
@@ -276,7 +279,7 @@ impl Session {
         }
     }
 
-    /// The limit of the user, if it has one.
+    /// Returns the user's rate limit, if any.
     #[inline]
     pub(super) fn rate(&self) -> Option<&Arc<CommandRate>> {
         self.login.rate()
@@ -292,7 +295,7 @@ impl Session {
         self.charge_memory();
     }
 
-    /// An error if the socket took nothing.
+    /// Counts written bytes. Fails if the socket accepted none.
     pub(super) fn count_written(&self, count: usize) -> io::Result<()> {
         self.port.clients.count_bytes(0, count);
         if count == 0 { Err(io::ErrorKind::WriteZero.into()) } else { Ok(()) }
@@ -407,7 +410,7 @@ impl Session {
         taken
     }
 
-    /// Executes a command of a group, or holds it if it must wait. Returns its entry in the command table, if it has one.
+    /// Executes a command of a group, or defers it if it must wait. Returns its entry in the command table, if any.
     fn execute_parsed(
         &mut self,
         batch: &mut Batch,
@@ -489,7 +492,7 @@ impl Session {
         }
     }
 
-    /// A reply that was not ready at once has arrived.
+    /// Handles a reply that was not ready immediately.
     fn receive_reply(&mut self, request_id: RequestId, reply: LateReply) {
         if matches!(reply, LateReply::Wake) {
             return;
@@ -504,7 +507,7 @@ impl Session {
         }
     }
 
-    /// Whether a command continues after other clients of this thread.
+    /// Whether a command has to yield to other clients of this thread.
     pub(super) fn should_yield(&self) -> bool {
         self.deferred.yields || self.deferred.waits.is_some() && self.has_ready_task()
     }

@@ -36,7 +36,7 @@ use crate::engine::Engine;
 
 /// Streams that other members may have open to this one.
 const MAX_STREAMS: usize = 2048;
-/// So many messages are decoded before the first one is applied, so that memory for all of them is prefetched together.
+/// This many messages are decoded before the first is applied, so that their memory is prefetched together.
 const PREFETCH: usize = 32;
 
 pub(super) struct IncomingStreams {
@@ -76,7 +76,7 @@ impl IncomingStreams {
                 return timeout(OPENING_TIMEOUT, refuse).await?;
             }
         };
-        // Before the answer, because the peer may send requests as soon as it has it.
+        // Before the handshake's reply, because the peer may send requests as soon as it has that reply.
         let _guard = (!is_control).then(|| DataStream::begin(self, &name));
         timeout(OPENING_TIMEOUT, frames.send(opening(answer))).await??;
         allow_large_frames(&mut frames);
@@ -206,8 +206,8 @@ fn decode(message: wire::Message, peer: &MemberName, now: Millis) -> Option<Mess
     None
 }
 
-/// Tells the node when a peer's data stream begins, and when the newest one ends, however it ends: replies that were on their
-/// way over it are lost.
+/// Tells the node when a peer's data stream begins, and when its newest one ends for any reason, which loses the
+/// replies in flight.
 struct DataStream<'a> {
     streams: &'a IncomingStreams,
     peer: &'a MemberName,
@@ -229,7 +229,7 @@ impl Drop for DataStream<'_> {
     fn drop(&mut self) {
         let mut open = self.streams.open.lock();
         if let Some(has_another) = open.end(self.peer, self.number) {
-            // Under the lock, so that what the end of a stream does comes before the beginning of the next.
+            // Under the lock, so that the end of a stream is handled before the next stream begins.
             self.streams.port.engine.call(|node, clock, _, effects| {
                 node.peers().replies_lost(self.peer, clock, effects);
                 if has_another {
@@ -240,8 +240,8 @@ impl Drop for DataStream<'_> {
     }
 }
 
-/// Numbers of the open data streams of each peer. There are several while a former process of the same name still runs, and while
-/// the end of a broken stream is not noticed yet.
+/// The numbers of each peer's open data streams. There are several while a former process of the same name still runs,
+/// or while a broken stream is not detected yet.
 #[derive(Default)]
 struct OpenStreams {
     last: u64,
@@ -255,7 +255,8 @@ impl OpenStreams {
         self.last
     }
 
-    /// If this was the newest one of its peer, on which replies were on their way: whether another one is open.
+    /// Removes a stream. If it was its peer's newest, which carried the replies, returns whether another stream is
+    /// open.
     fn end(&mut self, peer: &MemberName, number: u64) -> Option<bool> {
         let numbers = self.of.get_mut(peer)?;
         let was_newest = numbers.last() == Some(&number);

@@ -1,7 +1,8 @@
-//! The events on their way to one member, which may be this one (rule E5, queues of events).
+//! The queue of events for one member, which may be this member (rule E5, event queues).
 //!
-//! Publishers can be slowed down, but writes are not, and one command can change more keys than a feed holds. So a long backlog replaces the
-//! events of writes by a [`Summary`], before it overflows and closes all subscribers of the member.
+//! Publishers get backpressure, but writes don't, and one command can change more keys than a feed holds. So under a
+//! long backlog the events of writes are coalesced into a [`Summary`]. Otherwise the feed would overflow, which
+//! disconnects all subscribers of the member.
 
 use std::{
     collections::{BTreeSet, VecDeque},
@@ -21,10 +22,12 @@ use crate::{effects::Effects, event::Event, membership::member::MemberName};
 const MAX_UNDELIVERED: u64 = 8 << 20;
 /// With more undelivered bytes than this, all events of writes are summarized.
 const MAX_UNSUMMARIZED: u64 = 7 << 20;
-/// Undelivered names of changed keys beyond which further ones are summarized. Well below the backlog at which `PUBLISH` is refused.
+/// Beyond this many undelivered bytes of changed keys, further changes are summarized. Well below the backlog at which
+/// `PUBLISH` is refused.
 const MAX_CHANGED_BYTES: u64 = 2 << 20;
 
-/// An event that stands for many others. While it is queued, it also covers later changes, because the member handles it after them.
+/// An event that replaces many others. While it is queued it also covers later changes, because the member handles it
+/// after they were made.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Summary {
     PartitionChanged(Partition),
@@ -41,7 +44,7 @@ impl From<Summary> for Event {
 }
 
 pub(super) struct Feed {
-    /// None: this member.
+    /// `None` for this member's own feed.
     peer: Option<MemberName>,
     /// Bytes of events that still wait for their changes to be acknowledged.
     reserved: AtomicUsize,
@@ -55,11 +58,11 @@ struct Queue {
     /// The position of the first queued event.
     start: u64,
     end: u64,
-    /// The member has given the events before this position to its connections.
+    /// The member has delivered the events before this position to its connections.
     delivered: u64,
     /// Events were dropped, and the member was not told yet.
     has_dropped: bool,
-    /// At least the undelivered bytes of [`Event::Changed`].
+    /// Upper bound of the undelivered bytes of [`Event::Changed`].
     changed_bytes: u64,
     /// Summaries that were queued since events were last taken.
     summaries: BTreeSet<Summary>,
@@ -101,7 +104,7 @@ impl Queue {
         self.events.push_back(event);
     }
 
-    /// The position jumps, which tells the member of the gap.
+    /// Drops the queued events and skips their positions, so that the member detects a gap.
     fn drop_all(&mut self) {
         self.events = VecDeque::new();
         self.end += 1;
@@ -116,7 +119,7 @@ impl Feed {
         Arc::new(Self { peer, reserved: AtomicUsize::new(0), queue: Mutex::default() })
     }
 
-    /// Bytes that the member has not given to its connections yet.
+    /// Returns the bytes that the member has not delivered to its connections yet.
     pub(super) fn backlog(&self) -> usize {
         let queue = self.queue.lock();
         (queue.end - queue.delivered) as usize + self.reserved.load(Ordering::Relaxed)
@@ -179,7 +182,7 @@ impl Recipients {
         self.0.iter().map(|feed| feed.backlog()).max().unwrap_or(0)
     }
 
-    /// Starts to wait until no member has more than `max_backlog` bytes of its present backlog left.
+    /// Returns a wait that ends when no member has more than `max_backlog` bytes of its current backlog left.
     pub(crate) fn catch_up(self, max_backlog: usize) -> CatchUp {
         let with_target = |feed: Arc<Feed>| {
             let target = feed.delivered() + feed.backlog().saturating_sub(max_backlog) as u64;
@@ -189,7 +192,7 @@ impl Recipients {
     }
 }
 
-/// A publisher's wait for its recipients. Later events of others don't prolong it.
+/// A publisher's wait for its recipients. Later events of other publishers don't prolong it.
 pub(crate) struct CatchUp {
     /// Each feed with the position that its member has to deliver.
     targets: SmallVec<[(Arc<Feed>, u64); 2]>,
@@ -198,12 +201,13 @@ pub(crate) struct CatchUp {
 
 impl CatchUp {
     pub(super) fn is_done(&self) -> bool {
-        // A target is never reached if reserved events were undone.
+        // A target is never reached if reserved events were rolled back.
         self.targets.iter().all(|(feed, target)| feed.delivered() >= *target || feed.backlog() <= self.max_backlog)
     }
 }
 
-/// An event with its recipients, in whose backlogs it counts from now on. Dropping it makes no gap: the event never happened.
+/// An event with its recipients, in whose backlogs it already counts. Dropping it causes no gap: the event never
+/// happened.
 pub(crate) struct AddressedEvent {
     event: Event,
     pub(crate) recipients: Recipients,
@@ -221,7 +225,7 @@ impl AddressedEvent {
         self.event.weight()
     }
 
-    /// `partition`: where the event happened.
+    /// Queues the event for its recipients. `partition` is where it happened.
     pub(crate) fn send(self, partition: Option<Partition>, effects: &mut Effects) {
         for feed in &self.recipients.0 {
             feed.queue.lock().push(&self.event, partition);
@@ -229,7 +233,7 @@ impl AddressedEvent {
         }
     }
 
-    /// Nobody knows whether the event's change has survived, so its recipients get a gap. The next tick wakes them.
+    /// Gives the recipients a gap, because the event's change may or may not have survived. The next tick wakes them.
     pub(crate) fn lose(self) {
         for feed in &self.recipients.0 {
             feed.queue.lock().drop_all();

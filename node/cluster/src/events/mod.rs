@@ -1,4 +1,5 @@
-//! Brings events to the members whose clients wait for them: pub/sub messages, keyspace events, invalidations (rules E1 to E6, events).
+//! Brings events to the members whose clients wait for them: pub/sub messages, keyspace events, invalidations (rules E1
+//! to E6, events).
 //!
 //! ```text
 //! subscriber's member                         primary of the partition
@@ -46,9 +47,9 @@ pub(crate) const PACED_BACKLOG: usize = 256 << 10;
 /// While a recipient has a longer backlog, `PUBLISH` is refused.
 pub(crate) const MAX_PUBLISH_BACKLOG: usize = 4 << 20;
 const MAX_PACING: Duration = Duration::from_secs(1);
-/// Patterns of one member, and the same for prefixes. Each event is compared with all of them.
+/// Maximum number of patterns of one member, and of its prefixes. Each event is compared with all of them.
 const MAX_PATTERNS: usize = 1024;
-/// The interests of all members together take this part of `max_memory`.
+/// The interests of all members together may take `max_memory` divided by this.
 const INTERESTS_SHARE: u64 = 64;
 const INTEREST_BYTES: (u64, u64) = (2 << 20, 16 << 20);
 
@@ -67,7 +68,7 @@ struct PacedReply {
 
 /// The result of looking for an event's recipients.
 pub(crate) struct Addressing {
-    /// None: nobody is interested.
+    /// `None` if no member is interested.
     pub(crate) event: Option<AddressedEvent>,
     /// Subscriptions in the whole cluster that match a message (rule P3, counts).
     pub(crate) receivers: u64,
@@ -81,9 +82,9 @@ pub struct Events {
     /// A summary of all members' interests, which writes read without a lock (rule E9, cost).
     wanted: AtomicU8,
     keyspace_flags: AtomicU32,
-    /// The flags in this node's settings, which hold beside those of `CONFIG SET`.
+    /// The keyspace flags in this node's settings, which apply in addition to those of `CONFIG SET`.
     configured_flags: AtomicU32,
-    /// A member has had interests. Until then there is nothing to send or to check.
+    /// Some member has had interests. Until then there is nothing to send or check.
     is_used: AtomicBool,
     has_been_primary: AtomicBool,
     had_lease: AtomicBool,
@@ -140,7 +141,7 @@ impl Events {
         }
     }
 
-    /// Every live member has the interests of this ticket and of all lower ones.
+    /// Returns the highest ticket up to which every live member has confirmed this member's interests.
     pub fn confirmed(&self) -> InterestTicket {
         InterestTicket(self.state.read().promised)
     }
@@ -170,7 +171,7 @@ impl Events {
         self.is_used.load(Ordering::Acquire)
     }
 
-    /// To be called after any member's interests have changed.
+    /// Recomputes `wanted`. Must be called after any member's interests have changed.
     fn summarize(&self, state: &EventsState) {
         let has = |kind| state.members().any(|(table, _)| !table.of(kind).is_empty());
         let keyspace_flags = state.keyspace.flags | self.configured_flags();
@@ -226,7 +227,8 @@ impl Events {
         self.announce(&mut state, interests, effects)
     }
 
-    /// The counter is at least the wall time, so that it wins even on a member that has not heard of the present value.
+    /// Sets the cluster's keyspace flags. The counter is at least the wall time, so the new value wins even if this
+    /// member has not received the current one.
     pub(crate) fn set_keyspace_flags(&self, flags: u32, wall: u64, effects: &mut Effects) -> InterestTicket {
         let mut state = self.state.write();
         state.keyspace = KeyspaceSetting { counter: wall.max(state.keyspace.counter.saturating_add(1)), flags };
@@ -255,7 +257,7 @@ impl Events {
         }
     }
 
-    /// For a node that is in no cluster.
+    /// Confirms all interests of a node that is in no cluster.
     pub(crate) fn confirm_alone(&self) {
         let mut state = self.state.write();
         state.promised = state.version;
@@ -263,7 +265,7 @@ impl Events {
 
     // ---- making events
 
-    /// To be called before this member serves a partition.
+    /// Must be called before this member serves a partition.
     pub(crate) fn becomes_primary(&self) {
         self.has_been_primary.store(true, Ordering::SeqCst);
     }
@@ -282,7 +284,8 @@ impl Events {
         Addressing { event, receivers, work }
     }
 
-    /// Keeps a reply until the recipients have caught up. A connection has a limit of unanswered commands, so this slows it down.
+    /// Delays a reply until the recipients have caught up. This is backpressure, because a connection's in-flight
+    /// commands are limited.
     pub(crate) fn pace(&self, origin: Origin, reply: Reply, catch_up: CatchUp, now: Millis) {
         self.paced.lock().push(PacedReply { origin, reply, catch_up, until: now + MAX_PACING });
     }
@@ -309,7 +312,7 @@ impl Events {
         Delivery { has_gap, events }
     }
 
-    /// Whether the events of a partition arrive here at present. `suspicion_time`: the suspicion time.
+    /// Whether this member currently receives the events of a partition.
     pub(crate) fn receives_from(
         &self,
         partition: Partition,
@@ -375,7 +378,7 @@ impl Events {
         let mut state = self.state.write();
         let former = state.peer(from.clone(), now).apply(update);
         if update.keyspace > state.keyspace {
-            // Passed on, because the member that has set it may end before all others have it.
+            // Relayed, because the member that set the flags may exit before all others have them.
             state.keyspace = update.keyspace;
             state.announce(&[], effects);
         }
@@ -407,7 +410,7 @@ impl Events {
         state.note(continuity, effects);
     }
 
-    /// Tells the other members that no event follows, so that they see no gap when this member ends.
+    /// Announces the end of this member's events, so that its exit causes no gap.
     pub(crate) fn finish(&self, effects: &mut Effects) {
         let mut state = self.state.write();
         state.is_leaving = true;
@@ -417,7 +420,6 @@ impl Events {
         }
     }
 
-    /// `suspicion_time`: the suspicion time.
     pub(crate) fn tick(&self, view: &View, suspicion_time: Duration, now: Millis, effects: &mut Effects) {
         let has_lease = view.has_lease(now);
         let has_lost_lease = self.had_lease.swap(has_lease, Ordering::Relaxed) && !has_lease;

@@ -1,4 +1,4 @@
-//! The exchange of interests and events with one process of another member.
+//! The exchange of interests and events with one generation of another member.
 
 use std::{sync::Arc, time::Duration};
 
@@ -10,12 +10,12 @@ use crate::{
     membership::member::{Generation, MemberName, MemberState},
 };
 
-/// The peer learns of delivered events after so many bytes, or else at the next tick.
+/// Delivery is reported to the peer after this many bytes, or else at the next tick.
 const REPORT_EVERY: u64 = 32 << 10;
 /// The whole table is sent again to a member that has confirmed nothing new for this long.
 const RESEND: Duration = Duration::from_secs(1);
 const KEEPALIVES_PER_SUSPICION: u32 = 5;
-/// How long the state of a process is kept that no topology has named.
+/// How long to keep the state of a process that no topology has named.
 const STRANGER_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// The state of the peer's events for this member.
@@ -30,7 +30,7 @@ enum Source {
     Finished,
 }
 
-/// The answer to whether events may have been lost (rule E6, gaps).
+/// Whether events may have been lost (rule E6, gaps).
 #[derive(Clone, Copy, PartialEq, Eq)]
 #[must_use]
 pub(super) enum Continuity {
@@ -64,13 +64,14 @@ pub(super) struct Peer {
     /// Counter of a topology in which the process was a member.
     pub(super) member_at: Option<u64>,
     created: Millis,
-    /// When the peer's last batch came, and when it is sent the next one at the latest while it tracks keys.
+    /// When the peer's last batch arrived.
     last_heard: Millis,
+    /// While the peer tracks keys, it is sent a batch by this time at the latest.
     next_keepalive: Millis,
     gone_since: Option<Millis>,
-    /// Since when the peer has confirmed nothing new although it should.
+    /// Since when the peer has made no progress in confirming this member's interests.
     behind_since: Option<Millis>,
-    /// Since when the peer is a primary without interests that clients rely on.
+    /// Since when the peer has been a primary without knowing interests that clients rely on.
     uninformed_since: Option<Millis>,
 }
 
@@ -106,12 +107,13 @@ impl Peer {
         self.source == Source::Finished
     }
 
-    /// `promised`: the version of this member's interests that clients rely on.
+    /// Whether the peer sends all events for `promised`, the version of this member's interests that clients rely on.
     pub(super) fn sends_all_events(&self, promised: u64) -> bool {
         self.source == Source::Open && self.confirmed >= promised
     }
 
-    /// A stream may stall without ending. Only a member that tracks keys gets keepalives, and so can rely on this.
+    /// Detects a stream that has stalled without closing. Reliable only while this member tracks keys, and so gets
+    /// keepalives.
     pub(super) fn is_heard(&self, suspicion_time: Duration, now: Millis) -> bool {
         now < self.last_heard + suspicion_time || mutant!("tracking_trusts_a_stalled_stream")
     }
@@ -120,7 +122,8 @@ impl Peer {
         self.last_heard = now;
     }
 
-    /// Returns whether a batch has become due, so that the peer knows that its invalidations arrive (rule I5, missed changes).
+    /// Schedules a keepalive, which tells the peer that its invalidations arrive (rule I5, missed changes). Returns
+    /// whether a batch has become due.
     pub(super) fn keep_alive(&mut self, suspicion_time: Duration, now: Millis) -> bool {
         let is_due = now >= self.next_keepalive && !self.interests.of(InterestKind::Prefix).is_empty();
         if is_due {
@@ -130,7 +133,7 @@ impl Peer {
         is_due
     }
 
-    /// Returns the version that the table had before. None: the update doesn't continue the table.
+    /// Applies an update and returns the table's previous version, or `None` if the update doesn't continue the table.
     pub(super) fn apply(&mut self, update: &InterestUpdate) -> Option<u64> {
         self.owes_batch = true;
         self.member_at = self.member_at.max(Some(update.epoch));
@@ -144,7 +147,7 @@ impl Peer {
         Some(std::mem::replace(&mut self.version, update.version))
     }
 
-    /// This member has been a primary while it had this version of the peer's interests.
+    /// Records that this member has been a primary while it had this version of the peer's interests.
     pub(super) fn served_with(&mut self, version: u64) {
         self.serving_from.get_or_insert(version);
     }
@@ -152,7 +155,7 @@ impl Peer {
     pub(super) fn receive(&mut self, batch: EventBatch, promised: u64) -> Continuity {
         self.feed.set_delivered(batch.delivered);
         if batch.position < self.expected {
-            // From a stream that has ended. Its events have counted as a gap.
+            // The batch is from a closed stream, whose events were already reported as a gap.
             return Continuity::Intact;
         }
         let has_lost = batch.position > self.expected && !mutant!("lost_events_are_not_noticed");
@@ -175,7 +178,8 @@ impl Peer {
         self.owes_batch |= self.delivered - self.reported >= REPORT_EVERY;
     }
 
-    /// Returns whether a batch has become due. Publishers of costly messages wait for fewer bytes than [`REPORT_EVERY`].
+    /// Schedules a delivery report before [`REPORT_EVERY`] is reached, because publishers of expensive messages wait
+    /// for fewer bytes. Returns whether a batch has become due.
     pub(super) fn report_delivered(&mut self) -> bool {
         let is_due = self.delivered > self.reported;
         self.owes_batch |= is_due;
@@ -216,8 +220,8 @@ impl Peer {
         is_late
     }
 
-    /// For a primary that has not confirmed the promised interests. Its confirmation may be on the way, so it gets
-    /// `suspicion_time`.
+    /// Checks a primary that has not confirmed the promised interests. Its confirmation may be in flight, so a gap is
+    /// reported only after `suspicion_time`.
     pub(super) fn serves_uninformed(&mut self, suspicion_time: Duration, now: Millis) -> Continuity {
         let is_gap = self.source != Source::Broken && now >= *self.uninformed_since.get_or_insert(now) + suspicion_time;
         if is_gap {
@@ -227,7 +231,7 @@ impl Peer {
         Continuity::gap_if(is_gap)
     }
 
-    /// For a process that is no live member in the topology of `epoch`. Returns whether its state can be dropped.
+    /// Returns whether the state of a process that is no live member in the topology of `epoch` can be dropped.
     pub(super) fn is_gone(
         &mut self,
         state: Option<MemberState>,
@@ -243,7 +247,8 @@ impl Peer {
         self.received.is_empty() && (!may_finish || now >= *self.gone_since.get_or_insert(now) + suspicion_time)
     }
 
-    /// The process is gone. It has made a gap unless it has sent its last event, or the gap is known.
+    /// Decides whether the end of the process is a new gap. It is, unless the process has sent its last event or the
+    /// gap was already reported.
     pub(super) fn ending(&self, promised: u64) -> Continuity {
         Continuity::gap_if(match self.source {
             _ if self.member_at.is_none() => false,

@@ -1,4 +1,4 @@
-//! The interests of all members, and the messages that keep them and the events flowing.
+//! The interests of all members, and the messages that exchange interests and events.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,14 +29,14 @@ pub(super) type Process = (MemberName, Generation);
 /// An open stream to a peer, and the part of this member's interests that it has carried.
 #[derive(Default)]
 pub(super) struct Stream {
-    /// 0: the whole table is next.
+    /// The version that was last sent. With 0, the whole table is sent next.
     sent: u64,
     changed: BTreeSet<Interest>,
 }
 
 pub(super) struct EventsState {
     pub(super) interests: Table,
-    /// Of `interests` and `keyspace`. 0: both were never used.
+    /// Version of `interests` and `keyspace`; 0 if neither was ever used.
     pub(super) version: u64,
     /// The highest version that all live members had confirmed at some time. Clients rely on it.
     pub(super) promised: u64,
@@ -73,7 +73,7 @@ impl EventsState {
         self.peers.entry(process).or_insert_with_key(|(name, _)| Peer::new(name, now))
     }
 
-    /// There are several while a former process of the name is not forgotten yet.
+    /// Returns the processes with this name. There are several until former generations are forgotten.
     pub(super) fn processes_of(&mut self, name: &MemberName) -> impl Iterator<Item = (&Process, &mut Peer)> {
         self.peers.range_mut((name.clone(), Generation(0))..=(name.clone(), Generation(u64::MAX)))
     }
@@ -98,7 +98,7 @@ impl EventsState {
         }
     }
 
-    /// The version that all live members have, and all that may have died unnoticed.
+    /// Returns the version that all live members have confirmed, including those that may have failed undetected.
     pub(super) fn confirmed_by_all(&self, topology: &Topology, routing: &Routing) -> u64 {
         let others = topology.live().filter(|member| Some(member.id) != routing.me);
         let live = others.map(|member| self.peers.get(&(member.name.clone(), member.generation)));
@@ -133,7 +133,7 @@ impl EventsState {
         messages
     }
 
-    /// Forgets the processes that are no members any more.
+    /// Forgets the processes that are no longer members.
     pub(super) fn remove_gone(
         &mut self,
         topology: &Topology,
@@ -179,7 +179,7 @@ impl EventsState {
         }
     }
 
-    /// Wakes those for whom something waits, in case it came without [`Effects`].
+    /// Wakes the streams and the dispatcher if they have pending work that was queued without [`Effects`].
     pub(super) fn wake_waiting(&self, effects: &mut Effects) {
         self.members().filter(|(_, feed)| feed.has_news()).for_each(|(_, feed)| feed.wake(effects));
         let behind = self.streams.iter().filter(|(_, stream)| stream.sent < self.version);

@@ -7,7 +7,7 @@ use mizuya_store::commands::pubsub::{PatternMatch, match_pattern};
 
 use crate::event::{Event, Interest, InterestKind};
 
-/// Memory of an interest beside its name.
+/// Accounted bytes of an interest in addition to its name.
 const OVERHEAD: usize = 64;
 /// After so many steps for one event, further patterns are left to the members that have them.
 pub(super) const MAX_MATCHING_WORK: usize = 500_000;
@@ -72,7 +72,7 @@ impl Table {
         self.pattern_bytes + self.backtracked_bytes * channel.len()
     }
 
-    /// Returns the number of subscriptions that match a message. None: the member doesn't need the event.
+    /// Returns the number of subscriptions that match a message, or `None` if the member doesn't need the event.
     pub(super) fn receivers(&self, event: &Event, work: &mut usize) -> Option<u64> {
         let prefixes = self.of(InterestKind::Prefix);
         let message = match event {

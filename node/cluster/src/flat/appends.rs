@@ -26,9 +26,9 @@ pub struct Append {
     pub previous: Version,
     /// The number of records that follow, without a gap.
     pub records: usize,
-    /// Like Kafka's high watermark: all other in-sync copies have the changes up to here, so the replica need not log them.
+    /// As in Kafka: all other in-sync copies have the changes up to this sequence, so the replica need not log them.
     pub high_watermark: u64,
-    /// To be confirmed, for reads that need more than one copy (rule Q1, confirmed reads); 0: none.
+    /// The barrier that the replica must confirm for quorum reads (rule Q1, confirmed reads), or 0.
     pub read_barrier: u64,
     /// Digest of the primary's entries after these changes. An in-sync replica with another digest is rebuilt.
     pub digest: Option<u64>,
@@ -37,10 +37,10 @@ pub struct Append {
 /// Encoded appends, each followed by its records.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Appends {
-    /// The sender's monotonic clock, by which the records have their deadlines (rule W9, time left).
+    /// The sender's monotonic clock, to which the records' deadlines refer (rule W9, remaining time).
     pub sent: Millis,
     pub flat: Bytes,
-    /// In the order of their records.
+    /// Long values, in the order of their records.
     pub long_data: Vec<Bytes>,
 }
 
@@ -73,13 +73,13 @@ impl Appends {
 pub struct AppendsWriter {
     flat: Vec<u8>,
     long_data: Vec<Bytes>,
-    /// Of the last append.
+    /// Epoch of the previous append.
     epoch: u64,
     expected_bytes: usize,
 }
 
 impl AppendsWriter {
-    /// The first append allocates this many bytes.
+    /// Creates a writer whose first append allocates `expected_bytes`.
     pub fn expecting(expected_bytes: usize) -> Self {
         Self { expected_bytes, ..Self::default() }
     }
@@ -107,7 +107,7 @@ impl AppendsWriter {
         self.epoch = append.epoch.0;
     }
 
-    /// None: no append was added.
+    /// Returns `None` if no append was added.
     pub fn finish(self, now: Millis) -> Option<Appends> {
         (!self.flat.is_empty()).then(|| Appends { sent: now, flat: self.flat.into(), long_data: self.long_data })
     }
@@ -115,7 +115,7 @@ impl AppendsWriter {
 
 pub struct AppendsReader<'a> {
     records: RecordReader<'a>,
-    /// Of the last append.
+    /// Epoch of the previous append.
     epoch: u64,
 }
 

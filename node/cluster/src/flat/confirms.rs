@@ -18,7 +18,7 @@ const NEEDS_ENTRIES: u8 = 1 << 5;
 /// The first allocation of a message: enough for some dozen confirmations.
 const FIRST_CAPACITY: usize = 512;
 
-/// A replica's answer to appends, chunks and digests of one partition: how far it is.
+/// A replica's progress in one partition, in reply to appends, chunks and digests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Confirm {
     pub partition: Partition,
@@ -34,14 +34,14 @@ pub struct Confirm {
     pub needs_from: Option<u64>,
     /// Where the next piece starts, if a large collection is at that position.
     pub needs_piece: u64,
-    /// The replica has entries of its own there, which may be the right ones: send digests first.
+    /// The replica already has entries at `needs_from` that may be current, so the primary sends digests first.
     pub has_entries: bool,
-    /// Its entries at `needs_from` are not the right ones.
+    /// The replica's entries at `needs_from` differ from the primary's.
     pub differs: bool,
     /// The highest read barrier that the replica has seen.
     pub read_barrier: u64,
-    /// Its member is over its memory budget: the primary should evict such entries in this partition (rule W4, expiry
-    /// and eviction).
+    /// The replica's member is over its memory budget, and asks the primary to evict this kind of entry (rule W4,
+    /// expiry and eviction).
     pub eviction_request: Option<Victims>,
 }
 
@@ -60,7 +60,7 @@ impl Confirms {
     }
 }
 
-/// `epoch`: of the confirmation before.
+/// Reads one confirmation. `epoch` is that of the previous confirmation, and is updated.
 #[inline]
 fn read(input: &mut Reader<'_>, epoch: &mut u64) -> Result<Confirm, Malformed> {
     let flags = input.flags(EVICTION_REQUEST | GAP | HAS_ENTRIES | DIFFERS | NEEDS_ENTRIES)?;
@@ -89,7 +89,7 @@ fn read(input: &mut Reader<'_>, epoch: &mut u64) -> Result<Confirm, Malformed> {
 #[derive(Debug, Default)]
 pub struct ConfirmsWriter {
     flat: Vec<u8>,
-    /// Of the last confirmation.
+    /// Epoch of the previous confirmation.
     epoch: u64,
 }
 
@@ -127,7 +127,7 @@ impl ConfirmsWriter {
         self.epoch = epoch;
     }
 
-    /// None: no confirmation was added.
+    /// Returns `None` if no confirmation was added.
     pub fn finish(self) -> Option<Confirms> {
         (!self.flat.is_empty()).then(|| Confirms(self.flat.into()))
     }

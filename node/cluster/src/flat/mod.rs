@@ -1,11 +1,11 @@
 //! The flat encoding of the two hot messages of replication: [`Appends`] and [`Confirms`] (rule W14, flat batches).
 //!
-//! With random keys nearly every change belongs to another partition. So one message carries the appends of all partitions, and
-//! one the confirmations. A change is encoded when it enters the primary's log, and the same bytes are copied into the message for
-//! each replica.
+//! With random keys nearly every change belongs to another partition. So one message carries the appends of all
+//! partitions, and one the confirmations. A change is encoded when it enters the primary's log, and the same bytes are
+//! copied into the message for each replica.
 //!
-//! Numbers are LEB128 varints, and byte strings follow their length. `a ^ b` is the XOR of two numbers that are mostly equal or
-//! close, which takes one byte. Fields in brackets are present if a flag says so.
+//! Numbers are LEB128 varints, and byte strings follow their length. `a ^ b` is the XOR of two numbers that are mostly
+//! equal or close, which takes one byte. Fields in brackets are present if a flag says so.
 //!
 //! | item | fields |
 //! |---|---|
@@ -13,8 +13,8 @@
 //! | record | kind and flags, epoch ^ epoch of the record before, (deadline), (map), (key), the fields of its kind, (data) |
 //! | confirmation | flags, partition, epoch ^ epoch of the confirmation before, since ^ epoch, version's epoch ^ epoch, version's sequence, read barrier, needed piece, (needed position) |
 //!
-//! A record has no sequence, because the log has no gaps. Data of [`LONG_DATA`] bytes or more is not part of the record: it travels
-//! beside the flat bytes, so that log and message share it instead of copying it.
+//! A record has no sequence, because the log has no gaps. Data of [`LONG_DATA`] bytes or more is not part of the
+//! record: it travels beside the flat bytes, so that log and message share it instead of copying it.
 //!
 //! A decoder cannot skip unknown fields, so any change to the encoding needs a new protocol version (rule T12, protocol
 //! versions).

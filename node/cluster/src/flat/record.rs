@@ -28,16 +28,16 @@ const HAS_LONG_DATA: u8 = 1 << 4;
 const HAS_TAGS: u8 = 1 << 5;
 const HAS_BASE: u8 = 1 << 6;
 
-/// A decoded record. It borrows from its message, and has deadlines by the receiver's clock.
+/// A decoded record. It borrows from its message, and its deadlines refer to the receiver's clock.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VersionedChange<'a> {
     pub version: Version,
     pub change: Change<'a>,
 }
 
-/// Encodes the change that follows the version `previous`. Returns its data if that is long, and so not part of the record.
+/// Encodes the change that follows the version `previous`. Returns the change's data if it is too long for the record.
 ///
-/// A long value that was borrowed becomes owned, so that the store shares it too.
+/// A long borrowed value is converted to an owned one, so that the store can share it.
 #[inline]
 pub fn write_record(out: &mut Vec<u8>, previous: Version, version: Version, change: &mut Change<'_>) -> Option<Bytes> {
     let is_long = change.value_len() >= LONG_DATA;

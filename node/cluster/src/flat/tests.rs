@@ -209,7 +209,7 @@ fn deadlines_of_keys_and_fields_keep_their_time_left_between_different_clocks() 
         Op::Edit { map: Bytes::new(), key: Bytes::new(), edit, expires: Some(Millis(deadline)) }
     };
     assert_eq!(transfer(hash(5_000), Millis(4_000), Millis(77)), hash(1_077));
-    // A value that has expired may still be served as a stale one.
+    // An expired value may still be served stale.
     assert_eq!(transfer(hash(5_000), Millis(9_000), Millis(7_077)), hash(3_077));
     // The receiver's machine was started after the deadline.
     assert_eq!(transfer(hash(5_000), Millis(9_000), Millis(77)), hash(0));

@@ -1,8 +1,8 @@
-//! What waits to be sent to other members.
+//! Outgoing messages for other members.
 //!
-//! The server pulls: it asks for a frame's worth of messages whenever a stream can take more. Control messages and commands
-//! wait in the peer's [`Outbox`]. Changes of a partition don't: the outbox only remembers which partitions have news, and the
-//! replica builds the message when it is asked. So the partition's log is the only buffer, and batching costs nothing.
+//! The server pulls: it asks for a frame's worth of messages whenever a stream is ready. Control messages and commands
+//! wait in the peer's [`Outbox`]. Changes don't: the send queue only marks the partitions that have changes, and the
+//! message is built on demand. So the partition's log is the only buffer, and batching costs nothing.
 
 pub(crate) mod outbox;
 pub mod pacing;
@@ -29,7 +29,7 @@ use crate::{
     replica::{ReadyReply, Replica},
 };
 
-/// Most bytes of a reply that doesn't go in pieces. It has to fit a frame.
+/// Maximum size of a reply that is not sent in pieces. It must fit into a frame.
 const MAX_WHOLE_REPLY: usize = MAX_VALUE_BYTES + MAX_PROCESSED_BYTES + (64 << 10);
 
 /// The outboxes of all other members.
@@ -50,12 +50,12 @@ impl Outboxes {
         self.by_peer.write().entry(peer.clone()).or_insert_with(|| Arc::new(Outbox::new(self.partitions))).clone()
     }
 
-    /// Everybody who ever had a stream.
+    /// Returns all peers that ever had a stream.
     pub(crate) fn names(&self) -> Vec<MemberName> {
         self.by_peer.read().keys().cloned().collect()
     }
 
-    /// Drops the message if no stream to the peer is open: whoever needs an answer sends again.
+    /// Queues a message, or drops it if no stream to the peer is open. Senders that need a reply retry.
     pub(crate) fn send(&self, to: &MemberName, message: Message, effects: &mut Effects) {
         let lane = message.lane();
         if self.outbox(to).push(message) {
@@ -66,14 +66,14 @@ impl Outboxes {
         }
     }
 
-    /// The partition has news for a peer.
+    /// Marks the partition as having something to send to a peer.
     pub(crate) fn schedule_send(&self, to: &MemberName, partition: Partition, effects: &mut Effects) {
         if self.outbox(to).send_queue().add(partition) {
             effects.wake_peer(to);
         }
     }
 
-    /// This primary has news for all of its copies, and perhaps for near caches and subscribers.
+    /// Schedules a primary's changes for all its replicas, and sends due near-cache invalidations and events.
     pub(crate) fn schedule_replication(&self, replica: &mut Replica, now: Millis, effects: &mut Effects) {
         replica.schedule_appends(|name| self.outbox(name).send_queue().clone(), effects);
         if !replica.near_cache_grants.is_empty() {
@@ -142,8 +142,8 @@ impl Outboxes {
         }
     }
 
-    /// For a reply to a peer that is already written as [`Reply::from_resp3`] reads it. If it is longer than the reply
-    /// credit, it is kept here until the peer fetches it (rule M1, long replies).
+    /// Sends a peer a reply that is already encoded for [`Reply::from_resp3`]. A reply that exceeds the reply credit is
+    /// buffered until the peer fetches it (rule M1, long replies).
     pub(crate) fn reply_encoded(&self, origin: Origin, reply: OutputBuffer, near_cache_ms: u64, effects: &mut Effects) {
         let Origin::Peer { name, id, reply_credit, .. } = origin else { return };
         if reply.remaining() <= reply_credit as usize || mutant!("long_replies_are_pushed") {
@@ -161,7 +161,7 @@ impl Outboxes {
         }
     }
 
-    /// Memory is short: see [`Outbox::drop_buffered_replies`].
+    /// Frees memory under pressure: see [`Outbox::drop_buffered_replies`].
     pub(crate) fn drop_buffered_replies(&self, most: u64, instead: &Reply, effects: &mut Effects) {
         let instead = instead.to_resp3();
         for (name, outbox) in self.by_peer.read().iter() {
@@ -171,7 +171,7 @@ impl Outboxes {
         }
     }
 
-    /// Wakes streams whose chunks may go now.
+    /// Adjusts each stream's rate limit, and wakes the streams that may send chunks.
     pub(crate) fn tick(&self, move_rate: u64, clock: Clock, effects: &mut Effects) {
         let outboxes = self.by_peer.read();
         let waits = outboxes.iter().filter(|(_, outbox)| {

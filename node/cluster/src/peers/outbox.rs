@@ -16,11 +16,11 @@ use crate::{
     send_queue::SendQueue,
 };
 
-/// Most messages that wait. Changes of partitions don't count: those wait in the partitions' logs.
+/// Maximum number of queued messages. Changes don't count, because they wait in the partitions' logs.
 pub(crate) const MAX_WAITING: usize = 65_536;
-/// Space that is reserved for a frame's messages.
+/// Capacity that is reserved for a frame's messages.
 const TAKEN: usize = 1024;
-/// Most bytes of a buffered reply in one message.
+/// Maximum bytes of a buffered reply in one message.
 const PIECE_BYTES: usize = 128 << 10;
 
 pub(crate) struct Outbox {
@@ -119,7 +119,7 @@ impl Outbox {
         fits
     }
 
-    /// As [`Outbox::push`], for a request. Also returns false if the reply could not come back.
+    /// Queues a request like [`Outbox::push`], but also returns false if there is no return stream for the reply.
     pub(crate) fn push_request(&self, message: Message) -> bool {
         let mut inner = self.inner.lock();
         let fits = inner.open && inner.has_return_stream && inner.messages.len() < MAX_WAITING;
@@ -129,7 +129,7 @@ impl Outbox {
         fits
     }
 
-    /// As [`Outbox::push`].
+    /// Queues replies. Returns false if they were dropped, like [`Outbox::push`].
     pub(crate) fn push_replies(&self, replies: ReplyBatchWriter) -> bool {
         let mut inner = self.inner.lock();
         let fits = inner.open && inner.messages.len() < MAX_WAITING;
@@ -171,8 +171,8 @@ impl Outbox {
         is_needed
     }
 
-    /// Drops buffered replies if they have more than this many bytes together, except those of which the peer has a
-    /// part. It gets this reply instead.
+    /// If the buffered replies exceed `most` bytes in total, replaces them with `instead`, except those of which the
+    /// peer already has a part.
     pub(crate) fn drop_buffered_replies(&self, most: u64, instead: &Bytes) -> bool {
         let mut inner = self.inner.lock();
         let Inner { buffered, messages, .. } = &mut *inner;
@@ -219,7 +219,7 @@ impl Outbox {
         change(&mut self.inner.lock().pace)
     }
 
-    /// Whether chunks wait until the pace allows them.
+    /// Whether chunks are waiting for the rate limit.
     pub(crate) fn is_building_copies(&self) -> bool {
         let inner = self.inner.lock();
         inner.open && !inner.building.is_empty()

@@ -1,11 +1,11 @@
-//! How fast copies are built: background transfer that yields to everything else, as in LEDBAT (RFC 6817).
+//! Rate limit for building replicas: a background transfer that yields to all other traffic, as in LEDBAT (RFC 6817).
 //!
-//! Each stream has two limits. A window bounds the bytes without an answer, so that later messages arrive soon. And a rate is
-//! adjusted in every tick: halved if something was slowed down (a chunk took longer than the quickest ones, live messages filled
-//! a frame, or the sender had to wait for a core), increased by a step if not.
+//! Each stream has two limits. A window bounds the bytes in flight, so that later messages arrive soon. The rate is
+//! adjusted in every tick, by additive increase and multiplicative decrease. It is halved on congestion: a chunk took
+//! longer than the fastest ones, live messages filled a frame, or the sender had to wait for a core.
 //!
-//! The rate may rise further for urgent copies (`Topology::is_urgent`) than for a partition that only moves
-//! (`Config::move_rate`): a move puts nothing at risk, and nobody waits for it.
+//! Urgent copies (`Topology::is_urgent`) have a higher maximum rate than rebalancing (`Config::move_rate`), which puts
+//! no data at risk and blocks nothing.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -13,32 +13,34 @@ use mizuya_store::{clock::Millis, partition::Partition};
 
 use crate::replica::CHUNK_TIMEOUT;
 
-/// Lowest rate while partitions only move, in bytes a second. A stream starts with it.
+/// Minimum and initial rate of rebalancing, in bytes per second.
 const SLOWEST: i64 = 1 << 20;
 /// Lowest and highest rate for urgent copies.
 const URGENT: (i64, i64) = (4 << 20, 32 << 20);
 /// For how many milliseconds an urgent chunk makes its stream urgent.
 const STAYS_URGENT: u64 = 1000;
-/// What a tick in which nothing was slowed down adds to the rate.
+/// Rate increase per tick without congestion.
 const STEP: i64 = 64 << 10;
-/// Between two checks whether chunks may be sent. Short, because commands wait while a core reads or applies a chunk.
+/// Interval of the checks whether chunks may be sent. Short, because commands wait while a core reads or applies a
+/// chunk.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// Milliseconds of the rate that may be sent at once: the time between two checks, and one more because timers are late.
+/// Milliseconds of the rate that may be sent at once: the time between two checks, and one more because timers are
+/// late.
 const BURST: i64 = POLL_INTERVAL.as_millis() as i64 + 1;
-/// Bytes without an answer on a stream without delay. With delay, what the rate sends in that time is added.
+/// Bytes in flight on a stream without delay. The product of rate and delay is added to this.
 const WINDOW: usize = 128 << 10;
 /// Largest window.
 const WIDEST: usize = 4 << 20;
-/// A chunk is slow if it takes 1.5 times as long as the quickest, and this many milliseconds.
+/// A chunk is slow if it takes 1.5 times as long as the fastest chunk, plus this many milliseconds.
 const SLACK: u64 = 4;
 /// A tick is late if it comes this many milliseconds after the last one.
 const LATE: u64 = 60;
-/// A chunk may be sent after this many milliseconds even under full load, so that a move ends.
+/// A chunk may be sent after this many milliseconds even under full load, so that a move can't starve.
 const STARVED: u64 = 200;
-/// How long the quickest chunk is remembered, at least.
+/// Minimum time for which the fastest round trip is remembered.
 const MEMORY: Duration = Duration::from_secs(30);
 
-/// Milliseconds of the quickest chunk. It is forgotten after a while, because networks change.
+/// The fastest round trip of a chunk, in milliseconds. It expires, because networks change.
 #[derive(Default)]
 struct Quickest {
     in_this_period: Option<u64>,
@@ -57,9 +59,9 @@ pub(crate) enum Frame {
 /// Why a copy is built.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Purpose {
-    /// Its partition has too few copies, or somebody waits for it.
+    /// The partition is under-replicated, or a drain waits for the copy.
     Urgent,
-    /// The partition only moves.
+    /// The partition moves for rebalancing.
     Move,
 }
 
@@ -72,10 +74,10 @@ pub(crate) struct Pace {
     sent: Millis,
     arrived: Option<Millis>,
     urgent_until: Millis,
-    /// Something was slowed down since the last tick.
+    /// Congestion was seen since the last tick.
     is_congested: bool,
     quickest: Quickest,
-    /// Chunks without an answer: their bytes, and when they were sent.
+    /// Chunks in flight: their bytes, and when they were sent.
     under_way: BTreeMap<Partition, (usize, Millis)>,
 }
 
@@ -128,7 +130,7 @@ impl Pace {
         *quickest = Some(quickest.map_or(took, |quickest| quickest.min(took)));
     }
 
-    /// Something was slowed down: live messages filled a frame, or the sender had to wait for a core.
+    /// Records congestion: live messages filled a frame, or the sender had to wait for a core.
     pub(crate) fn on_congestion(&mut self) {
         self.is_congested = true;
     }
@@ -138,7 +140,7 @@ impl Pace {
         self.arrived
     }
 
-    /// `move_rate`: highest rate while partitions only move.
+    /// Adjusts the rate. `move_rate` is the maximum rate of rebalancing.
     pub(crate) fn tick(&mut self, move_rate: u64, now: Millis) {
         self.fill(now);
         let passed = now.since(self.ticked);
@@ -158,7 +160,7 @@ impl Pace {
         }
     }
 
-    /// Adds what the rate allowed since the last call.
+    /// Refills the token bucket for the time since the last call.
     fn fill(&mut self, now: Millis) {
         let passed = now.since(self.filled) as i64;
         self.filled = now;
@@ -188,7 +190,7 @@ mod tests {
     const CHUNK: usize = 64 << 10;
     const TICK: u64 = 20;
 
-    /// A stream that delivers a chunk after `delay` milliseconds, for a time. Bytes sent.
+    /// Simulates a stream that delivers each chunk after `delay` milliseconds, for `time`. Returns the bytes sent.
     fn stream(pace: &mut Pace, from: u64, time: u64, delay: u64) -> usize {
         send(pace, from, time, delay, Purpose::Urgent)
     }
@@ -215,7 +217,7 @@ mod tests {
         sent
     }
 
-    /// Highest rate while partitions only move.
+    /// Maximum rate of rebalancing.
     const PLANNED: i64 = 2 << 20;
     /// Milliseconds from the slowest rate to the highest.
     const CLIMB: u64 = (URGENT.1 / STEP) as u64 * TICK;

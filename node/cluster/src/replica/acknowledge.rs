@@ -1,8 +1,9 @@
 //! When a write is acknowledged and when a read is answered (rule W2, acknowledged writes; rule Q1, confirmed reads).
 //!
-//! A write is acknowledged when at least `write_quorum` in-sync copies have it, this one included, and so has every copy that
-//! may be promoted: see [`Replica::answer_write`], and [`Primary::can_acknowledge`] for the condition. Until then its reply waits here. A read is answered at
-//! once, or with a read quorum above 1 when enough copies have confirmed that this member is still the primary.
+//! A write is acknowledged when at least `write_quorum` in-sync copies have it, this one included, and so has every
+//! copy that may be promoted: see [`Replica::answer_write`], and [`Primary::can_acknowledge`] for the condition. Until
+//! then its reply waits here. A read is answered at once, or with a read quorum above 1 when enough copies have
+//! confirmed that this member is still the primary.
 //!
 //! [`Primary::can_acknowledge`]: super::primary::Primary::can_acknowledge
 
@@ -27,14 +28,14 @@ use crate::{
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServingState {
     Serving,
-    /// It is the new primary, and waits for the last changes of the former one: until this time at most.
+    /// This member is the new primary, and waits for the former primary's last changes, at most until this time.
     Starting(Millis),
-    /// Or it is handing over.
+    /// This member is not the primary, or is handing the partition over.
     NotPrimary,
 }
 
 impl Replica {
-    /// As [`Replica::serving_state`]. If commands are executed now, a new primary has started.
+    /// Returns [`Replica::serving_state`], and ends a new primary's wait if it may serve now.
     pub fn begin_serving(&mut self, now: Millis) -> ServingState {
         let state = self.serving_state(now);
         if let Role::Primary(primary) = &mut self.role
@@ -66,7 +67,7 @@ impl Replica {
         }
     }
 
-    /// Adds the errors for requests that have waited for copies for too long.
+    /// Fails the requests that have waited too long for replicas.
     pub fn time_out_requests(&mut self, now: Millis, due: &mut Vec<ReadyReply>) {
         let partition = self.partition;
         let Role::Primary(primary) = &mut self.role else { return };
@@ -88,8 +89,8 @@ impl Replica {
         primary.writes.front().map_or(0, |write| (now + WRITE_TIMEOUT).since(write.deadline))
     }
 
-    /// Whether the log has room for another change. Copies that are being built never take that room: they start again. If those
-    /// that writes wait for are behind, the next write waits until they have confirmed more.
+    /// Whether the log can take another change. Replicas that are being built never fill it: their build restarts
+    /// instead. If a replica that writes wait for is behind, the next write waits until it has confirmed more.
     pub fn has_log_capacity(&mut self, limit: usize) -> bool {
         if self.log.bytes() > limit {
             self.trim(limit);
@@ -97,19 +98,19 @@ impl Replica {
         self.log.bytes() <= limit
     }
 
-    /// How many changes the copies lack that writes wait for.
+    /// Returns the number of changes that the replicas which writes wait for have not confirmed.
     pub fn unconfirmed(&self) -> u64 {
         let Role::Primary(primary) = &self.role else { return 0 };
         self.last.sequence.saturating_sub(primary.high_watermark(self.last.sequence))
     }
 
-    /// Whether a copy has asked for room since the last call, and what may go for it.
+    /// Returns the kind of entries that a replica has asked to evict since the last call, if any.
     pub fn take_eviction_request(&mut self) -> Option<Victims> {
         let Role::Primary(primary) = &mut self.role else { return None };
         primary.copies.iter_mut().filter_map(|copy| copy.eviction_request.take()).max()
     }
 
-    /// Why no write can be executed now: too few copies, or copies that take long to be built.
+    /// Returns the error for writes if the partition has too few copies, or building them takes too long.
     pub fn write_quorum_error(&self, now: Millis) -> Option<Reply> {
         let Role::Primary(primary) = &self.role else { return None };
         let copies = 1 + primary.copies.len();
@@ -130,7 +131,7 @@ impl Replica {
         })
     }
 
-    /// Why no read can be answered now.
+    /// Returns the error for reads if too few copies are in sync.
     pub fn read_quorum_error(&self) -> Option<Reply> {
         if self.can_read_locally() {
             return None;
@@ -139,7 +140,7 @@ impl Replica {
         (primary.in_sync() < primary.read_quorum).then(|| read_quorum_missed(self.partition, primary.read_quorum))
     }
 
-    /// Makes changes on the primary, and logs them for the copies. Returns the sequence of the last one.
+    /// Applies changes on the primary, and logs them for the replicas. Returns the sequence of the last change.
     pub fn apply_and_log<'a>(&mut self, changes: impl IntoIterator<Item = Change<'a>>) -> u64 {
         let Role::Primary(primary) = &self.role else { return self.last.sequence };
         debug_assert!(primary.frozen_since.is_none(), "partition {} is handed over and changes", self.partition.0);
@@ -204,7 +205,8 @@ impl Replica {
         count
     }
 
-    /// The reply to a write whose last change is `sequence`, if enough copies have it. Otherwise the reply waits.
+    /// Returns the reply to a write whose last change is `sequence`, if enough copies have it. Otherwise queues the
+    /// reply.
     pub fn answer_write(&mut self, origin: &Origin, reply: Reply, sequence: u64, now: Millis) -> Option<Reply> {
         let Role::Primary(primary) = &mut self.role else { return Some(reply) };
         if primary.writes.is_empty() && primary.can_acknowledge(sequence)
@@ -235,7 +237,7 @@ impl Replica {
         matches!(&self.role, Role::Primary(primary) if primary.read_quorum <= 1)
     }
 
-    /// The reply to a read, if the read quorum is 1. Otherwise it waits until enough copies have confirmed.
+    /// Returns the reply to a read if the read quorum is 1. Otherwise queues it until enough copies have confirmed.
     pub fn answer_read(&mut self, origin: &Origin, reply: Reply, now: Millis) -> Option<Reply> {
         let Role::Primary(primary) = &mut self.role else { return Some(reply) };
         if primary.read_quorum <= 1 || mutant!("read_quorum_is_ignored") {
@@ -255,7 +257,7 @@ impl Replica {
     /// Adds the replies that no longer have to wait.
     pub fn release_replies(&mut self, due: &mut Vec<ReadyReply>) {
         let Role::Primary(primary) = &mut self.role else { return };
-        // Mostly a confirmation covers all waiting writes, and then one check is enough.
+        // A confirmation usually covers all waiting writes, and then one check is enough.
         let has_all = primary.writes.back().is_some_and(|last| primary.can_acknowledge(last.sequence));
         while let Some(write) = primary.writes.front() {
             if !has_all && !primary.can_acknowledge(write.sequence) {
@@ -272,7 +274,7 @@ impl Replica {
                 .iter()
                 .filter(|copy| copy.state.in_sync() && copy.flow.read_barrier_confirmed >= read.read_barrier)
                 .count();
-            // What was read must not be lost with this primary.
+            // The value that was read must survive the loss of this primary.
             if confirmed + 1 < primary.read_quorum
                 || !primary.promotable_copies_have(read.sequence) && !mutant!("read_returns_a_value_that_may_be_lost")
             {

@@ -1,4 +1,4 @@
-//! How far one copy is, as its primary knows it: what it was sent, and what it has confirmed.
+//! The primary's view of one replica's progress: the changes that were sent to it, and those that it has confirmed.
 
 use std::sync::Arc;
 
@@ -24,29 +24,29 @@ pub(super) struct CopyProgress {
     pub(super) copy_id: CopyId,
     pub(super) state: CopyState,
     pub(super) flow: Flow,
-    /// It has entries of its own. If it must be built, they are compared first.
+    /// The replica already has entries. If it must be built, they are compared first.
     pub(super) has_entries: bool,
-    /// When it was last sent a digest. At first: when it was added.
+    /// When the replica was last sent a digest, or else when it was added.
     pub(super) compared_at: Millis,
-    /// Its member is over its memory budget and has asked for room here, and nothing was evicted for that yet.
+    /// A pending request to evict, because the replica's member is over its memory budget.
     pub(super) eviction_request: Option<Victims>,
-    /// Of its member. The first write looks it up, so that later ones take no node-wide lock.
+    /// The send queue of the replica's member, cached by the first write so that later writes take no node-wide lock.
     pub(super) send_queue: Option<Arc<SendQueue>>,
 }
 
-/// Flow control: what is on its way to a copy, whatever its state is.
+/// Flow control for one replica, in any state.
 pub(super) struct Flow {
-    /// None until the copy's first confirmation. It is asked for that before it is sent anything.
+    /// `None` until the replica's first confirmation, which is requested before any change is sent.
     pub(super) position: Option<Position>,
     pub(super) read_barrier_sent: u64,
     pub(super) read_barrier_confirmed: u64,
-    /// When it was sent something that it has not answered.
+    /// When the replica was sent a message that it has not answered yet.
     pub(super) requested_at: Option<Millis>,
-    /// When it last answered, or had nothing to answer.
+    /// When the replica last answered, or had nothing to answer.
     pub(super) heard_at: Millis,
 }
 
-/// In the partition's log.
+/// A replica's position in the partition's log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Position {
     pub(super) confirmed: u64,
@@ -66,7 +66,7 @@ impl Flow {
         self.position.is_some_and(|position| position.confirmed >= sequence)
     }
 
-    /// What was sent and not confirmed may not have arrived.
+    /// Rewinds to the confirmed position, because unconfirmed changes may have been lost.
     pub(super) fn send_again(&mut self) {
         if let Some(position) = &mut self.position {
             position.sent = position.sent.min(position.confirmed);
@@ -77,7 +77,7 @@ impl Flow {
 }
 
 impl Position {
-    /// The copy has said where its log ends, so the next changes start there or later.
+    /// Continues from the end of the replica's log, as reported in `confirm`.
     fn resume(&mut self, confirm: &Confirm) {
         let version = confirm.version.sequence;
         if confirm.gap || self.sent < version {
@@ -87,7 +87,7 @@ impl Position {
 }
 
 impl CopyProgress {
-    /// A copy of which nothing is known yet.
+    /// Creates the state of a replica whose position is not known yet.
     pub(super) fn new(name: MemberName, copy_id: CopyId, now: Millis) -> Self {
         Self {
             name,
@@ -118,14 +118,14 @@ impl CopyProgress {
             || self.state.build().is_some_and(Build::awaits_answer)
     }
 
-    /// An in-sync or caught-up copy confirms how far it is.
+    /// Handles a confirmation from an in-sync or caught-up replica.
     pub(super) fn on_confirm(&mut self, confirm: &Confirm) {
         let position = self.flow.position.get_or_insert_default();
         position.confirmed = position.confirmed.max(confirm.version.sequence);
         position.resume(confirm);
     }
 
-    /// A copy that is still catching up confirms how far it is.
+    /// Handles a confirmation from a replica that is still catching up.
     pub(super) fn on_build_confirm(&mut self, confirm: &Confirm) {
         let Some(catch_up) = self.state.catch_up_mut() else { return };
         let position = self.flow.position.get_or_insert_default();
@@ -142,9 +142,9 @@ impl CopyProgress {
         position.resume(confirm);
     }
 
-    /// A copy can't catch up from the log: it gets the entries at `last`.
+    /// Starts a full sync at the sequence `last`, for a replica that can't catch up from the log.
     pub(super) fn rebuild(&mut self, last: u64) {
-        // While it waits to begin, this happens with each change.
+        // Until the build begins, every change gets here.
         if !self.waits_to_begin() {
             log(&self.copy_id, &self.name, "a replica can't catch up from the log; starting a full sync");
         }
@@ -153,8 +153,8 @@ impl CopyProgress {
         self.flow.position = Some(Position { confirmed: last, sent: last });
     }
 
-    /// Asks for the in-sync mark, and waits for the copy from now on, if it has everything that was acknowledged (rule
-    /// W2, acknowledged writes).
+    /// If the replica has all acknowledged writes, claims its in-sync mark and makes writes wait for it from now on
+    /// (rule W2, acknowledged writes).
     pub(super) fn finish_catch_up(&mut self, acknowledged: u64) {
         let lacks_nothing = self.state.build().is_none() && self.flow.has_confirmed(acknowledged)
             || mutant!("copy_is_in_sync_before_everything_is_confirmed");
@@ -167,7 +167,8 @@ impl CopyProgress {
         }
     }
 
-    /// It must not count any more, which the coordinator is told. Means nothing for a copy that is still catching up.
+    /// Marks the replica for demotion, which is reported to the coordinator. Has no effect while it is still catching
+    /// up.
     pub(super) fn demote(&mut self, why: Demotion) {
         let Some(demotion) = self.state.demotion_mut() else { return };
         if *demotion < Some(why) {
@@ -177,24 +178,24 @@ impl CopyProgress {
         }
     }
 
-    /// Whether a topology says what this primary knows already.
+    /// Whether the topology's state of the replica matches the primary's.
     pub(super) fn is_marked(&self, copy: &Copy) -> bool {
         self.copy_id.since == copy.since && self.state.sync_state() == copy.sync_state
     }
 
-    /// Whether it is to be built, and was sent nothing for that yet.
+    /// Whether the replica needs a build that has not begun yet.
     pub(super) fn waits_to_begin(&self) -> bool {
         self.state.build().is_some_and(|build| build.chunk == ChunkState::First)
     }
 
-    /// A chunk that was sent by then is sent again.
+    /// Schedules the chunk in flight for resending if it was sent by `sent_by`.
     pub(super) fn give_up_chunk(&mut self, sent_by: Millis) {
         if let Some(build) = self.state.build_mut() {
             build.give_up_chunk(sent_by);
         }
     }
 
-    /// The last change that it is known to have, even while it is rebuilt.
+    /// Returns the last change that the replica is known to have, even while it is rebuilt.
     pub(super) fn last_known(&self) -> Option<u64> {
         let kept = if let CopyState::Eligible { kept, .. } = &self.state { *kept } else { None };
         kept.max(self.flow.confirmed().filter(|_| self.state.build().is_none()))

@@ -8,9 +8,10 @@
 //! | either of them, and caught up | yes: the primary has asked for its in-sync mark | yes |
 //! | in sync | yes | yes |
 //!
-//! A topology moves a copy from one variant of [`CopyState`] to another. In between the primary lets it catch up, which is
-//! [`CatchUp`]. The way to in sync: `CopyProgress::finish_catch_up` finds that nothing is missing, `Replica::tick` reports that to
-//! the coordinator, `apply_copy_reports` puts it into the next topology, and [`CopyState::mark`] applies that once it is committed.
+//! A topology moves a copy from one variant of [`CopyState`] to another. In between the primary lets it catch up, which
+//! is [`CatchUp`]. The way to in sync: `CopyProgress::finish_catch_up` finds that nothing is missing, `Replica::tick`
+//! reports that to the coordinator, `apply_copy_reports` puts it into the next topology, and [`CopyState::mark`]
+//! applies that once it is committed.
 
 use mizuya_store::clock::Millis;
 
@@ -23,24 +24,24 @@ pub(super) enum CopyState {
     Building(CatchUp),
     Eligible {
         catch_up: CatchUp,
-        /// The last change that it had when it lost its mark, if this primary knows that. It keeps it while it is rebuilt.
+        /// The replica's last change when it lost its mark, if known. The replica keeps that state while it is rebuilt.
         kept: Option<u64>,
     },
     InSync {
-        /// The primary has reported that it must not count any more.
+        /// Set when the primary has asked the coordinator to remove the in-sync mark.
         demotion: Option<Demotion>,
-        /// It is to be sent a digest of the primary's entries (rule W6, comparison of copies).
+        /// The replica is due for a digest of the primary's entries (rule W6, comparison of copies).
         is_comparison_due: bool,
     },
 }
 
-/// How a copy gets what it lacks.
+/// How a replica catches up.
 pub(super) enum CatchUp {
     /// By changes from the log.
     Log,
-    /// The log doesn't reach back to what the copy has: it gets entries, and new changes beside them.
+    /// By a full sync, because the log doesn't reach back far enough: existing entries, interleaved with new changes.
     Entries(Build),
-    /// It lacks nothing. The primary has asked for its in-sync mark, and waits for it from then on.
+    /// The replica has caught up. The primary has claimed its in-sync mark, and writes wait for it.
     Done {
         /// As in [`CopyState::InSync`].
         demotion: Option<Demotion>,
@@ -48,7 +49,8 @@ pub(super) enum CatchUp {
 }
 
 impl CopyState {
-    /// A topology gives the copy this mark. `last_known` is the last change that the copy is known to have.
+    /// Applies the state that a topology gives the copy. `last_known` is the last change that the copy is known to
+    /// have.
     pub(super) fn mark(&mut self, mark: SyncState, last_known: Option<u64>) {
         let catch_up = match std::mem::replace(self, Self::Building(CatchUp::Log)) {
             Self::Building(catch_up) | Self::Eligible { catch_up, .. } => catch_up,
@@ -72,7 +74,7 @@ impl CopyState {
         matches!(self, Self::InSync { .. })
     }
 
-    /// Whether the log keeps every change until this copy has confirmed it: it is in sync, or this primary has asked for that.
+    /// Whether the log keeps every change until this copy has confirmed it, because it is in sync or caught up.
     pub(super) fn holds_high_watermark(&self) -> bool {
         matches!(
             self,
@@ -87,7 +89,7 @@ impl CopyState {
         self.holds_high_watermark() || matches!(self, Self::Eligible { .. })
     }
 
-    /// None: it is in sync.
+    /// Returns `None` if the copy is in sync.
     pub(super) fn catch_up(&self) -> Option<&CatchUp> {
         match self {
             Self::Building(catch_up) | Self::Eligible { catch_up, .. } => Some(catch_up),
@@ -102,7 +104,7 @@ impl CopyState {
         }
     }
 
-    /// None: it needs no entries.
+    /// Returns `None` if the copy needs no full sync.
     pub(super) fn build(&self) -> Option<&Build> {
         if let Some(CatchUp::Entries(build)) = self.catch_up() { Some(build) } else { None }
     }
@@ -111,7 +113,7 @@ impl CopyState {
         if let Some(CatchUp::Entries(build)) = self.catch_up_mut() { Some(build) } else { None }
     }
 
-    /// Why it must not count any more, if the primary has found that out. None: writes don't wait for it.
+    /// Returns the slot for a pending demotion, or `None` if writes don't wait for this copy.
     pub(super) fn demotion_mut(&mut self) -> Option<&mut Option<Demotion>> {
         match self {
             Self::InSync { demotion, .. }
@@ -135,7 +137,7 @@ impl CopyState {
     }
 }
 
-/// Existing entries on their way to a copy, one chunk after the other.
+/// The progress of a full sync, which sends existing entries one chunk at a time.
 pub(super) struct Build {
     /// Where the next chunk starts.
     pub(super) next: u64,
@@ -145,7 +147,7 @@ pub(super) struct Build {
     pub(super) chunk: ChunkState,
 }
 
-/// What a copy that is being built is sent next.
+/// The next message for a replica that is being built.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
     /// Digests.
@@ -160,20 +162,20 @@ pub(super) enum Step {
 pub(super) enum ChunkState {
     /// The build has not begun: nothing was sent yet.
     First,
-    /// One was sent at this time, and is not answered yet.
+    /// A chunk was sent at this time, and is not confirmed yet.
     Sent(Millis),
-    /// The next one may be sent.
+    /// The next chunk may be sent.
     Due,
 }
 
 impl Build {
-    /// `has_entries`: the copy has some, to be compared first.
+    /// With `has_entries`, the replica's existing entries are compared first.
     pub(super) fn new(has_entries: bool) -> Self {
         let step = if has_entries { Step::Compare } else { Step::Chunk };
         Self { next: 0, next_piece: None, step, chunk: ChunkState::First }
     }
 
-    /// The copy has answered, and needs entries from a position on.
+    /// Handles a confirmation that asks for the entries from `needs_from` on.
     pub(super) fn on_confirm(&mut self, needs_from: u64, confirm: &Confirm) {
         let is_different = confirm.differs && self.step == Step::Compare;
         let has_piece = self.next_piece.unwrap_or(0) != confirm.needs_piece;
@@ -190,7 +192,7 @@ impl Build {
         self.give_up_chunk(Millis(u64::MAX));
     }
 
-    /// A chunk that was sent by then is sent again.
+    /// Schedules the chunk in flight for resending if it was sent by `sent_by`.
     pub(super) fn give_up_chunk(&mut self, sent_by: Millis) {
         if matches!(self.chunk, ChunkState::Sent(at) if at <= sent_by) {
             self.chunk = ChunkState::Due;

@@ -1,8 +1,8 @@
-//! The copy's side of replication: applies what the primary sends, and confirms how far it is (rule W3, replication
+//! The replica's side of replication: applies the primary's messages, and confirms its progress (rule W3, replication
 //! streams).
 //!
-//! A copy that has entries already is not emptied. The primary sends digests of ranges first, and then only the ranges that
-//! differ. Whatever the primary lacks is removed.
+//! A replica that already has entries keeps them. The primary first sends digests of ranges, and then only the ranges
+//! that differ. Entries that the primary lacks are removed.
 
 use std::collections::BTreeSet;
 
@@ -23,10 +23,10 @@ use crate::{
 /// Buckets in one message of usage: about 16 KiB.
 const USAGE_BUCKETS: usize = 128;
 
-/// What applying a message led to.
+/// The result of applying an append.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AppendOutcome {
-    /// The primary is to be answered.
+    /// The primary needs a confirmation.
     pub needs_confirm: bool,
     /// The entries differ from the primary's at the same version.
     pub differs: bool,
@@ -38,13 +38,13 @@ pub(super) struct Following {
     /// As in the topology.
     pub(super) since: u64,
     pub(super) state: FollowerState,
-    /// None: it is complete.
+    /// `None` if the replica is complete.
     pub(super) missing: Option<Missing>,
-    /// It has entries of its own. If it must be built, they are compared with the primary's first.
+    /// The replica already has entries. If it must be built, they are compared with the primary's first.
     pub(super) has_entries: bool,
     pub(super) incomplete: Option<Box<IncompleteEntry>>,
     pub(super) confirmation: NextConfirmation,
-    /// Set on a former primary: the position from which the new one still lacks the usage of the entries.
+    /// Set on a former primary: the position from which the new primary still lacks the access statistics.
     pub(super) unsent_usage: Option<u64>,
 }
 
@@ -54,17 +54,17 @@ pub(super) struct IncompleteEntry {
     next_piece: u64,
 }
 
-/// What the topology says of this copy (rule W2, acknowledged writes).
+/// This replica's state in the topology (rule W2, acknowledged writes).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FollowerState {
     /// The primary never restarts its sync, so a message that says otherwise is outdated.
     InSync,
     Eligible {
-        /// It was added or demoted since it was last complete, so the primary may restart its sync.
+        /// The replica was added or demoted since it was last complete, so the primary may restart its sync.
         may_start_over: bool,
     },
     Building {
-        /// As above.
+        /// As for the variant above.
         may_start_over: bool,
     },
 }
@@ -78,13 +78,13 @@ pub(super) struct Missing {
     pub(super) differs: bool,
 }
 
-/// What the primary is told next.
+/// The contents of the next confirmation.
 #[derive(Default)]
 pub(super) struct NextConfirmation {
     is_due: bool,
     gap: bool,
     read_barrier: u64,
-    /// The primary is to evict something, because this member is over its memory budget.
+    /// Asks the primary to evict, because this member is over its memory budget.
     eviction_request: Option<Victims>,
 }
 
@@ -110,7 +110,8 @@ impl FollowerState {
 }
 
 impl Following {
-    /// Whether the primary's entries at a version may replace those here. A late repetition must not empty a complete copy.
+    /// Whether a full sync at version `at` may replace the entries here. A delayed duplicate must not empty a complete
+    /// replica.
     fn accepts_start(&self, at: Version, last: Version) -> bool {
         self.state != FollowerState::InSync && (self.state.may_start_over() || at > last)
     }
@@ -162,7 +163,7 @@ impl Replica {
         })
     }
 
-    /// The next page of usage for the member that has taken over from this one (rule W13, usage follows the primary).
+    /// Returns the next page of access statistics for this member's successor (rule W13, access statistics).
     pub(super) fn usage_for(&mut self, to: &MemberName) -> Option<Message> {
         let Role::Follower(following) = &mut self.role else { return None };
         let position = following.unsent_usage.filter(|_| following.primary == *to)?;
@@ -177,7 +178,8 @@ impl Replica {
         following.unsent_usage.map(|_| &following.primary)
     }
 
-    /// The next confirmation asks the primary to evict something in this partition. Returns to whom it goes; none: this is no copy.
+    /// Makes the next confirmation ask the primary to evict in this partition. Returns the primary, or `None` if this
+    /// member is not following one.
     pub fn request_eviction(&mut self, victims: Victims) -> Option<&MemberName> {
         let Role::Follower(following) = &mut self.role else { return None };
         following.confirmation.eviction_request = Some(victims);
@@ -256,7 +258,7 @@ impl Replica {
         AppendOutcome { needs_confirm: true, differs }
     }
 
-    /// Returns whether the primary is to be answered.
+    /// Applies a chunk of a full sync. Returns whether the primary needs a confirmation.
     pub fn apply_chunk(&mut self, chunk: &Chunk) -> bool {
         if !self.accepts(chunk.epoch) {
             return false;
@@ -334,7 +336,7 @@ impl Replica {
         next.is_none()
     }
 
-    /// This copy equals the primary's but for what is missing.
+    /// Records the progress of the build: this replica now equals the primary, except for `missing`.
     fn built(&mut self, missing: Option<Missing>) {
         if let Role::Follower(following) = &mut self.role {
             following.built(missing);
@@ -361,7 +363,8 @@ impl Replica {
         }
     }
 
-    /// What the primary has. Ranges that are the same here stay as they are. Returns whether an answer is due.
+    /// Compares the primary's digests with the local ranges, and keeps those that match. Returns whether a confirmation
+    /// is due.
     pub fn compare_digests(&mut self, digests: &Digests) -> bool {
         if !self.accepts(digests.epoch) {
             return false;
@@ -400,7 +403,7 @@ impl Replica {
     }
 }
 
-/// Whether a copy doesn't apply a change: only in mutants.
+/// Whether a mutant makes the replica skip this change. Always false in normal builds.
 fn is_left_out(change: &Change<'_>) -> bool {
     match change {
         Change::Remove { .. } => mutant!("removals_are_not_replicated"),

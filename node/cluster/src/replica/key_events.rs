@@ -26,7 +26,7 @@ impl Replica {
             let writer = if is_automatic { 0 } else { self.writer };
             self.announce_key(key, Database::of_map(map, &self.default_map), writer);
         } else if is_automatic && is_refills(map) {
-            // Clients keep a row's absence no longer than the cache does.
+            // A client must not cache a missing row for longer than the cache does.
             self.announce_key(key, Database::all().find(|database| database.refills() == map), 0);
         }
         if cause == Some(Cause::Evicted) {
@@ -40,7 +40,7 @@ impl Replica {
         }
     }
 
-    /// Queues the keyspace events of a change that no command has asked for, after it was made.
+    /// Queues the keyspace events of an expiry or eviction, after the change was applied.
     pub(crate) fn announce_removal(&mut self, change: &Change<'_>, events: impl IntoIterator<Item = KeyspaceEvent>) {
         if self.events.watches_changes() {
             let mut messages = Vec::new();
@@ -49,7 +49,8 @@ impl Replica {
         }
     }
 
-    /// Looks at a command's changes before they are made. Keeps its keyspace events for [`Replica::queue_command_messages`].
+    /// Derives a command's keyspace events before its changes are applied, and keeps them for
+    /// [`Replica::queue_command_messages`].
     #[cold]
     pub(crate) fn announce_command(
         &mut self,
@@ -58,7 +59,7 @@ impl Replica {
         changes: &Changes<'_>,
         context: &Context<'_>,
     ) {
-        // A row may have been served without an entry, or be known to be absent (rule I4, ends without changes).
+        // A client may have cached a row that has no entry, or a missing row (rule I4, invalidations without changes).
         if matches!(command.name, "invalidate" | "del" | "unlink") {
             let entries = changes.iter().filter_map(Change::entry);
             let changed: BTreeSet<&[u8]> = entries.filter(|(map, _)| !is_hidden(map)).map(|(_, key)| key).collect();
@@ -77,7 +78,7 @@ impl Replica {
         self.pending_events.of_command = messages;
     }
 
-    /// To be called when the changes of [`Replica::announce_command`] are made.
+    /// Must be called after the changes of [`Replica::announce_command`] are applied.
     #[cold]
     pub(crate) fn queue_command_messages(&mut self) {
         let messages = std::mem::take(&mut self.pending_events.of_command);

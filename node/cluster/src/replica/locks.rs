@@ -1,8 +1,8 @@
 //! Key locks and private copies of commands that are isolated across partitions (rules X1, X2, X7 and X8, isolation).
 //!
-//! Only the primary knows them, and they end with its role. An attempt's writes are invisible until it commits: each
-//! `Run` puts the attempt's private copies into the store, executes, saves them again, and undoes all of it under one
-//! lock of the partition.
+//! Only the primary knows them, and they are dropped with its role. An attempt's writes are invisible until it commits:
+//! each `Run` puts the attempt's private copies into the store, executes, saves them again, and rolls everything back
+//! under one lock of the partition.
 
 use std::{
     collections::BTreeMap,
@@ -41,7 +41,7 @@ pub(crate) struct Locks {
 /// An attempt's state in one partition.
 pub(crate) struct Attempt {
     pub(crate) keys: KeySet,
-    /// When its lease ends.
+    /// When the attempt's lease expires.
     pub(crate) until: Millis,
     /// The time of the attempt's first `Run`. All its commands use this time, so no key expires halfway. `None`: the
     /// attempt has only locked keys.
@@ -79,7 +79,7 @@ impl Locks {
         !self.is_closing && self.attempts.len() < MAX_ATTEMPTS
     }
 
-    /// Whether a lock with a running lease conflicts with these keys.
+    /// Whether an unexpired lock conflicts with these keys.
     pub(crate) fn conflict_with(&self, keys: &KeySet, now: Millis) -> bool {
         self.live(now).any(|attempt| attempt.keys.conflicts_with(keys))
     }
@@ -92,7 +92,7 @@ impl Locks {
         self.attempts.values().filter(move |attempt| attempt.is_live(now))
     }
 
-    /// Takes an attempt out of the table. None: it is unknown, or its lease has ended.
+    /// Removes an attempt from the table. Returns `None` if it is unknown or its lease has expired.
     pub(crate) fn take(&mut self, id: AttemptId, now: Millis) -> Option<Attempt> {
         self.attempts.get(&id).filter(|attempt| attempt.is_live(now))?;
         self.attempts.remove(&id)
@@ -102,7 +102,7 @@ impl Locks {
         self.attempts.insert(id, attempt);
     }
 
-    /// Drops the attempts whose lease has ended, and returns how many.
+    /// Drops the attempts whose lease has expired, and returns their number.
     pub(crate) fn remove_expired(&mut self, now: Millis) -> usize {
         self.attempts.extract_if(.., |_, attempt| !attempt.is_live(now)).count()
     }

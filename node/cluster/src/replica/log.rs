@@ -9,12 +9,12 @@ use crate::flat::{Append, AppendsWriter, LONG_DATA, write_record};
 
 /// Accounted bytes of a record beside its encoded bytes and its long data.
 pub(super) const RECORD_OVERHEAD: usize = 64;
-/// Most bytes of changes that are kept together.
+/// Maximum bytes of an atomic range.
 const MAX_ATOMIC_BYTES: usize = 8 << 20;
 /// An idle log keeps its memory for this many records, and this many encoded bytes.
 const SPARE_RECORDS: usize = 32;
 const SPARE_BYTES: usize = 3 << 10;
-/// More than a record has beside its names, tags and data.
+/// Upper bound of a record's bytes, apart from its names, tags and data.
 const MAX_FIXED_BYTES: usize = 96;
 
 #[derive(Default)]
@@ -22,9 +22,9 @@ pub(super) struct Log {
     /// Version of the change before the first record.
     base: Version,
     slots: VecDeque<Slot>,
-    /// The encoded records, after those that are forgotten and not yet overwritten.
+    /// The encoded records, preceded by trimmed records that are not overwritten yet.
     flat: Vec<u8>,
-    /// The offset of `flat[0]`. Offsets count on when records move to the front, so that slots stay as they are.
+    /// The offset of `flat[0]`. Offsets keep growing across compactions, so that slots need no update.
     flat_offset: usize,
     /// Accounted bytes of all records.
     bytes: usize,
@@ -34,7 +34,7 @@ pub(super) struct Log {
 
 struct Slot {
     version: Version,
-    /// Of the encoded record.
+    /// Offset of the encoded record.
     offset: usize,
     length: usize,
     long_data: Option<Bytes>,
@@ -125,8 +125,8 @@ impl Log {
         }
     }
 
-    /// Returns the memory that the log no longer needs. Otherwise a burst, such as the eviction of many small entries, would leave
-    /// room for itself in every partition.
+    /// Frees unused capacity. Otherwise a burst, such as the eviction of many small entries, would leave a large buffer
+    /// in every partition.
     pub(super) fn shrink(&mut self) {
         if self.slots.capacity() > SPARE_RECORDS && self.slots.len() < self.slots.capacity() / 4 {
             self.slots.shrink_to((2 * self.slots.len()).max(SPARE_RECORDS));
@@ -157,7 +157,7 @@ impl Log {
         }
     }
 
-    /// Takes back the changes after `last`, which no replica was sent.
+    /// Removes the changes after `last`, which must not have been sent to any replica.
     pub(super) fn truncate(&mut self, last: Version) {
         while let Some(slot) = self.slots.back().filter(|slot| slot.version.sequence > last.sequence) {
             self.bytes -= slot.bytes();
@@ -178,7 +178,8 @@ impl Log {
         }
     }
 
-    /// Selects the records after this sequence: about `max_bytes` of them, at least one, and no part of an atomic range.
+    /// Selects the records after this sequence: about `max_bytes` of them, at least one, and no part of an atomic
+    /// range.
     #[inline]
     pub(super) fn span_after(&self, sequence: u64, max_bytes: usize) -> Span {
         let first = sequence.saturating_sub(self.base.sequence) as usize;
@@ -193,7 +194,7 @@ impl Log {
         span
     }
 
-    /// Whether a change belongs to the one before it.
+    /// Whether a change is in the same atomic range as the previous change.
     fn continues_atomic_range(&self, sequence: u64) -> bool {
         let later = self.atomic_ranges.partition_point(|(first, _)| *first < sequence);
         later > 0 && sequence <= self.atomic_ranges[later - 1].1 && !mutant!("copy_gets_a_part_of_a_transaction")

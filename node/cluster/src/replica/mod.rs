@@ -1,6 +1,7 @@
 //! One member's copy of one partition (rules W1 to W6, writes and replication; rule Q1, confirmed reads).
 //!
-//! The primary gives every change the next version and keeps it in a short log. Copies receive the changes in that order:
+//! The primary gives every change the next version and keeps it in a short log. Copies receive the changes in that
+//! order:
 //!
 //! ```text
 //! primary   log: 41 42 43 44 45     last = 45, acknowledged = 43
@@ -12,14 +13,14 @@
 //! | file | what it does |
 //! |---|---|
 //! | [`copy_state`] | the states of a copy: building, eligible, in sync |
-//! | [`primary`], [`copy_progress`] | what a primary knows: the requests that wait, and how far each copy is |
+//! | [`primary`], [`copy_progress`] | the primary's state: waiting requests, and each replica's progress |
 //! | [`acknowledge`] | executes changes on the primary, and decides when a write or read is answered |
 //! | [`log`], [`outgoing`] | the encoded changes, and the messages that they are copied into |
-//! | [`stream`] | the primary's side of replication: what each copy is sent next, and what it has confirmed |
-//! | [`following`] | the copy's side: applies changes, chunks and digests |
+//! | [`stream`] | the primary's side of replication: sends changes, and handles confirmations |
+//! | [`following`] | the replica's side: applies changes, chunks and digests |
 //! | [`role_change`] | a topology makes this member primary, copy or neither |
 //! | [`observe`], [`key_events`], [`near_cache_grants`] | changes become events, and invalidate near caches |
-//! | [`undo`] | takes back what a script has changed |
+//! | [`undo`] | rolls back a script's changes |
 //! | [`locks`] | locks and private copies of isolated commands |
 //! | [`recovered`] | entries from a snapshot, until they get a role |
 
@@ -73,24 +74,24 @@ pub use crate::replica::{
 };
 use crate::{events::Events, origin::Origin};
 
-/// Bytes of changes that a primary keeps for copies which have not confirmed them. With more, writes wait.
+/// Maximum bytes of unconfirmed changes in a partition's log. Beyond that, writes wait.
 pub const MAX_LOG_BYTES: usize = 8 << 20;
 /// How long a new primary waits for the last changes of the former one (rule T2, commits).
 pub const HANDOVER_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a request waits for a primary that is starting or can't be reached: for a client that costs less than an error.
-/// Longer than [`HANDOVER_TIMEOUT`], because a handover on a machine without idle cores takes longer.
+/// How long a request waits for a primary that is starting or unreachable, because a delay costs a client less than an
+/// error. Longer than [`HANDOVER_TIMEOUT`], because a handover takes longer on a machine without idle cores.
 pub const MAX_QUEUE_WAIT: Duration = Duration::from_secs(2);
 /// How long a write waits for its copies before it is answered with `OUTCOMEUNKNOWN`.
 pub const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long writes are accepted that have to wait for copies which are being built.
+/// How long new writes are accepted while the write quorum depends on replicas that are still being built.
 pub const MAX_WAIT_FOR_NEW_COPY: Duration = Duration::from_secs(1);
 /// How long a primary waits for an answer before it sends again.
 pub const RESEND_TIMEOUT: Duration = Duration::from_millis(200);
 /// How long a primary that hands over waits until its last writes are confirmed (rule T2, commits).
 pub const FREEZE: Duration = Duration::from_millis(500);
-/// As [`RESEND_TIMEOUT`], for a chunk: copies need longer for those.
+/// As [`RESEND_TIMEOUT`], for a chunk, which takes a replica longer to apply.
 pub const CHUNK_TIMEOUT: Duration = Duration::from_secs(1);
-/// Between two digests that an in-sync copy is compared by.
+/// Interval at which an in-sync replica is sent a digest to compare.
 pub const COMPARE_EVERY: Duration = Duration::from_secs(30);
 /// Bytes of existing entries in one chunk, not counting the last entry.
 pub const CHUNK_BYTES: usize = 16 << 10;
@@ -102,8 +103,8 @@ pub const RANGES: usize = 64;
 /// A reply that can be sent now.
 pub type ReadyReply = (Origin, Reply);
 
-/// This member's copy of one partition, in whatever role. As in Kafka, a primary is a replica too; the documents use the word
-/// only for the other copies.
+/// This member's copy of one partition, in whatever role. As in Kafka, a primary is a replica too; the documents use
+/// the word only for the other copies.
 pub struct Replica {
     partition: Partition,
     pub store: Store,
@@ -113,7 +114,7 @@ pub struct Replica {
     /// Messages of lower epochs are refused.
     min_epoch: PartitionEpoch,
     role: Role,
-    /// What a script has changed so far.
+    /// The undo log of the running script.
     undo: Option<Undo>,
     /// Set while the entries wait for a topology to give them a role.
     recovered: Option<Recovered>,
@@ -124,14 +125,15 @@ pub struct Replica {
     pub(crate) events: Arc<Events>,
     /// The map of database 0.
     default_map: Bytes,
-    /// While changes are watched: the connection whose command runs, as [`KeyChange::writer`](crate::event::KeyChange::writer).
+    /// The connection whose command is running, as [`KeyChange::writer`](crate::event::KeyChange::writer). Set only
+    /// while changes are watched.
     pub(crate) writer: u64,
     pending_events: PendingEvents,
     pub(crate) near_cache_grants: NearCacheGrants,
 }
 
-/// Counts executed commands, under the partition's lock: a counter that all threads share would cost each of them more than
-/// the command itself.
+/// Counts executed commands under the partition's lock. A counter that all threads share would cost more than the
+/// command itself.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct CommandCounts {
     pub commands: u64,
@@ -148,7 +150,7 @@ impl CommandCounts {
         self.misses += u64::from(outcome.misses);
     }
 
-    /// For a command that read one key.
+    /// Counts a command that read one key.
     pub fn count_read(&mut self, hit: bool) {
         self.commands += 1;
         self.hits += u64::from(hit);
@@ -204,7 +206,7 @@ impl Replica {
         matches!(self.role, Role::Primary(_))
     }
 
-    /// Whether requests wait here for something.
+    /// Whether any request is waiting in this partition.
     pub fn is_waiting(&self) -> bool {
         matches!(&self.role, Role::Primary(primary) if !primary.writes.is_empty() || !primary.reads.is_empty())
     }
@@ -220,7 +222,7 @@ impl Replica {
         matches!(&self.role, Role::Primary(primary) if primary.locks.conflict_with(keys, now))
     }
 
-    /// None: this member is not the primary.
+    /// Returns `None` if this member is not the primary.
     pub(crate) fn locks_mut(&mut self) -> Option<&mut Locks> {
         if let Role::Primary(primary) = &mut self.role { Some(&mut primary.locks) } else { None }
     }
@@ -235,7 +237,7 @@ impl Replica {
         self.log.shrink();
     }
 
-    /// Requests that wait for copies, and changes that are kept for them.
+    /// Returns the number of requests that wait for replicas, and of changes that are kept for them.
     pub fn backlog(&self) -> (usize, usize) {
         match &self.role {
             Role::Primary(primary) => (primary.writes.len() + primary.reads.len(), self.log.len()),
@@ -261,8 +263,8 @@ impl Replica {
         self.log.restart(version);
     }
 
-    /// Changes after this one belong together: a copy that takes over has all of them or none. Very long ones are not kept together,
-    /// because they travel in one message.
+    /// Makes the changes after `sequence` atomic: a promoted replica has all of them or none. A range that is too long
+    /// for one message is not marked.
     pub fn mark_atomic_since(&mut self, sequence: u64) {
         self.log.mark_atomic_since(sequence);
     }

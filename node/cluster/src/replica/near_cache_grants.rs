@@ -16,7 +16,7 @@ pub(crate) struct NearCacheGrants {
     grants: Vec<Grant>,
     /// The longest TTL of a near cache entry.
     ttl: Duration,
-    /// Keys with a grant that have changed since the members were told. None stands for all keys.
+    /// Granted keys that have changed since the last notification. `None` stands for all keys.
     changed: Vec<Option<Bytes>>,
 }
 

@@ -17,9 +17,9 @@ use crate::{
 pub(super) struct PendingEvents {
     /// Each with the sequence of the last change before it.
     queue: VecDeque<(u64, AddressedEvent)>,
-    /// Pattern matching that no call has reported yet.
+    /// Steps of pattern matching that no call has reported yet.
     work: usize,
-    /// The keyspace events of the running command. As a local variable they would also cost the commands that have none.
+    /// The keyspace events of the running command. A local variable would also slow down commands without events.
     pub(super) of_command: Vec<Publication>,
 }
 
@@ -33,12 +33,12 @@ impl PendingEvents {
         self.queue.drain(index.min(self.queue.len())..).map(|(_, event)| event)
     }
 
-    /// Lets the events from this index on wait for a later change.
+    /// Makes the events from this index on wait for a later change.
     pub(super) fn delay(&mut self, index: usize, sequence: u64) {
         self.queue.iter_mut().skip(index).for_each(|(awaited, _)| *awaited = sequence);
     }
 
-    /// The primary steps down, and can't know which of its changes survive.
+    /// Turns the pending events into gaps, because a primary that steps down can't know which changes survive.
     pub(super) fn lose(&mut self) {
         self.split_off(0).filter(|_| !mutant!("former_primary_drops_events_silently")).for_each(AddressedEvent::lose);
     }
@@ -62,7 +62,7 @@ impl Replica {
         }
     }
 
-    /// For commands that end entries without a change for each key, such as `INVALIDATEPREFIX`.
+    /// Reports that any key may have changed, for commands without a change per key, such as `INVALIDATEPREFIX`.
     #[cold]
     pub(crate) fn observe_all_keys(&mut self) {
         self.near_cache_grants.note_change(None);

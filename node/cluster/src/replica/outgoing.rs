@@ -1,4 +1,4 @@
-//! Collects what partitions have for one peer. All appends go into one message, and all confirmations into another.
+//! Collects the partitions' messages for one peer. All appends go into one message, and all confirmations into another.
 
 use mizuya_store::clock::Millis;
 
@@ -8,7 +8,8 @@ use crate::{
     message::Message,
 };
 
-/// The weight of an append without records, or of a confirmation. It is above their bytes, because each takes work to apply.
+/// The weight of an append without records, or of a confirmation. It exceeds their size, because each takes work to
+/// apply.
 const HEADER_WEIGHT: usize = 48;
 /// Enough for a dozen small changes.
 const BYTES_PER_PARTITION: usize = 2 << 10;

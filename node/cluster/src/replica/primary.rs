@@ -16,7 +16,7 @@ pub(super) struct Primary {
     pub(super) serve_from: ServeFrom,
     pub(super) write_quorum: usize,
     pub(super) read_quorum: usize,
-    /// In the order of their members' numbers. A list, because each write and confirmation walks through it several times.
+    /// Sorted by member number. A `Vec`, because each write and confirmation iterates over it several times.
     pub(super) copies: Vec<CopyProgress>,
     pub(super) writes: VecDeque<PendingWrite>,
     /// Since when writes wait for copies that are being built.
@@ -24,7 +24,7 @@ pub(super) struct Primary {
     pub(super) reads: VecDeque<PendingRead>,
     pub(super) acknowledged: u64,
     pub(super) read_barrier: u64,
-    /// Since when it hands over: a topology that gives the role to another member was accepted.
+    /// Since when the primary is frozen for a handover, because it has accepted a topology that moves its role.
     pub(super) frozen_since: Option<Millis>,
     pub(super) locks: Locks,
 }
@@ -46,7 +46,7 @@ pub(super) struct PendingRead {
 }
 
 impl Primary {
-    /// Number of in-sync copies, its own included.
+    /// Returns the number of in-sync copies, including the primary.
     pub(super) fn in_sync(&self) -> usize {
         1 + self.copies.iter().filter(|copy| copy.state.in_sync()).count()
     }
@@ -85,9 +85,9 @@ impl Primary {
 /// When a new primary may serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServeFrom {
-    /// At once: the former primary is dead, and its lease is over (rule W7, leases).
+    /// Immediately: the former primary is dead, and its lease has expired (rule W7, leases).
     Now,
-    /// When it has this version, which the former primary reported, or at this time: whatever is missing then was never
-    /// acknowledged (rule T2, commits).
+    /// When it has the former primary's last `version`, or at `deadline`. Changes that are still missing then were
+    /// never acknowledged (rule T2, commits).
     Version { version: Version, deadline: Millis },
 }

@@ -24,7 +24,7 @@ pub struct Recovered {
     pub exact: bool,
 }
 
-/// One partition, to be written to a snapshot. It is read in pages, so that nobody waits long for the partition.
+/// One partition, to be written to a snapshot. It is read in pages, so that the partition is locked only briefly.
 #[derive(Debug)]
 pub struct PartitionSnapshot {
     /// The last change before the first page. Later pages may contain newer ones.
@@ -55,7 +55,7 @@ impl Replica {
         }
     }
 
-    /// All entries of the snapshot are here.
+    /// Completes the restore after the snapshot's last entries were added.
     pub fn finish_recovery(&mut self, recovered: Recovered) {
         self.restart_log(recovered.last);
         self.store.restart_window(recovered.last, recovered.last);

@@ -30,7 +30,7 @@ use crate::{
 
 pub struct RoleChange<'a> {
     pub me: MemberId,
-    /// Of the topology.
+    /// The topology's counter.
     pub counter: u64,
     pub assignment: &'a Assignment,
     /// Finds a member's name.
@@ -38,24 +38,25 @@ pub struct RoleChange<'a> {
     pub serve_from: ServeFrom,
     pub write_quorum: u32,
     pub read_quorum: u32,
-    /// The partition has as many running in-sync copies as the factor says, so that nobody needs what is here.
+    /// The partition has its full number of running in-sync copies, so the local entries are not needed.
     pub complete: bool,
-    /// This member has accepted a higher topology that takes the role of the primary from it: it executes nothing any more.
+    /// This member has accepted a higher topology that moves its primary role, so it must not execute commands.
     pub hands_over: bool,
 }
 
 impl Replica {
-    /// This member has accepted a topology that replaces a dead primary: changes of the dead one are refused from now on.
+    /// Fences a dead primary: refuses changes below `epoch`, after this member has accepted a topology that replaces
+    /// it.
     pub fn refuse_below(&mut self, epoch: PartitionEpoch) {
         self.min_epoch = self.min_epoch.max(epoch);
     }
 
-    /// Adds the errors for requests whose reply can never come.
+    /// Applies a role change, and fails the requests that can no longer get a reply.
     pub fn change_role(&mut self, change: &RoleChange<'_>, now: Millis, due: &mut Vec<ReadyReply>) {
         let assignment = change.assignment;
         let mine = assignment.copies.iter().find(|copy| copy.member == change.me).copied();
-        // A newer topology than the one that raised `min_epoch` knows better: this member may have been primary on the side that
-        // lost (rule Q3, half the voters).
+        // A newer topology overrides `min_epoch`: this member may have been primary on the losing side of a split brain
+        // (rule Q3, half the voters).
         let outdated = change.counter >= self.min_epoch.0;
         self.min_epoch = if outdated { assignment.epoch } else { self.min_epoch.max(assignment.epoch) };
         let Some(mine) = mine else {
@@ -64,7 +65,7 @@ impl Replica {
             }
             return;
         };
-        // The partition started empty, and nothing that is here was written since: this copy starts empty too.
+        // The partition restarted empty, and all local entries are older than that, so this copy is emptied too.
         if mine.has_all()
             && self.last.epoch.0 < assignment.empty_since
             && !mutant!("old_entries_survive_an_empty_start")
@@ -76,7 +77,8 @@ impl Replica {
             }
         }
         let leads = assignment.primary() == Some(change.me);
-        // Also if it is primary again in another epoch: requests of the former epoch are never confirmed.
+        // A primary also steps down if it keeps the role in a new epoch, because requests of the former epoch are never
+        // confirmed.
         let goes_on = leads && self.knows(assignment.epoch);
         if matches!(self.role, Role::Primary(_)) && !goes_on {
             self.step_down(due);
@@ -134,7 +136,7 @@ impl Replica {
             self.restart_log(Version::default());
         }
         let is_complete = match &self.role {
-            // A copy that another primary was building starts again.
+            // A build by another primary starts over.
             Role::Follower(following) => following.missing.is_none(),
             _ => mine.in_sync() || self.last != Version::default(),
         };
@@ -165,8 +167,8 @@ impl Replica {
                 && !mutant!("incomplete_copy_keeps_its_version_when_promoted")
         };
         if !is_exact || matches!(&self.role, Role::Follower(following) if is_rebuilt(following)) {
-            // A snapshot that changed while it was read, or an eligible copy that was being rebuilt: its entries are of more than
-            // one version, so no other copy may be taken to equal it. It continues at a version of its own.
+            // A snapshot that changed while it was read, or an eligible copy that was being rebuilt, has entries of
+            // several versions. It continues at a new version, so that no other copy is assumed to equal it.
             self.restart_log(Version { epoch: assignment.epoch, sequence: self.last.sequence + 1 });
         }
         if !matches!(&self.role, Role::Primary(primary) if primary.epoch == assignment.epoch) {
@@ -187,7 +189,7 @@ impl Replica {
                 writes: VecDeque::new(),
                 building_since: None,
                 reads: VecDeque::new(),
-                // Everything that this copy has may have been acknowledged.
+                // Any change that this copy has may have been acknowledged.
                 acknowledged: self.last.sequence,
                 read_barrier: 0,
                 frozen_since: None,
@@ -227,19 +229,20 @@ impl Replica {
         if !primary.waits_for_builds() {
             primary.building_since = None;
         }
-        // Copies that were removed need no changes from the log any more.
+        // Removed replicas no longer hold back the log.
         self.trim(MAX_LOG_BYTES);
     }
 
-    /// Prepares a handover: no isolated command begins from now on (rule X9, handovers). Returns whether all locks have ended.
+    /// Prepares a handover by admitting no new isolated commands (rule X9, handovers). Returns whether all locks are
+    /// released.
     pub(crate) fn close_for_locks(&mut self, now: Millis) -> bool {
         let Some(locks) = self.locks_mut() else { return true };
         locks.is_closing = !mutant!("locks_are_taken_during_a_handover");
         !locks.are_held(now) || mutant!("handover_ignores_locks")
     }
 
-    /// Starts to hand over: nothing new is executed from now on. Returns the last version once it is confirmed, or when the time
-    /// for that is over.
+    /// Starts a handover by executing no new commands. Returns the last version once it is confirmed, or after a
+    /// timeout.
     pub fn freeze(&mut self, now: Millis) -> Option<Version> {
         let last = self.last;
         let Role::Primary(primary) = &mut self.role else { return Some(last) };

@@ -1,8 +1,8 @@
-//! The primary's side of replication: what each copy is sent, what it has confirmed, and what is sent again (rule W3,
+//! The primary's side of replication: sends changes to each replica, handles confirmations, and resends (rule W3,
 //! replication streams).
 //!
-//! Nothing is pushed. The sender of a peer's stream asks for the next messages ([`Replica::messages_for`]), so everything that
-//! happened meanwhile goes into one message.
+//! Nothing is pushed. The sender of a peer's stream pulls the next messages ([`Replica::messages_for`]), so all changes
+//! since its last call go into one message.
 
 use std::{sync::Arc, time::Duration};
 
@@ -27,14 +27,14 @@ use crate::{
     topology::copy_report::{CopyId, Demotion},
 };
 
-/// What a tick of a primary found out about its copies.
+/// The findings of a primary's tick about its replicas.
 #[derive(Debug, Default)]
 pub struct CopyReports {
-    /// They have become in sync: to be reported to the coordinator.
+    /// Replicas that have caught up, to be reported to the coordinator.
     pub in_sync: Vec<CopyId>,
-    /// They must not count as in sync any more.
+    /// Replicas that must lose their in-sync mark.
     pub lost: Vec<(CopyId, Demotion)>,
-    /// They are to be sent something.
+    /// Members for which messages are due.
     pub wake: Vec<MemberName>,
 }
 
@@ -43,7 +43,7 @@ pub struct CopyReports {
 pub struct FrameLimit {
     /// About this many bytes of live changes.
     pub bytes: usize,
-    /// About this many bytes of existing entries. None: no chunk is allowed.
+    /// About this many bytes of existing entries, or `None` if no chunk is allowed.
     pub chunk: Option<usize>,
 }
 
@@ -107,7 +107,7 @@ impl Replica {
         };
         let flow = &mut copy.flow;
         let Some(position) = &mut flow.position else {
-            // How far the copy is, is not known yet: ask.
+            // The replica's position is not known yet, so request it.
             if flow.requested_at.is_some_and(|requested_at| now < requested_at + RESEND_TIMEOUT) {
                 return None;
             }
@@ -123,7 +123,7 @@ impl Replica {
         if position.sent < last.sequence || has_new_barrier || copy.state.is_comparison_due() {
             let span = self.log.span_after(position.sent, limit.bytes);
             position.sent += span.records as u64;
-            // A read that asks its copies also compares them, so that a copy which differs doesn't count for it.
+            // A quorum read also compares digests, so that a diverged replica doesn't count for it.
             let mut digest = None;
             if let CopyState::InSync { is_comparison_due, .. } = &mut copy.state
                 && position.sent == last.sequence
@@ -177,7 +177,8 @@ impl Replica {
             .is_some_and(Build::awaits_answer)
     }
 
-    /// A copy confirms how far it is. Adds the replies that this allows, and returns whether the copy is to be sent more.
+    /// Handles a replica's confirmation. Adds the replies that it releases to `due`, and returns whether the replica
+    /// needs more data.
     pub fn on_confirm(&mut self, from: MemberId, confirm: &Confirm, now: Millis, due: &mut Vec<ReadyReply>) -> bool {
         let known = self.log.is_in_lineage(confirm.version);
         let last = self.last;
@@ -187,7 +188,7 @@ impl Replica {
         }
         let Some(copy) = primary.copies.iter_mut().find(|copy| copy.is_on(from)) else { return false };
         if (1..copy.copy_id.since).contains(&confirm.since) && !mutant!("confirmation_of_a_removed_copy_counts") {
-            // A late message about a former copy on this member, which was emptied since.
+            // A delayed confirmation from an earlier copy on that member.
             return false;
         }
         copy.flow.heard_at = now;
@@ -196,13 +197,13 @@ impl Replica {
         copy.flow.read_barrier_confirmed = copy.flow.read_barrier_confirmed.max(confirm.read_barrier);
         if copy.state.holds_high_watermark() {
             if confirm.needs_from.is_some() {
-                // It found that its entries differ from the primary's, or that it lacks some: it is rebuilt (rule W6,
+                // The replica's entries differ from the primary's or are incomplete, so it is rebuilt (rule W6,
                 // comparison of copies).
                 copy.demote(Demotion::Diverged);
             } else if known {
                 copy.on_confirm(confirm);
             } else {
-                // It has changes that this primary doesn't know: it must not count before it is rebuilt (rule W3,
+                // The replica has changes that this primary lacks, so it must not count until it is rebuilt (rule W3,
                 // replication streams).
                 copy.demote(Demotion::Silent);
             }
@@ -220,15 +221,16 @@ impl Replica {
         matches!(&self.role, Role::Primary(primary) if primary.copies.iter().any(|copy| copy.is_on(from) && copy.wants_more(last.sequence, primary.read_barrier)))
     }
 
-    /// Forgets changes that no copy needs any more. Above `limit`, only those that writes wait for.
+    /// Drops the changes that no replica needs. Above `limit`, keeps only those needed by replicas that writes wait
+    /// for.
     pub(super) fn trim(&mut self, limit: usize) {
         let Role::Primary(primary) = &self.role else { return };
-        // A copy that was sent nothing yet will start at whatever the version is then.
+        // A build that has not begun will start at the version that is current then.
         let begun = primary.copies.iter().filter(|copy| !copy.waits_to_begin());
         let everyone = begun.map(|copy| copy.flow.confirmed().unwrap_or(self.log.base().sequence)).min();
         let mut keep_after = everyone.unwrap_or(self.last.sequence);
         if self.log.bytes() > limit && !mutant!("writes_wait_for_copies_that_are_built") {
-            // Copies that are being built are started again rather than waited for.
+            // Builds restart instead of holding back the log.
             keep_after = keep_after.max(primary.high_watermark(self.last.sequence));
         }
         self.log.trim_to(mutant!("log_is_never_trimmed", keep_after, 0));
@@ -240,8 +242,8 @@ impl Replica {
         }
     }
 
-    /// Sends again what was not confirmed, and finds copies that changed their state. `quorum_reachable_since`: since when this member hears
-    /// a quorum. One that is cut off itself must not call its copies silent.
+    /// Resends unconfirmed changes, and detects replicas whose state has changed. `quorum_reachable_since` is when this
+    /// member began to hear a quorum: a member that is cut off itself must not report its replicas as silent.
     pub fn tick(
         &mut self,
         now: Millis,
@@ -284,7 +286,7 @@ impl Replica {
         reports
     }
 
-    /// Copies that are not in sync and have been silent for `time`.
+    /// Returns the replicas that are not in sync and have been silent for `time`.
     pub fn stalled(&self, time: Duration, now: Millis) -> impl Iterator<Item = &MemberName> {
         let copies = match &self.role {
             Role::Primary(primary) => Some(primary.copies.iter()),
@@ -294,7 +296,7 @@ impl Replica {
         copies.into_iter().flatten().filter(silent).map(|copy| &copy.name)
     }
 
-    /// What this member was sent may not have arrived.
+    /// Prepares to resend to a member whose stream broke.
     pub fn stream_broke(&mut self, name: &MemberName) {
         if let Role::Primary(primary) = &mut self.role {
             for copy in primary.copies.iter_mut().filter(|copy| copy.name == *name) {

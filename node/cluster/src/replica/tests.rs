@@ -1,5 +1,5 @@
-//! A copy that has entries already: whatever they are, it ends with the primary's, and hears only what differs (rule
-//! W3, replication streams).
+//! A replica with arbitrary existing entries ends up equal to its primary, and receives only the differences (rule W3,
+//! replication streams).
 
 use mizuya_store::{
     clock::{Clock, Millis},
@@ -29,7 +29,7 @@ fn name(id: MemberId) -> MemberName {
     MemberName::from(["a", "b", "c"][id.0 as usize - 1])
 }
 
-/// The topology before the one that takes the primary's role from this member arrives last.
+/// The topology that precedes the handover arrives last.
 #[test]
 fn what_was_handed_over_stays_at_rest() {
     let copy = |member| Copy { member, sync_state: SyncState::InSync, since: 1 };
@@ -68,7 +68,7 @@ fn a_replica_keeps_the_changes_of_one_append_together() {
     assert_eq!(replica.log.span_after(0, 1).records, 2);
 }
 
-/// Carries out a topology with this assignment.
+/// Applies a topology with this assignment.
 fn change_role(replica: &mut Replica, me: MemberId, assignment: &Assignment, counter: u64) {
     change_role_with(replica, me, assignment, counter, 1);
 }
@@ -105,7 +105,7 @@ fn remove(key: u16) -> Op {
     Op::Remove { map: Bytes::from_static(b"m"), key: Bytes::copy_from_slice(&key.to_be_bytes()), cause: Cause::Deleted }
 }
 
-/// A primary that nobody follows.
+/// Creates a primary without replicas.
 fn primary() -> Replica {
     let mut replica = Replica::new(Partition(0), 7);
     let assignment = Assignment {
@@ -118,8 +118,7 @@ fn primary() -> Replica {
     replica
 }
 
-/// Lets a copy follow the primary until it is in sync and has heard and confirmed all. `live` is committed meanwhile,
-/// one change a round.
+/// Replicates until `copy` is in sync and has confirmed everything. Meanwhile commits `live`, one change per round.
 fn follow(primary: &mut Replica, copy: &mut Replica, mut live: Vec<Op>) {
     let second = Copy { member: B, sync_state: SyncState::Building, since: 2 };
     let assignment = Assignment {
@@ -133,7 +132,7 @@ fn follow(primary: &mut Replica, copy: &mut Replica, mut live: Vec<Op>) {
     for round in 0..10_000 {
         let now = Millis(CLOCK.now.0 + round * 300);
         let claims = primary.tick(now, Duration::from_hours(1), None);
-        // In sync is a copy that has what was acknowledged: the last change may be on its way to it.
+        // A replica is in sync when it has the acknowledged changes. The last change may still be in flight.
         if live.is_empty() && !claims.in_sync.is_empty() && claims.wake.is_empty() {
             return;
         }
@@ -148,7 +147,8 @@ fn follow(primary: &mut Replica, copy: &mut Replica, mut live: Vec<Op>) {
     panic!("never in sync");
 }
 
-/// A copy that has some changes of its primary, and goes out of sync as `mark` says; and the topology that says so.
+/// Returns a replica that has some of its primary's changes and is demoted to `mark`, with the assignment that demotes
+/// it.
 fn demoted(primary: &mut Replica, mark: SyncState) -> (Replica, Assignment) {
     let mut copy = Replica::new(Partition(0), 7);
     follow(primary, &mut copy, Vec::new());
@@ -163,7 +163,7 @@ fn demoted(primary: &mut Replica, mark: SyncState) -> (Replica, Assignment) {
     (copy, assignment)
 }
 
-/// The first chunk of a primary that takes a copy for empty.
+/// Returns the first chunk of a primary that assumes an empty replica.
 fn first_chunk(primary: &Replica) -> Chunk {
     let (entries, next) = primary.store.read_from(0, 1);
     Chunk {
@@ -239,7 +239,7 @@ fn while_a_copy_takes_long_to_be_built_only_the_first_writes_wait_for_it() {
     primary.time_out_requests(later, &mut due);
     assert_eq!(due.len(), 1);
     assert!(primary.write_quorum_error(later).is_some());
-    // A silent one comes back by itself.
+    // A replica that was demoted for silence recovers by itself.
     assignment.copies[1].sync_state = SyncState::Eligible;
     change_role_with(&mut primary, A, &assignment, 3, 2);
     assert_eq!(primary.write_quorum_error(later), None);
@@ -284,7 +284,7 @@ fn a_late_word_of_a_copy_that_was_removed_says_nothing_of_the_one_that_was_added
     primary.on_confirm(B, &late, CLOCK.now, &mut Vec::new());
     let claims = |primary: &mut Replica| primary.tick(CLOCK.now, Duration::from_secs(1), None).in_sync;
     assert!(claims(&mut primary).is_empty());
-    // The same word of the new copy would do.
+    // The same confirmation from the new replica is accepted.
     append.previous = Version::default();
     assert!(copy.append(&append, &mut []).needs_confirm);
     let now = Confirm { version: late.version, since: said(&mut copy).since, ..late };
@@ -339,7 +339,7 @@ fn a_primary_whose_entries_are_of_more_than_one_moment_is_at_no_version_of_anoth
     let at = primary.last();
     assert!(copy.compare_digests(&Digests { partition, epoch, at, from: 0, ranges }));
     assert_eq!((copy.last(), copy.store.len()), (primary.last(), 500));
-    // The primary ends: what the copy has is what holds, and its version is nobody else's.
+    // The primary fails: the replica's entries become authoritative, at a version that no other copy has.
     assignment.epoch = PartitionEpoch(5);
     assignment.copies = vec![Copy { member: B, sync_state: SyncState::InSync, since: 4 }];
     change_role(&mut copy, B, &assignment, 5);
@@ -436,14 +436,15 @@ fn what_was_half_built_before_the_partition_started_empty_is_void_also_in_a_late
     change_role(&mut copy, B, &assignment, 2);
     copy.apply_chunk(&first_chunk(&primary));
     assert!(!copy.store.is_empty());
-    // Topology 3 let it start empty on a third member and here, and the third one ended before that was committed anywhere.
+    // Topology 3 restarted the partition empty on a third member and here. The third member failed before that topology
+    // was committed anywhere.
     assignment.copies = vec![Copy { member: B, sync_state: SyncState::InSync, since: 3 }];
     assignment.epoch = PartitionEpoch(4);
     assignment.empty_since = 3;
     change_role(&mut copy, B, &assignment, 4);
     assert!(copy.is_primary() && copy.store.is_empty());
     assert_eq!(copy.last(), Version { epoch: PartitionEpoch(3), sequence: 0 });
-    // What is written from then on stays.
+    // Later writes are kept.
     commit(&mut copy, vec![put(1, b"x")]);
     assignment.epoch = PartitionEpoch(5);
     change_role(&mut copy, B, &assignment, 5);
@@ -484,7 +485,7 @@ fn a_snapshot_is_exact_only_if_nothing_changed_between_its_pages() {
             read = primary.snapshot_page(Some(read), 4 << 10).unwrap();
         }
         assert_eq!((read.entries.len(), read.last, read.exact), (500, last, !changes));
-        // What it leads to may not be taken for what another copy has.
+        // The restored version must not equal that of any other copy.
         let mut copy = keeper(&read, read.exact);
         let copies = vec![Copy { member: B, sync_state: SyncState::InSync, since: 1 }];
         let assignment = Assignment { epoch: PartitionEpoch(5), empty_since: 1, copies, former_primary: None };
@@ -506,7 +507,7 @@ fn a_copy_that_is_being_built_does_not_hold_up_writes() {
     let assignment = Assignment { epoch: PartitionEpoch(1), empty_since: 1, copies, former_primary: None };
     change_role(&mut primary, A, &assignment, 2);
     change_role(&mut copy, B, &assignment, 2);
-    // It says where it is, gets its first entries, and is silent from then on.
+    // The replica reports its position, gets its first entries, and then stays silent.
     assert!(receive(&mut copy, &messages_for(&mut primary, B, None, CLOCK.now), CLOCK.now));
     primary.on_confirm(B, &said(&mut copy), CLOCK.now, &mut Vec::new());
     let first = messages_for(&mut primary, B, Some(CHUNK_BYTES), CLOCK.now);

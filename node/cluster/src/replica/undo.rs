@@ -1,6 +1,7 @@
-//! Takes back changes as if they had never been made (rule C6, scripts; rule X2, private copies).
+//! Rolls changes back (rule C6, scripts; rule X2, private copies).
 //!
-//! The partition is locked from the first change to the last, so nobody has seen them, and no replica has heard of them.
+//! The partition is locked from the first change to the last, so no client has seen them and no replica has received
+//! them.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,7 @@ use mizuya_store::{
 
 use super::{Replica, locks::Attempt};
 
-/// The entries before the first change of each.
+/// The state of each entry before its first change.
 pub(super) struct Undo {
     last: Version,
     /// By map and key.
@@ -35,13 +36,13 @@ impl Undo {
 }
 
 impl Replica {
-    /// From now on, changes can be undone.
+    /// Starts recording an undo log.
     pub fn begin_undoable(&mut self) {
         let events = self.pending_events.len();
         self.undo = Some(Undo { last: self.last, entries: BTreeMap::new(), private: None, events });
     }
 
-    /// Whether changes can be undone. Then nothing may be evicted here.
+    /// Whether an undo log is being recorded. Nothing may be evicted from this partition meanwhile.
     pub fn is_undoable(&self) -> bool {
         self.undo.is_some()
     }
@@ -51,7 +52,7 @@ impl Replica {
         self.undo.as_ref().is_some_and(|undo| undo.private.is_some())
     }
 
-    /// Bytes that a change will copy, because what undoes it shares the long string that it patches.
+    /// Returns the bytes that a change will copy, because the undo log shares the long string that it patches.
     #[inline]
     pub(crate) fn copied_by(&self, change: &Change<'_>) -> usize {
         let (Some(undo), Change::Patch { map, key, patch, .. }) = (&self.undo, change) else { return 0 };
@@ -79,7 +80,7 @@ impl Replica {
         self.last = undo.last;
     }
 
-    /// Until [`Replica::end_private`], the store is as this attempt sees it.
+    /// Installs the attempt's private copies in the store, until [`Replica::end_private`].
     pub(crate) fn begin_private(&mut self, attempt: &Attempt) {
         let mut entries = BTreeMap::new();
         for (map, key, own) in attempt.own_entries(&self.store) {
@@ -101,7 +102,7 @@ impl Replica {
         self.undo_changes();
     }
 
-    /// Makes an attempt's changes, and logs them for the replicas.
+    /// Applies an attempt's changes, and logs them for the replicas.
     pub(crate) fn commit(&mut self, mut attempt: Attempt) {
         let events = std::mem::take(&mut attempt.events);
         let pending = self.pending_events.len();

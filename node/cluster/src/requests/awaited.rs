@@ -1,8 +1,8 @@
-//! Which partitions a client's connection waits for.
+//! Tracks the partitions in which a connection has requests in flight.
 //!
-//! A connection may send many commands before the first is answered, and those for one partition keep their order (rule
-//! F2, order of commands). Under one topology all of them take the same way. Under the next one the way may be shorter,
-//! so a command then waits until the earlier ones for its partition are answered.
+//! A connection may pipeline commands, and those for one partition keep their order (rule F2, order of commands). Under
+//! one topology they all take the same route. Under the next topology the route may be shorter, so a command then waits
+//! until the earlier commands for its partition are answered.
 
 use hashbrown::HashMap;
 use mizuya_store::partition::Partition;
@@ -14,8 +14,8 @@ pub struct AwaitedPartitions {
 }
 
 impl AwaitedPartitions {
-    /// False while an earlier request for this partition is unanswered that was sent under another topology: it may still be
-    /// on its way to another primary.
+    /// Returns false while a request for this partition that was sent under another topology is in flight, because it
+    /// may still be on its way to another primary.
     pub fn may_send(&self, partition: Partition, epoch: u64) -> bool {
         self.partitions
             .get(&partition)
@@ -46,7 +46,7 @@ impl AwaitedPartitions {
         self.partitions.reserve(additional);
     }
 
-    /// A request was sent under the topology of this epoch.
+    /// Records a request that was sent under the topology of this epoch.
     pub fn sent(&mut self, partition: Partition, epoch: u64) {
         let entry = self.partitions.entry(partition).or_default();
         *entry = (entry.0 + 1, epoch);

@@ -1,6 +1,6 @@
-//! `FETCH … WAIT`: while another client renews the value, the request is tried again and again.
+//! `FETCH … WAIT`: polls for a value while another client holds the fill lease.
 //!
-//! Unlike those in a queue, these requests hold up no others. So a later command of the same connection may be executed first.
+//! Unlike queued requests, these block no others, so a later command of the same connection may be executed first.
 
 use std::{
     collections::BTreeMap,
@@ -18,11 +18,11 @@ use parking_lot::Mutex;
 use super::{Envelope, Requests, RoutedCommand, queue::Queued};
 use crate::{call::CallContext, origin::Origin, replica::MAX_QUEUE_WAIT};
 
-/// More get their answer at once.
+/// Maximum number of waiting requests. Further ones are answered immediately.
 const MOST: usize = 65_536;
-/// The pause between two attempts doubles from the first to the last. In milliseconds.
+/// First and longest pause between two attempts, in milliseconds. The pause doubles each time.
 const PAUSES: (u32, u32) = (20, 160);
-/// A client that waits longer may take its connection for broken.
+/// Upper limit of `WAIT`. A client that waits longer may consider its connection broken.
 const LONGEST_WAIT: Duration = Duration::from_secs(10);
 
 /// How long a `FETCH` waits for a value. By default it doesn't.
@@ -47,11 +47,11 @@ impl FetchDeadline {
 
 #[derive(Default)]
 pub(crate) struct Delayed {
-    /// By the time of the next attempt, and their own number.
+    /// Keyed by the time of the next attempt and the request's number.
     requests: Mutex<BTreeMap<(Millis, u64), Envelope>>,
-    /// Of them, to be read without the lock.
+    /// Length of `requests`, readable without the lock.
     count: AtomicUsize,
-    /// This member leaves. The next tick answers all of them, and their clients ask another one.
+    /// Set when this member leaves. The next tick answers all requests, and their clients retry on another member.
     is_unblocked: AtomicBool,
 }
 
@@ -63,7 +63,7 @@ impl Delayed {
         result
     }
 
-    /// Takes out those of a connection.
+    /// Removes and returns a connection's requests.
     pub(super) fn take(&self, connection: u64) -> Vec<Envelope> {
         if self.count.load(Ordering::Relaxed) == 0 {
             return Vec::new();
@@ -83,7 +83,7 @@ impl Delayed {
         self.take(connection).into_iter().for_each(|request| cx.reply(request.origin, wait_reply()));
     }
 
-    /// Whether the client waits for something better than this reply.
+    /// Whether the client wants to keep waiting for a value instead of getting this reply.
     #[inline]
     pub(super) fn should_retry_fetch(&self, fetch_deadline: FetchDeadline, reply: &Reply, now: Millis) -> bool {
         now < fetch_deadline.until
@@ -100,7 +100,7 @@ impl Delayed {
         self.change(|requests| requests.insert((at, request.order), request));
     }
 
-    /// Sends a reply, unless the client waits for a better one.
+    /// Sends a reply, or delays the request if the client wants to wait for a value.
     pub(super) fn reply_or_retry(&self, request: Envelope, reply: Reply, near_cache_ms: u64, cx: &mut CallContext<'_>) {
         if self.should_retry_fetch(request.fetch_deadline, &reply, cx.now()) {
             return self.try_later(request, cx.now());

@@ -3,7 +3,8 @@
 //!
 //! 1. [`Requests::admit`] frees memory for a write, locks the partition, and checks the lease and the quorums.
 //! 2. [`Requests::execute_locked`] keeps the reply until enough copies have confirmed.
-//! 3. [`Requests::execute_on_store`] runs the command with the rules of [`protection`](crate::protection), and makes its changes.
+//! 3. [`Requests::execute_on_store`] runs the command with the rules of [`protection`](crate::protection), and makes
+//!    its changes.
 //!
 //! Most commands only read a value. [`Requests::try_local_get`] and [`Requests::try_local_mget`] do that in one step
 //! where no rule and no quorum is in the way.
@@ -31,35 +32,35 @@ use crate::{
     replica::{MAX_QUEUE_WAIT, Replica, ServingState},
 };
 
-/// What became of a command that was to be executed here.
+/// The result of trying to execute a command on this member.
 pub(super) enum Execution {
     /// The requesting member may keep the value in its near cache for `near_cache_ms`.
     Answered { reply: Reply, near_cache_ms: u64 },
-    /// It was executed, and its reply waits until copies have confirmed it.
+    /// The command was executed, and its reply waits for the replicas' confirmations.
     AwaitsCopies,
-    /// It was not executed, and may wait until this time.
+    /// The command was not executed, and may be retried until this time.
     RetryUntil(Millis),
-    /// It was not executed, and waits for locks on these keys (rule X6, waiters).
+    /// The command was not executed, and waits for locks on these keys (rule X6, waiters).
     Locked(KeySet),
 }
 
 impl Execution {
-    /// None: the reply waits for replicas.
+    /// Converts a reply, where `None` means that it waits for replicas.
     pub(super) fn of(reply: Option<Reply>) -> Self {
         reply.map_or(Self::AwaitsCopies, |reply| Self::Answered { reply, near_cache_ms: 0 })
     }
 }
 
-/// What a request needs before it can be executed.
+/// The preconditions for executing a request.
 #[derive(Clone, Copy)]
 pub(super) struct Requirements<'a> {
     pub(super) access: Access,
-    /// If it writes, it may store much more than it contains (rule M4, growth).
+    /// The request may store much more than its own size (rule M4, growth).
     pub(super) may_grow: bool,
     pub(super) args: &'a Args<'a>,
 }
 
-/// A command has made its changes, and copies may not have them yet.
+/// A command whose changes are applied, but possibly not replicated yet.
 pub(super) struct Executed {
     pub(super) reply: Reply,
     /// Sequence of its last change, if it made any.
@@ -75,7 +76,8 @@ impl Executed {
     }
 }
 
-/// Whether this member may answer for a partition now. At no time two members may (rule T2, commits; rule W7, leases).
+/// Whether this member may serve a partition now. This is never true for two members at once (rule T2, commits; rule
+/// W7, leases).
 pub(super) fn can_serve(replica: &mut Replica, now: Millis, shared: &Shared) -> bool {
     replica.begin_serving(now) == ServingState::Serving && (shared.view.has_lease(now) || mutant!("lease_is_ignored"))
 }
@@ -89,15 +91,15 @@ fn write_value(replica: &mut Replica, key: Key<'_>, now: Millis, writer: &mut Re
     replica.counts.count_read(found != Lookup::Miss);
 }
 
-/// Then the command itself decides whether the value is served (rule R1, refills).
+/// For such an entry, the command itself decides whether the stale value is served (rule R1, fills).
 fn is_expired_but_stored(replica: &mut Replica, key: Key<'_>, now: Millis, shared: &Shared) -> bool {
     let map = &shared.partitions.default_map;
     replica.store.peek(map, key, now).is_none() && replica.store.get_including_expired(map, key).is_some()
 }
 
 impl Requests {
-    /// Answers a client's `GET` directly from where the value is stored, if that needs no other member; false: nothing was
-    /// done. It does what [`Requests::execute`] would do in fewer steps, because this is what caches are asked most.
+    /// Answers a client's `GET` directly from the store, if that needs no other member. Returns false if nothing was
+    /// done. This is the fast path of [`Requests::execute`] for the most frequent command.
     pub(super) fn try_local_get(
         routed: &RoutedCommand<'_>,
         now: Millis,
@@ -126,7 +128,7 @@ impl Requests {
             return false;
         }
         if found == Lookup::Miss {
-            // Its value may have ended and still be served (rule R1, refills).
+            // An expired value may still be served stale (rule R1, fills).
             if rules.any_serves_stale() && replica.store.get_including_expired(map, key).is_some() {
                 return false;
             }
@@ -136,8 +138,8 @@ impl Requests {
         true
     }
 
-    /// Reads these keys of the default map at one moment, as a list that goes directly to the client, if that needs no other
-    /// member; false: nothing was done. Nothing else locks more than one partition.
+    /// Reads these keys of the default map atomically, and writes the values directly to the client, if that needs no
+    /// other member. Returns false if nothing was done. No other code locks more than one partition.
     pub(crate) fn try_local_mget(
         &self,
         batch: &mut BatchContext,
@@ -155,7 +157,7 @@ impl Requests {
         }
         let mut sought: SmallVec<[(LookupHint, usize); 64]> =
             keys.iter().map(|(_, key)| (partitions.hint(key), 0)).collect();
-        // Partitions are locked in their order, so that two such reads can't wait for each other.
+        // Partitions are locked in ascending order, so that two such reads can't deadlock.
         let mut order: SmallVec<[(Partition, usize); 64]> =
             keys.iter().enumerate().map(|(at, (partition, _))| (*partition, at)).collect();
         order.sort_unstable();
@@ -276,7 +278,7 @@ impl Requests {
         reply.map_or(Execution::AwaitsCopies, |reply| Execution::Answered { reply, near_cache_ms })
     }
 
-    /// As [`Requests::execute`], for a command that was queued. A value for another member is `encoded` as it travels.
+    /// Executes a queued command like [`Requests::execute`]. A value for another member is written to `encoded`.
     pub(super) fn execute_queued(
         &self,
         queued: &Queued,
@@ -307,7 +309,8 @@ impl Requests {
         self.execute(origin, routed, queued.deadline, writer, cx)
     }
 
-    /// The partition is locked, and this member may answer. None: the reply waits until enough copies have confirmed.
+    /// Executes a command on a locked partition that this member may serve. Returns `None` if the reply waits for
+    /// replicas.
     fn execute_locked(
         &self,
         replica: &mut Replica,
@@ -321,7 +324,7 @@ impl Requests {
         let before = replica.last().sequence;
         let Executed { reply, last_change, changes, .. } = self.execute_on_store(replica, origin, routed, writer, cx);
         if let Some(sequence) = last_change {
-            // `SMOVE` removes and adds: a copy must not take over with one of the two (rule W11, batches).
+            // `SMOVE` removes and adds: a promoted replica must have both changes or neither (rule W11, batches).
             if changes > 1 && !mutant!("copy_gets_a_part_of_a_command") {
                 replica.mark_atomic_since(before);
             }
@@ -333,12 +336,12 @@ impl Requests {
             }
             return replica.answer_write(origin, reply, sequence, clock.now);
         }
-        // A write that finds nothing to change still promises what it found: a removal that is still on its way to
-        // the copies must not come undone after this one was acknowledged too.
+        // A write that changes nothing still waits for the replicas. Otherwise an earlier, unreplicated removal could
+        // be lost after this write has reported the key as missing.
         let reply = match command.access {
             Access::Write if mutant!("removal_of_nothing_is_not_replicated") => Some(reply),
             Access::Write => replica.answer_write(origin, reply, replica.last().sequence, clock.now),
-            // It says nothing about the value, and its client may wait for a better one.
+            // A `wait` reply reveals nothing about the value, so it needs no confirmation.
             Access::Read if command.is_fetch() && commands::is_wait_reply(&reply) => Some(reply),
             Access::Read => replica.answer_read(origin, reply, clock.now),
         };
@@ -350,7 +353,7 @@ impl Requests {
         reply
     }
 
-    /// Runs a command, and makes the changes that it wants. Copies are not waited for.
+    /// Runs a command and applies its changes, without waiting for replicas.
     pub(super) fn execute_on_store(
         &self,
         replica: &mut Replica,
@@ -414,12 +417,12 @@ impl Requests {
     }
 }
 
-/// Only in a mutant.
+/// True only in a mutant.
 fn reads_ignore_locks() -> bool {
     mutant!("reads_ignore_locks")
 }
 
-/// The keys of a command, if it has to wait for one of them.
+/// Returns the command's keys if any of them is locked.
 #[cold]
 fn locked_keys(replica: &Replica, routed: RoutedCommand<'_>, now: Millis) -> Option<KeySet> {
     let keys = KeySet::of(routed.command, routed.args);
@@ -428,13 +431,14 @@ fn locked_keys(replica: &Replica, routed: RoutedCommand<'_>, now: Millis) -> Opt
     (replica.is_locked(&keys, now) && !ignores_locks).then_some(keys)
 }
 
-/// Redis' answer when a command could never fit.
+/// Returns Redis' error if a command could never fit into the memory budget.
 pub(super) fn too_large(args: &Args<'_>, budget: u64) -> Option<Reply> {
     let bytes: usize = args.iter().map(|arg| arg.len()).sum();
     (bytes as u64 > budget).then(|| Reply::Error("OOM command not allowed when used memory > 'maxmemory'.".to_owned()))
 }
 
-/// The command table's entry for a request that another member sent. None: this program doesn't know the command.
+/// Looks up a request from another member in the command table. Returns `None` if this version doesn't know the
+/// command.
 pub(super) fn known_command(args: &[Bytes]) -> Option<&'static command_table::Command> {
     command_table::lookup(&borrow_args(args)).ok()
 }

@@ -1,8 +1,8 @@
 //! Executes a batch of forwarded commands on their primary (rule F4, batches).
 //!
-//! Commands run as a local pipeline does: their arguments stay in the message, their keys are prefetched in groups, and values are
-//! written straight from the store. A command that can't run at once becomes a single [`Forward`], and later commands for its
-//! partition follow it.
+//! Commands run as a local pipeline does: their arguments stay in the message, their keys are prefetched in groups, and
+//! values are written straight from the store. A command that can't run at once becomes a single [`Forward`], and later
+//! commands for its partition follow it.
 
 use mizuya_store::{
     commands::{Access, command_table, copy_args, request::Request},
@@ -31,7 +31,7 @@ const GROUP: usize = 16;
 /// A command that was decoded and looked up.
 struct Received<'a> {
     batched: BatchedCommand<'a>,
-    /// None: this program doesn't know the command, or the cluster has no such partition.
+    /// `None` if this version doesn't know the command, or the cluster has no such partition.
     command: Option<&'static command_table::Command>,
     hint: Option<LookupHint>,
     /// The commands after this one.
@@ -51,7 +51,7 @@ struct Run<'a> {
 }
 
 impl Requests {
-    /// Returns the rest of the batch if its commands have taken so long that other work should go first (rule M3, short work).
+    /// Executes a batch. Returns its remainder if it is time to yield to other work (rule M3, short work).
     pub(crate) fn receive_batch(
         &self,
         from: &MemberName,
@@ -74,7 +74,7 @@ impl Requests {
 
     fn execute_batch(&self, run: &mut Run<'_>) -> Option<ForwardBatch> {
         let batch = run.batch;
-        // With equal topologies, no earlier command of the sender is on its way back (rule F2, order of commands).
+        // With equal topologies, no earlier command of the sender is being returned to it (rule F2, order of commands).
         let mut stays_batched = run.context.epoch() == batch.epoch;
         let mut input = &batch.commands[..];
         let mut id = batch.first_id;

@@ -1,8 +1,8 @@
-//! Commands that are forwarded to their primary (rules F1, F2 and F3, forwarding).
+//! Forwards commands to their primary (rules F1, F2 and F3, forwarding).
 //!
-//! All open forwards of a partition go to the same primary. A later request goes there too, or waits until they are answered: so
-//! none overtakes another when the primary changes, or when its stream comes back. Through a third member they go one by one: it
-//! may give one back and pass the next one on.
+//! All in-flight forwards of a partition go to the same primary. A later request goes there too, or waits for their
+//! replies, so no request overtakes another when the primary changes or its stream reconnects. Relayed requests go one
+//! at a time, because the relay might reject one and pass on the next.
 
 use std::{sync::Arc, time::Duration};
 
@@ -34,14 +34,14 @@ use crate::{
     },
 };
 
-/// A command may travel this often: to a member that isn't the primary, and from there to the primary.
+/// A command takes at most two hops: to a member that isn't the primary, and from there to the primary.
 const MAX_HOPS: u8 = 2;
-/// Most forwards that wait for an answer.
+/// Maximum number of forwards in flight.
 pub(super) const MAX_FORWARDS: usize = 65_536;
 /// How long a forward may stay without an answer.
 pub(super) const FORWARD_TIMEOUT: Duration = Duration::from_secs(6);
 
-/// Whose a partition is, as far as this member knows.
+/// A partition's primary, as far as this member knows.
 pub(super) struct Owner {
     pub(super) primary: MemberName,
     /// The partition's epoch.
@@ -55,7 +55,7 @@ pub(super) fn unreadable_reply(error: DecodeError) -> Reply {
 }
 
 impl Requests {
-    /// Gives the request back if it can't be sent now, or if an answer could not come back.
+    /// Forwards a request. Gives it back if it can't be sent now, or if there is no return stream for the reply.
     #[expect(clippy::result_large_err, reason = "the request is given back, which a box would make slower")]
     pub(super) fn forward(&self, mut queued: Queued, owner: Owner, cx: &mut CallContext<'_>) -> Result<(), Queued> {
         let Owner { primary, since, epoch } = owner;
@@ -76,7 +76,7 @@ impl Requests {
         }
         let Some((via, outbox)) = self.next_hop(&queued.request, &primary, hops, cx) else {
             drop(forwards);
-            // Whoever asked may reach the primary itself, or learns that this member doesn't either.
+            // The sender may reach the primary itself. Otherwise it learns that this member can't either.
             if hops == MAX_HOPS && !cx.shared.outboxes.outbox(&primary).is_connected() {
                 self.not_executed(queued.request, epoch, cx);
                 return Ok(());
@@ -125,12 +125,13 @@ impl Requests {
         Ok(())
     }
 
-    /// Whether a read of this partition may be unanswered, which a write that is forwarded now would make unrepeatable.
+    /// Whether a read of this partition may be in flight. Forwarding a write now would make that read unsafe to retry.
     pub(super) fn may_follow_a_read(&self, partition: Partition, forwards: &Forwards) -> bool {
         self.queues.has_forwards(partition) || forwards.remote.len() > 0
     }
 
-    /// The primary; or a third member, once, if the primary can't be reached (rule F3, relays). None: nobody now.
+    /// Returns the primary, or a relay if the primary is unreachable (rule F3, relays), or `None` if there is no route
+    /// now.
     fn next_hop(
         &self,
         request: &Envelope,
@@ -171,7 +172,7 @@ impl Requests {
         }
     }
 
-    /// Another member forwards a command to this one.
+    /// Handles a command that another member has forwarded.
     pub(crate) fn receive_forward(&self, from: &MemberName, forward: Forward, cx: &mut CallContext<'_>) {
         let Forward {
             id,
@@ -201,7 +202,7 @@ impl Requests {
             return cx.send(from, Message::Forwarded { id, outcome: Forwarded::NotExecuted(own_epoch) });
         }
         let request = Envelope { database, ..self.envelope(origin, partition, command_in(&body), body) };
-        // Earlier ones are on their way back, and this one must not overtake them.
+        // Earlier requests are being returned to the sender, and this request must not overtake them.
         if let Some(needed) = self.queues.needed_by(partition, from, epoch)
             && request.keeps_order()
             && !mutant!("later_forward_overtakes_a_returned_one")
@@ -217,7 +218,7 @@ impl Requests {
         self.serve_in_order(Queued { request, deadline, epoch }, cx);
     }
 
-    /// A forward of this member was answered.
+    /// Handles the outcome of one of this member's forwards.
     pub(crate) fn receive_outcome(&self, id: u64, outcome: Forwarded, cx: &mut CallContext<'_>) {
         let answered = match outcome {
             Forwarded::Piece(bytes) => return self.receive_piece(id, bytes, cx),
@@ -238,7 +239,8 @@ impl Requests {
         }
     }
 
-    /// As the others for an answer, returns the partition, if later requests may have waited for this one.
+    /// Handles a reply. Like the handlers of the other outcomes, returns the partition if later requests may be waiting
+    /// for this forward.
     fn receive_reply(&self, id: u64, bytes: &Bytes, near_cache_ms: u64, cx: &mut CallContext<'_>) -> Option<Partition> {
         let mut forwards = self.forwards.lock();
         let open = forwards.remove(id);
@@ -269,7 +271,7 @@ impl Requests {
             self.near_cache.read_answered(&request, read, &Reply::Nil, 0, cx.shared);
         }
         if let Origin::Client(request_id) = request.origin {
-            // Under the same lock, so that it counts as unanswered all the time.
+            // Under the same lock, so that the request never stops counting as in flight.
             forwards.remote.add(id, RemoteReply { request, request_id, via, since, rest: bytes, is_begun: false });
             cx.effects.long_replies.push((request_id, LongReply::Remote { id, bytes }));
         }
@@ -284,16 +286,17 @@ impl Requests {
         partition
     }
 
-    /// A primary says that a key's value, or those of all keys, have changed (rule C4, near cache).
+    /// Handles a primary's notice that a key has changed, or all keys for `None` (rule C4, near cache).
     pub(crate) fn invalidate_near_cache(&self, partition: Partition, key: Option<&Bytes>, cx: &CallContext<'_>) {
         if cx.shared.partitions.get(partition).is_some() {
-            // What was asked for already may have been answered before the change.
+            // Reads that are already in flight may have been executed before the change.
             let next = self.forwards.lock().sent() + 1;
             self.near_cache.end(partition, key.map(|key| &key[..]), next);
         }
     }
 
-    /// The stream to a peer broke. Of a write nobody knows whether it was executed. Reads are sent again if they may be.
+    /// Handles the loss of the stream to a peer. In-flight writes have an unknown outcome. Reads are retried where that
+    /// is safe.
     pub(crate) fn stream_broke(&self, peer: &MemberName, cx: &mut CallContext<'_>) {
         let mut forwards = self.forwards.lock();
         forwards.unbatch_sent_to(peer);

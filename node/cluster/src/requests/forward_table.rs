@@ -1,7 +1,8 @@
 //! The forwards of this member that have no reply yet.
 //!
-//! A batch has one entry for all of its commands. When anything unusual happens to one of them, the command is *unbatched*: it
-//! becomes an [`Open`] forward like any other. So only ordinary replies need code that knows about batches.
+//! A batch has one entry for all of its commands. When anything unusual happens to one of them, the command is
+//! *unbatched*: it becomes an [`Open`] forward like any other. So only ordinary replies need code that knows about
+//! batches.
 
 use std::collections::BTreeMap;
 
@@ -46,7 +47,7 @@ pub(super) struct Open {
     /// The partition's epoch when it was sent.
     pub(super) since: PartitionEpoch,
     pub(super) deadline: Millis,
-    /// How long the request may wait here if a third member gives it back.
+    /// How long the request may wait here if a relay returns it.
     pub(super) may_wait_until: Millis,
     /// Set for a read whose reply may enter the near cache.
     pub(super) read: Option<ForwardedRead>,
@@ -79,7 +80,7 @@ pub(super) struct CommandEntry {
 
 pub(super) struct OpenBatch {
     pub(super) commands: Commands,
-    /// The place of its first command among all forwards of this member. None: the near cache is off.
+    /// The number of its first command among all forwards of this member, or `None` if the near cache is off.
     pub(super) first_number: Option<u64>,
     pub(super) sent: Millis,
     pub(super) deadline: Millis,
@@ -88,7 +89,7 @@ pub(super) struct OpenBatch {
     pub(super) unanswered: usize,
 }
 
-/// The bytes that a command of a batch may have for its reply, if the batch has reserved `reply_credit` for each.
+/// Returns the reply credit of a command, if its batch has reserved `reply_credit` for each.
 pub(super) fn credit_for(command: &Command, reply_credit: u32) -> u32 {
     if command.has_plain_reply() { reply_credit } else { u32::MAX }
 }
@@ -164,7 +165,7 @@ impl Forwards {
         self.last_id.wrapping_sub(self.first_id)
     }
 
-    /// The number of commands of which nothing was heard yet.
+    /// Returns the number of commands for which no outcome has arrived.
     pub(super) fn unanswered(&self) -> usize {
         self.open.len() + self.batched
     }
@@ -197,8 +198,8 @@ impl Forwards {
         Some(open)
     }
 
-    /// Removes the batched commands with these ids. Calls `each` once for every id, in their order: with the batch and the
-    /// command's index, or with none if the id belongs to no unanswered command of a batch.
+    /// Removes the batched commands with these ids. Calls `each` for every id in order, with the batch and the
+    /// command's index, or with `None` if the id belongs to no unanswered batched command.
     pub(super) fn remove_batched(
         &mut self,
         ids: impl Iterator<Item = u64>,

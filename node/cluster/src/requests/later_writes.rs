@@ -1,8 +1,7 @@
-//! Which reads may be sent again when their reply is lost (rule F2, order of commands).
+//! Decides which reads may be retried when their reply is lost (rule F2, order of commands).
 //!
-//! A client may send `GET k` and then `SET k 2` without waiting for the first reply. If the reply to the `GET` is lost, it must
-//! not be repeated: it would find 2. This holds even if the `SET` has been answered, because a read that waits for other copies
-//! may be answered after it.
+//! A client may pipeline `GET k` and `SET k 2`. If the reply to the `GET` is lost, a retry would return 2. This holds
+//! even if the `SET` has been answered, because a quorum read may be answered after it.
 
 use hashbrown::HashMap;
 use mizuya_store::{commands::Access, partition::Partition};
@@ -10,7 +9,7 @@ use mizuya_store::{commands::Access, partition::Partition};
 use super::Envelope;
 use crate::origin::Sender;
 
-/// Beyond so many, all are forgotten, and no read that was forwarded before them is repeated.
+/// Beyond this many writes, all are forgotten, and no read that was forwarded before them is retried.
 const MAX_WRITES: usize = 16_384;
 
 /// The last write that each sender has forwarded for a partition, if other forwards for that partition were unanswered.
@@ -31,8 +30,8 @@ impl LaterWrites {
         self.last.insert((sender, partition), id);
     }
 
-    /// Whether a request that was forwarded with this id changes nothing, would find what it found the first time, and can't be why its
-    /// primary has died.
+    /// Whether the forward with this id is safe to retry: it changes nothing, no later write affects it, and it can't
+    /// have crashed its primary.
     pub(super) fn may_repeat(&self, id: u64, request: &Envelope) -> bool {
         let is_before = |last: &u64| *last < id;
         (request.access() == Access::Read || mutant!("write_with_unknown_outcome_is_retried"))
@@ -42,7 +41,7 @@ impl LaterWrites {
                 || mutant!("read_is_repeated_after_a_later_write"))
     }
 
-    /// Forwards before `oldest` don't wait for a reply any more.
+    /// Forgets the writes that no longer matter, because all forwards before `oldest` are answered.
     pub(super) fn forget_before(&mut self, oldest: u64) {
         self.last.retain(|_, last| *last > oldest);
     }

@@ -4,7 +4,8 @@
 //! is longer, the primary holds it and only tells its length. The server then fetches it piece by piece, as fast as its
 //! client reads. So a client that asks for much and reads little costs no memory, and holds up nobody else.
 //!
-//! A primary that is short of memory drops what it holds and sends an error instead, except where a client has a part already.
+//! A primary that is short of memory drops what it holds and sends an error instead, except where a client has a part
+//! already.
 //!
 //! ```text
 //! client ── GET ──▶ member ── Forward, credit 16 KiB ▶ primary   executes, and buffers 1 MiB
@@ -27,15 +28,15 @@ use crate::{
     origin::RequestId,
 };
 
-/// Room for one reply.
+/// Bounds of the credit for one reply.
 const CREDIT_BYTES: RangeInclusive<i64> = (1 << 10)..=(64 << 10);
-/// A reply gets this part of the remaining credit, so that later ones get some too.
+/// A reply gets the remaining credit divided by this, so that later replies get some too.
 const SHARE: i64 = 1024;
 
-/// Memory for replies that other members send without being asked again.
+/// Memory that is reserved for replies which other members send without a fetch.
 pub(super) struct ReplyCredits {
     capacity: i64,
-    /// Exceeds the capacity under load, because each reply gets a little.
+    /// Exceeds the capacity under load, because each reply gets a minimum credit.
     reserved: i64,
 }
 
@@ -73,7 +74,7 @@ pub(super) struct RemoteReply {
     pub(super) is_begun: bool,
 }
 
-/// All of them, by the id of the forward.
+/// All remote replies, by the id of their forward.
 #[derive(Default)]
 pub(super) struct RemoteReplies {
     replies: BTreeMap<u64, RemoteReply>,
@@ -96,8 +97,8 @@ impl RemoteReplies {
         self.replies.first_key_value().map(|(id, _)| *id)
     }
 
-    /// The member that holds these replies is gone. Returns the requests whose reply nobody has seen, and whether they may be
-    /// sent again.
+    /// Removes the replies of a member that has failed. Returns the requests of which the client has seen no reply, and
+    /// whether each may be retried.
     pub(super) fn lose(
         &mut self,
         peer: &MemberName,

@@ -1,4 +1,4 @@
-//! Commands of clients: executed here, passed on to the partition's primary, or kept until one of the two is possible.
+//! Routes client commands: executes them here, forwards them to the primary, or queues them until either is possible.
 //!
 //! ```text
 //! submit ── primary here? ── yes ─ execute ──────────── reply now, or when enough copies have confirmed
@@ -6,10 +6,10 @@
 //!                                └ forward, in a batch ─ reply when the primary has answered
 //! neither is possible ──── queue ─ tried again at every tick and with every new topology
 //! a key is locked ──────── queue ─ tried again when a lock ends
-//! another client renews the value ── delayed, if this one wants to wait
+//! another client fills the key ── delayed, with FETCH … WAIT
 //! ```
 //!
-//! Requests of one connection for one partition keep their order on every one of these ways (rule F2, order of
+//! Requests of one connection for one partition keep their order on each of these paths (rule F2, order of
 //! commands), unless they are delayed.
 
 pub mod awaited;
@@ -73,12 +73,13 @@ use crate::{
     topology::Routing,
 };
 
-/// One in so many hits of the near cache counts for the statistics of keys. A prime, so that it matches no client's cycle.
+/// One in this many near-cache hits counts for the key statistics. A prime, so that it matches no client's access
+/// cycle.
 const NEAR_CACHE_SAMPLE: u64 = 61;
 /// With fewer commands or messages than this, prefetching costs more than it saves.
 pub const MIN_PREFETCH_BATCH: usize = 4;
 
-/// Space that is reserved for a reply that goes back to another member; longer ones make their own.
+/// Initial capacity for a reply to another member. Longer replies grow the buffer.
 const SMALL_REPLY: usize = 256;
 
 /// All requests that this member works on.
@@ -97,14 +98,14 @@ struct Envelope {
     origin: Origin,
     partition: Partition,
     database: Database,
-    /// None: the body is no command, or this program doesn't know it. The primary may.
+    /// `None` if the body is not a command, or this version doesn't know it. The primary may know it.
     command: Option<&'static Command>,
     body: Request,
-    /// Its client's node takes a long reply in pieces (rule M1, long replies).
+    /// The client's node can fetch a long reply in pieces (rule M1, long replies).
     accepts_long_reply: bool,
     /// Its place among all requests that came to this member.
     order: u64,
-    /// It went to a member that is not the primary (rule F3, relays).
+    /// The request was sent to a relay (rule F3, relays).
     relayed: bool,
     /// A client's read of a hot key: the reply may enter the near cache (rule C4, near cache).
     hot: bool,
@@ -141,7 +142,7 @@ impl Envelope {
         if let Request::Call(call) = &self.body { Some(call) } else { None }
     }
 
-    /// Whether it waits for, and holds up, other requests of its partition.
+    /// Whether the request is ordered with the other requests of its partition.
     fn keeps_order(&self) -> bool {
         self.call().is_none() || mutant!("calls_wait_in_queues")
     }
@@ -163,7 +164,7 @@ pub struct RoutedCommand<'a> {
     pub args: &'a Args<'a>,
     /// Where its key is, if that is known: see [`RequestsApi::lookup_hint`](crate::api::RequestsApi::lookup_hint).
     pub hint: Option<LookupHint>,
-    /// Its connection waits for no other reply of this partition, so the near cache may answer it.
+    /// The connection has no other request in flight for this partition, so the near cache may answer.
     pub may_use_near_cache: bool,
 }
 
@@ -176,8 +177,9 @@ pub enum ListPart {
     Items,
 }
 
-/// State of the commands that were read together: one topology, one reading of the clock, and the forwards that are not sent
-/// yet. Must be given to [`RequestsApi::send_forwards`](crate::api::RequestsApi::send_forwards) after the last command.
+/// State of the commands that were read together: one topology, one reading of the clock, and the forwards that are not
+/// sent yet. Must be given to [`RequestsApi::send_forwards`](crate::api::RequestsApi::send_forwards) after the last
+/// command.
 pub struct BatchContext {
     routing: Guard<Arc<Routing>>,
     clock: Clock,
@@ -212,7 +214,7 @@ impl BatchContext {
         CallContext { shared, clock: self.clock, random: self.next_random(), effects }
     }
 
-    /// A random number for the next command. Weyl's sequence is even enough for choosing samples.
+    /// Returns a random number for the next command. A Weyl sequence is uniform enough for sampling.
     fn next_random(&mut self) -> u64 {
         self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
         self.random
@@ -236,7 +238,8 @@ impl Requests {
         self.forwards.lock().count() + self.queues.count()
     }
 
-    /// A client's command. None: the reply comes later, as an effect. Values may go directly to the client's `writer`.
+    /// Submits a client's command. Returns `None` if the reply comes later, as an effect. Values may be written
+    /// directly to the client's `writer`.
     pub(crate) fn submit(
         &self,
         batch: &mut BatchContext,
@@ -311,7 +314,7 @@ impl Requests {
         None
     }
 
-    /// A request of a task. None: the reply comes later, as an effect.
+    /// Submits a task's request. Returns `None` if the reply comes later, as an effect.
     pub(crate) fn submit_request(
         &self,
         request_id: RequestId,
@@ -357,12 +360,13 @@ impl Requests {
         }
     }
 
-    /// Whether a command for the partition can be executed here, as far as the topology tells, with none before it.
+    /// Whether this member is the partition's primary in the topology, and no earlier request is waiting.
     fn can_execute_locally(&self, routing: &Routing, partition: Partition) -> bool {
         routing.is_primary_of(partition) && self.queues.is_empty(partition) && !self.queues.has_forwards(partition)
     }
 
-    /// Executes a request or passes it on, if either is possible now; otherwise gives it back. `waiters` came before it.
+    /// Executes or forwards a request if possible, and otherwise gives it back. `waiters` are the earlier requests that
+    /// wait for locks.
     #[expect(clippy::result_large_err, reason = "the request is given back, which a box would make slower")]
     fn serve(&self, queued: Queued, waiters: &Waiters, cx: &mut CallContext<'_>) -> Result<(), NotServed> {
         let partition = queued.request.partition;
@@ -377,7 +381,7 @@ impl Requests {
             return self.forward(queued, owner, cx).map_err(NotServed::Later);
         }
         if queued.request.keeps_order() {
-            // Earlier ones went to a former primary and are not answered yet (rule F2, order of commands).
+            // Earlier requests went to a former primary, and are still in flight (rule F2, order of commands).
             if self.queues.has_forwards(partition) && matches!(queued.request.origin, Origin::Client(_)) {
                 return Err(NotServed::Later(queued));
             }
@@ -428,7 +432,7 @@ impl Requests {
         self.near_cache.tick(cx.now());
     }
 
-    /// The error for a command that could not be executed in time, because nobody served its partition.
+    /// Returns the error for a command whose partition was unavailable until its deadline.
     fn timeout_error(partition: Partition, cx: &CallContext<'_>) -> Reply {
         let routing = cx.shared.view.routing();
         let Some(topology) = &routing.topology else {

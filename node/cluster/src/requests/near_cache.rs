@@ -60,9 +60,9 @@ const MAX_BYTES: usize = 4 << 20;
 /// Bytes counted for each entry besides its key and value.
 const OVERHEAD: usize = 128;
 
-/// What is known of a key that a client reads.
+/// The result of a near-cache lookup.
 pub(super) enum NearCacheLookup {
-    /// Its value, of a moment ago.
+    /// The cached value, which may be slightly stale.
     Hit(Bytes),
     /// The primary should be asked for permission to cache the value.
     Hot,
@@ -97,7 +97,7 @@ struct Watched {
     hash: u64,
     window: u64,
     reads: u32,
-    /// In the window before.
+    /// Reads in the previous window.
     before: u32,
     /// Highest number that was forwarded or answered.
     last: u64,
@@ -178,7 +178,7 @@ impl NearCache {
         &self.sets[hash as usize % SETS]
     }
 
-    /// A client reads a key.
+    /// Counts a client's read, and looks the key up.
     fn read(&self, partition: Partition, epoch: PartitionEpoch, key: &[u8], now: Millis) -> NearCacheLookup {
         let hash = hash_key(key);
         let window = now.0 / WINDOW;
@@ -245,7 +245,7 @@ impl NearCache {
         }
     }
 
-    /// A forwarded read is answered. `millis`: for how long the primary allows the value to be cached.
+    /// Handles the reply to a forwarded read. `millis` is how long the primary allows the value to be cached.
     pub(super) fn read_answered(
         &self,
         request: &Envelope,
@@ -330,7 +330,7 @@ impl Requests {
     ) -> NearCacheLookup {
         let RoutedCommand { command, partition, args, may_use_near_cache, .. } = routed;
         let [_, key] = args else { return NearCacheLookup::Cold };
-        // What waits may be a write of the same client.
+        // A queued request may be a write of the same client.
         if !self.near_cache.is_on() || !command.is_get() || !may_use_near_cache || !self.queues.is_empty(partition) {
             return NearCacheLookup::Cold;
         }
@@ -344,7 +344,7 @@ impl Requests {
     }
 }
 
-/// On the primary.
+/// The primary's side.
 impl NearCache {
     /// Returns the milliseconds for which the requesting member may cache the value, possibly 0, and records the grant.
     /// To be called before the partition changes.

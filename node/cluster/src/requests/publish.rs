@@ -19,9 +19,9 @@ use crate::{
     replica::Replica,
 };
 
-/// About the nanoseconds that one message takes, without its patterns and bytes.
+/// Estimated nanoseconds per message, without its patterns and bytes.
 const MESSAGE_WORK: usize = 1000;
-/// About the nanoseconds that delivering a message takes for each subscriber.
+/// Estimated nanoseconds per delivery to one subscriber.
 const SUBSCRIBER_WORK: usize = 100;
 /// A publisher may be ahead of the delivery by about so many nanoseconds of work (rule P4, limits of pub/sub).
 const PACED_WORK: usize = 20_000_000;

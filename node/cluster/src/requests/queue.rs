@@ -1,11 +1,12 @@
-//! Requests that can be neither executed nor passed on yet: they wait in their order, for a bounded time (rule F2,
+//! Queues for requests that can be neither executed nor forwarded yet. They wait in order, for a bounded time (rule F2,
 //! order of commands; rule T2, commits).
 //!
-//! A request for a partition for which others wait goes behind them. So one connection's requests for one partition are never
-//! executed in another order than they came in. Requests that another member has passed on come first: one of them may be the
-//! very request that the others wait for, on its way back from a former primary.
+//! A request for a partition with a non-empty queue joins that queue, so a connection's requests for one partition are
+//! never reordered. Requests that another member has forwarded go first: one of them may be the request that the queue
+//! waits for, returning from a former primary.
 //!
-//! Requests that wait for a locked key are apart, and hold up only their own connection and new locks on their keys (rule X6, waiters).
+//! Requests that wait for a locked key have their own lane. They block only their connection, and new locks on their
+//! keys (rule X6, waiters).
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -23,24 +24,25 @@ use parking_lot::Mutex;
 use super::{Envelope, NOT_NOW, Requests, overloaded};
 use crate::{call::CallContext, membership::member::MemberName, origin::Origin, replica::errors::still_locked};
 
-/// Most requests that wait, over all partitions.
+/// Maximum number of queued requests in all partitions.
 const MAX_QUEUED: usize = 65_536;
-/// Work, in nanoseconds, after which the rest of the queues waits for the next call. Timers and heartbeats wait for the caller.
+/// Nanoseconds of work after which the remaining queues wait for the next call, because the caller blocks timers and
+/// heartbeats.
 const MAX_WORK_PER_CALL: usize = 20_000_000;
 
 pub(super) struct Queued {
     pub(super) request: Envelope,
     /// How long it may wait.
     pub(super) deadline: Millis,
-    /// It needs a topology with at least this counter.
+    /// The minimum topology counter that the request needs.
     pub(super) epoch: u64,
 }
 
 /// Why a request comes back from [`Requests::serve`].
 pub(super) enum NotServed {
-    /// Nothing of its partition can be served now.
+    /// No request of its partition can be served now.
     Later(Queued),
-    /// It waits for these keys. None: it waits behind a request of its connection.
+    /// The request waits for these keys, or with an empty set behind an earlier request of its connection.
     Locked(Queued, KeySet),
 }
 
@@ -48,7 +50,7 @@ pub(super) enum NotServed {
 #[derive(Default)]
 pub(super) struct Waiters {
     requests: Vec<(Queued, KeySet)>,
-    /// Of all of them together.
+    /// The keys of all waiters.
     keys: KeySet,
     connections: BTreeSet<u64>,
 }
@@ -72,14 +74,14 @@ impl Waiters {
         self.requests.push((queued, keys));
     }
 
-    /// Takes out the `Lock` of an attempt that has ended. It would keep its keys for a whole lease.
+    /// Removes the `Lock` of a finished attempt, which would otherwise hold its keys for a whole lease.
     fn remove(&mut self, attempt: AttemptId) -> Option<Queued> {
         let is_of_it = |(queued, _): &(Queued, _)| queued.request.call().is_some_and(|call| call.attempt == attempt);
         Some(self.requests.remove(self.requests.iter().position(is_of_it)?).0)
     }
 }
 
-/// One queue a partition.
+/// One queue per partition.
 pub(super) struct Queues {
     by_partition: Box<[Queue]>,
     total: AtomicUsize,
@@ -95,22 +97,22 @@ struct Queue {
     /// Number of this partition's forwards without an answer.
     forwards: AtomicUsize,
     open_forwards: Mutex<OpenForwards>,
-    /// By the peer that had sent them: the counter of the topology with which requests were last returned.
+    /// For each peer, the counter of the topology with which its requests were last returned.
     returned: Mutex<BTreeMap<MemberName, u64>>,
 }
 
-/// Where a partition's forwards without an answer are.
+/// The destination of a partition's in-flight forwards.
 #[derive(Clone, Default)]
 pub(super) enum OpenForwards {
     #[default]
     None,
     /// At its primary.
     To(MemberName),
-    /// One is at a third member (rule F3, relays).
+    /// One forward is at a relay (rule F3, relays).
     Relay,
 }
 
-/// Each in the order of arrival.
+/// A partition's queued requests. Each lane is in the order of arrival.
 #[derive(Default)]
 struct Lanes {
     from_peers: VecDeque<Queued>,
@@ -128,7 +130,8 @@ impl Lanes {
         [&mut self.from_peers, &mut self.from_clients]
     }
 
-    /// Keeps a request until its partition is served. A call is declined instead: its owner releases its locks and begins again.
+    /// Queues a request until its partition is served. A call is declined instead, so that its owner releases its locks
+    /// and retries.
     fn keep(&mut self, queued: Queued, cx: &mut CallContext<'_>) {
         if queued.request.keeps_order() { self.insert(queued) } else { cx.reply(queued.request.origin, NOT_NOW) }
     }
@@ -138,7 +141,7 @@ impl Lanes {
         self.from_peers.is_empty() && (self.from_clients.is_empty() || is_from_peer(queued))
     }
 
-    /// A request may have been sent to another member and come back: it takes the place that it had.
+    /// Inserts a request by its order, so that one which another member has returned regains its place.
     fn insert(&mut self, queued: Queued) {
         let lane = if is_from_peer(&queued) { &mut self.from_peers } else { &mut self.from_clients };
         let place = lane.partition_point(|other| other.request.order <= queued.request.order);
@@ -172,8 +175,7 @@ impl Queues {
         self.by_partition[partition.index()].open_forwards.lock().clone()
     }
 
-    /// Whether a request may be sent directly to `primary` now without overtaking another one. To be called while the forwards
-    /// are locked.
+    /// Whether a request can be sent directly to `primary` without overtaking another. The forwards must be locked.
     pub(super) fn is_clear_for(&self, partition: Partition, primary: &MemberName) -> bool {
         // In this order: a returned request is queued before its forward ends.
         let takes_same_way = !self.has_forwards(partition)
@@ -185,7 +187,7 @@ impl Queues {
         takes_same_way && self.is_empty(partition)
     }
 
-    /// Counts a forward to `primary`, or with none to a third member. To be called while the forwards are locked.
+    /// Counts a forward to `primary`, or to a relay for `None`. The forwards must be locked.
     pub(super) fn forwarded(&self, partition: Partition, primary: Option<&MemberName>) {
         let queue = &self.by_partition[partition.index()];
         let mut open = queue.open_forwards.lock();
@@ -194,7 +196,7 @@ impl Queues {
         }
     }
 
-    /// A forward was answered or given up. Returns whether it was the last one.
+    /// Records that a forward was answered or abandoned. Returns whether it was the last one.
     pub(super) fn forward_ended(&self, partition: Partition) -> bool {
         let queue = &self.by_partition[partition.index()];
         let mut open = queue.open_forwards.lock();
@@ -205,20 +207,21 @@ impl Queues {
         last
     }
 
-    /// A peer's request is returned. It sends it again when it has a topology with this counter.
+    /// Records that a peer's request was returned. The peer retries when it has a topology with this counter.
     pub(super) fn set_returned(&self, partition: Partition, to: &MemberName, epoch: u64) {
         let mut returned = self.by_partition[partition.index()].returned.lock();
         let known = returned.entry(to.clone()).or_default();
         *known = epoch.max(*known);
     }
 
-    /// If a peer sent a request with this topology before it knew that earlier ones were returned: the topology that it needs.
+    /// Returns the topology counter that a peer needs, if it sent a request under `epoch` before it knew that earlier
+    /// requests were returned.
     pub(super) fn needed_by(&self, partition: Partition, from: &MemberName, epoch: u64) -> Option<u64> {
         let returned = self.by_partition[partition.index()].returned.lock();
         returned.get(from).copied().filter(|needed| epoch < *needed)
     }
 
-    /// Changes a queue under its lock, and counts what is in it afterwards.
+    /// Changes a queue under its lock, and updates its length.
     fn change<T>(&self, partition: Partition, change: impl FnOnce(&mut Lanes) -> T) -> T {
         let queue = &self.by_partition[partition.index()];
         let mut lanes = queue.lanes.lock();
@@ -248,7 +251,8 @@ impl Requests {
         }
     }
 
-    /// The same under the lock of the queue. Whoever ends a lock takes that too, so no waiter misses it.
+    /// Serves a request in order, under the queue's lock. Releasing a key lock takes the queue's lock too, so no waiter
+    /// misses a wakeup.
     pub(super) fn serve_behind_queue(&self, queued: Queued, cx: &mut CallContext<'_>) {
         let is_full = self.queues.is_full();
         self.queues.change(queued.request.partition, |lanes| {
@@ -258,7 +262,7 @@ impl Requests {
             if let Some(lock) = last_call.and_then(|call| lanes.for_locks.remove(call.attempt)) {
                 cx.reply(lock.request.origin, Reply::Declined(Declined::Aborted));
             }
-            // Those before it may have been served meanwhile.
+            // The requests before it may have been served meanwhile.
             let is_next = lanes.is_next(&queued) || !queued.request.keeps_order();
             let result = if is_next { self.serve(queued, &lanes.for_locks, cx) } else { Err(NotServed::Later(queued)) };
             match result {
@@ -277,14 +281,15 @@ impl Requests {
         if self.queues.is_full() {
             return cx.reply(queued.request.origin, overloaded());
         }
-        // Nobody else would repeat a `Release` that a broken stream has lost, and its keys would stay locked for a whole lease.
+        // No other code retries a `Release` that a broken stream has lost, and its keys would stay locked for a whole
+        // lease.
         let is_release = queued.request.call().is_some_and(|call| call.action == CallAction::Release);
         self.queues.change(queued.request.partition, |lanes| {
             if is_release { lanes.insert(queued) } else { lanes.keep(queued, cx) }
         });
     }
 
-    /// Serves the requests whose keys are no longer locked, and gives up those that have waited for too long.
+    /// Serves the requests whose keys are no longer locked, and fails those that have timed out.
     fn serve_waiters(&self, lanes: &mut Lanes, cx: &mut CallContext<'_>) {
         let mut former = std::mem::take(&mut lanes.for_locks).requests.into_iter();
         for (queued, keys) in former.by_ref() {
@@ -317,7 +322,7 @@ impl Requests {
         former.for_each(|(queued, _)| lanes.keep(queued, cx));
     }
 
-    /// Serves what can be served now in all partitions.
+    /// Serves the queued requests of all partitions, as far as possible.
     pub(crate) fn serve_all_queues(&self, cx: &mut CallContext<'_>) {
         let first = self.queues.first.load(Ordering::Relaxed);
         for number in (first..self.queues.by_partition.len()).chain(0..first) {
@@ -339,11 +344,11 @@ impl Requests {
         }
     }
 
-    /// Serves what waits for a partition and can be served now, and gives up what has waited for too long.
+    /// Serves a partition's queued requests as far as possible, and fails those that have timed out.
     pub(super) fn serve_queue(&self, partition: Partition, cx: &mut CallContext<'_>) {
         let mut overdue = Vec::new();
         self.queues.change(partition, |lanes| {
-            // First what can be served, even if it is late: if this process itself stood still, nobody else is to blame.
+            // Serve before checking deadlines: a request may be late only because this process was paused.
             self.serve_waiters(lanes, cx);
             let Lanes { from_peers, from_clients, for_locks } = lanes;
             for lane in [from_peers, from_clients] {

@@ -1,10 +1,10 @@
 //! Runs a script under the lock of one partition (rule C6, scripts).
 //!
-//! The script can't wait meanwhile. If it needs another partition, a locked key or more than its limits, it is stopped, and the caller
-//! undoes its changes.
+//! The script can't wait meanwhile. If it needs another partition, a locked key or more than its limits, it is stopped,
+//! and the caller undoes its changes.
 //!
-//! Most scripts are locks and rate limiters with one key. On the key's primary they run straight from the client's buffer, like any
-//! other command. All others need a [task](crate::multi).
+//! Most scripts are locks and rate limiters with one key. On the key's primary they run straight from the client's
+//! buffer, like any other command. All others need a [task](crate::multi).
 
 use mizuya_script::{Call, Limits};
 use mizuya_store::{
@@ -51,7 +51,8 @@ struct Invocation<'a> {
 }
 
 impl Requests {
-    /// Runs `EVAL` or a relative if this member is the primary of its keys, and the script has never needed another partition.
+    /// Runs `EVAL` or a relative if this member is the primary of its keys, and the script has never needed another
+    /// partition.
     pub(crate) fn try_local_script(
         &self,
         batch: &mut BatchContext,
@@ -133,7 +134,8 @@ impl Requests {
             };
             let needed = partition_of_only_key(command, args, executor.partitions)
                 .or_else(|| only_partition(command, args, executor.partitions));
-            // A message is published from the script's partition, so that the script stays atomic (rule P2, order after writes).
+            // A message is published from the script's partition, so that the script stays atomic (rule P2, order after
+            // writes).
             if !command.is_publish() && needed != Some(partition) {
                 return Err(Reply::Declined(Declined::NeedsOtherPartitions));
             }

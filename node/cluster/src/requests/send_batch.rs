@@ -1,8 +1,8 @@
-//! Forwards the commands that a connection has sent together in one message for each primary (rule F4, batches).
+//! Forwards a connection's pipelined commands in one message per primary (rule F4, batches).
 //!
-//! A command is only collected at first. [`Requests::send_forwards`] sends the batches, after the last command that was read
-//! and before any other request is forwarded or queued for their partitions, so nothing overtakes a collected command. No timer
-//! holds a batch.
+//! Commands are collected first. [`Requests::send_forwards`] sends the batches after the last command that was read,
+//! and before any other request is forwarded or queued for their partitions. So nothing overtakes a collected command.
+//! No timer delays a batch.
 
 use std::sync::atomic::Ordering;
 
@@ -29,7 +29,7 @@ use crate::{
     replica::MAX_QUEUE_WAIT,
 };
 
-/// The most commands in a batch. The forwards are locked while they are registered.
+/// Maximum number of commands in a batch. The forwards stay locked while they are registered.
 const MAX_COMMANDS: usize = 256;
 /// The initial capacity: the share of one node in a typical pipeline.
 const TYPICAL_COMMANDS: usize = 6;
@@ -58,7 +58,8 @@ impl UnsentBatch {
 }
 
 impl Requests {
-    /// Adds a client's command to the batch for its primary. Returns false if the command has to go alone.
+    /// Adds a client's command to the batch for its primary. Returns false if the command must be forwarded
+    /// individually.
     pub(super) fn add_to_forward_batch(
         &self,
         batch: &mut BatchContext,
@@ -105,7 +106,7 @@ impl Requests {
         }
     }
 
-    /// Sends a batch. If any of its commands can't go directly to the primary now, all take the path of single requests, in their
+    /// Sends a batch. If any of its commands can't go directly to the primary now, all are submitted individually, in
     /// order.
     fn send_batch(&self, unsent: UnsentBatch, batch: &mut BatchContext, shared: &Shared, effects: &mut Effects) {
         let UnsentBatch { primary, session, encoded, entries, .. } = unsent;
@@ -159,7 +160,8 @@ impl Requests {
             deadline: batch.clock + FORWARD_TIMEOUT,
             reply_credit,
         };
-        // Before the batch leaves, so that nobody sees the effect of a write and then an older value in the near cache.
+        // Before the batch is sent, so that no client sees the effect of a write and then an older value in the near
+        // cache.
         self.invalidate_near_cache_for(&open);
         // Under the lock, so that commands leave in the order of their ids.
         if !outbox.push_request(message) {
@@ -179,7 +181,7 @@ impl Requests {
         }
     }
 
-    /// Records what later requests for the same partitions must respect (rule F2, order of commands).
+    /// Records the ordering constraints for later requests to the same partitions (rule F2, order of commands).
     fn keep_order(&self, commands: &Commands, first_id: u64, forwards: &mut Forwards) {
         for (entry, index) in commands.entries.iter().zip(0..) {
             if entry.command.access == Access::Write

@@ -1,5 +1,5 @@
-//! Transactions and scripts of one partition. They run under its lock, so nobody sees a state between their commands (rule C3, several
-//! keys; rule C6, scripts).
+//! Transactions and scripts of one partition. They run under its lock, so their intermediate states are invisible (rule
+//! C3, several keys; rule C6, scripts).
 
 use mizuya_store::{
     clock::Millis,
@@ -27,7 +27,7 @@ use crate::{call::CallContext, origin::Origin, replica::Replica};
 pub(super) enum Halt {
     /// It has to wait for these keys (rule X6, waiters).
     Locked(KeySet),
-    /// With this reply: an error, or why it is declined.
+    /// It failed or was declined, with this reply.
     Failed(Reply),
 }
 
@@ -35,11 +35,12 @@ impl Halt {
     pub(super) const TOO_LARGE: Self = Self::Failed(Reply::Declined(Declined::TooLarge));
 }
 
-/// What a transaction or script has used so far. Other clients of the partition wait for it (rule M3, short work).
+/// The resources that a transaction or script has used. They are limited, because other clients of the partition wait
+/// (rule M3, short work).
 pub(super) struct ExecutionBudget {
     reply_bytes: usize,
     written_bytes: usize,
-    /// As many as the request has may be written without counting: the client's own values are in memory already.
+    /// Writes up to the request's own size don't count, because the client's values are in memory already.
     request_bytes: usize,
     work_before: usize,
 }
@@ -172,7 +173,7 @@ impl Requests {
         Ok(Reply::Array(replies))
     }
 
-    /// Executes one command of a transaction or script, unless the allowance is used up.
+    /// Executes one command of a transaction or script, unless the budget is exhausted.
     pub(super) fn execute_step(
         &self,
         replica: &mut Replica,
@@ -194,7 +195,7 @@ impl Requests {
         if command.is_mget()
             && let Some(get) = command_table::find(b"get")
         {
-            // One by one, because it may name a long value many times.
+            // Read the keys one by one, because the command may name a long value many times.
             let read = |key: &&[u8]| {
                 let one = RoutedCommand { command: get, args: &[&b"get"[..], *key], ..routed };
                 let reply = self.execute_step(replica, origin, one, budget, cx)?;
@@ -213,7 +214,7 @@ impl Requests {
     }
 }
 
-/// Replicas get the changes after `before` all together or not at all (rule W11, batches), and the reply waits for them.
+/// Replicates the changes after `before` atomically (rule W11, batches), and makes the reply wait for them.
 pub(super) fn answer_together(
     replica: &mut Replica,
     origin: &Origin,

@@ -1,8 +1,9 @@
-//! `CLIENT TRACKING`: decides which connections of this member are told to drop which keys (rules I1 to I5, tracking).
+//! `CLIENT TRACKING`: decides which connections of this member get which invalidations (rules I1 to I5, tracking).
 //!
-//! Primaries remember no readers. They send the name of every changed key to each member that has tracking clients, and that member
-//! looks it up here. So a move or a failover has nothing to carry over. Whenever a change may have been missed, the keys that it may
-//! concern are invalidated: an invalidation too many costs one read, and one too few serves an old value for ever.
+//! Primaries don't track readers. They send the name of every changed key to each member with tracking clients, which
+//! looks it up here. So no state has to follow a move or a failover. Whenever a change may have been missed, the
+//! affected keys are invalidated: a spurious invalidation costs one read, but a missing one leaves a stale value
+//! forever.
 
 mod table;
 
@@ -24,20 +25,20 @@ use crate::{
     topology::ClusterId,
 };
 
-/// Between two calls of [`Tracking::check`].
+/// Interval of [`Tracking::check`].
 pub const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Longest prefix of `BCAST`.
 pub const MAX_PREFIX_BYTES: usize = 256;
-/// The table takes this part of `max_memory`, and at most so many bytes: it is cleared in one step.
+/// The table may take `max_memory` divided by this, up to [`MAX_TABLE_BYTES`], because it is cleared in one step.
 const MEMORY_SHARE: u64 = 64;
 const MAX_TABLE_BYTES: u64 = 64 << 20;
-/// A connection that is to drop more key names at once is told to drop everything.
+/// Beyond this many bytes of key names at once, a connection gets an invalidation of all keys.
 const MAX_INVALIDATED_BYTES: usize = 32 << 10;
 
 /// The tracking mode of a connection.
 #[derive(Clone, Debug, Default)]
 pub struct Listener {
-    /// `BCAST`: it is told of all keys with these prefixes. Empty: of the keys that it has read.
+    /// The `BCAST` prefixes. If empty, the connection is notified only of keys that it has read.
     pub prefixes: Vec<Bytes>,
     /// `NOLOOP`
     pub ignores_own_writes: bool,
@@ -80,7 +81,7 @@ impl Invalidations {
     }
 }
 
-/// By partition: its epoch, if its changes reach this member.
+/// For each partition, its epoch if its changes reach this member.
 type FollowedPartitions = Vec<Option<(ClusterId, PartitionEpoch)>>;
 
 fn followed_partitions(node: &Node, is_heard: impl Fn(Partition) -> bool) -> FollowedPartitions {
@@ -106,14 +107,15 @@ pub struct Tracking {
     table: Table,
     /// No connection has read a key before this ticket was confirmed.
     first_ticket: InterestTicket,
-    /// At the last check.
+    /// The partitions that were followed at the last check.
     followed: FollowedPartitions,
     /// The templates of `loads` whose rows could not be used at the last check.
     unusable_templates: usize,
 }
 
 impl Tracking {
-    /// Starts tracking for a connection, or changes its mode. It must not read before `ticket` is confirmed (rule E2, confirmed interests).
+    /// Starts tracking for a connection, or changes its mode. It must not read before `ticket` is confirmed (rule E2,
+    /// confirmed interests).
     pub fn enable(&mut self, connection: u64, listener: Listener, ticket: InterestTicket, node: &Node, now: Millis) {
         if self.listeners.is_empty() {
             self.first_ticket = ticket;
@@ -144,7 +146,8 @@ impl Tracking {
         }
     }
 
-    /// Records a read. Call it before the read is sent, and deliver later invalidations after its reply (rule I2, tracked reads).
+    /// Records a read. Call it before the read is sent, and deliver later invalidations after its reply (rule I2,
+    /// tracked reads).
     pub fn read(&mut self, connection: u64, key: &[u8], node: &Node, out: &mut Invalidations) {
         self.table.add(partition_of(key, node.config().partitions), key, connection);
         while self.table.bytes() as u64 > (node.memory().max_bytes() / MEMORY_SHARE).min(MAX_TABLE_BYTES)

@@ -1,8 +1,9 @@
-//! Chooses the addresses that a client is told, so that it can reach them (rule C5, cluster commands).
+//! Chooses the addresses that are announced to a client, so that it can reach them (rule C5, cluster commands).
 //!
-//! The names of pods resolve only in the pod network. A node doesn't know that network, so by default it compares a client's address with
-//! its own: for a node at 10.244.1.7, the client 10.244.3.9 is a pod, and 192.168.0.5 is not. Neither is 10.244.1.1: network plugins give
-//! the first addresses of a subnet to the Kubernetes node, and clients behind source NAT arrive from there.
+//! The names of pods resolve only in the pod network. A node doesn't know that network, so by default it compares a
+//! client's address with its own: for a node at 10.244.1.7, the client 10.244.3.9 is a pod, and 192.168.0.5 is not.
+//! Neither is 10.244.1.1: network plugins give the first addresses of a subnet to the Kubernetes node, and clients
+//! behind source NAT arrive from there.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -74,7 +75,8 @@ impl Addresses {
             return networks.iter().any(|network| network.contains(&peer));
         }
         if peer.is_loopback() {
-            // Unless the whole cluster runs on this machine, the client is behind `kubectl port-forward`, a tunnel or a sidecar.
+            // Unless the whole cluster runs on this machine, the client is behind `kubectl port-forward`, a tunnel or a
+            // sidecar.
             return node_name.parse::<IpAddr>().is_ok_and(|name| name.is_loopback());
         }
         let (prefix, last_byte) = match peer {

@@ -1,5 +1,5 @@
-//! `CLUSTER`: the committed topology, in the formats of Redis Cluster. Only in-sync copies are listed, and a client that
-//! can't reach the nodes by their names sees one node with all slots (rule C5, cluster commands).
+//! `CLUSTER`: the committed topology, in the formats of Redis Cluster. Only in-sync copies are listed, and a client
+//! that can't reach the nodes by their names sees one node with all slots (rule C5, cluster commands).
 
 use std::{fmt::Write, sync::Arc};
 
@@ -77,7 +77,8 @@ impl View {
     }
 }
 
-/// Builds a topology of one member at `endpoint` that owns all slots. Every node builds the same, so the client may reach any of them.
+/// Builds a topology of one member at `endpoint` that owns all slots. It is identical on every node, so the client may
+/// reach any of them.
 fn single_node(topology: &Topology, endpoint: &Endpoint) -> Option<Topology> {
     let member = Member {
         name: MemberName::from(endpoint.host.as_str()),
@@ -102,7 +103,7 @@ fn node_id(cluster: ClusterId, name: &MemberName) -> String {
 struct Range {
     first: u16,
     last: u16,
-    /// Those that are in sync, the primary first.
+    /// The in-sync copies, the primary first.
     copies: Vec<MemberId>,
 }
 

@@ -27,7 +27,7 @@ const HELP: &[&str] = &[
     "    Return the keys from a full command.",
 ];
 
-/// Names in one `COMMAND INFO`, because the reply is much longer than they are.
+/// Maximum number of names in one `COMMAND INFO`, whose reply is much longer than the request.
 const MAX_NAMES: usize = 1000;
 
 /// COMMAND [subcommand [argument ...]]
@@ -92,7 +92,7 @@ fn keys(args: &[Bytes]) -> Reply {
 fn details(command: &Command) -> Reply {
     let status = |texts: &mut dyn Iterator<Item = String>| Reply::Set(texts.map(Reply::Status).collect());
     let [first, last, step] = command.keys_in_redis();
-    // As in Redis, the subcommands have them instead. `COMMAND` is also one without.
+    // As in Redis, the details belong to the subcommands. `COMMAND` is an exception, because it also works without one.
     let is_parent = !command.subcommands.is_empty() && command.arity < -1;
     let flags = if is_parent { &[] } else { command.flags };
     let categories = if is_parent { vec!["@slow".to_owned()] } else { categories(command, "") };

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 
 use crate::{engine::Engine, memory::client_memory::ClientMemory};
 
-/// Memory of a message or other push beside its encoded bytes, and of its place in one mailbox.
+/// Accounted bytes of a push in addition to its encoding. The next constant is for its slot in one mailbox.
 const PUSH_OVERHEAD: usize = 256;
 const SLOT_BYTES: usize = 16;
 /// A larger push is not encoded in advance: connections share its long values instead of copying them.
@@ -175,7 +175,8 @@ impl Mailbox {
     }
 }
 
-/// The mailboxes that have got their first push, and whose connections don't know yet. Dropping it wakes them all.
+/// The mailboxes that have received their first push, and whose connections are not woken yet. Dropping it wakes them
+/// all.
 #[derive(Default)]
 pub(in crate::client) struct Wakeups {
     mailboxes: VecDeque<Arc<Mailbox>>,

@@ -1,7 +1,7 @@
-//! Pushes: the data that a connection gets without a command (rules E7 and E8, pushes).
+//! Pushes: data that a connection receives without a command (rules E7 and E8, pushes).
 //!
-//! The [`dispatcher`](super::dispatcher) takes this node's events and puts them into the [`Mailbox`] of each connection that waits for them. The
-//! connection's session moves them from there to its replies.
+//! The [`dispatcher`](super::dispatcher) puts this node's events into the [`Mailbox`] of each interested connection.
+//! The connection's session moves them from there to its replies.
 
 mod mailbox;
 pub(super) mod monitors;
@@ -25,7 +25,7 @@ use self::{monitors::Monitors, trackers::Trackers};
 
 /// Memory of a subscription beside its name.
 const SUBSCRIPTION_OVERHEAD: usize = 192;
-/// All subscriptions of a node take at most this part of `max_memory`.
+/// All subscriptions of a node may take `max_memory` divided by this.
 const SUBSCRIPTIONS_SHARE: u64 = 32;
 const SUBSCRIPTION_BYTES: (u64, u64) = (4 << 20, 64 << 20);
 

@@ -1,4 +1,4 @@
-//! `MONITOR`: while any node has a monitor, every node describes the commands of its clients in lines, and sends those as events.
+//! `MONITOR`: while any node has a monitor, every node sends a line for each client command as an event.
 
 use std::{collections::HashMap, fmt::Write, net::SocketAddr, sync::Arc};
 
@@ -16,7 +16,7 @@ use crate::engine::unix_micros;
 
 /// Lines that one node sends in a second. Further commands are skipped.
 const MAX_LINES_PER_SECOND: u32 = 1000;
-/// After skipping commands in so many seconds in a row, a node ends all monitors.
+/// A node closes all monitors after skipping commands for this many consecutive seconds.
 const MAX_BUSY_SECONDS: u32 = 5;
 const MAX_ARGS: usize = 16;
 const MAX_KEY_BYTES: usize = 128;
@@ -101,7 +101,7 @@ fn redacted(command: &Command, args: &Args<'_>) -> String {
 #[derive(Default)]
 struct LineRate {
     second: u64,
-    /// In that second.
+    /// Commands in the current second.
     commands: u32,
     /// Seconds in a row with too many commands.
     busy_seconds: u32,

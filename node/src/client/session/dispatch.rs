@@ -31,7 +31,7 @@ use crate::{
 };
 
 impl Session {
-    /// Executes any command whose arguments fit it.
+    /// Executes a command whose arguments were validated.
     pub(super) fn execute(&mut self, batch: &mut Batch, command: &'static Command, args: &Args<'_>) -> Dispatch {
         if is_long_list(command, args.len()) {
             self.start(batch, Task::long_list(self.task_context().0, args));
@@ -65,12 +65,12 @@ impl Session {
             Ok(Route::Connection) if command.name == "wait" && !self.replies.awaited().is_empty() => {
                 return Dispatch::MustWait;
             }
-            // The connection's earlier messages must find its subscriptions as they were.
+            // The connection's earlier commands must still see the old subscriptions.
             Ok(Route::Connection) if command.changes_subscriptions() && !self.replies.awaited().is_empty() => {
                 return Dispatch::MustWait;
             }
             Ok(Route::Connection) if command.changes_subscriptions() => self.change_subscriptions(batch, command, args),
-            // Subscribers must find the connection's earlier writes (rule P2, order after writes).
+            // Subscribers must see the connection's earlier writes (rule P2, order after writes).
             Ok(Route::Partition(partition)) if command.is_publish() && !self.replies.awaited().has_only(partition) => {
                 return Dispatch::MustWait;
             }
@@ -93,8 +93,8 @@ impl Session {
                 let (partitions, requests): (Vec<_>, Vec<_>) = parts.into_iter().unzip();
                 return self.execute_in_parts(batch, command, &partitions, merge, |part| &requests[part]);
             }
-            // Not `FLUSHDB`, which has to look at each entry where a partition has several databases. The task of `RANDOMKEY`
-            // hides keys that the user may not read.
+            // Excludes `FLUSHDB`, which visits each entry of a partition with several databases, and a restricted user's
+            // `RANDOMKEY`, whose task hides keys that the user may not read.
             Ok(Route::AllPartitions(merge))
                 if command.access == Access::Read && (!command.is_random_key() || self.login.is_unrestricted()) =>
             {
@@ -240,7 +240,7 @@ impl Session {
         let Some(values) = values else {
             return self.replies.push_single(SingleRequest { partition, weight, bytes }, self.protocol, epoch);
         };
-        // Another member may hold the list. Then it has to be known as one.
+        // Another member may buffer the reply, so the queue must know that it is a list.
         let parts = Parts {
             partitions: smallvec![partition],
             replies: smallvec![None],

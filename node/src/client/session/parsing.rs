@@ -1,4 +1,4 @@
-//! Finds the next commands in what a client has sent, looks each up once, and prefetches what their keys are in.
+//! Parses a client's next commands, looks each up once, and prefetches their entries.
 
 use std::ops::Range;
 
@@ -18,7 +18,7 @@ use smallvec::SmallVec;
 use super::{MAX_IN_FLIGHT, Session};
 use crate::client::{access::Login, port::PortContext};
 
-/// Commands in a group, and about how many bytes.
+/// Maximum number of commands in a group. The next constant is its approximate limit in bytes.
 const GROUP: usize = 16;
 const GROUP_BYTES: usize = 64 << 10;
 /// A request of a client that has not authenticated has to be short.
@@ -93,7 +93,7 @@ impl Session {
         group.commands.clear();
         group.args.clear();
         let mut at = 0;
-        // Not more than can be accepted: the rest would have to be parsed again.
+        // Parse no more than can be accepted, or the rest would have to be parsed again.
         let mut max = GROUP.min(MAX_IN_FLIGHT - self.replies.in_flight());
         if !self.login.is_authenticated() {
             // The next request has other limits if this one is a login.

@@ -1,4 +1,5 @@
-//! Moves pushes from the connection's mailbox to its replies, and lets commands wait until all members know their interests.
+//! Moves pushes from the connection's mailbox to its replies, and blocks commands until all members know the
+//! connection's interests.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -30,7 +31,7 @@ pub(super) struct PushState {
     pub(super) is_monitor: bool,
 }
 
-/// The wait for a [`InterestTicket`].
+/// The wait for an [`InterestTicket`].
 pub(super) struct Confirmation {
     port: Arc<PortContext>,
     connection: u64,
@@ -139,7 +140,8 @@ impl Session {
         self.replies.push_shared(push, self.protocol, &mut self.output);
     }
 
-    /// Ends the connection if its user has lost the permission for the subscription (rule P7, permissions for channels).
+    /// Ends the connection if its user has lost the permission for the subscription (rule P7, permissions for
+    /// channels).
     fn accepts_push(&mut self, push: &Push) -> bool {
         let Some(interest) = &push.interest else { return true };
         if !self.deferred.pushes.as_ref().is_some_and(|state| state.subscriptions.contains(interest)) {

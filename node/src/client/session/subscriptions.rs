@@ -14,7 +14,7 @@ use crate::engine::Batch;
 
 /// Each name gets a reply of its own.
 const MAX_NAMES: usize = 1 << 16;
-/// A `PUBLISH` counts as one more request in flight for so many steps of pattern matching.
+/// A `PUBLISH` counts as one more request in flight for this many steps of pattern matching.
 const STEPS_PER_REQUEST: usize = 500;
 const KINDS: [InterestKind; 3] = [InterestKind::Channel, InterestKind::Pattern, InterestKind::ShardChannel];
 
@@ -56,8 +56,8 @@ impl Session {
         self.deferred.pushes.as_ref().is_some_and(|state| !state.subscriptions.is_empty())
     }
 
-    /// Returns the number of requests in flight that a `PUBLISH` counts as. The primary executes a member's forwards in order, so
-    /// a long pipeline of costly ones would delay those of other clients (rule P4, limits of pub/sub).
+    /// Returns the number of requests in flight that a `PUBLISH` counts as. The primary executes a member's forwards in
+    /// order, so a long pipeline of costly ones would delay those of other clients (rule P4, limits of pub/sub).
     #[cold]
     pub(super) fn publish_weight(&self, command: &Command, args: &Args<'_>) -> u32 {
         if command.name == "spublish" {
@@ -66,7 +66,8 @@ impl Session {
         1 + (self.port.engine.node().events().matching_work(args[1]) / STEPS_PER_REQUEST) as u32
     }
 
-    /// Answers `SUBSCRIBE` within `MULTI`, and the commands that mean something else or nothing to a subscriber with RESP2.
+    /// Answers `SUBSCRIBE` within `MULTI`, and the commands that behave differently or are refused for a RESP2
+    /// subscriber.
     pub(super) fn answer_for_subscriber(&mut self, command: &Command, args: &Args<'_>) -> bool {
         let reply = match (command.name, args) {
             _ if command.changes_subscriptions() && self.is_in_transaction() => {
@@ -94,7 +95,8 @@ impl Session {
         true
     }
 
-    /// Answers when all members know of the change, so that a later `PUBLISH` through any node follows it (rule E2, confirmed interests).
+    /// Answers when all members know of the change, so that a later `PUBLISH` through any node follows it (rule E2,
+    /// confirmed interests).
     pub(super) fn change_subscriptions(&mut self, batch: &mut Batch, command: &'static Command, args: &Args<'_>) {
         let names = &args[1..];
         if names.len() > MAX_NAMES {

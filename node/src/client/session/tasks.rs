@@ -1,8 +1,9 @@
-//! Drives commands with several steps ([`Task`]s), and keeps commands that can't be executed yet.
+//! Drives multi-step commands ([`Task`]s), and holds commands that can't be executed yet.
 //!
-//! Nobody knows in advance which partitions a task visits. So it begins when the earlier commands of its connection are answered, and later
-//! ones wait for it (rule F2, order of commands). Otherwise `RENAME a b` and `GET b` in one pipeline would find nothing. A task that is
-//! expected to send one request to one partition is pipelined instead, like a command about one key.
+//! The partitions that a task will visit are not known in advance. So it starts when the connection's earlier commands
+//! are answered, and later commands wait for it (rule F2, order of commands). Otherwise `RENAME a b` and `GET b` in one
+//! pipeline would miss. A task that is expected to send one request to one partition is pipelined instead, like a
+//! single-key command.
 
 use std::time::Duration;
 
@@ -30,22 +31,23 @@ use crate::{
 
 /// Marks the requests of tasks. The other bits are the number of the task's command on its connection.
 const OF_TASK: u64 = 1 << 63;
-/// About the nanoseconds that one output of a task takes.
+/// Estimated nanoseconds per output of a task.
 const OUTPUT_WORK: usize = 1000;
 
-/// What a connection waits for.
+/// The reason why a connection's command is blocked.
 enum Wait {
-    /// For earlier commands, or until the client has read replies: a client's command, or the output of the task below it.
+    /// A client's command, or an output of the task below it, waits for earlier commands or for the client to read
+    /// replies.
     Output(Output),
-    /// For the replies to all earlier commands.
+    /// The task starts when all earlier commands are answered.
     Begin(Task),
-    /// For nothing but other clients of this thread.
+    /// The task has yielded to other clients of this thread.
     Turn(Task),
-    /// For replies to the task's requests, or until this time.
+    /// The task waits for the replies to its requests, or for `until`.
     Replies { task: Task, until: Option<Millis> },
-    /// For the reply to a command that asks all nodes. The asking stops when the connection closes.
+    /// A command waits for the replies of all nodes. The query is aborted when the connection closes.
     Nodes { _asking: AbortOnDropHandle<()> },
-    /// For all members to know the connection's interests.
+    /// A command waits until all members know the connection's interests.
     Interests(Confirmation),
 }
 
@@ -69,7 +71,7 @@ impl Wait {
 /// Everything that waits on one connection.
 #[derive(Default)]
 pub(super) struct Waits {
-    /// Later commands wait for these. The last goes first: it may be a command of the transaction below it.
+    /// These block later commands. The top entry goes first, because it may be a command of the transaction below it.
     stack: Vec<Wait>,
     /// Tasks whose replies have their place in the reply queue.
     pipelined: Vec<Wait>,
@@ -84,7 +86,7 @@ impl Session {
         self.deferred.waits.as_ref().is_some_and(|waits| !waits.stack.is_empty())
     }
 
-    /// The command that waits for other clients, such as for their lock.
+    /// Returns the task that waits for other clients, such as for their lock.
     pub(in crate::client) fn interruptible_task(&mut self) -> Option<&mut Task> {
         self.deferred.waits.as_mut()?.stack.last_mut()?.task().filter(|task| task.is_interruptible)
     }
@@ -98,12 +100,12 @@ impl Session {
         self.deferred.waits.iter().flat_map(|waits| waits.pipelined.iter().chain(waits.stack.last()))
     }
 
-    /// Whether a task continues after other clients of this thread.
+    /// Whether a task has yielded and is ready to continue.
     pub(super) fn has_ready_task(&self) -> bool {
         self.next_waits().any(|wait| matches!(wait, Wait::Turn(_)))
     }
 
-    /// When a task continues although no reply arrives.
+    /// Returns when a task must wake up even without a reply.
     pub(in crate::client) fn task_deadline(&self) -> Option<Instant> {
         let until = |wait: &Wait| match wait {
             Wait::Replies { until, .. } => *until,
@@ -142,7 +144,7 @@ impl Session {
         }
     }
 
-    /// For the task of the newest command.
+    /// Builds the context for the newest command's task.
     pub(super) fn task_context(&self) -> (TaskContext, Caller) {
         let id = RequestId { connection: self.client.id, request: OF_TASK | self.replies.next_request(), part: 0 };
         let caller = Caller { database: self.database, permissions: self.login.permissions() };
@@ -170,7 +172,7 @@ impl Session {
         self.replies.push_single(request, self.protocol, batch.context.epoch());
     }
 
-    /// Continues whatever need not wait any longer.
+    /// Resumes everything that is no longer blocked.
     pub(super) fn continue_waits(&mut self, batch: &mut Batch) {
         let now = batch.context.clock().now;
         for wait in std::mem::take(&mut self.waits().pipelined) {
@@ -239,7 +241,7 @@ impl Session {
         has_output
     }
 
-    /// Returns the task's reply, or else what it waits for and its output.
+    /// Returns the task's reply, or else its wait and its output.
     #[expect(clippy::result_large_err, reason = "the task is given back, which a box would make slower")]
     fn advance(&self, batch: &mut Batch, mut task: Task) -> Result<Reply, (Wait, Option<Output>)> {
         let engine = &self.port.engine;

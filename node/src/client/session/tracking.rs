@@ -1,4 +1,5 @@
-//! `CLIENT TRACKING` and its relatives, and the reads and writes of a connection that has it on (rules I1 to I6, tracking).
+//! `CLIENT TRACKING` and its relatives, and the reads and writes of a connection that has it on (rules I1 to I6,
+//! tracking).
 
 use mizuya_store::{
     commands::{Access, Args, Database, MAX_KEY_BYTES, command_table::Command, transaction::CommandQueue},
@@ -18,7 +19,7 @@ fn is_client_subcommand(command: &Command, args: &Args<'_>, names: &[&str]) -> b
     command.name == "client" && names.iter().any(|name| args[1].eq_ignore_ascii_case(name.as_bytes()))
 }
 
-/// Whether [`Session::answer_tracking_command`] has to execute it.
+/// Whether the command belongs to [`Session::answer_tracking_command`].
 pub(super) fn is_tracking_command(command: &Command, args: &Args<'_>) -> bool {
     is_client_subcommand(command, args, &["caching", "getredir", "tracking", "trackinginfo"])
 }
@@ -32,7 +33,7 @@ impl Session {
         self.deferred.pushes.as_mut()?.tracking.as_mut()
     }
 
-    /// Answers a command after which invalidations would be missed.
+    /// Refuses a command after which invalidations would be missed. Returns whether it did.
     pub(super) fn reject_for_tracking(&mut self, command: &Command, args: &Args<'_>) -> bool {
         // `EXEC` runs `CLIENT` and `MONITOR` after the commands with keys, so the new mode would come too late.
         let changes_mode = command.name == "monitor" || is_client_subcommand(command, args, &["caching", "tracking"]);
@@ -94,15 +95,15 @@ impl Session {
         }
     }
 
-    /// Invalidates everything after the last reply, when the node closes the connection. Jedis doesn't notice a closed connection while it
-    /// serves hits, but it reads pushes (rule I5, missed changes).
+    /// Invalidates everything after the last reply, when the node closes the connection. Jedis doesn't notice a closed
+    /// connection while it serves hits, but it reads pushes (rule I5, missed changes).
     pub(in crate::client) fn invalidate_before_close(&mut self) {
         if self.tracking().is_some() {
             self.write_push(&invalidate(Reply::Nil));
         }
     }
 
-    /// `CLIENT CACHING`, whose argument belongs to this mode.
+    /// Answers `CLIENT CACHING`, whose argument is valid only in `mode`.
     fn make_exception(&mut self, mode: TrackingMode) -> Reply {
         match self.tracking_mut().filter(|options| options.mode == mode) {
             Some(options) => {
@@ -115,7 +116,7 @@ impl Session {
         }
     }
 
-    /// The command after `CLIENT CACHING` is over, or was refused.
+    /// Ends the effect of `CLIENT CACHING`, after the next command has run or was refused.
     pub(super) fn end_caching_exception(&mut self) {
         if let Some(options) = self.tracking_mut() {
             options.has_exception = false;
@@ -136,7 +137,7 @@ impl Session {
         self.end_caching_exception();
     }
 
-    /// Writes come first: otherwise they would end the tracking of a key whose read is not answered yet.
+    /// Tracks a transaction's keys. Writes come first, or they would untrack a key whose read is not answered yet.
     pub(super) fn track_transaction(&mut self, queue: &CommandQueue) {
         if self.tracking().is_some() {
             queue.iter().for_each(|(command, args)| self.invalidate_writes(command, &args));

@@ -1,8 +1,8 @@
 //! Converts messages between members to protobuf and back.
 //!
-//! A malformed message is an error, and a kind that only newer versions know is `None`. Values are not copied: both forms
-//! share the bytes. Deadlines travel as time left, because members' clocks differ (rule W9, time left). Appends and
-//! confirmations are encoded already: see [`mizuya_cluster::flat`].
+//! A malformed message is an error, and a kind that only newer versions know is `None`. Values are not copied: both
+//! forms share the bytes. Deadlines travel as time left, because members' clocks differ (rule W9, time left). Appends
+//! and confirmations are encoded already: see [`mizuya_cluster::flat`].
 
 mod events;
 mod records;
@@ -41,7 +41,7 @@ pub enum Malformed {
     Range(&'static str, u64),
 }
 
-/// For a message that is sent at `now`, from which deadlines become time left.
+/// Encodes a message that is sent at `now`, converting its deadlines to remaining time.
 pub fn to_wire(message: Message, now: Millis) -> wire::Message {
     let kind = match message {
         Message::Hello(hello) => Kind::Hello(Box::new(hello_out(*hello))),
@@ -100,7 +100,7 @@ pub fn to_wire(message: Message, now: Millis) -> wire::Message {
     wire::Message { kind: Some(kind) }
 }
 
-/// For a message that was received at `now`. None: a kind that only newer versions know.
+/// Decodes a message that was received at `now`. Returns `None` for a kind that only newer versions know.
 pub fn from_wire(message: wire::Message, now: Millis) -> Result<Option<Message>, Malformed> {
     let Some(kind) = message.kind else { return Ok(None) };
     Ok(Some(match kind {

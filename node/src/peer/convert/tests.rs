@@ -417,7 +417,7 @@ fn a_deadline_travels_as_time_left_between_different_clocks() {
     assert_eq!(from_wire(sent, Millis(77)), Ok(Some(put(Some(Millis(1_077))))));
     let overdue = to_wire(put(Some(Millis(5_000))), Millis(9_000));
     assert_eq!(from_wire(overdue.clone(), Millis(7_077)), Ok(Some(put(Some(Millis(3_077))))));
-    // This machine was started later than that.
+    // The receiver's machine was started after the deadline.
     assert_eq!(from_wire(overdue, Millis(77)), Ok(Some(put(Some(Millis(0))))));
 }
 
