@@ -2,7 +2,7 @@
 
 use mlua::{Lua, Table, Value, Variadic};
 
-/// Wraps a number to 32 bits, as LuaBitOp does.
+/// Wraps a number to 32 bits, as the `bit` library in Redis does.
 fn wrapped(number: f64) -> i32 {
     if number.is_finite() { number.rem_euclid(4_294_967_296.0).round_ties_even() as u64 as u32 as i32 } else { 0 }
 }
