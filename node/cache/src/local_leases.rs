@@ -7,7 +7,8 @@ use bytes::Bytes;
 use mizuya_store::{
     clock::{Clock, Millis},
     commands::{
-        self, Args, CacheFuture, Context, Database, FillBudget, MAX_KEY_BYTES, MAX_VALUE_BYTES, Samples, command_table,
+        self, Args, CommandOutcome, Context, Database, FillBudget, MAX_KEY_BYTES, MAX_VALUE_BYTES, Samples,
+        command_table,
     },
     entries::{Cause, Op, Store},
     resp::Reply,
@@ -88,7 +89,7 @@ impl LocalLeases {
             fills: Some(&self.fills),
             samples: &self.samples,
         };
-        let mut outcome = CacheFuture::default();
+        let mut outcome = CommandOutcome::default();
         let reply = match command_table::lookup(words) {
             Ok(command) => commands::execute(command, words, &mut self.store, &context, None, &mut outcome),
             Err(error) => error,
