@@ -40,7 +40,7 @@ impl fmt::Debug for LogFilter {
 }
 
 impl LogFilter {
-    /// An invalid filter is reported, and the old one stays.
+    /// Reports an invalid filter, and keeps the previous filter.
     pub(crate) fn set(&self, filter: &str) {
         let mut current = self.current.lock();
         if *current == filter {
@@ -51,8 +51,10 @@ impl LogFilter {
             .map_err(|error| error.to_string())
             .and_then(|parsed| (self.replace)(parsed).map_err(|error| error.to_string()));
         match replaced {
-            Ok(()) => tracing::info!(filter, "the log uses a new filter"),
-            Err(error) => tracing::warn!(error, filter, "the setting 'log' is not a valid filter; the old one stays"),
+            Ok(()) => tracing::info!(filter, "changed the log filter"),
+            Err(error) => {
+                tracing::warn!(error, filter, "the setting 'log' is not a valid filter; keeping the previous filter")
+            }
         }
     }
 }

@@ -1,7 +1,7 @@
 //! A script that waits for the replies to its commands without an OS thread.
 //!
-//! Lua 5.1 can't yield inside `pcall`, a metamethod or an iterator. So the whole interpreter runs on a stack of its own (a stackful
-//! coroutine), which is suspended at each command, and after each millisecond of computing.
+//! Lua 5.1 can't yield inside `pcall`, a metamethod or an iterator. So the whole interpreter runs on a stack of its own
+//! (a stackful coroutine), which is suspended at each command, and after each millisecond of computing.
 
 #![allow(unsafe_code)] // a suspended stack moves between threads with its task, which no safe type can express
 
@@ -24,9 +24,9 @@ thread_local! {
     static IDLE_STACKS: RefCell<Vec<DefaultStack>> = const { RefCell::new(Vec::new()) };
 }
 
-/// Where a script has stopped.
+/// Why a script has suspended or ended.
 #[derive(Debug)]
-pub enum Progress {
+pub enum ScriptProgress {
     /// It waits for the reply to this command.
     Command(Vec<Bytes>),
     /// It has computed for a while. Any `Ok` resumes it.
@@ -36,8 +36,8 @@ pub enum Progress {
 
 /// A reply for the script, or the reason why it must stop.
 type Input = Result<Reply, Reply>;
-/// With the bytes that the script has allocated, and its CPU time.
-type Output = (Progress, usize, Duration);
+/// The progress, the bytes that the script has allocated, and its CPU time.
+type Output = (ScriptProgress, usize, Duration);
 
 /// One run of a script. Dropping it stops the script.
 pub struct Suspendable {
@@ -47,9 +47,9 @@ pub struct Suspendable {
     work: usize,
 }
 
-// SAFETY: the coroutine's stack holds its own interpreter, with every `Rc` that points into it, and owned copies of the arguments. None of
-// it is bound to a thread: `mlua` and Lua keep their state in the interpreter, and the thread-local pools are used outside of the
-// coroutine only.
+// SAFETY: the coroutine's stack holds its own interpreter, with every `Rc` that points into it, and owned copies of the
+// arguments. None of it is bound to a thread: `mlua` and Lua keep their state in the interpreter, and the thread-local
+// pools are used outside of the coroutine only.
 unsafe impl Send for Suspendable {}
 
 impl Suspendable {
@@ -66,17 +66,18 @@ impl Suspendable {
             let lua = interpreter.lua.clone();
             let yielder = std::ptr::from_ref(yielder);
             let timed = watch.clone();
-            // SAFETY: the yielder lives as long as this function runs, and both copies of the closure are dropped before it returns.
+            // SAFETY: the yielder lives as long as this function runs, and both copies of the closure are dropped
+            // before it returns.
             let suspend = move |progress| {
                 unsafe { &*yielder }.suspend((progress, timed.allocated(lua.used_memory()), timed.used_before.get()))
             };
             let pause = suspend.clone();
-            watch.pause.replace(Some(Box::new(move || pause(Progress::Paused).map(drop))));
+            watch.pause.replace(Some(Box::new(move || pause(ScriptProgress::Paused).map(drop))));
             let keys = borrow_args(&script.keys);
             let args = borrow_args(&script.args);
             let call = Call { text: &script.source, keys: &keys, args: &args, limits, random };
             let ran = interpreter.within(limits, |interpreter| {
-                interpreter.run(call, &mut |args| watch.suspended(|| suspend(Progress::Command(copy_args(args)))))
+                interpreter.run(call, &mut |args| watch.suspended(|| suspend(ScriptProgress::Command(copy_args(args)))))
             });
             watch.pause.take();
             (interpreter, ran)
@@ -85,9 +86,9 @@ impl Suspendable {
     }
 
     /// Continues with the reply to the script's command, or stops it with an `Err`. The first call's input is ignored.
-    pub fn resume(&mut self, input: Result<Reply, Reply>) -> Progress {
+    pub fn resume(&mut self, input: Result<Reply, Reply>) -> ScriptProgress {
         let Some(mut coroutine) = self.coroutine.take() else {
-            return Progress::Ended(Ran::failed(Reply::error("ERR the script has ended")));
+            return ScriptProgress::Ended(Ran::failed(Reply::error("ERR the script has ended")));
         };
         match coroutine.resume(input) {
             CoroutineResult::Yield((progress, memory, time)) => {
@@ -105,12 +106,12 @@ impl Suspendable {
                 });
                 self.memory = 0;
                 self.work = ran.work;
-                Progress::Ended(ran)
+                ScriptProgress::Ended(ran)
             }
         }
     }
 
-    /// About how many nanoseconds it has computed.
+    /// Returns the estimated nanoseconds that the script has computed.
     pub fn work(&self) -> usize {
         self.work
     }

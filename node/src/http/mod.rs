@@ -54,7 +54,7 @@ async fn healthz(State(port): State<HttpPort>) -> impl IntoResponse {
     if port.engine.is_healthy() {
         (StatusCode::OK, "healthy\n")
     } else {
-        (StatusCode::SERVICE_UNAVAILABLE, "unhealthy: a thread hangs, or the node's timer has not run for 5 s\n")
+        (StatusCode::SERVICE_UNAVAILABLE, "unhealthy: a thread is stuck, or the node's timer has not run for 5 s\n")
     }
 }
 
@@ -72,5 +72,5 @@ async fn metrics(State(port): State<HttpPort>) -> impl IntoResponse {
 
 async fn stats(State(port): State<HttpPort>) -> impl IntoResponse {
     let status = port.access.complete(port.engine.status());
-    Json(Stats::new(status, &port.engine.node().topology(), port.clients.traffic()))
+    Json(Stats::new(status, &port.engine.node().reports().topology(), port.clients.traffic()))
 }

@@ -36,7 +36,7 @@ use crate::engine::Engine;
 
 /// Streams that other members may have open to this one.
 const MAX_STREAMS: usize = 2048;
-/// So many messages are decoded before the first one is applied, so that memory for all of them is prefetched together.
+/// This many messages are decoded before the first is applied, so that their memory is prefetched together.
 const PREFETCH: usize = 32;
 
 pub(super) struct IncomingStreams {
@@ -76,7 +76,7 @@ impl IncomingStreams {
                 return timeout(OPENING_TIMEOUT, refuse).await?;
             }
         };
-        // Before the answer, because the peer may send requests as soon as it has it.
+        // Before the handshake's reply, because the peer may send requests as soon as it has that reply.
         let _guard = (!is_control).then(|| DataStream::begin(self, &name));
         timeout(OPENING_TIMEOUT, frames.send(opening(answer))).await??;
         allow_large_frames(&mut frames);
@@ -109,7 +109,7 @@ impl IncomingStreams {
         let name = MemberName::from(opening.member.as_str());
         let generation = Generation(opening.generation);
         if own.name == name && own.generation == generation {
-            return Err((OURSELVES, "this address belongs to the sender itself".to_owned()));
+            return Err((OURSELVES, "this is the sender's own address".to_owned()));
         }
         let place = self.places.clone().try_acquire_owned().map_err(|_| {
             let text = format!("this member already has {MAX_STREAMS} open streams; use fewer members");
@@ -160,7 +160,7 @@ async fn apply_messages(
             break;
         }
         has_entries |= next.iter().any(|message| matches!(message, Message::Chunk(_)));
-        engine.node().prefetch_for(&next);
+        engine.node().peers().prefetch_for(&next);
         for mut message in next {
             if let Message::Appends(Appends { sent, .. }) = &mut message {
                 // The time since the frame arrived must not prolong TTLs (rule W9, time left).
@@ -169,9 +169,15 @@ async fn apply_messages(
             let mut rest = Some(message);
             while let Some(message) = rest {
                 number += 1;
-                rest =
-                    engine.node().receive(from, generation, message, clock, random.wrapping_add(number), &mut effects);
-                if effects.took_long() {
+                rest = engine.node().peers().receive(
+                    from,
+                    generation,
+                    message,
+                    clock,
+                    random.wrapping_add(number),
+                    &mut effects,
+                );
+                if effects.exceeds_time_slice() {
                     engine.apply(std::mem::take(&mut effects));
                     yield_now().await;
                     clock = engine.clock();
@@ -200,8 +206,8 @@ fn decode(message: wire::Message, peer: &MemberName, now: Millis) -> Option<Mess
     None
 }
 
-/// Tells the node when a peer's data stream begins, and when the newest one ends, however it ends: replies that were on their
-/// way over it are lost.
+/// Tells the node when a peer's data stream begins, and when its newest one ends for any reason, which loses the
+/// replies in flight.
 struct DataStream<'a> {
     streams: &'a IncomingStreams,
     peer: &'a MemberName,
@@ -214,7 +220,7 @@ impl<'a> DataStream<'a> {
         let number = open.begin(peer);
         let stream = Self { streams, peer, number };
         let engine = &streams.port.engine;
-        engine.call(|node, clock, _, effects| node.replies_lost(peer, clock, effects));
+        engine.call(|node, clock, _, effects| node.peers().replies_lost(peer, clock, effects));
         stream
     }
 }
@@ -223,19 +229,19 @@ impl Drop for DataStream<'_> {
     fn drop(&mut self) {
         let mut open = self.streams.open.lock();
         if let Some(has_another) = open.end(self.peer, self.number) {
-            // Under the lock, so that what the end of a stream does comes before the beginning of the next.
+            // Under the lock, so that the end of a stream is handled before the next stream begins.
             self.streams.port.engine.call(|node, clock, _, effects| {
-                node.replies_lost(self.peer, clock, effects);
+                node.peers().replies_lost(self.peer, clock, effects);
                 if has_another {
-                    node.replies_go_on(self.peer);
+                    node.peers().replies_resumed(self.peer);
                 }
             });
         }
     }
 }
 
-/// Numbers of the open data streams of each peer. There are several while a former process of the same name still runs, and while
-/// the end of a broken stream is not noticed yet.
+/// The numbers of each peer's open data streams. There are several while a former process of the same name still runs,
+/// or while a broken stream is not detected yet.
 #[derive(Default)]
 struct OpenStreams {
     last: u64,
@@ -249,7 +255,8 @@ impl OpenStreams {
         self.last
     }
 
-    /// If this was the newest one of its peer, on which replies were on their way: whether another one is open.
+    /// Removes a stream. If it was its peer's newest, which carried the replies, returns whether another stream is
+    /// open.
     fn end(&mut self, peer: &MemberName, number: u64) -> Option<bool> {
         let numbers = self.of.get_mut(peer)?;
         let was_newest = numbers.last() == Some(&number);

@@ -59,7 +59,7 @@ const LATE: Duration = Duration::from_millis(2);
 /// Why a stream ended or could not be opened.
 #[derive(Debug, thiserror::Error)]
 enum StreamError {
-    #[error("this address belongs to this member itself")]
+    #[error("this is the node's own address")]
     Ourselves,
     #[error("{0}")]
     Unreachable(String),
@@ -76,7 +76,7 @@ pub(crate) async fn run(port: PeerPort, stop: CancellationToken) {
     let mut tasks = JoinSet::new();
     let mut running: BTreeMap<(MemberName, u16), CancellationToken> = BTreeMap::new();
     loop {
-        let wanted = port.engine.node().peers_to_connect(port.engine.clock());
+        let wanted = port.engine.node().peers().peers_to_connect(port.engine.clock());
         running.retain(|peer, task| {
             let keep = wanted.contains(peer);
             if !keep {
@@ -113,7 +113,7 @@ struct PeerStreams {
 
 impl PeerStreams {
     async fn keep_open(self, stop: CancellationToken) {
-        let not_wanted = || StreamError::Ended("the node no longer needs it".to_owned());
+        let not_wanted = || StreamError::Ended("the stream is no longer needed".to_owned());
         let mut backoff = MIN_BACKOFF;
         while !stop.is_cancelled() {
             let error = tokio::select! {
@@ -157,7 +157,7 @@ impl PeerStreams {
         let calls_itself = Some(MemberName::from(answer.member.as_str())).filter(|own_name| *own_name != self.name);
         self.link.set_up(calls_itself, engine.clock().now);
         tracing::debug!(peer = %self.name, port = self.peer_port, "opened the streams");
-        engine.call(|node, clock, _, effects| node.stream_up(&self.name, clock, effects));
+        engine.call(|node, clock, _, effects| node.peers().stream_up(&self.name, clock, effects));
         self.port.report(StreamEvent::Up(self.name.clone()));
         Ok((frames, control))
     }
@@ -166,7 +166,7 @@ impl PeerStreams {
         let failed = |error| StreamError::Connect(describe(&error));
         let socket = self.connect().await.map_err(|error| StreamError::Unreachable(describe(&error)))?;
         let address = socket.peer_addr().map_err(failed)?;
-        let (frames, answer) = timeout(OPENING_TIMEOUT, self.introduce(socket, lane))
+        let (frames, answer) = timeout(OPENING_TIMEOUT, self.handshake(socket, lane))
             .await
             .map_err(|_| StreamError::Connect("the peer did not answer the request to open a stream".to_owned()))?
             .map_err(failed)?;
@@ -203,7 +203,7 @@ impl PeerStreams {
         // earlier.
         let limit = connect_timeout(&self.port.engine.timing());
         let found = timeout(limit, lookup_host((self.name.as_str(), self.peer_port))).await;
-        let late = |_| io::Error::new(io::ErrorKind::TimedOut, "DNS did not answer in time");
+        let late = |_| io::Error::new(io::ErrorKind::TimedOut, "the DNS lookup timed out");
         Ok(found.map_err(late)??.collect())
     }
 
@@ -219,14 +219,14 @@ impl PeerStreams {
                     return Ok(socket);
                 }
                 Ok(Err(error)) => last = error,
-                Err(_) => last = io::Error::new(io::ErrorKind::TimedOut, format!("{address} did not answer in time")),
+                Err(_) => last = io::Error::new(io::ErrorKind::TimedOut, format!("connecting to {address} timed out")),
             }
         }
         Err(last)
     }
 
     /// Performs the handshake: sends this member's name and generation, and receives the peer's.
-    async fn introduce(&self, socket: TcpStream, lane: Lane) -> io::Result<(Frames, Opening)> {
+    async fn handshake(&self, socket: TcpStream, lane: Lane) -> io::Result<(Frames, Opening)> {
         let socket = match self.port.security.secrets() {
             Some(secrets) => {
                 let host = ServerName::try_from(self.name.to_string()).map_err(io::Error::other)?;
@@ -237,16 +237,16 @@ impl PeerStreams {
         let mut frames = frames(socket);
         frames.write_buffer_mut().extend_from_slice(&PREFACE);
         let own = self.port.engine.identity();
-        let introduction = Opening {
+        let own_opening = Opening {
             member: own.name.to_string(),
             generation: own.generation.0,
             control: lane == Lane::Control,
             ..Opening::default()
         };
-        frames.send(opening(introduction)).await?;
+        frames.send(opening(own_opening)).await?;
         let answer = frames.next().await.ok_or(io::ErrorKind::UnexpectedEof)??;
         let answer = answer.opening.filter(|opening| !opening.member.is_empty());
-        let answer = answer.ok_or_else(|| io::Error::other("the peer's first frame does not name it"))?;
+        let answer = answer.ok_or_else(|| io::Error::other("the peer's first frame lacks its name"))?;
         Ok((frames, answer))
     }
 
@@ -261,7 +261,7 @@ impl PeerStreams {
         let was_up = self.link.set_down(shown, engine.clock().now);
         tracing::debug!(peer = %self.name, %error, "no stream to the peer");
         if was_up {
-            engine.call(|node, clock, _, effects| node.stream_down(&self.name, clock, effects));
+            engine.call(|node, clock, _, effects| node.peers().stream_down(&self.name, clock, effects));
             self.port.report(StreamEvent::Down(self.name.clone()));
         }
     }
@@ -271,7 +271,7 @@ impl PeerStreams {
     async fn send_messages(&self, mut frames: SplitSink<Frames, Frame>) -> StreamError {
         loop {
             // While a replica is being built on the peer, yield to this thread's other connections between chunks.
-            if self.port.engine.node().is_building_copies_for(&self.name) {
+            if self.port.engine.node().peers().is_building_copies_for(&self.name) {
                 yield_now().await;
             }
             let next = self.next_frames();
@@ -289,7 +289,7 @@ impl PeerStreams {
     async fn send_control_messages(&self, mut frames: SplitSink<Frames, Frame>) -> StreamError {
         loop {
             let now = self.port.engine.clock().now;
-            let messages = self.port.engine.node().take_control_messages(&self.name);
+            let messages = self.port.engine.node().peers().take_control_messages(&self.name);
             let messages = messages.into_iter().map(|message| convert::to_wire(message, now)).collect();
             let frame = Frame { messages, datagrams: self.link.take_datagrams(), opening: None };
             if frame.messages.is_empty() && frame.datagrams.is_empty() {
@@ -305,9 +305,9 @@ impl PeerStreams {
         let node = self.port.engine.node();
         tokio::select! {
             () = self.link.has_messages() => self.until_quiet().await,
-            () = time::sleep(POLL_INTERVAL), if node.is_building_copies_for(&self.name) => {
+            () = time::sleep(POLL_INTERVAL), if node.peers().is_building_copies_for(&self.name) => {
                 if asleep.elapsed() > POLL_INTERVAL + LATE {
-                    node.report_late_send(&self.name);
+                    node.peers().report_late_send(&self.name);
                 }
             }
         }
@@ -329,7 +329,7 @@ impl PeerStreams {
 
     fn next_frames(&self) -> SmallVec<[Frame; 1]> {
         let clock = self.port.engine.clock();
-        frames_of(self.port.engine.node().take_messages(&self.name, FRAME_BYTES, clock), &self.name, clock.now)
+        frames_of(self.port.engine.node().peers().take_messages(&self.name, FRAME_BYTES, clock), &self.name, clock.now)
     }
 }
 
@@ -388,7 +388,7 @@ impl ControlStream {
 /// sending to that peer.
 async fn unless_it_panics(streams: impl Future<Output = StreamError>) -> StreamError {
     let ended = AssertUnwindSafe(streams).catch_unwind().await;
-    ended.unwrap_or_else(|_| StreamError::Ended("this member failed to send; its log says why".to_owned()))
+    ended.unwrap_or_else(|_| StreamError::Ended("this member failed to send; check its log".to_owned()))
 }
 
 /// Describes an IO error. A peer that closes abruptly skips TLS's `close_notify`, which doesn't deserve a confusing
@@ -421,7 +421,7 @@ mod tests {
     #[test]
     fn two_long_values_do_not_share_a_frame() {
         let held = |bytes| {
-            let reply = Forwarded::Reply { bytes: vec![0; bytes].into(), mirror: 0 };
+            let reply = Forwarded::Reply { bytes: vec![0; bytes].into(), near_cache_ms: 0 };
             Message::Forwarded { id: 1, outcome: reply }
         };
         let messages = [1, 40 << 20, 40 << 20, 2, 100 << 20, 3].map(held).into();

@@ -29,7 +29,7 @@ const CHECK_EVERY: Duration = Duration::from_millis(20);
 
 /// How the node ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum ExitReason {
     /// The node left the cluster gracefully after a signal.
     Left,
     /// A second signal arrived before the node had left.
@@ -61,19 +61,19 @@ impl Signals {
 }
 
 /// Runs the node until a signal, then leaves the cluster.
-pub async fn until_signal(server: Server, signals: &mut Signals) -> End {
+pub async fn until_signal(server: Server, signals: &mut Signals) -> ExitReason {
     let engine = server.engine().clone();
     tokio::select! {
         () = signals.next() => {}
         () = engine.until_must_restart() => {
             server.stop().await;
-            return End::MustRestart;
+            return ExitReason::MustRestart;
         }
     }
     let settle = if env::var_os("KUBERNETES_SERVICE_HOST").is_some() { ENDPOINTS_SETTLE } else { Duration::ZERO };
     tokio::select! {
-        _ = leave(server, settle) => End::Left,
-        () = signals.next() => End::Interrupted,
+        _ = leave(server, settle) => ExitReason::Left,
+        () = signals.next() => ExitReason::Interrupted,
     }
 }
 
@@ -85,11 +85,11 @@ pub async fn leave(server: Server, settle: Duration) -> u64 {
     tracing::info!(connections = engine.replies().connection_count(), "leaving the cluster");
     let left_behind = hand_over(&engine, began + engine.settings().leave_timeout).await;
     sleep_until(began + settle).await;
-    engine.node().unblock_fetches();
+    engine.node().requests().unblock_fetches();
     server.client_port().close();
     until(Instant::now() + DRAIN_TIMEOUT, || engine.replies().connection_count() == 0).await;
-    engine.call(|node, clock, _, effects| node.finish_leave(clock, effects));
-    until(Instant::now() + GOODBYE_TIMEOUT, || engine.node().leave_progress().gone).await;
+    engine.call(|node, clock, _, effects| node.admin().finish_leave(clock, effects));
+    until(Instant::now() + GOODBYE_TIMEOUT, || engine.node().admin().leave_progress().gone).await;
     let _ = timeout(GOODBYE_TIMEOUT, server.leave_gossip()).await;
     if let Some(volume) = engine.volume() {
         volume.write_final_snapshot().await;
@@ -102,12 +102,12 @@ pub async fn leave(server: Server, settle: Duration) -> u64 {
 /// Hands the primaries over. Returns the number of keys that no remaining member has.
 async fn hand_over(engine: &Engine, deadline: Instant) -> u64 {
     let node = engine.node();
-    node.begin_leave(Intent::Restart, engine.clock());
-    if !until(deadline, || node.leave_progress().drained).await {
-        let primaries = node.leave_progress().primaries;
-        tracing::error!(primaries, "leave_timeout is over and some primaries were not handed over; raise it");
+    node.admin().begin_leave(Intent::Restart, engine.clock());
+    if !until(deadline, || node.admin().leave_progress().drained).await {
+        let primaries = node.admin().leave_progress().primaries;
+        tracing::error!(primaries, "timed out before all primaries were handed over; raise leave_timeout");
     }
-    let keys = node.left_behind();
+    let keys = node.admin().unreplicated_keys();
     if keys > 0 && engine.volume().is_some() {
         tracing::info!(keys, "some keys are now only on this node's volume: no remaining node has a copy");
     } else if keys > 0 {

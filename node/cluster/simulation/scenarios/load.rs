@@ -115,9 +115,9 @@ fn small_entries_give_way_only_as_fast_as_copies_confirm_it() {
     time_of(&mut cluster, 0, &set, &Reply::OK);
     cluster.world.network.extra_delay[primary][copy] = 100;
     let node = cluster.nodes.node(primary).expect("the primary runs");
-    node.set_budget(1);
+    node.memory().set_budget(1);
     cluster.run_for(200);
-    let waiting = cluster.nodes.node(primary).expect("the primary runs").backlog().changes;
+    let waiting = cluster.nodes.node(primary).expect("the primary runs").reports().backlog().changes;
     assert!((1..1000).contains(&waiting), "{waiting}");
 }
 
@@ -188,7 +188,7 @@ fn a_hash_tag_that_fills_all_nodes_makes_room_for_keys_that_are_used_more() {
             send(&mut cluster, number, &["SET", &key, &value[..500]]);
         }
     }
-    assert!(missed < KEYS * ROUNDS / 2 / 50, "{missed} of {} reads found nothing", KEYS * ROUNDS / 2);
+    assert!(missed < KEYS * ROUNDS / 2 / 50, "{missed} of {} reads missed", KEYS * ROUNDS / 2);
     cluster.run_for(1000);
     cluster.check_without_errors();
     assert!(cluster.check_at_rest().is_none(), "{:?}", cluster.check_at_rest());

@@ -1,4 +1,5 @@
-//! Brings events to the members whose clients wait for them: pub/sub messages, keyspace events, invalidations (rules E1 to E6, events).
+//! Brings events to the members whose clients wait for them: pub/sub messages, keyspace events, invalidations (rules E1
+//! to E6, events).
 //!
 //! ```text
 //! subscriber's member                         primary of the partition
@@ -29,7 +30,7 @@ use parking_lot::{Mutex, RwLock};
 pub(crate) use self::feed::{AddressedEvent, CatchUp, Recipients};
 use self::{
     peer::Continuity,
-    state::{State, Stream},
+    state::{EventsState, Stream},
     table::MAX_MATCHING_WORK,
 };
 use crate::{
@@ -46,9 +47,9 @@ pub(crate) const PACED_BACKLOG: usize = 256 << 10;
 /// While a recipient has a longer backlog, `PUBLISH` is refused.
 pub(crate) const MAX_PUBLISH_BACKLOG: usize = 4 << 20;
 const MAX_PACING: Duration = Duration::from_secs(1);
-/// Patterns of one member, and the same for prefixes. Each event is compared with all of them.
+/// Maximum number of patterns of one member, and of its prefixes. Each event is compared with all of them.
 const MAX_PATTERNS: usize = 1024;
-/// The interests of all members together take this part of `max_memory`.
+/// The interests of all members together may take `max_memory` divided by this.
 const INTERESTS_SHARE: u64 = 64;
 const INTEREST_BYTES: (u64, u64) = (2 << 20, 16 << 20);
 
@@ -67,7 +68,7 @@ struct PacedReply {
 
 /// The result of looking for an event's recipients.
 pub(crate) struct Addressing {
-    /// None: nobody is interested.
+    /// `None` if no member is interested.
     pub(crate) event: Option<AddressedEvent>,
     /// Subscriptions in the whole cluster that match a message (rule P3, counts).
     pub(crate) receivers: u64,
@@ -77,13 +78,13 @@ pub(crate) struct Addressing {
 
 pub struct Events {
     /// Locked after a partition, and before a feed.
-    state: RwLock<State>,
+    state: RwLock<EventsState>,
     /// A summary of all members' interests, which writes read without a lock (rule E9, cost).
     wanted: AtomicU8,
     keyspace_flags: AtomicU32,
-    /// The flags in this node's settings, which hold beside those of `CONFIG SET`.
+    /// The keyspace flags in this node's settings, which apply in addition to those of `CONFIG SET`.
     configured_flags: AtomicU32,
-    /// A member has had interests. Until then there is nothing to send or to check.
+    /// Some member has had interests. Until then there is nothing to send or check.
     is_used: AtomicBool,
     has_been_primary: AtomicBool,
     had_lease: AtomicBool,
@@ -94,7 +95,7 @@ pub struct Events {
 impl Default for Events {
     fn default() -> Self {
         Self {
-            state: RwLock::new(State::new()),
+            state: RwLock::new(EventsState::new()),
             wanted: AtomicU8::new(0),
             keyspace_flags: AtomicU32::new(0),
             configured_flags: AtomicU32::new(0),
@@ -140,7 +141,7 @@ impl Events {
         }
     }
 
-    /// Every live member has the interests of this ticket and of all lower ones.
+    /// Returns the highest ticket up to which every live member has confirmed this member's interests.
     pub fn confirmed(&self) -> InterestTicket {
         InterestTicket(self.state.read().promised)
     }
@@ -170,8 +171,8 @@ impl Events {
         self.is_used.load(Ordering::Acquire)
     }
 
-    /// To be called after any member's interests have changed.
-    fn summarize(&self, state: &State) {
+    /// Recomputes `wanted`. Must be called after any member's interests have changed.
+    fn summarize(&self, state: &EventsState) {
         let has = |kind| state.members().any(|(table, _)| !table.of(kind).is_empty());
         let keyspace_flags = state.keyspace.flags | self.configured_flags();
         let has_keyspace_events = keyspace_flags != 0 && (has(InterestKind::Channel) || has(InterestKind::Pattern));
@@ -203,12 +204,11 @@ impl Events {
             table.set(interest, table.count(interest.kind, &interest.name) + 1);
             let is_scanned = matches!(interest.kind, InterestKind::Pattern | InterestKind::Prefix);
             let error = if is_scanned && table.of(interest.kind).len() > MAX_PATTERNS {
-                format!(
-                    "ERR the clients of a node have at most {MAX_PATTERNS} different patterns or prefixes; use fewer"
-                )
+                format!("ERR too many patterns or prefixes: the limit is {MAX_PATTERNS} per node; use fewer")
             } else if table.bytes() > max_bytes.max(bytes_before) {
                 format!(
-                    "ERR the channels of a node's clients take at most {max_bytes} bytes; use fewer, or raise the memory"
+                    "ERR subscribed channels exceed the limit of {max_bytes} bytes per node; use fewer channels, or \
+                     add memory"
                 )
             } else {
                 continue;
@@ -227,14 +227,15 @@ impl Events {
         self.announce(&mut state, interests, effects)
     }
 
-    /// The counter is at least the wall time, so that it wins even on a member that has not heard of the present value.
+    /// Sets the cluster's keyspace flags. The counter is at least the wall time, so the new value wins even if this
+    /// member has not received the current one.
     pub(crate) fn set_keyspace_flags(&self, flags: u32, wall: u64, effects: &mut Effects) -> InterestTicket {
         let mut state = self.state.write();
         state.keyspace = KeyspaceSetting { counter: wall.max(state.keyspace.counter.saturating_add(1)), flags };
         self.announce(&mut state, &[], effects)
     }
 
-    fn announce(&self, state: &mut State, changed: &[Interest], effects: &mut Effects) -> InterestTicket {
+    fn announce(&self, state: &mut EventsState, changed: &[Interest], effects: &mut Effects) -> InterestTicket {
         state.announce(changed, effects);
         self.summarize(state);
         InterestTicket(state.version)
@@ -256,7 +257,7 @@ impl Events {
         }
     }
 
-    /// For a node that is in no cluster.
+    /// Confirms all interests of a node that is in no cluster.
     pub(crate) fn confirm_alone(&self) {
         let mut state = self.state.write();
         state.promised = state.version;
@@ -264,7 +265,7 @@ impl Events {
 
     // ---- making events
 
-    /// To be called before this member serves a partition.
+    /// Must be called before this member serves a partition.
     pub(crate) fn becomes_primary(&self) {
         self.has_been_primary.store(true, Ordering::SeqCst);
     }
@@ -283,7 +284,8 @@ impl Events {
         Addressing { event, receivers, work }
     }
 
-    /// Keeps a reply until the recipients have caught up. A connection has a limit of unanswered commands, so this slows it down.
+    /// Delays a reply until the recipients have caught up. This is backpressure, because a connection's in-flight
+    /// commands are limited.
     pub(crate) fn pace(&self, origin: Origin, reply: Reply, catch_up: CatchUp, now: Millis) {
         self.paced.lock().push(PacedReply { origin, reply, catch_up, until: now + MAX_PACING });
     }
@@ -310,12 +312,12 @@ impl Events {
         Delivery { has_gap, events }
     }
 
-    /// Whether the events of a partition arrive here at present. `patience`: the suspicion time.
+    /// Whether this member currently receives the events of a partition.
     pub(crate) fn receives_from(
         &self,
         partition: Partition,
         routing: &Routing,
-        patience: Duration,
+        suspicion_time: Duration,
         now: Millis,
     ) -> bool {
         let Some(topology) = &routing.topology else { return false };
@@ -325,7 +327,7 @@ impl Events {
         let state = self.state.read();
         let peer = || state.peers.get(&(primary.name.clone(), primary.generation));
         Some(primary.id) == routing.me
-            || peer().is_some_and(|peer| peer.sends_all_events(state.promised) && peer.is_heard(patience, now))
+            || peer().is_some_and(|peer| peer.sends_all_events(state.promised) && peer.is_heard(suspicion_time, now))
     }
 
     // ---- other members
@@ -376,7 +378,7 @@ impl Events {
         let mut state = self.state.write();
         let former = state.peer(from.clone(), now).apply(update);
         if update.keyspace > state.keyspace {
-            // Passed on, because the member that has set it may end before all others have it.
+            // Relayed, because the member that set the flags may exit before all others have them.
             state.keyspace = update.keyspace;
             state.announce(&[], effects);
         }
@@ -408,7 +410,7 @@ impl Events {
         state.note(continuity, effects);
     }
 
-    /// Tells the other members that no event follows, so that they see no gap when this member ends.
+    /// Announces the end of this member's events, so that its exit causes no gap.
     pub(crate) fn finish(&self, effects: &mut Effects) {
         let mut state = self.state.write();
         state.is_leaving = true;
@@ -418,8 +420,7 @@ impl Events {
         }
     }
 
-    /// `patience`: the suspicion time.
-    pub(crate) fn tick(&self, view: &View, patience: Duration, now: Millis, effects: &mut Effects) {
+    pub(crate) fn tick(&self, view: &View, suspicion_time: Duration, now: Millis, effects: &mut Effects) {
         let has_lease = view.has_lease(now);
         let has_lost_lease = self.had_lease.swap(has_lease, Ordering::Relaxed) && !has_lease;
         let routing = view.routing();
@@ -429,11 +430,11 @@ impl Events {
             state.note(Continuity::Gap, effects);
         }
         let known = state.peers.len();
-        state.remove_gone(topology, patience, now, effects);
+        state.remove_gone(topology, suspicion_time, now, effects);
         if state.peers.len() < known {
             self.summarize(&state);
         }
-        state.check_members(&routing, patience, now, effects);
+        state.check_members(&routing, suspicion_time, now, effects);
         state.wake_waiting(effects);
         drop(state);
         self.confirm(view, now, effects);

@@ -1,4 +1,4 @@
-//! The interests of all members, and the messages that keep them and the events flowing.
+//! The interests of all members, and the messages that exchange interests and events.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -29,14 +29,14 @@ pub(super) type Process = (MemberName, Generation);
 /// An open stream to a peer, and the part of this member's interests that it has carried.
 #[derive(Default)]
 pub(super) struct Stream {
-    /// 0: the whole table is next.
+    /// The version that was last sent. With 0, the whole table is sent next.
     sent: u64,
     changed: BTreeSet<Interest>,
 }
 
-pub(super) struct State {
+pub(super) struct EventsState {
     pub(super) interests: Table,
-    /// Of `interests` and `keyspace`. 0: both were never used.
+    /// Version of `interests` and `keyspace`; 0 if neither was ever used.
     pub(super) version: u64,
     /// The highest version that all live members had confirmed at some time. Clients rely on it.
     pub(super) promised: u64,
@@ -48,7 +48,7 @@ pub(super) struct State {
     pub(super) is_leaving: bool,
 }
 
-impl State {
+impl EventsState {
     pub(super) fn new() -> Self {
         Self {
             interests: Table::default(),
@@ -73,7 +73,7 @@ impl State {
         self.peers.entry(process).or_insert_with_key(|(name, _)| Peer::new(name, now))
     }
 
-    /// There are several while a former process of the name is not forgotten yet.
+    /// Returns the processes with this name. There are several until former generations are forgotten.
     pub(super) fn processes_of(&mut self, name: &MemberName) -> impl Iterator<Item = (&Process, &mut Peer)> {
         self.peers.range_mut((name.clone(), Generation(0))..=(name.clone(), Generation(u64::MAX)))
     }
@@ -98,7 +98,7 @@ impl State {
         }
     }
 
-    /// The version that all live members have, and all that may have died unnoticed.
+    /// Returns the version that all live members have confirmed, including those that may have failed undetected.
     pub(super) fn confirmed_by_all(&self, topology: &Topology, routing: &Routing) -> u64 {
         let others = topology.live().filter(|member| Some(member.id) != routing.me);
         let live = others.map(|member| self.peers.get(&(member.name.clone(), member.generation)));
@@ -133,11 +133,18 @@ impl State {
         messages
     }
 
-    /// Forgets the processes that are no members any more.
-    pub(super) fn remove_gone(&mut self, topology: &Topology, patience: Duration, now: Millis, effects: &mut Effects) {
+    /// Forgets the processes that are no longer members.
+    pub(super) fn remove_gone(
+        &mut self,
+        topology: &Topology,
+        suspicion_time: Duration,
+        now: Millis,
+        effects: &mut Effects,
+    ) {
         let is_gone = |(name, generation): &Process, peer: &mut Peer| {
             let state = topology.with_generation(name, *generation).map(|member| member.state);
-            !state.is_some_and(member::State::is_live) && peer.is_gone(state, topology.epoch.counter, patience, now)
+            !state.is_some_and(member::MemberState::is_live)
+                && peer.is_gone(state, topology.epoch.counter, suspicion_time, now)
         };
         let endings: Vec<_> = self.peers.extract_if(.., is_gone).map(|(_, peer)| peer.ending(self.promised)).collect();
         for ending in endings {
@@ -146,18 +153,24 @@ impl State {
     }
 
     /// Sends the table again to members that don't confirm it, and finds primaries that lack it.
-    pub(super) fn check_members(&mut self, routing: &Routing, patience: Duration, now: Millis, effects: &mut Effects) {
+    pub(super) fn check_members(
+        &mut self,
+        routing: &Routing,
+        suspicion_time: Duration,
+        now: Millis,
+        effects: &mut Effects,
+    ) {
         let Some(topology) = &routing.topology else { return };
         let Self { version, promised, .. } = *self;
         for member in topology.live().filter(|member| Some(member.id) != routing.me) {
             let peer = self.peer((member.name.clone(), member.generation), now);
             peer.member_at = Some(routing.epoch);
-            if peer.keep_alive(patience, now) || peer.report_delivered() {
+            if peer.keep_alive(suspicion_time, now) || peer.report_delivered() {
                 effects.wake_peer(&member.name);
             }
             let needs_resend = peer.needs_resend(version, now);
             if peer.confirmed < promised && topology.holdings(member.id).primaries > 0 {
-                let continuity = peer.serves_uninformed(patience, now);
+                let continuity = peer.serves_uninformed(suspicion_time, now);
                 self.note(continuity, effects);
             }
             if let Some(stream) = self.streams.get_mut(&member.name).filter(|_| needs_resend) {
@@ -166,7 +179,7 @@ impl State {
         }
     }
 
-    /// Wakes those for whom something waits, in case it came without [`Effects`].
+    /// Wakes the streams and the dispatcher if they have pending work that was queued without [`Effects`].
     pub(super) fn wake_waiting(&self, effects: &mut Effects) {
         self.members().filter(|(_, feed)| feed.has_news()).for_each(|(_, feed)| feed.wake(effects));
         let behind = self.streams.iter().filter(|(_, stream)| stream.sent < self.version);

@@ -76,9 +76,9 @@ fn append() -> impl Strategy<Value = Sent> {
 
 fn confirm() -> impl Strategy<Value = Confirm> {
     let numbers = [number(), number(), number(), number()];
-    let wanted_room = option::of(select(&Victims::ALL[..]));
-    (any::<(u16, [bool; 3])>(), numbers, version(), option::of(number()), wanted_room).prop_map(
-        |((partition, [gap, has_entries, differs]), numbers, version, needs_from, wanted_room)| {
+    let eviction_request = option::of(select(&Victims::ALL[..]));
+    (any::<(u16, [bool; 3])>(), numbers, version(), option::of(number()), eviction_request).prop_map(
+        |((partition, [gap, has_entries, differs]), numbers, version, needs_from, eviction_request)| {
             let [epoch, since, needs_piece, read_barrier] = numbers;
             Confirm {
                 partition: Partition(partition),
@@ -91,7 +91,7 @@ fn confirm() -> impl Strategy<Value = Confirm> {
                 has_entries,
                 differs,
                 read_barrier,
-                wanted_room,
+                eviction_request,
             }
         },
     )
@@ -209,7 +209,7 @@ fn deadlines_of_keys_and_fields_keep_their_time_left_between_different_clocks() 
         Op::Edit { map: Bytes::new(), key: Bytes::new(), edit, expires: Some(Millis(deadline)) }
     };
     assert_eq!(transfer(hash(5_000), Millis(4_000), Millis(77)), hash(1_077));
-    // A value that has expired may still be served as a stale one.
+    // An expired value may still be served stale.
     assert_eq!(transfer(hash(5_000), Millis(9_000), Millis(7_077)), hash(3_077));
     // The receiver's machine was started after the deadline.
     assert_eq!(transfer(hash(5_000), Millis(9_000), Millis(77)), hash(0));

@@ -38,7 +38,10 @@ pub type Job = Box<dyn FnOnce() + Send>;
 pub(super) enum Intent {
     Emit(Output),
     /// With the part whose reply says that the job is done.
-    Compute(u32, Job),
+    Compute {
+        part: u32,
+        job: Job,
+    },
     Yield,
     Sleep(Millis),
 }
@@ -61,7 +64,7 @@ pub(super) enum Slot {
     Unanswered,
     Here(Reply),
     /// The primary holds the reply (rule M1, long replies).
-    Held {
+    Remote {
         id: u64,
         bytes: usize,
     },
@@ -79,7 +82,7 @@ pub(super) struct Mailbox {
     pub(super) clock: Clock,
     /// With the numbers of their parts.
     pub(super) unsent: VecDeque<(u32, Outgoing)>,
-    /// Held replies by id, with the bytes to ask for. 0: the reply is not needed.
+    /// Remote replies by id, with the bytes to ask for. 0: the reply is not needed.
     pub(super) fetches: Vec<(u64, u64)>,
     pub(super) intent: Option<Intent>,
     /// As [`Effects::work`](crate::effects::Effects::work).
@@ -142,8 +145,8 @@ impl Mailbox {
 
     pub(super) fn receive_long(&mut self, part: u32, reply: LongReply) {
         match (reply, self.slot(part)) {
-            (LongReply::Held { id, bytes }, _) => {
-                let is_awaited = self.fill(part, Slot::Held { id, bytes: bytes as usize });
+            (LongReply::Remote { id, bytes }, _) => {
+                let is_awaited = self.fill(part, Slot::Remote { id, bytes: bytes as usize });
                 self.fetches.extend((!is_awaited).then_some((id, 0)));
             }
             (LongReply::Piece { id, bytes: piece }, Some(Slot::Fetching { id: own, bytes, received }))
@@ -153,7 +156,7 @@ impl Mailbox {
                 self.pending -= usize::from(received.len() == *bytes);
             }
             (LongReply::Lost { id }, Some(Slot::Fetching { id: own, .. })) if id == *own => {
-                self.receive(part, Reply::error("OUTCOMEUNKNOWN the node that had the reply is gone"));
+                self.receive(part, Reply::error("OUTCOMEUNKNOWN the node that held the reply is no longer reachable"));
             }
             _ => {}
         }
@@ -165,7 +168,7 @@ impl Slot {
         match self {
             Self::Unanswered => true,
             Self::Fetching { bytes, received, .. } => received.len() < *bytes,
-            Self::Here(_) | Self::Held { .. } => false,
+            Self::Here(_) | Self::Remote { .. } => false,
         }
     }
 
@@ -174,7 +177,7 @@ impl Slot {
         match self {
             Self::Unanswered => 0,
             Self::Here(reply) => reply.size_hint(),
-            Self::Held { bytes, .. } | Self::Fetching { bytes, .. } => *bytes,
+            Self::Remote { bytes, .. } | Self::Fetching { bytes, .. } => *bytes,
         }
     }
 }

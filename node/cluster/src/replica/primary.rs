@@ -16,7 +16,7 @@ pub(super) struct Primary {
     pub(super) serve_from: ServeFrom,
     pub(super) write_quorum: usize,
     pub(super) read_quorum: usize,
-    /// In the order of their members' numbers. A list, because each write and confirmation walks through it several times.
+    /// Sorted by member number. A `Vec`, because each write and confirmation iterates over it several times.
     pub(super) copies: Vec<CopyProgress>,
     pub(super) writes: VecDeque<PendingWrite>,
     /// Since when writes wait for copies that are being built.
@@ -24,8 +24,8 @@ pub(super) struct Primary {
     pub(super) reads: VecDeque<PendingRead>,
     pub(super) acknowledged: u64,
     pub(super) read_barrier: u64,
-    /// Since when it hands over: a topology that gives the role to another member was accepted.
-    pub(super) frozen: Option<Millis>,
+    /// Since when the primary is frozen for a handover, because it has accepted a topology that moves its role.
+    pub(super) frozen_since: Option<Millis>,
     pub(super) locks: Locks,
 }
 
@@ -46,7 +46,7 @@ pub(super) struct PendingRead {
 }
 
 impl Primary {
-    /// Number of in-sync copies, its own included.
+    /// Returns the number of in-sync copies, including the primary.
     pub(super) fn in_sync(&self) -> usize {
         1 + self.copies.iter().filter(|copy| copy.state.in_sync()).count()
     }
@@ -63,11 +63,12 @@ impl Primary {
         let counts =
             |copy: &&CopyProgress| copy.state.in_sync() || mutant!("incomplete_copies_count_for_the_write_quorum");
         let holders = 1 + self.copies.iter().filter(counts).filter(|copy| copy.flow.has_confirmed(sequence)).count();
-        holders >= self.write_quorum && (self.successors_have(sequence) || mutant!("silent_copies_are_not_waited_for"))
+        holders >= self.write_quorum
+            && (self.promotable_copies_have(sequence) || mutant!("silent_copies_are_not_waited_for"))
     }
 
     /// Whether every copy that may be promoted has a change.
-    pub(super) fn successors_have(&self, sequence: u64) -> bool {
+    pub(super) fn promotable_copies_have(&self, sequence: u64) -> bool {
         self.copies.iter().filter(|copy| copy.state.may_be_promoted()).all(|copy| copy.last_known() >= Some(sequence))
     }
 
@@ -84,9 +85,9 @@ impl Primary {
 /// When a new primary may serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServeFrom {
-    /// At once: the former primary is dead, and its lease is over (rule W7, leases).
+    /// Immediately: the former primary is dead, and its lease has expired (rule W7, leases).
     Now,
-    /// When it has this version, which the former primary reported, or at this time: whatever is missing then was never
-    /// acknowledged (rule T2, commits).
-    Version(Version, Millis),
+    /// When it has the former primary's last `version`, or at `deadline`. Changes that are still missing then were
+    /// never acknowledged (rule T2, commits).
+    Version { version: Version, deadline: Millis },
 }

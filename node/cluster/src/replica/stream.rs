@@ -1,8 +1,8 @@
-//! The primary's side of replication: what each copy is sent, what it has confirmed, and what is sent again (rule W3,
+//! The primary's side of replication: sends changes to each replica, handles confirmations, and resends (rule W3,
 //! replication streams).
 //!
-//! Nothing is pushed. The sender of a peer's stream asks for the next messages ([`Replica::messages_for`]), so everything that
-//! happened meanwhile goes into one message.
+//! Nothing is pushed. The sender of a peer's stream pulls the next messages ([`Replica::messages_for`]), so all changes
+//! since its last call go into one message.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,7 +12,7 @@ use mizuya_store::{
 };
 
 use super::{
-    CHUNK_TIMEOUT, COMPARE_EVERY, MAX_LOG_BYTES, RANGE_BYTES, RANGES, RESEND, ReadyReply, Replica, Role,
+    CHUNK_TIMEOUT, COMPARE_EVERY, MAX_LOG_BYTES, RANGE_BYTES, RANGES, RESEND_TIMEOUT, ReadyReply, Replica, Role,
     copy_progress::CopyProgress,
     copy_state::{Build, ChunkState, CopyState, Step},
     log::{RECORD_OVERHEAD, Span},
@@ -27,23 +27,23 @@ use crate::{
     topology::copy_report::{CopyId, Demotion},
 };
 
-/// What a tick of a primary found out about its copies.
+/// The findings of a primary's tick about its replicas.
 #[derive(Debug, Default)]
 pub struct CopyReports {
-    /// They have become in sync: to be reported to the coordinator.
+    /// Replicas that have caught up, to be reported to the coordinator.
     pub in_sync: Vec<CopyId>,
-    /// They must not count as in sync any more.
+    /// Replicas that must lose their in-sync mark.
     pub lost: Vec<(CopyId, Demotion)>,
-    /// They are to be sent something.
+    /// Members for which messages are due.
     pub wake: Vec<MemberName>,
 }
 
 /// How much a partition may add to a frame.
 #[derive(Clone, Copy, Debug)]
-pub struct Limit {
+pub struct FrameLimit {
     /// About this many bytes of live changes.
     pub bytes: usize,
-    /// About this many bytes of existing entries. None: no chunk is allowed.
+    /// About this many bytes of existing entries, or `None` if no chunk is allowed.
     pub chunk: Option<usize>,
 }
 
@@ -69,7 +69,7 @@ impl Replica {
     }
 
     /// Adds the next messages for a peer to `outgoing`.
-    pub fn messages_for(&mut self, to: &MemberName, limit: Limit, now: Millis, outgoing: &mut Outgoing) -> Unsent {
+    pub fn messages_for(&mut self, to: &MemberName, limit: FrameLimit, now: Millis, outgoing: &mut Outgoing) -> Unsent {
         match &mut self.role {
             Role::None => Unsent::default(),
             Role::Follower(_) => {
@@ -84,7 +84,13 @@ impl Replica {
         }
     }
 
-    fn stream_for(&mut self, to: &MemberName, limit: Limit, now: Millis, outgoing: &mut Outgoing) -> Option<Unsent> {
+    fn stream_for(
+        &mut self,
+        to: &MemberName,
+        limit: FrameLimit,
+        now: Millis,
+        outgoing: &mut Outgoing,
+    ) -> Option<Unsent> {
         let partition = self.partition;
         let last = self.last;
         let Role::Primary(primary) = &mut self.role else { return None };
@@ -101,11 +107,11 @@ impl Replica {
         };
         let flow = &mut copy.flow;
         let Some(position) = &mut flow.position else {
-            // How far the copy is, is not known yet: ask.
-            if flow.asked.is_some_and(|asked| now < asked + RESEND) {
+            // The replica's position is not known yet, so request it.
+            if flow.requested_at.is_some_and(|requested_at| now < requested_at + RESEND_TIMEOUT) {
                 return None;
             }
-            flow.asked = Some(now);
+            flow.requested_at = Some(now);
             append(Span::empty(last), None);
             return None;
         };
@@ -117,18 +123,18 @@ impl Replica {
         if position.sent < last.sequence || has_new_barrier || copy.state.is_comparison_due() {
             let span = self.log.span_after(position.sent, limit.bytes);
             position.sent += span.records as u64;
-            // A read that asks its copies also compares them, so that a copy which differs doesn't count for it.
+            // A quorum read also compares digests, so that a diverged replica doesn't count for it.
             let mut digest = None;
             if let CopyState::InSync { is_comparison_due, .. } = &mut copy.state
                 && position.sent == last.sequence
                 && (*is_comparison_due || has_new_barrier)
             {
                 *is_comparison_due = false;
-                copy.compared = now;
+                copy.compared_at = now;
                 digest = Some(self.store.digest());
             }
             flow.read_barrier_sent = read_barrier;
-            flow.asked = Some(now);
+            flow.requested_at = Some(now);
             append(span, digest);
         }
         let has_more = position.sent < last.sequence;
@@ -136,7 +142,7 @@ impl Replica {
         let unsent = Unsent { changes: has_more, entries: build.is_some() };
         if let Some((build, max_bytes)) = build.zip(limit.chunk) {
             build.chunk = ChunkState::Sent(now);
-            flow.asked = Some(now);
+            flow.requested_at = Some(now);
             let at = last;
             let from = build.next;
             let max_bytes = match build.step {
@@ -150,9 +156,9 @@ impl Replica {
             };
             let (entries, next, piece) = read_chunk(&self.store, from, build.next_piece, max_bytes);
             if piece.is_none_or(|piece| piece.next.is_none()) {
-                self.moved.0 += entries.len() as u64;
+                self.moved_keys += entries.len() as u64;
             }
-            self.moved.1 += entries.iter().map(|record| (RECORD_OVERHEAD + record.op.size()) as u64).sum::<u64>();
+            self.moved_bytes += entries.iter().map(|record| (RECORD_OVERHEAD + record.op.size()) as u64).sum::<u64>();
             let window_start = self.store.window_start();
             let chunk = Chunk { partition, epoch, at, window_start, from, next, entries, piece };
             outgoing.push(Message::Chunk(chunk));
@@ -171,7 +177,8 @@ impl Replica {
             .is_some_and(Build::awaits_answer)
     }
 
-    /// A copy confirms how far it is. Adds the replies that this allows, and returns whether the copy is to be sent more.
+    /// Handles a replica's confirmation. Adds the replies that it releases to `due`, and returns whether the replica
+    /// needs more data.
     pub fn on_confirm(&mut self, from: MemberId, confirm: &Confirm, now: Millis, due: &mut Vec<ReadyReply>) -> bool {
         let known = self.log.is_in_lineage(confirm.version);
         let last = self.last;
@@ -181,22 +188,22 @@ impl Replica {
         }
         let Some(copy) = primary.copies.iter_mut().find(|copy| copy.is_on(from)) else { return false };
         if (1..copy.copy_id.since).contains(&confirm.since) && !mutant!("confirmation_of_a_removed_copy_counts") {
-            // A late message about a former copy on this member, which was emptied since.
+            // A delayed confirmation from an earlier copy on that member.
             return false;
         }
-        copy.flow.heard = now;
-        copy.wanted_room = confirm.wanted_room.or(copy.wanted_room);
+        copy.flow.heard_at = now;
+        copy.eviction_request = confirm.eviction_request.or(copy.eviction_request);
         copy.has_entries = confirm.has_entries;
         copy.flow.read_barrier_confirmed = copy.flow.read_barrier_confirmed.max(confirm.read_barrier);
         if copy.state.holds_high_watermark() {
             if confirm.needs_from.is_some() {
-                // It found that its entries differ from the primary's, or that it lacks some: it is rebuilt (rule W6,
+                // The replica's entries differ from the primary's or are incomplete, so it is rebuilt (rule W6,
                 // comparison of copies).
                 copy.demote(Demotion::Diverged);
             } else if known {
                 copy.on_confirm(confirm);
             } else {
-                // It has changes that this primary doesn't know: it must not count before it is rebuilt (rule W3,
+                // The replica has changes that this primary lacks, so it must not count until it is rebuilt (rule W3,
                 // replication streams).
                 copy.demote(Demotion::Silent);
             }
@@ -208,24 +215,25 @@ impl Replica {
             }
             copy.finish_catch_up(primary.acknowledged);
         }
-        copy.flow.asked = copy.awaits_answer().then_some(now);
+        copy.flow.requested_at = copy.awaits_answer().then_some(now);
         self.release_replies(due);
         self.trim(MAX_LOG_BYTES);
         matches!(&self.role, Role::Primary(primary) if primary.copies.iter().any(|copy| copy.is_on(from) && copy.wants_more(last.sequence, primary.read_barrier)))
     }
 
-    /// Forgets changes that no copy needs any more. Above `limit`, only those that writes wait for.
+    /// Drops the changes that no replica needs. Above `limit`, keeps only those needed by replicas that writes wait
+    /// for.
     pub(super) fn trim(&mut self, limit: usize) {
         let Role::Primary(primary) = &self.role else { return };
-        // A copy that was sent nothing yet will start at whatever the version is then.
+        // A build that has not begun will start at the version that is current then.
         let begun = primary.copies.iter().filter(|copy| !copy.waits_to_begin());
         let everyone = begun.map(|copy| copy.flow.confirmed().unwrap_or(self.log.base().sequence)).min();
         let mut keep_after = everyone.unwrap_or(self.last.sequence);
         if self.log.bytes() > limit && !mutant!("writes_wait_for_copies_that_are_built") {
-            // Copies that are being built are started again rather than waited for.
+            // Builds restart instead of holding back the log.
             keep_after = keep_after.max(primary.high_watermark(self.last.sequence));
         }
-        self.log.forget_to(mutant!("log_is_never_trimmed", keep_after, 0));
+        self.log.trim_to(mutant!("log_is_never_trimmed", keep_after, 0));
         let base = self.log.base().sequence;
         let Role::Primary(primary) = &mut self.role else { return };
         let is_behind = |copy: &&mut CopyProgress| copy.flow.confirmed().is_some_and(|confirmed| confirmed < base);
@@ -234,8 +242,8 @@ impl Replica {
         }
     }
 
-    /// Sends again what was not confirmed, and finds copies that changed their state. `quorum_reachable_since`: since when this member hears
-    /// a quorum. One that is cut off itself must not call its copies silent.
+    /// Resends unconfirmed changes, and detects replicas whose state has changed. `quorum_reachable_since` is when this
+    /// member began to hear a quorum: a member that is cut off itself must not report its replicas as silent.
     pub fn tick(
         &mut self,
         now: Millis,
@@ -246,19 +254,19 @@ impl Replica {
         let mut reports = CopyReports::default();
         let Role::Primary(primary) = &mut self.role else { return reports };
         for copy in &mut primary.copies {
-            if copy.flow.asked.is_some_and(|asked| now >= asked + RESEND) {
+            if copy.flow.requested_at.is_some_and(|requested_at| now >= requested_at + RESEND_TIMEOUT) {
                 copy.flow.send_again();
             }
             copy.give_up_chunk(now - CHUNK_TIMEOUT);
             if let CopyState::InSync { is_comparison_due, .. } = &mut copy.state {
-                *is_comparison_due |= now >= copy.compared + COMPARE_EVERY;
+                *is_comparison_due |= now >= copy.compared_at + COMPARE_EVERY;
             }
-            let waits = copy.flow.asked.is_some() || copy.wants_more(last.sequence, primary.read_barrier);
+            let waits = copy.flow.requested_at.is_some() || copy.wants_more(last.sequence, primary.read_barrier);
             if !waits {
-                copy.flow.heard = now;
+                copy.flow.heard_at = now;
             }
             let silent = quorum_reachable_since
-                .is_some_and(|since| now >= copy.flow.heard.max(since) + replica_timeout)
+                .is_some_and(|since| now >= copy.flow.heard_at.max(since) + replica_timeout)
                 || quorum_reachable_since.is_none() && mutant!("isolated_primary_gives_up_its_copies");
             if silent {
                 // A copy that should have started empty may not know that yet, and still have older entries.
@@ -278,17 +286,17 @@ impl Replica {
         reports
     }
 
-    /// Copies that are not in sync and have been silent for `time`.
+    /// Returns the replicas that are not in sync and have been silent for `time`.
     pub fn stalled(&self, time: Duration, now: Millis) -> impl Iterator<Item = &MemberName> {
         let copies = match &self.role {
             Role::Primary(primary) => Some(primary.copies.iter()),
             _ => None,
         };
-        let silent = move |copy: &&CopyProgress| !copy.state.in_sync() && copy.flow.heard + time <= now;
+        let silent = move |copy: &&CopyProgress| !copy.state.in_sync() && copy.flow.heard_at + time <= now;
         copies.into_iter().flatten().filter(silent).map(|copy| &copy.name)
     }
 
-    /// What this member was sent may not have arrived.
+    /// Prepares to resend to a member whose stream broke.
     pub fn stream_broke(&mut self, name: &MemberName) {
         if let Role::Primary(primary) = &mut self.role {
             for copy in primary.copies.iter_mut().filter(|copy| copy.name == *name) {

@@ -1,15 +1,15 @@
-//! Commands of clients: executed here, passed on to the partition's primary, or kept until one of the two is possible.
+//! Routes client commands: executes them here, forwards them to the primary, or queues them until either is possible.
 //!
 //! ```text
 //! submit ── primary here? ── yes ─ execute ──────────── reply now, or when enough copies have confirmed
-//!                          └ no ── mirror of a hot key? ── reply now
+//!                          └ no ── in the near cache? ──── reply now
 //!                                └ forward, in a batch ─ reply when the primary has answered
 //! neither is possible ──── queue ─ tried again at every tick and with every new topology
 //! a key is locked ──────── queue ─ tried again when a lock ends
-//! another client renews the value ── delayed, if this one wants to wait
+//! another client fills the key ── delayed, with FETCH … WAIT
 //! ```
 //!
-//! Requests of one connection for one partition keep their order on every one of these ways (rule F2, order of
+//! Requests of one connection for one partition keep their order on each of these paths (rule F2, order of
 //! commands), unless they are delayed.
 
 pub mod awaited;
@@ -21,7 +21,7 @@ mod forward;
 mod forward_table;
 mod later_writes;
 mod long_replies;
-pub mod mirror;
+pub mod near_cache;
 mod no_touch;
 mod publish;
 mod queue;
@@ -51,11 +51,11 @@ use parking_lot::Mutex;
 
 use self::{
     calls::RoutedCall,
-    delayed::{Delayed, Patience},
+    delayed::{Delayed, FetchDeadline},
     execute::{Execution, known_command},
     forward::Owner,
     forward_table::Forwards,
-    mirror::{Mirrors, Seen},
+    near_cache::{NearCache, NearCacheLookup},
     no_touch::NoTouch,
     queue::{NotServed, Queued, Queues, Waiters},
     send_batch::UnsentBatch,
@@ -73,20 +73,21 @@ use crate::{
     topology::Routing,
 };
 
-/// One in so many hits of the near cache counts for the statistics of keys. A prime, so that it matches no client's cycle.
+/// One in this many near-cache hits counts for the key statistics. A prime, so that it matches no client's access
+/// cycle.
 const NEAR_CACHE_SAMPLE: u64 = 61;
 /// With fewer commands or messages than this, prefetching costs more than it saves.
 pub const MIN_PREFETCH_BATCH: usize = 4;
 
-/// Space that is reserved for a reply that goes back to another member; longer ones make their own.
+/// Initial capacity for a reply to another member. Longer replies grow the buffer.
 const SMALL_REPLY: usize = 256;
 
 /// All requests that this member works on.
 pub(crate) struct Requests {
     queues: Queues,
-    delayed: Delayed,
+    pub(crate) delayed: Delayed,
     forwards: Mutex<Forwards>,
-    pub(crate) mirrors: Mirrors,
+    pub(crate) near_cache: NearCache,
     pub(crate) no_touch: NoTouch,
     /// Number of the next request that is queued or forwarded.
     next: AtomicU64,
@@ -97,18 +98,18 @@ struct Envelope {
     origin: Origin,
     partition: Partition,
     database: Database,
-    /// None: the body is no command, or this program doesn't know it. The primary may.
+    /// `None` if the body is not a command, or this version doesn't know it. The primary may know it.
     command: Option<&'static Command>,
     body: Request,
-    /// Its client's node takes a long reply in pieces (rule M1, long replies).
-    takes_pieces: bool,
+    /// The client's node can fetch a long reply in pieces (rule M1, long replies).
+    accepts_long_reply: bool,
     /// Its place among all requests that came to this member.
     order: u64,
-    /// It went to a member that is not the primary (rule F3, detours).
-    detoured: bool,
-    /// A client's read of a hot key: the answer may become a mirror (rule C4, mirrors).
+    /// The request was sent to a relay (rule F3, relays).
+    relayed: bool,
+    /// A client's read of a hot key: the reply may enter the near cache (rule C4, near cache).
     hot: bool,
-    patience: Patience,
+    fetch_deadline: FetchDeadline,
 }
 
 impl Envelope {
@@ -119,11 +120,11 @@ impl Envelope {
             database: Database::default(),
             command,
             body,
-            takes_pieces: false,
+            accepts_long_reply: false,
             order,
-            detoured: false,
+            relayed: false,
             hot: false,
-            patience: Patience::default(),
+            fetch_deadline: FetchDeadline::default(),
         }
     }
 
@@ -141,7 +142,7 @@ impl Envelope {
         if let Request::Call(call) = &self.body { Some(call) } else { None }
     }
 
-    /// Whether it waits for, and holds up, other requests of its partition.
+    /// Whether the request is ordered with the other requests of its partition.
     fn keeps_order(&self) -> bool {
         self.call().is_none() || mutant!("calls_wait_in_queues")
     }
@@ -161,10 +162,10 @@ pub struct RoutedCommand<'a> {
     pub database: Database,
     /// Its name and arguments.
     pub args: &'a Args<'a>,
-    /// Where its key is, if that is known: see [`Node::hint`](crate::Node::hint).
+    /// Where its key is, if that is known: see [`RequestsApi::lookup_hint`](crate::api::RequestsApi::lookup_hint).
     pub hint: Option<LookupHint>,
-    /// Its connection waits for no other reply of this partition, so a mirror may answer it.
-    pub may_use_mirror: bool,
+    /// The connection has no other request in flight for this partition, so the near cache may answer.
+    pub may_use_near_cache: bool,
 }
 
 /// How much of a list of values is written.
@@ -176,8 +177,9 @@ pub enum ListPart {
     Items,
 }
 
-/// State of the commands that were read together: one topology, one reading of the clock, and the forwards that are not sent
-/// yet. Must be given to [`Node::send_forwards`](crate::Node::send_forwards) after the last command.
+/// State of the commands that were read together: one topology, one reading of the clock, and the forwards that are not
+/// sent yet. Must be given to [`RequestsApi::send_forwards`](crate::api::RequestsApi::send_forwards) after the last
+/// command.
 pub struct BatchContext {
     routing: Guard<Arc<Routing>>,
     clock: Clock,
@@ -212,7 +214,7 @@ impl BatchContext {
         CallContext { shared, clock: self.clock, random: self.next_random(), effects }
     }
 
-    /// A random number for the next command. Weyl's sequence is even enough for choosing samples.
+    /// Returns a random number for the next command. A Weyl sequence is uniform enough for sampling.
     fn next_random(&mut self) -> u64 {
         self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
         self.random
@@ -224,8 +226,8 @@ impl Requests {
         Self {
             queues: Queues::new(config.partitions),
             delayed: Delayed::default(),
-            forwards: Mutex::new(Forwards::new(config.identity.generation.0, config.reply_room)),
-            mirrors: Mirrors::new(config.mirroring, config.partitions),
+            forwards: Mutex::new(Forwards::new(config.identity.generation.0, config.total_reply_credit)),
+            near_cache: NearCache::new(config.near_cache, config.partitions),
             no_touch: NoTouch::default(),
             next: AtomicU64::new(0),
         }
@@ -236,7 +238,8 @@ impl Requests {
         self.forwards.lock().count() + self.queues.count()
     }
 
-    /// A client's command. None: the reply comes later, as an effect. Values may go directly to the client's `writer`.
+    /// Submits a client's command. Returns `None` if the reply comes later, as an effect. Values may be written
+    /// directly to the client's `writer`.
     pub(crate) fn submit(
         &self,
         batch: &mut BatchContext,
@@ -248,65 +251,70 @@ impl Requests {
     ) -> Option<Reply> {
         let random = batch.next_random();
         let clock = batch.clock;
-        let patience = Patience::of(routed, clock.now);
+        let fetch_deadline = FetchDeadline::of(routed, clock.now);
         let RoutedCommand { command, partition, database, args, .. } = routed;
-        let kept = |hot| {
+        let to_envelope = |hot| {
             let body = Request::Command(commands::copy_request(command, args));
             let request = self.envelope(Origin::Client(request_id), partition, Some(command), body);
-            Envelope { database, hot, patience, takes_pieces: command.has_plain_reply(), ..request }
+            Envelope { database, hot, fetch_deadline, accepts_long_reply: command.has_plain_reply(), ..request }
         };
         let mut deadline = clock + MAX_QUEUE_WAIT;
-        let here = self.is_here(&batch.routing, partition);
+        let is_local = self.can_execute_locally(&batch.routing, partition);
         let mut hot = false;
-        if here {
+        if is_local {
             if let Some(writer) = &mut writer
                 && !self.no_touch.has(request_id.connection)
-                && Self::read_at_once(&routed, clock.now, writer, shared)
+                && Self::try_local_get(&routed, clock.now, writer, shared)
             {
                 return Some(Reply::Written);
             }
             let mut cx = CallContext { shared, clock, random, effects };
             match self.execute(&Origin::Client(request_id), routed, deadline, writer, &mut cx) {
-                Execution::Answered(reply, _) if self.waits_for_more(patience, &reply, clock.now) => {
-                    self.try_later(kept(false), clock.now);
+                Execution::Answered { reply, .. }
+                    if self.delayed.should_retry_fetch(fetch_deadline, &reply, clock.now) =>
+                {
+                    self.delayed.try_later(to_envelope(false), clock.now);
                     return None;
                 }
-                Execution::Answered(reply, _) => return Some(reply),
+                Execution::Answered { reply, .. } => return Some(reply),
                 Execution::AwaitsCopies => return None,
                 Execution::RetryUntil(until) => deadline = until,
                 Execution::Locked(_) => {
-                    self.serve_behind_queue(Queued { request: kept(false), deadline, epoch: 0 }, &mut cx);
+                    self.serve_behind_queue(Queued { request: to_envelope(false), deadline, epoch: 0 }, &mut cx);
                     return None;
                 }
             }
         } else {
-            match self.mirrored(&batch.routing, routed, clock.now) {
-                Seen::Mirrored(value) => {
-                    let hits = shared.counters.mirror_hits.fetch_add(1, Ordering::Relaxed);
+            match self.look_up_near_cache(&batch.routing, routed, clock.now) {
+                NearCacheLookup::Hit(value) => {
+                    let hits = shared.counters.near_cache_hits.fetch_add(1, Ordering::Relaxed);
                     if hits.is_multiple_of(NEAR_CACHE_SAMPLE) {
                         shared.partitions.record_near_cache_hits(routed.args[1], value.len(), NEAR_CACHE_SAMPLE);
                     }
-                    return Some(mirror::reply(value, writer));
+                    return Some(near_cache::reply(value, writer));
                 }
-                Seen::Hot => hot = true,
-                Seen::Cold if !patience.waits() && self.collect(batch, request_id, routed, shared, effects) => {
+                NearCacheLookup::Hot => hot = true,
+                NearCacheLookup::Cold
+                    if !fetch_deadline.waits()
+                        && self.add_to_forward_batch(batch, request_id, routed, shared, effects) =>
+                {
                     return None;
                 }
-                Seen::Cold => {}
+                NearCacheLookup::Cold => {}
             }
             self.send_forwards(batch, shared, effects);
         }
-        let queued = Queued { request: kept(hot), deadline, epoch: 0 };
+        let queued = Queued { request: to_envelope(hot), deadline, epoch: 0 };
         let mut cx = CallContext { shared, clock, random, effects };
-        if here {
+        if is_local {
             self.enqueue(queued, &mut cx)
         } else {
-            self.serve_in_turn(queued, &mut cx)
+            self.serve_in_order(queued, &mut cx)
         }
         None
     }
 
-    /// A request of a task. None: the reply comes later, as an effect.
+    /// Submits a task's request. Returns `None` if the reply comes later, as an effect.
     pub(crate) fn submit_request(
         &self,
         request_id: RequestId,
@@ -316,9 +324,9 @@ impl Requests {
         cx: &mut CallContext<'_>,
     ) -> Option<Reply> {
         let request = self.envelope(Origin::Client(request_id), partition, command_in(&body), body);
-        let request = Envelope { database, takes_pieces: true, ..request };
+        let request = Envelope { database, accepts_long_reply: true, ..request };
         let earlier = cx.effects.replies.len();
-        self.serve_in_turn(Queued { request, deadline: cx.clock + MAX_QUEUE_WAIT, epoch: 0 }, cx);
+        self.serve_in_order(Queued { request, deadline: cx.clock + MAX_QUEUE_WAIT, epoch: 0 }, cx);
         let own = cx.effects.replies[earlier..].iter().position(|(id, _)| *id == request_id)?;
         Some(cx.effects.replies.remove(earlier + own).1)
     }
@@ -342,7 +350,7 @@ impl Requests {
                     database: Database::default(),
                     args,
                     hint: None,
-                    may_use_mirror: true,
+                    may_use_near_cache: true,
                 };
                 let reply = self.submit(&mut batch, request_id, routed, None, shared, effects);
                 self.send_forwards(&mut batch, shared, effects);
@@ -352,12 +360,13 @@ impl Requests {
         }
     }
 
-    /// Whether a command for the partition can be executed here, as far as the topology tells, with none before it.
-    fn is_here(&self, routing: &Routing, partition: Partition) -> bool {
+    /// Whether this member is the partition's primary in the topology, and no earlier request is waiting.
+    fn can_execute_locally(&self, routing: &Routing, partition: Partition) -> bool {
         routing.is_primary_of(partition) && self.queues.is_empty(partition) && !self.queues.has_forwards(partition)
     }
 
-    /// Executes a request or passes it on, if either is possible now; otherwise gives it back. `waiters` came before it.
+    /// Executes or forwards a request if possible, and otherwise gives it back. `waiters` are the earlier requests that
+    /// wait for locks.
     #[expect(clippy::result_large_err, reason = "the request is given back, which a box would make slower")]
     fn serve(&self, queued: Queued, waiters: &Waiters, cx: &mut CallContext<'_>) -> Result<(), NotServed> {
         let partition = queued.request.partition;
@@ -372,7 +381,7 @@ impl Requests {
             return self.forward(queued, owner, cx).map_err(NotServed::Later);
         }
         if queued.request.keeps_order() {
-            // Earlier ones went to a former primary and are not answered yet (rule F2, order of commands).
+            // Earlier requests went to a former primary, and are still in flight (rule F2, order of commands).
             if self.queues.has_forwards(partition) && matches!(queued.request.origin, Origin::Client(_)) {
                 return Err(NotServed::Later(queued));
             }
@@ -388,13 +397,17 @@ impl Requests {
                 RoutedCall { origin: &queued.request.origin, partition, call, wanted: waiters.keys() },
                 cx,
             ),
-            Request::KillScripts => Execution::Answered(cx.shared.executor.running_scripts.kill(), 0),
+            Request::KillScripts => {
+                Execution::Answered { reply: cx.shared.executor.running_scripts.kill(), near_cache_ms: 0 }
+            }
         };
         match execution {
-            Execution::Answered(Reply::Written, mirror) => {
-                cx.shared.outboxes.reply_encoded(queued.request.origin, encoded, mirror, cx.effects);
+            Execution::Answered { reply: Reply::Written, near_cache_ms } => {
+                cx.shared.outboxes.reply_encoded(queued.request.origin, encoded, near_cache_ms, cx.effects);
             }
-            Execution::Answered(reply, mirror) => self.answer(queued.request, reply, mirror, cx),
+            Execution::Answered { reply, near_cache_ms } => {
+                self.delayed.reply_or_retry(queued.request, reply, near_cache_ms, cx)
+            }
             Execution::AwaitsCopies => {}
             Execution::RetryUntil(deadline) => return Err(NotServed::Later(Queued { deadline, ..queued })),
             Execution::Locked(keys) => return Err(NotServed::Locked(queued, keys)),
@@ -416,14 +429,16 @@ impl Requests {
         self.serve_all_queues(cx);
         self.serve_delayed(cx);
         self.give_up_late_forwards(cx);
-        self.mirrors.tick(cx.now());
+        self.near_cache.tick(cx.now());
     }
 
-    /// The error for a command that could not be executed in time, because nobody served its partition.
-    fn not_in_time(partition: Partition, cx: &CallContext<'_>) -> Reply {
+    /// Returns the error for a command whose partition was unavailable until its deadline.
+    fn timeout_error(partition: Partition, cx: &CallContext<'_>) -> Reply {
         let routing = cx.shared.view.routing();
         let Some(topology) = &routing.topology else {
-            return Reply::Error("LOADING the node is not a member of a cluster yet; /readyz says why".to_owned());
+            return Reply::Error(
+                "LOADING the node is not a member of a cluster yet; see /readyz for the reason".to_owned(),
+            );
         };
         if cx.shared.view.has_lease(cx.now()) {
             if cx.shared.partitions.is_growing_too_fast() {
@@ -431,11 +446,11 @@ impl Requests {
                     "OVERLOADED not executed: large values are written faster than memory is freed; try again later",
                 );
             }
-            let is_behind = !cx.shared.partitions.lock(partition).has_log_room(cx.shared.partitions.log_limit());
+            let is_behind = !cx.shared.partitions.lock(partition).has_log_capacity(cx.shared.partitions.log_limit());
             return if is_behind { copies_behind(partition) } else { not_begun(partition) };
         }
         let needed = problems::needed(topology);
-        Reply::Error(format!("CLUSTERQUORUM fewer than {needed} reach each other; see the status page"))
+        Reply::Error(format!("CLUSTERQUORUM no quorum: {needed} must be reachable; see the status page"))
     }
 }
 
@@ -447,5 +462,5 @@ fn command_in(body: &Request) -> Option<&'static Command> {
 const NOT_NOW: Reply = Reply::Declined(Declined::NotNow);
 
 fn overloaded() -> Reply {
-    Reply::Error("OVERLOADED not executed: too many requests wait; try again later".to_owned())
+    Reply::Error("OVERLOADED not executed: too many pending requests; try again later".to_owned())
 }

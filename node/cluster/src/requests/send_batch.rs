@@ -1,8 +1,8 @@
-//! Forwards the commands that a connection has sent together in one message for each primary (rule F4, batches).
+//! Forwards a connection's pipelined commands in one message per primary (rule F4, batches).
 //!
-//! A command is only collected at first. [`Requests::send_forwards`] sends the batches, after the last command that was read
-//! and before any other request is forwarded or queued for their partitions, so nothing overtakes a collected command. No timer
-//! holds a batch.
+//! Commands are collected first. [`Requests::send_forwards`] sends the batches after the last command that was read,
+//! and before any other request is forwarded or queued for their partitions. So nothing overtakes a collected command.
+//! No timer delays a batch.
 
 use std::sync::atomic::Ordering;
 
@@ -29,7 +29,7 @@ use crate::{
     replica::MAX_QUEUE_WAIT,
 };
 
-/// The most commands in a batch. The forwards are locked while they are registered.
+/// Maximum number of commands in a batch. The forwards stay locked while they are registered.
 const MAX_COMMANDS: usize = 256;
 /// The initial capacity: the share of one node in a typical pipeline.
 const TYPICAL_COMMANDS: usize = 6;
@@ -58,8 +58,9 @@ impl UnsentBatch {
 }
 
 impl Requests {
-    /// Adds a client's command to the batch for its primary. Returns false if the command has to go alone.
-    pub(super) fn collect(
+    /// Adds a client's command to the batch for its primary. Returns false if the command must be forwarded
+    /// individually.
+    pub(super) fn add_to_forward_batch(
         &self,
         batch: &mut BatchContext,
         request_id: RequestId,
@@ -105,7 +106,7 @@ impl Requests {
         }
     }
 
-    /// Sends a batch. If any of its commands can't go directly to the primary now, all take the path of single requests, in their
+    /// Sends a batch. If any of its commands can't go directly to the primary now, all are submitted individually, in
     /// order.
     fn send_batch(&self, unsent: UnsentBatch, batch: &mut BatchContext, shared: &Shared, effects: &mut Effects) {
         let UnsentBatch { primary, session, encoded, entries, .. } = unsent;
@@ -115,7 +116,7 @@ impl Requests {
         let Err(commands) = self.try_send_batch(commands, session, batch, shared, effects) else { return };
         for index in 0..commands.entries.len() {
             let queued = Queued { request: commands.envelope(index), deadline: batch.clock + MAX_QUEUE_WAIT, epoch: 0 };
-            self.serve_in_turn(queued, &mut batch.call(shared, effects));
+            self.serve_in_order(queued, &mut batch.call(shared, effects));
         }
     }
 
@@ -140,13 +141,13 @@ impl Requests {
             return Err(commands);
         }
         let first_id = forwards.next_id();
-        let with_room = entries.iter().filter(|entry| entry.command.has_plain_reply()).count();
-        let room = forwards.room.reserve(with_room);
+        let with_credit = entries.iter().filter(|entry| entry.command.has_plain_reply()).count();
+        let reply_credit = forwards.credits.reserve(with_credit);
         let message = Message::ForwardBatch(ForwardBatch {
             first_id,
             epoch: batch.epoch(),
             database: session.database,
-            room,
+            reply_credit,
             connection: Origin::Client(entries[0].request_id).connection(shared.config.identity.generation),
             no_touch: session.no_touch,
             commands: encoded.clone(),
@@ -154,16 +155,17 @@ impl Requests {
         let open = OpenBatch {
             unanswered: entries.len(),
             commands,
-            first_number: self.mirrors.is_on().then(|| forwards.sent() + 1),
+            first_number: self.near_cache.is_on().then(|| forwards.sent() + 1),
             sent: batch.clock.now,
             deadline: batch.clock + FORWARD_TIMEOUT,
-            room,
+            reply_credit,
         };
-        // Before the batch leaves, so that nobody sees the effect of a write and then an older mirror.
-        self.end_mirrors_of(&open);
+        // Before the batch is sent, so that no client sees the effect of a write and then an older value in the near
+        // cache.
+        self.invalidate_near_cache_for(&open);
         // Under the lock, so that commands leave in the order of their ids.
         if !outbox.push_request(message) {
-            (0..with_room).for_each(|_| forwards.room.release(room));
+            (0..with_credit).for_each(|_| forwards.credits.release(reply_credit));
             return Err(open.commands);
         }
         effects.wake_peer(&open.commands.primary);
@@ -172,14 +174,14 @@ impl Requests {
         Ok(())
     }
 
-    fn end_mirrors_of(&self, batch: &OpenBatch) {
+    fn invalidate_near_cache_for(&self, batch: &OpenBatch) {
         for (index, entry) in batch.commands.entries.iter().enumerate() {
             let Some(sent) = batch.for_near_cache(index) else { return };
-            self.mirrors.command_forwarded(entry.command, entry.partition, &batch.commands.decode(index).args, sent);
+            self.near_cache.command_forwarded(entry.command, entry.partition, &batch.commands.decode(index).args, sent);
         }
     }
 
-    /// Records what later requests for the same partitions must respect (rule F2, order of commands).
+    /// Records the ordering constraints for later requests to the same partitions (rule F2, order of commands).
     fn keep_order(&self, commands: &Commands, first_id: u64, forwards: &mut Forwards) {
         for (entry, index) in commands.entries.iter().zip(0..) {
             if entry.command.access == Access::Write
@@ -201,7 +203,7 @@ impl Requests {
             batched.push(found.map(|(batch, index)| {
                 let entry = &batch.commands.entries[index];
                 if let Some(read) = batch.for_near_cache(index).filter(|_| entry.command.is_get()) {
-                    self.mirrors.answered(batch.commands.decode(index).args[1], &read, None);
+                    self.near_cache.answered(batch.commands.decode(index).args[1], &read, None);
                 }
                 (entry.request_id, entry.partition)
             }));
@@ -213,7 +215,11 @@ impl Requests {
                 cx.effects.replies.push((request_id, reply));
                 self.forward_ended(partition, cx);
             } else {
-                self.receive_outcome(id, Forwarded::Reply { bytes: replies.0.slice_ref(encoded), mirror: 0 }, cx);
+                self.receive_outcome(
+                    id,
+                    Forwarded::Reply { bytes: replies.0.slice_ref(encoded), near_cache_ms: 0 },
+                    cx,
+                );
             }
         }
     }

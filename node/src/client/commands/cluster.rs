@@ -1,11 +1,11 @@
-//! `CLUSTER`: the committed topology, in the formats of Redis Cluster. Only in-sync copies are listed, and a client that
-//! can't reach the nodes by their names sees one node with all slots (rule C5, cluster commands).
+//! `CLUSTER`: the committed topology, in the formats of Redis Cluster. Only in-sync copies are listed, and a client
+//! that can't reach the nodes by their names sees one node with all slots (rule C5, cluster commands).
 
 use std::{fmt::Write, sync::Arc};
 
 use bytes::Bytes;
 use mizuya_cluster::{
-    membership::member::{Member, MemberId, MemberName, State},
+    membership::member::{Member, MemberId, MemberName, MemberState},
     topology::{Assignment, ClusterId, Copy, SyncState, Topology},
 };
 use mizuya_store::{
@@ -77,12 +77,13 @@ impl View {
     }
 }
 
-/// Builds a topology of one member at `endpoint` that owns all slots. Every node builds the same, so the client may reach any of them.
+/// Builds a topology of one member at `endpoint` that owns all slots. It is identical on every node, so the client may
+/// reach any of them.
 fn single_node(topology: &Topology, endpoint: &Endpoint) -> Option<Topology> {
     let member = Member {
         name: MemberName::from(endpoint.host.as_str()),
         client_port: endpoint.port,
-        state: State::Active,
+        state: MemberState::Active,
         ..topology.members.first()?.clone()
     };
     let copy = Copy { member: member.id, sync_state: SyncState::InSync, since: 0 };
@@ -102,7 +103,7 @@ fn node_id(cluster: ClusterId, name: &MemberName) -> String {
 struct Range {
     first: u16,
     last: u16,
-    /// Those that are in sync, the primary first.
+    /// The in-sync copies, the primary first.
     copies: Vec<MemberId>,
 }
 

@@ -65,7 +65,8 @@ pub(in crate::client) fn parse_set(pairs: &Args<'_>, events: &Events) -> Result<
     let configured = KeyspaceFlags(events.configured_flags());
     if !flags.contains(configured) {
         let why = format!(
-            "spec.keyspaceEvents (clients.keyspace_events) has '{configured}'; include these letters, or change it there"
+            "spec.keyspaceEvents (clients.keyspace_events) has '{configured}'; include these flags, or change that \
+             setting"
         );
         return Err(failed(KEYSPACE_EVENTS, &why));
     }
@@ -93,7 +94,7 @@ fn parameters(context: &CommandContext<'_>) -> Vec<(&'static str, String)> {
         ("cluster-enabled", text(if redis_mode(engine) == "cluster" { "yes" } else { "no" })),
         ("databases", Database::COUNT.to_string()),
         ("maxclients", connections.limit().to_string()),
-        ("maxmemory", engine.node().max_bytes().to_string()),
+        ("maxmemory", engine.node().memory().max_bytes().to_string()),
         ("maxmemory-policy", text(policy(settings.eviction))),
         ("maxmemory-samples", text("10")),
         (KEYSPACE_EVENTS, KeyspaceFlags(engine.node().events().keyspace_flags()).to_string()),

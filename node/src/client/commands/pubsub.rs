@@ -17,9 +17,9 @@ const HELP: &[&str] = &[
     "NUMSUB [<channel> ...]",
     "    Count the subscribers of each channel on all nodes, without those of patterns.",
     "SHARDCHANNELS [<pattern>]",
-    "    As CHANNELS, for shard channels.",
+    "    List the shard channels that have a subscriber on any node.",
     "SHARDNUMSUB [<channel> ...]",
-    "    As NUMSUB, for shard channels.",
+    "    Count the subscribers of each shard channel on all nodes.",
 ];
 
 /// Limit on channels per request: each is looked up in every member's subscriptions.
@@ -41,9 +41,9 @@ pub(super) fn answer(args: &[Bytes], context: &CommandContext<'_>) -> Reply {
             String::from_utf8_lossy(&args[1])
         )),
         ("numpat", _) => Reply::Integer(events.names(InterestKind::Pattern).len() as i64),
-        ("numsub", names) if names.len() > MAX_COUNTED_CHANNELS => {
-            Reply::error(format!("ERR one command counts at most {MAX_COUNTED_CHANNELS} channels; send several"))
-        }
+        ("numsub", names) if names.len() > MAX_COUNTED_CHANNELS => Reply::error(format!(
+            "ERR too many channels: the limit is {MAX_COUNTED_CHANNELS} per command; split the command"
+        )),
         ("numsub", names) => {
             let pair = |name: &Bytes| [Reply::Bulk(name.clone()), Reply::Integer(events.count(kind, name) as i64)];
             Reply::Array(names.iter().flat_map(pair).collect())

@@ -14,7 +14,7 @@ use crate::engine::Batch;
 
 /// Each name gets a reply of its own.
 const MAX_NAMES: usize = 1 << 16;
-/// A `PUBLISH` counts as one more request in flight for so many steps of pattern matching.
+/// A `PUBLISH` counts as one more request in flight for this many steps of pattern matching.
 const STEPS_PER_REQUEST: usize = 500;
 const KINDS: [InterestKind; 3] = [InterestKind::Channel, InterestKind::Pattern, InterestKind::ShardChannel];
 
@@ -53,11 +53,11 @@ fn kind_of(command: &Command) -> InterestKind {
 
 impl Session {
     pub(super) fn is_subscribed(&self) -> bool {
-        self.backlog.pushes.as_ref().is_some_and(|state| !state.subscriptions.is_empty())
+        self.deferred.pushes.as_ref().is_some_and(|state| !state.subscriptions.is_empty())
     }
 
-    /// Returns the number of requests in flight that a `PUBLISH` counts as. The primary executes a member's forwards in order, so
-    /// a long pipeline of costly ones would delay those of other clients (rule P4, limits of pub/sub).
+    /// Returns the number of requests in flight that a `PUBLISH` counts as. The primary executes a member's forwards in
+    /// order, so a long pipeline of costly ones would delay those of other clients (rule P4, limits of pub/sub).
     #[cold]
     pub(super) fn publish_weight(&self, command: &Command, args: &Args<'_>) -> u32 {
         if command.name == "spublish" {
@@ -66,8 +66,9 @@ impl Session {
         1 + (self.port.engine.node().events().matching_work(args[1]) / STEPS_PER_REQUEST) as u32
     }
 
-    /// Answers `SUBSCRIBE` within `MULTI`, and the commands that mean something else or nothing to a subscriber with RESP2.
-    pub(super) fn answers_for_subscriber(&mut self, command: &Command, args: &Args<'_>) -> bool {
+    /// Answers `SUBSCRIBE` within `MULTI`, and the commands that behave differently or are refused for a RESP2
+    /// subscriber.
+    pub(super) fn answer_for_subscriber(&mut self, command: &Command, args: &Args<'_>) -> bool {
         let reply = match (command.name, args) {
             _ if command.changes_subscriptions() && self.is_in_transaction() => {
                 Reply::error("ERR Command not allowed inside a transaction")
@@ -94,12 +95,14 @@ impl Session {
         true
     }
 
-    /// Answers when all members know of the change, so that a later `PUBLISH` through any node follows it (rule E2, confirmed interests).
+    /// Answers when all members know of the change, so that a later `PUBLISH` through any node follows it (rule E2,
+    /// confirmed interests).
     pub(super) fn change_subscriptions(&mut self, batch: &mut Batch, command: &'static Command, args: &Args<'_>) {
         let names = &args[1..];
         if names.len() > MAX_NAMES {
-            return self
-                .answer(Reply::error(format!("ERR one command takes at most {MAX_NAMES} channels; send several")));
+            return self.answer(Reply::error(format!(
+                "ERR too many channels: the limit is {MAX_NAMES} per command; split the command"
+            )));
         }
         if let Err(error) = names.iter().try_for_each(|name| check_name(name)) {
             return self.answer(error);
@@ -136,8 +139,9 @@ impl Session {
         let state = self.push_state();
         let new: BTreeSet<_> = interests.iter().filter(|interest| !state.subscriptions.contains(interest)).collect();
         let new: Vec<_> = new.into_iter().cloned().collect();
-        port.pushes.subscribe(&state.mailbox, &new, node.max_bytes())?;
+        port.pushes.subscribe(&state.mailbox, &new, node.memory().max_bytes())?;
         let ticket = node
+            .subscriptions()
             .add_interests(&new, batch.context.clock(), &mut batch.effects)
             .inspect_err(|_| port.pushes.unsubscribe(state.mailbox.connection, &new))?;
         let acknowledge = |Interest { kind, name }| {
@@ -172,7 +176,10 @@ impl Session {
             return (replies, InterestTicket::default());
         }
         self.port.pushes.unsubscribe(self.client.id, &ended);
-        (replies, self.port.engine.node().remove_interests(&ended, batch.context.clock(), &mut batch.effects))
+        (
+            replies,
+            self.port.engine.node().subscriptions().remove_interests(&ended, batch.context.clock(), &mut batch.effects),
+        )
     }
 
     pub(super) fn end_subscriptions(&mut self) {
@@ -182,7 +189,7 @@ impl Session {
         let subscriptions = std::mem::take(&mut self.push_state().subscriptions);
         let ended: Vec<_> = KINDS.into_iter().flat_map(|kind| subscriptions.of(kind)).collect();
         self.port.pushes.unsubscribe(self.client.id, &ended);
-        self.port.engine.call(|node, clock, _, effects| node.remove_interests(&ended, clock, effects));
+        self.port.engine.call(|node, clock, _, effects| node.subscriptions().remove_interests(&ended, clock, effects));
         self.port.pushes.subscribers.fetch_sub(1, Ordering::Relaxed);
         self.update_client_list();
     }

@@ -1,4 +1,5 @@
-//! `CLIENT TRACKING` and its relatives, and the reads and writes of a connection that has it on (rules I1 to I6, tracking).
+//! `CLIENT TRACKING` and its relatives, and the reads and writes of a connection that has it on (rules I1 to I6,
+//! tracking).
 
 use mizuya_store::{
     commands::{Access, Args, Database, MAX_KEY_BYTES, command_table::Command, transaction::CommandQueue},
@@ -18,28 +19,28 @@ fn is_client_subcommand(command: &Command, args: &Args<'_>, names: &[&str]) -> b
     command.name == "client" && names.iter().any(|name| args[1].eq_ignore_ascii_case(name.as_bytes()))
 }
 
-/// Whether [`Session::answer_tracking_command`] has to execute it.
+/// Whether the command belongs to [`Session::answer_tracking_command`].
 pub(super) fn is_tracking_command(command: &Command, args: &Args<'_>) -> bool {
     is_client_subcommand(command, args, &["caching", "getredir", "tracking", "trackinginfo"])
 }
 
 impl Session {
     fn tracking(&self) -> Option<&TrackingOptions> {
-        self.backlog.pushes.as_ref()?.tracking.as_ref()
+        self.deferred.pushes.as_ref()?.tracking.as_ref()
     }
 
     fn tracking_mut(&mut self) -> Option<&mut TrackingOptions> {
-        self.backlog.pushes.as_mut()?.tracking.as_mut()
+        self.deferred.pushes.as_mut()?.tracking.as_mut()
     }
 
-    /// Answers a command after which invalidations would be missed.
-    pub(super) fn refuses_because_of_tracking(&mut self, command: &Command, args: &Args<'_>) -> bool {
+    /// Refuses a command after which invalidations would be missed. Returns whether it did.
+    pub(super) fn reject_for_tracking(&mut self, command: &Command, args: &Args<'_>) -> bool {
         // `EXEC` runs `CLIENT` and `MONITOR` after the commands with keys, so the new mode would come too late.
         let changes_mode = command.name == "monitor" || is_client_subcommand(command, args, &["caching", "tracking"]);
         let error = if changes_mode && self.is_in_transaction() {
             "ERR CLIENT TRACKING, CLIENT CACHING and MONITOR are not allowed inside MULTI; send them before it"
         } else if command.name == "hello" && matches!(args, [_, b"2", ..]) && self.tracking().is_some() {
-            "ERR RESP2 has no invalidations; send CLIENT TRACKING OFF first"
+            "ERR RESP2 does not support invalidation messages; send CLIENT TRACKING OFF first"
         } else {
             return false;
         };
@@ -76,33 +77,33 @@ impl Session {
         let port = self.port.clone();
         let node = port.engine.node();
         let clock = batch.context.clock();
-        let ticket = node.add_interests(&options.interests(), clock, &mut batch.effects)?;
+        let ticket = node.subscriptions().add_interests(&options.interests(), clock, &mut batch.effects)?;
         port.pushes.trackers.enable(self.mailbox(), options.listener.clone(), ticket, &port.engine);
         if let Some(former) = self.push_state().tracking.replace(options) {
-            node.remove_interests(&former.interests(), clock, &mut batch.effects);
+            node.subscriptions().remove_interests(&former.interests(), clock, &mut batch.effects);
         }
         self.answer_when_confirmed(Reply::OK, ticket);
         Ok(())
     }
 
     pub(super) fn end_tracking(&mut self) {
-        if let Some(options) = self.backlog.pushes.as_mut().and_then(|state| state.tracking.take()) {
+        if let Some(options) = self.deferred.pushes.as_mut().and_then(|state| state.tracking.take()) {
             self.port.pushes.trackers.disable(self.client.id);
-            self.port
-                .engine
-                .call(|node, clock, _, effects| node.remove_interests(&options.interests(), clock, effects));
+            self.port.engine.call(|node, clock, _, effects| {
+                node.subscriptions().remove_interests(&options.interests(), clock, effects)
+            });
         }
     }
 
-    /// Invalidates everything after the last reply, when the node closes the connection. Jedis doesn't notice a closed connection while it
-    /// serves hits, but it reads pushes (rule I5, missed changes).
+    /// Invalidates everything after the last reply, when the node closes the connection. Jedis doesn't notice a closed
+    /// connection while it serves hits, but it reads pushes (rule I5, missed changes).
     pub(in crate::client) fn invalidate_before_close(&mut self) {
         if self.tracking().is_some() {
             self.write_push(&invalidate(Reply::Nil));
         }
     }
 
-    /// `CLIENT CACHING`, whose argument belongs to this mode.
+    /// Answers `CLIENT CACHING`, whose argument is valid only in `mode`.
     fn make_exception(&mut self, mode: TrackingMode) -> Reply {
         match self.tracking_mut().filter(|options| options.mode == mode) {
             Some(options) => {
@@ -115,14 +116,14 @@ impl Session {
         }
     }
 
-    /// The command after `CLIENT CACHING` is over, or was refused.
+    /// Ends the effect of `CLIENT CACHING`, after the next command has run or was refused.
     pub(super) fn end_caching_exception(&mut self) {
         if let Some(options) = self.tracking_mut() {
             options.has_exception = false;
         }
     }
 
-    /// Call it right before a command is executed or held, so that no push comes between this and its reply.
+    /// Call it right before a command is executed or deferred, so that no push comes between this and its reply.
     pub(super) fn track(&mut self, command: &Command, args: &Args<'_>) {
         match command.name {
             _ if self.tracking().is_none() => return,
@@ -136,7 +137,7 @@ impl Session {
         self.end_caching_exception();
     }
 
-    /// Writes come first: otherwise they would end the tracking of a key whose read is not answered yet.
+    /// Tracks a transaction's keys. Writes come first, or they would untrack a key whose read is not answered yet.
     pub(super) fn track_transaction(&mut self, queue: &CommandQueue) {
         if self.tracking().is_some() {
             queue.iter().for_each(|(command, args)| self.invalidate_writes(command, &args));
@@ -173,7 +174,7 @@ impl Session {
         if self.tracking().is_none() {
             return;
         }
-        if let Some(database) = broadcast_in.filter(|_| !self.login.may_do_everything())
+        if let Some(database) = broadcast_in.filter(|_| !self.login.is_unrestricted())
             && let Reply::Push(items) = push
             && let [_, Reply::Array(keys)] = &items[..]
         {

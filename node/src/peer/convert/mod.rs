@@ -1,8 +1,8 @@
 //! Converts messages between members to protobuf and back.
 //!
-//! A malformed message is an error, and a kind that only newer versions know is `None`. Values are not copied: both forms
-//! share the bytes. Deadlines travel as time left, because members' clocks differ (rule W9, time left). Appends and
-//! confirmations are encoded already: see [`mizuya_cluster::flat`].
+//! A malformed message is an error, and a kind that only newer versions know is `None`. Values are not copied: both
+//! forms share the bytes. Deadlines travel as time left, because members' clocks differ (rule W9, time left). Appends
+//! and confirmations are encoded already: see [`mizuya_cluster::flat`].
 
 mod events;
 mod records;
@@ -34,14 +34,14 @@ pub(crate) use self::topology::{topology_in, topology_out};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
     /// A required field is missing.
-    #[error("its field '{0}' is missing")]
+    #[error("field '{0}' is missing")]
     Missing(&'static str),
     /// A number outside its range.
-    #[error("its field '{0}' is {1}, which is out of range")]
+    #[error("field '{0}' is {1}, which is out of range")]
     Range(&'static str, u64),
 }
 
-/// For a message that is sent at `now`, from which deadlines become time left.
+/// Encodes a message that is sent at `now`, converting its deadlines to remaining time.
 pub fn to_wire(message: Message, now: Millis) -> wire::Message {
     let kind = match message {
         Message::Hello(hello) => Kind::Hello(Box::new(hello_out(*hello))),
@@ -93,14 +93,14 @@ pub fn to_wire(message: Message, now: Millis) -> wire::Message {
         Message::Interests(update) => Kind::Interests(events::interests_out(update)),
         Message::Events(batch) => Kind::Events(events::batch_out(batch)),
         Message::Fetch { id, bytes } => Kind::Fetch(wire::Fetch { id, bytes }),
-        Message::MirrorsEnd { partition, key } => {
-            Kind::MirrorsEnd(wire::MirrorsEnd { partition: u32::from(partition.0), key })
+        Message::NearCacheInvalidation { partition, key } => {
+            Kind::NearCacheInvalidation(wire::NearCacheInvalidation { partition: u32::from(partition.0), key })
         }
     };
     wire::Message { kind: Some(kind) }
 }
 
-/// For a message that was received at `now`. None: a kind that only newer versions know.
+/// Decodes a message that was received at `now`. Returns `None` for a kind that only newer versions know.
 pub fn from_wire(message: wire::Message, now: Millis) -> Result<Option<Message>, Malformed> {
     let Some(kind) = message.kind else { return Ok(None) };
     Ok(Some(match kind {
@@ -161,8 +161,8 @@ pub fn from_wire(message: wire::Message, now: Millis) -> Result<Option<Message>,
         Kind::Interests(update) => Message::Interests(events::interests_in(update)),
         Kind::Events(batch) => Message::Events(events::batch_in(batch)?),
         Kind::Fetch(wire::Fetch { id, bytes }) => Message::Fetch { id, bytes },
-        Kind::MirrorsEnd(wire::MirrorsEnd { partition, key }) => {
-            Message::MirrorsEnd { partition: partition_in(partition)?, key }
+        Kind::NearCacheInvalidation(wire::NearCacheInvalidation { partition, key }) => {
+            Message::NearCacheInvalidation { partition: partition_in(partition)?, key }
         }
     }))
 }

@@ -9,7 +9,7 @@ use k8s_openapi::{
 };
 use kube::{
     Api, Client,
-    api::{DeleteParams, EvictParams, Patch, PatchParams, PostParams, Preconditions},
+    api::{DeleteParams, Patch, PatchParams, PostParams, Preconditions},
 };
 use mizuya_pki::{CA_KEY, Files};
 use serde_json::{Value, json};
@@ -74,7 +74,8 @@ impl KubernetesWriter {
             }
             KubernetesWrite::DeleteClaim { claim, uid } => {
                 info!(%cluster, %namespace, claim, "deleting the volume claim");
-                let deleted = self.claims(namespace).delete(claim, &only(uid, DeleteParams::default())).await;
+                let deleted =
+                    self.claims(namespace).delete(claim, &with_uid_precondition(uid, DeleteParams::default())).await;
                 Ok(deleted.map(drop).map_err(KubernetesError::during(format!("delete the volume claim {claim}")))?)
             }
             KubernetesWrite::ApplyChild { child, manifest, changed_field } => {
@@ -88,20 +89,20 @@ impl KubernetesWriter {
                 self.apply(&id, Child::StatefulSet, manifest, Target::Existing).await
             }
             KubernetesWrite::CorrectScale { replicas } => {
-                info!(%cluster, %namespace, replicas, "writing the true size to /scale");
+                info!(%cluster, %namespace, replicas, "writing the actual size to /scale");
                 self.correct_scale(observed, *replicas).await
             }
             KubernetesWrite::AdoptChild { child, uid } => {
-                info!(%cluster, %namespace, object = child.describe(cluster), "taking over");
+                info!(%cluster, %namespace, object = child.describe(cluster), "adopting");
                 self.adopt(&id, *child, uid).await
             }
             KubernetesWrite::DeleteChild { child, uid } => {
                 info!(%cluster, %namespace, object = child.describe(cluster), "deleting");
                 self.delete(&id, *child, uid).await
             }
-            KubernetesWrite::EvictPod { pod, uid, resource_version } => {
+            KubernetesWrite::EvictPod { pod, uid, resource_version, grace_period_seconds } => {
                 info!(%cluster, %namespace, pod, "evicting");
-                self.evict(namespace, pod, uid, resource_version).await
+                self.evict(namespace, pod, uid, resource_version, *grace_period_seconds).await
             }
             KubernetesWrite::ResizePod { pod, uid, resources, annotation } => {
                 info!(%cluster, %namespace, pod, "resizing in place");
@@ -121,12 +122,12 @@ impl KubernetesWriter {
                 self.patch_pod(namespace, pod, &metadata).await.map(drop)
             }
             KubernetesWrite::RefreshFiles { pod, uid, value } => {
-                info!(%cluster, %namespace, pod, "making the kubelet update the pod's files");
+                info!(%cluster, %namespace, pod, "annotating the pod to refresh its mounted files");
                 let metadata = json!({ "uid": uid, "annotations": { REFRESHED_ANNOTATION: value } });
                 self.patch_pod(namespace, pod, &metadata).await.map(drop)
             }
             KubernetesWrite::RemoveHandedOverLabel { pod, uid } => {
-                info!(%cluster, %namespace, pod, "returning the pod to the disruption budget");
+                info!(%cluster, %namespace, pod, "removing the pod's handed-over label");
                 let metadata = json!({ "uid": uid, "labels": { HANDED_OVER_LABEL: null } });
                 self.patch_pod(namespace, pod, &metadata).await.map(drop)
             }
@@ -156,7 +157,7 @@ impl KubernetesWriter {
             applied => applied?,
         };
         let stored = serde_json::to_value(stored).unwrap_or_default();
-        if drift::was_changed(manifest.clone(), &stored) {
+        if drift::was_mutated(manifest.clone(), &stored) {
             self.stored.insert(&id.uid, child, stored.to_string().into()).await;
         }
         Ok(())
@@ -191,29 +192,40 @@ impl KubernetesWriter {
         let patch = Patch::Merge(json!({ "metadata": metadata }));
         let adopted =
             child_api(&self.client, child, &id.namespace).patch(&child.name(&id.name), &as_manager(), &patch).await;
-        let adopting = KubernetesError::during(format!("take over {}", child.describe(&id.name)));
+        let adopting = KubernetesError::during(format!("adopt {}", child.describe(&id.name)));
         Ok(adopted.map(drop).map_err(adopting)?)
     }
 
     async fn delete(&self, id: &Identity, child: Child, uid: &str) -> Result<(), StepError> {
-        let params =
-            only(uid, if child == Child::StatefulSet { DeleteParams::orphan() } else { DeleteParams::default() });
+        let params = with_uid_precondition(
+            uid,
+            if child == Child::StatefulSet { DeleteParams::orphan() } else { DeleteParams::default() },
+        );
         let deleted = child_api(&self.client, child, &id.namespace).delete(&child.name(&id.name), &params).await;
         let deleting = KubernetesError::during(format!("delete {}", child.describe(&id.name)));
         Ok(deleted.map(drop).map_err(deleting)?)
     }
 
     /// Excludes the pod from the disruption budget, then evicts it: see [`crate::logic::plan::rolling_restart`].
-    async fn evict(&self, namespace: &str, pod: &str, uid: &str, resource_version: &str) -> Result<(), StepError> {
+    async fn evict(
+        &self,
+        namespace: &str,
+        pod: &str,
+        uid: &str,
+        resource_version: &str,
+        grace_period_seconds: Option<u32>,
+    ) -> Result<(), StepError> {
         let labels = json!({ HANDED_OVER_LABEL: "true" });
         let metadata = json!({ "uid": uid, "resourceVersion": resource_version, "labels": labels });
         let labelled = self.patch_pod(namespace, pod, &metadata).await?;
         let unchanged =
             Preconditions { uid: Some(uid.to_owned()), resource_version: labelled.metadata.resource_version };
-        let delete_options = Some(DeleteParams::default().preconditions(unchanged));
-        let params = EvictParams { delete_options, ..EvictParams::default() };
+        let options = DeleteParams { grace_period_seconds, ..DeleteParams::default().preconditions(unchanged) };
+        // Not `Api::evict`: it misspells `deleteOptions`, so the API server ignores them.
+        let eviction = json!({ "apiVersion": "policy/v1", "kind": "Eviction", "metadata": { "name": pod }, "deleteOptions": options });
         let pods: Api<Pod> = Api::namespaced(self.client.clone(), namespace);
-        let evicted = pods.evict(pod, &params).await.map_err(KubernetesError::during(format!("evict pod {pod}")));
+        let evicted = pods.create_subresource::<_, Value>("eviction", pod, &PostParams::default(), &eviction).await;
+        let evicted = evicted.map_err(KubernetesError::during(format!("evict pod {pod}")));
         evicted.map(drop).map_err(|error| match error.refusing_budget() {
             Some(reason) => StepError::EvictionRefused { pod: pod.to_owned(), reason: reason.to_owned() },
             None => error.into(),
@@ -267,7 +279,7 @@ impl KubernetesWriter {
             nodes: self.read_secret(&id, Child::SecuritySecret).await?,
         };
         let files = certificates::changed(change, &present, &id, observed.now.as_second())?;
-        let request = rotation::request(observed).filter(|_| change.answers_a_request());
+        let request = rotation::request(observed).filter(|_| change.fulfills_rotation_request());
         let secret = Secret {
             metadata: ObjectMeta {
                 resource_version: version.map(str::to_owned),
@@ -303,7 +315,7 @@ impl KubernetesWriter {
 }
 
 /// Adds a UID precondition, so that a newer object of the same name is not deleted.
-fn only(uid: &str, params: DeleteParams) -> DeleteParams {
+fn with_uid_precondition(uid: &str, params: DeleteParams) -> DeleteParams {
     params.preconditions(Preconditions { uid: Some(uid.to_owned()), resource_version: None })
 }
 
