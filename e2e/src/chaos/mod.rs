@@ -115,7 +115,7 @@ async fn finish(cache: &Cache, load: Load, collections: CollectionLoad) -> Resul
 /// Injects a fault, waits for the cache to recover, and returns a description of the fault.
 async fn inject_and_recover(cache: &Cache, injector: &mut FaultInjector<'_>, fault: Fault) -> Result<String> {
     let description = injector.inject(fault).await.with_context(|| format!("can't inject: {}", fault.name()))?;
-    let recovered = cache.wait_for_recovery(injector.replicas as usize, RECOVERY_LIMIT).await;
+    let recovered = cache.wait_for_recovery(injector.replicas as usize, RECOVERY_TIMEOUT).await;
     recovered.with_context(|| format!("the cache did not recover from: {description}"))?;
     Ok(description)
 }
