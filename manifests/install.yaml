@@ -30,15 +30,15 @@ spec:
       jsonPath: .status.ready
       name: Nodes
       type: string
-    - description: Number of keys; copies do not count
+    - description: Number of keys, not counting replicas
       jsonPath: .status.statistics.keys
       name: Keys
       type: integer
-    - description: Memory that entries and their copies use, and may use
+    - description: Used and available memory for entries, including replicas
       jsonPath: .status.statistics.memory
       name: Memory
       type: string
-    - description: Percentage of reads that hit in the last five minutes
+    - description: Hit ratio of the last five minutes, in percent
       jsonPath: .status.statistics.hitPercent
       name: Hit%
       type: integer
@@ -53,12 +53,12 @@ spec:
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
-    - description: What the operator is doing or waiting for
+    - description: Current activity of the operator, or the reason why it waits
       jsonPath: .status.progress
       name: Progress
       priority: 1
       type: string
-    - description: What reads and writes guarantee together
+    - description: Consistency guarantee of reads and writes
       jsonPath: .status.quorum.consistency
       name: Consistency
       priority: 1
@@ -346,7 +346,7 @@ spec:
                       type: object
                       x-kubernetes-validations:
                       - fieldPath: .key
-                        message: 'loads: key must be some text and then exactly one column in braces, without * at the end, such as user:{id}'
+                        message: 'loads: key must be a literal prefix followed by exactly one column in braces, without * at the end, such as user:{id}'
                         rule: self.key.matches('^([^{}]|[{][{]|[}][}])+[{][^{}]+[}]([^{}]|[{][{]|[}][}])*$') && !self.key.endsWith('*')
                       - fieldPath: .table
                         message: 'loads: table must be a schema and a name without quotes, such as public.users'
@@ -1638,7 +1638,7 @@ spec:
                   message: 'replication.readQuorum must be between 1 and replication.factor: lower it or raise the factor'
                   rule: self.readQuorum >= 1 && self.readQuorum <= self.factor
                 - fieldPath: .memberCountQuorum
-                  message: replication.memberCountQuorum must be auto or a number from 1
+                  message: replication.memberCountQuorum must be auto or a number of at least 1
                   rule: 'type(self.memberCountQuorum) == int ? self.memberCountQuorum >= 1 : self.memberCountQuorum == ''auto'''
               resources:
                 description: 'CPU and memory of each pod. Defaults: a memory limit of 256Mi, a memory request equal to the limit, a CPU request of 50m, and no CPU limit. A change is applied in place where Kubernetes can resize pods, and otherwise by a rolling restart.'
@@ -1864,7 +1864,7 @@ spec:
                 - message: 'service: sourceRanges, externalTrafficPolicy and loadBalancerClass have no effect with this type: leave them out, or set type to LoadBalancer'
                   rule: (self.type != 'ClusterIP' || !has(self.sourceRanges) && !has(self.externalTrafficPolicy)) && (self.type == 'LoadBalancer' || !has(self.loadBalancerClass))
                 - fieldPath: .sourceRanges
-                  message: service.sourceRanges must be networks such as 203.0.113.0/24
+                  message: service.sourceRanges must be CIDRs such as 203.0.113.0/24
                   rule: '!has(self.sourceRanges) || self.sourceRanges.all(range, range.matches(''^[0-9a-fA-F.:]+/[0-9]{1,3}$''))'
               sizing:
                 default:
@@ -1941,13 +1941,13 @@ spec:
                 type: object
                 x-kubernetes-validations:
                 - fieldPath: .size
-                  message: 'storage.size cannot be lowered, because Kubernetes shrinks no volume: remove storage, wait until the cache is Ready, delete any retained claims, and set storage again. The keys stay in memory meanwhile'
+                  message: 'storage.size cannot be lowered, because Kubernetes can''t shrink volumes: remove storage, wait until the cache is Ready, delete any retained claims, and set storage again. The keys stay in memory meanwhile'
                   rule: '!has(self.size) || !has(oldSelf.size) || !isQuantity(self.size) || !quantity(self.size).isLessThan(quantity(oldSelf.size))'
                 - fieldPath: .storageClassName
                   message: 'storage.storageClassName cannot be changed: remove storage, wait until the cache is Ready, delete any retained claims, and set storage again. The keys stay in memory meanwhile'
                   rule: has(self.storageClassName) == has(oldSelf.storageClassName) && (!has(self.storageClassName) || self.storageClassName == oldSelf.storageClassName)
                 - fieldPath: .encryptionSecretName
-                  message: 'storage.encryptionSecretName cannot be changed or removed, because the last snapshots need it: use another key in the same Secret'
+                  message: 'storage.encryptionSecretName cannot be changed or removed, because existing snapshots need it: to rotate the key, use the same Secret and add a line above the old key'
                   rule: '!has(oldSelf.encryptionSecretName) || (has(self.encryptionSecretName) && self.encryptionSecretName == oldSelf.encryptionSecretName)'
                 - fieldPath: .size
                   message: storage.size must be a whole size such as 12Gi; leave it out for three times the memory limit
@@ -1998,13 +1998,13 @@ spec:
               message: partitions must be between replicas and 16384; leave it out for 256
               rule: self.partitions >= self.replicas && self.partitions <= 16384
             - fieldPath: .replicas
-              message: 'mode single is one local cache: leave replicas out or set it to 1, or set mode to ha'
+              message: 'mode single runs one node: leave replicas out or set it to 1, or set mode to ha'
               rule: self.mode != 'single' || self.replicas in [0, 1, 3]
             - fieldPath: .replication
               message: 'mode single has no quorums: leave them out, or set mode to ha'
               rule: self.mode != 'single' || self.replication.readQuorum == 1 && self.replication.writeQuorum == 1 && type(self.replication.memberCountQuorum) != int
             - fieldPath: .autoscaling
-              message: 'autoscaling needs mode ha: leave it out, or use a cache with that mode'
+              message: 'autoscaling needs mode ha: leave it out, or set mode to ha'
               rule: '!has(self.autoscaling) || self.mode == ''ha'''
             - fieldPath: .autoscaling.minReplicas
               message: 'autoscaling.minReplicas must be at least replication.factor and a fixed replication.memberCountQuorum: raise it'
@@ -2067,10 +2067,10 @@ spec:
               message: maxConcurrentFills must be between 1 and 10000; leave it out for no limit
               rule: '!has(self.maxConcurrentFills) || self.maxConcurrentFills >= 1 && self.maxConcurrentFills <= 10000'
             - fieldPath: .maps
-              message: 'maps: this name belongs to the keys of Redis clients: use spec.rules and spec.defaultTtl for those'
+              message: 'maps: this name is reserved for the keys of Redis clients: use spec.rules and spec.defaultTtl for them'
               rule: '!has(self.maps) || self.maps.all(map, !map.name.matches(''^(db([1-9]|1[0-5]))?$'') && map.name != (has(self.defaultMap) ? self.defaultMap : ''cc-relay''))'
             - fieldPath: .origins
-              message: 'origins: each must have a name of its own and a port from 1024 on; use none that another origin, ports.client, its gossip port (client + 2) or ports.http has'
+              message: 'origins: each needs a unique name and a unique port: use a port from 1024 to 65535 other than ports.client, the gossip port (client + 2) and ports.http'
               rule: '!has(self.origins) || self.origins.all(origin, origin.port >= 1024 && origin.port <= 65535 && !(origin.port in [self.ports.client, self.ports.client + 2, self.ports.http]) && self.origins.exists_one(other, other.port == origin.port || other.name == origin.name))'
             - fieldPath: .origins
               message: 'origins: maxConcurrentRequests and compareOneIn must be at least 1; leave them out for no limit and no comparisons'
@@ -2094,13 +2094,13 @@ spec:
               message: 'invalidation works in mode ha only: leave it out, or set mode to ha'
               rule: '!has(self.invalidation) || self.mode == ''ha'''
             - fieldPath: .invalidation
-              message: 'invalidation: each table needs keys or tags, and each key must begin with some text, such as user:{id}'
+              message: 'invalidation: each table needs keys or tags, and each key must begin with a literal prefix, such as user:{id}'
               rule: '!has(self.invalidation) || !has(self.invalidation.postgres.tables) || self.invalidation.postgres.tables.all(table, (has(table.keys) && table.keys.size() > 0 || has(table.tags) && table.tags.size() > 0) && (!has(table.keys) || table.keys.all(key, key.matches(''^[^{*]''))))'
             - fieldPath: .invalidation
-              message: 'invalidation: tags must begin with some text and can''t end with *, such as category:{id}'
+              message: 'invalidation: tags must begin with a literal prefix and can''t end with *, such as category:{id}'
               rule: '!has(self.invalidation) || !has(self.invalidation.postgres.tables) || self.invalidation.postgres.tables.all(table, !has(table.tags) || table.tags.all(tag, tag.matches(''^[^{*](.*[^*])?$'')))'
             - fieldPath: .invalidation
-              message: 'invalidation: slotName must be 1 to 50 lower-case letters, digits or ''_''; leave it out for a name of its own'
+              message: 'invalidation: slotName must be 1 to 50 lower-case letters, digits or ''_''; leave it out for a generated name'
               rule: '!has(self.invalidation) || !has(self.invalidation.postgres.slotName) || self.invalidation.postgres.slotName.matches(''^[a-z0-9_]{1,50}$'')'
             - fieldPath: .invalidation
               message: 'invalidation has nothing to watch: set postgres.tables or spec.loads, or leave it out'
@@ -2115,13 +2115,13 @@ spec:
               message: 'nodes must not get the Secret of invalidation, whose user can read every change in the database: for loads, use a Secret with a user who may only SELECT'
               rule: '!has(self.loads) || !has(self.invalidation) || self.loads.secretName != self.invalidation.postgres.secretName && (!has(self.loads.warmCachesSecretName) || self.loads.warmCachesSecretName != self.invalidation.postgres.secretName)'
             - fieldPath: .loads.maxAge
-              message: 'loads.maxAge needs a majority quorum, or one side of a network split would serve old rows: use at least 3 nodes and set replication.memberCountQuorum to auto'
+              message: 'loads.maxAge needs a majority quorum, or one side of a network split would serve stale rows: use at least 3 nodes and set replication.memberCountQuorum to auto'
               rule: '!has(self.loads) || !has(self.loads.maxAge) || self.replicas == 0 || (type(self.replication.memberCountQuorum) == int ? self.replication.memberCountQuorum >= 3 || 2 * self.replication.memberCountQuorum > (has(self.autoscaling) ? self.autoscaling.maxReplicas : self.replicas) : (has(self.autoscaling) ? self.autoscaling.minReplicas >= 3 : self.replicas != 2))'
             - fieldPath: .storage
               message: 'mode disabled stores nothing: leave storage out, or set mode to ha'
               rule: self.mode != 'disabled' || !has(self.storage)
             - fieldPath: .memory.maxMemory
-              message: 'memory.maxMemory must be below the memory limit (resources.limits.memory, 256Mi by default), because a node also needs memory for other things than entries: raise resources.limits.memory, or leave maxMemory out for 70 % of it'
+              message: 'memory.maxMemory must be below the memory limit (resources.limits.memory, 256Mi by default), because a node needs memory for more than its entries: raise resources.limits.memory, or leave maxMemory out for 70 % of it'
               rule: '!has(self.memory.maxMemory) || !isQuantity(self.memory.maxMemory) || (has(self.resources) && has(self.resources.limits) && ''memory'' in self.resources.limits ? quantity(self.memory.maxMemory).isLessThan(quantity(string(self.resources.limits[''memory'']))) : has(self.resources) && has(self.resources.requests) && ''memory'' in self.resources.requests ? quantity(self.memory.maxMemory).isLessThan(quantity(string(self.resources.requests[''memory'']))) : quantity(self.memory.maxMemory).isLessThan(quantity(''256Mi'')))'
             - fieldPath: .resources
               message: 'resources.limits.memory must be at least 64Mi: write the unit too, such as 512Mi'
@@ -2580,7 +2580,7 @@ spec:
         - message: 'metadata.name becomes the name of a Service: use lower-case letters, digits and ''-'', begin with a letter and end with a letter or digit'
           rule: self.metadata.name.matches('^[a-z]([-a-z0-9]*[a-z0-9])?$')
         - fieldPath: .spec.storage.size
-          message: 'storage.size is below status.volumeSize, and Kubernetes shrinks no volume: raise it or leave it out. For smaller volumes, remove storage, wait until the cache is Ready, delete any retained claims, and set storage again'
+          message: 'storage.size is below status.volumeSize, and Kubernetes can''t shrink volumes: raise it or leave it out. For smaller volumes, remove storage, wait until the cache is Ready, delete any retained claims, and set storage again'
           rule: '!has(self.spec.storage) || !has(self.spec.storage.size) || !isQuantity(self.spec.storage.size) || !has(oldSelf.spec.storage) || has(oldSelf.spec.storage.size) || !has(oldSelf.status.volumeSize) || !quantity(self.spec.storage.size).isLessThan(quantity(oldSelf.status.volumeSize))'
     served: true
     storage: true
@@ -2981,7 +2981,7 @@ spec:
       - statefulsets/scale
   validations:
   - expression: object.spec.?replicas.orValue(0) >= oldObject.spec.?replicas.orValue(0) || request.userInfo.username == 'system:serviceaccount:mizuya-system:mizuya-operator'
-    message: 'the nodes hold data, which only the operator can move away before it removes them: lower spec.replicas of the CacheCluster instead'
+    message: 'scaling the StatefulSet down directly would lose data, because only the operator drains nodes before it removes them: lower spec.replicas of the CacheCluster instead'
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

@@ -399,7 +399,7 @@ spec:
       - statefulsets/scale
   validations:
   - expression: object.spec.?replicas.orValue(0) >= oldObject.spec.?replicas.orValue(0) || request.userInfo.username == 'system:serviceaccount:mizuya-system:mizuya-operator'
-    message: 'the nodes hold data, which only the operator can move away before it removes them: lower spec.replicas of the CacheCluster instead'
+    message: 'scaling the StatefulSet down directly would lose data, because only the operator drains nodes before it removes them: lower spec.replicas of the CacheCluster instead'
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

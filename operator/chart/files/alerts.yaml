@@ -17,7 +17,7 @@ groups:
     annotations:
       description: Commands fail for the keys of {{ $value }} partitions of {{ $labels.namespace }}/{{ $labels.cache }}.
       runbook: docs/alerts.md#mizuyapartitionsunavailable
-      summary: No pod reaches the primary of some partitions
+      summary: Some partitions have no reachable primary
     expr: min by (namespace, cache) (mizuya_partitions_unavailable) > 0
     for: 1m
     labels:
@@ -26,7 +26,7 @@ groups:
     annotations:
       description: '{{ $value | humanizePercentage }} of the commands to {{ $labels.namespace }}/{{ $labels.cache }} fail.'
       runbook: docs/alerts.md#mizuyacommandsfailing
-      summary: Commands fail because of the cache, not because of the client
+      summary: Commands fail with server-side errors
     expr: sum by (namespace, cache) (rate(mizuya_error_replies_total{code=~"CLUSTERQUORUM|OUTCOMEUNKNOWN|OVERLOADED|READQUORUM|UNAVAILABLE|WRITEQUORUM"}[2m])) / sum by (namespace, cache) (rate(mizuya_client_commands_total[2m])) > 0.01
     for: 5m
     labels:
@@ -60,9 +60,9 @@ groups:
       severity: warning
   - alert: MizuyaMemberDown
     annotations:
-      description: 'Members of {{ $labels.namespace }}/{{ $labels.cache }} that are down: {{ $value }}. Another failure can cost the quorum or keys.'
+      description: 'Members of {{ $labels.namespace }}/{{ $labels.cache }} that are down: {{ $value }}. Another failure can lose the quorum or keys.'
       runbook: docs/alerts.md#mizuyamemberdown
-      summary: The cache runs without some of its pods
+      summary: Some pods of the cache are down
     expr: max by (namespace, cache) (mizuya_members{state="down"}) > 0
     for: 10m
     labels:
@@ -89,7 +89,7 @@ groups:
     annotations:
       description: The condition Stalled of {{ $labels.namespace }}/{{ $labels.cache }} is True. `kubectl describe cc` names the cause.
       runbook: docs/alerts.md#mizuyacachestalled
-      summary: The operator can't apply the spec without help
+      summary: The operator can't apply the spec until a user acts
     expr: max by (namespace, cache) (mizuya_cache_stalled) == 1
     for: 15m
     labels:
@@ -116,7 +116,7 @@ groups:
     annotations:
       description: The pod {{ $labels.pod }} of {{ $labels.namespace }}/{{ $labels.cache }} uses {{ $value | humanizePercentage }} of its CPU.
       runbook: docs/alerts.md#mizuyahighcpu
-      summary: A pod is close to the CPU that it can use
+      summary: A pod is using most of its available CPU
     expr: max by (namespace, cache, pod) (rate(mizuya_process_cpu_seconds_total[5m]) / mizuya_cpu_cores) > 0.8
     for: 15m
     labels:
@@ -132,7 +132,7 @@ groups:
       severity: warning
   - alert: MizuyaMemoryPressure
     annotations:
-      description: The pod {{ $labels.pod }} of {{ $labels.namespace }}/{{ $labels.cache }} has cut the memory of its entries to {{ $value | humanize1024 }}B.
+      description: The pod {{ $labels.pod }} of {{ $labels.namespace }}/{{ $labels.cache }} has reduced its memory budget for entries to {{ $value | humanize1024 }}B.
       runbook: docs/alerts.md#mizuyamemorypressure
       summary: A pod is near its memory limit and holds fewer entries than configured
     expr: mizuya_memory_budget_bytes < mizuya_max_bytes
@@ -179,7 +179,7 @@ groups:
     annotations:
       description: '{{ $labels.namespace }}/{{ $labels.cache }} invalidates keys {{ $value | humanizeDuration }} after the commit in PostgreSQL.'
       runbook: docs/alerts.md#mizuyainvalidationdelayed
-      summary: Changed rows invalidate their keys late
+      summary: Invalidation lags behind the database
     expr: max by (namespace, cache) (mizuya_invalidation_delay_seconds and rate(mizuya_invalidation_changes_total[2m]) > 0) > 5
     for: 5m
     labels:
