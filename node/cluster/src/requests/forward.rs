@@ -19,7 +19,7 @@ use super::{
     forward_table::{Forwards, Open},
     long_replies::RemoteReply,
     overloaded,
-    queue::{OpenForwards, Queued},
+    queue::Queued,
 };
 use crate::{
     call::CallContext,
@@ -141,18 +141,14 @@ impl Requests {
     ) -> Option<(MemberName, Arc<Outbox>)> {
         let answering =
             |name: &MemberName| Some(cx.shared.outboxes.outbox(name)).filter(|outbox| outbox.is_connected());
-        let reachable = answering(primary);
-        let may_relay = hops < MAX_HOPS && !request.relayed;
-        match self.queues.open_forwards(request.partition) {
-            _ if !request.keeps_order() => {}
-            OpenForwards::None => {}
-            OpenForwards::To(member) if member == *primary => return reachable.map(|outbox| (member, outbox)),
-            OpenForwards::To(_) | OpenForwards::Relay => return None,
+        let follows_others = request.keeps_order() && self.queues.has_forwards(request.partition);
+        if follows_others && !self.queues.forwards_go_to(request.partition, primary) {
+            return None;
         }
-        if let Some(outbox) = reachable {
+        if let Some(outbox) = answering(primary) {
             return Some((primary.clone(), outbox));
         }
-        if !may_relay {
+        if follows_others || request.relayed || hops >= MAX_HOPS {
             return None;
         }
         let routing = cx.shared.view.routing();

@@ -102,8 +102,8 @@ struct Queue {
 }
 
 /// The destination of a partition's in-flight forwards.
-#[derive(Clone, Default)]
-pub(super) enum OpenForwards {
+#[derive(Default)]
+enum OpenForwards {
     #[default]
     None,
     /// At its primary.
@@ -171,20 +171,19 @@ impl Queues {
         self.by_partition[partition.index()].forwards.load(Ordering::Acquire) > 0
     }
 
-    pub(super) fn open_forwards(&self, partition: Partition) -> OpenForwards {
-        self.by_partition[partition.index()].open_forwards.lock().clone()
+    /// Whether all of the partition's in-flight forwards went directly to `primary`.
+    pub(super) fn forwards_go_to(&self, partition: Partition, primary: &MemberName) -> bool {
+        match &*self.by_partition[partition.index()].open_forwards.lock() {
+            OpenForwards::None => true,
+            OpenForwards::To(member) => member == primary,
+            OpenForwards::Relay => false,
+        }
     }
 
     /// Whether a request can be sent directly to `primary` without overtaking another. The forwards must be locked.
     pub(super) fn is_clear_for(&self, partition: Partition, primary: &MemberName) -> bool {
         // In this order: a returned request is queued before its forward ends.
-        let takes_same_way = !self.has_forwards(partition)
-            || match &*self.by_partition[partition.index()].open_forwards.lock() {
-                OpenForwards::None => true,
-                OpenForwards::To(member) => member == primary,
-                OpenForwards::Relay => false,
-            };
-        takes_same_way && self.is_empty(partition)
+        (!self.has_forwards(partition) || self.forwards_go_to(partition, primary)) && self.is_empty(partition)
     }
 
     /// Counts a forward to `primary`, or to a relay for `None`. The forwards must be locked.
