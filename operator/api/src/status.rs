@@ -17,8 +17,8 @@ pub struct CacheClusterStatus {
     pub replicas: i32,
     /// Source of `spec.replicas`: the manifest (`spec`), the scale subresource (`scale`), or nobody (`default`).
     pub replicas_from: ReplicasFrom,
-    /// The size that the operator wrote to `spec.replicas` because the field had no owner. Absent once a user or
-    /// autoscaler sets it.
+    /// The size that the operator wrote to `spec.replicas` because the manifest omits that field, so that the default
+    /// of 3 does not misstate the size. Absent once a user or autoscaler sets it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub corrected_replicas: Option<i32>,
     /// Label selector of the pods. Autoscalers read it.
@@ -98,7 +98,8 @@ pub struct CacheClusterStatus {
     /// Problems that nodes report, each with its fix.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub problems: Vec<ProblemStatus>,
-    /// Number of connections rejected on the peer port because the caller had no certificate of this cache.
+    /// Number of connections rejected on the peer port because the caller had no certificate of this cache, since the
+    /// nodes started.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rejected_callers: Option<i64>,
     /// `Available`, `Ready`, `Reconciling`, `Stalled` and others. `kubectl describe` shows them with reasons.
@@ -129,7 +130,7 @@ pub enum ReplicasFrom {
 pub struct SizingStatus {
     /// Recommended number of nodes. With `spec.autoscaling` the cache follows it; otherwise it is only advice.
     pub recommended_replicas: i32,
-    /// Machine-readable reason for the recommendation.
+    /// Machine-readable reason for the recommendation, such as `RightSized` or `TooManyMisses`. `message` explains it.
     pub reason: SizingReason,
     /// Human-readable explanation of the recommendation.
     pub message: String,
@@ -192,7 +193,9 @@ pub enum SizingReason {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PlannedChange {
-    /// The kind of effect.
+    /// `Blocked`: not applied. `Start`, `Stop`: pods start, or all stop. `Live`: applied without a restart. `Resize`:
+    /// pods are resized in place. `Roll`: a rolling restart. `Move`: entries move between nodes. `Misses`: the hit
+    /// ratio changes.
     pub kind: ChangeKind,
     /// The effect in one sentence.
     pub message: String,
@@ -227,7 +230,8 @@ pub struct CertificateStatus {
     pub expires_at: Time,
     /// When the CA expires. It is rotated one year earlier.
     pub ca_expires_at: Time,
-    /// The value of the annotation `cache.mizuya.dev/rotatedAt` for which the last rotation was completed.
+    /// To rotate the certificates now, set the annotation `cache.mizuya.dev/rotatedAt` to any new value. That value
+    /// appears here when the rotation is complete.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rotated_at: Option<String>,
 }
@@ -267,7 +271,7 @@ pub struct QuorumStatus {
     /// Consistency guarantee. `linearizable`: every command takes effect atomically between request and reply.
     /// `read-after-write`: a read sees every acknowledged write. `bounded-staleness`: read-after-write, but hot keys
     /// may be stale by `hotKeys.nearCacheTtl`. `best-effort`: read-after-write, but both sides of a network split keep
-    /// serving.
+    /// serving. With `placement.perNode` it is `best-effort`, and nodes don't see each other's writes.
     pub consistency: String,
 }
 
@@ -299,7 +303,8 @@ pub struct Statistics {
     pub hit_percent: Option<i32>,
     /// Number of entries evicted since the nodes started.
     pub evictions: i64,
-    /// Results of comparing cached values with the database or origin. Absent without `compareOneIn`.
+    /// Results of comparing cached values with the database or origin since the nodes started. Absent until
+    /// `compareOneIn` has caused a comparison.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub accuracy: Option<Accuracy>,
     /// When these statistics were collected.

@@ -61,10 +61,11 @@ pub struct Replication {
     pub factor: i32,
     /// Number of copies that must confirm a read, from 1 to `factor`.
     pub read_quorum: i32,
-    /// Number of copies that must have a write before it is acknowledged, from 1 to `factor`.
+    /// Minimum number of in-sync copies, including the primary, from 1 to `factor`; with fewer, writes are refused.
+    /// Replication is synchronous even with `1`: a write waits for every in-sync copy.
     pub write_quorum: i32,
     /// Number of nodes that must reach each other to serve requests, or `auto` for a majority (1 with fewer than three
-    /// nodes). A cluster has at most five voters, and `auto` is a majority of the voters.
+    /// nodes). With more than five nodes, only five vote, and `auto` means three of those.
     #[schemars(schema_with = "field_schemas::member_quorum")]
     pub member_count_quorum: MemberQuorum,
 }

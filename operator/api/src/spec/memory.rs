@@ -8,9 +8,10 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Memory {
-    /// Memory for the entries of each node, such as `180Mi`; must be below the container's memory limit. The default is
-    /// 70 % of that limit, or the limit minus 96Mi if that is lower. A value larger than this is never stored. In mode
-    /// `single`, this is the `max_cost` of cc-relay and Ristretto.
+    /// Memory for the entries of each node, including replicas, such as `180Mi`; must be below the memory limit. The
+    /// default is 70 % of that limit or the limit minus 96Mi, whichever is lower, but at least a third. A higher
+    /// setting is capped at 85 % of the limit minus 32Mi. A value that does not fit is never stored. In mode `single`,
+    /// this is the `max_cost` of cc-relay and Ristretto.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_memory: Option<String>,
     /// Eviction policy: `lru` (least recently used), `lfu` (least frequently used), or `auto` for whichever currently

@@ -89,7 +89,9 @@ pub enum ServiceType {
     LoadBalancer,
 }
 
-/// Selects the pods that receive external connections arriving at a Kubernetes node.
+/// As in a Service. Only for `NodePort` and `LoadBalancer`. The default is `Local`, because `Cluster` hides a client's
+/// address from the NetworkPolicy.
+// For an optional enum, the CRD shows the type's doc comment instead of the field's.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum ExternalTrafficPolicy {
     /// Only pods on that Kubernetes node.

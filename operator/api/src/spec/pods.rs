@@ -95,11 +95,12 @@ pub struct Placement {
     /// Affinity rules, as in a pod.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub affinity: Option<Affinity>,
-    /// Spread constraints, as in a pod. By default the pods are spread over zones and hosts if possible.
+    /// Spread constraints, as in a pod. They replace the default, which spreads the pods over zones and hosts if
+    /// possible.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub topology_spread_constraints: Vec<TopologySpreadConstraint>,
-    /// `auto`: copies of a key are kept in different zones if there are enough zones. `off`: zones are ignored. The
-    /// zone is the label `topology.kubernetes.io/zone` of the Kubernetes node.
+    /// `auto`: copies of a key are kept in different zones if there are enough zones. `"off"` (quoted in YAML): zones
+    /// are ignored. The zone is the label `topology.kubernetes.io/zone` of the Kubernetes node.
     pub zones: Zones,
     /// Name of a pod label that holds the pod's zone. Only needed with a namespace-scoped operator, which cannot read
     /// Kubernetes nodes. Recent Kubernetes versions set `topology.kubernetes.io/zone` on pods; otherwise set a label in

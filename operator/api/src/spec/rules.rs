@@ -46,12 +46,14 @@ pub struct KeyRule {
     #[schemars(schema_with = "field_schemas::duration")]
     pub negative_ttl: Option<String>,
     /// Limits stale writes that race with a deletion. With `5s`, a value written within 5 seconds after its key was
-    /// deleted expires when those 5 seconds end, because its client may have read the database before the change.
+    /// deleted expires when those 5 seconds end, because its client may have read the database before the change. The
+    /// default is `5s` for the `keys` of `invalidation`, and otherwise no window.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "field_schemas::duration")]
     pub fill_window: Option<String>,
-    /// Duration of the fill lease: how long a client may take to fill a key before another client takes over, at most
-    /// `1h`. A later `FILL` stores nothing. `FETCH … LEASE` overrides it. Default: `5s`.
+    /// How long a client may take to fill a key (reload it from the database) before another client takes over, at most
+    /// `1h`. Applies to `serveStale` and to Mizuya's commands `FETCH` and `FILL`: a late `FILL` stores nothing, and
+    /// `FETCH … LEASE` overrides it. Default: `5s`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "field_schemas::duration")]
     pub fill_timeout: Option<String>,
@@ -90,7 +92,7 @@ pub struct Drill {
     /// When the drill ends, such as `2027-01-31T15:30:00Z`.
     pub until: Time,
     /// Aborts the drill if it causes more than this many misses per second. The limit is for the whole cache; each node
-    /// enforces its share.
+    /// enforces its share. If unset, there is no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_reads_per_second: Option<i32>,
     /// Delays replies by up to this time instead of causing misses, such as `200ms`. At most `10s`.

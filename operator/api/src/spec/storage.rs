@@ -18,8 +18,8 @@ pub struct Storage {
     /// again.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub storage_class_name: Option<String>,
-    /// Interval between snapshots. With `0s`, a node writes a snapshot only at shutdown. A change causes a rolling
-    /// restart.
+    /// Interval between periodic snapshots, which restore a crashed cache only with `restore: lossy`. With `0s`, a node
+    /// writes a snapshot only at shutdown. A change causes a rolling restart.
     pub snapshot_interval: String,
     /// Which snapshots are restored after all nodes were down. `strict`: only snapshots written at shutdown. `lossy`:
     /// falls back to the newest periodic snapshot, which loses later writes and brings back keys deleted since. A
