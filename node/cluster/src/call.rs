@@ -141,7 +141,7 @@ struct CachedReport {
     expires: Millis,
 }
 
-/// One call: when it happens, and what it wants done afterwards.
+/// The context of one call from the server into the protocol: shared state, time, randomness and collected effects.
 pub(crate) struct CallContext<'a> {
     pub(crate) shared: &'a Shared,
     pub(crate) clock: Clock,

@@ -35,7 +35,8 @@ pub struct Effects {
     pub erase: bool,
     /// Entries that were dropped in bulk. The server frees them in small steps, so that no core is blocked for long.
     pub discarded: Vec<Discarded>,
-    /// The sum of what commands report as their [`work`](mizuya_store::commands::CommandOutcome::work).
+    /// Estimated CPU time in nanoseconds, including the commands'
+    /// [`work`](mizuya_store::commands::CommandOutcome::work).
     pub work: usize,
 }
 

@@ -105,7 +105,7 @@ pub(crate) fn receive_appends(from: &MemberName, appends: &Appends, cx: &mut Cal
     group.changes.reserve(GROUP.min(appends.flat.len() / 16));
     while !reader.is_at_end() {
         if let Err(malformed) = group.read(&mut reader) {
-            return report(from, malformed, cx);
+            return log_malformed_once(from, malformed, cx);
         }
         if group.changes.len() > 1 {
             group.prefetch(cx);
@@ -135,7 +135,7 @@ pub(crate) fn receive_confirms(
         let confirm = match confirm {
             Ok(confirm) => confirm,
             Err(malformed) => {
-                report(from, malformed, cx);
+                log_malformed_once(from, malformed, cx);
                 break;
             }
         };
@@ -163,9 +163,9 @@ pub(crate) fn receive_confirms(
     rest.finish()
 }
 
-/// The rest of the message counts as lost, so the primary sends its changes again.
+/// Logs the first malformed message. The rest of a message counts as lost, so the primary sends its changes again.
 #[cold]
-fn report(from: &MemberName, malformed: Malformed, cx: &mut CallContext<'_>) {
+fn log_malformed_once(from: &MemberName, malformed: Malformed, cx: &mut CallContext<'_>) {
     if !cx.shared.counters.has_logged_malformed.swap(true, Ordering::Relaxed) {
         let text =
             format!("dropped a malformed replication message from {from}: {malformed}; later ones are not logged");

@@ -277,6 +277,7 @@ struct Wait {
     /// How many bytes to read; 0 pauses reading.
     wanted: usize,
     throttled: Option<Box<ThrottledRead>>,
+    /// Whether to write the pending output as soon as the socket is writable.
     writes: bool,
     awaits_replies: bool,
     deadline: Option<Instant>,

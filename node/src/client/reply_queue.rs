@@ -43,11 +43,13 @@ pub(super) struct SingleRequest {
     pub(super) partition: Partition,
     /// How many requests it counts as in [`ReplyQueue::in_flight`].
     pub(super) weight: u32,
+    /// Size of the request's arguments.
     pub(super) bytes: u32,
 }
 
 enum ReplyState {
     Ready(Reply),
+    /// A request for one partition is unanswered.
     Single(SingleRequest),
     /// At least one part is unanswered.
     Parts(Box<Parts>),
@@ -107,6 +109,7 @@ pub(super) enum Received {
     Nothing,
     /// Replies that other members hold are not needed, because another part of their request has failed.
     Forget(Vec<u64>),
+    /// The node wants to close the connection: see [`LateReply::Close`].
     Close,
 }
 
@@ -126,6 +129,7 @@ pub(super) struct ReplyQueue {
     waiting_bytes: usize,
     /// Size of the replies that other members buffer.
     remote_kib: u32,
+    /// The partitions with unanswered requests (rule F2, order of commands).
     awaited: AwaitedPartitions,
 }
 

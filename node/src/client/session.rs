@@ -171,6 +171,7 @@ impl Session {
         self.close_state == CloseState::Broken
     }
 
+    /// Whether the connection is closing because of a protocol error, such as an oversized request.
     pub(super) fn is_refused(&self) -> bool {
         self.close_state == CloseState::Refused
     }
@@ -265,6 +266,7 @@ impl Session {
         }
     }
 
+    /// Delays the replies if a drill slows down this read.
     fn delay(&mut self, group: &CommandGroup<'_>, parsed: &ParsedCommand) {
         let (ParsedKind::OneKey(KeyCommand { command, .. }, args) | ParsedKind::Other(command, args)) = &parsed.kind
         else {

@@ -23,9 +23,9 @@ pub enum LateReply {
     Whole(Reply),
     /// A part of it, or where it is.
     Long(LongReply),
-    /// None: the connection must end, because its client doesn't read and memory is short.
+    /// Not a reply: the connection must end, because its client doesn't read and memory is short.
     Close,
-    /// None: pushes wait for the connection, or its interests are confirmed.
+    /// Not a reply: pushes wait for the connection, or all members have confirmed what it subscribes to or tracks.
     Wake,
 }
 
@@ -81,6 +81,7 @@ const INTERNAL: u64 = 1 << 63;
 #[derive(Default)]
 pub struct ReplyRouter {
     connections: RwLock<HashMap<u64, ReplySender>>,
+    /// The most recently assigned connection number.
     last: AtomicU64,
     /// How many of them are internal.
     internal: AtomicU64,

@@ -41,6 +41,7 @@ const PREFETCH: usize = 32;
 
 pub(super) struct IncomingStreams {
     port: PeerPort,
+    /// One permit per open stream, up to [`MAX_STREAMS`].
     places: Arc<Semaphore>,
     open: Mutex<OpenStreams>,
 }

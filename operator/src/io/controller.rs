@@ -49,6 +49,7 @@ const TOLERATED_REFUSAL: Duration = Duration::from_secs(10);
 const TOLERATED_FAILURE: Duration = Duration::from_mins(1);
 /// A write that gets the same 404, 409 or 429 for this long stalls the cluster.
 const TOLERATED_CONFLICT: Duration = Duration::from_secs(30);
+/// TTL of the entries in `failing_since` and `conflicts`.
 const FAILURE_MAX_AGE: Duration = Duration::from_hours(1);
 
 /// Why a reconcile ended early.
@@ -70,6 +71,7 @@ pub struct Reconciler {
     observer: Observer,
     applier: Applier,
     status_writer: StatusWriter,
+    /// Resource versions of the last status writes, shared with the observer and the status writer.
     written: Arc<WrittenVersions>,
     /// When observation began to fail, per cluster.
     failing_since: ExpiringCache<(), Instant>,

@@ -162,7 +162,7 @@ impl Observer {
         let credentials = self.credentials(&objects.cluster).await?;
         // A new cluster that waits for a Secret creates nothing, so it need not know yet whether its names are free.
         if credentials.problem.is_none() || !objects.children.is_empty() {
-            self.read_missing(&mut objects).await?;
+            self.read_missing_children(&mut objects).await?;
         }
         let kubernetes = Box::pin(self.kubernetes_state(objects)).await?;
         let replies = self.poll(&kubernetes, &kubernetes.nodes_to_poll(random)).await;
@@ -329,7 +329,8 @@ impl Observer {
         Ok(is_complete.then_some(objects))
     }
 
-    async fn read_missing(&self, objects: &mut Objects) -> Result<()> {
+    /// Reads the children that the spec needs and `objects` lacks from the API server, and the cluster's own Secrets.
+    async fn read_missing_children(&self, objects: &mut Objects) -> Result<()> {
         let id = Identity::of(&objects.cluster);
         let is_missing =
             |child: &Child| child.is_part_of(&objects.cluster.spec) && !objects.children.contains_key(child);
@@ -387,6 +388,7 @@ impl Observer {
         Ok(revisions)
     }
 
+    /// Collects a cluster's objects from the watch caches, which have no Secrets.
     fn cached(&self, cluster: &CacheCluster, id: &Identity) -> Result<Objects> {
         let mut children = BTreeMap::new();
         for child in Child::ALL {
@@ -422,7 +424,7 @@ impl Observer {
             }
         }
         for child in changing.iter().filter(|child| !matches!(child, Child::StatefulSet | Child::DisruptionBudget)) {
-            // Removing the child makes `read_missing` fetch it.
+            // Removing the child makes `read_missing_children` fetch it.
             objects.children.remove(child);
         }
         // Read the pods after the budget, so that a pod evicted under an earlier budget is seen as terminating.

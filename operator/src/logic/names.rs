@@ -204,6 +204,7 @@ impl Identity {
         Self { name: part(&meta.name), namespace: part(&meta.namespace), uid: part(&meta.uid) }
     }
 
+    /// Returns the namespace and name without the UID, which is the key of the work queue.
     pub fn cluster(&self) -> ClusterName {
         ClusterName { namespace: self.namespace.clone(), name: self.name.clone() }
     }

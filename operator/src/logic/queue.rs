@@ -92,7 +92,9 @@ struct Entry {
 
 #[derive(Clone, Copy)]
 enum QueueState {
+    /// The next reconcile may start from `until` on.
     Waiting { trigger: Trigger, until: Duration },
+    /// `woken_by` is the most urgent trigger since the reconcile started, which causes another one.
     Running { woken_by: Option<Trigger> },
 }
 

@@ -39,6 +39,7 @@ pub struct Append {
 pub struct Appends {
     /// The sender's monotonic clock, to which the records' deadlines refer (rule W9, remaining time).
     pub sent: Millis,
+    /// The appends and their records in the varint encoding, without long values.
     pub flat: Bytes,
     /// Long values, in the order of their records.
     pub long_data: Vec<Bytes>,

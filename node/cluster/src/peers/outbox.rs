@@ -215,6 +215,7 @@ impl Outbox {
         Some(next)
     }
 
+    /// Runs `change` on the rate limiter for full-sync chunks to this peer, under the lock.
     pub(crate) fn pace<T>(&self, change: impl FnOnce(&mut Pace) -> T) -> T {
         change(&mut self.inner.lock().pace)
     }

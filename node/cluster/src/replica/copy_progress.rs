@@ -101,10 +101,12 @@ impl CopyProgress {
         }
     }
 
+    /// Whether `member` holds this replica.
     pub(super) fn is_on(&self, member: MemberId) -> bool {
         self.copy_id.member == member
     }
 
+    /// Whether anything is left to send: a position request, changes up to `last`, a read barrier, a digest or a chunk.
     pub(super) fn wants_more(&self, last: u64, read_barrier: u64) -> bool {
         self.flow.position.is_none_or(|position| position.sent < last)
             || self.flow.read_barrier_sent < read_barrier

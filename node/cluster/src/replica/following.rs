@@ -32,10 +32,11 @@ pub struct AppendOutcome {
     pub differs: bool,
 }
 
+/// The state of a copy in the follower role: its primary, its sync progress and its next confirmation.
 pub(super) struct Following {
     pub(super) epoch: PartitionEpoch,
     pub(super) primary: MemberName,
-    /// As in the topology.
+    /// Epoch of the topology that added or demoted this replica.
     pub(super) since: u64,
     pub(super) state: FollowerState,
     /// `None` if the replica is complete.
@@ -59,10 +60,12 @@ pub(super) struct IncompleteEntry {
 pub(super) enum FollowerState {
     /// The primary never restarts its sync, so a message that says otherwise is outdated.
     InSync,
+    /// No longer in sync, but it has every acknowledged write and may be promoted.
     Eligible {
         /// The replica was added or demoted since it was last complete, so the primary may restart its sync.
         may_start_over: bool,
     },
+    /// Still syncing: it may lack acknowledged writes.
     Building {
         /// As for the variant above.
         may_start_over: bool,
@@ -82,6 +85,7 @@ pub(super) struct Missing {
 #[derive(Default)]
 pub(super) struct NextConfirmation {
     is_due: bool,
+    /// A message did not continue this replica's log or sync: see [`Confirm::gap`].
     gap: bool,
     read_barrier: u64,
     /// Asks the primary to evict, because this member is over its memory budget.

@@ -32,11 +32,13 @@ pub(super) struct Log {
     atomic_ranges: VecDeque<(u64, u64)>,
 }
 
+/// The index entry of one record in [`Log::flat`].
 struct Slot {
     version: Version,
     /// Offset of the encoded record.
     offset: usize,
     length: usize,
+    /// A long value, which is kept by reference instead of being copied into the record: see [`LONG_DATA`].
     long_data: Option<Bytes>,
 }
 
@@ -49,6 +51,7 @@ impl Slot {
 /// Consecutive records, for one append.
 #[derive(Clone, Copy)]
 pub(super) struct Span {
+    /// Index of the first record in [`Log::slots`].
     first: usize,
     /// Version of the change before them.
     pub(super) previous: Version,

@@ -22,7 +22,10 @@ pub(super) struct Primary {
     /// Since when writes wait for copies that are being built.
     pub(super) building_since: Option<Millis>,
     pub(super) reads: VecDeque<PendingRead>,
+    /// The highest acknowledged sequence. A replica must confirm it to become in sync.
     pub(super) acknowledged: u64,
+    /// Counts quorum reads. A replica that echoes the number confirms that this member was still its primary after that
+    /// read, like the heartbeat round of Raft's `ReadIndex` (rule Q1, confirmed reads).
     pub(super) read_barrier: u64,
     /// Since when the primary is frozen for a handover, because it has accepted a topology that moves its role.
     pub(super) frozen_since: Option<Millis>,

@@ -84,6 +84,8 @@ impl Replica {
         }
     }
 
+    /// Adds the primary's next append for the replica on `to`, and a chunk if one is due and allowed. Returns `None` if
+    /// `to` has no replica, or its position is not known yet.
     fn stream_for(
         &mut self,
         to: &MemberName,

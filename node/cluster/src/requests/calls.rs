@@ -162,7 +162,7 @@ impl Requests {
         let Some(commands) = call.commands() else { return };
         for step in commands.steps.iter().filter(|step| step.access() == Access::Write) {
             if let Step::Command(_, args) = step {
-                Self::free_memory(&borrow_args(args), cx);
+                Self::evict_if_needed(&borrow_args(args), cx);
             }
         }
     }

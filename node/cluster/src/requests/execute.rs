@@ -65,6 +65,7 @@ pub(super) struct Executed {
     pub(super) reply: Reply,
     /// Sequence of its last change, if it made any.
     pub(super) last_change: Option<u64>,
+    /// Number of changes that it made.
     changes: usize,
     /// Bytes of the values that it stored.
     pub(super) written: usize,
@@ -203,8 +204,9 @@ impl Requests {
         true
     }
 
+    /// Evicts entries if a write with these arguments would exceed the memory budget.
     #[inline]
-    pub(super) fn free_memory(args: &Args<'_>, cx: &mut CallContext<'_>) {
+    pub(super) fn evict_if_needed(args: &Args<'_>, cx: &mut CallContext<'_>) {
         if !cx.shared.partitions.has_memory_for(args) {
             cx.shared.partitions.evict_for_write(args, &mut cx.eviction_context());
         }
@@ -222,7 +224,7 @@ impl Requests {
         let partitions = &cx.shared.partitions;
         let writes = requirements.access == Access::Write;
         if writes {
-            Self::free_memory(requirements.args, cx);
+            Self::evict_if_needed(requirements.args, cx);
             if requirements.may_grow && partitions.is_growing_too_fast() {
                 return Err(Execution::RetryUntil(deadline));
             }

@@ -32,7 +32,7 @@ const MAX_WORK_PER_CALL: usize = 20_000_000;
 
 pub(super) struct Queued {
     pub(super) request: Envelope,
-    /// How long it may wait.
+    /// The time at which the request fails if it is still queued.
     pub(super) deadline: Millis,
     /// The minimum topology counter that the request needs.
     pub(super) epoch: u64,

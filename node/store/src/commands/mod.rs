@@ -111,7 +111,7 @@ pub struct Context<'a> {
     pub hint: Option<LookupHint>,
     /// Per-prefix policies, such as default TTLs and stampede protection.
     pub rules: &'a Rules,
-    /// Identifies the command's sender. Unchanged when the command is retried.
+    /// Cluster-wide id of the client's request, for writes too. Unchanged when the command is retried.
     pub reader: u64,
     /// `None`: reads must not return changes, so no fill lease is granted. See `refill`.
     pub fills: Option<&'a FillBudget>,

@@ -70,7 +70,7 @@ impl Observed {
         self.kubernetes.removed_pods().filter(|(ordinal, pod)| self.is_left_behind(*ordinal, pod)).map(|(_, pod)| pod)
     }
 
-    /// See [`Self::left_behind`].
+    /// Whether the pod is on a lost Kubernetes node, and the nodes that replied no longer list it as a member.
     pub fn is_left_behind(&self, ordinal: u32, pod: &PodState) -> bool {
         let is_member = self.nodes.all_members().any(|member| self.nodes.ordinal(member) == Some(ordinal));
         self.is_on_lost_node(pod) && !is_member && !self.nodes.none_replied()

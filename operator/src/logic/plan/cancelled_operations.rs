@@ -38,7 +38,7 @@ pub fn cancelled_drains(observed: &Observed, current_pod: Option<u32>) -> Vec<Ca
     let cancelled = serving_members(observed, current_pod).filter_map(|(ordinal, member)| {
         let was_removal = member.state() == MemberState::Cordoned || is_leaving(member, Intent::Depart);
         let is_cancelled_restart =
-            is_leaving(member, Intent::Restart) && has_drained_past_grace_period(observed, ordinal);
+            is_leaving(member, Intent::Restart) && drain_outlasted_grace_period(observed, ordinal);
         (was_removal || is_cancelled_restart).then_some(CancelledDrain { member: ordinal, was_removal })
     });
     cancelled.collect()
@@ -67,7 +67,8 @@ fn serving_members(observed: &Observed, except: Option<u32>) -> impl Iterator<It
     serving.filter_map(|(ordinal, _)| Some((*ordinal, observed.nodes.member(*ordinal)?)))
 }
 
-fn has_drained_past_grace_period(observed: &Observed, ordinal: u32) -> bool {
+/// Whether the status has shown a restart drain of this pod for more than [`SELF_DRAIN_SECONDS`].
+fn drain_outlasted_grace_period(observed: &Observed, ordinal: u32) -> bool {
     let status = observed.kubernetes.cluster.status.as_ref();
     let Some(drain) = status.and_then(|status| status.drain.as_ref()) else { return false };
     drain.pod == observed.id().pod(ordinal)

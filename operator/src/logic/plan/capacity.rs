@@ -26,7 +26,7 @@ pub struct ClusterSize {
 }
 
 impl ClusterSize {
-    /// Builds the layout of the given pods from their reported budgets. Returns `None` if no budget is known.
+    /// Counts the given pods and takes their smallest reported budget. Returns `None` if no budget is known.
     pub fn of(observed: &Observed, ordinals: &[u32]) -> Option<Self> {
         let budget = ordinals.iter().filter_map(|ordinal| observed.nodes.budget(*ordinal)).min()?;
         Some(Self { nodes: ordinals.len() as u32, budget })
@@ -56,6 +56,7 @@ fn copies(observed: &Observed, nodes: u32) -> u32 {
 /// Why the entries do not fit. Displays as a clause for the status.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Shortfall {
+    /// Bytes of the entries, without replicas.
     entries: u64,
     capacity: u64,
     nodes: u32,

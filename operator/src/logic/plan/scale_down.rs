@@ -175,6 +175,7 @@ impl Removal<'_> {
         self.observed.nodes.member(self.ordinal)
     }
 
+    /// Plans this stage of the removal, with `text` as its progress message.
     fn at(&self, stage: RemovalStage, text: String) -> PlannedOperation {
         Operation::Remove { ordinal: self.ordinal, stage }.with_progress(in_progress(text))
     }
@@ -245,6 +246,7 @@ impl Removal<'_> {
         self.remaining_nodes().len() as u32 >= self.replication_factor_after_removal()
     }
 
+    /// Returns the ordinals below this pod, except those whose member is down.
     fn remaining_nodes(&self) -> Vec<u32> {
         let is_down = |ordinal: &u32| {
             self.observed.nodes.member(*ordinal).is_some_and(|member| member.state() == MemberState::Down)

@@ -120,12 +120,14 @@ fn loads(reconciled: &Reconciled<'_>) -> Option<LoadsStatus> {
     })
 }
 
+/// Returns the size that the operator last wrote to `spec.replicas`, as long as nobody else sets that field.
 fn corrected_replicas(reconciled: &Reconciled<'_>) -> Option<i32> {
     let written = reconciled.written_replicas().map(|replicas| replicas as i32);
     let is_unmanaged = reconciled.observed.kubernetes.replicas_from() == ReplicasFrom::Default;
     written.or(reconciled.previous.corrected_replicas).filter(|_| is_unmanaged)
 }
 
+/// Returns the bytes of entries that the first `replicas` pods can hold, counting each key once.
 fn capacity(observed: &Observed, replicas: u32) -> Option<i64> {
     let ordinals: Vec<u32> = (0..replicas).collect();
     ClusterSize::of(observed, &ordinals)?.capacity(observed).try_into().ok()
