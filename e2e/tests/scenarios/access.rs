@@ -139,7 +139,7 @@ async fn has_a_wrong_key_for_a_while(
     wrong["tls.key"] = issuer.sign("guarded")?["tls.key"].clone();
     scenario.apply_secret("certificate", wrong).await?;
     let stalled = cache.wait_for_condition("Stalled", "True", CHANGE_LIMIT).await?;
-    ensure!(stalled.message.contains("tls.key does not fit tls.crt"), "{}", stalled.message);
+    ensure!(stalled.message.contains("tls.key does not match tls.crt"), "{}", stalled.message);
     let running = cache.pod(0);
     // A change of the pod makes the kubelet update its files at once.
     scenario.kubectl(&["annotate", "pod", &running, "example.com/changed=yes"]).await?;

@@ -103,6 +103,6 @@ mod tests {
         assert_eq!((issued.issued_at, issued.expires_at, &issued.names), (2_000_000, 2_000_005, &subject.names));
         assert!(issued.is_issued_by(ours.certificate()) && !issued.is_issued_by(other.certificate()));
         let error = Authority::load(ours.key_pem().as_bytes(), other.certificate.pem.as_bytes()).err().unwrap();
-        assert_eq!(error.to_string(), "ca.key does not fit ca.crt");
+        assert_eq!(error.to_string(), "ca.key does not match ca.crt");
     }
 }

@@ -111,7 +111,7 @@ mod tests {
         files.insert(CA_CERTIFICATE.to_owned(), authority.certificate().pem.clone().into_bytes());
         assert!(server(&files, ClientCertificates::Required).is_ok() && mutual_client(&files).is_ok());
         for (name, content, expected) in [
-            (KEY, &issue()[KEY][..], "tls.key does not fit tls.crt"),
+            (KEY, &issue()[KEY][..], "tls.key does not match tls.crt"),
             (KEY, b"key", "tls.key is not a key in PEM format"),
             (CERTIFICATE, b"certificate", "tls.crt has no certificate in PEM format"),
             (CA_CERTIFICATE, b"", "ca.crt is missing"),
