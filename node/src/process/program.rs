@@ -68,7 +68,7 @@ fn check_config(file: &Path) -> anyhow::Result<ExitCode> {
         settings.mode,
         quorums.members,
         quorums.factor,
-        quorums.member_count.resolve(quorums.members)
+        quorums.member_quorum()
     );
     Ok(ExitCode::SUCCESS)
 }

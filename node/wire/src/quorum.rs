@@ -99,7 +99,7 @@ impl Consistency {
         let voters = members.min(MAX_VOTERS);
         if members <= 1 {
             Self::Linearizable
-        } else if 2 * quorums.member_count.resolve(voters) <= voters {
+        } else if 2 * quorums.member_quorum() <= voters {
             Self::BestEffort
         } else if read == 1 && !near_cache_ttl.is_zero() {
             Self::BoundedStaleness
@@ -127,10 +127,15 @@ pub struct Quorums {
 }
 
 impl Quorums {
+    /// The number of voters that must be reachable while all members run.
+    pub fn member_quorum(&self) -> u32 {
+        self.member_count.resolve(self.members.min(MAX_VOTERS))
+    }
+
     /// Warnings about valid combinations that survive fewer failures than one would expect. Each says how to fix it.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
-        let quorum = self.member_count.resolve(self.members);
+        let quorum = self.member_quorum();
         if self.members == 1 {
             warnings.push(
                 "a single member loses all keys when it stops, unless it has a volume; use two or more".to_owned(),
@@ -175,6 +180,12 @@ mod tests {
         let resolved: Vec<u32> = (1..=7).map(|n| MemberQuorum::Auto.resolve(n)).collect();
         assert_eq!(resolved, [1, 1, 2, 3, 3, 4, 4]);
         assert_eq!(MemberQuorum::Fixed(2).resolve(5), 2);
+    }
+
+    #[test]
+    fn members_without_a_vote_do_not_raise_the_quorum() {
+        let quorums = Quorums { members: 9, factor: 2, read: 1, write: 1, member_count: MemberQuorum::Auto };
+        assert_eq!(quorums.member_quorum(), 3);
     }
 
     #[test]

@@ -264,7 +264,7 @@ pub struct FirewallPort {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct QuorumStatus {
-    /// Number of nodes that must reach each other to serve requests.
+    /// Number of voters that must be reachable to serve requests. At most five nodes are voters.
     pub members: i32,
     /// Copies of each key: `replication.factor`, or the number of nodes if that is lower.
     pub copies: i32,

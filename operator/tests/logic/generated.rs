@@ -21,6 +21,16 @@ fn the_crd_file_is_up_to_date() {
     assert_same("crds/cache.mizuya.dev_cacheclusters.yaml", "crd", &expected);
 }
 
+/// kubectl and Helm read YAML 1.1, in which these words are booleans. Our serializer does not quote them.
+#[test]
+fn no_value_in_the_crd_is_a_boolean_for_kubectl() {
+    let yaml = to_yaml("", &[serde_json::to_value(crd::crd().unwrap()).unwrap()]).unwrap();
+    for line in yaml.lines().map(str::trim) {
+        let value = line.strip_prefix("- ").or_else(|| line.strip_prefix("default: ")).unwrap_or_default();
+        assert!(!["on", "off", "yes", "no", "y", "n"].contains(&value.to_lowercase().as_str()), "{line}");
+    }
+}
+
 #[test]
 fn the_install_files_are_up_to_date() {
     let base = objects(&Install::default());

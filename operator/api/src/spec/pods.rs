@@ -75,7 +75,7 @@ pub enum Zones {
     #[default]
     Auto,
     /// Zones are ignored.
-    Off,
+    Disabled,
 }
 
 /// Scheduling of the pods, and zone-aware placement of copies.
@@ -99,8 +99,8 @@ pub struct Placement {
     /// possible.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub topology_spread_constraints: Vec<TopologySpreadConstraint>,
-    /// `auto`: copies of a key are kept in different zones if there are enough zones. `"off"` (quoted in YAML): zones
-    /// are ignored. The zone is the label `topology.kubernetes.io/zone` of the Kubernetes node.
+    /// `auto`: copies of a key are kept in different zones if there are enough zones. `disabled`: zones are
+    /// ignored. The zone is the label `topology.kubernetes.io/zone` of the Kubernetes node.
     pub zones: Zones,
     /// Name of a pod label that holds the pod's zone. Only needed with a namespace-scoped operator, which cannot read
     /// Kubernetes nodes. Recent Kubernetes versions set `topology.kubernetes.io/zone` on pods; otherwise set a label in

@@ -144,7 +144,7 @@ fn container(desired: &DesiredState<'_>) -> Container {
 /// the operator writes (rule O13, zones). `None` if zones are off or unknown.
 fn zone_field(desired: &DesiredState<'_>) -> Option<String> {
     let spec = &desired.cluster.spec;
-    if spec.mode != Mode::Ha || spec.placement.zones == Zones::Off {
+    if spec.mode != Mode::Ha || spec.placement.zones == Zones::Disabled {
         return None;
     }
     let label = spec.placement.zone_label.as_ref().map(|label| format!("metadata.labels['{label}']"));

@@ -555,7 +555,7 @@ fn zones_known(reconciled: &Reconciled<'_>) -> ConditionValue {
             _ => zone_spread(reconciled, &names),
         }
     };
-    if kubernetes.cluster.spec.mode != Mode::Ha || placement.zones == Zones::Off {
+    if kubernetes.cluster.spec.mode != Mode::Ha || placement.zones == Zones::Disabled {
         return ConditionValue::no(KIND, Reason::ZonesOff, "copies are placed without regard to zones");
     }
     if let Some(label) = &placement.zone_label {

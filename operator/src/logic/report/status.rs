@@ -159,7 +159,7 @@ fn quorum(observed: &Observed, replicas: u32) -> QuorumStatus {
         Consistency::of(quorums, near_cache_ttl)
     };
     QuorumStatus {
-        members: quorums.member_count.resolve(replicas) as i32,
+        members: quorums.member_quorum() as i32,
         copies: quorums.factor.min(replicas) as i32,
         consistency: consistency.to_string(),
     }

@@ -93,7 +93,8 @@ fn without_the_right_to_read_kubernetes_nodes_zones_come_from_a_label_or_are_off
         world.nodes.zone = "a".to_owned();
         assert_eq!((zone_annotations(&world).len(), zone_field(&world)), (0, (field, "SingleZone".to_owned())));
     }
-    let world = cluster_in_zones(Placement { zones: Zones::Off, ..Placement::default() }, KubernetesNodes::Readable);
+    let world =
+        cluster_in_zones(Placement { zones: Zones::Disabled, ..Placement::default() }, KubernetesNodes::Readable);
     assert_eq!((zone_annotations(&world).len(), zone_field(&world)), (0, (None, "ZonesOff".to_owned())));
 }
 
