@@ -141,7 +141,7 @@ fn container(desired: &DesiredState<'_>) -> Container {
 }
 
 /// Returns the downward API path of the pod's zone: the user's label (`placement.zoneLabel`), or the annotation that
-/// the operator writes (rule O13, zones). `None` if zones are off or unknown.
+/// the operator writes (rule O13, zones). `None` if zones are disabled or unknown.
 fn zone_field(desired: &DesiredState<'_>) -> Option<String> {
     let spec = &desired.cluster.spec;
     if spec.mode != Mode::Ha || spec.placement.zones == Zones::Disabled {

@@ -572,7 +572,7 @@ fn zones_known(reconciled: &Reconciled<'_>) -> ConditionValue {
     }
     if !observed.operator.reads_nodes {
         let message = "the operator is installed for one namespace and cannot read Kubernetes nodes: set \
-                       placement.zoneLabel to a pod label that holds the zone, or set placement.zones to off";
+                       placement.zoneLabel to a pod label that holds the zone, or set placement.zones to disabled";
         return ConditionValue::no(KIND, Reason::NodesNotReadable, message);
     }
     if kubernetes.pods.values().any(|pod| pod.zone.as_deref() == Some(NO_ZONE)) {
