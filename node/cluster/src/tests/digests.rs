@@ -50,7 +50,7 @@ fn a_copy_that_differs_is_found_in_the_background_told_once_and_built_anew() {
     assert_eq!(net.errors_within(COMPARE_EVERY * 2), Vec::<String>::new());
     net.damage(1, partition);
     let told = net.errors_within(COMPARE_EVERY * 3);
-    assert!(matches!(&told[..], [text] if text.contains("differs from a's")), "{told:?}");
+    assert!(matches!(&told[..], [text] if text.contains("differs from its primary a")), "{told:?}");
     assert_eq!((net.diverged(0), net.diverged(1), net.entries(1, partition)), (0, 1, 1));
     assert!(net.is_whole());
 }

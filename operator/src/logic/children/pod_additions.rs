@@ -247,7 +247,7 @@ mod tests {
                 node("volumeMounts", json!([{ "name": "x", "mountPath": "/etc/mizuya/security" }])),
                 "spec.containers[node].volumeMounts: /etc/mizuya/security",
             ),
-            (json!({ "spec": { "volumes": [{ "name": "data", "emptyDir": {} }] } }), "spec.volumes[data] has the name"),
+            (json!({ "spec": { "volumes": [{ "name": "data", "emptyDir": {} }] } }), "spec.volumes[data] has a name"),
             (
                 json!({ "spec": { "volumes": [{ "name": "x", "$patch": "delete" }] } }),
                 "spec.volumes[0].$patch is not a pod field",
