@@ -293,7 +293,7 @@ spec:
                 type: string
               leaveTimeout:
                 default: 5s
-                description: 'Timeout for a stopping node to hand over its partitions, at most `4m`. A change causes a rolling restart. Default: `5s`.'
+                description: 'Timeout for a stopping node to hand over its partitions, at most `4m`. It then stops anyway, and keys without an in-sync copy on another node can be lost. A change causes a rolling restart. Default: `5s`.'
                 maxLength: 1024
                 type: string
               loads:
@@ -429,7 +429,7 @@ spec:
                                 maxLength: 16
                                 type: string
                               maxReadsPerSecond:
-                                description: Aborts the drill if it causes more than this many misses per second. The limit is for the whole cache; each node enforces its share.
+                                description: Aborts the drill if it causes more than this many misses per second. The limit is for the whole cache; each node enforces its share. If unset, there is no limit.
                                 format: int32
                                 type: integer
                               percent:
@@ -452,11 +452,11 @@ spec:
                             description: Evicts these entries only when their node has no others. Use it for data that cannot be reloaded, such as sessions.
                             type: boolean
                           fillTimeout:
-                            description: 'Duration of the fill lease: how long a client may take to fill a key before another client takes over, at most `1h`. A later `FILL` stores nothing. `FETCH … LEASE` overrides it. Default: `5s`.'
+                            description: 'How long a client may take to fill a key (reload it from the database) before another client takes over, at most `1h`. Applies to `serveStale` and to Mizuya''s commands `FETCH` and `FILL`: a late `FILL` stores nothing, and `FETCH … LEASE` overrides it. Default: `5s`.'
                             maxLength: 16
                             type: string
                           fillWindow:
-                            description: Limits stale writes that race with a deletion. With `5s`, a value written within 5 seconds after its key was deleted expires when those 5 seconds end, because its client may have read the database before the change.
+                            description: Limits stale writes that race with a deletion. With `5s`, a value written within 5 seconds after its key was deleted expires when those 5 seconds end, because its client may have read the database before the change. The default is `5s` for the `keys` of `invalidation`, and otherwise no window.
                             maxLength: 16
                             type: string
                           jitterPercent:
@@ -536,7 +536,7 @@ spec:
                     - volatile-lru
                     type: string
                   maxMemory:
-                    description: Memory for the entries of each node, such as `180Mi`; must be below the container's memory limit. The default is 70 % of that limit, or the limit minus 96Mi if that is lower. A value larger than this is never stored. In mode `single`, this is the `max_cost` of cc-relay and Ristretto.
+                    description: Memory for the entries of each node, including replicas, such as `180Mi`; must be below the memory limit. The default is 70 % of that limit or the limit minus 96Mi, whichever is lower, but at least a third. A higher setting is capped at 85 % of the limit minus 32Mi. A value that does not fit is never stored. In mode `single`, this is the `max_cost` of cc-relay and Ristretto.
                     maxLength: 1024
                     type: string
                 type: object
@@ -1430,7 +1430,7 @@ spec:
                     maxItems: 32
                     type: array
                   topologySpreadConstraints:
-                    description: Spread constraints, as in a pod. By default the pods are spread over zones and hosts if possible.
+                    description: Spread constraints, as in a pod. They replace the default, which spreads the pods over zones and hosts if possible.
                     items:
                       description: TopologySpreadConstraint specifies how to spread matching pods among the given topology.
                       properties:
@@ -1527,10 +1527,10 @@ spec:
                     type: string
                   zones:
                     default: auto
-                    description: '`auto`: copies of a key are kept in different zones if there are enough zones. `off`: zones are ignored. The zone is the label `topology.kubernetes.io/zone` of the Kubernetes node. Default: `auto`.'
+                    description: '`auto`: copies of a key are kept in different zones if there are enough zones. `disabled`: zones are ignored. The zone is the label `topology.kubernetes.io/zone` of the Kubernetes node. Default: `auto`.'
                     enum:
                     - auto
-                    - off
+                    - disabled
                     type: string
                 type: object
                 x-kubernetes-validations:
@@ -1614,7 +1614,7 @@ spec:
                     type: integer
                   memberCountQuorum:
                     default: auto
-                    description: 'Number of nodes that must reach each other to serve requests, or `auto` for a majority (1 with fewer than three nodes). A cluster has at most five voters, and `auto` is a majority of the voters. Default: `auto`.'
+                    description: 'Number of nodes that must reach each other to serve requests, or `auto` for a majority (1 with fewer than three nodes). With more than five nodes, only five vote, and `auto` means three of those. Default: `auto`.'
                     x-kubernetes-int-or-string: true
                   readQuorum:
                     default: 1
@@ -1623,7 +1623,7 @@ spec:
                     type: integer
                   writeQuorum:
                     default: 1
-                    description: 'Number of copies that must have a write before it is acknowledged, from 1 to `factor`. Default: `1`.'
+                    description: 'Minimum number of in-sync copies, including the primary, from 1 to `factor`; with fewer, writes are refused. Replication is synchronous even with `1`: a write waits for every in-sync copy. Default: `1`.'
                     format: int32
                     type: integer
                 type: object
@@ -1681,7 +1681,7 @@ spec:
                           maxLength: 16
                           type: string
                         maxReadsPerSecond:
-                          description: Aborts the drill if it causes more than this many misses per second. The limit is for the whole cache; each node enforces its share.
+                          description: Aborts the drill if it causes more than this many misses per second. The limit is for the whole cache; each node enforces its share. If unset, there is no limit.
                           format: int32
                           type: integer
                         percent:
@@ -1704,11 +1704,11 @@ spec:
                       description: Evicts these entries only when their node has no others. Use it for data that cannot be reloaded, such as sessions.
                       type: boolean
                     fillTimeout:
-                      description: 'Duration of the fill lease: how long a client may take to fill a key before another client takes over, at most `1h`. A later `FILL` stores nothing. `FETCH … LEASE` overrides it. Default: `5s`.'
+                      description: 'How long a client may take to fill a key (reload it from the database) before another client takes over, at most `1h`. Applies to `serveStale` and to Mizuya''s commands `FETCH` and `FILL`: a late `FILL` stores nothing, and `FETCH … LEASE` overrides it. Default: `5s`.'
                       maxLength: 16
                       type: string
                     fillWindow:
-                      description: Limits stale writes that race with a deletion. With `5s`, a value written within 5 seconds after its key was deleted expires when those 5 seconds end, because its client may have read the database before the change.
+                      description: Limits stale writes that race with a deletion. With `5s`, a value written within 5 seconds after its key was deleted expires when those 5 seconds end, because its client may have read the database before the change. The default is `5s` for the `keys` of `invalidation`, and otherwise no window.
                       maxLength: 16
                       type: string
                     jitterPercent:
@@ -1815,7 +1815,7 @@ spec:
                     pattern: ^([A-Za-z0-9._-]+|\[[0-9A-Fa-f:.]+\]):[1-9][0-9]{0,4}$
                     type: string
                   externalTrafficPolicy:
-                    description: Selects the pods that receive external connections arriving at a Kubernetes node.
+                    description: As in a Service. Only for `NodePort` and `LoadBalancer`. The default is `Local`, because `Cluster` hides a client's address from the NetworkPolicy.
                     enum:
                     - Local
                     - Cluster
@@ -1931,7 +1931,7 @@ spec:
                     type: string
                   snapshotInterval:
                     default: 5m
-                    description: 'Interval between snapshots. With `0s`, a node writes a snapshot only at shutdown. A change causes a rolling restart. Default: `5m`.'
+                    description: 'Interval between periodic snapshots, which restore a crashed cache only with `restore: lossy`. With `0s`, a node writes a snapshot only at shutdown. A change causes a rolling restart. Default: `5m`.'
                     maxLength: 1024
                     type: string
                   storageClassName:
@@ -2149,7 +2149,7 @@ spec:
                     format: date-time
                     type: string
                   rotatedAt:
-                    description: The value of the annotation `cache.mizuya.dev/rotatedAt` for which the last rotation was completed.
+                    description: To rotate the certificates now, set the annotation `cache.mizuya.dev/rotatedAt` to any new value. That value appears here when the rotation is complete.
                     maxLength: 1024
                     type: string
                 required:
@@ -2202,7 +2202,7 @@ spec:
                 - type
                 x-kubernetes-list-type: map
               correctedReplicas:
-                description: The size that the operator wrote to `spec.replicas` because the field had no owner. Absent once a user or autoscaler sets it.
+                description: The size that the operator wrote to `spec.replicas` because the manifest omits that field, so that the default of 3 does not misstate the size. Absent once a user or autoscaler sets it.
                 format: int32
                 type: integer
               drain:
@@ -2297,7 +2297,7 @@ spec:
                   description: One effect of a change of the spec.
                   properties:
                     kind:
-                      description: The kind of effect.
+                      description: '`Blocked`: not applied. `Start`, `Stop`: pods start, or all stop. `Live`: applied without a restart. `Resize`: pods are resized in place. `Roll`: a rolling restart. `Move`: entries move between nodes. `Misses`: the hit ratio changes.'
                       enum:
                       - Blocked
                       - Start
@@ -2373,7 +2373,7 @@ spec:
                 description: Effective quorums.
                 properties:
                   consistency:
-                    description: 'Consistency guarantee. `linearizable`: every command takes effect atomically between request and reply. `read-after-write`: a read sees every acknowledged write. `bounded-staleness`: read-after-write, but hot keys may be stale by `hotKeys.nearCacheTtl`. `best-effort`: read-after-write, but both sides of a network split keep serving.'
+                    description: 'Consistency guarantee. `linearizable`: every command takes effect atomically between request and reply. `read-after-write`: a read sees every acknowledged write. `bounded-staleness`: read-after-write, but hot keys may be stale by `hotKeys.nearCacheTtl`. `best-effort`: read-after-write, but both sides of a network split keep serving. With `placement.perNode` it is `best-effort`, and nodes don''t see each other''s writes.'
                     maxLength: 1024
                     type: string
                   copies:
@@ -2381,7 +2381,7 @@ spec:
                     format: int32
                     type: integer
                   members:
-                    description: Number of nodes that must reach each other to serve requests.
+                    description: Number of voters that must be reachable to serve requests. At most five nodes are voters.
                     format: int32
                     type: integer
                 required:
@@ -2399,7 +2399,7 @@ spec:
                 format: int32
                 type: integer
               rejectedCallers:
-                description: Number of connections rejected on the peer port because the caller had no certificate of this cache.
+                description: Number of connections rejected on the peer port because the caller had no certificate of this cache, since the nodes started.
                 format: int64
                 type: integer
               replicas:
@@ -2463,7 +2463,7 @@ spec:
                     type: string
                   reason:
                     default: TooFewReads
-                    description: Machine-readable reason for the recommendation.
+                    description: Machine-readable reason for the recommendation, such as `RightSized` or `TooManyMisses`. `message` explains it.
                     enum:
                     - TooFewReads
                     - RightSized
@@ -2499,7 +2499,7 @@ spec:
                 description: Keys, memory and hit ratio. Updated after a change of 5 %, at most once a minute.
                 properties:
                   accuracy:
-                    description: Results of comparing cached values with the database or origin. Absent without `compareOneIn`.
+                    description: Results of comparing cached values with the database or origin since the nodes started. Absent until `compareOneIn` has caused a comparison.
                     properties:
                       atLeastPercent:
                         description: Lower bound, at 95 % confidence, on the percentage of reads that match the source, such as `99.998`.
