@@ -40,7 +40,8 @@ fn large_values_on_their_way_delay_no_lease() {
     cluster.start_clients();
     cluster.run_for(500);
     cluster.world.network.bytes_per_ms = [[1 << 10; HOSTS]; HOSTS];
-    let value = Bytes::from(vec![b'x'; 600 << 10]);
+    // Long enough to outlast the suspicion time, and short enough for the replica timeout.
+    let value = Bytes::from(vec![b'x'; 720 << 10]);
     for host in 0..3 {
         let key = Bytes::from(format!("large:{host}"));
         cluster.execute(host, &[Bytes::from_static(b"SET"), key, value.clone()]);
@@ -113,10 +114,10 @@ fn small_entries_give_way_only_as_fast_as_copies_confirm_it() {
     let pairs = (0..ENTRIES).flat_map(|number| [format!("{{{key}}}:{number}"), "v".to_owned()]);
     let set: Vec<Bytes> = std::iter::once("MSET".to_owned()).chain(pairs).map(Bytes::from).collect();
     time_of(&mut cluster, 0, &set, &Reply::OK);
-    cluster.world.network.extra_delay[primary][copy] = 100;
+    cluster.world.network.extra_delay[primary][copy] = 700;
     let node = cluster.nodes.node(primary).expect("the primary runs");
     node.memory().set_budget(1);
-    cluster.run_for(200);
+    cluster.run_for(600);
     let waiting = cluster.nodes.node(primary).expect("the primary runs").reports().backlog().changes;
     assert!((1..1000).contains(&waiting), "{waiting}");
 }

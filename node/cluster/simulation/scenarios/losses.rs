@@ -250,7 +250,7 @@ fn two_nodes_that_do_not_reach_each_other_start_no_two_clusters_with_a_third() {
 /// Node 2 is cut off when a key is deleted. Then the nodes that saw the deletion stop, and return empty.
 #[test]
 fn a_deleted_key_does_not_return_with_a_node_that_was_cut_off() {
-    for seed in 0..8 {
+    for seed in 0..60 {
         let mut cluster = Cluster::healthy(ClusterSpec { factor: 3, ..ClusterSpec::THREE_NODES }, 960 + seed);
         let key = write(&mut cluster, 0, seed as usize % usize::from(PARTITIONS));
         cluster.run_for(500);
@@ -264,14 +264,14 @@ fn a_deleted_key_does_not_return_with_a_node_that_was_cut_off() {
         let meets_them = seed % 2 == 0;
         if meets_them {
             cluster.reconnect(2, &[0, 1]);
-            cluster.run_for(seed);
+            cluster.run_for(seed % 40);
         }
         cluster.crash(0);
         cluster.crash(1);
         if !meets_them {
             cluster.reconnect(2, &[0, 1]);
         }
-        cluster.run_for(seed * 300);
+        cluster.run_for(seed % 8 * 300);
         cluster.start(0);
         cluster.start(1);
         cluster.wait_until("node 2 has restarted or serves", |c| c.nodes.node(2).is_none() || c.answers());

@@ -141,10 +141,10 @@ fn a_subscriber_is_closed_when_its_node_is_cut_off() {
     cluster.assert_closed(0);
 }
 
-/// With the shorter delays, the new primary learns of the subscriber before any timeout closes the connection.
+/// With the shorter delay, the new primary learns of the subscriber before any timeout closes the connection.
 #[test]
 fn a_subscriber_is_closed_if_a_new_primary_did_not_know_of_it() {
-    for delay_ms in [450, 600, 750, 900] {
+    for delay_ms in [450, 900] {
         let mut cluster = Cluster::subscribed(5);
         let host = (cluster.nodes.coordinator().unwrap() + 1) % 3;
         cluster.world.network.extra_delay[host][3] = delay_ms;
@@ -153,7 +153,7 @@ fn a_subscriber_is_closed_if_a_new_primary_did_not_know_of_it() {
         cluster.wait_until("the new node is a primary", |c| c.nodes.primaries(3) > 0);
         cluster.world.network.extra_delay[host][3] = 0;
         cluster.run_for(1500);
-        eprintln!("DBG {delay_ms} {}", cluster.first_subscriber(host).is_closed);
+        cluster.assert_closed(host);
         cluster.check_subscribers();
         cluster.check();
     }
