@@ -8,6 +8,13 @@ use mizuya_operator::crd::{Environment, Storage};
 use crate::world::{Dice, World, kubernetes::InPlace, memory};
 
 const SEEDS: u64 = 100;
+const SLICES: u64 = 4;
+
+/// All seeds, or the slice that `SLICE` chooses.
+fn seeds() -> impl Iterator<Item = u64> {
+    let slice = std::env::var("SLICE").ok().map(|number| number.parse::<u64>().expect("SLICE is a number") % SLICES);
+    (0..SEEDS).filter(move |seed| slice.is_none_or(|slice| seed % SLICES == slice))
+}
 
 #[derive(Clone, Copy, PartialEq)]
 enum Disturbances {
@@ -112,7 +119,7 @@ fn run_history(seed: u64, disturbances: Disturbances) -> World {
 
 #[test]
 fn whatever_users_do_nothing_is_lost_and_the_cluster_becomes_healthy() {
-    for seed in 0..SEEDS {
+    for seed in seeds() {
         println!("seed {seed}");
         let world = run_history(seed, Disturbances::Users);
         world.assert_healthy();
@@ -122,7 +129,7 @@ fn whatever_users_do_nothing_is_lost_and_the_cluster_becomes_healthy() {
 
 #[test]
 fn after_crashes_the_cluster_still_becomes_healthy() {
-    for seed in 0..SEEDS {
+    for seed in seeds() {
         println!("seed {seed}");
         let world = run_history(seed, Disturbances::UsersAndCrashes);
         world.assert_healthy();
