@@ -23,7 +23,8 @@ use crate::effects::LongReply;
 pub enum Output {
     /// A part of the command's reply.
     Reply(Reply),
-    /// A command of a transaction, to be executed and answered as if the client had sent it now.
+    /// A command to be executed and answered as if the client had sent it now: a command of a transaction, or a
+    /// pipelined command that had to wait for earlier ones (rule F2, order of commands).
     Command(Vec<Bytes>),
     /// An `MGET` of the next keys of a long one. The first has the length of the whole list.
     Items { args: Vec<Bytes>, length: Option<usize> },

@@ -230,6 +230,7 @@ impl Outbox {
         self.inner.lock().control_messages.drain(..).collect()
     }
 
+    /// Removes about `max_bytes` of queued data messages. Returns them with their total [`Message::weight`] in bytes.
     pub(crate) fn take(&self, max_bytes: usize) -> (Vec<Message>, usize) {
         let mut inner = self.inner.lock();
         inner.seal_replies();

@@ -51,6 +51,7 @@ impl Replica {
         self.events.watches_changes() || !self.near_cache_grants.is_empty()
     }
 
+    /// Records the near-cache invalidations of a change, and queues its events for client-side caching and evictions.
     /// Called when the change has its version, and before the store changes. An evicted entry is gone already.
     #[cold]
     pub(super) fn observe(&mut self, change: &Change<'_>) {

@@ -34,6 +34,7 @@ pub(super) struct Primary {
 
 pub(super) struct PendingWrite {
     pub(super) sequence: u64,
+    /// The client or forwarding member that gets the reply. Always `Some`.
     pub(super) origin: Option<Origin>,
     pub(super) reply: Reply,
     pub(super) deadline: Millis,

@@ -47,7 +47,8 @@ impl Replica {
         self.undo.is_some()
     }
 
-    /// Whether changes go to an attempt's private copies.
+    /// Whether the running command is an uncommitted step of a command that is isolated across partitions. Its changes
+    /// go to that attempt's private copies, which no other client sees (rule X2, private copies).
     pub(crate) fn is_private(&self) -> bool {
         self.undo.as_ref().is_some_and(|undo| undo.private.is_some())
     }

@@ -159,6 +159,8 @@ impl Requests {
         answering(via).map(|outbox| ((*via).clone(), outbox))
     }
 
+    /// Returns a forwarded request to its sender, which retries once its topology has reached `epoch`. A step of an
+    /// isolated command is declined instead.
     fn not_executed(&self, request: Envelope, epoch: u64, cx: &mut CallContext<'_>) {
         if !request.keeps_order() {
             cx.reply(request.origin, NOT_NOW);

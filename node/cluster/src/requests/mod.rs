@@ -137,7 +137,8 @@ impl Envelope {
         if let Request::Command(args) = &self.body { args } else { &[] }
     }
 
-    /// Calls wait in no queue, and keep no order with other requests (rule X5, no waiting with locks).
+    /// Returns the step of a command that is isolated across partitions, or `None` for any other request, such as a
+    /// plain `SET`. Calls wait in no queue, and keep no order with other requests (rule X5, no waiting with locks).
     fn call(&self) -> Option<&Call> {
         if let Request::Call(call) = &self.body { Some(call) } else { None }
     }

@@ -35,7 +35,8 @@ impl Routing {
     }
 }
 
-/// Written by `Control`, read by everybody.
+/// The committed topology and the expiry of this member's lease. `Control` writes them, and commands read them without
+/// a lock.
 #[derive(Default)]
 pub(crate) struct View {
     routing: ArcSwap<Routing>,

@@ -115,6 +115,7 @@ pub struct Context<'a> {
     pub reader: u64,
     /// `None`: reads must not return changes, so no fill lease is granted. See `refill`.
     pub fills: Option<&'a FillBudget>,
+    /// Staleness statistics: comparisons of sampled cached values with the database (rule R5, samples).
     pub samples: &'a Samples,
 }
 

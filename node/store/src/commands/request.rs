@@ -76,6 +76,8 @@ pub enum Step {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct AttemptId(pub u64);
 
+/// One step of a command that is isolated across partitions, such as a transaction: it locks keys, executes commands,
+/// commits or aborts on one partition's primary (rules X1 to X4, isolation).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Call {
     pub attempt: AttemptId,

@@ -346,7 +346,8 @@ impl KubernetesState {
         parse_bytes(self.current_setting("max_memory")?)
     }
 
-    /// `memory_limit` in the nodes' settings file.
+    /// Returns `memory_limit` from the nodes' settings file: a lower container limit, in bytes, that running nodes must
+    /// get under before their pods are resized in place (rule O12).
     pub fn announced_memory_limit(&self) -> Option<u64> {
         parse_bytes(self.current_setting("memory_limit")?)
     }

@@ -24,7 +24,8 @@ pub fn nodes_behind(observed: &Observed, revision: &str) -> BTreeSet<u32> {
     observed.nodes.successful().filter(|(_, reply)| is_behind(reply)).map(|(ordinal, _)| ordinal).collect()
 }
 
-/// One write for each pod whose files may be older than the newest ones.
+/// Annotates each pod whose node may still use old settings, credentials or certificates, so that the kubelet updates
+/// the mounted `ConfigMap` and Secrets at once. `revision` is that of the newest settings file.
 pub fn refreshes(observed: &Observed, revision: &str) -> Vec<Step> {
     let credentials = &observed.credentials;
     let has_old_secret =
