@@ -256,7 +256,7 @@ impl Cluster {
         let mut effects = Effects::default();
         act(&self.nodes[member], clock, &mut effects);
         assert!(effects.must_restart.is_none(), "{}: {:?}", self.names[member], effects.must_restart);
-        for peer in effects.wake.union(&effects.wake_control) {
+        for peer in &effects.woken_peers() {
             self.flush(member, peer);
         }
     }

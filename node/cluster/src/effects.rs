@@ -17,10 +17,10 @@ pub struct Effects {
     /// Progress of long replies, which are fetched in pieces.
     pub long_replies: Vec<(RequestId, LongReply)>,
     /// Peers that have messages waiting: see [`PeersApi::take_messages`](crate::api::PeersApi::take_messages).
-    pub wake: BTreeSet<MemberName>,
+    pub wake: Vec<MemberName>,
     /// Peers that have messages of the control lane waiting: see
     /// [`PeersApi::take_control_messages`](crate::api::PeersApi::take_control_messages).
-    pub wake_control: BTreeSet<MemberName>,
+    pub wake_control: Vec<MemberName>,
     /// Events, a gap or a confirmation wait for this member's clients: see
     /// [`SubscriptionsApi::take_events`](crate::api::SubscriptionsApi::take_events).
     pub has_events: bool,
@@ -49,8 +49,19 @@ impl Effects {
 
     pub(crate) fn wake_peer(&mut self, peer: &MemberName) {
         if !self.wake.contains(peer) {
-            self.wake.insert(peer.clone());
+            self.wake.push(peer.clone());
         }
+    }
+
+    pub(crate) fn wake_peer_for_control(&mut self, peer: &MemberName) {
+        if !self.wake_control.contains(peer) {
+            self.wake_control.push(peer.clone());
+        }
+    }
+
+    /// Returns the peers that have messages waiting in either lane.
+    pub fn woken_peers(&self) -> BTreeSet<MemberName> {
+        self.wake.iter().chain(&self.wake_control).cloned().collect()
     }
 
     pub(crate) fn log(&mut self, level: Level, text: impl Into<String>) {

@@ -188,7 +188,8 @@ impl Engine {
     }
 
     /// Begins a batch of commands.
-    #[inline]
+    #[allow(clippy::inline_always)] // otherwise each read copies the batch
+    #[inline(always)]
     pub fn batch(&self) -> Batch {
         Batch {
             context: self.node.requests().begin_batch(self.clock(), rand::random()),
@@ -222,7 +223,8 @@ impl Engine {
     }
 
     /// Sends the forwards of a batch, and applies its effects.
-    #[inline]
+    #[allow(clippy::inline_always)] // otherwise each read copies the batch
+    #[inline(always)]
     pub fn finish(&self, mut batch: Batch) {
         self.node.requests().send_forwards(&mut batch.context, &mut batch.effects);
         self.apply(batch.effects);

@@ -180,10 +180,10 @@ impl Cluster {
     /// Does what a node asks for: send, write to disk, answer clients, restart.
     pub(crate) fn apply_effects(&mut self, host: usize, effects: Effects) {
         let world = &mut self.world;
-        for notice in effects.notices {
+        for notice in &effects.notices {
             world.log(|| format!("node-{host}: {}", notice.text));
         }
-        for peer in effects.wake.union(&effects.wake_control) {
+        for peer in &effects.woken_peers() {
             let to = host_of(peer);
             if !std::mem::replace(&mut world.network.flush_scheduled[host][to], true) {
                 let at = world.now + world.rng.random_range(0..3);

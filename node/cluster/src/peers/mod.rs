@@ -60,7 +60,7 @@ impl Outboxes {
         let lane = message.lane();
         if self.outbox(to).push(message) {
             match lane {
-                Lane::Control => drop(effects.wake_control.insert(to.clone())),
+                Lane::Control => effects.wake_peer_for_control(to),
                 Lane::Data => effects.wake_peer(to),
             }
         }
@@ -178,6 +178,6 @@ impl Outboxes {
             outbox.pace(|pace| pace.tick(move_rate, clock.now));
             outbox.is_building_copies()
         });
-        effects.wake.extend(waits.map(|(name, _)| name.clone()));
+        waits.for_each(|(name, _)| effects.wake_peer(name));
     }
 }

@@ -101,6 +101,8 @@ fn is_expired_but_stored(replica: &mut Replica, key: Key<'_>, now: Millis, share
 impl Requests {
     /// Answers a client's `GET` directly from the store, if that needs no other member. Returns false if nothing was
     /// done. This is the fast path of [`Requests::execute`] for the most frequent command.
+    #[allow(clippy::inline_always)] // the call would cost a pipelined `GET` one percent
+    #[inline(always)]
     pub(super) fn try_local_get(
         routed: &RoutedCommand<'_>,
         now: Millis,

@@ -490,7 +490,9 @@ impl<'a> CommandCall<'a, '_> {
             None
         } else {
             let of_tags = self.fill_window_of_tags(key, tags);
-            self.fill_windows(key).map(|window| window.end).chain(of_tags).max()
+            // Even an empty chain of iterators costs a `SET` over a hundred instructions.
+            let of_key = self.store.has_deletions().then(|| self.fill_windows(key).map(|window| window.end).max());
+            of_key.flatten().max(of_tags)
         };
         Some(Admitted { expires: expires.into_iter().chain(window.filter(|end| *end >= self.now())).min() })
     }
