@@ -86,8 +86,7 @@ pub(super) async fn combinations(target: &Target) -> Result<()> {
     let union = command(&[b"ZUNIONSTORE", b"union", b"2", b"scores", b"no scores"]);
     let result = send_concurrently(target, &union, &format!(":{HUGE}\r\n")).await;
     delete(target, b"scores").await?;
-    delete(target, b"union").await?;
-    result
+    result.and(delete(target, b"union").await)
 }
 
 pub(super) async fn copies(target: &Target) -> Result<()> {
@@ -95,8 +94,7 @@ pub(super) async fn copies(target: &Target) -> Result<()> {
     RawClient::open(target.addresses[0]).await?.expect(&set, "+OK\r\n").await?;
     let result = send_concurrently(target, b"COPY original duplicate REPLACE\r\n", ":1\r\n").await;
     delete(target, b"original").await?;
-    delete(target, b"duplicate").await?;
-    result
+    result.and(delete(target, b"duplicate").await)
 }
 
 /// 60 clients send the same command.
