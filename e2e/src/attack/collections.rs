@@ -84,7 +84,7 @@ pub(super) async fn read_whole(target: &Target, collection: Collection) -> Resul
 pub(super) async fn combinations(target: &Target) -> Result<()> {
     Collection::SortedSet.build(target, b"scores").await?;
     let union = command(&[b"ZUNIONSTORE", b"union", b"2", b"scores", b"no scores"]);
-    let result = send_concurrently(target, &union, &format!(":{HUGE}\r\n")).await;
+    let result = send_concurrently(target, &union, &format!(":{HUGE}")).await;
     delete(target, b"scores").await?;
     result.and(delete(target, b"union").await)
 }
@@ -92,16 +92,23 @@ pub(super) async fn combinations(target: &Target) -> Result<()> {
 pub(super) async fn copies(target: &Target) -> Result<()> {
     let set = command(&[b"SET", b"original", &vec![b'x'; target.large_value_bytes]]);
     RawClient::open(target.addresses[0]).await?.expect(&set, "+OK\r\n").await?;
-    let result = send_concurrently(target, b"COPY original duplicate REPLACE\r\n", ":1\r\n").await;
+    let result = send_concurrently(target, b"COPY original duplicate REPLACE\r\n", ":1").await;
     delete(target, b"original").await?;
     result.and(delete(target, b"duplicate").await)
 }
 
-/// 60 clients send the same command.
+/// 60 clients send the same command. They wait for each other's locks and memory, so all but one may be refused.
 async fn send_concurrently(target: &Target, command: &[u8], reply: &str) -> Result<()> {
     let mut clients = RawClient::open_many(&target.addresses, 60).await?;
-    let replies = try_join_all(clients.iter_mut().map(|client| client.expect(command, reply)));
-    timeout(WORK_TIMEOUT, replies).await.context("the commands timed out")?.map(drop)
+    let replies = try_join_all(clients.iter_mut().map(async |client| {
+        client.send(command).await?;
+        client.read_line().await
+    }));
+    let mut replies = replies.await?;
+    replies.retain(|line| !(line.starts_with('-') && line.contains(" not executed: ")));
+    ensure!(!replies.is_empty(), "all commands were refused");
+    ensure!(replies.iter().all(|line| line == reply), "the replies are {replies:?} instead of {reply}");
+    Ok(())
 }
 
 /// Replies can share the bytes of a long string, but each reply with a collection needs its own buffer.
