@@ -3,10 +3,12 @@
 use super::client::{RawClient, command};
 use super::{HOLD_TIME, MIB, Target};
 use anyhow::{Context, Result, bail, ensure};
+use futures::StreamExt;
 use futures::future::try_join_all;
+use futures::stream::FuturesUnordered;
 use std::ops::Range;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// Elements of a huge collection. Pods with 256 MiB accept about three times as many.
 const HUGE: usize = 100_000;
@@ -16,6 +18,10 @@ const ELEMENT_BYTES: usize = 16;
 /// Timeout for scripts or a transaction. Shorter than an attack's time limit, because an attack that hits that limit
 /// passes.
 const WORK_TIMEOUT: Duration = Duration::from_secs(35);
+/// Longest time without any reply while commands take turns.
+const STALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Clients that send the same expensive command at once.
+const CONCURRENT_CLIENTS: usize = 60;
 
 pub(super) const INFINITE_LOOP: &str = "while true do pcall(function() while true do end end) end";
 /// Spends all its time inside one library call.
@@ -83,32 +89,51 @@ pub(super) async fn read_whole(target: &Target, collection: Collection) -> Resul
 /// The node of each client reads the sources from their partitions, and writes the result to a third one.
 pub(super) async fn combinations(target: &Target) -> Result<()> {
     Collection::SortedSet.build(target, b"scores").await?;
-    let union = command(&[b"ZUNIONSTORE", b"union", b"2", b"scores", b"no scores"]);
-    let result = send_concurrently(target, &union, &format!(":{HUGE}")).await;
+    let result = store_unions(target).await;
     delete(target, b"scores").await?;
     result.and(delete(target, b"union").await)
+}
+
+/// The unions take turns for memory and for the destination's lock. Without spare CPU, a union can outlast its lock's
+/// lease and be refused, and the queue can outlast the attack. So the replies must keep coming, and one must succeed.
+async fn store_unions(target: &Target) -> Result<()> {
+    let union = command(&[b"ZUNIONSTORE", b"union", b"2", b"scores", b"no scores"]);
+    let mut clients = RawClient::open_many(&target.addresses, CONCURRENT_CLIENTS).await?;
+    let send = async |client: &mut RawClient| {
+        client.send(&union).await?;
+        client.read_line().await
+    };
+    let mut replies: FuturesUnordered<_> = clients.iter_mut().map(send).collect();
+    let deadline = Instant::now() + WORK_TIMEOUT - STALL_TIMEOUT;
+    let mut stored = 0;
+    let mut refused = 0;
+    while Instant::now() < deadline
+        && let Some(reply) = timeout(STALL_TIMEOUT, replies.next()).await.context("the replies have stopped")?
+    {
+        match reply? {
+            line if line == format!(":{HUGE}") => stored += 1,
+            line if line.starts_with('-') && line.contains(" not executed: ") => refused += 1,
+            line => bail!("the reply is {line:?} instead of :{HUGE}"),
+        }
+    }
+    println!("    {stored} unions were stored, {refused} refused, and {} still waiting", replies.len());
+    ensure!(stored > 0, "no union was stored");
+    Ok(())
 }
 
 pub(super) async fn copies(target: &Target) -> Result<()> {
     let set = command(&[b"SET", b"original", &vec![b'x'; target.large_value_bytes]]);
     RawClient::open(target.addresses[0]).await?.expect(&set, "+OK\r\n").await?;
-    let result = send_concurrently(target, b"COPY original duplicate REPLACE\r\n", ":1").await;
+    let result = send_concurrently(target, b"COPY original duplicate REPLACE\r\n", ":1\r\n").await;
     delete(target, b"original").await?;
     result.and(delete(target, b"duplicate").await)
 }
 
-/// 60 clients send the same command. They wait for each other's locks and memory, so all but one may be refused.
+/// All clients send the same command, and all must succeed.
 async fn send_concurrently(target: &Target, command: &[u8], reply: &str) -> Result<()> {
-    let mut clients = RawClient::open_many(&target.addresses, 60).await?;
-    let replies = try_join_all(clients.iter_mut().map(async |client| {
-        client.send(command).await?;
-        client.read_line().await
-    }));
-    let mut replies = replies.await?;
-    replies.retain(|line| !(line.starts_with('-') && line.contains(" not executed: ")));
-    ensure!(!replies.is_empty(), "all commands were refused");
-    ensure!(replies.iter().all(|line| line == reply), "the replies are {replies:?} instead of {reply}");
-    Ok(())
+    let mut clients = RawClient::open_many(&target.addresses, CONCURRENT_CLIENTS).await?;
+    let replies = try_join_all(clients.iter_mut().map(|client| client.expect(command, reply)));
+    timeout(WORK_TIMEOUT, replies).await.context("the commands timed out")?.map(drop)
 }
 
 /// Replies can share the bytes of a long string, but each reply with a collection needs its own buffer.
