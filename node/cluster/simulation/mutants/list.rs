@@ -160,6 +160,10 @@ pub(crate) const MUTANTS: &[Mutant] = &[
         "scenarios::transactions::a_replica_that_takes_over_has_all_of_a_transaction_or_nothing",
     ),
     mutant(
+        "promoted_replica_splits_a_transaction",
+        "scenarios::transactions::a_promoted_replica_passes_on_all_of_a_transaction_or_nothing",
+    ),
+    mutant(
         "copy_gets_a_part_of_a_command",
         "scenarios::transactions::a_replica_that_takes_over_has_a_moved_member_in_one_of_the_sets",
     ),

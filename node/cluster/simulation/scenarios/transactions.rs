@@ -6,7 +6,11 @@ use bytes::Bytes;
 use mizuya_store::{partition::partition_of, resp::Reply};
 
 use super::failures::hosts_of;
-use crate::{cluster::Cluster, spec::ClusterSpec, world::PARTITIONS};
+use crate::{
+    cluster::Cluster,
+    spec::ClusterSpec,
+    world::{Cut, PARTITIONS},
+};
 
 pub(super) fn words(line: &str) -> Vec<Bytes> {
     line.split(' ').map(|word| Bytes::copy_from_slice(word.as_bytes())).collect()
@@ -65,6 +69,32 @@ fn a_replica_that_takes_over_has_all_of_a_transaction_or_nothing() {
     assert!(found.is_subset(&[0, 2].into()) && found.contains(&2), "{found:?}");
 }
 
+/// Only the first of two replicas receives the transaction. After its promotion it replays its log to the second, and
+/// crashes after one frame, which the first value alone would fill.
+#[test]
+fn a_promoted_replica_passes_on_all_of_a_transaction_or_nothing() {
+    let mut found = BTreeSet::new();
+    for seed in 660..680 {
+        let mut cluster = Cluster::healthy(ClusterSpec { members: 5, factor: 3, ..ClusterSpec::THREE_NODES }, seed);
+        let (primary, first) = hosts_of(&cluster, partition_of(b"t", PARTITIONS).index());
+        let others: Vec<usize> = (0..5).filter(|host| ![primary, first].contains(host)).collect();
+        cluster.faults.no_automatic_restarts = true;
+        for host in &others {
+            cluster.world.network.block(primary, *host, Cut::Streams);
+        }
+        cluster.begin(primary, &words(&format!("MULTI SET {{t}}1 {} ; SET {{t}}2 x", "x".repeat(300 << 10))));
+        cluster.run_for(100);
+        cluster.crash(primary);
+        cluster.crash_after_next_changes(first);
+        cluster.run_for(10_000);
+        cluster.answers.clear();
+        let reply = cluster.ask(others[0], "EXISTS {t}1 {t}2");
+        let Reply::Integer(count) = reply else { panic!("seed {seed}: {reply:?}\n{}", cluster.trace()) };
+        found.insert(count);
+    }
+    assert!(found.is_subset(&[0, 2].into()) && found.contains(&2), "{found:?}");
+}
+
 /// The removal alone fills a frame between nodes, and the primary crashes after that frame.
 #[test]
 fn a_replica_that_takes_over_has_a_moved_member_in_one_of_the_sets() {
@@ -83,7 +113,7 @@ fn a_replica_that_takes_over_has_a_moved_member_in_one_of_the_sets() {
     }
 }
 
-/// The script would exceed the budget, and its changes would not fit into one message to a replica (rule W11, batches).
+/// The script would exceed the budget, and its changes would not fit into one append (rule W11, atomicity).
 #[test]
 fn a_script_that_writes_much_more_than_it_was_sent_is_undone() {
     let mut cluster = Cluster::healthy(ClusterSpec::THREE_NODES, 650);

@@ -150,7 +150,7 @@ proptest! {
         prop_assert_eq!(decoded, Ok(confirms));
     }
 
-    /// Otherwise a replica could apply a part of a transaction (rule W11, batches).
+    /// Otherwise a replica could apply a part of a transaction (rule W11, atomicity).
     #[test]
     fn a_truncated_append_is_an_error(append in append(), at in any::<prop::sample::Index>()) {
         let whole = encode(&[append], NOW);

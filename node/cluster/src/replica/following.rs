@@ -236,7 +236,9 @@ impl Replica {
                 }
             }
             // Records don't say which of them belong together. After a promotion, this member must not split them.
-            self.log.mark_atomic_since(before.max(self.log.base().sequence));
+            if !mutant!("promoted_replica_splits_a_transaction") {
+                self.log.mark_atomic_since(before.max(self.log.base().sequence));
+            }
             if self.log.bytes() > MAX_LOG_BYTES {
                 self.log.restart(self.last);
             }

@@ -54,7 +54,7 @@ fn what_was_handed_over_stays_at_rest() {
     }
 }
 
-/// The replica may be promoted, and then replays its log to the third copy (rule W11, batches).
+/// The replica may be promoted, and then replays its log to the third copy (rule W11, atomicity).
 #[test]
 fn a_replica_keeps_the_changes_of_one_append_together() {
     let copies = [A, B, C].map(|member| Copy { member, sync_state: SyncState::InSync, since: 1 }).into();
