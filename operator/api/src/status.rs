@@ -31,7 +31,7 @@ pub struct CacheClusterStatus {
     pub ready_replicas: i32,
     /// Number of pods that have the newest template.
     pub updated_replicas: i32,
-    /// Image of the nodes.
+    /// Image that the nodes should run. During a rolling restart, some still run the previous one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
     /// Image with which all nodes were last ready. The cache rolls back to it if `spec.image` is removed and no node
@@ -102,7 +102,8 @@ pub struct CacheClusterStatus {
     /// nodes started.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rejected_callers: Option<i64>,
-    /// `Available`, `Ready`, `Reconciling`, `Stalled` and others. `kubectl describe` shows them with reasons.
+    /// `Available`: every key is served. `Ready`: the cache matches its spec. `Reconciling`: the operator is working on
+    /// that. `Stalled`: a user has to fix something first. `kubectl describe` shows these and others with reasons.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
 }

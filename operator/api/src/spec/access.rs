@@ -58,12 +58,12 @@ pub enum TlsMode {
 pub struct ClientLimits {
     /// Maximum number of client connections per node. Further connections are rejected.
     pub max_connections: i32,
-    /// Closes connections that have sent nothing for this long, such as `10m`. If unset, idle connections stay open. A
-    /// change applies to an open connection from its next command.
+    /// Closes connections that have sent nothing for this long, such as `10m`, except subscribers and `MONITOR`
+    /// clients. If unset, idle connections stay open. A change applies to an open connection from its next command.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub idle_timeout: Option<String>,
     /// Rate limit in commands per second and node, by user name (`default` without `auth`). All connections of a user
-    /// share the limit. Clients above it are throttled, not rejected.
+    /// share the limit. Clients above it are throttled, not rejected. Users without an entry have no limit.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(schema_with = "field_schemas::rates")]
     pub commands_per_second: BTreeMap<String, i32>,

@@ -7,7 +7,9 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Invalidation {
-    /// Streams committed changes from a PostgreSQL logical replication slot, in a separate pod.
+    /// Streams committed changes from a PostgreSQL logical replication slot, in a separate pod. The pod creates the
+    /// slot and the publication, and drops the slot when `invalidation` is removed. PostgreSQL needs
+    /// `wal_level = logical` and a limit in `max_slot_wal_keep_size`.
     pub postgres: PostgresInvalidation,
 }
 
@@ -20,7 +22,7 @@ pub struct PostgresInvalidation {
     /// CA certificate in `ca.crt`, the server's certificate is verified.
     pub secret_name: String,
     /// Name of the publication, and prefix of the replication slot's name: up to 50 lower-case letters, digits or `_`.
-    /// The default is unique to this CacheCluster.
+    /// The default is unique to this CacheCluster. A change invalidates all keys of the watched tables.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub slot_name: Option<String>,
     /// Tables to watch. Tables in `spec.loads` are watched without being listed here.

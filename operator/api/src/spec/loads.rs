@@ -33,7 +33,8 @@ pub struct Loads {
     /// This cache sends them the keys that it loads, and they load the rows from their own database.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub warm_caches_secret_name: Option<String>,
-    /// The key templates to load, each from one table.
+    /// The key templates to load, each from one table. `GET` returns a row as a JSON object, or nil if there is no such
+    /// row.
     #[schemars(length(min = 1))]
     pub rows: Vec<LoadedRows>,
 }
@@ -51,11 +52,11 @@ pub struct LoadedRows {
     #[schemars(length(max = 256))]
     pub key: String,
     /// Table name with its schema, such as `public.users`. Views, unlogged tables and tables with row-level security
-    /// are rejected.
+    /// are rejected. Immutable, like `columns`.
     #[schemars(length(max = 127))]
     pub table: String,
-    /// Columns that become the fields of the JSON object. Immutable: to change them, use a new key, such as
-    /// `v2:user:{id}`.
+    /// Columns that become the fields of the JSON object that `GET` returns. Immutable: to change them, use a new key,
+    /// such as `v2:user:{id}`.
     #[schemars(length(min = 1, max = 256), inner(length(min = 1, max = 63)))]
     pub columns: Vec<String>,
     /// TTL of a cached row, such as `1h`. It bounds the staleness after changes that PostgreSQL does not stream, such

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 pub struct Memory {
     /// Memory for the entries of each node, including replicas, such as `180Mi`; must be below the memory limit. The
     /// default is 70 % of that limit or the limit minus 96Mi, whichever is lower, but at least a third. A higher
-    /// setting is capped at 85 % of the limit minus 32Mi. A value that does not fit is never stored. In mode `single`,
-    /// this is the `max_cost` of cc-relay and Ristretto.
+    /// setting is capped at (85 % of the limit) minus 32Mi. A key's value can take at most an eighth of this memory,
+    /// and at most 64Mi.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_memory: Option<String>,
     /// Eviction policy: `lru` (least recently used), `lfu` (least frequently used), or `auto` for whichever currently

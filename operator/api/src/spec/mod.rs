@@ -117,16 +117,16 @@ pub struct CacheClusterSpec {
     /// existing cache keeps its size, and the operator writes that size here for autoscalers. `0` stops the cache; its
     /// keys survive only with `storage`.
     pub replicas: i32,
-    /// Enables the built-in autoscaler, which picks the size at which more memory would avoid few further misses. If
-    /// `resources` sets a CPU request or limit, it also keeps mean CPU usage below 70 % of that. `replicas` is then
-    /// ignored, unless it is `0`. Only in mode `ha`.
+    /// Enables the built-in autoscaler, which picks the size at which more memory would avoid few further misses. It
+    /// also keeps mean CPU usage below 70 % of the CPU request (or else the limit), if `resources` sets one. With
+    /// autoscaling, `replicas` is ignored unless it is `0`. Only in mode `ha`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub autoscaling: Option<Autoscaling>,
     /// The target for `autoscaling` and for the recommendation in `status.sizing`.
     pub sizing: Sizing,
-    /// `ha`: a replicated cluster. `single`: one node. `disabled`: nothing is stored, and every read misses. Switching
-    /// between `single` and `ha` keeps the keys (to `single` it is a scale-down). To switch to or from `disabled`, the
-    /// cache must be stopped and have no volumes.
+    /// `ha`: a replicated cluster. `single`: one node; omit `replicas` or set it to 1. `disabled`: nothing is stored,
+    /// and every read misses. Switching between `single` and `ha` keeps the keys (to `single` it is a scale-down). To
+    /// switch to or from `disabled`, the cache must be stopped and have no volumes.
     pub mode: Mode,
     /// Container image of the nodes. If unset, a new cache gets the operator's default image, and an existing cache
     /// keeps its image; see `update`. A change causes a rolling restart.
@@ -151,8 +151,8 @@ pub struct CacheClusterSpec {
     pub hot_keys: HotKeys,
     /// Which commands with keys in several partitions are atomic, as in Redis. `auto`: scripts, `MULTI` with `WATCH`,
     /// and commands such as `RENAME`; a command above 1,024 keys, 7 MiB or 100 ms of CPU time runs without isolation
-    /// and is reported. `strict`: also every other `MULTI`, which is much slower on hot keys; a command above the
-    /// limits is rejected. A change causes a rolling restart.
+    /// and is reported in `status.problems`. `strict`: also every other `MULTI`, which is much slower on hot keys; a
+    /// command above the limits is rejected. A change causes a rolling restart.
     pub isolation: Isolation,
     /// Passwords and ACLs. If unset, anyone who can connect has all permissions. Adding or removing it causes a rolling
     /// restart; other changes take effect within a minute, without a restart.
@@ -188,7 +188,9 @@ pub struct CacheClusterSpec {
     /// `GET` miss is never delayed. If unset, there is no limit. A change takes effect without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_concurrent_fills: Option<i32>,
-    /// Policies for the named maps of Olric clients. A change takes effect within seconds, without a restart.
+    /// Policies for the named maps (key namespaces) of clients of Olric, a Go cache whose protocol the nodes also
+    /// speak. Redis clients use `rules` and `defaultTtl` instead. A change takes effect within seconds, without a
+    /// restart.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub maps: Vec<NamedMap>,
     /// Invalidates keys when the rows that they depend on change in PostgreSQL. Only in mode `ha`.
@@ -204,8 +206,8 @@ pub struct CacheClusterSpec {
     /// a restart.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub origins: Vec<Origin>,
-    /// Name of the Olric map that Redis commands read and write. Only relevant to Olric clients. The default is
-    /// `cc-relay`. Can only change while the cache is stopped and has no volumes.
+    /// Name of the Olric map that Redis commands read and write. Only relevant to Olric clients; see `maps`. The
+    /// default is `cc-relay`. Can only change while the cache is stopped and has no volumes.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub default_map: Option<String>,
     /// Number of partitions, the unit of placement and replication: at least `replicas`, at most 16384. Can only change
@@ -218,9 +220,9 @@ pub struct CacheClusterSpec {
     pub scale_down: ScaleDown,
     /// Whether an operator upgrade also updates the nodes' image.
     pub update: Update,
-    /// CPU and memory of each pod. Defaults: a memory limit of 256Mi, a memory request equal to the limit, a CPU
-    /// request of 50m, and no CPU limit. A change is applied in place where Kubernetes can resize pods, and otherwise
-    /// by a rolling restart.
+    /// CPU and memory of each pod. The memory request and limit default to each other, or to 256Mi if both are unset.
+    /// The CPU request defaults to the CPU limit, or to 50m without one. A change is applied in place where Kubernetes
+    /// can resize pods, and otherwise by a rolling restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resources: Option<Resources>,
     /// A persistent volume per pod for snapshots, which restore the cache after all nodes were down. If unset, data is

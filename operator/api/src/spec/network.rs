@@ -42,7 +42,8 @@ impl Ports {
 #[serde(rename_all = "camelCase", default)]
 pub struct Service {
     /// `ClusterIP` serves clients inside the Kubernetes cluster. `NodePort` and `LoadBalancer` also serve external
-    /// clients, and require `auth`, client certificates or `sourceRanges`.
+    /// clients, and require `auth`, client certificates or `sourceRanges`. With `origins`, they always require
+    /// `sourceRanges`.
     pub r#type: ServiceType,
     /// Service port for Redis clients, such as 6379. The default is `ports.client`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -118,7 +119,8 @@ pub enum IpFamilyPolicy {
 #[serde(rename_all = "camelCase", default)]
 pub struct Network {
     /// Whether the operator creates NetworkPolicies. They allow the traffic that the cache needs, even in a
-    /// default-deny namespace, and deny all other traffic of its pods.
+    /// default-deny namespace, and deny all other traffic of its pods. `ports.http` stays open to all, and the
+    /// `invalidation` pod may connect anywhere.
     pub policy: bool,
     /// Whether all pods in the cache's namespace can connect to the client port and the ports of `origins`.
     pub same_namespace: bool,

@@ -42,6 +42,7 @@ pub struct KeyRule {
     /// expire together.
     pub jitter_percent: i32,
     /// Maximum TTL of negative entries, such as `5s`: empty or `null` values by which applications cache "no such row".
+    /// Also how long `loads` and `FILL` cache a missing row, by default `5s`.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "field_schemas::duration")]
     pub negative_ttl: Option<String>,
@@ -57,8 +58,8 @@ pub struct KeyRule {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "field_schemas::duration")]
     pub fill_timeout: Option<String>,
-    /// Per-node memory quota for entries with this prefix, such as `64Mi`. Above it, entries with this prefix are
-    /// evicted instead of others.
+    /// Per-node memory quota for entries with this prefix, including replicas, such as `64Mi`. Above it, entries with
+    /// this prefix are evicted, even with `evictLast` or if the node has free memory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "field_schemas::duration")]
     pub max_memory: Option<String>,
@@ -95,7 +96,8 @@ pub struct Drill {
     /// enforces its share. If unset, there is no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_reads_per_second: Option<i32>,
-    /// Delays replies by up to this time instead of causing misses, such as `200ms`. At most `10s`.
+    /// Delays the replies to reads by this time instead of causing misses, such as `200ms`. At most `10s`. Cannot be
+    /// combined with `maxReadsPerSecond`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "field_schemas::duration")]
     pub delay: Option<String>,

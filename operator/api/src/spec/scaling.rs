@@ -42,10 +42,12 @@ impl Default for Sizing {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ScaleDown {
-    /// Cooldown after a cancelled scale-down before the next one starts.
+    /// Cooldown after a scale-down was cancelled midway, for example by raising `replicas` again, before the next one
+    /// starts. Unlike the stabilization window of an HPA, it delays no other scale-down.
     pub stabilization: String,
     /// Allows a full cache to lose nodes or memory if misses would rise by at most this percentage (0 to 1000),
-    /// estimated from the last hour, and its `evictLast` entries still fit.
+    /// estimated from the last hour, and its `evictLast` entries still fit. Otherwise the change is blocked, unless
+    /// `allowEviction` is set.
     pub extra_misses: i32,
     /// Allows changes that evict entries, however many misses that causes: fewer nodes, less memory per node, or a
     /// rolling restart while a pod is lost.
