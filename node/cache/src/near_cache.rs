@@ -23,7 +23,7 @@ const STRIPES: usize = 1024;
 const ENTRY_OVERHEAD: usize = 200;
 
 pub(crate) struct NearCache {
-    entries: Moka<Box<str>, Entry>,
+    entries: Moka<Box<str>, VersionedValue>,
     /// Incremented whenever the whole near cache is invalidated.
     generation: AtomicU64,
     /// One invalidation counter per stripe, locked while an entry is stored or invalidated. Hits take no lock.
@@ -32,7 +32,7 @@ pub(crate) struct NearCache {
 }
 
 #[derive(Clone)]
-struct Entry {
+struct VersionedValue {
     value: Bytes,
     generation: u64,
 }
@@ -46,7 +46,7 @@ pub(crate) struct Ticket {
 
 impl NearCache {
     pub(crate) fn new(max_bytes: u64) -> Self {
-        let entries = Moka::<Box<str>, Entry>::builder()
+        let entries = Moka::<Box<str>, VersionedValue>::builder()
             .max_capacity(max_bytes)
             .weigher(|key, entry| u32::try_from(ENTRY_OVERHEAD + key.len() + entry.value.len()).unwrap_or(u32::MAX))
             .time_to_live(MAX_AGE)
@@ -71,7 +71,7 @@ impl NearCache {
     pub(crate) fn store(&self, key: &str, value: Bytes, ticket: Ticket) {
         let invalidations = self.stripe(key).lock();
         if *invalidations == ticket.invalidations {
-            self.entries.insert(key.into(), Entry { value, generation: ticket.generation });
+            self.entries.insert(key.into(), VersionedValue { value, generation: ticket.generation });
         }
     }
 

@@ -26,7 +26,7 @@ use crate::{
 const DEFAULT_MAX_COST: u64 = 100 << 20;
 
 #[derive(Clone, Debug)]
-struct Entry {
+struct ValueWithTtl {
     value: Bytes,
     ttl: Option<Duration>,
 }
@@ -34,19 +34,25 @@ struct Entry {
 /// Per-entry expiry: overwriting a value also resets its TTL.
 struct PerEntry;
 
-impl Expiry<Box<str>, Entry> for PerEntry {
-    fn expire_after_create(&self, _: &Box<str>, entry: &Entry, _: Instant) -> Option<Duration> {
+impl Expiry<Box<str>, ValueWithTtl> for PerEntry {
+    fn expire_after_create(&self, _: &Box<str>, entry: &ValueWithTtl, _: Instant) -> Option<Duration> {
         entry.ttl
     }
 
-    fn expire_after_update(&self, _: &Box<str>, entry: &Entry, _: Instant, _: Option<Duration>) -> Option<Duration> {
+    fn expire_after_update(
+        &self,
+        _: &Box<str>,
+        entry: &ValueWithTtl,
+        _: Instant,
+        _: Option<Duration>,
+    ) -> Option<Duration> {
         entry.ttl
     }
 }
 
 /// The in-process cache. The cost of an entry is the length of its value.
 pub(crate) struct Single {
-    entries: Moka<Box<str>, Entry>,
+    entries: Moka<Box<str>, ValueWithTtl>,
     max_cost: u64,
     closed: AtomicBool,
     hits: AtomicU64,
@@ -70,7 +76,7 @@ impl Single {
         let evicted = evictions.clone();
         let entries = Moka::builder()
             .max_capacity(max_cost)
-            .weigher(|_, entry: &Entry| u32::try_from(entry.value.len()).unwrap_or(u32::MAX))
+            .weigher(|_, entry: &ValueWithTtl| u32::try_from(entry.value.len()).unwrap_or(u32::MAX))
             .expire_after(PerEntry)
             .eviction_listener(move |_, _, cause| {
                 evicted.fetch_add(u64::from(cause == RemovalCause::Size), Ordering::Relaxed);
@@ -115,7 +121,7 @@ impl Single {
         if value.len() as u64 > self.max_cost {
             self.entries.invalidate(key);
         } else {
-            self.entries.insert(key.into(), Entry { value, ttl: (!ttl.is_zero()).then_some(ttl) });
+            self.entries.insert(key.into(), ValueWithTtl { value, ttl: (!ttl.is_zero()).then_some(ttl) });
         }
     }
 

@@ -6,7 +6,7 @@ use crate::{
     call::Shared,
     membership::member::MemberName,
     message::Message,
-    peers::pacing::{Frame, Pace, Purpose},
+    peers::pacing::{BuildReason, Frame, Pace},
     replica::{CHUNK_BYTES, FrameLimit, Outgoing},
 };
 
@@ -61,7 +61,7 @@ pub(crate) fn take_messages(shared: &Shared, peer: &MemberName, max_bytes: usize
             let routing = shared.view.routing();
             let topology = routing.topology.as_ref();
             let is_urgent = topology.is_some_and(|topology| topology.is_urgent(topology.assignment(partition)));
-            let purpose = if is_urgent { Purpose::Urgent } else { Purpose::Move };
+            let purpose = if is_urgent { BuildReason::Urgent } else { BuildReason::Move };
             outbox.pace(|pace| pace.sent(partition, sent, purpose, clock.now));
         }
     }

@@ -17,10 +17,10 @@ const ENTRY_OVERHEAD: usize = 256;
 const MAX_TTL: Duration = Duration::from_secs(10);
 
 /// The fallback cache, shared by all origins of a node.
-pub struct FallbackCache(Cache<Bytes, Entry>);
+pub struct FallbackCache(Cache<Bytes, FallbackResponse>);
 
 #[derive(Clone)]
-struct Entry {
+struct FallbackResponse {
     content: Content,
     expires: Instant,
 }
@@ -32,18 +32,18 @@ enum Content {
     Lease(Bytes),
 }
 
-fn put(content: Content, ttl: Duration) -> Op<Entry> {
-    Op::Put(Entry { content, expires: Instant::now() + ttl.min(MAX_TTL) })
+fn put(content: Content, ttl: Duration) -> Op<FallbackResponse> {
+    Op::Put(FallbackResponse { content, expires: Instant::now() + ttl.min(MAX_TTL) })
 }
 
 /// Copies the value, because a slice would keep its whole buffer alive.
-fn put_value(value: &[u8], ttl: Duration) -> Op<Entry> {
+fn put_value(value: &[u8], ttl: Duration) -> Op<FallbackResponse> {
     put(Content::Value(Bytes::copy_from_slice(value)), ttl)
 }
 
 impl Default for FallbackCache {
     fn default() -> Self {
-        let weight = |key: &Bytes, entry: &Entry| {
+        let weight = |key: &Bytes, entry: &FallbackResponse| {
             let (Content::Value(bytes) | Content::Lease(bytes)) = &entry.content;
             (key.len() + bytes.len() + ENTRY_OVERHEAD) as u32
         };
@@ -58,7 +58,7 @@ impl FallbackCache {
     fn update<T: Default + Send + 'static>(
         &self,
         key: Bytes,
-        change: impl FnOnce(Option<Entry>) -> (Op<Entry>, T),
+        change: impl FnOnce(Option<FallbackResponse>) -> (Op<FallbackResponse>, T),
     ) -> StorageResult<'_, T> {
         let mut result = T::default();
         self.0.entry(key).and_compute_with(|entry| {
@@ -71,7 +71,7 @@ impl FallbackCache {
     }
 
     /// Applies the operation only while the key is leased to this token.
-    fn update_leased(&self, key: Bytes, token: Bytes, operation: Op<Entry>) -> StorageResult<'_, bool> {
+    fn update_leased(&self, key: Bytes, token: Bytes, operation: Op<FallbackResponse>) -> StorageResult<'_, bool> {
         let lease = Content::Lease(token);
         self.update(key, |entry| match entry {
             Some(entry) if entry.content == lease => (operation, true),
@@ -83,7 +83,9 @@ impl FallbackCache {
 impl Storage for FallbackCache {
     fn get(&self, key: Bytes) -> StorageResult<'_, Option<Bytes>> {
         let value = match self.0.get(&key) {
-            Some(Entry { content: Content::Value(value), expires }) if expires > Instant::now() => Some(value),
+            Some(FallbackResponse { content: Content::Value(value), expires }) if expires > Instant::now() => {
+                Some(value)
+            }
             _ => None,
         };
         future::ok(value).boxed()

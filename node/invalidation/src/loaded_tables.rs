@@ -68,7 +68,7 @@ const CHECKS: [Check; 10] = [
 ];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Verdict {
+enum TableCheck {
     /// `id` is the object ID, which changes if another table takes over the name.
     Accepted { id: String, is_published: bool },
     /// The reason and its fix, to follow the table's name.
@@ -77,9 +77,9 @@ enum Verdict {
 
 /// A verdict for each entry of [`Settings::loads`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Verdicts(Vec<(LoadedTable, Verdict)>);
+pub(crate) struct TableChecks(Vec<(LoadedTable, TableCheck)>);
 
-impl Verdicts {
+impl TableChecks {
     /// Checks all loaded tables. Reads only the catalog, so table locks don't block it.
     pub(crate) async fn check(session: &mut ReplicationClient, settings: &Settings) -> Result<Self> {
         let mut verdicts = Vec::new();
@@ -91,7 +91,7 @@ impl Verdicts {
     }
 
     fn accepted(&self) -> impl Iterator<Item = &LoadedTable> {
-        self.0.iter().filter(|(_, verdict)| matches!(verdict, Verdict::Accepted { .. })).map(|(load, _)| load)
+        self.0.iter().filter(|(_, verdict)| matches!(verdict, TableCheck::Accepted { .. })).map(|(load, _)| load)
     }
 
     /// Returns the settings with the accepted tables added to the stream.
@@ -104,7 +104,7 @@ impl Verdicts {
     /// Returns the verdicts that hold once the accepted tables are in the publication.
     pub(crate) fn published(mut self) -> Self {
         for (_, verdict) in &mut self.0 {
-            if let Verdict::Accepted { is_published, .. } = verdict {
+            if let TableCheck::Accepted { is_published, .. } = verdict {
                 *is_published = true;
             }
         }
@@ -116,8 +116,8 @@ impl Verdicts {
     }
 
     pub(crate) fn refused(&self) -> Vec<Problem> {
-        let problem = |(load, verdict): &(LoadedTable, Verdict)| {
-            let Verdict::Refused(reason) = verdict else { return None };
+        let problem = |(load, verdict): &(LoadedTable, TableCheck)| {
+            let TableCheck::Refused(reason) = verdict else { return None };
             let message = format!("the keys {} are not loaded: {} {reason}", load.key, load.table);
             Some(Problem::new(Reason::LoadRefused, load.key.to_string(), message))
         };
@@ -125,23 +125,25 @@ impl Verdicts {
     }
 }
 
-async fn check_table(session: &mut ReplicationClient, load: &LoadedTable, publication: &str) -> Result<Verdict> {
+async fn check_table(session: &mut ReplicationClient, load: &LoadedTable, publication: &str) -> Result<TableCheck> {
     let key_column = load.key.columns().next().context("its key has no column")?;
     let Some(row) = rows(session, &query(load, key_column, publication)).await?.pop() else {
-        return Ok(Verdict::Refused("does not exist; check its schema and name, which are case-sensitive".to_owned()));
+        return Ok(TableCheck::Refused(
+            "does not exist; check its schema and name, which are case-sensitive".to_owned(),
+        ));
     };
     let [Some(id), Some(name), Some(is_published), failed_check, missing_columns] = &row[..] else {
         anyhow::bail!("unexpected table description from PostgreSQL: {row:?}");
     };
     if let Some(check) = failed_check.as_ref().and_then(|number| CHECKS.get(number.parse::<usize>().ok()?)) {
         let message = check.message.replace("PUBLICATION_NAME", publication).replace("TABLE_NAME", name);
-        return Ok(Verdict::Refused(message.replace("KEY_COLUMN", &format!("\"{key_column}\""))));
+        return Ok(TableCheck::Refused(message.replace("KEY_COLUMN", &format!("\"{key_column}\""))));
     }
     Ok(match missing_columns {
         Some(missing) => {
-            Verdict::Refused(format!("has no column {missing}; add it, or load other columns under a new key"))
+            TableCheck::Refused(format!("has no column {missing}; add it, or load other columns under a new key"))
         }
-        None => Verdict::Accepted { id: id.clone(), is_published: is_published == "t" },
+        None => TableCheck::Accepted { id: id.clone(), is_published: is_published == "t" },
     })
 }
 

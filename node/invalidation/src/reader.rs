@@ -15,7 +15,7 @@ use tokio::{
 use super::{
     confirmations::Confirmations,
     http::ReaderProgress,
-    loaded_tables::Verdicts,
+    loaded_tables::TableChecks,
     marks::Marks,
     nodes::Nodes,
     row_changes::{Ended, RowChanges},
@@ -69,7 +69,7 @@ struct LoadsWatch {
     /// None without `loads.maxAge`.
     marks: Option<Marks>,
     /// The table checks from the start of the stream.
-    verdicts: Verdicts,
+    verdicts: TableChecks,
     next_check: Instant,
 }
 
@@ -79,7 +79,7 @@ impl<'a> Reader<'a> {
         client: ReplicationClient,
         observer: Observer,
         changes: RowChanges,
-        verdicts: Verdicts,
+        verdicts: TableChecks,
     ) -> Self {
         let now = Instant::now();
         Self {

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     database::{connect, quoted, rows, text},
-    loaded_tables::Verdicts,
+    loaded_tables::TableChecks,
 };
 
 /// Timeout for queries that read nothing from disk.
@@ -111,8 +111,8 @@ impl Observer {
         Ok(())
     }
 
-    pub(crate) async fn check_loaded_tables(&mut self, settings: &Settings) -> Result<Verdicts> {
-        let checked = timeout(QUERY_TIMEOUT, Verdicts::check(&mut self.session, settings)).await;
+    pub(crate) async fn check_loaded_tables(&mut self, settings: &Settings) -> Result<TableChecks> {
+        let checked = timeout(QUERY_TIMEOUT, TableChecks::check(&mut self.session, settings)).await;
         checked.context("timed out checking the tables of spec.loads")?
     }
 

@@ -17,7 +17,7 @@ use crate::{
     connection::{Connection, QueryError},
     database_secret::{self, Secret},
     errors,
-    queue::{Queue, Wanted},
+    queue::{KeyQueue, Wanted},
     shared::Shared,
     statement::Statement,
     statistics::Failure,
@@ -32,9 +32,9 @@ const MAX_IDLE: Duration = Duration::from_secs(30);
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_millis(100);
 
 /// One entry of `loads.rows`.
-struct Table {
+struct TableLoads {
     rows: Arc<Rows>,
-    queue: Queue,
+    queue: KeyQueue,
     /// The table's statement, and when it expires.
     statement: Option<(Arc<Statement>, Instant)>,
     /// The error of the last query, if it failed.
@@ -49,7 +49,7 @@ struct Dispatcher {
     next_secret_read: Instant,
     /// The last database that the Secret named.
     location: Option<String>,
-    tables: Vec<Table>,
+    tables: Vec<TableLoads>,
     /// The running batches, each with at most one connection.
     batches: JoinSet<Finished>,
     /// A stack of idle connections, so that surplus connections stay unused for long enough to be closed.
@@ -106,9 +106,9 @@ impl Dispatcher {
         let mut former = std::mem::take(&mut self.tables);
         let table = |rows: &Rows| match former.iter().position(|table| *table.rows == *rows) {
             Some(at) => former.swap_remove(at),
-            None => Table {
+            None => TableLoads {
                 rows: Arc::new(rows.clone()),
-                queue: Queue::default(),
+                queue: KeyQueue::default(),
                 statement: None,
                 failure: None,
                 // Probe now, so that a wrong setting shows in the status before a client needs the table.
@@ -175,7 +175,7 @@ impl Dispatcher {
                 .for_each(|at| *at = now + PROBE_INTERVAL);
         }
         while self.batches.len() < limit {
-            let due = |table: &Table| table.queue.next_due().into_iter().chain(table.next_probe).min();
+            let due = |table: &TableLoads| table.queue.next_due().into_iter().chain(table.next_probe).min();
             let oldest = self.tables.iter().enumerate().filter_map(|(at, table)| Some((due(table)?, at))).min();
             let Some((_, at)) = oldest.filter(|(due, _)| *due <= now) else { break };
             if self.tables[at].next_probe.take_if(|due| *due <= now).is_some() {
@@ -243,8 +243,9 @@ impl Dispatcher {
     }
 
     fn publish_failures(&self) {
-        let failure =
-            |table: &Table| Some(Failure { template: table.rows.key.to_string(), message: table.failure.clone()? });
+        let failure = |table: &TableLoads| {
+            Some(Failure { template: table.rows.key.to_string(), message: table.failure.clone()? })
+        };
         *self.shared.counters.failures.lock() = self.tables.iter().filter_map(failure).collect();
     }
 }

@@ -41,7 +41,7 @@ pub use self::{
     statistics::{Failure, Statistics},
 };
 use self::{
-    queue::{LoadOutcome, Purpose, Waiter, Wanted},
+    queue::{LoadOutcome, LoadReason, Waiter, Wanted},
     shared::Shared,
 };
 
@@ -79,7 +79,7 @@ impl Loader {
     /// fails.
     pub async fn load(&self, keys: Vec<Bytes>) -> Result<Vec<Option<Bytes>>, Reply> {
         let deadline = Instant::now() + MAX_WAIT;
-        let receivers = self.enqueue(&keys, Purpose::Read, deadline)?;
+        let receivers = self.enqueue(&keys, LoadReason::Read, deadline)?;
         let reads = keys.iter().zip(receivers).map(|(key, receiver)| self.read(key, receiver, deadline));
         // Copy small rows, which releases their memory charge however slowly the client reads.
         let detach = |row: Bytes| if row.len() <= MAX_SMALL_ROW { Bytes::copy_from_slice(&row) } else { row };
@@ -89,13 +89,13 @@ impl Loader {
     /// Loads rows like [`Loader::load`], but returns them empty, never accepts a stale row, and warms no other cache.
     pub async fn prefetch(&self, keys: Vec<Bytes>) -> Result<Vec<Option<Bytes>>, Reply> {
         let deadline = Instant::now() + MAX_WAIT;
-        let receivers = self.enqueue(&keys, Purpose::Prefetch, deadline)?;
+        let receivers = self.enqueue(&keys, LoadReason::Prefetch, deadline)?;
         join_all(receivers.into_iter().map(|receiver| self.receive(receiver, deadline))).await.into_iter().collect()
     }
 
     /// Compares a cached row with the database in the background (rule R5, samples). A busy loader skips it.
     pub fn compare(&self, key: &[u8]) {
-        let _ = self.enqueue(&[Bytes::copy_from_slice(key)], Purpose::Compare, Instant::now() + MAX_WAIT);
+        let _ = self.enqueue(&[Bytes::copy_from_slice(key)], LoadReason::Compare, Instant::now() + MAX_WAIT);
     }
 
     /// Returns the statistics, or `None` if loads are not configured.
@@ -108,7 +108,7 @@ impl Loader {
     fn enqueue(
         &self,
         keys: &[Bytes],
-        purpose: Purpose,
+        purpose: LoadReason,
         deadline: Instant,
     ) -> Result<Vec<oneshot::Receiver<LoadOutcome>>, Reply> {
         let mut wanted = Vec::with_capacity(keys.len());

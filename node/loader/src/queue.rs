@@ -20,7 +20,7 @@ const MAX_BACKOFF: Duration = Duration::from_millis(32);
 pub(crate) type LoadOutcome = Result<Option<Bytes>, Reply>;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub(crate) enum LoadReason {
     Read,
     /// The caller only wants to know whether there is a row.
     Prefetch,
@@ -31,7 +31,7 @@ pub(crate) enum Purpose {
 /// A caller that waits for a key. It stays queued until its deadline even if it was served a stale row meanwhile, so
 /// that the query still runs and refreshes that row.
 pub(crate) struct Waiter {
-    pub(crate) purpose: Purpose,
+    pub(crate) purpose: LoadReason,
     pub(crate) deadline: Instant,
     pub(crate) sender: oneshot::Sender<LoadOutcome>,
     pub(crate) _memory: Reservation,
@@ -51,11 +51,11 @@ impl Wanted {
     }
 
     pub(crate) fn is_read(&self) -> bool {
-        self.waiters.iter().any(|waiter| waiter.purpose == Purpose::Read)
+        self.waiters.iter().any(|waiter| waiter.purpose == LoadReason::Read)
     }
 
     pub(crate) fn is_only_compared(&self) -> bool {
-        self.waiters.iter().all(|waiter| waiter.purpose == Purpose::Compare)
+        self.waiters.iter().all(|waiter| waiter.purpose == LoadReason::Compare)
     }
 
     pub(crate) fn has_waited(&self) -> bool {
@@ -69,7 +69,7 @@ impl Wanted {
 
     pub(crate) fn resolve(self, outcome: &LoadOutcome) {
         for Waiter { purpose, sender, .. } in self.waiters {
-            let is_emptied = purpose != Purpose::Read && matches!(outcome, Ok(Some(_)));
+            let is_emptied = purpose != LoadReason::Read && matches!(outcome, Ok(Some(_)));
             // Fails if the caller has given up.
             let _ = sender.send(if is_emptied { Ok(Some(Bytes::new())) } else { outcome.clone() });
         }
@@ -79,14 +79,14 @@ impl Wanted {
 /// The waiting keys. Keys in a running batch are not in the queue, so a later caller joins the next query instead of
 /// one that may have missed its write (rule G8, token before query).
 #[derive(Default)]
-pub(crate) struct Queue {
+pub(crate) struct KeyQueue {
     wanted: HashMap<Bytes, Wanted>,
     /// The same keys, ordered by due time and then by arrival.
     order: BTreeMap<(Instant, u64), Bytes>,
     arrivals: u64,
 }
 
-impl Queue {
+impl KeyQueue {
     pub(crate) fn push(&mut self, mut wanted: Wanted, now: Instant) {
         if let Some(known) = self.wanted.get_mut(&wanted.key) {
             known.waiters.append(&mut wanted.waiters);
@@ -131,7 +131,7 @@ mod tests {
         let account = Account::default();
         let (sender, _) = oneshot::channel();
         let waiter =
-            Waiter { purpose: Purpose::Read, deadline, sender, _memory: account.hold(), _counted: account.hold() };
+            Waiter { purpose: LoadReason::Read, deadline, sender, _memory: account.hold(), _counted: account.hold() };
         Wanted::new(key.to_string().into(), waiter)
     }
 
@@ -139,7 +139,7 @@ mod tests {
     fn a_batch_has_each_due_key_once_and_at_most_256() {
         let now = Instant::now();
         let later = now + Duration::from_secs(1);
-        let mut queue = Queue::default();
+        let mut queue = KeyQueue::default();
         queue.push(wanted(1000, later).backed_off(), now);
         queue.push(wanted(1001, now), now);
         (0..300).chain(0..300).for_each(|key| queue.push(wanted(key, later), now));

@@ -30,7 +30,7 @@ const PIPELINE_CAPACITY: usize = 28;
 const KIB: u64 = 1 << 10;
 
 /// A request that is unanswered, or whose reply waits for earlier ones.
-struct Entry {
+struct PendingReply {
     protocol: Protocol,
     /// Counted until all earlier requests are answered too, because a batch stays in memory until its last reply.
     request_bytes: u32,
@@ -116,7 +116,7 @@ pub(super) enum Received {
 #[derive(Default)]
 pub(super) struct ReplyQueue {
     /// From the first unanswered request on.
-    queue: VecDeque<Entry>,
+    queue: VecDeque<PendingReply>,
     /// Number of the request at the front.
     first: u64,
     /// Sum over the unanswered requests of their parts or values, whichever is more.
@@ -133,7 +133,7 @@ pub(super) struct ReplyQueue {
     awaited: AwaitedPartitions,
 }
 
-impl Entry {
+impl PendingReply {
     fn remote_bytes(&self) -> u64 {
         match &self.state {
             ReplyState::Parts(parts) => parts.replies.iter().flatten().map(PartReply::remote_bytes).sum(),
@@ -169,7 +169,7 @@ impl ReplyQueue {
     }
 
     fn count_remote_bytes(&mut self) {
-        let bytes: u64 = self.queue.iter().map(Entry::remote_bytes).sum();
+        let bytes: u64 = self.queue.iter().map(PendingReply::remote_bytes).sum();
         self.remote_kib = u32::try_from(bytes / KIB).unwrap_or(u32::MAX);
     }
 
@@ -198,7 +198,7 @@ impl ReplyQueue {
             self.first += 1;
         } else {
             self.waiting_bytes += reply.size_hint();
-            self.push(Entry { protocol, request_bytes: 0, state: ReplyState::Ready(reply) });
+            self.push(PendingReply { protocol, request_bytes: 0, state: ReplyState::Ready(reply) });
         }
     }
 
@@ -224,7 +224,7 @@ impl ReplyQueue {
                 stats.count_reply(&reply);
                 self.push_ready(reply, protocol, out);
             }
-            state => self.push(Entry { protocol, request_bytes: 0, state }),
+            state => self.push(PendingReply { protocol, request_bytes: 0, state }),
         }
     }
 
@@ -236,17 +236,21 @@ impl ReplyQueue {
             }
         }
         self.unanswered += parts.weight();
-        self.push(Entry { protocol, request_bytes: parts.request_bytes, state: ReplyState::Parts(Box::new(parts)) });
+        self.push(PendingReply {
+            protocol,
+            request_bytes: parts.request_bytes,
+            state: ReplyState::Parts(Box::new(parts)),
+        });
     }
 
     /// As [`ReplyQueue::push_pending`], for the most frequent kind of request.
     pub(super) fn push_single(&mut self, request: SingleRequest, protocol: Protocol, epoch: u64) {
-        self.push(Entry { protocol, request_bytes: request.bytes, state: ReplyState::Single(request) });
+        self.push(PendingReply { protocol, request_bytes: request.bytes, state: ReplyState::Single(request) });
         self.awaited.sent(request.partition, epoch);
         self.unanswered += request.weight;
     }
 
-    fn push(&mut self, entry: Entry) {
+    fn push(&mut self, entry: PendingReply) {
         if self.queue.len() == KEPT_CAPACITY - 1 {
             self.queue.reserve(PIPELINE_CAPACITY - self.queue.len());
             self.awaited.reserve(PIPELINE_CAPACITY - self.queue.len());
@@ -351,7 +355,7 @@ impl ReplyQueue {
             self.waiting_bytes += reply.size_hint();
         }
         self.queue[index].state = state;
-        while let Some(Entry { request_bytes, state: ReplyState::Ready(_) | ReplyState::Long(_), .. }) =
+        while let Some(PendingReply { request_bytes, state: ReplyState::Ready(_) | ReplyState::Long(_), .. }) =
             self.queue.get(self.answered as usize)
         {
             self.request_bytes = self.request_bytes.saturating_sub(*request_bytes);
@@ -363,7 +367,7 @@ impl ReplyQueue {
     }
 
     fn change_long(&mut self, request: u64, change: impl FnOnce(&mut LongReply)) -> Received {
-        if let Some(Entry { state: ReplyState::Long(long), .. }) = self.entry(request) {
+        if let Some(PendingReply { state: ReplyState::Long(long), .. }) = self.entry(request) {
             change(long);
         }
         Received::Nothing
@@ -372,7 +376,7 @@ impl ReplyQueue {
     /// Writes more of the long reply at the front of the queue, until about `window` bytes wait for the client. Returns
     /// `None` if the front is not a long reply, or is unanswered.
     pub(super) fn write_long(&mut self, out: &mut OutputBuffer, window: usize) -> Option<WriteProgress> {
-        let Entry { protocol, state: ReplyState::Long(long), .. } = self.queue.front_mut()? else { return None };
+        let PendingReply { protocol, state: ReplyState::Long(long), .. } = self.queue.front_mut()? else { return None };
         let progress = long.write(*protocol, out, window);
         if progress == WriteProgress::Done {
             self.pop();
@@ -384,7 +388,7 @@ impl ReplyQueue {
 
     /// Writes the replies at the front of the queue.
     fn flush(&mut self, out: &mut OutputBuffer) {
-        while let Some(Entry { protocol, state: ReplyState::Ready(reply), .. }) = self.queue.front() {
+        while let Some(PendingReply { protocol, state: ReplyState::Ready(reply), .. }) = self.queue.front() {
             reply.encode(*protocol, out);
             self.waiting_bytes -= reply.size_hint();
             self.pop();
@@ -399,7 +403,7 @@ impl ReplyQueue {
         (index < self.queue.len()).then_some(index)
     }
 
-    fn entry(&mut self, request: u64) -> Option<&mut Entry> {
+    fn entry(&mut self, request: u64) -> Option<&mut PendingReply> {
         let index = self.index(request)?;
         self.queue.get_mut(index)
     }

@@ -37,7 +37,7 @@ struct Address {
 
 /// Whether a member can be removed now.
 #[derive(Debug, PartialEq, Eq)]
-enum Verdict {
+enum Removal {
     Forget,
     /// The member doesn't answer, and will soon be declared down.
     Wait,
@@ -51,9 +51,9 @@ pub(super) async fn forget(settings: &Settings, name: &str) -> Result<String> {
     let deadline = Instant::now() + AGREED_WITHIN;
     loop {
         let reason = match judge(&status(&mut client).await?, name) {
-            Verdict::Refuse(reason) => bail!(reason),
-            Verdict::Wait => format!("{name} does not answer, but {asked} has not declared it down yet"),
-            Verdict::Forget => match client.forget(ForgetRequest { member: name.to_owned() }).await {
+            Removal::Refuse(reason) => bail!(reason),
+            Removal::Wait => format!("{name} does not answer, but {asked} has not declared it down yet"),
+            Removal::Forget => match client.forget(ForgetRequest { member: name.to_owned() }).await {
                 Ok(_) => break,
                 Err(refused) if refused.code() == Code::DeadlineExceeded => refused.message().to_owned(),
                 Err(refused) => bail!("{asked}: {}", refused.message()),
@@ -71,14 +71,14 @@ pub(super) async fn forget(settings: &Settings, name: &str) -> Result<String> {
     ))
 }
 
-fn judge(status: &StatusReply, name: &str) -> Verdict {
+fn judge(status: &StatusReply, name: &str) -> Removal {
     let Some(member) = status.members.iter().find(|member| member.name == name) else {
-        return Verdict::Refuse(format!("'{name}' is not a member; members are {}", names(&status.members)));
+        return Removal::Refuse(format!("'{name}' is not a member; members are {}", names(&status.members)));
     };
     match member.state() {
-        MemberState::Down | MemberState::Away => Verdict::Forget,
-        _ if !member.reachable => Verdict::Wait,
-        _ => Verdict::Refuse(format!(
+        MemberState::Down | MemberState::Away => Removal::Forget,
+        _ if !member.reachable => Removal::Wait,
+        _ => Removal::Refuse(format!(
             "{name} is still running: stop it first, with SIGTERM, so that it hands over its keys; then repeat this \
              command"
         )),
@@ -164,10 +164,10 @@ mod tests {
             member("d", MemberState::Away, false),
         ];
         let status = StatusReply { members, ..StatusReply::default() };
-        assert_eq!(judge(&status, "b"), Verdict::Wait);
-        assert_eq!([judge(&status, "c"), judge(&status, "d")], [Verdict::Forget, Verdict::Forget]);
+        assert_eq!(judge(&status, "b"), Removal::Wait);
+        assert_eq!([judge(&status, "c"), judge(&status, "d")], [Removal::Forget, Removal::Forget]);
         for (name, expected) in [("a", "stop it first"), ("x", "members are a, b, c (down), d")] {
-            let Verdict::Refuse(reason) = judge(&status, name) else { panic!("{name}") };
+            let Removal::Refuse(reason) = judge(&status, name) else { panic!("{name}") };
             assert!(reason.contains(expected), "{reason}");
         }
     }

@@ -77,8 +77,13 @@ pub enum Commands {
     All,
     /// A category, without its `@`.
     Category(String),
-    /// A command, and one of its subcommands if the rule names one. In lower case.
-    Command(String, Option<String>),
+    /// One command, or one subcommand.
+    Command {
+        /// In lower case.
+        name: String,
+        /// In lower case. `None` stands for all subcommands.
+        subcommand: Option<String>,
+    },
 }
 
 /// One parsed word of an ACL line.
@@ -128,8 +133,8 @@ impl fmt::Display for Rule {
                 match which {
                     Commands::All => f.write_str("@all"),
                     Commands::Category(name) => write!(f, "@{name}"),
-                    Commands::Command(name, None) => f.write_str(name),
-                    Commands::Command(name, Some(sub)) => write!(f, "{name}|{sub}"),
+                    Commands::Command { name, subcommand: None } => f.write_str(name),
+                    Commands::Command { name, subcommand: Some(sub) } => write!(f, "{name}|{sub}"),
                 }
             }
             Self::Keys { pattern, reads: true, writes: false } => write!(f, "%R~{pattern}"),
@@ -230,9 +235,9 @@ fn parse_commands(name: &str, word: &str) -> Result<Commands, String> {
     };
     match name.split_once('|') {
         Some((command, sub)) if is_name(command) && is_name(sub) => {
-            Ok(Commands::Command(command.to_owned(), Some(sub.to_owned())))
+            Ok(Commands::Command { name: command.to_owned(), subcommand: Some(sub.to_owned()) })
         }
-        None if is_name(name) => Ok(Commands::Command(name.to_owned(), None)),
+        None if is_name(name) => Ok(Commands::Command { name: name.to_owned(), subcommand: None }),
         _ => Err(format!("'{word}' is not a known command")),
     }
 }
@@ -245,7 +250,10 @@ mod tests {
 
     #[test]
     fn rules_are_those_of_redis() {
-        let command = |name: &str, sub: Option<&str>| Commands::Command(name.to_owned(), sub.map(str::to_owned));
+        let command = |name: &str, sub: Option<&str>| Commands::Command {
+            name: name.to_owned(),
+            subcommand: sub.map(str::to_owned),
+        };
         let keys = |pattern: &str, reads, writes| Rule::Keys { pattern: pattern.to_owned(), reads, writes };
         let commands = |allows, which| Rule::Commands { allows, which };
         let text = "~App:* %R~b %rw~c %w~d resetkeys allkeys +@ALL -@write +GET -client|list nocommands &x allchannels";

@@ -466,9 +466,14 @@ pub enum SettingsError {
     /// Not YAML, or a value of the wrong type.
     #[error("cannot parse the settings: {0}")]
     Yaml(String),
-    /// An unknown setting. Holds its path and a suggestion.
-    #[error("unknown setting '{0}'; {1}")]
-    Unknown(String, String),
+    /// A setting that doesn't exist, usually a typo.
+    #[error("unknown setting '{path}'; {hint}")]
+    Unknown {
+        /// The setting's keys, joined by dots.
+        path: String,
+        /// A suggested fix.
+        hint: String,
+    },
     /// A newer format than this program reads.
     #[error("settings of format version {0} need a newer node; this one reads up to {FORMAT_VERSION}")]
     NewerFormat(u32),
@@ -506,7 +511,7 @@ impl Settings {
                 Err(ParseError::Unknown { path, .. }) if generated && warnings.len() < MAX_UNKNOWN => {
                     warnings.push(format!("unknown setting '{path}' from a newer operator is ignored"));
                 }
-                Err(ParseError::Unknown { path, hint }) => return Err(SettingsError::Unknown(path, hint)),
+                Err(ParseError::Unknown { path, hint }) => return Err(SettingsError::Unknown { path, hint }),
                 Err(ParseError::Invalid(error)) => return Err(SettingsError::Yaml(error)),
             }
         };

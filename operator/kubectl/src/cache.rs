@@ -33,7 +33,7 @@ use tokio_util::either::Either;
 
 use crate::{
     kubernetes::Kubernetes,
-    login::{self, LoginFlags, PASSWORD_VARIABLE, Purpose},
+    login::{self, ConnectionUse, LoginFlags, PASSWORD_VARIABLE},
 };
 
 /// A connection to a client port, with TLS if the cache requires it.
@@ -176,7 +176,7 @@ impl Cache {
     }
 
     /// Connects to any ready pod as a Redis client.
-    pub(crate) async fn connect(&self, purpose: Purpose) -> Result<MultiplexedConnection> {
+    pub(crate) async fn connect(&self, purpose: ConnectionUse) -> Result<MultiplexedConnection> {
         let pod = self.ready_pod().await?;
         let login = self.login(purpose).await?;
         let tls = self.required_tls().await?;
@@ -201,7 +201,7 @@ impl Cache {
         Ok(config)
     }
 
-    async fn login(&self, purpose: Purpose) -> Result<RedisConnectionInfo> {
+    async fn login(&self, purpose: ConnectionUse) -> Result<RedisConnectionInfo> {
         let login = RedisConnectionInfo::default().set_lib_name("kubectl-mizuya", env!("CARGO_PKG_VERSION"));
         let Some(auth) = &self.spec().auth else {
             ensure!(self.login.cache_user.is_none(), "{} has no users (spec.auth): remove --cache-user", self.id.name);
@@ -244,7 +244,7 @@ impl ActivityReader {
         }
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
-            None => cache.connect(Purpose::Activity).await?,
+            None => cache.connect(ConnectionUse::Activity).await?,
         };
         let reply = timeout(POD_TIMEOUT, cmd("ACTIVITY").query_async::<Vec<u8>>(&mut connection)).await;
         match reply.map_err(|_| anyhow!("no answer to ACTIVITY in {POD_TIMEOUT:?}"))? {

@@ -46,7 +46,7 @@ pub(crate) struct Arguments {
 }
 
 #[derive(Serialize)]
-struct Verdict {
+struct Diagnosis {
     name: String,
     namespace: String,
     findings: Vec<Finding>,
@@ -76,11 +76,11 @@ pub(crate) async fn run(arguments: &Arguments, kubernetes: &Kubernetes, format: 
         diagnose(&earlier, None)
     };
     let is_healthy = findings.iter().all(|finding| finding.severity == Severity::Note);
-    output::print(format, &Verdict { name: cache.id.name, namespace: cache.id.namespace, findings }, text)?;
+    output::print(format, &Diagnosis { name: cache.id.name, namespace: cache.id.namespace, findings }, text)?;
     Ok(if is_healthy { ExitCode::SUCCESS } else { ExitCode::from(UNHEALTHY) })
 }
 
-fn text(verdict: &Verdict) -> String {
+fn text(verdict: &Diagnosis) -> String {
     let count = |severity| verdict.findings.iter().filter(|finding| finding.severity == severity).count() as u64;
     let summary = match (count(Severity::Error), count(Severity::Warning)) {
         (0, 0) => Tone::Good.paint("no errors or warnings"),

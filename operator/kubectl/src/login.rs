@@ -20,7 +20,7 @@ pub(crate) struct LoginFlags {
 
 /// What a connection is used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub(crate) enum ConnectionUse {
     Commands,
     /// The command `ACTIVITY`, which needs admin permissions.
     Activity,
@@ -28,9 +28,9 @@ pub(crate) enum Purpose {
 
 impl LoginFlags {
     /// Returns the user that the flag names, or that the ACL rules suggest. None if any user will do.
-    pub(crate) fn user<'a>(&'a self, auth: &'a Auth, purpose: Purpose) -> Option<&'a str> {
+    pub(crate) fn user<'a>(&'a self, auth: &'a Auth, purpose: ConnectionUse) -> Option<&'a str> {
         let admins =
-            auth.permissions.iter().filter(|(_, rules)| purpose == Purpose::Activity && allows_activity(rules));
+            auth.permissions.iter().filter(|(_, rules)| purpose == ConnectionUse::Activity && allows_activity(rules));
         let admin = admins.map(|(user, _)| user.as_str()).min_by_key(|user| *user != DEFAULT_USER);
         self.cache_user.as_deref().or(admin)
     }
@@ -54,7 +54,7 @@ pub(crate) struct Credentials {
 }
 
 /// Parses a Secret as the nodes do. Error messages are meant to follow the Secret's name.
-pub(crate) fn credentials(secret: &Files, user: Option<&str>, purpose: Purpose) -> Result<Credentials> {
+pub(crate) fn credentials(secret: &Files, user: Option<&str>, purpose: ConnectionUse) -> Result<Credentials> {
     let mut logins = logins(secret).map_err(|problem| anyhow!(problem))?;
     logins.retain(|user, _| !user.starts_with('.'));
     let users: Vec<&str> = logins.keys().copied().collect();
@@ -64,7 +64,7 @@ pub(crate) fn credentials(secret: &Files, user: Option<&str>, purpose: Purpose) 
         (None, []) => bail!("has no users"),
         (None, [only]) => only,
         // Any user will do, because `ACTIVITY` changes nothing.
-        (None, [first, ..]) if purpose == Purpose::Activity => first,
+        (None, [first, ..]) if purpose == ConnectionUse::Activity => first,
         (None, _) => bail!("has the users {}: choose one with --cache-user", users.join(", ")),
     };
     let passwords = logins.get(user).with_context(|| format!("has no user {user}, only {}", users.join(", ")))?;
@@ -90,7 +90,7 @@ mod tests {
         ] {
             let files = secret.split(' ').filter_map(|file| file.split_once('='));
             let files = files.map(|(name, content)| (name.to_owned(), content.into())).collect();
-            let found = credentials(&files, user, Purpose::Commands);
+            let found = credentials(&files, user, ConnectionUse::Commands);
             let found =
                 found.map_or_else(|error| error.to_string(), |login| format!("{} {}", login.user, login.password));
             assert_eq!(found, expected);
@@ -102,7 +102,7 @@ mod tests {
         let rules = [("app", "~app:* +@all"), ("default", "~* +@all -@admin"), ("ops", "%R~* +activity")];
         let permissions = rules.map(|(user, rules)| (user.to_owned(), rules.to_owned())).into();
         let auth = Auth { permissions, ..Auth::default() };
-        assert_eq!(LoginFlags::default().user(&auth, Purpose::Activity), Some("ops"));
-        assert_eq!(LoginFlags::default().user(&auth, Purpose::Commands), None);
+        assert_eq!(LoginFlags::default().user(&auth, ConnectionUse::Activity), Some("ops"));
+        assert_eq!(LoginFlags::default().user(&auth, ConnectionUse::Commands), None);
     }
 }

@@ -36,7 +36,7 @@ use crate::{
         observed::Observed,
         operator_facts::OperatorFacts,
         plan::{Plan, plan, step::Step},
-        queue::{Queue, ReconcileResult, RequeuePolicy, Trigger},
+        queue::{ReconcileResult, RequeuePolicy, Trigger, WorkQueue},
         report::{ApplyOutcome, Failure, FailureKind, report},
     },
 };
@@ -216,7 +216,7 @@ fn requeue_with_backoff(result: &impl ToString) -> ReconcileResult {
 pub async fn run(mut changes: WatchChanges, reconciler: &Reconciler, stop: impl Future<Output = ()>) {
     let mut stop = std::pin::pin!(stop);
     let start = Instant::now();
-    let mut queue = Queue::default();
+    let mut queue = WorkQueue::default();
     tokio::select! {
         () = fill_watch_caches(&mut changes, &reconciler.observer.caches) => {}
         () = &mut stop => return,

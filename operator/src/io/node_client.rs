@@ -25,12 +25,12 @@ pub enum NodeError {
     /// The client certificate is missing or incomplete.
     #[error("the operator has no usable certificate for this cluster: {0}")]
     Certificate(String),
-    /// The connection failed. Holds the address and the cause.
-    #[error("cannot connect to {0}: {1}")]
-    Connect(String, String),
-    /// The call failed. Holds the member, and its error or "timed out".
-    #[error("{0}: {1}")]
-    Refused(String, String),
+    /// The connection failed.
+    #[error("cannot connect to {address}: {cause}")]
+    Connect { address: String, cause: String },
+    /// The call failed or timed out.
+    #[error("{member}: {cause}")]
+    Refused { member: String, cause: String },
     /// No pod of the cluster runs.
     #[error("no node is running")]
     NoNode,
@@ -70,7 +70,7 @@ impl NodeAddress {
 
     /// Converts a gRPC error status from this node.
     pub fn refused(&self, status: &tonic::Status) -> NodeError {
-        NodeError::Refused(self.member.clone(), format!("{:?}: {}", status.code(), status.message()))
+        NodeError::Refused { member: self.member.clone(), cause: format!("{:?}: {}", status.code(), status.message()) }
     }
 }
 
@@ -86,7 +86,8 @@ pub enum NodeClient {
 impl NodeClient {
     /// Connects to a node. `timeout` applies to each call.
     pub async fn connect(&self, node: &NodeAddress, timeout: Duration) -> Result<AdminClient<Channel>, NodeError> {
-        let failed = |error: &dyn std::error::Error| NodeError::Connect(node.uri.clone(), with_causes(error));
+        let failed =
+            |error: &dyn std::error::Error| NodeError::Connect { address: node.uri.clone(), cause: with_causes(error) };
         let tls = tls::admin_client(&node.files.0, &node.member)
             .map_err(|error| NodeError::Certificate(error.to_string()))?;
         let endpoint = Endpoint::from_shared(node.uri.clone()).and_then(|endpoint| endpoint.tls_config(tls));
@@ -104,7 +105,8 @@ impl NodeClient {
                 tokio::time::timeout(PORT_FORWARD_TIMEOUT, endpoint.connect_with_connector(connector)).await
             }
         };
-        let channel = connecting.map_err(|_| NodeError::Connect(node.uri.clone(), "timed out".to_owned()))?;
+        let channel =
+            connecting.map_err(|_| NodeError::Connect { address: node.uri.clone(), cause: "timed out".to_owned() })?;
         Ok(AdminClient::new(channel.map_err(|e| failed(&e))?))
     }
 }

@@ -75,14 +75,14 @@ pub enum RequeuePolicy {
 }
 
 /// The queue of all clusters. Times are measured from the start of the process.
-pub struct Queue<C> {
-    clusters: HashMap<C, Entry>,
+pub struct WorkQueue<C> {
+    clusters: HashMap<C, QueuedCluster>,
     /// Waiting clusters by cause, ordered by the time from which they may run.
     waiting: [BTreeSet<(Duration, C)>; Trigger::ALL.len()],
     running: usize,
 }
 
-struct Entry {
+struct QueuedCluster {
     state: QueueState,
     /// The last result. `None` before the first reconcile.
     result: Option<ReconcileResult>,
@@ -98,27 +98,29 @@ enum QueueState {
     Running { woken_by: Option<Trigger> },
 }
 
-impl<C> Default for Queue<C> {
+impl<C> Default for WorkQueue<C> {
     fn default() -> Self {
         Self { clusters: HashMap::new(), waiting: [BTreeSet::new(), BTreeSet::new(), BTreeSet::new()], running: 0 }
     }
 }
 
-impl<C: Clone + Eq + Hash + Ord> Queue<C> {
+impl<C: Clone + Eq + Hash + Ord> WorkQueue<C> {
     /// Schedules a reconcile. If one is running for this cluster, another follows it.
     pub fn wake(&mut self, cluster: C, trigger: Trigger, now: Duration) {
         let until = trigger.earliest(now);
         match self.clusters.get_mut(&cluster) {
             None => {
                 let state = QueueState::Waiting { trigger, until };
-                self.clusters.insert(cluster.clone(), Entry { state, result: None, wait: FIRST_RESYNC_DELAY });
+                self.clusters.insert(cluster.clone(), QueuedCluster { state, result: None, wait: FIRST_RESYNC_DELAY });
             }
-            Some(Entry { state: QueueState::Running { woken_by }, .. }) => {
+            Some(QueuedCluster { state: QueueState::Running { woken_by }, .. }) => {
                 *woken_by = Some(woken_by.map_or(trigger, |known| known.min(trigger)));
                 return;
             }
-            Some(Entry { state: QueueState::Waiting { trigger: known, .. }, .. }) if *known <= trigger => return,
-            Some(Entry { state, .. }) => {
+            Some(QueuedCluster { state: QueueState::Waiting { trigger: known, .. }, .. }) if *known <= trigger => {
+                return;
+            }
+            Some(QueuedCluster { state, .. }) => {
                 if let QueueState::Waiting { trigger: known, until } = *state {
                     self.waiting[known as usize].remove(&(until, cluster.clone()));
                 }
@@ -173,7 +175,7 @@ impl<C: Clone + Eq + Hash + Ord> Queue<C> {
     pub fn finish_deleted(&mut self, cluster: C, now: Duration) {
         self.running -= 1;
         let entry = self.clusters.remove(&cluster);
-        if let Some(Entry { state: QueueState::Running { woken_by: Some(trigger) }, .. }) = entry {
+        if let Some(QueuedCluster { state: QueueState::Running { woken_by: Some(trigger) }, .. }) = entry {
             self.wake(cluster, trigger, now);
         }
     }
@@ -196,8 +198,8 @@ mod tests {
     }
 
     /// A queue of 1,000 clusters that are due for a resync.
-    fn fleet() -> Queue<u32> {
-        let mut queue = Queue::default();
+    fn fleet() -> WorkQueue<u32> {
+        let mut queue = WorkQueue::default();
         for cluster in 0..1000 {
             queue.wake(cluster, Trigger::Timer, Duration::ZERO);
         }
@@ -206,7 +208,7 @@ mod tests {
 
     #[test]
     fn resyncs_back_off_while_the_result_is_unchanged() {
-        let mut queue = Queue::default();
+        let mut queue = WorkQueue::default();
         queue.wake('a', Trigger::Spec, Duration::ZERO);
         let mut now = Duration::ZERO;
         let mut waits = Vec::new();
@@ -221,7 +223,7 @@ mod tests {
 
     #[test]
     fn a_stalled_cluster_without_nodes_waits_for_a_watch() {
-        let mut queue = Queue::default();
+        let mut queue = WorkQueue::default();
         queue.wake('a', Trigger::Spec, Duration::ZERO);
         assert_eq!(queue.next(Duration::ZERO), Some('a'));
         queue.finish(
@@ -266,7 +268,7 @@ mod tests {
 
     #[test]
     fn a_change_during_a_reconcile_triggers_another_one() {
-        let mut queue = Queue::default();
+        let mut queue = WorkQueue::default();
         queue.wake('a', Trigger::Spec, Duration::ZERO);
         assert_eq!(queue.next(Duration::ZERO), Some('a'));
         queue.wake('a', Trigger::Objects, Duration::ZERO);

@@ -48,12 +48,12 @@ pub(super) struct Feed {
     peer: Option<MemberName>,
     /// Bytes of events that still wait for their changes to be acknowledged.
     reserved: AtomicUsize,
-    queue: Mutex<Queue>,
+    queue: Mutex<EventQueue>,
 }
 
 /// Positions are sums of [`Event::weight`].
 #[derive(Default)]
-struct Queue {
+struct EventQueue {
     events: VecDeque<Event>,
     /// The position of the first queued event.
     start: u64,
@@ -75,7 +75,7 @@ pub(super) struct Taken {
     pub(super) follows_loss: bool,
 }
 
-impl Queue {
+impl EventQueue {
     fn push(&mut self, event: &Event, partition: Option<Partition>) {
         let undelivered = self.end - self.delivered;
         if undelivered > MAX_UNDELIVERED {

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use mizuya_store::clock::Millis;
 
-use super::{feed::Feed, table::Table};
+use super::{feed::Feed, table::InterestTable};
 use crate::{
     event::{Event, EventBatch, InterestKind, InterestUpdate},
     membership::member::{Generation, MemberName, MemberState},
@@ -45,7 +45,7 @@ impl Continuity {
 }
 
 pub(super) struct Peer {
-    pub(super) interests: Table,
+    pub(super) interests: InterestTable,
     version: u64,
     /// As [`EventBatch::serving_from`].
     serving_from: Option<u64>,
@@ -78,7 +78,7 @@ pub(super) struct Peer {
 impl Peer {
     pub(super) fn new(name: &MemberName, now: Millis) -> Self {
         Self {
-            interests: Table::default(),
+            interests: InterestTable::default(),
             version: 0,
             serving_from: None,
             feed: Feed::new(Some(name.clone())),
@@ -141,7 +141,7 @@ impl Peer {
             return None;
         }
         if update.base == 0 {
-            self.interests = Table::default();
+            self.interests = InterestTable::default();
         }
         update.counts.iter().for_each(|(interest, count)| self.interests.set(interest, *count));
         Some(std::mem::replace(&mut self.version, update.version))

@@ -11,7 +11,7 @@ use mizuya_store::clock::Millis;
 use super::{
     feed::Feed,
     peer::{Continuity, Peer},
-    table::Table,
+    table::InterestTable,
 };
 use crate::{
     effects::Effects,
@@ -35,7 +35,7 @@ pub(super) struct Stream {
 }
 
 pub(super) struct EventsState {
-    pub(super) interests: Table,
+    pub(super) interests: InterestTable,
     /// Version of `interests` and `keyspace`; 0 if neither was ever used.
     pub(super) version: u64,
     /// The highest version that all live members had confirmed at some time. Clients rely on it.
@@ -51,7 +51,7 @@ pub(super) struct EventsState {
 impl EventsState {
     pub(super) fn new() -> Self {
         Self {
-            interests: Table::default(),
+            interests: InterestTable::default(),
             version: 0,
             promised: 0,
             keyspace: KeyspaceSetting::default(),
@@ -64,7 +64,7 @@ impl EventsState {
     }
 
     /// The interests of each member with its feed, this member first.
-    pub(super) fn members(&self) -> impl Iterator<Item = (&Table, &Arc<Feed>)> {
+    pub(super) fn members(&self) -> impl Iterator<Item = (&InterestTable, &Arc<Feed>)> {
         let peers = self.peers.values().map(|peer| (&peer.interests, &peer.feed));
         std::iter::once((&self.interests, &self.feed)).chain(peers)
     }

@@ -13,7 +13,7 @@ const OVERHEAD: usize = 64;
 pub(super) const MAX_MATCHING_WORK: usize = 500_000;
 
 #[derive(Default)]
-pub(super) struct Table {
+pub(super) struct InterestTable {
     /// For each kind, the connections by name.
     counts: [BTreeMap<Bytes, u32>; InterestKind::ALL.len()],
     bytes: usize,
@@ -26,7 +26,7 @@ fn backtracked_bytes(pattern: &[u8]) -> usize {
     pattern.iter().skip_while(|byte| **byte != b'*').skip(1).count()
 }
 
-impl Table {
+impl InterestTable {
     pub(super) fn of(&self, kind: InterestKind) -> &BTreeMap<Bytes, u32> {
         &self.counts[kind as usize]
     }
@@ -109,7 +109,7 @@ mod tests {
             let name = |number: u32| form.replace('N', &number.to_string());
             let patterns: Vec<_> =
                 (0..1000).map(|number| Interest::new(InterestKind::Pattern, name(number).as_bytes())).collect();
-            let mut table = Table::default();
+            let mut table = InterestTable::default();
             let mut steps = 0;
             for pattern in &patterns {
                 table.set(pattern, 2);

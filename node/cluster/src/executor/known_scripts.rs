@@ -52,10 +52,10 @@ impl KnownScript {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct KnownScripts(Mutex<Table>);
+pub(crate) struct KnownScripts(Mutex<ScriptTable>);
 
 #[derive(Debug, Default)]
-struct Table {
+struct ScriptTable {
     by_sha: BTreeMap<Bytes, Arc<KnownScript>>,
     bytes: usize,
 }
@@ -65,9 +65,9 @@ impl KnownScripts {
         let sha = Bytes::from(sha(source));
         let mut table = self.0.lock();
         if table.bytes > MAX_BYTES {
-            *table = Table::default();
+            *table = ScriptTable::default();
         }
-        let Table { by_sha, bytes } = &mut *table;
+        let ScriptTable { by_sha, bytes } = &mut *table;
         let new = || {
             *bytes += source.len() + OVERHEAD;
             let source = Bytes::copy_from_slice(source);
@@ -92,6 +92,6 @@ impl KnownScripts {
     }
 
     pub(crate) fn forget_all(&self) {
-        *self.0.lock() = Table::default();
+        *self.0.lock() = ScriptTable::default();
     }
 }

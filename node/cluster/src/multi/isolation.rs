@@ -25,7 +25,7 @@ use super::{
     mailbox::Outgoing,
     router::{CommandResult, Router},
     script,
-    steps::{self, Step},
+    steps::{self, TransactionCommand},
 };
 use crate::{
     executor::report::{Ending, Kind},
@@ -40,7 +40,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 pub(super) enum Body<'a> {
     Command(Database, &'static Command, &'a [Bytes]),
     Script(Database, &'a Script),
-    Transaction(&'a [Step], &'a [WatchedKey]),
+    Transaction(&'a [TransactionCommand], &'a [WatchedKey]),
 }
 
 impl Body<'_> {

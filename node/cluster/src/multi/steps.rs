@@ -20,7 +20,7 @@ use super::{
 };
 
 /// A command of a transaction.
-pub(super) struct Step {
+pub(super) struct TransactionCommand {
     pub(super) command: &'static Command,
     pub(super) args: Vec<Bytes>,
     /// The database selected by the preceding `SELECT`s.
@@ -39,14 +39,18 @@ pub(super) enum Work {
     Script(Script),
 }
 
-impl Step {
+impl TransactionCommand {
     pub(super) fn uses_keys(&self) -> bool {
         matches!(self.work, Work::Keys | Work::Script(_))
     }
 }
 
 /// Finds the scripts, and the database of each command.
-pub(super) async fn plan(router: &mut Router, mut queue: CommandQueue, caller: &Caller) -> Result<Vec<Step>, Reply> {
+pub(super) async fn plan(
+    router: &mut Router,
+    mut queue: CommandQueue,
+    caller: &Caller,
+) -> Result<Vec<TransactionCommand>, Reply> {
     let partitions = router.executor.partitions;
     let mut database = caller.database;
     let mut steps = Vec::with_capacity(queue.len());
@@ -73,7 +77,7 @@ pub(super) async fn plan(router: &mut Router, mut queue: CommandQueue, caller: &
         };
         let partition = only_partition(command, args, partitions);
         let selected = selected_by(command, args).unwrap_or(database);
-        steps.push(Step { command, args: owned.clone(), database, work, partition });
+        steps.push(TransactionCommand { command, args: owned.clone(), database, work, partition });
         database = selected;
     }
     Ok(steps)
@@ -99,12 +103,12 @@ impl Round {
 }
 
 /// Runs the steps that use keys in the router's attempt, and returns an array of their replies.
-pub(super) async fn run(router: &mut Router, steps: &[Step], watched: &[WatchedKey]) -> CommandResult {
+pub(super) async fn run(router: &mut Router, steps: &[TransactionCommand], watched: &[WatchedKey]) -> CommandResult {
     let partitions = router.executor.partitions;
     let watched = watched.iter().map(|key| (partition_of(&key.key, partitions), key.clone())).collect();
     let mut round = Round { watched, ..Round::default() };
     let mut replies = Vec::new();
-    for Step { command, args, database, work, .. } in steps.iter().filter(|step| step.uses_keys()) {
+    for TransactionCommand { command, args, database, work, .. } in steps.iter().filter(|step| step.uses_keys()) {
         if let Some(Scatter { parts, merge }) =
             Scatter::of(route(command, &borrow_args(args), partitions)?, *database, args)
         {

@@ -27,7 +27,7 @@ use super::{
     mailbox::{Outgoing, Output},
     router::{CommandResult, Router},
     script::Caller,
-    steps::{self, Step, Work},
+    steps::{self, TransactionCommand, Work},
 };
 
 /// The keys that a connection watches.
@@ -59,7 +59,7 @@ pub(super) async fn exec(
 }
 
 /// Returns an array with the replies of the steps that use keys, or the whole reply if none was executed.
-async fn atomically(router: &mut Router, steps: &[Step], watched: &[WatchedKey]) -> Result<Reply, Limit> {
+async fn atomically(router: &mut Router, steps: &[TransactionCommand], watched: &[WatchedKey]) -> Result<Reply, Limit> {
     let keyed = || steps.iter().filter(|step| step.uses_keys());
     let has_scripts = keyed().any(|step| matches!(step.work, Work::Script(_)));
     let is_batch = watched.is_empty() && !has_scripts && router.executor.isolation == Isolation::Auto;
@@ -80,7 +80,7 @@ async fn atomically(router: &mut Router, steps: &[Step], watched: &[WatchedKey])
     isolated(router, Body::Transaction(steps, watched)).await
 }
 
-fn for_partition(step: &Step) -> request::Step {
+fn for_partition(step: &TransactionCommand) -> request::Step {
     match &step.work {
         Work::Script(script) => request::Step::Script(step.database, script.clone()),
         _ => request::Step::Command(step.database, step.args.clone()),
@@ -89,7 +89,7 @@ fn for_partition(step: &Step) -> request::Step {
 
 /// Each partition runs its commands with nothing in between. Those beyond its limits are [`TOO_LARGE`], and not
 /// executed.
-async fn batches(router: &mut Router, steps: &[Step]) -> Reply {
+async fn batches(router: &mut Router, steps: &[TransactionCommand]) -> Reply {
     let keyed = || steps.iter().filter(|step| step.uses_keys()).filter_map(|step| Some((step.partition?, step)));
     let mut batches: BTreeMap<Partition, Vec<request::Step>> = BTreeMap::new();
     keyed().for_each(|(partition, step)| batches.entry(partition).or_default().push(for_partition(step)));
@@ -114,9 +114,9 @@ async fn batches(router: &mut Router, steps: &[Step]) -> Reply {
 
 /// Completes the replies of the steps that use keys. The connection executes the other steps, and those that were too
 /// large.
-async fn answer(router: &mut Router, steps: Vec<Step>, replies: Vec<Reply>) -> CommandResult {
+async fn answer(router: &mut Router, steps: Vec<TransactionCommand>, replies: Vec<Reply>) -> CommandResult {
     let is_cut_short = replies.contains(&TOO_LARGE);
-    if !is_cut_short && steps.iter().all(Step::uses_keys) {
+    if !is_cut_short && steps.iter().all(TransactionCommand::uses_keys) {
         return Ok(Reply::Array(replies));
     }
     if is_cut_short {
@@ -124,7 +124,7 @@ async fn answer(router: &mut Router, steps: Vec<Step>, replies: Vec<Reply>) -> C
     }
     router.emit(Output::Reply(Reply::ArrayHeader(steps.len()))).await;
     let mut replies = replies.into_iter();
-    for Step { args, work, .. } in steps {
+    for TransactionCommand { args, work, .. } in steps {
         let reply = match work {
             Work::Connection => None,
             Work::Failed(error) => Some(error),

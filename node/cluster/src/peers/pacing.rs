@@ -58,7 +58,7 @@ pub(crate) enum Frame {
 
 /// Why a copy is built.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Purpose {
+pub(crate) enum BuildReason {
     /// The partition is under-replicated, or a drain waits for the copy.
     Urgent,
     /// The partition moves for rebalancing.
@@ -108,8 +108,8 @@ impl Pace {
             && (frame == Frame::HasSpace || now.since(self.sent) >= STARVED)
     }
 
-    pub(crate) fn sent(&mut self, partition: Partition, bytes: usize, purpose: Purpose, now: Millis) {
-        if purpose == Purpose::Urgent {
+    pub(crate) fn sent(&mut self, partition: Partition, bytes: usize, purpose: BuildReason, now: Millis) {
+        if purpose == BuildReason::Urgent {
             self.urgent_until = Millis(now.0 + STAYS_URGENT);
         }
         self.left -= bytes as i64;
@@ -192,10 +192,10 @@ mod tests {
 
     /// Simulates a stream that delivers each chunk after `delay` milliseconds, for `time`. Returns the bytes sent.
     fn stream(pace: &mut Pace, from: u64, time: u64, delay: u64) -> usize {
-        send(pace, from, time, delay, Purpose::Urgent)
+        send(pace, from, time, delay, BuildReason::Urgent)
     }
 
-    fn send(pace: &mut Pace, from: u64, time: u64, delay: u64, purpose: Purpose) -> usize {
+    fn send(pace: &mut Pace, from: u64, time: u64, delay: u64, purpose: BuildReason) -> usize {
         let mut sent = 0;
         for now in from..from + time {
             let now = Millis(now);
@@ -235,10 +235,10 @@ mod tests {
     fn what_only_moves_goes_slowly_also_after_what_was_urgent() {
         let mut pace = Pace::default();
         stream(&mut pace, 1000, CLIMB, 1);
-        send(&mut pace, 1000 + CLIMB, STAYS_URGENT + TICK, 1, Purpose::Move);
-        let sent = send(&mut pace, 2000 + CLIMB + TICK, 1000, 1, Purpose::Move) as i64;
+        send(&mut pace, 1000 + CLIMB, STAYS_URGENT + TICK, 1, BuildReason::Move);
+        let sent = send(&mut pace, 2000 + CLIMB + TICK, 1000, 1, BuildReason::Move) as i64;
         assert!((PLANNED * 9 / 10..=PLANNED + CHUNK as i64).contains(&sent), "{sent}");
-        send(&mut pace, 3000 + CLIMB + TICK, 1000, 2 + SLACK + 1, Purpose::Move);
+        send(&mut pace, 3000 + CLIMB + TICK, 1000, 2 + SLACK + 1, BuildReason::Move);
         assert!(pace.rate < URGENT.0, "{}", pace.rate);
     }
 
@@ -281,7 +281,7 @@ mod tests {
     fn under_full_load_a_chunk_goes_now_and_then() {
         let mut pace = Pace::default();
         stream(&mut pace, 1000, 100, 1);
-        pace.sent(Partition(1), CHUNK, Purpose::Urgent, Millis(1100));
+        pace.sent(Partition(1), CHUNK, BuildReason::Urgent, Millis(1100));
         pace.answered(Partition(1), Millis(1101));
         pace.tick(PLANNED as u64, Millis(1180));
         assert!(pace.allows(Partition(1), Frame::HasSpace, Millis(1180)));
@@ -293,7 +293,7 @@ mod tests {
     fn a_chunk_that_is_never_answered_holds_nothing_up_for_ever() {
         let mut pace = Pace::default();
         pace.tick(PLANNED as u64, Millis(1000));
-        pace.sent(Partition(1), CHUNK, Purpose::Urgent, Millis(1000));
+        pace.sent(Partition(1), CHUNK, BuildReason::Urgent, Millis(1000));
         pace.tick(PLANNED as u64, Millis(1020));
         assert!(!pace.allows(Partition(1), Frame::HasSpace, Millis(1020)));
         pace.tick(PLANNED as u64, Millis(1000) + CHUNK_TIMEOUT);
@@ -304,7 +304,7 @@ mod tests {
         #[test]
         fn neither_the_window_nor_the_rate_is_passed(
             steps in prop::collection::vec((0..40_u64, 0..16_u16, 1..200_000_usize, any::<bool>(), 0..4_u8), 1..400),
-            purpose in prop_oneof![Just(Purpose::Urgent), Just(Purpose::Move)],
+            purpose in prop_oneof![Just(BuildReason::Urgent), Just(BuildReason::Move)],
         ) {
             let mut pace = Pace::default();
             let mut now = Millis(1000);
@@ -331,7 +331,7 @@ mod tests {
                     }
                 }
                 prop_assert!(pace.bytes() < WIDEST + largest);
-                let most = if purpose == Purpose::Urgent { URGENT.1 } else { PLANNED };
+                let most = if purpose == BuildReason::Urgent { URGENT.1 } else { PLANNED };
                 prop_assert!((SLOWEST..=most).contains(&pace.rate));
                 // The first tick stands for the whole time before it.
                 let time = now.since(Millis(1000)) as i64 + BURST;

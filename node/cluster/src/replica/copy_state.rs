@@ -143,13 +143,13 @@ pub(super) struct Build {
     pub(super) next: u64,
     /// See [`Confirm::needs_piece`].
     pub(super) next_piece: Option<u64>,
-    pub(super) step: Step,
+    pub(super) step: BuildStep,
     pub(super) chunk: ChunkState,
 }
 
 /// The next message for a replica that is being built.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Step {
+pub(super) enum BuildStep {
     /// Digests.
     Compare,
     /// The entries of one range that differs.
@@ -171,22 +171,22 @@ pub(super) enum ChunkState {
 impl Build {
     /// With `has_entries`, the replica's existing entries are compared first.
     pub(super) fn new(has_entries: bool) -> Self {
-        let step = if has_entries { Step::Compare } else { Step::Chunk };
+        let step = if has_entries { BuildStep::Compare } else { BuildStep::Chunk };
         Self { next: 0, next_piece: None, step, chunk: ChunkState::First }
     }
 
     /// Handles a confirmation that asks for the entries from `needs_from` on.
     pub(super) fn on_confirm(&mut self, needs_from: u64, confirm: &Confirm) {
-        let is_different = confirm.differs && self.step == Step::Compare;
+        let is_different = confirm.differs && self.step == BuildStep::Compare;
         let has_piece = self.next_piece.unwrap_or(0) != confirm.needs_piece;
         self.next_piece = Some(confirm.needs_piece);
         if self.next == needs_from && !has_piece && !confirm.gap && !is_different {
             return;
         }
         self.step = match (confirm.has_entries, confirm.differs) {
-            (true, true) => Step::Range,
-            (true, false) => Step::Compare,
-            (false, _) => Step::Chunk,
+            (true, true) => BuildStep::Range,
+            (true, false) => BuildStep::Compare,
+            (false, _) => BuildStep::Chunk,
         };
         self.next = needs_from;
         self.give_up_chunk(Millis(u64::MAX));
@@ -205,6 +205,6 @@ impl Build {
 
     /// Whether the next chunk starts the copy at the present version.
     pub(super) fn restarts(&self) -> bool {
-        self.next == 0 && !self.awaits_answer() && self.step != Step::Range
+        self.next == 0 && !self.awaits_answer() && self.step != BuildStep::Range
     }
 }

@@ -14,7 +14,7 @@ use mizuya_store::{
 use super::{
     CHUNK_TIMEOUT, COMPARE_EVERY, MAX_LOG_BYTES, RANGE_BYTES, RANGES, RESEND_TIMEOUT, ReadyReply, Replica, Role,
     copy_progress::CopyProgress,
-    copy_state::{Build, ChunkState, CopyState, Step},
+    copy_state::{Build, BuildStep, ChunkState, CopyState},
     log::{RECORD_OVERHEAD, Span},
     outgoing::Outgoing,
 };
@@ -148,13 +148,13 @@ impl Replica {
             let at = last;
             let from = build.next;
             let max_bytes = match build.step {
-                Step::Compare => {
+                BuildStep::Compare => {
                     let ranges = self.store.range_digests(from, RANGE_BYTES, RANGES);
                     outgoing.push(Message::Digests(Digests { partition, epoch, at, from, ranges }));
                     return Some(unsent);
                 }
-                Step::Range => RANGE_BYTES,
-                Step::Chunk => max_bytes,
+                BuildStep::Range => RANGE_BYTES,
+                BuildStep::Chunk => max_bytes,
             };
             let (entries, next, piece) = read_chunk(&self.store, from, build.next_piece, max_bytes);
             if piece.is_none_or(|piece| piece.next.is_none()) {

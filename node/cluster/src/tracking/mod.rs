@@ -17,7 +17,7 @@ use mizuya_store::{
     version::PartitionEpoch,
 };
 
-use self::table::Table;
+use self::table::TrackingTable;
 use crate::{
     Node,
     event::{Event, InterestTicket, KeyChange},
@@ -104,7 +104,7 @@ pub struct Tracking {
     listeners: BTreeMap<u64, Listener>,
     /// The connections with `BCAST`, by prefix.
     broadcasts: BTreeMap<Bytes, Vec<u64>>,
-    table: Table,
+    table: TrackingTable,
     /// No connection has read a key before this ticket was confirmed.
     first_ticket: InterestTicket,
     /// The partitions that were followed at the last check.
@@ -229,7 +229,7 @@ impl Tracking {
         if mutant!("tracking_ignores_gaps") {
             return;
         }
-        self.table = Table::default();
+        self.table = TrackingTable::default();
         self.listeners.keys().for_each(|connection| out.add_everything(*connection));
     }
 

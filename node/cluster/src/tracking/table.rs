@@ -14,7 +14,7 @@ const READER_BYTES: usize = 16;
 pub(super) type Readers = SmallVec<[u64; 2]>;
 
 #[derive(Default)]
-pub(super) struct Table {
+pub(super) struct TrackingTable {
     partitions: BTreeMap<Partition, BTreeMap<Bytes, TrackedKey>>,
     /// By the number of the key's first read.
     by_age: BTreeMap<u64, (Partition, Bytes)>,
@@ -27,7 +27,7 @@ struct TrackedKey {
     readers: Readers,
 }
 
-impl Table {
+impl TrackingTable {
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }

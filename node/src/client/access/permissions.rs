@@ -250,7 +250,9 @@ fn allows(rules: &[Rule], command: &Command, subcommand: &str) -> bool {
     let is_about = |which: &Commands| match which {
         Commands::All => true,
         Commands::Category(name) => command.categories(subcommand).any(|category| category == name),
-        Commands::Command(name, sub) => *name == command.name && sub.as_ref().is_none_or(|sub| sub == subcommand),
+        Commands::Command { name, subcommand: sub } => {
+            *name == command.name && sub.as_ref().is_none_or(|sub| sub == subcommand)
+        }
     };
     let decides = |rule: &Rule| match rule {
         Rule::Commands { allows, which } if is_about(which) => Some(*allows),

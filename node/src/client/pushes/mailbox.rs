@@ -90,7 +90,7 @@ impl Drop for Push {
 
 pub(in crate::client) struct Mailbox {
     pub(in crate::client) connection: u64,
-    queue: Mutex<Queue>,
+    queue: Mutex<PushQueue>,
     engine: Arc<Engine>,
     memory: Arc<ClientMemory>,
     /// Counts the connections of the node that were too slow.
@@ -98,7 +98,7 @@ pub(in crate::client) struct Mailbox {
 }
 
 #[derive(Default)]
-struct Queue {
+struct PushQueue {
     pushes: VecDeque<Arc<Push>>,
     bytes: usize,
     is_closed: bool,
@@ -162,7 +162,7 @@ impl Mailbox {
 
     /// Drops all pushes, and ends the connection if it still uses this mailbox.
     pub(in crate::client) fn close(&self) {
-        let former = std::mem::replace(&mut *self.queue.lock(), Queue { is_closed: true, ..Queue::default() });
+        let former = std::mem::replace(&mut *self.queue.lock(), PushQueue { is_closed: true, ..PushQueue::default() });
         self.memory.replies.subtract(former.pushes.len() * SLOT_BYTES);
         if !former.is_closed {
             self.engine.replies().wake(self.connection);

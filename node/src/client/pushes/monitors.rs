@@ -51,12 +51,12 @@ impl Monitors {
     pub(in crate::client) fn line(&self, monitored: &MonitoredCommand<'_>, now: Millis) -> Option<Bytes> {
         let verdict = self.rate.lock().count(now);
         let text = match verdict {
-            Verdict::Skip => return None,
-            Verdict::Show => redacted(monitored.command, monitored.args),
-            Verdict::BeginSkipping => {
+            LineAction::Skip => return None,
+            LineAction::Show => redacted(monitored.command, monitored.args),
+            LineAction::BeginSkipping => {
                 format!(" \"(over {MAX_LINES_PER_SECOND} commands a second on this node; skipping the rest)\"")
             }
-            Verdict::Stop => {
+            LineAction::Stop => {
                 let advice = "use HOTKEYS GET or `kubectl mizuya top`";
                 let reason = format!("a node executes more than {MAX_LINES_PER_SECOND} commands a second");
                 return Some(format!("{OVERLOADED} MONITOR has ended, because {reason}; {advice}").into());
@@ -108,7 +108,7 @@ struct LineRate {
 }
 
 #[derive(Debug, PartialEq, Eq)]
-enum Verdict {
+enum LineAction {
     Show,
     BeginSkipping,
     Skip,
@@ -116,7 +116,7 @@ enum Verdict {
 }
 
 impl LineRate {
-    fn count(&mut self, now: Millis) -> Verdict {
+    fn count(&mut self, now: Millis) -> LineAction {
         let second = now.0 / 1000;
         if second > self.second {
             let stays_busy = second == self.second + 1 && self.commands > MAX_LINES_PER_SECOND;
@@ -124,11 +124,11 @@ impl LineRate {
         }
         self.commands = self.commands.saturating_add(1);
         match self.commands.checked_sub(MAX_LINES_PER_SECOND + 1) {
-            None => Verdict::Show,
-            Some(1..) => Verdict::Skip,
+            None => LineAction::Show,
+            Some(1..) => LineAction::Skip,
             Some(0) => {
                 self.busy_seconds += 1;
-                if self.busy_seconds < MAX_BUSY_SECONDS { Verdict::BeginSkipping } else { Verdict::Stop }
+                if self.busy_seconds < MAX_BUSY_SECONDS { LineAction::BeginSkipping } else { LineAction::Stop }
             }
         }
     }
@@ -143,8 +143,8 @@ mod tests {
         let mut rate = LineRate::default();
         let mut busy_second = |second: u64| {
             let verdicts: Vec<_> = (0..3000).map(|_| rate.count(Millis(second * 1000))).collect();
-            assert_eq!(verdicts.iter().filter(|verdict| **verdict == Verdict::Show).count(), 1000);
-            verdicts.contains(&Verdict::Stop)
+            assert_eq!(verdicts.iter().filter(|verdict| **verdict == LineAction::Show).count(), 1000);
+            verdicts.contains(&LineAction::Stop)
         };
         let stops: Vec<_> = [1, 2, 3, 4, 6, 7, 8, 9, 10].into_iter().filter(|second| busy_second(*second)).collect();
         assert_eq!(stops, [10]);

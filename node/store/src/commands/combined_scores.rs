@@ -47,7 +47,7 @@ impl<'s> Source<'s> {
 
 /// How the result is used, which also determines the accepted options.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Purpose {
+enum ResultUse {
     Reply,
     Store,
     Count,
@@ -87,10 +87,10 @@ struct Options {
 }
 
 impl Options {
-    fn parse(mut args: &[&[u8]], keys: usize, how: Combination, purpose: Purpose) -> Result<Self, Reply> {
+    fn parse(mut args: &[&[u8]], keys: usize, how: Combination, purpose: ResultUse) -> Result<Self, Reply> {
         let mut options =
             Self { weights: vec![1.0; keys], aggregate: Aggregate::default(), with_scores: false, limit: None };
-        let has_weights = how != Combination::Difference && purpose != Purpose::Count;
+        let has_weights = how != Combination::Difference && purpose != ResultUse::Count;
         while let [name, after @ ..] = args {
             args = match &name.to_ascii_lowercase()[..] {
                 b"weights" if has_weights && after.len() >= keys => {
@@ -110,11 +110,11 @@ impl Options {
                     };
                     after
                 }
-                b"withscores" if purpose == Purpose::Reply => {
+                b"withscores" if purpose == ResultUse::Reply => {
                     options.with_scores = true;
                     after
                 }
-                b"limit" if purpose == Purpose::Count => {
+                b"limit" if purpose == ResultUse::Count => {
                     let (limit, after) = after.split_first().ok_or_else(errors::syntax)?;
                     let limit = integer::parse(limit).and_then(|limit| usize::try_from(limit).ok());
                     let limit = limit.ok_or_else(|| Reply::error("ERR LIMIT can't be negative"))?;
@@ -160,12 +160,12 @@ pub(super) fn zdiffstore(call: &mut CommandCall<'_, '_>) -> CommandResult {
 
 /// `ZINTERCARD numkeys key [key ...] [LIMIT limit]`
 pub(super) fn zintercard(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    let (scores, options) = combined(call, &call.args[1..], Combination::Intersection, Purpose::Count)?;
+    let (scores, options) = combined(call, &call.args[1..], Combination::Intersection, ResultUse::Count)?;
     Ok(Reply::Integer(options.limit.unwrap_or(usize::MAX).min(scores.len()) as i64))
 }
 
 fn reply(call: &mut CommandCall<'_, '_>, how: Combination) -> CommandResult {
-    let (scores, options) = combined(call, &call.args[1..], how, Purpose::Reply)?;
+    let (scores, options) = combined(call, &call.args[1..], how, ResultUse::Reply)?;
     let mut members: Vec<(&[u8], f64)> = scores.into_iter().collect();
     // Those with the same score stay in the order of their names.
     members.sort_by_key(|(_, score)| Element::rank_of(*score));
@@ -179,7 +179,7 @@ fn reply(call: &mut CommandCall<'_, '_>, how: Combination) -> CommandResult {
 
 fn store(call: &mut CommandCall<'_, '_>, how: Combination) -> CommandResult {
     let key = call.arg(1);
-    let (scores, _) = combined(call, &call.args[2..], how, Purpose::Store)?;
+    let (scores, _) = combined(call, &call.args[2..], how, ResultUse::Store)?;
     let count = scores.len();
     let edits = pack(scores.iter().map(|(name, score)| Edit::Put(member(name, *score))));
     if count == 0 {
@@ -195,7 +195,7 @@ fn combined<'s, 'a>(
     call: &'s mut CommandCall<'a, '_>,
     args: &[&'a [u8]],
     how: Combination,
-    purpose: Purpose,
+    purpose: ResultUse,
 ) -> Result<(Scores<'s>, Options), Reply> {
     let (count, args) = args.split_first().ok_or_else(errors::syntax)?;
     let count = integer::parse(count).ok_or_else(errors::not_an_integer)?;

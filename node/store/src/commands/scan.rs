@@ -140,13 +140,13 @@ pub struct ClusterScan {
     keys: Vec<Reply>,
     requests: usize,
     examined: usize,
-    purpose: Purpose,
+    purpose: ScanMode,
     /// How many partitions are asked next.
     width: u16,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Purpose {
+enum ScanMode {
     /// The reply has some keys, and a cursor for more.
     Page,
     /// `KEYS`: the reply has all keys. These are their bytes so far.
@@ -163,7 +163,7 @@ impl ClusterScan {
     pub(super) fn of_all_keys(pattern: &[u8], partitions: u16) -> Result<Self, Reply> {
         let count = itoa::Buffer::new().format(MAX_COUNT).to_owned();
         let args: [&[u8]; 6] = [b"SCAN", b"0", b"MATCH", pattern, b"COUNT", count.as_bytes()];
-        Ok(Self { purpose: Purpose::AllKeys { bytes: 0 }, width: MAX_WIDTH, ..Self::begin(&args, partitions)? })
+        Ok(Self { purpose: ScanMode::AllKeys { bytes: 0 }, width: MAX_WIDTH, ..Self::begin(&args, partitions)? })
     }
 
     /// Returns two scans that together cover all keys, and each end at their first keys: one from a random place to the
@@ -171,7 +171,7 @@ impl ClusterScan {
     pub fn from_random_place(random: u64, partitions: u16) -> [Self; 2] {
         let partition = (mix(random) % u64::from(partitions.max(1))) as u16;
         let scan = |cursor, partitions| Self {
-            purpose: Purpose::FirstKeys,
+            purpose: ScanMode::FirstKeys,
             ..Self::new(vec![Bytes::from_static(b"SCAN")], cursor, DEFAULT_COUNT, partitions)
         };
         let place = Cursor { partition, ..Cursor::decode(random) };
@@ -204,7 +204,7 @@ impl ClusterScan {
             keys: Vec::new(),
             requests: 0,
             examined: 0,
-            purpose: Purpose::Page,
+            purpose: ScanMode::Page,
             width: 1,
         }
     }
@@ -241,7 +241,7 @@ impl ClusterScan {
                 return None;
             }
         }
-        let is_sparse = self.keys.len() == keys || self.purpose != Purpose::Page;
+        let is_sparse = self.keys.len() == keys || self.purpose != ScanMode::Page;
         self.width = if is_sparse { (2 * self.width).min(MAX_WIDTH) } else { 1 };
         None
     }
@@ -253,7 +253,7 @@ impl ClusterScan {
             Err(error) => return Some(error),
         };
         keys.retain(|key| matches!(key, Reply::Bulk(key) if is_shown(key)));
-        if let Purpose::AllKeys { bytes } = &mut self.purpose {
+        if let ScanMode::AllKeys { bytes } = &mut self.purpose {
             *bytes += keys.iter().map(|key| size_of::<Reply>() + key.size_hint()).sum::<usize>();
             if *bytes > MAX_BYTES_OF_KEYS {
                 return Some(Reply::error(format!(
@@ -269,16 +269,16 @@ impl ClusterScan {
         self.position = next.unwrap_or(0);
         let end = self.partition >= self.partitions;
         let is_enough = match self.purpose {
-            Purpose::Page => self.is_long_enough(),
-            Purpose::AllKeys { .. } => false,
-            Purpose::FirstKeys => !self.keys.is_empty(),
+            ScanMode::Page => self.is_long_enough(),
+            ScanMode::AllKeys { .. } => false,
+            ScanMode::FirstKeys => !self.keys.is_empty(),
         };
         (end || is_enough).then(|| self.reply())
     }
 
     /// Whether other clients should have their turn before the next step.
     pub fn pauses(&mut self) -> bool {
-        let is_due = self.purpose != Purpose::Page && self.examined >= PAUSE_AFTER;
+        let is_due = self.purpose != ScanMode::Page && self.examined >= PAUSE_AFTER;
         if is_due {
             self.examined = 0;
         }
@@ -296,8 +296,8 @@ impl ClusterScan {
         let cursor = if end { 0 } else { next.encode() };
         let keys = Reply::Array(std::mem::take(&mut self.keys));
         match self.purpose {
-            Purpose::Page => Reply::Array(vec![Reply::text(&cursor.to_string()), keys]),
-            Purpose::AllKeys { .. } | Purpose::FirstKeys => keys,
+            ScanMode::Page => Reply::Array(vec![Reply::text(&cursor.to_string()), keys]),
+            ScanMode::AllKeys { .. } | ScanMode::FirstKeys => keys,
         }
     }
 }

@@ -59,7 +59,7 @@ pub(super) fn flatten(yaml: &mut Value) -> Result<(), SettingsError> {
     let Some(settings) = yaml.as_mapping_mut() else { return Ok(()) };
     let sections: Mapping = ["cache", "logging"].into_iter().filter_map(|name| settings.remove_entry(name)).collect();
     let file: File = unknown::parse(&mut Value::Mapping(sections)).map_err(|error| match error {
-        ParseError::Unknown { path, hint } => SettingsError::Unknown(path, hint),
+        ParseError::Unknown { path, hint } => SettingsError::Unknown { path, hint },
         ParseError::Invalid(error) => SettingsError::Yaml(error),
     })?;
     let mut nested = file.cache.map(Cache::settings).transpose()?.unwrap_or_default();

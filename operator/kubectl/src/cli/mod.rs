@@ -18,7 +18,7 @@ use tokio::task::block_in_place;
 use crate::{
     cache::{Cache, CacheName},
     kubernetes::Kubernetes,
-    login::{LoginFlags, Purpose},
+    login::{ConnectionUse, LoginFlags},
     output::{self, Format, error_line},
 };
 
@@ -79,7 +79,7 @@ pub(crate) async fn run(arguments: &Arguments, kubernetes: &Kubernetes, format: 
 
 impl Session {
     async fn connect(&self) -> Result<MultiplexedConnection> {
-        let mut connection = self.cache.connect(Purpose::Commands).await?;
+        let mut connection = self.cache.connect(ConnectionUse::Commands).await?;
         if self.database != 0 {
             redis::cmd("SELECT").arg(self.database).exec_async(&mut connection).await.context("--database")?;
         }

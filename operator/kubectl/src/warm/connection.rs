@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use crate::{
     cache::{Cache, connection_config},
-    login::Purpose,
+    login::ConnectionUse,
 };
 
 /// Number of attempts per pipeline: enough to outlast the replacement of a pod.
@@ -36,7 +36,7 @@ pub(super) enum Server {
 impl Server {
     async fn connect(&self) -> Result<MultiplexedConnection> {
         match self {
-            Self::Cache(cache) => cache.connect(Purpose::Commands).await,
+            Self::Cache(cache) => cache.connect(ConnectionUse::Commands).await,
             Self::Redis(client) => {
                 Ok(client.get_multiplexed_async_connection_with_config(&connection_config()).await?)
             }

@@ -70,7 +70,7 @@ impl fmt::Display for CopyOutcome {
     }
 }
 
-struct Entry<'a> {
+struct SourceKey<'a> {
     key: &'a [u8],
     /// `None` for a string.
     kind: Option<Kind>,
@@ -113,7 +113,7 @@ impl Copier<'_> {
     }
 
     /// Leaves out keys that have expired or can't be copied.
-    async fn inspect<'k>(&mut self, keys: &'k [Vec<u8>]) -> Result<Vec<Entry<'k>>> {
+    async fn inspect<'k>(&mut self, keys: &'k [Vec<u8>]) -> Result<Vec<SourceKey<'k>>> {
         let ask = |key| {
             [cmd("TYPE").arg(key).clone(), cmd("PTTL").arg(key).clone(), cmd("MEMORY").arg("USAGE").arg(key).clone()]
         };
@@ -135,7 +135,7 @@ impl Copier<'_> {
                 _ if bytes > self.options.max_value_bytes * MAX_SOURCE_OVERHEAD => self.refuse_size(key),
                 (_, kind) => {
                     let ttl_ms = u64::try_from(*ttl).ok().into_iter().chain(max_ttl_ms).min().map(|ttl| ttl.max(1));
-                    entries.push(Entry { key, kind, bytes, ttl_ms });
+                    entries.push(SourceKey { key, kind, bytes, ttl_ms });
                 }
             }
         }
@@ -147,8 +147,8 @@ impl Copier<'_> {
         self.result.refuse(1, format!("{} is larger than {limit}: raise resources.limits.memory", key.escape_ascii()));
     }
 
-    async fn copy_batch(&mut self, entries: &[Entry<'_>]) -> Result<()> {
-        let read = |entry: &Entry<'_>| {
+    async fn copy_batch(&mut self, entries: &[SourceKey<'_>]) -> Result<()> {
+        let read = |entry: &SourceKey<'_>| {
             entry.kind.map_or_else(|| cmd("GET").arg(entry.key).clone(), |kind| kind.read(entry.key))
         };
         let values = self.source.call(&entries.iter().map(read).collect::<Vec<Cmd>>()).await?;
@@ -251,11 +251,11 @@ fn first_error(replies: &[Value]) -> Option<String> {
 }
 
 /// Splits entries into batches of at most `BYTES_AT_ONCE`, each with at least one entry.
-fn batches<'a, 'b>(entries: &'b [Entry<'a>]) -> impl Iterator<Item = &'b [Entry<'a>]> {
+fn batches<'a, 'b>(entries: &'b [SourceKey<'a>]) -> impl Iterator<Item = &'b [SourceKey<'a>]> {
     let mut rest = entries;
     std::iter::from_fn(move || {
         let mut bytes = 0;
-        let fits = |entry: &&Entry<'_>| {
+        let fits = |entry: &&SourceKey<'_>| {
             bytes += entry.bytes;
             bytes <= BYTES_AT_ONCE
         };
@@ -272,13 +272,13 @@ mod tests {
 
     #[test]
     fn values_are_read_together_as_far_as_they_fit() {
-        let entries = [1, 2, 9, 1, 1].map(|parts| Entry {
+        let entries = [1, 2, 9, 1, 1].map(|parts| SourceKey {
             key: b"a",
             kind: None,
             bytes: BYTES_AT_ONCE / 4 * parts,
             ttl_ms: None,
         });
-        let sizes: Vec<usize> = batches(&entries).map(<[Entry<'_>]>::len).collect();
+        let sizes: Vec<usize> = batches(&entries).map(<[SourceKey<'_>]>::len).collect();
         assert_eq!(sizes, [2, 1, 2]);
     }
 }

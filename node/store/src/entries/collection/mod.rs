@@ -32,7 +32,7 @@ use self::{
     bulk::Sorted,
     pages::PageTree,
     ranking::{Ranking, compare},
-    table::Table,
+    table::ElementTable,
 };
 pub use self::{
     elements::{Edit, Element, Elements, pack, push},
@@ -106,14 +106,14 @@ pub enum Order {
 pub(super) struct Collection {
     kind: Kind,
     /// Empty in a list.
-    by_name: Table,
+    by_name: ElementTable,
     /// The elements that have a rank. Only those of a list have their data here.
     by_rank: Ranking,
 }
 
 impl Collection {
     pub(super) fn new(kind: Kind, order: HashOrder) -> Self {
-        Self { kind, by_name: Table::new(order), by_rank: Ranking::default() }
+        Self { kind, by_name: ElementTable::new(order), by_rank: Ranking::default() }
     }
 
     pub(super) fn kind(&self) -> Kind {

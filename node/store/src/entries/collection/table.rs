@@ -11,12 +11,12 @@ use super::{
 use crate::entries::HashOrder;
 
 #[derive(Clone, Debug)]
-pub(super) struct Table {
+pub(super) struct ElementTable {
     pub(super) order: HashOrder,
     pub(super) pages: PageTree,
 }
 
-impl Table {
+impl ElementTable {
     pub(super) fn new(order: HashOrder) -> Self {
         Self { order, pages: PageTree::default() }
     }
