@@ -155,6 +155,13 @@ impl Quorums {
                     .to_owned(),
             );
         }
+        if self.members > 2 && 2 * quorum <= self.members.min(MAX_VOTERS) {
+            warnings.push(format!(
+                "{} members with a member quorum of {quorum} accept writes on both sides of a network split, and the \
+                 writes of one side are discarded afterwards; set the quorum to auto",
+                self.members
+            ));
+        }
         if self.factor == 1 && self.members > 1 {
             warnings.push(
                 "a replication factor of 1 loses the keys of every member that fails; set it to 2 or more".to_owned(),
@@ -200,6 +207,15 @@ mod tests {
         ] {
             let quorums = Quorums { members, factor, read, write, member_count: MemberQuorum::Auto };
             assert_eq!(Consistency::of(quorums, Duration::from_millis(near_cache_ms)).to_string(), expected);
+        }
+    }
+
+    #[test]
+    fn a_quorum_that_is_no_majority_of_the_voters_gets_a_warning() {
+        for (members, quorum, is_unsafe) in [(3, 1, true), (4, 2, true), (9, 2, true), (4, 3, false), (9, 3, false)] {
+            let quorums = Quorums { members, factor: 2, read: 1, write: 1, member_count: MemberQuorum::Fixed(quorum) };
+            let warns = quorums.warnings().iter().any(|warning| warning.contains("both sides of a network split"));
+            assert_eq!(warns, is_unsafe, "{quorum} of {members}");
         }
     }
 
