@@ -29,8 +29,7 @@ pub(in crate::client) struct ShortArgs {
 
 impl ShortArgs {
     pub(in crate::client) fn new(command: &Command, args: &Args<'_>) -> Self {
-        let may_have_password = command.is_for_login() || command.name == "acl";
-        let kept = &args[..args.len().min(if may_have_password { 1 } else { MAX_ARGS })];
+        let kept = &args[..args.len().min(if command.may_carry_password() { 1 } else { MAX_ARGS })];
         let mut bytes = SmallVec::new();
         for arg in kept {
             bytes.extend_from_slice(&arg[..arg.len().min(MAX_ARG_BYTES)]);
@@ -111,5 +110,6 @@ mod tests {
         assert_eq!(text(&[&b"DEL"[..]; 10])[8], "... (2 more arguments)");
         assert_eq!(text(&[b"HELLO", b"3", b"AUTH", b"user", b"secret"]), ["HELLO", "... (4 more arguments)"]);
         assert_eq!(text(&[b"ACL", b"SETUSER", b"user", b">secret"]), ["ACL", "... (3 more arguments)"]);
+        assert_eq!(text(&[b"CONFIG", b"SET", b"requirepass", b"secret"]), ["CONFIG", "... (3 more arguments)"]);
     }
 }

@@ -78,8 +78,7 @@ impl Monitors {
 /// Shows the names of the command and of its keys, and only the length of every other argument.
 fn redacted(command: &Command, args: &Args<'_>) -> String {
     let names = if command.subcommands.is_empty() { 1 } else { 2 };
-    let may_have_password = command.is_for_login() || matches!(command.name, "acl" | "config");
-    let args_to_show = if may_have_password { names } else { args.len() }.min(args.len());
+    let args_to_show = if command.may_carry_password() { names } else { args.len() }.min(args.len());
     let keys: Vec<_> = command.keys_in(args).take(MAX_ARGS).collect();
     let mut text = String::new();
     for (index, arg) in args.iter().enumerate().take(args_to_show.min(MAX_ARGS)) {

@@ -351,6 +351,11 @@ impl Command {
         self.flags.contains(&"no_auth")
     }
 
+    /// Whether the arguments may contain a password, so that logs and monitors must not show them.
+    pub fn may_carry_password(&self) -> bool {
+        self.is_for_login() || matches!(self.name, "acl" | "config")
+    }
+
     /// Each key of a request, with what the request does to its data.
     pub fn key_accesses<'a>(&self, args: &'a Args<'a>) -> impl Iterator<Item = (&'a [u8], KeyAccess)> + use<'a> {
         let KeyUse { first, others, also_reads_if } = self.key_use;
