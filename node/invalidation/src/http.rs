@@ -43,7 +43,7 @@ impl ReaderProgress {
         let gaps = Counter::default();
         let delay = Gauge::default();
         registry.register("changes", "Rows that have changed in the database", changes.clone());
-        registry.register("keys", "Keys and key prefixes that were invalidated", keys.clone());
+        registry.register("keys", "Keys, key prefixes and tags that were invalidated", keys.clone());
         registry.register("gaps", "Gaps in the change stream, each of which invalidated all keys", gaps.clone());
         let help = "Time from the last commit to the invalidation of its keys";
         registry.register_with_unit("delay", help, Unit::Seconds, delay.clone());

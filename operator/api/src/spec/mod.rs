@@ -154,12 +154,12 @@ pub struct CacheClusterSpec {
     /// and is reported in `status.problems`. `strict`: also every other `MULTI`, which is much slower on hot keys; a
     /// command above the limits is rejected. A change causes a rolling restart.
     pub isolation: Isolation,
-    /// Passwords and ACLs. If unset, anyone who can connect has all permissions. Adding or removing it causes a rolling
-    /// restart; other changes take effect within a minute, without a restart.
+    /// Passwords and ACLs. If unset, anyone who can connect has all permissions. Adding or removing it, or naming
+    /// another Secret, causes a rolling restart; other changes take effect within a minute, without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub auth: Option<Auth>,
-    /// TLS for clients. If unset, clients connect in plaintext. Adding or removing it causes a rolling restart; other
-    /// changes take effect within a minute, without a restart.
+    /// TLS for clients. If unset, clients connect in plaintext. Adding or removing it, or naming another Secret, causes
+    /// a rolling restart; other changes take effect within a minute, without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<Tls>,
     /// The NetworkPolicy of the cache. A change takes effect without a restart.

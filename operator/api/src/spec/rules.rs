@@ -93,7 +93,7 @@ pub struct Drill {
     /// When the drill ends, such as `2027-01-31T15:30:00Z`.
     pub until: Time,
     /// Aborts the drill if it causes more than this many misses per second. The limit is for the whole cache; each node
-    /// enforces its share. If unset, there is no limit.
+    /// enforces its share. The misses of all concurrent drills count towards the limit. If unset, there is no limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_reads_per_second: Option<i32>,
     /// Delays the replies to reads by this time instead of causing misses, such as `200ms`. At most `10s`. Cannot be
