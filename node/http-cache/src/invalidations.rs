@@ -6,6 +6,7 @@
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use mizuya_wire::settings::Origin;
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::sleep};
 
@@ -61,7 +62,7 @@ impl Pending {
 
 impl Invalidations {
     pub(crate) fn new(origin: &str, cluster: Arc<dyn Cluster>) -> Self {
-        let prefix = request_key::prefix(origin).into();
+        let prefix = Origin::key_prefix(origin).into();
         let pending = Pending { prefix, keys: BTreeMap::new(), bytes: 0, writes: 0 };
         Self { cluster, pending: Mutex::new(pending), added: Notify::new() }
     }

@@ -14,7 +14,7 @@ use hyper::{
     header::{self, HeaderName},
     http::request::Parts,
 };
-use mizuya_wire::settings::TAG_PREFIX;
+use mizuya_wire::settings::{Origin, TAG_PREFIX};
 use sha2::{Digest, Sha256};
 
 use super::{
@@ -27,10 +27,6 @@ use super::{
 const UNSUPPORTED: [HeaderName; 4] = [header::RANGE, header::IF_MATCH, header::IF_UNMODIFIED_SINCE, header::IF_RANGE];
 /// These describe the transfer or address the cache, and don't affect the response to a `POST`.
 const TRANSFER: [HeaderName; 4] = [header::CONTENT_LENGTH, header::EXPECT, header::CACHE_CONTROL, header::PRAGMA];
-
-pub(crate) fn prefix(origin: &str) -> String {
-    format!("http:{origin}:")
-}
 
 /// Whether the request's own headers let it use the cache.
 pub(crate) fn allows_caching(headers: &HeaderMap) -> bool {
@@ -46,7 +42,7 @@ pub(crate) fn of_read(origin: &str, parts: &Parts, rules: &HeaderRules) -> Optio
 /// The key of a `GET` of the request's URL.
 pub(crate) fn of_path(origin: &str, parts: &Parts) -> Bytes {
     let path = parts.uri.path_and_query().map_or("/", |path| path.as_str());
-    Bytes::from(prefix(origin) + path)
+    Bytes::from(Origin::key_prefix(origin) + path)
 }
 
 /// Returns the key of a `POST`. Such origins rarely send `Vary`, so the key covers every header that is not known to be

@@ -38,7 +38,7 @@ use mizuya_store::{
 };
 use mizuya_wire::{
     admin,
-    settings::{Mode, Settings, Timing},
+    settings::{Mode, Origin, Settings, Timing},
 };
 use nix::time::{ClockId, clock_gettime};
 use tokio::{
@@ -396,7 +396,9 @@ impl Engine {
 
 fn set_rules(node: &Node, settings: &Settings, default_map: &str) {
     let loads = LoadedKeys::new(settings.loads.as_ref(), node.protection().rules().loads());
-    node.protection().set_rules(Rules::new(&settings.maps, default_map).with_loads(loads));
+    let origin_prefixes = settings.origins.iter().map(|origin| Origin::key_prefix(&origin.name)).collect();
+    let rules = Rules::new(&settings.maps, default_map).with_loads(loads).with_origin_prefixes(origin_prefixes);
+    node.protection().set_rules(rules);
     // The settings were checked when they were read.
     node.events().set_configured_flags(settings.clients.keyspace_flags().unwrap_or_default().0);
 }

@@ -30,6 +30,7 @@ pub static NONE: Rules = Rules {
     hide_keys: false,
     delay_reads: false,
     loads: LoadedKeys::NONE,
+    origin_prefixes: Vec::new(),
 };
 
 /// The rules of all maps.
@@ -46,6 +47,8 @@ pub struct Rules {
     /// A drill delays reads of some keys.
     delay_reads: bool,
     loads: LoadedKeys,
+    /// Key prefixes that the HTTP cache owns, one per entry of `origins`.
+    origin_prefixes: Vec<String>,
 }
 
 /// The rules' eviction settings and memory limits.
@@ -123,12 +126,19 @@ impl Rules {
             hide_keys,
             delay_reads,
             loads: LoadedKeys::NONE,
+            origin_prefixes: Vec::new(),
         }
     }
 
     #[must_use]
     pub fn with_loads(self, loads: LoadedKeys) -> Self {
         Self { loads, ..self }
+    }
+
+    /// Exempts the keys of the HTTP cache from shadow mode, drills and the limit on concurrent fills.
+    #[must_use]
+    pub fn with_origin_prefixes(self, origin_prefixes: Vec<String>) -> Self {
+        Self { origin_prefixes, ..self }
     }
 
     #[inline]
@@ -187,7 +197,7 @@ impl Rules {
 
     pub(crate) fn visibility(&self, map: &[u8], key: &[u8]) -> Visibility {
         // A response has several keys, which belong together.
-        if !self.hide_keys || is_of_origin(key) {
+        if !self.hide_keys || self.is_http_cache_key(key) {
             return Visibility::Visible;
         }
         let Some(rule) = self.find(map, key).1 else { return Visibility::Visible };
@@ -215,7 +225,7 @@ impl Rules {
     /// Returns the limit of concurrent fills that applies to a key. 0: none, as for `origins`, which have limits of
     /// their own.
     pub(crate) fn fill_limit(&self, key: &[u8]) -> u32 {
-        if is_of_origin(key) { 0 } else { self.max_concurrent_fills }
+        if self.is_http_cache_key(key) { 0 } else { self.max_concurrent_fills }
     }
 
     /// Returns until when a value with this deadline may be served stale.
@@ -293,11 +303,10 @@ impl Rules {
         let holds = |map: &Map, rule: &KeyRule| key.starts_with(rule.prefix.as_bytes()) && map.holds_in(rule, name);
         (map, map.and_then(|map| map.rules.iter().find(|rule| holds(map, rule))))
     }
-}
 
-/// Whether the HTTP cache (`origins`) owns this key.
-fn is_of_origin(key: &[u8]) -> bool {
-    key.strip_prefix(b"http:").is_some_and(|rest| !rest.starts_with(b"/"))
+    fn is_http_cache_key(&self, key: &[u8]) -> bool {
+        self.origin_prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()))
+    }
 }
 
 fn hides_keys(rule: &KeyRule) -> bool {
@@ -376,9 +385,10 @@ mod tests {
         assert!(!rules.without_drills(&[String::new()]).delay_reads());
         let rule = KeyRule { shadow: true, ..KeyRule::default() };
         let rules = Rules::new(&[MapSettings { rules: vec![rule], ..MapSettings::default() }], "m");
+        let rules = rules.with_origin_prefixes(vec!["http:shop:".to_owned()]);
         let of = |key: &[u8]| rules.visibility(b"m", key);
         assert_eq!(
-            [of(b"http:shop:/a"), of(b"http://a"), of(b"a")],
+            [of(b"http:shop:/a"), of(b"http:other:/a"), of(b"a")],
             [Visibility::Visible, Visibility::Shadow, Visibility::Shadow]
         );
     }

@@ -258,8 +258,8 @@ impl ReadCounters {
         for (counter, more) in [
             (&self.stale_hits, done.stale),
             (&self.delayed_fills, done.delayed_fills),
-            (&self.shadow_hits, done.shadow.0),
-            (&self.shadow_misses, done.shadow.1),
+            (&self.shadow_hits, done.shadow_hits),
+            (&self.shadow_misses, done.shadow_misses),
             (&self.drilled, done.drilled),
         ] {
             if more > 0 {

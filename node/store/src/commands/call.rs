@@ -270,13 +270,13 @@ impl<'a> CommandCall<'a, '_> {
         found
     }
 
-    /// The collection of a key, for a command that only reads. Counts a hit or a miss.
+    /// The collection of a key, for a command that only reads. Counts a hit or a miss, unless a rule hides the key.
     pub(super) fn read_collection(&mut self, key: &'a [u8], kind: Kind) -> Result<Option<FoundCollection<'_>>, Reply> {
         let is_visible = self.visibility(key) == Visibility::Visible;
         let now = self.now();
         let entry = self.store.read(self.map, self.key(key), now).filter(|_| is_visible);
         self.outcome.hits += u32::from(entry.is_some());
-        self.outcome.misses += u32::from(entry.is_none());
+        self.outcome.misses += u32::from(is_visible && entry.is_none());
         FoundCollection::of(entry, kind, now)
     }
 

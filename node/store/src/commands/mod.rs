@@ -162,8 +162,10 @@ pub struct CommandOutcome<'a> {
     pub misses: u32,
     /// Hits that returned a stale value.
     pub stale: u32,
-    /// Reads of keys in shadow mode that would have been hits and misses.
-    pub shadow: (u32, u32),
+    /// Reads of keys in shadow mode that would have been hits.
+    pub shadow_hits: u32,
+    /// Reads of keys in shadow mode that would have been misses anyway.
+    pub shadow_misses: u32,
     /// Reads that missed only because of a drill.
     pub drilled: u32,
     /// Fills delayed by `maxConcurrentFills`.

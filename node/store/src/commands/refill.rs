@@ -418,8 +418,8 @@ impl<'a> CommandCall<'a, '_> {
         if matches!(visibility, Visibility::Shadow | Visibility::Drill) {
             let is_there = self.lookup_write(key).is_some();
             self.outcome.drilled += u32::from(is_there && visibility == Visibility::Drill);
-            self.outcome.shadow.0 += u32::from(is_there);
-            self.outcome.shadow.1 += u32::from(!is_there);
+            self.outcome.shadow_hits += u32::from(is_there);
+            self.outcome.shadow_misses += u32::from(!is_there);
         }
         visibility
     }

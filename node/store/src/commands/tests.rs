@@ -36,6 +36,8 @@ struct World {
     database: Database,
     reader: u64,
     changes: u64,
+    /// Hits and misses so far.
+    counted_reads: u32,
 }
 
 impl World {
@@ -51,6 +53,7 @@ impl World {
             database: Database::default(),
             reader: 0,
             changes: 0,
+            counted_reads: 0,
         }
     }
 
@@ -81,6 +84,7 @@ impl World {
         if is_read && !self.rules.any_serves_stale() && !args[0].eq_ignore_ascii_case(b"fetch") {
             assert!(outcome.changes.is_empty(), "{args:?} is a read and changes something");
         }
+        self.counted_reads += outcome.hits + outcome.misses;
         for change in &outcome.changes {
             self.changes += 1;
             store.change(change, Version { sequence: self.changes, ..Version::default() });
@@ -670,6 +674,17 @@ fn a_cache_can_be_introduced_without_being_used() {
 }
 
 #[test]
+fn reads_of_disabled_keys_count_as_neither_hits_nor_misses() {
+    let rule = KeyRule { enabled_percent: Some(0), ..KeyRule::default() };
+    let rules = Rules::new(&[MapSettings { rules: vec![rule], ..MapSettings::default() }], "cc-relay");
+    let mut world = World { rules, ..World::new(1) };
+    for line in ["GET a", "MGET a", "HGET a field", "SMEMBERS a", "LRANGE a 0 -1", "ZCARD a"] {
+        world.line(line);
+        assert_eq!(world.counted_reads, 0, "{line}");
+    }
+}
+
+#[test]
 fn some_readers_compare_the_cache_with_the_database() {
     let mut world = World::new(4);
     let rule = KeyRule { compare_one_in: 1, ..KeyRule::default() };
@@ -897,7 +912,8 @@ fn a_token_is_valid_for_its_lease_or_the_rules_fill_timeout() {
 
 #[test]
 fn a_renewed_token_keeps_its_key_and_its_place_among_the_fills() {
-    let mut world = World { rules: stale_rules(1), ..World::new(1) };
+    let rules = stale_rules(1).with_origin_prefixes(vec!["http:shop:".to_owned()]);
+    let mut world = World { rules, ..World::new(1) };
     let token = lease(&mut world, "a");
     for reader in 10..20 {
         world.pass(4000);

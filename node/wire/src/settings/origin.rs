@@ -55,6 +55,11 @@ impl Origin {
     /// Short enough that the second retry of a typical SDK reaches the service.
     pub const DEFAULT_ERROR_TTL: Duration = Duration::from_secs(1);
 
+    /// Returns the prefix of the keys under which the responses of the origin `name` are stored.
+    pub fn key_prefix(name: &str) -> String {
+        format!("http:{name}:")
+    }
+
     /// Validates the caching options. The error names the setting and the fix.
     fn check_caching(&self) -> Result<(), String> {
         // HTTP counts lifetimes in seconds.

@@ -16,7 +16,7 @@ use std::{collections::BTreeMap, path::PathBuf, process::ExitCode, time::Duratio
 use anyhow::{Context, Result, bail, ensure};
 use clap::Args;
 use hyper::Uri;
-use mizuya_wire::settings::parse_duration;
+use mizuya_wire::settings::{Origin, parse_duration};
 use redis::{Client, IntoConnectionInfo, ProtocolVersion, RedisError};
 
 use self::{
@@ -155,7 +155,7 @@ async fn copy_entries(arguments: &Arguments, mut source: Connection, cache: Cach
     let options = Options {
         prefix: &arguments.prefix,
         // Cached responses depend on the service behind each cache.
-        skipped_prefixes: cache.spec().origins.iter().map(|origin| format!("http:{}:", origin.name)).collect(),
+        skipped_prefixes: cache.spec().origins.iter().map(|origin| Origin::key_prefix(&origin.name)).collect(),
         loaded_keys: LoadedKeys::of(cache.spec())?,
         max_ttl: arguments.max_ttl,
         default_ttl: cache.spec().default_ttl.as_deref().and_then(parse_duration),

@@ -61,7 +61,7 @@ impl fmt::Display for Requested {
 pub(super) async fn paths_in(cache: &mut Connection, origin: &str) -> Result<Vec<String>> {
     let mut paths = BTreeSet::new();
     let mut cursor = "0".to_owned();
-    let prefix = format!("http:{origin}:");
+    let prefix = settings::Origin::key_prefix(origin);
     loop {
         let (next, keys) = cache.scan(&cursor, &prefix).await?;
         let keys = keys.into_iter().filter_map(|key| String::from_utf8(key).ok());
