@@ -9,6 +9,8 @@
 //!    present.
 //! 3. A member whose peers may have committed without it before they exited doesn't continue: it drops its data and
 //!    joins again.
+//!
+//! [`Absences`] tracks the reported exits and the wait. [`Liveness`](super::liveness::Liveness) draws the conclusions.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,18 +19,13 @@ use std::{
 
 use mizuya_store::clock::Millis;
 
-use super::{
-    Control,
-    bootstrap::{ReceivedHello, replaces},
-};
+use super::{handshake::Handshakes, reachability::Reachability};
 use crate::{
     call::CallContext,
     membership::member::{Generation, Member, MemberId, MemberName, MemberState},
-    topology::{Topology, proposer::Replaced},
+    topology::Topology,
 };
 
-/// A member that is to be forgotten counts as exited after this much silence.
-const FORGOTTEN_AFTER: Duration = Duration::from_secs(5);
 /// How long the present members wait for silent voters before they continue without them.
 pub(super) const SILENCE_LIMIT: Duration = Duration::from_secs(30);
 /// How long a reported exit is remembered. The operator repeats the report while it matters.
@@ -58,21 +55,18 @@ impl Absences {
         let reported = self.ended.get(&(member.name.clone(), member.generation));
         reported.is_some_and(|at| *at + lease <= now)
     }
-}
 
-impl Control {
-    /// Whether any generation of the member sends heartbeats or hellos.
-    fn is_present(&self, member: &Member, now: Millis) -> bool {
-        let hello = self.handshakes.hellos().get(&member.name);
-        self.reachability.reaches(member, now) || hello.is_some_and(|received| received.is_fresh(now))
-    }
-
-    /// Starts or resets the wait for silent voters. Uses the committed topology, because in a merely accepted one the
+    /// Starts or resets the wait for silent voters. Takes the committed topology, because in a merely accepted one the
     /// silent voters may already have lost their votes.
-    pub(super) fn watch_absences(&mut self, now: Millis) {
-        let Some(topology) = self.voter.committed() else { return };
-        let remembers = |member: &&Member| self.reachability.reaches(member, now);
-        let is_silent = |member: &&Member| !self.is_present(member, now);
+    pub(super) fn watch(
+        &mut self,
+        topology: &Topology,
+        handshakes: &Handshakes,
+        reachability: &Reachability,
+        now: Millis,
+    ) {
+        let remembers = |member: &&Member| reachability.reaches(member, now);
+        let is_silent = |member: &&Member| !reachability.is_present(member, handshakes, now);
         let quorum = topology.quorum as usize;
         let has_quorum = topology.voters().filter(remembers).count() >= quorum;
         let silent = topology.voters().filter(is_silent).count();
@@ -80,89 +74,45 @@ impl Control {
         let present = members.filter(|member| !is_silent(member)).count();
         let are_most = present * 2 > topology.size() || mutant!("half_of_the_members_go_on");
         let may_go_on = !has_quorum && silent < quorum && are_most;
-        self.absences.waiting_since = if may_go_on { self.absences.waiting_since.or(Some(now)) } else { None };
+        self.waiting_since = if may_go_on { self.waiting_since.or(Some(now)) } else { None };
     }
 
     /// Returns the silent voters, and the seconds until the others continue without them: `None` if too few are present
     /// for that.
-    pub(crate) fn awaited(&self, now: Millis) -> (Vec<&MemberName>, Option<u64>) {
-        let Some(topology) = self.voter.committed() else { return (Vec::new(), None) };
-        let silent = topology.voters().filter(|member| !self.is_present(member, now));
-        let left = self.absences.waiting_since.map(|since| (since + SILENCE_LIMIT).since(now).div_ceil(1000));
+    pub(super) fn awaited<'a>(
+        &self,
+        topology: &'a Topology,
+        handshakes: &Handshakes,
+        reachability: &Reachability,
+        now: Millis,
+    ) -> (Vec<&'a MemberName>, Option<u64>) {
+        let silent = topology.voters().filter(|member| !reachability.is_present(member, handshakes, now));
+        let left = self.waiting_since.map(|since| (since + SILENCE_LIMIT).since(now).div_ceil(1000));
         (silent.map(|member| &member.name).collect(), left)
     }
 
     /// Returns the members that have certainly exited, or were waited for long enough.
-    pub(super) fn ended(&self, topology: &Topology, cx: &CallContext<'_>) -> BTreeSet<MemberId> {
+    pub(super) fn ended(
+        &self,
+        topology: &Topology,
+        handshakes: &Handshakes,
+        reachability: &Reachability,
+        cx: &CallContext<'_>,
+    ) -> BTreeSet<MemberId> {
         let lease = cx.shared.config.timing.longest_lease;
         let now = cx.now();
-        let waited = self.absences.waiting_since.is_some_and(|since| since + SILENCE_LIMIT <= now);
+        let waited = self.waiting_since.is_some_and(|since| since + SILENCE_LIMIT <= now);
         let is_given_up = |member: &Member| {
-            let contact = self.reachability.heartbeats.get(&member.name);
+            let contact = reachability.heartbeats.get(&member.name);
             waited
-                && !self.is_present(member, now)
+                && !reachability.is_present(member, handshakes, now)
                 && contact.is_none_or(|contact| contact.heard + SILENCE_LIMIT <= now)
         };
         let is_own = |member: &Member| member.name == *cx.own_name();
         let ended = topology
             .members
             .iter()
-            .filter(|member| !is_own(member) && (is_given_up(member) || self.absences.has_ended(member, lease, now)));
+            .filter(|member| !is_own(member) && (is_given_up(member) || self.has_ended(member, lease, now)));
         ended.map(|member| member.id).collect()
-    }
-
-    /// Whether a quorum may have committed without this member before exiting, which would make the local data stale
-    /// (rule V7, outdated members). A voter is ruled out if it answers, left gracefully, has a topology on its volume,
-    /// or exited while in contact with this member.
-    pub(super) fn may_be_outdated(&self, topology: &Topology, answered: &BTreeSet<MemberId>, lease: Duration) -> bool {
-        let remembers = |member: &Member| {
-            let hello = self.handshakes.hellos().get(&member.name);
-            hello.is_some_and(|received| received.hello.saved.topology.is_some())
-        };
-        let may_have_decided = |member: &&Member| {
-            !answered.contains(&member.id)
-                && member.state != MemberState::Away
-                && !remembers(member)
-                && !self.reachability.heartbeats.ended_in_contact(member, lease)
-        };
-        let may_have_decided = topology.voters().filter(may_have_decided).count();
-        may_have_decided >= topology.quorum as usize && !mutant!("survivor_is_never_outdated")
-    }
-
-    /// Returns the members that can no longer contradict a decision, and whose confirmed leases have expired (rule T4,
-    /// who may vote; rule W7, leases): a new generation has said hello, the operator has asked to forget them, they had
-    /// already exited when their delayed hello admitted them, or they are in [`Control::ended`].
-    pub(super) fn replaced(&self, topology: &Topology, cx: &CallContext<'_>) -> Replaced {
-        let lease = cx.shared.config.timing.longest_lease;
-        let now = cx.now();
-        // A restarted node whose volume has a higher topology doesn't count yet: that topology must be learned first.
-        let knows_more = |received: &ReceivedHello| {
-            let memory = received.hello.saved.topology.as_ref();
-            memory.is_some_and(|memory| memory.cluster == topology.cluster && memory.epoch > topology.epoch)
-        };
-        let hellos = self.handshakes.hellos().values();
-        let settled = hellos.filter(|received| received.is_fresh(now) && received.since + lease <= now);
-        let restarted = settled
-            .filter(|received| !knows_more(received))
-            .filter(|received| {
-                let hello = &received.hello;
-                !self.reachability.hears_other_generation(&hello.name, hello.generation, now)
-            })
-            .filter_map(|received| replaces(topology, &received.hello))
-            .map(|(id, _)| id);
-        let silent = |name: &MemberName| {
-            let contact = self.reachability.heartbeats.get(name);
-            contact.is_none_or(|contact| contact.heard + FORGOTTEN_AFTER.max(lease) <= now)
-        };
-        let forgotten = topology
-            .members
-            .iter()
-            .filter(|member| self.received_requests.is_to_be_forgotten(&member.name, now) && silent(&member.name));
-        let never_ran = topology.members.iter().filter(|member| {
-            let contact = self.reachability.heartbeats.get(&member.name);
-            contact.is_some_and(|contact| self.handshakes.never_ran_since(member, contact))
-        });
-        let known = restarted.chain(forgotten.chain(never_ran).map(|member| member.id));
-        known.chain(self.ended(topology, cx)).collect()
     }
 }

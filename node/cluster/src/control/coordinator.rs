@@ -18,17 +18,29 @@ use std::{
 use mizuya_store::clock::Millis;
 use mizuya_wire::settings::Restore;
 
-use super::{Control, Sender, absent::SILENCE_LIMIT, bootstrap::Bootstrap};
+use super::{
+    Sender,
+    absent::{Absences, SILENCE_LIMIT},
+    bootstrap::Bootstrap,
+    change_requests::ReceivedRequests,
+    handshake::Handshakes,
+    liveness::Liveness,
+    loopback::Loopback,
+    reachability::Reachability,
+    volume::Volume,
+};
 use crate::{
     call::CallContext,
+    config::Config,
     effects::Level,
     membership::member::{MemberId, MemberName, MemberState},
-    message::Message,
+    message::{Hello, Message},
     topology::{
-        ClusterId, Epoch, Topology,
+        Assignment, ClusterId, Epoch, Topology,
         difference::Difference,
-        next_topology::{BaseState, CoordinatorInput, next_topology},
+        next_topology::{BaseState, CoordinatorInput, Restoring, next_topology},
         proposer::{HandedOver, Proposer},
+        voter::Voter,
     },
 };
 
@@ -47,6 +59,51 @@ const FORGOTTEN_COUNTERS: u64 = 1000;
 enum Attempt {
     First,
     Repeated,
+}
+
+/// The parts of this member's state that the coordinator works with.
+pub(super) struct LocalState<'a> {
+    pub(super) voter: &'a Voter,
+    pub(super) volume: &'a Volume,
+    pub(super) handshakes: &'a Handshakes,
+    pub(super) absences: &'a Absences,
+    pub(super) reachability: &'a mut Reachability,
+    pub(super) received_requests: &'a mut ReceivedRequests,
+    pub(super) loopback: &'a mut Loopback,
+}
+
+impl LocalState<'_> {
+    fn liveness(&self) -> Liveness<'_> {
+        Liveness {
+            handshakes: self.handshakes,
+            reachability: self.reachability,
+            absences: self.absences,
+            received_requests: self.received_requests,
+        }
+    }
+
+    /// Collects the snapshot indexes of the live members, but only while some partition has no live copy.
+    fn restoring(&self, topology: &Topology, config: &Config) -> Option<Restoring> {
+        let restore = config.restore?;
+        let is_held = |assignment: &Assignment| assignment.copies.iter().any(|copy| topology.is_live(copy.member));
+        let mut returned = BTreeMap::new();
+        if !topology.partitions.iter().all(is_held) {
+            for member in topology.live() {
+                let own = member.name == config.identity.name;
+                let received = self.handshakes.of(member).map(|received| &received.hello.saved.snapshot);
+                if let Some(snapshot) = if own { Some(&self.volume.saved.snapshot) } else { received } {
+                    returned.insert(member.id, snapshot.clone());
+                }
+            }
+        }
+        Some(Restoring { lossy: restore == Restore::Lossy, returned })
+    }
+}
+
+/// A topology that a quorum has accepted. The other members have been told, and this member has yet to apply it.
+pub(super) struct Committed {
+    pub(super) topology: Arc<Topology>,
+    pub(super) handed_over: HandedOver,
 }
 
 pub(crate) struct Coordinator {
@@ -97,126 +154,113 @@ impl Coordinator {
         self.away_since.retain(|id, _| away.contains(id));
         away.into_iter().filter(|id| now >= *self.away_since.entry(*id).or_insert(now) + limit).collect()
     }
-}
 
-fn without_progress(input: CoordinatorInput) -> CoordinatorInput {
-    CoordinatorInput { in_sync: BTreeSet::new(), votes_may_move: false, quorum_lost: false, ..input }
-}
+    /// Whether a proposal is in either of its two rounds.
+    pub(super) fn has_proposal(&self) -> bool {
+        self.proposer.since().is_some()
+    }
 
-impl Control {
     /// Collects everything that the next topology depends on.
-    fn coordinator_input(&mut self, topology: &Topology, cx: &CallContext<'_>) -> CoordinatorInput {
+    fn collect_input(
+        &mut self,
+        topology: &Topology,
+        local: &mut LocalState<'_>,
+        cx: &CallContext<'_>,
+    ) -> CoordinatorInput {
         let config = &cx.shared.config;
         let now = cx.now();
-        self.received_requests.drop_old(now);
-        let down = self.reachability.down(topology, &self.handshakes, now);
+        local.received_requests.drop_old(now);
+        let down = local.reachability.down(topology, local.handshakes, now);
         // The coordinator removes itself only if another voter can take over, or the cluster's state would be lost.
         let own_name = cx.own_name();
         let mut others = topology.voters().filter(|member| member.name != *own_name);
         let has_successor =
-            others.any(|member| self.reachability.reaches(member, now)) || mutant!("last_member_cannot_depart");
-        let requests = &self.received_requests;
-        let mut joiners = self.handshakes.joiners(now);
-        joiners.retain(|name, joiner| !self.reachability.hears_other_generation(name, joiner.generation, now));
+            others.any(|member| local.reachability.reaches(member, now)) || mutant!("last_member_cannot_depart");
+        let requests = &local.received_requests;
+        let mut joiners = local.handshakes.joiners(now);
+        joiners.retain(|name, joiner| !local.reachability.hears_other_generation(name, joiner.generation, now));
         CoordinatorInput {
             down,
-            ended: self.ended(topology, cx),
+            ended: local.absences.ended(topology, local.handshakes, local.reachability, cx),
             quorum_lost: false,
             joiners,
-            caught_up: self.reachability.caught_up(topology),
-            overdue: self.coordinator.overdue(topology, config.rejoin_timeout, now),
+            caught_up: local.reachability.caught_up(topology),
+            overdue: self.overdue(topology, config.rejoin_timeout, now),
             states: requests.states.iter().map(|(id, (state, _))| (*id, *state)).collect(),
             forget: requests.forget.keys().filter(|name| has_successor || *name != own_name).cloned().collect(),
             live: requests.live,
             in_sync: requests.in_sync.keys().copied().collect(),
             lost: requests.lost.iter().map(|(claim, (lost, _))| (*claim, *lost)).collect(),
-            restoring: self.restoring(topology, config),
-            recently_started: self.handshakes.recently_started(topology, config.timing.longest_lease, now),
+            restoring: local.restoring(topology, config),
+            recently_started: local.handshakes.recently_started(topology, config.timing.longest_lease, now),
             max_voters: config.max_voters,
-            votes_may_move: now >= self.reachability.voters_since + config.timing.longest_lease
+            votes_may_move: now >= local.reachability.voters_since + config.timing.longest_lease
                 || mutant!("votes_move_at_once"),
         }
-    }
-
-    /// Whether this member proposes topologies now.
-    fn is_coordinator(&self, topology: &Topology, cx: &CallContext<'_>) -> bool {
-        let coordinator = self.reachability.coordinator(topology, cx.now());
-        coordinator.map_or_else(|| self.stands_in(topology, cx), |name| name == cx.own_name())
-    }
-
-    /// Whether this non-voter acts as coordinator because all voters have exited. The first to have joined does, and
-    /// makes their new generations voters (rule T11, five voters).
-    fn stands_in(&self, topology: &Topology, cx: &CallContext<'_>) -> bool {
-        let mut others = topology.live().filter(|member| !member.has_vote && member.state != MemberState::Joining);
-        let first = others.find(|member| self.reachability.reaches(member, cx.now()));
-        let replaced = self.replaced(topology, cx);
-        first.is_some_and(|first| first.name == *cx.own_name())
-            && topology.voters().all(|m| replaced.contains(&m.id))
-            && !mutant!("nobody_stands_in_for_lost_voters")
     }
 
     // ---- the two rounds
 
     /// Starts, resends or times out the proposal.
-    pub(super) fn drive_proposal(&mut self, cx: &mut CallContext<'_>) {
-        let Some(since) = self.coordinator.proposer.since() else { return self.consider_proposal(cx) };
+    pub(super) fn drive_proposal(&mut self, local: &mut LocalState<'_>, cx: &mut CallContext<'_>) {
+        let Some(since) = self.proposer.since() else { return self.consider_proposal(local, cx) };
         let late = cx.now() > since + PROPOSAL_TIMEOUT + cx.shared.config.timing.longest_lease;
-        if late || self.is_overtaken(cx) {
-            self.coordinator.proposer = Proposer::Idle;
-        } else if cx.now().since(self.coordinator.sent) > RESEND_EVERY {
-            self.send_proposal(Attempt::Repeated, cx);
+        if late || self.is_overtaken(local, cx) {
+            self.proposer = Proposer::Idle;
+        } else if cx.now().since(self.sent) > RESEND_EVERY {
+            self.send_proposal(Attempt::Repeated, local, cx);
         }
     }
 
     /// Whether another member has become coordinator, or a member that must accept the proposal is down. Always false
     /// while a cluster is starting.
-    fn is_overtaken(&mut self, cx: &CallContext<'_>) -> bool {
-        let Some(committed) = self.voter.committed() else { return false };
-        if !self.is_coordinator(committed, cx) {
+    fn is_overtaken(&mut self, local: &mut LocalState<'_>, cx: &CallContext<'_>) -> bool {
+        let Some(committed) = local.voter.committed() else { return false };
+        if !local.liveness().is_coordinator(committed, cx) {
             return true;
         }
-        let Proposer::Proposing { topology, .. } = &self.coordinator.proposer else { return false };
+        let Proposer::Proposing { topology, .. } = &self.proposer else { return false };
         let topology = topology.clone();
-        let down = self.coordinator_input(&topology, cx).down;
+        let down = self.collect_input(&topology, local, cx).down;
         topology.live().any(|member| down.contains(&(member.name.clone(), member.generation)))
     }
 
-    fn consider_proposal(&mut self, cx: &mut CallContext<'_>) {
-        let Some(base) = self.voter.committed().cloned() else { return };
-        let Some(accepted) = self.voter.accepted().cloned() else { return };
-        if !self.is_coordinator(&base, cx) {
+    fn consider_proposal(&mut self, local: &mut LocalState<'_>, cx: &mut CallContext<'_>) {
+        let Some(base) = local.voter.committed().cloned() else { return };
+        let Some(accepted) = local.voter.accepted().cloned() else { return };
+        if !local.liveness().is_coordinator(&base, cx) {
             return;
         }
         let identity = &cx.shared.config.identity;
-        let remembered = self.handshakes.remembered(&accepted, cx.now());
+        let remembered = local.handshakes.remembered(&accepted, cx.now());
         let accepted = remembered.filter(|topology| identity.runs_in(topology)).unwrap_or(accepted);
         // A topology that others have accepted may be committed without this member's knowledge. Until that is
         // resolved, they don't confirm the lease of a member that it excludes.
-        let heard = self.reachability.highest_accepted(&base, cx.now());
-        let seen = [self.coordinator.highest_seen, self.voter.promised().counter, heard.counter];
+        let heard = local.reachability.highest_accepted(&base, cx.now());
+        let seen = [self.highest_seen, local.voter.promised().counter, heard.counter];
         let counter = seen.into_iter().fold(accepted.epoch.counter, u64::max) + 1;
-        let input = self.coordinator_input(&base, cx);
+        let input = self.collect_input(&base, local, cx);
         let unfinished = accepted.epoch.max(heard) > base.epoch;
         if !unfinished {
-            if self.coordinator.can_wait(&base, &input, cx.now()) {
+            if self.can_wait(&base, &input, cx.now()) {
                 return;
             }
             let considered = Some((base.epoch, input));
-            if self.coordinator.nothing_to_do == considered {
+            if self.nothing_to_do == considered {
                 return;
             }
             let nothing_to_do = considered
                 .as_ref()
                 .is_none_or(|(_, input)| next_topology(&base, input, counter, BaseState::Committed).is_none());
             if nothing_to_do {
-                self.coordinator.nothing_to_do = considered;
+                self.nothing_to_do = considered;
                 return;
             }
         }
         let epoch = Epoch { counter, proposer: identity.generation.0 };
         tracing::debug!(epoch = counter, accepted = accepted.epoch.counter, "asking for promises");
-        self.coordinator.proposer = Proposer::prepare(epoch, accepted, cx.now());
-        self.send_proposal(Attempt::First, cx);
+        self.proposer = Proposer::prepare(epoch, accepted, cx.now());
+        self.send_proposal(Attempt::First, local, cx);
     }
 
     /// Handles the answer to `Prepare`: a promise, or a rejection with a higher promised epoch.
@@ -226,54 +270,60 @@ impl Control {
         asked: Epoch,
         promised: Epoch,
         accepted: Option<Arc<Topology>>,
+        local: &mut LocalState<'_>,
         cx: &mut CallContext<'_>,
     ) {
-        self.coordinator.highest_seen = self.coordinator.highest_seen.max(promised.counter);
-        let Proposer::Preparing { epoch, highest, .. } = &self.coordinator.proposer else { return };
+        self.highest_seen = self.highest_seen.max(promised.counter);
+        let Proposer::Preparing { epoch, highest, .. } = &self.proposer else { return };
         if promised > *epoch {
-            self.coordinator.proposer = Proposer::Idle;
+            self.proposer = Proposer::Idle;
             return;
         }
         let known =
             accepted.iter().chain([highest]).find_map(|topology| topology.with_generation(from.name, from.generation));
         let Some(id) = known.map(|member| member.id) else { return };
-        let replaced = self.replaced(highest, cx);
-        let Some((base, complete)) = self.coordinator.proposer.promised(id, asked, accepted, &replaced) else { return };
-        self.coordinator.highest_seen = self.coordinator.highest_seen.max(base.epoch.counter);
+        let replaced = local.liveness().replaced(highest, cx);
+        let Some((base, complete)) = self.proposer.promised(id, asked, accepted, &replaced) else { return };
+        self.highest_seen = self.highest_seen.max(base.epoch.counter);
         let remembering = base.voters().filter(|member| !replaced.contains(&member.id)).count();
         let quorum_lost = remembering < base.quorum as usize;
-        if quorum_lost && !self.may_go_on_alone(&base, asked, cx) {
-            self.coordinator.proposer = Proposer::Idle;
+        if quorum_lost && !self.may_go_on_alone(&base, asked, local, cx) {
+            self.proposer = Proposer::Idle;
             return;
         }
         if base.epoch.counter >= asked.counter {
             // Another proposer has used this counter. A partition's epoch is the counter alone, so reusing it could
             // give one epoch two primaries (rule T1, two rounds; rule W1, versions).
-            self.coordinator.proposer = Proposer::Idle;
+            self.proposer = Proposer::Idle;
             return;
         }
         let identity = &cx.shared.config.identity;
-        let is_repeated =
-            base.epoch.proposer == identity.generation.0 || self.coordinator.left_out_by == Some(base.epoch);
+        let is_repeated = base.epoch.proposer == identity.generation.0 || self.left_out_by == Some(base.epoch);
         if !identity.runs_in(&base) && (!is_repeated || mutant!("left_out_coordinator_never_judges")) {
             // The others have excluded this member, so its view of them is suspect: restart the listening period before
             // declaring anyone down. Do so only once per topology, or it would never detect other failures.
-            self.coordinator.left_out_by = Some(base.epoch);
-            self.reachability.quorum_reachable_since = self.reachability.quorum_reachable_since.and(Some(cx.now()));
+            self.left_out_by = Some(base.epoch);
+            local.reachability.restart_listening(cx.now());
         }
-        let known = match (self.voter.committed(), complete) {
+        let known = match (local.voter.committed(), complete) {
             (Some(topology), _) if topology.epoch == base.epoch => BaseState::Committed,
             (_, true) => BaseState::HighestOfAll,
             (_, false) => BaseState::MayBeCommitted,
         };
-        let input = CoordinatorInput { quorum_lost, ..self.coordinator_input(&base, cx) };
-        self.propose_after(&base, known, input, asked, cx);
+        let input = CoordinatorInput { quorum_lost, ..self.collect_input(&base, local, cx) };
+        self.propose_after(&base, known, input, asked, local, cx);
     }
 
     /// Whether the surviving members may decide although a quorum has lost its state.
-    fn may_go_on_alone(&mut self, base: &Topology, asked: Epoch, cx: &mut CallContext<'_>) -> bool {
+    fn may_go_on_alone(
+        &mut self,
+        base: &Topology,
+        asked: Epoch,
+        local: &LocalState<'_>,
+        cx: &mut CallContext<'_>,
+    ) -> bool {
         let config = &cx.shared.config;
-        let is_outdated = self.may_be_outdated(base, &self.coordinator.proposer.promises(), config.timing.lease);
+        let is_outdated = local.liveness().may_be_outdated(base, &self.proposer.promises(), config.timing.lease);
         if is_outdated && config.restore != Some(Restore::Lossy) {
             cx.effects.must_restart = Some(
                 "the other members have restarted, and may have accepted writes without this node; its entries may be \
@@ -287,7 +337,7 @@ impl Control {
         let unknown =
             base.epoch.counter + mutant!("counters_of_a_forgotten_majority_are_used_again", FORGOTTEN_COUNTERS, 0);
         if asked.counter < unknown {
-            self.coordinator.highest_seen = self.coordinator.highest_seen.max(unknown);
+            self.highest_seen = self.highest_seen.max(unknown);
         }
         asked.counter >= unknown
     }
@@ -298,26 +348,27 @@ impl Control {
         known: BaseState,
         input: CoordinatorInput,
         epoch: Epoch,
+        local: &mut LocalState<'_>,
         cx: &mut CallContext<'_>,
     ) {
         let next = next_topology(base, &input, epoch.counter, known);
-        self.coordinator.proposed_for(input, cx.now());
+        self.proposed_for(input, cx.now());
         // An accepted topology may already be committed, so complete it even if nothing else changes.
         let unfinished =
-            known != BaseState::Committed || self.reachability.highest_accepted(base, cx.now()) > base.epoch;
+            known != BaseState::Committed || local.reachability.highest_accepted(base, cx.now()) > base.epoch;
         let Some(mut topology) = next.or_else(|| unfinished.then(|| (**base).clone())) else {
-            self.coordinator.proposer = Proposer::Idle;
+            self.proposer = Proposer::Idle;
             return;
         };
         topology.epoch = epoch;
         tracing::debug!(epoch = epoch.counter, base = base.epoch.counter, ?known, "proposing a topology");
-        self.coordinator.proposer = Proposer::propose(Some(base.clone()), Arc::new(topology), cx.now());
-        self.send_proposal(Attempt::First, cx);
+        self.proposer = Proposer::propose(Some(base.clone()), Arc::new(topology), cx.now());
+        self.send_proposal(Attempt::First, local, cx);
     }
 
-    fn send_proposal(&mut self, attempt: Attempt, cx: &mut CallContext<'_>) {
-        self.coordinator.sent = cx.now();
-        let messages: Vec<(MemberName, Message)> = match &self.coordinator.proposer {
+    fn send_proposal(&mut self, attempt: Attempt, local: &mut LocalState<'_>, cx: &mut CallContext<'_>) {
+        self.sent = cx.now();
+        let messages: Vec<(MemberName, Message)> = match &self.proposer {
             Proposer::Idle => return,
             Proposer::Preparing { epoch, highest, .. } => {
                 // Ask non-voters only on a retry, when too few voters have answered.
@@ -328,7 +379,7 @@ impl Control {
                 let known = base.as_ref().filter(|_| attempt == Attempt::First);
                 let difference = known.and_then(|base| Difference::between(base, topology)).map(Box::new);
                 let has = |name: &MemberName, base: Epoch| {
-                    topology.named(name).is_some_and(|member| self.reachability.heartbeats.committed(member) == base)
+                    topology.named(name).is_some_and(|member| local.reachability.heartbeats.committed(member) == base)
                 };
                 let message = |name: &MemberName| match &difference {
                     Some(difference) if has(name, difference.base) => Message::ProposeChange(difference.clone()),
@@ -339,52 +390,54 @@ impl Control {
             }
         };
         for (name, message) in messages {
-            self.deliver(&name, message, cx);
+            local.loopback.deliver(&name, message, cx);
         }
-        self.remind_new_generations(cx);
+        self.remind_new_generations(local, cx);
     }
 
     /// Resends the highest topology to restarted nodes that it admits but that have not received it. They can't promise
     /// anything until they have accepted it.
-    fn remind_new_generations(&self, cx: &mut CallContext<'_>) {
-        let Proposer::Preparing { highest, .. } = &self.coordinator.proposer else { return };
-        if self.voter.committed().is_some_and(|known| known.epoch >= highest.epoch) {
+    fn remind_new_generations(&self, local: &LocalState<'_>, cx: &mut CallContext<'_>) {
+        let Proposer::Preparing { highest, .. } = &self.proposer else { return };
+        if local.voter.committed().is_some_and(|known| known.epoch >= highest.epoch) {
             return;
         }
         for member in &highest.members {
-            if self.handshakes.of(member).is_some_and(|received| received.hello.topology.is_none()) {
+            if local.handshakes.of(member).is_some_and(|received| received.hello.topology.is_none()) {
                 cx.send(&member.name, Message::Propose(highest.clone()));
             }
         }
     }
 
     /// Handles the answer to `Propose`: an acceptance, or a rejection with a higher promised epoch.
+    /// Announces and returns the topology once it is committed.
     pub(super) fn accepted(
         &mut self,
         from: Sender<'_>,
         epoch: Epoch,
         promised: Epoch,
         handed_over: HandedOver,
+        local: &LocalState<'_>,
         cx: &mut CallContext<'_>,
-    ) {
-        self.coordinator.highest_seen = self.coordinator.highest_seen.max(promised.counter);
-        let Proposer::Proposing { topology, base, .. } = &self.coordinator.proposer else { return };
+    ) -> Option<Committed> {
+        self.highest_seen = self.highest_seen.max(promised.counter);
+        let Proposer::Proposing { topology, base, .. } = &self.proposer else { return None };
         if topology.epoch != epoch {
-            return;
+            return None;
         }
         if promised > epoch {
-            self.coordinator.proposer = Proposer::Idle;
-            return;
+            self.proposer = Proposer::Idle;
+            return None;
         }
         let known =
             [topology].into_iter().chain(base).find_map(|known| known.with_generation(from.name, from.generation));
-        let Some(id) = known.map(|member| member.id) else { return };
-        let former = base.iter().chain(self.voter.committed());
-        let replaced = former.flat_map(|topology| self.replaced(topology, cx)).collect();
-        self.coordinator.proposer.accepted(id, epoch, handed_over);
-        let known = self.voter.committed().map(AsRef::as_ref);
-        let Some((topology, handed_over)) = self.coordinator.proposer.committed(&replaced, known) else { return };
-        let Proposer::Proposing { base, .. } = std::mem::take(&mut self.coordinator.proposer) else { return };
+        let id = known?.id;
+        let former = base.iter().chain(local.voter.committed());
+        let replaced = former.flat_map(|topology| local.liveness().replaced(topology, cx)).collect();
+        self.proposer.accepted(id, epoch, handed_over);
+        let known = local.voter.committed().map(AsRef::as_ref);
+        let (topology, handed_over) = self.proposer.committed(&replaced, known)?;
+        let Proposer::Proposing { base, .. } = std::mem::take(&mut self.proposer) else { return None };
         tracing::debug!(epoch = epoch.counter, ?handed_over, "a quorum has accepted the proposed topology");
         let own_name = cx.own_name();
         for name in recipients(&topology, base.as_deref()).iter().filter(|name| *name != own_name) {
@@ -396,28 +449,30 @@ impl Control {
             };
             cx.send(name, message);
         }
-        self.commit(&topology, handed_over, cx);
+        Some(Committed { topology, handed_over })
     }
 
     // ---- the first topology
 
-    /// Starts a cluster if it is this node's turn to do so (rule T4, who may vote).
-    pub(super) fn start_cluster(&mut self, cx: &mut CallContext<'_>) {
-        let proposes = self.coordinator.proposer.since().is_some();
-        if self.voter.committed().is_some() || proposes || self.departure.has_begun() {
-            return;
-        }
+    /// Starts a cluster if it is this node's turn to do so (rule T4, who may vote). `own` is this node's hello, and
+    /// `started` is when this generation started.
+    pub(super) fn start_cluster(
+        &mut self,
+        own: &Hello,
+        started: Millis,
+        local: &mut LocalState<'_>,
+        cx: &mut CallContext<'_>,
+    ) {
         let config = &cx.shared.config;
-        let own = self.hello(config, cx.now());
         let peers = config.other_peers();
         // A node that remembers other members waits longer, because they may have data that it lacks.
         let remembers = own.saved.topology.as_ref().is_some_and(|topology| topology.members.len() > 1);
         let timeout = config.bootstrap_timeout;
         let bootstrap = Bootstrap {
-            own: &own,
+            own,
             peers: &peers,
-            hellos: self.handshakes.hellos(),
-            started: self.started,
+            hellos: local.handshakes.hellos(),
+            started,
             timeout: if remembers { timeout.max(SILENCE_LIMIT) } else { timeout },
             now: cx.now(),
             live: config.live,
@@ -431,9 +486,13 @@ impl Control {
         let names: Vec<&str> = topology.members.iter().map(|member| member.name.as_str()).collect();
         let what = if former.is_some() { "continuing the cluster" } else { "starting a new cluster" };
         cx.log(Level::Info, format!("{what} with {}", names.join(", ")));
-        self.coordinator.proposer = Proposer::propose(None, Arc::new(topology), cx.now());
-        self.send_proposal(Attempt::First, cx);
+        self.proposer = Proposer::propose(None, Arc::new(topology), cx.now());
+        self.send_proposal(Attempt::First, local, cx);
     }
+}
+
+fn without_progress(input: CoordinatorInput) -> CoordinatorInput {
+    CoordinatorInput { in_sync: BTreeSet::new(), votes_may_move: false, quorum_lost: false, ..input }
 }
 
 /// Returns all members of the proposal and of its base. Members that are declared down are included: they still count

@@ -1,13 +1,13 @@
 //! This member's departure: for a restart, or permanently (rules L1 and L2, leaving and returning).
 
-use mizuya_store::clock::Millis;
+use std::sync::Arc;
 
-use super::Control;
+use super::volume::Volume;
 use crate::{
-    call::Shared,
+    call::{CallContext, Shared},
     membership::member::{Intent, MemberState},
     message::TopologyChange,
-    topology::{Routing, next_topology::drained},
+    topology::{Routing, Topology, next_topology::drained},
 };
 
 /// The progress of this member's departure.
@@ -15,9 +15,9 @@ use crate::{
 pub(crate) struct Departure {
     intent: Option<Intent>,
     /// The member has announced its exit, and serves nothing any more.
-    pub(super) said_goodbye: bool,
+    said_goodbye: bool,
     /// The committed topology no longer lists this member as live.
-    pub(super) removed: bool,
+    removed: bool,
 }
 
 /// The progress of a leaving member in handing over its partitions.
@@ -37,26 +37,27 @@ impl Departure {
     pub(crate) fn has_begun(&self) -> bool {
         self.intent.is_some()
     }
-}
 
-impl Control {
-    /// Begins to leave. A drain that is already running continues.
-    pub(crate) fn begin_leave(&mut self, intent: Intent, shared: &Shared, now: Millis) {
-        self.departure.intent = Some(intent);
-        let routing = shared.view.routing();
-        let member = routing.topology.as_ref().and_then(|topology| topology.member(routing.me?));
-        if !matches!(member.map(|member| member.state), None | Some(MemberState::Leaving(_))) {
-            self.request(
-                TopologyChange::SetState(shared.config.identity.name.clone(), MemberState::Leaving(intent)),
-                now,
-            );
-        }
+    pub(super) fn has_said_goodbye(&self) -> bool {
+        self.said_goodbye
     }
 
-    /// Completes the departure. From here on the member serves nothing.
-    pub(crate) fn finish_leave(&mut self, shared: &Shared, now: Millis) {
+    /// Begins to leave. Returns the change to request, or `None` if this node is no member or is already draining.
+    pub(super) fn begin(&mut self, intent: Intent, shared: &Shared) -> Option<TopologyChange> {
+        self.intent = Some(intent);
         let routing = shared.view.routing();
-        let Some((topology, me)) = routing.topology.as_ref().zip(routing.me) else { return };
+        let member = routing.topology.as_ref()?.member(routing.me?)?;
+        if matches!(member.state, MemberState::Leaving(_)) {
+            return None;
+        }
+        Some(TopologyChange::SetState(shared.config.identity.name.clone(), MemberState::Leaving(intent)))
+    }
+
+    /// Returns the change that announces this member's exit, or `None` if this node is no member. The caller must end
+    /// the lease before it requests the change.
+    pub(super) fn say_goodbye(&mut self, shared: &Shared) -> Option<TopologyChange> {
+        let routing = shared.view.routing();
+        let (topology, me) = routing.topology.as_ref().zip(routing.me)?;
         let departs = topology.member(me).is_some_and(|member| member.state == MemberState::Leaving(Intent::Depart));
         let holds = topology.partitions.iter().any(|assignment| assignment.holds(me));
         let name = shared.config.identity.name.clone();
@@ -65,35 +66,49 @@ impl Control {
         } else {
             TopologyChange::SetState(name, MemberState::Away)
         };
-        self.departure.said_goodbye = true;
-        self.resign(shared);
-        self.request(change, now);
+        self.said_goodbye = true;
+        Some(change)
     }
 
-    pub(crate) fn leave_progress(&self, routing: &Routing) -> LeaveProgress {
+    /// Stops serving, because the committed topology excludes this member. Requests a restart unless it meant to leave.
+    pub(super) fn removed_from_topology(&mut self, topology: &Arc<Topology>, cx: &mut CallContext<'_>) {
+        cx.shared.view.set_lease(None);
+        cx.shared.view.publish(topology, None);
+        if self.has_begun() {
+            self.removed = true;
+        } else {
+            cx.effects.must_restart = Some(format!(
+                "the cluster continued without {} (the node was unreachable for longer than the suspicion timeout, or \
+                 was removed); restarting to rejoin",
+                cx.own_name()
+            ));
+        }
+    }
+
+    pub(super) fn progress(&self, routing: &Routing, volume: &Volume) -> LeaveProgress {
         let Some((topology, me)) = routing.topology.as_ref().zip(routing.me) else {
             return LeaveProgress { drained: true, gone: true, ..LeaveProgress::default() };
         };
         let holdings = topology.holdings(me);
         let others = topology.members.iter().any(|member| member.id != me && member.state.is_live());
         // Wait until the cluster is closed, which makes the snapshots of all members final (rule V6, closed clusters).
-        let must_wait = self.volume.works() && topology.all_restart() && !topology.closed;
+        let must_wait = volume.works() && topology.all_restart() && !topology.closed;
         LeaveProgress {
             primaries: holdings.primaries,
             replicas: holdings.replicas,
             drained: (drained(topology, me) && !must_wait) || !others,
-            gone: self.departure.removed || !others,
+            gone: self.removed || !others,
         }
     }
 
     /// Whether this member has left permanently, so that its volume's content is no longer needed.
-    pub(crate) fn has_departed(&self, shared: &Shared) -> bool {
-        self.voter.committed().is_some_and(|topology| match shared.config.identity.in_topology(topology) {
-            None => self.departure.has_begun(),
+    pub(super) fn has_departed(&self, committed: &Topology, shared: &Shared) -> bool {
+        match shared.config.identity.in_topology(committed) {
+            None => self.has_begun(),
             Some(me) => {
-                let holds = topology.partitions.iter().any(|assignment| assignment.holds(me.id));
+                let holds = committed.partitions.iter().any(|assignment| assignment.holds(me.id));
                 me.state == MemberState::Leaving(Intent::Depart) && !holds
             }
-        })
+        }
     }
 }

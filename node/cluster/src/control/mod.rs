@@ -1,65 +1,77 @@
 //! The control plane of one member: membership, the coordinator, and agreement on the topology.
 //!
-//! [`Control`] owns all state and handles all messages that are not about data. In the order of a cluster's life:
+//! [`Control`] receives all messages that are not about data, and the control tick. Its methods are in this file and in
+//! [`voting`]. They call its parts, none of which calls back. In the order of a cluster's life:
 //!
-//! | file | what happens |
-//! |---|---|
-//! | [`handshakes`] | nodes exchange hellos; nodes with incompatible settings are refused |
-//! | [`bootstrap`] | a node without a topology decides whether to start a cluster |
-//! | [`coordinator`] | the coordinator starts a cluster, plans the next topology and proposes it |
-//! | [`voting`] | members promise, accept, and hand over the primaries that the proposal moves |
-//! | [`committed`] | a topology that a quorum accepted takes effect here |
-//! | [`reachability`] | heartbeats and the failure detector show who is down |
-//! | [`absent`] | the survivors of a lost quorum decide whether they may continue |
-//! | [`cluster_merge`] | two clusters of the same name merge |
-//! | [`heartbeats`] | members confirm each other's leases |
-//! | [`change_requests`] | members ask the coordinator for changes |
-//! | [`persistence`] | topologies and snapshots on this member's volume |
-//! | [`departure`] | this member leaves |
+//! | file | type | what happens |
+//! |---|---|---|
+//! | [`recovery`] | `Recovery` | a node loads the snapshot of its previous generation |
+//! | [`handshake`] | `Handshakes` | nodes exchange hellos; nodes with incompatible settings are refused |
+//! | [`bootstrap`] | `Bootstrap` | a node without a topology decides whether to start a cluster |
+//! | [`coordinator`] | `Coordinator` | the coordinator starts a cluster, plans the next topology and proposes it |
+//! | [`loopback`] | `Loopback` | the coordinator receives its own proposals |
+//! | [`voting`] | `Control` | members promise, accept and commit |
+//! | [`pending_accept`] | `PendingAccept` | members hand over the primaries that the proposal moves |
+//! | [`transition`] | `Transition` | a committed topology gives the partitions their roles |
+//! | [`heartbeat_sender`] | `HeartbeatSender` | members send heartbeats |
+//! | [`heartbeats`] | `Heartbeats` | members confirm each other's leases |
+//! | [`change_requests`] | `OwnRequests`, `ReceivedRequests` | members ask the coordinator for changes |
+//! | [`reachability`] | `Reachability` | heartbeats and the failure detector show who is down |
+//! | [`absent`] | `Absences` | the survivors of a lost quorum wait for the silent voters |
+//! | [`liveness`] | `Liveness` | members conclude who has exited, and who coordinates |
+//! | [`cluster_merge`] | `ClusterMerge` | two clusters of the same name merge |
+//! | [`volume`] | `Volume` | topologies and snapshots are stored on this member's volume |
+//! | [`departure`] | `Departure` | this member leaves |
 
 pub(crate) mod absent;
 pub(crate) mod bootstrap;
 pub(crate) mod change_requests;
 pub(crate) mod cluster_merge;
-mod committed;
 mod coordinator;
 pub(crate) mod departure;
 pub(crate) mod handshake;
+mod heartbeat_sender;
 mod heartbeats;
-mod persistence;
+mod liveness;
+mod loopback;
+mod pending_accept;
 pub(crate) mod reachability;
 pub(crate) mod recovery;
 #[cfg(test)]
 mod tests;
+mod transition;
 pub(crate) mod volume;
 mod voting;
 
-use std::{collections::VecDeque, sync::Arc, time::Duration};
+use std::sync::Arc;
 
-use mizuya_store::clock::Millis;
-use mizuya_wire::settings::Timing;
+use mizuya_store::clock::{Clock, Millis};
 
 use self::{
     absent::Absences,
     bootstrap::mismatch,
     change_requests::{OwnRequests, ReceivedRequests},
     cluster_merge::ClusterMerge,
-    coordinator::Coordinator,
-    departure::Departure,
-    handshake::{HELLO_INTERVAL, Handshakes},
-    heartbeats::{Heartbeat, sent_at, stamp},
+    coordinator::{Coordinator, LocalState},
+    departure::{Departure, LeaveProgress},
+    handshake::{HELLO_INTERVAL, Handshakes, MEMBER_HELLO_INTERVAL},
+    heartbeat_sender::HeartbeatSender,
+    heartbeats::{Heartbeat, sent_at},
+    liveness::Liveness,
+    loopback::Loopback,
+    pending_accept::PendingAccept,
     reachability::{Reachability, Verdict},
-    volume::Volume,
-    voting::PendingAccept,
+    volume::{SavedParts, Volume},
 };
 use crate::{
     call::{CallContext, Shared},
     config::Config,
     effects::Level,
-    membership::member::{Generation, Member, MemberName},
+    membership::member::{Generation, Intent, MemberName},
     message::{Hello, Message, Refusal, TopologyChange},
-    replica::CopyReports,
-    topology::{Epoch, Topology, proposer::HandedOver, voter::Voter},
+    replica::{CopyReports, ReadyReply},
+    snapshot::Header,
+    topology::{Epoch, Routing, Topology, proposer::HandedOver, voter::Voter},
 };
 
 pub(crate) struct Control {
@@ -79,15 +91,9 @@ pub(crate) struct Control {
     received_requests: ReceivedRequests,
     pub(crate) departure: Departure,
     pub(crate) volume: Volume,
-    /// This member's messages to itself, by which it votes on its own proposals.
-    loopback: VecDeque<Message>,
-    next_heartbeat: Millis,
-    /// When the next heartbeat goes to all members, even in a large cluster, to deliver this member's report.
-    next_report: Millis,
+    loopback: Loopback,
+    heartbeat_sender: HeartbeatSender,
 }
-
-/// Maximum age of the reports that non-voters have of each other.
-const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
 /// One generation of a peer, such as the sender of a message.
 #[derive(Clone, Copy)]
@@ -112,9 +118,31 @@ impl Control {
             received_requests: ReceivedRequests::default(),
             departure: Departure::default(),
             volume: Volume::new(config.restore.is_some()),
-            loopback: VecDeque::new(),
-            next_heartbeat: now,
-            next_report: now,
+            loopback: Loopback::default(),
+            heartbeat_sender: HeartbeatSender::new(now),
+        }
+    }
+
+    /// Borrows the coordinator together with the state that its methods take.
+    fn coordinator(&mut self) -> (&mut Coordinator, LocalState<'_>) {
+        let local = LocalState {
+            voter: &self.voter,
+            volume: &self.volume,
+            handshakes: &self.handshakes,
+            absences: &self.absences,
+            reachability: &mut self.reachability,
+            received_requests: &mut self.received_requests,
+            loopback: &mut self.loopback,
+        };
+        (&mut self.coordinator, local)
+    }
+
+    fn liveness(&self) -> Liveness<'_> {
+        Liveness {
+            handshakes: &self.handshakes,
+            reachability: &self.reachability,
+            absences: &self.absences,
+            received_requests: &self.received_requests,
         }
     }
 
@@ -126,28 +154,16 @@ impl Control {
     }
 
     pub(crate) fn handle_own_messages(&mut self, cx: &mut CallContext<'_>) {
-        while let Some(message) = self.loopback.pop_front() {
+        while let Some(message) = self.loopback.pop() {
             let identity = &cx.shared.config.identity;
             self.handle(Sender { name: &identity.name, generation: identity.generation }, message, cx);
-        }
-    }
-
-    /// Sends a message to a peer, or loops it back to this member.
-    fn deliver(&mut self, to: &MemberName, message: Message, cx: &mut CallContext<'_>) {
-        if to == cx.own_name() {
-            self.loopback.push_back(message);
-        } else {
-            cx.send(to, message);
         }
     }
 
     fn handle(&mut self, from: Sender<'_>, message: Message, cx: &mut CallContext<'_>) {
         match message {
             Message::Hello(hello) => self.hello_from(from.name, *hello, cx),
-            Message::Welcome(hello) => {
-                self.compare_clusters(&hello, cx);
-                self.handshakes.accept(from.name, *hello, cx.now());
-            }
+            Message::Welcome(hello) => self.record_hello(from.name, *hello, cx),
             Message::Refused(refusal) => self.refused(from.name, &refusal, None, cx),
             Message::Heartbeat { sent, accepted, committed, report, silent } => {
                 if !self.handshakes.is_replaced(from.name, from.generation, cx.now()) {
@@ -164,7 +180,10 @@ impl Control {
                 }
             }
             Message::Prepare(epoch) => self.promise(from.name, epoch, cx),
-            Message::Promise { asked, promised, accepted } => self.promised(from, asked, promised, accepted, cx),
+            Message::Promise { asked, promised, accepted } => {
+                let (coordinator, mut local) = self.coordinator();
+                coordinator.promised(from, asked, promised, accepted, &mut local, cx);
+            }
             Message::Propose(topology) => self.accept(from.name, &topology, cx),
             Message::ProposeChange(difference) => {
                 // If the base differs, ignore the diff: the resend has the whole topology.
@@ -173,7 +192,10 @@ impl Control {
                 }
             }
             Message::Accepted { epoch, promised, handed_over } => {
-                self.accepted(from, epoch, promised, handed_over, cx);
+                let (coordinator, local) = self.coordinator();
+                if let Some(committed) = coordinator.accepted(from, epoch, promised, handed_over, &local, cx) {
+                    self.commit(&committed.topology, committed.handed_over, cx);
+                }
             }
             Message::Committed { topology, handed_over } => self.commit(&topology, handed_over, cx),
             Message::Commit { epoch, handed_over } => {
@@ -206,6 +228,7 @@ impl Control {
     pub(crate) fn hello(&self, config: &Config, now: Millis) -> Hello {
         let identity = &config.identity;
         let topology = self.voter.committed();
+        let saved_parts = if topology.is_some() { SavedParts::SnapshotOnly } else { SavedParts::SnapshotAndTopology };
         Hello {
             cluster_name: identity.cluster_name.clone(),
             name: identity.name.clone(),
@@ -220,7 +243,7 @@ impl Control {
             topology: topology.map(|topology| (topology.cluster, topology.epoch)),
             joining: topology.is_none() && !self.departure.has_begun(),
             protocols: topology.map_or(identity.protocols, |topology| topology.protocols()),
-            saved: self.volume.saved_state(topology.is_some()),
+            saved: self.volume.saved_state(saved_parts),
             cluster_age: self.cluster_merge.age(now),
             served_lately: self.cluster_merge.served_lately(now),
         }
@@ -244,15 +267,40 @@ impl Control {
         }
     }
 
+    /// Sends a hello to known nodes that are not reachable as members, because they may be in another cluster.
+    fn greet_strangers(&mut self, cx: &mut CallContext<'_>) {
+        let now = cx.now();
+        let Some(topology) = self.voter.committed().cloned() else { return };
+        if self.departure.has_begun() || !self.handshakes.is_due(now, MEMBER_HELLO_INTERVAL) {
+            return;
+        }
+        let is_reached = |name: &MemberName| {
+            topology.named(name).is_some_and(|member| self.reachability.is_up(&topology, member, now))
+        };
+        let strangers: Vec<MemberName> =
+            cx.shared.outboxes.names().into_iter().filter(|name| !is_reached(name)).collect();
+        let hello = self.hello(&cx.shared.config, now);
+        for name in strangers {
+            cx.send(&name, Message::Hello(Box::new(hello.clone())));
+        }
+    }
+
     fn hello_from(&mut self, from: &MemberName, hello: Hello, cx: &mut CallContext<'_>) {
         let own = self.hello(&cx.shared.config, cx.now());
         if let Some(refusal) = mismatch(&own, &hello) {
             self.refused(from, &refusal, Some(hello.peer_port), cx);
             return cx.send(from, Message::Refused(refusal));
         }
-        self.compare_clusters(&hello, cx);
-        self.handshakes.accept(from, hello, cx.now());
+        self.record_hello(from, hello, cx);
         cx.send(from, Message::Welcome(Box::new(own)));
+    }
+
+    /// Records the hello of a compatible node, which may be in another cluster of the same name.
+    fn record_hello(&mut self, from: &MemberName, hello: Hello, cx: &mut CallContext<'_>) {
+        if let Some(own) = self.voter.committed() {
+            self.cluster_merge.compare_clusters(own, &hello, &self.departure, cx);
+        }
+        self.handshakes.accept(from, hello, cx.now());
     }
 
     fn refused(&mut self, by: &MemberName, refusal: &Refusal, peer_port: Option<u16>, cx: &mut CallContext<'_>) {
@@ -261,39 +309,18 @@ impl Control {
         }
     }
 
-    // ---- heartbeats and the lease
-
-    fn send_heartbeats(&mut self, cx: &mut CallContext<'_>) {
-        if cx.now() < self.next_heartbeat {
+    /// Lets a node that has no cluster, and isn't leaving, consider starting one.
+    fn start_cluster(&mut self, cx: &mut CallContext<'_>) {
+        if self.voter.committed().is_some() || self.coordinator.has_proposal() || self.departure.has_begun() {
             return;
         }
-        let Some(topology) = self.voter.committed() else { return };
-        let Timing { heartbeat, lease, .. } = cx.shared.config.timing;
-        // Send less often in a large cluster, whose voters answer many members.
-        self.next_heartbeat = cx.now() + if topology.all_vote() { heartbeat } else { lease / 4 };
-        let accepted = self.voter.accepted_epoch();
-        let report = Box::new(cx.shared.heartbeat_report());
-        let sent = stamp(cx.now(), cx.shared.config.identity.generation);
-        let own_name = cx.own_name();
-        // A member that hears only the voters can't tell whether the others are silent.
-        let hears_all = topology.hears_all(own_name);
-        let silent = if hears_all { self.reachability.silent(topology, cx.now()) } else { Vec::new() };
-        // If no voter is reachable, the non-voters must find each other (rule T11, five voters).
-        let is_alone = self.reachability.coordinator(topology, cx.now()).is_none();
-        let to_all = topology.all_vote() || is_alone || cx.now() >= self.next_report;
-        if to_all {
-            self.next_report = cx.now() + REPORT_INTERVAL;
-        }
-        // A member without a topology sends no heartbeats, so it must be contacted to learn that it lacks one.
-        let lacks_topology = |member: &Member| self.reachability.heartbeats.committed(member) == Epoch::default();
-        let is_recipient = |member: &&Member| to_all || member.has_vote || (hears_all && lacks_topology(member));
-        for member in topology.members.iter().filter(|member| member.name != *own_name).filter(is_recipient) {
-            let committed = topology.epoch;
-            let report = report.clone();
-            let silent = silent.clone();
-            cx.send(&member.name, Message::Heartbeat { sent, accepted, committed, report, silent });
-        }
+        let own = self.hello(&cx.shared.config, cx.now());
+        let started = self.started;
+        let (coordinator, mut local) = self.coordinator();
+        coordinator.start_cluster(&own, started, &mut local, cx);
     }
+
+    // ---- heartbeats and the lease
 
     /// Answers a heartbeat. Confirms the sender's lease, unless the highest accepted topology excludes the sender
     /// (rule W7, leases).
@@ -331,7 +358,8 @@ impl Control {
         let runs_in = |topology: &Topology| config.identity.runs_in(topology);
         // Peers rely on a member serving nothing once it has announced its exit, or has accepted a topology that
         // excludes it.
-        let resigned = self.departure.said_goodbye || self.voter.accepted().is_some_and(|topology| !runs_in(topology));
+        let resigned =
+            self.departure.has_said_goodbye() || self.voter.accepted().is_some_and(|topology| !runs_in(topology));
         let may_answer = !resigned || mutant!("removed_member_still_answers");
         let topology = self.voter.committed().filter(|topology| may_answer && runs_in(topology));
         let heartbeats = &self.reachability.heartbeats;
@@ -350,10 +378,14 @@ impl Control {
 
     fn watch_quorum(&mut self, cx: &CallContext<'_>) {
         let Some(topology) = self.voter.committed() else { return };
-        let reachability = &mut self.reachability;
-        let has_lease = cx.shared.view.has_lease(cx.now());
-        reachability.without_lease = if has_lease { None } else { reachability.without_lease.or(Some(cx.now())) };
-        reachability.listen(topology, cx.now());
+        self.reachability.watch_quorum(topology, &cx.shared.view, cx.now());
+        self.absences.watch(topology, &self.handshakes, &self.reachability, cx.now());
+    }
+
+    /// Returns the silent voters and the remaining wait for them: see [`Absences::awaited`].
+    pub(crate) fn awaited(&self, now: Millis) -> (Vec<&MemberName>, Option<u64>) {
+        let Some(topology) = self.voter.committed() else { return (Vec::new(), None) };
+        self.absences.awaited(topology, &self.handshakes, &self.reachability, now)
     }
 
     /// Handles the failure detector's verdict about a member.
@@ -392,7 +424,7 @@ impl Control {
             None => topology.live().map(|member| &member.name).filter(|name| open(name)).collect(),
         };
         for (name, change) in to.iter().flat_map(|name| requests.iter().map(move |change| (name, change))) {
-            self.deliver(name, Message::Request(change.clone()), cx);
+            self.loopback.deliver(name, Message::Request(change.clone()), cx);
         }
     }
 
@@ -410,6 +442,69 @@ impl Control {
         self.received_requests.add(change, topology, cx.now());
     }
 
+    // ---- leaving
+
+    /// Begins to leave. A drain that is already running continues.
+    pub(crate) fn begin_leave(&mut self, intent: Intent, shared: &Shared, now: Millis) {
+        if let Some(change) = self.departure.begin(intent, shared) {
+            self.request(change, now);
+        }
+    }
+
+    /// Completes the departure. From here on the member serves nothing.
+    pub(crate) fn finish_leave(&mut self, shared: &Shared, now: Millis) {
+        let Some(change) = self.departure.say_goodbye(shared) else { return };
+        self.resign(shared);
+        self.request(change, now);
+    }
+
+    pub(crate) fn leave_progress(&self, routing: &Routing) -> LeaveProgress {
+        self.departure.progress(routing, &self.volume)
+    }
+
+    pub(crate) fn has_departed(&self, shared: &Shared) -> bool {
+        self.voter.committed().is_some_and(|topology| self.departure.has_departed(topology, shared))
+    }
+
+    /// Requests a restart if this member can no longer rejoin its cluster.
+    fn restart_if_abandoned(&self, cx: &mut CallContext<'_>) {
+        let Some(topology) = self.voter.committed() else { return };
+        if self.liveness().has_lost_all_voters(topology, cx) {
+            cx.effects.must_restart =
+                Some("all voters of the cluster stopped while this node was joining; restarting".to_owned());
+        }
+        // A member without a quorum may learn from the volumes of restarted nodes that the cluster continued without
+        // it. Its copies are then stale, so it restarts with the others (rule S1, restored snapshots).
+        if self.reachability.without_lease.is_none() || self.departure.has_begun() {
+            return;
+        }
+        let Some(accepted) = self.voter.accepted() else { return };
+        let Some(higher) = self.handshakes.remembered(accepted, cx.now()) else { return };
+        if !cx.shared.config.identity.runs_in(&higher) {
+            cx.effects.must_restart = Some(format!(
+                "restarted members have saved topology {}, which excludes this process; restarting",
+                higher.epoch.counter
+            ));
+        }
+    }
+
+    // ---- snapshots
+
+    /// Makes the last snapshot final: see [`Volume::retire`].
+    pub(crate) fn retire(&mut self, shared: &Shared) -> Vec<ReadyReply> {
+        self.volume.retire(self.voter.committed(), shared)
+    }
+
+    /// Returns `None` if no snapshot should be written now: see [`Volume::snapshot_header`].
+    pub(crate) fn snapshot_header(
+        &self,
+        recovering_partitions: usize,
+        shared: &Shared,
+        clock: Clock,
+    ) -> Option<Header> {
+        self.volume.snapshot_header(self.voter.committed()?, recovering_partitions, shared, clock)
+    }
+
     // ---- time
 
     pub(crate) fn tick(&mut self, cx: &mut CallContext<'_>) {
@@ -417,17 +512,17 @@ impl Control {
         self.say_hello(cx);
         self.greet_strangers(cx);
         self.start_cluster(cx);
-        self.send_heartbeats(cx);
+        self.heartbeat_sender.send_if_due(&self.voter, &self.reachability, cx);
         self.renew_lease(cx.shared);
-        self.note_service(cx);
+        self.cluster_merge.note_service(cx);
         self.watch_quorum(cx);
-        self.watch_absences(cx.now());
         if self.volume.is_stuck(cx.now()) {
             self.volume_failed("a write timed out after 3 s", cx);
         }
         self.confirm_accepted(cx);
         self.send_requests(cx);
-        self.drive_proposal(cx);
+        let (coordinator, mut local) = self.coordinator();
+        coordinator.drive_proposal(&mut local, cx);
         self.restart_if_abandoned(cx);
         self.handle_own_messages(cx);
     }

@@ -21,7 +21,7 @@ use mizuya_wire::settings::Timing;
 use super::{handshake::Handshakes, heartbeats::Heartbeats};
 use crate::{
     membership::member::{Generation, Member, MemberId, MemberName, MemberState},
-    topology::{Epoch, Topology},
+    topology::{Epoch, Topology, view::View},
 };
 
 /// A member that the failure detector never saw is down after this many suspicion times of silence.
@@ -100,6 +100,12 @@ impl Reachability {
         *name == self.own_name || self.heartbeats.reachable(name, generation, self.timing.heartbeat, now)
     }
 
+    /// Whether any generation of the member sends heartbeats or hellos.
+    pub(super) fn is_present(&self, member: &Member, handshakes: &Handshakes, now: Millis) -> bool {
+        let hello = handshakes.hellos().get(&member.name);
+        self.reaches(member, now) || hello.is_some_and(|received| received.is_fresh(now))
+    }
+
     /// Whether another generation of this name sends heartbeats, in which case a hello from `generation` is a delayed
     /// one.
     pub(super) fn hears_other_generation(&self, name: &MemberName, generation: Generation, now: Millis) -> bool {
@@ -145,8 +151,19 @@ impl Reachability {
         needed == 0 || topology.live().filter(|member| self.reaches(member, now)).count() >= needed
     }
 
+    /// Updates `without_lease` and `quorum_reachable_since`.
+    pub(super) fn watch_quorum(&mut self, topology: &Topology, view: &View, now: Millis) {
+        self.without_lease = if view.has_lease(now) { None } else { self.without_lease.or(Some(now)) };
+        self.listen(topology, now);
+    }
+
+    /// Restarts the period for which this member must hear a quorum before it declares anyone down.
+    pub(super) fn restart_listening(&mut self, now: Millis) {
+        self.quorum_reachable_since = self.quorum_reachable_since.and(Some(now));
+    }
+
     /// Updates `quorum_reachable_since`.
-    pub(super) fn listen(&mut self, topology: &Topology, now: Millis) {
+    fn listen(&mut self, topology: &Topology, now: Millis) {
         let heard = topology.voters().filter(|member| self.reaches(member, now)).count();
         let enough = heard >= topology.quorum as usize;
         self.quorum_reachable_since = if enough { self.quorum_reachable_since.or(Some(now)) } else { None };

@@ -1,17 +1,19 @@
-//! The state of a member's volume: pending topology writes, and what the previous generation left there (rules S1 and
-//! S2, volumes).
+//! The state of a member's volume: pending topology writes, snapshots, and what the previous generation left there
+//! (rules S1 and S2, volumes).
 //!
 //! The server does the IO: it receives [`Effects::persist`] and [`Effects::erase`], and reports back. Without a volume
 //! nothing waits. While a volume can't be written, the member continues as if it had none.
 
 use std::{sync::Arc, time::Duration};
 
-use mizuya_store::clock::Millis;
+use mizuya_store::clock::{Clock, Millis};
 
 use crate::{
+    call::{CallContext, Shared},
     effects::{Effects, Level, Persist},
-    membership::member::MemberId,
-    replica::Recovered,
+    membership::member::{Intent, MemberId, MemberState},
+    replica::{ReadyReply, Recovered, Replica},
+    snapshot::Header,
     topology::{
         Assignment, Topology,
         saved_state::{SavedState, SnapshotIndex},
@@ -20,6 +22,15 @@ use crate::{
 
 /// Timeout of a write, after which the volume counts as failed. A failover can be delayed by this long.
 const STUCK_AFTER: Duration = Duration::from_secs(3);
+
+/// The parts of the saved state that a hello carries.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum SavedParts {
+    /// For a member, whose committed topology supersedes the saved one.
+    SnapshotOnly,
+    /// For a node that is not a member yet.
+    SnapshotAndTopology,
+}
 
 #[derive(Default)]
 pub(crate) struct Volume {
@@ -98,13 +109,52 @@ impl Volume {
         }
     }
 
-    /// Marks this generation as writing its last snapshot. It accepts no further topology.
-    pub(crate) fn retire(&mut self) {
-        self.retired = true;
+    // ---- snapshots
+
+    /// Ends this member's role in every partition, so that its last snapshot is final. It executes and confirms nothing
+    /// afterwards. Returns the replies for commands that can no longer complete.
+    pub(super) fn retire(&mut self, committed: Option<&Arc<Topology>>, shared: &Shared) -> Vec<ReadyReply> {
+        let mut due = Vec::new();
+        let own = committed.and_then(|topology| shared.config.identity.in_topology(topology));
+        if let Some(me) = own.map(|member| member.id) {
+            self.retired = true;
+            for replica in shared.partitions.iter() {
+                replica.lock().retire(me, &mut due);
+            }
+        }
+        due
     }
 
+    /// Whether this generation is writing its last snapshot, and accepts no further topology.
     pub(crate) fn is_retired(&self) -> bool {
         self.retired
+    }
+
+    /// Returns the header for a snapshot, or `None` if none should be written now. A periodic snapshot waits until all
+    /// recovered partitions have a role. A departing member writes one only if it still holds partitions.
+    pub(super) fn snapshot_header(
+        &self,
+        topology: &Topology,
+        recovering_partitions: usize,
+        shared: &Shared,
+        clock: Clock,
+    ) -> Option<Header> {
+        let identity = &shared.config.identity;
+        let me = identity.in_topology(topology)?;
+        let departs = me.state == MemberState::Leaving(Intent::Depart);
+        let holds = topology.partitions.iter().any(|assignment| assignment.holds(me.id));
+        let retired = self.is_retired();
+        if departs && !(retired && holds) || !retired && recovering_partitions > 0 {
+            return None;
+        }
+        Some(Header {
+            cluster: topology.cluster,
+            name: identity.name.clone(),
+            generation: identity.generation,
+            epoch: topology.epoch.counter,
+            partitions: shared.config.partitions,
+            wall: clock.wall,
+        })
     }
 
     // ---- what an earlier generation left
@@ -113,10 +163,23 @@ impl Volume {
         self.saved = SavedState { topology: topology.map(Arc::new), snapshot: Arc::new(snapshot) };
     }
 
-    /// Returns the saved state for a hello. The saved topology is omitted once this node is a member.
-    pub(crate) fn saved_state(&self, is_member: bool) -> SavedState {
-        let topology = self.saved.topology.clone().filter(|_| !is_member);
+    /// Returns the saved state for a hello.
+    pub(super) fn saved_state(&self, parts: SavedParts) -> SavedState {
+        let topology = self.saved.topology.clone().filter(|_| parts == SavedParts::SnapshotAndTopology);
         SavedState { topology, snapshot: self.saved.snapshot.clone() }
+    }
+
+    /// Drops recovered entries if their snapshot belongs to another cluster.
+    pub(super) fn drop_foreign_entries(&mut self, topology: &Topology, cx: &mut CallContext<'_>) {
+        let snapshot = &self.saved.snapshot;
+        if snapshot.partitions.is_empty() || snapshot.cluster.is_same_cluster(topology.cluster) {
+            return;
+        }
+        cx.log(Level::Warn, "the snapshot on the volume belongs to another cluster and is not used");
+        for kept in &snapshot.partitions {
+            cx.shared.partitions.change(kept.partition, Replica::drop_recovered);
+        }
+        self.saved.snapshot = Arc::default();
     }
 }
 

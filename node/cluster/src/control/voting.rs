@@ -1,27 +1,25 @@
-//! This member as a voter: it promises, accepts proposals, and hands over the primaries that they move (rules T1 and
-//! T2, the topology; rule W7, leases).
+//! This member's part in each round of Paxos: it promises, accepts a proposal, stores and acknowledges it, and applies
+//! the committed topology (rules T1 and T2, the topology; rule W7, leases).
+//!
+//! These steps change most parts of [`Control`] in a fixed order, so they are its methods.
 
 use std::{sync::Arc, time::Duration};
 
-use mizuya_store::{clock::Millis, partition::Partition};
+use mizuya_store::clock::Millis;
 
-use super::{Control, coordinator::PROPOSAL_TIMEOUT};
+use super::{
+    Control,
+    coordinator::PROPOSAL_TIMEOUT,
+    pending_accept::{PendingAccept, prepare_partitions},
+    transition::Transition,
+};
 use crate::{
     call::CallContext,
+    effects::Level,
     membership::member::MemberName,
     message::Message,
-    topology::{Assignment, Epoch, Topology, proposer::HandedOver, voter::Acceptance},
+    topology::{Epoch, Topology, proposer::HandedOver, voter::Acceptance},
 };
-
-/// An accepted topology that can't be acknowledged yet: local primaries still wait for their replicas' last
-/// confirmations, or an excluded member may still hold a lease.
-pub(super) struct PendingAccept {
-    coordinator: MemberName,
-    epoch: Epoch,
-    /// Partitions whose primary role this member loses.
-    handing_over: Vec<Partition>,
-    leases_until: Millis,
-}
 
 impl Control {
     pub(super) fn promise(&mut self, to: &MemberName, asked: Epoch, cx: &mut CallContext<'_>) {
@@ -39,7 +37,7 @@ impl Control {
             self.reachability.heartbeats.get(to).is_some_and(|contact| contact.accepted >= topology.epoch)
         };
         let accepted = self.voter.accepted().filter(|topology| !knows(topology)).cloned();
-        self.deliver(to, Message::Promise { asked, promised, accepted }, cx);
+        self.loopback.deliver(to, Message::Promise { asked, promised, accepted }, cx);
     }
 
     pub(super) fn accept(&mut self, from: &MemberName, topology: &Arc<Topology>, cx: &mut CallContext<'_>) {
@@ -54,10 +52,10 @@ impl Control {
                 let epoch = topology.epoch.counter;
                 tracing::debug!(epoch, promised = promised.counter, coordinator = %from, "refused a topology");
                 let message = Message::Accepted { epoch: topology.epoch, promised, handed_over: HandedOver::new() };
-                self.deliver(from, message, cx);
+                self.loopback.deliver(from, message, cx);
             }
             Acceptance::Accepted => {
-                let handing_over = self.prepare_partitions(topology, cx);
+                let handing_over = prepare_partitions(self.voter.committed().map(AsRef::as_ref), topology, cx);
                 let epoch = topology.epoch.counter;
                 tracing::debug!(epoch, coordinator = %from, ?handing_over, "accepted a topology");
                 self.pending_accept = Some(PendingAccept {
@@ -73,29 +71,6 @@ impl Control {
                 self.confirm_accepted(cx);
             }
         }
-    }
-
-    /// Fences the dead primaries that the topology replaces, by rejecting their changes. Returns the partitions whose
-    /// primary role this member must hand over.
-    fn prepare_partitions(&self, topology: &Topology, cx: &CallContext<'_>) -> Vec<Partition> {
-        let me = cx.shared.config.identity.in_topology(topology).map(|member| member.id);
-        let before = self.voter.committed();
-        let _interrupt = cx.shared.executor.interrupt.request();
-        let mut handing_over = Vec::new();
-        for (number, assignment) in topology.partitions.iter().enumerate() {
-            let partition = Partition(number as u16);
-            let hands_over = assignment.former_primary.is_some() && assignment.former_primary == me;
-            let stops = topology.closed && assignment.primary() == me;
-            if hands_over || stops {
-                handing_over.push(partition);
-            }
-            let former = before.map(|before| &before.partitions[number]);
-            let dead = former.and_then(Assignment::primary).is_some_and(|primary| !topology.is_live(primary));
-            if dead && former.is_some_and(|former| former.epoch < assignment.epoch) {
-                cx.shared.partitions.lock(partition).refuse_below(assignment.epoch);
-            }
-        }
-        handing_over
     }
 
     /// Returns when the last lease expires that this member, or its previous generation, may have confirmed to a member
@@ -119,21 +94,80 @@ impl Control {
             return;
         };
         let _interrupt = cx.shared.executor.interrupt.request();
-        // Freeze no partition while another still has locks, because the lock owner's remaining commands must be able
-        // to finish (rule X9, handovers).
-        let is_locked = |partition: &&Partition| !cx.shared.partitions.lock(**partition).close_for_locks(cx.now());
-        if pending.handing_over.iter().filter(is_locked).count() > 0 {
-            return;
-        }
-        // Freeze all partitions now, even if the first is not quiescent yet.
-        let frozen = |partition: &Partition| (*partition, cx.shared.partitions.lock(*partition).freeze(cx.now()));
-        let versions: Vec<_> = pending.handing_over.iter().map(frozen).collect();
-        let at_rest: Option<HandedOver> =
-            versions.into_iter().map(|(partition, version)| Some((partition, version?))).collect();
-        let Some(handed_over) = at_rest else { return };
+        let Some(handed_over) = pending.freeze_partitions(cx) else { return };
         if let Some(PendingAccept { coordinator, epoch, .. }) = self.pending_accept.take() {
             tracing::debug!(epoch = epoch.counter, %coordinator, ?handed_over, "confirmed a topology");
-            self.deliver(&coordinator, Message::Accepted { epoch, promised: epoch, handed_over }, cx);
+            self.loopback.deliver(&coordinator, Message::Accepted { epoch, promised: epoch, handed_over }, cx);
         }
+    }
+
+    /// Applies a topology that a quorum has accepted. Older topologies, and those of other clusters, are ignored.
+    pub(super) fn commit(&mut self, topology: &Arc<Topology>, handed_over: HandedOver, cx: &mut CallContext<'_>) {
+        let before = self.voter.committed().cloned();
+        let own = cx.shared.config.identity.in_topology(topology);
+        // A node that began to leave before it joined has nothing to hand over, and must not be assigned anything.
+        if before.is_none() && (own.is_none() || self.departure.has_begun()) {
+            return;
+        }
+        if self.volume.is_retired() || !self.voter.commit(topology) {
+            return;
+        }
+        let epoch = topology.epoch.counter;
+        let members = topology.members.len();
+        tracing::debug!(epoch, members, quorum = topology.quorum, "committed a topology");
+        self.cluster_merge.learn_cluster_age(topology, &self.handshakes, cx.now());
+        self.volume.write(topology, cx.now(), cx.effects);
+        self.volume.drop_foreign_entries(topology, cx);
+        if self.reachability.notice_voters(before.as_deref(), topology, cx.now()) {
+            // Send a heartbeat now, because the new voters have not confirmed a lease yet.
+            self.heartbeat_sender.hurry(cx.now());
+        }
+        self.handed_over = handed_over;
+        self.reachability.heartbeats.retain(topology);
+        self.handshakes.admitted(before.as_deref(), topology, cx.now());
+        cx.effects.topology_changed = true;
+        cx.effects.has_events |= cx.shared.partitions.events.has_prefixes();
+        let Some(me) = own.filter(|member| member.state.is_live()).map(|member| member.id) else {
+            return self.departure.removed_from_topology(topology, cx);
+        };
+        let transition = Transition {
+            before: before.as_deref(),
+            topology,
+            accepted: self.voter.accepted().map(AsRef::as_ref),
+            handed_over: &self.handed_over,
+            me,
+        };
+        transition.log_changes(cx.effects);
+        transition.assign_roles(cx);
+        cx.shared.view.publish(topology, Some(me));
+        let sharing = mutant!("each_member_allows_all_fills", topology.members.len(), 1);
+        cx.shared.partitions.protection.fills.share_among(sharing);
+        self.renew_lease(cx.shared);
+    }
+
+    // ---- topology writes, for which an acknowledgement waits (rule S2, writes to the volume)
+
+    /// Handles a completed topology write. Returns false if the volume has been marked as failed in the meantime.
+    pub(crate) fn topology_written(&mut self, number: u64, cx: &mut CallContext<'_>) -> bool {
+        if self.volume.written(number) {
+            cx.log(Level::Info, "the volume is writable again and has the latest topology");
+        }
+        self.confirm_accepted(cx);
+        self.handle_own_messages(cx);
+        self.volume.works()
+    }
+
+    /// Resumes persistence after the volume has become writable again.
+    pub(crate) fn volume_returned(&mut self, cx: &mut CallContext<'_>) {
+        self.volume.resume(self.voter.accepted(), cx.now(), cx.effects);
+    }
+
+    /// Continues without a volume, because topologies can't be written.
+    pub(crate) fn volume_failed(&mut self, why: &str, cx: &mut CallContext<'_>) {
+        if self.volume.fail(why) {
+            cx.log(Level::Error, format!("the volume can't be written, so this node runs without persistence: {why}"));
+        }
+        self.confirm_accepted(cx);
+        self.handle_own_messages(cx);
     }
 }

@@ -1,0 +1,112 @@
+//! Applies a committed topology to this member's partitions, which get new roles (rule T2, commits; rule W1, versions).
+
+use std::collections::BTreeMap;
+
+use mizuya_store::{partition::Partition, version::Version};
+
+use super::volume::Restored;
+use crate::{
+    call::CallContext,
+    effects::{Effects, Level},
+    membership::member::{Intent, MemberId, MemberState},
+    replica::{HANDOVER_TIMEOUT, RoleChange, ServeFrom},
+    topology::{Assignment, Topology, proposer::HandedOver},
+};
+
+/// The step from one committed topology to the next, for a member that is live in the new one.
+pub(super) struct Transition<'a> {
+    /// `None` if `topology` is this member's first.
+    pub(super) before: Option<&'a Topology>,
+    pub(super) topology: &'a Topology,
+    /// The highest topology that this member has accepted, which may be ahead of `topology`.
+    pub(super) accepted: Option<&'a Topology>,
+    /// The versions from which the new primaries start.
+    pub(super) handed_over: &'a HandedOver,
+    pub(super) me: MemberId,
+}
+
+impl Transition<'_> {
+    /// Logs the members whose state has changed.
+    pub(super) fn log_changes(&self, effects: &mut Effects) {
+        let Self { before, topology, .. } = *self;
+        let former = |id| before.and_then(|before: &Topology| before.member(id)).map(|member| member.state);
+        for member in topology.members.iter().filter(|member| former(member.id) != Some(member.state)) {
+            let level = if member.state == MemberState::Down { Level::Warn } else { Level::Info };
+            effects.log(level, format!("{} ({}) is {}", member.name, member.id, word(member.state)));
+        }
+        let members = before.iter().flat_map(|before| &before.members);
+        for gone in members.filter(|member| topology.member(member.id).is_none()) {
+            effects.log(Level::Info, format!("{} ({}) is no longer a member", gone.name, gone.id));
+        }
+    }
+
+    /// Tells every partition its role.
+    pub(super) fn assign_roles(&self, cx: &mut CallContext<'_>) {
+        let Self { before, topology, me, .. } = *self;
+        let _interrupt = cx.shared.executor.interrupt.request();
+        let versions: BTreeMap<Partition, Version> = self.handed_over.iter().copied().collect();
+        let names = |id: MemberId| topology.member(id).map(|member| member.name.clone());
+        let mut due = Vec::new();
+        let mut lost = 0;
+        let mut restored = Restored::default();
+        cx.effects.erase |= topology.member(me).is_some_and(|m| m.state == MemberState::Leaving(Intent::Depart));
+        // A commit may arrive after this member has accepted a higher topology and reported its last versions for it.
+        let next = self.accepted.filter(|accepted| accepted.epoch > topology.epoch);
+        for (number, assignment) in topology.partitions.iter().enumerate() {
+            let partition = Partition(number as u16);
+            let former = before.map(|before| &before.partitions[number]);
+            lost += u64::from(former.is_some_and(|former| was_lost(former, assignment)));
+            let caught_up =
+                |version: &Version| ServeFrom::Version { version: *version, deadline: cx.now() + HANDOVER_TIMEOUT };
+            let change = RoleChange {
+                me,
+                counter: topology.epoch.counter,
+                assignment,
+                names: &names,
+                serve_from: versions.get(&partition).map_or(ServeFrom::Now, caught_up),
+                write_quorum: topology.live.write_quorum,
+                read_quorum: topology.live.read_quorum,
+                complete: topology.running(assignment).count() >= topology.live.factor as usize,
+                hands_over: topology.closed
+                    || next.is_some_and(|next| next.closed || next.partitions[number].primary() != Some(me)),
+            };
+            let mut replica = cx.shared.partitions.lock(partition);
+            let recovered = replica.recovered();
+            cx.shared.partitions.accounted(&mut replica, |replica| replica.change_role(&change, cx.now(), &mut due));
+            let goes_on = replica.is_primary() && assignment.empty_since < assignment.epoch.0;
+            restored.count(recovered.filter(|_| goes_on), former);
+            replica.release_replies(&mut due);
+            cx.schedule_replication(&mut replica);
+            if let Some(successor) = replica.usage_recipient() {
+                cx.shared.outboxes.schedule_send(successor, partition, cx.effects);
+            }
+        }
+        if lost > 0 {
+            add(&cx.shared.counters.lost_partitions, lost);
+            cx.log(Level::Error, format!("{lost} partitions had no in-sync copy left and start empty"));
+        }
+        add(&cx.shared.counters.restored_partitions, restored.partitions);
+        add(&cx.shared.counters.restored_lossy, restored.lossy);
+        restored.log(cx.effects);
+        cx.reply_all(due);
+    }
+}
+
+fn add(counter: &std::sync::atomic::AtomicU64, more: u64) {
+    counter.fetch_add(more, std::sync::atomic::Ordering::Relaxed);
+}
+
+fn was_lost(former: &Assignment, now: &Assignment) -> bool {
+    !former.copies.is_empty() && (former.empty_since < now.empty_since || now.copies.is_empty())
+}
+
+fn word(state: MemberState) -> &'static str {
+    match state {
+        MemberState::Joining => "joining",
+        MemberState::Active => "active",
+        MemberState::Cordoned => "cordoned",
+        MemberState::Leaving(_) => "leaving",
+        MemberState::Away => "away for a restart",
+        MemberState::Down => "down",
+    }
+}
