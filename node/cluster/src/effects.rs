@@ -48,15 +48,11 @@ impl Effects {
     }
 
     pub(crate) fn wake_peer(&mut self, peer: &MemberName) {
-        if !self.wake.contains(peer) {
-            self.wake.push(peer.clone());
-        }
+        add_once(&mut self.wake, peer);
     }
 
     pub(crate) fn wake_peer_for_control(&mut self, peer: &MemberName) {
-        if !self.wake_control.contains(peer) {
-            self.wake_control.push(peer.clone());
-        }
+        add_once(&mut self.wake_control, peer);
     }
 
     /// Returns the peers that have messages waiting in either lane.
@@ -66,6 +62,12 @@ impl Effects {
 
     pub(crate) fn log(&mut self, level: Level, text: impl Into<String>) {
         self.notices.push(Notice { level, text: text.into() });
+    }
+}
+
+fn add_once(peers: &mut Vec<MemberName>, peer: &MemberName) {
+    if !peers.contains(peer) {
+        peers.push(peer.clone());
     }
 }
 
