@@ -72,7 +72,7 @@ impl Replica {
         let partition = self.partition;
         let Role::Primary(primary) = &mut self.role else { return };
         while primary.writes.front().is_some_and(|write| now >= write.deadline) {
-            if let Some(PendingWrite { origin: Some(origin), .. }) = primary.writes.pop_front() {
+            if let Some(PendingWrite { origin, .. }) = primary.writes.pop_front() {
                 due.push((origin, outcome_unknown(partition)));
             }
         }
@@ -225,7 +225,7 @@ impl Replica {
         }
         primary.writes.push_back(PendingWrite {
             sequence,
-            origin: Some(origin.clone()),
+            origin: origin.clone(),
             reply,
             deadline: now + WRITE_TIMEOUT,
         });
@@ -264,7 +264,7 @@ impl Replica {
                 break;
             }
             primary.acknowledged = primary.acknowledged.max(write.sequence);
-            if let Some(PendingWrite { origin: Some(origin), reply, .. }) = primary.writes.pop_front() {
+            if let Some(PendingWrite { origin, reply, .. }) = primary.writes.pop_front() {
                 due.push((origin, reply));
             }
         }

@@ -34,8 +34,8 @@ pub(super) struct Primary {
 
 pub(super) struct PendingWrite {
     pub(super) sequence: u64,
-    /// The client or forwarding member that gets the reply. Always `Some`.
-    pub(super) origin: Option<Origin>,
+    /// The client or forwarding member that gets the reply.
+    pub(super) origin: Origin,
     pub(super) reply: Reply,
     pub(super) deadline: Millis,
 }

@@ -105,7 +105,7 @@ impl Replica {
         let unanswered = primary.writes.len() + primary.reads.len();
         tracing::debug!(partition = self.partition.0, epoch = primary.epoch.0, unanswered, "stepped down as primary");
         let unknown = |origin: Origin| (origin, outcome_unknown(self.partition));
-        due.extend(primary.writes.into_iter().filter_map(|write| write.origin).map(unknown));
+        due.extend(primary.writes.into_iter().map(|write| unknown(write.origin)));
         due.extend(primary.reads.into_iter().map(|read| unknown(read.origin)));
     }
 
