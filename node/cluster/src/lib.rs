@@ -29,7 +29,7 @@
 //!
 //! Locks are always taken in this order: control, the queue of a partition, that partition, forwards, where a partition's
 //! forwards went, a set of the near cache, the interests, a feed of events, an outbox, discarded entries. Hold one
-//! partition lock at a time. Only `Requests::try_local_mget` takes several, in ascending order.
+//! partition lock at a time. Only `local_reads::try_local_mget` takes several, in ascending order.
 
 #[macro_use(mutant)]
 extern crate mizuya_store;

@@ -15,9 +15,11 @@ use mizuya_store::{
 };
 
 use super::{
-    Requests,
-    execute::{Execution, can_serve, known_command, too_large},
-    transactions::{Halt, answer_together},
+    Execution,
+    admission::{can_serve, evict_if_needed, too_large},
+    atomic::{Halt, answer_together},
+    execute::{CommandRunner, known_command},
+    transactions::execute_steps,
 };
 use crate::{
     call::CallContext,
@@ -31,7 +33,7 @@ use crate::{
 /// A call with its routing information on the primary.
 #[derive(Clone, Copy)]
 pub(super) struct RoutedCall<'a> {
-    pub(super) origin: &'a Origin,
+    pub(super) runner: CommandRunner<'a>,
     pub(super) partition: Partition,
     pub(super) call: &'a Call,
     /// The keys that earlier requests are waiting for.
@@ -42,11 +44,11 @@ fn declined(reason: Declined) -> Execution {
     Execution::Answered { reply: Reply::Declined(reason), near_cache_ms: 0 }
 }
 
-impl Requests {
-    pub(super) fn execute_call(&self, routed: RoutedCall<'_>, cx: &mut CallContext<'_>) -> Execution {
-        let RoutedCall { origin, partition, call, wanted } = routed;
+impl RoutedCall<'_> {
+    pub(super) fn execute(self, cx: &mut CallContext<'_>) -> Execution {
+        let Self { runner, partition, call, wanted } = self;
         let now = cx.now();
-        Self::free_memory_for_call(call, cx);
+        free_memory_for_call(call, cx);
         let mut replica = cx.shared.partitions.lock(partition);
         if !can_serve(&mut replica, now, cx.shared) && call.action != CallAction::Release {
             return declined(Declined::NotNow);
@@ -68,14 +70,12 @@ impl Requests {
                 locks.insert(call.attempt, attempt);
                 Execution::Answered { reply: Reply::OK, near_cache_ms: 0 }
             }
-            (CallAction::Begin(commands), known) => {
-                self.run(&mut replica, routed, known.unwrap_or_else(new), commands, cx)
-            }
-            (CallAction::Run(commands), Some(attempt)) => self.run(&mut replica, routed, attempt, commands, cx),
+            (CallAction::Begin(commands), known) => self.run(&mut replica, known.unwrap_or_else(new), commands, cx),
+            (CallAction::Run(commands), Some(attempt)) => self.run(&mut replica, attempt, commands, cx),
             (CallAction::Run(commands), None) if mutant!("run_goes_on_after_its_lease") => {
-                self.run(&mut replica, routed, new(), commands, cx)
+                self.run(&mut replica, new(), commands, cx)
             }
-            (CallAction::Commit, Some(attempt)) => Self::commit(&mut replica, origin, attempt, cx),
+            (CallAction::Commit, Some(attempt)) => commit(&mut replica, runner.origin, attempt, cx),
             (CallAction::Run(_) | CallAction::Commit, None) => declined(Declined::LeaseExpired),
         }
     }
@@ -83,14 +83,13 @@ impl Requests {
     /// Locks the keys of these commands, and executes them on private copies. An attempt that is declined loses its
     /// locks here.
     fn run(
-        &self,
+        self,
         replica: &mut Replica,
-        routed: RoutedCall<'_>,
         mut attempt: Attempt,
         commands: &Transaction,
         cx: &mut CallContext<'_>,
     ) -> Execution {
-        let RoutedCall { origin, partition, call, wanted } = routed;
+        let Self { runner, partition, call, wanted } = self;
         let now = cx.now();
         let partitions = &cx.shared.partitions;
         let keys = commands.keys().without(&attempt.keys);
@@ -125,7 +124,7 @@ impl Requests {
         let present = cx.clock;
         cx.clock = *attempt.clock.get_or_insert(present);
         partitions.accounted(replica, |replica| replica.begin_private(&attempt));
-        let result = self.execute_steps(replica, origin, partition, commands, cx);
+        let result = execute_steps(replica, runner, partition, commands, cx);
         if mutant!("run_writes_to_the_store") {
             replica.keep_changes();
             cx.schedule_replication(replica);
@@ -140,30 +139,30 @@ impl Requests {
         let lease = attempt.until.min(cx.shared.view.lease_until()).since(now);
         let reply = RunReply { lease, needs_commit: attempt.needs_commit(), reply }.into_reply();
         keep(replica, call.attempt, attempt);
-        let reply = replica.answer_read(origin, reply, now);
+        let reply = replica.answer_read(runner.origin, reply, now);
         if reply.is_none() {
             cx.schedule_replication(replica);
         }
         Execution::of(reply)
     }
+}
 
-    /// Neither a full log nor the memory budget stops a commit: `Run` has checked both (rule X5, no waiting with
-    /// locks).
-    fn commit(replica: &mut Replica, origin: &Origin, attempt: Attempt, cx: &mut CallContext<'_>) -> Execution {
-        let before = replica.last().sequence;
-        cx.effects.work += attempt.changed_bytes() / 4;
-        cx.shared.partitions.count_growth(attempt.changed_bytes());
-        cx.shared.partitions.accounted(replica, |replica| replica.commit(attempt));
-        Execution::of(answer_together(replica, origin, Reply::OK, before, cx))
-    }
+/// Neither a full log nor the memory budget stops a commit: `Run` has checked both (rule X5, no waiting with
+/// locks).
+fn commit(replica: &mut Replica, origin: &Origin, attempt: Attempt, cx: &mut CallContext<'_>) -> Execution {
+    let before = replica.last().sequence;
+    cx.effects.work += attempt.changed_bytes() / 4;
+    cx.shared.partitions.count_growth(attempt.changed_bytes());
+    cx.shared.partitions.accounted(replica, |replica| replica.commit(attempt));
+    Execution::of(answer_together(replica, origin, Reply::OK, before, cx))
+}
 
-    /// Evicts what the commands of a `Run` will need. To be called while no partition is locked.
-    fn free_memory_for_call(call: &Call, cx: &mut CallContext<'_>) {
-        let Some(commands) = call.commands() else { return };
-        for step in commands.steps.iter().filter(|step| step.access() == Access::Write) {
-            if let Step::Command(_, args) = step {
-                Self::evict_if_needed(&borrow_args(args), cx);
-            }
+/// Evicts what the commands of a `Run` will need. To be called while no partition is locked.
+fn free_memory_for_call(call: &Call, cx: &mut CallContext<'_>) {
+    let Some(commands) = call.commands() else { return };
+    for step in commands.steps.iter().filter(|step| step.access() == Access::Write) {
+        if let Step::Command(_, args) = step {
+            evict_if_needed(&borrow_args(args), cx);
         }
     }
 }

@@ -15,8 +15,8 @@ use mizuya_store::{
 };
 use parking_lot::Mutex;
 
-use super::{Envelope, Requests, RoutedCommand, queue::Queued};
-use crate::{call::CallContext, origin::Origin, replica::MAX_QUEUE_WAIT};
+use super::{Envelope, RoutedCommand};
+use crate::{call::CallContext, origin::Origin};
 
 /// Maximum number of waiting requests. Further ones are answered immediately.
 const MOST: usize = 65_536;
@@ -75,6 +75,20 @@ impl Delayed {
         })
     }
 
+    /// Removes and returns the requests whose next attempt is due, earliest first.
+    pub(super) fn take_due(&self, now: Millis) -> impl Iterator<Item = Envelope> {
+        if self.count.load(Ordering::Relaxed) == 0 {
+            return BTreeMap::new().into_values();
+        }
+        let is_unblocked = self.is_unblocked.load(Ordering::Relaxed);
+        let later = if is_unblocked { Millis(u64::MAX) } else { Millis(now.0 + 1) };
+        let due = self.change(|requests| {
+            let later = requests.split_off(&(later, 0));
+            std::mem::replace(requests, later)
+        });
+        due.into_values()
+    }
+
     pub(crate) fn unblock_fetches(&self) {
         self.is_unblocked.store(true, Ordering::Relaxed);
     }
@@ -106,22 +120,5 @@ impl Delayed {
             return self.try_later(request, cx.now());
         }
         cx.shared.outboxes.reply(request.origin, reply, near_cache_ms, cx.effects);
-    }
-}
-
-impl Requests {
-    pub(super) fn serve_delayed(&self, cx: &mut CallContext<'_>) {
-        if self.delayed.count.load(Ordering::Relaxed) == 0 {
-            return;
-        }
-        let is_unblocked = self.delayed.is_unblocked.load(Ordering::Relaxed);
-        let later = if is_unblocked { Millis(u64::MAX) } else { Millis(cx.now().0 + 1) };
-        let due = self.delayed.change(|requests| {
-            let later = requests.split_off(&(later, 0));
-            std::mem::replace(requests, later)
-        });
-        for request in due.into_values() {
-            self.serve_in_order(Queued { request, deadline: cx.clock + MAX_QUEUE_WAIT, epoch: 0 }, cx);
-        }
     }
 }

@@ -6,32 +6,23 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bytes::Bytes;
-use mizuya_store::{
-    commands::{Access, request::Request},
-    partition::Partition,
-    resp::{DecodeError, Reply},
-    version::PartitionEpoch,
-};
+use mizuya_store::{commands::Access, partition::Partition, version::PartitionEpoch};
+use parking_lot::Mutex;
 
 use super::{
-    Envelope, NOT_NOW, Requests, command_in,
-    forward_table::{Forwards, Open},
-    long_replies::RemoteReply,
+    Envelope, NOT_NOW,
+    forward_table::{Commands, Forwards, Open},
+    near_cache::NearCache,
+    no_touch::NoTouch,
     overloaded,
-    queue::Queued,
+    queue::{Queued, Queues},
 };
 use crate::{
     call::CallContext,
-    effects::LongReply,
     membership::member::{MemberName, MemberState},
     message::{Forward, Forwarded, Message},
-    origin::Origin,
+    origin::{Origin, Sender},
     peers::outbox::Outbox,
-    replica::{
-        MAX_QUEUE_WAIT,
-        errors::{not_begun, outcome_unknown, stream_broke},
-    },
 };
 
 /// A command takes at most two hops: to a member that isn't the primary, and from there to the primary.
@@ -50,11 +41,15 @@ pub(super) struct Owner {
     pub(super) epoch: u64,
 }
 
-pub(super) fn unreadable_reply(error: DecodeError) -> Reply {
-    Reply::Error(format!("OUTCOMEUNKNOWN the primary sent an unreadable reply: {error}"))
+/// Sends requests to other members, and records what keeps later requests in order.
+pub(super) struct Forwarder<'a> {
+    pub(super) forwards: &'a Mutex<Forwards>,
+    pub(super) queues: &'a Queues,
+    pub(super) near_cache: &'a NearCache,
+    pub(super) no_touch: &'a NoTouch,
 }
 
-impl Requests {
+impl Forwarder<'_> {
     /// Forwards a request. Gives it back if it can't be sent now, or if there is no return stream for the reply.
     #[expect(clippy::result_large_err, reason = "the request is given back, which a box would make slower")]
     pub(super) fn forward(&self, mut queued: Queued, owner: Owner, cx: &mut CallContext<'_>) -> Result<(), Queued> {
@@ -126,7 +121,7 @@ impl Requests {
     }
 
     /// Whether a read of this partition may be in flight. Forwarding a write now would make that read unsafe to retry.
-    pub(super) fn may_follow_a_read(&self, partition: Partition, forwards: &Forwards) -> bool {
+    fn may_follow_a_read(&self, partition: Partition, forwards: &Forwards) -> bool {
         self.queues.has_forwards(partition) || forwards.remote.len() > 0
     }
 
@@ -161,7 +156,7 @@ impl Requests {
 
     /// Returns a forwarded request to its sender, which retries once its topology has reached `epoch`. A step of an
     /// isolated command is declined instead.
-    fn not_executed(&self, request: Envelope, epoch: u64, cx: &mut CallContext<'_>) {
+    pub(super) fn not_executed(&self, request: Envelope, epoch: u64, cx: &mut CallContext<'_>) {
         if !request.keeps_order() {
             cx.reply(request.origin, NOT_NOW);
         } else if let Origin::Peer { name, id, .. } = request.origin {
@@ -170,169 +165,17 @@ impl Requests {
         }
     }
 
-    /// Handles a command that another member has forwarded.
-    pub(crate) fn receive_forward(&self, from: &MemberName, forward: Forward, cx: &mut CallContext<'_>) {
-        let Forward {
-            id,
-            epoch,
-            hops,
-            partition,
-            database,
-            body,
-            wants_near_cache,
-            reply_credit,
-            request,
-            connection,
-            no_touch,
-        } = forward;
-        let origin = Origin::Peer {
-            name: from.clone(),
-            id,
-            hops,
-            wants_near_cache,
-            reply_credit,
-            request,
-            connection,
-            no_touch,
-        };
-        let own_epoch = cx.shared.view.routing().epoch;
-        if cx.shared.partitions.get(partition).is_none() || matches!(&body, Request::Command(args) if args.is_empty()) {
-            return cx.send(from, Message::Forwarded { id, outcome: Forwarded::NotExecuted(own_epoch) });
-        }
-        let request = Envelope { database, ..self.envelope(origin, partition, command_in(&body), body) };
-        // Earlier requests are being returned to the sender, and this request must not overtake them.
-        if let Some(needed) = self.queues.needed_by(partition, from, epoch)
-            && request.keeps_order()
-            && !mutant!("later_forward_overtakes_a_returned_one")
-        {
-            return self.not_executed(request, needed, cx);
-        }
-        if own_epoch < epoch {
-            cx.send(from, Message::TopologyWanted);
-        }
-        let deadline = cx.clock + MAX_QUEUE_WAIT;
-        // A commit can't wait for a topology, and needs none: its partition doesn't move while it has locks.
-        let epoch = if request.keeps_order() { epoch } else { 0 };
-        self.serve_in_order(Queued { request, deadline, epoch }, cx);
-    }
-
-    /// Handles the outcome of one of this member's forwards.
-    pub(crate) fn receive_outcome(&self, id: u64, outcome: Forwarded, cx: &mut CallContext<'_>) {
-        let answered = match outcome {
-            Forwarded::Piece(bytes) => return self.receive_piece(id, bytes, cx),
-            Forwarded::Buffered(bytes) => self.receive_buffered(id, bytes, cx),
-            Forwarded::Reply { bytes, near_cache_ms } => self.receive_reply(id, &bytes, near_cache_ms, cx),
-            Forwarded::NotExecuted(epoch) => self.queue_again(id, epoch, cx),
-        };
-        // Last, so that no later request overtakes one that was queued again.
-        if let Some(partition) = answered {
-            self.forward_ended(partition, cx);
-        }
-    }
-
-    /// Serves the requests that have waited for the partition's last forward.
-    pub(super) fn forward_ended(&self, partition: Partition, cx: &mut CallContext<'_>) {
-        if self.queues.forward_ended(partition) && !self.queues.is_empty(partition) {
-            self.serve_queue(partition, cx);
-        }
-    }
-
-    /// Handles a reply. Like the handlers of the other outcomes, returns the partition if later requests may be waiting
-    /// for this forward.
-    fn receive_reply(&self, id: u64, bytes: &Bytes, near_cache_ms: u64, cx: &mut CallContext<'_>) -> Option<Partition> {
-        let mut forwards = self.forwards.lock();
-        let open = forwards.remove(id);
-        let remote = forwards.remote.remove(id);
-        drop(forwards);
-        let reply = Reply::from_resp3(bytes).unwrap_or_else(unreadable_reply);
-        if let Some(remote) = remote {
-            // The primary dropped the buffered reply to free memory.
-            let partition = remote.request.partition;
-            let was_executed = remote.request.access() == Access::Write;
-            cx.reply(remote.request.origin, if was_executed { outcome_unknown(partition) } else { reply });
-            return None;
-        }
-        let Open { request, read, .. } = open?;
-        if let Some(read) = &read {
-            self.near_cache.read_answered(&request, read, &reply, near_cache_ms, cx.shared);
-        }
-        let partition = request.keeps_order().then_some(request.partition);
-        self.delayed.reply_or_retry(request, reply, 0, cx);
-        partition
-    }
-
-    fn receive_buffered(&self, id: u64, bytes: u64, cx: &mut CallContext<'_>) -> Option<Partition> {
-        let mut forwards = self.forwards.lock();
-        let Open { request, via, since, read, .. } = forwards.remove(id)?;
-        let partition = request.keeps_order().then_some(request.partition);
-        if let Some(read) = &read {
-            self.near_cache.read_answered(&request, read, &Reply::Nil, 0, cx.shared);
-        }
-        if let Origin::Client(request_id) = request.origin {
-            // Under the same lock, so that the request never stops counting as in flight.
-            forwards.remote.add(id, RemoteReply { request, request_id, via, since, rest: bytes, is_begun: false });
-            cx.effects.long_replies.push((request_id, LongReply::Remote { id, bytes }));
-        }
-        partition
-    }
-
-    fn queue_again(&self, id: u64, epoch: u64, cx: &mut CallContext<'_>) -> Option<Partition> {
-        let Open { request, may_wait_until, .. } = self.forwards.lock().remove(id)?;
-        let partition = request.keeps_order().then_some(request.partition);
-        let deadline = if request.relayed { may_wait_until } else { cx.clock + MAX_QUEUE_WAIT };
-        self.enqueue(Queued { request, deadline, epoch }, cx);
-        partition
-    }
-
-    /// Handles a primary's notice that a key has changed, or all keys for `None` (rule C4, near cache).
-    pub(crate) fn invalidate_near_cache(&self, partition: Partition, key: Option<&Bytes>, cx: &CallContext<'_>) {
-        if cx.shared.partitions.get(partition).is_some() {
-            // Reads that are already in flight may have been executed before the change.
-            let next = self.forwards.lock().sent() + 1;
-            self.near_cache.end(partition, key.map(|key| &key[..]), next);
-        }
-    }
-
-    /// Handles the loss of the stream to a peer. In-flight writes have an unknown outcome. Reads are retried where that
-    /// is safe.
-    pub(crate) fn stream_broke(&self, peer: &MemberName, cx: &mut CallContext<'_>) {
-        let mut forwards = self.forwards.lock();
-        forwards.unbatch_sent_to(peer);
-        let Forwards { open, remote, later_writes, credits, .. } = &mut *forwards;
-        let mut lost = remote.lose(peer, later_writes, cx);
-        let mut partitions = Vec::new();
-        for (id, open) in open.extract_if(.., |_, open| open.via == *peer) {
-            credits.release(open.reply_credit);
-            partitions.extend(open.request.keeps_order().then_some(open.request.partition));
-            lost.push((later_writes.may_repeat(id, &open.request), open.request));
-        }
-        drop(forwards);
-        for (may_repeat, request) in lost {
-            if may_repeat {
-                let deadline = cx.clock + MAX_QUEUE_WAIT;
-                self.enqueue(Queued { request, deadline, epoch: 0 }, cx);
-            } else {
-                // Nothing of an attempt is written before its commit.
-                let is_private = request.call().is_some() && request.access() == Access::Read;
-                cx.reply(request.origin, if is_private { stream_broke } else { outcome_unknown }(request.partition));
+    /// Records the ordering constraints for later requests to the same partitions (rule F2, order of commands).
+    pub(super) fn keep_order(&self, commands: &Commands, first_id: u64, forwards: &mut Forwards) {
+        for (entry, index) in commands.entries.iter().zip(0..) {
+            if entry.command.access == Access::Write
+                && self.may_follow_a_read(entry.partition, forwards)
+                && !mutant!("read_is_repeated_after_a_write_of_its_batch")
+            {
+                let sender = Sender::Connection(entry.request_id.connection);
+                forwards.later_writes.add(first_id.wrapping_add(index), sender, entry.partition);
             }
-        }
-        for partition in partitions {
-            self.queues.forward_ended(partition);
-        }
-    }
-
-    pub(super) fn give_up_late_forwards(&self, cx: &mut CallContext<'_>) {
-        let late = self.forwards.lock().remove_late(cx.now());
-        for Open { request, .. } in late {
-            if request.keeps_order() {
-                self.queues.forward_ended(request.partition);
-            }
-            let reply = match request.access() {
-                Access::Read => not_begun(request.partition),
-                Access::Write => outcome_unknown(request.partition),
-            };
-            cx.reply(request.origin, reply);
+            self.queues.forwarded(entry.partition, Some(&commands.primary));
         }
     }
 }

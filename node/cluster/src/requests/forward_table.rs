@@ -18,7 +18,7 @@ use super::{
     Envelope,
     later_writes::LaterWrites,
     long_replies::{RemoteReplies, ReplyCredits},
-    near_cache::ForwardedRead,
+    near_cache::{ForwardedRead, NearCache},
 };
 use crate::{
     forward_batch::BatchedCommand,
@@ -115,6 +115,14 @@ impl OpenBatch {
     pub(super) fn for_near_cache(&self, index: usize) -> Option<ForwardedRead> {
         let number = self.first_number? + index as u64;
         Some(ForwardedRead { number, at: self.sent, epoch: self.commands.entries[index].since })
+    }
+
+    /// Invalidates the cached values that the commands may change.
+    pub(super) fn invalidate_keys_in(&self, near_cache: &NearCache) {
+        for (index, entry) in self.commands.entries.iter().enumerate() {
+            let Some(sent) = self.for_near_cache(index) else { return };
+            near_cache.command_forwarded(entry.command, entry.partition, &self.commands.decode(index).args, sent);
+        }
     }
 
     /// Marks a command as answered. Returns false if it was so before, or if the batch has no such command.

@@ -19,7 +19,7 @@ use std::{collections::BTreeMap, ops::RangeInclusive};
 use bytes::Bytes;
 use mizuya_store::version::PartitionEpoch;
 
-use super::{Envelope, Requests, later_writes::LaterWrites, overloaded};
+use super::{Envelope, later_writes::LaterWrites};
 use crate::{
     call::{CallContext, Shared},
     effects::{Effects, LongReply},
@@ -43,6 +43,15 @@ pub(super) struct ReplyCredits {
 impl ReplyCredits {
     pub(super) fn new(bytes: u64) -> Self {
         Self { capacity: i64::try_from(bytes).unwrap_or(i64::MAX), reserved: 0 }
+    }
+
+    pub(super) fn capacity(&self) -> u64 {
+        self.capacity.unsigned_abs()
+    }
+
+    /// Changes the capacity, and keeps the reservations.
+    pub(super) fn set_capacity(&mut self, bytes: u64) {
+        *self = Self { reserved: self.reserved, ..Self::new(bytes) };
     }
 
     /// Reserves the same number of bytes for each of `replies`, and returns that number.
@@ -122,53 +131,36 @@ impl RemoteReplies {
         }
         unseen
     }
-}
 
-impl Requests {
-    pub(super) fn receive_piece(&self, id: u64, bytes: Bytes, cx: &mut CallContext<'_>) {
-        let mut forwards = self.forwards.lock();
-        let Some(reply) = forwards.remote.replies.get_mut(&id) else { return };
+    pub(super) fn receive_piece(&mut self, id: u64, bytes: Bytes, effects: &mut Effects) {
+        let Some(reply) = self.replies.get_mut(&id) else { return };
         reply.is_begun = true;
         reply.rest = reply.rest.saturating_sub(bytes.len() as u64);
         let request_id = reply.request_id;
         let is_last = reply.rest == 0;
         if is_last {
-            forwards.remote.replies.remove(&id);
+            self.replies.remove(&id);
         }
-        cx.effects.long_replies.push((request_id, LongReply::Piece { id, bytes }));
+        effects.long_replies.push((request_id, LongReply::Piece { id, bytes }));
     }
 
-    pub(crate) fn fetch_reply(&self, id: u64, bytes: u64, shared: &Shared, effects: &mut Effects) {
-        let mut forwards = self.forwards.lock();
-        if let Some(reply) = forwards.remote.replies.get(&id) {
+    /// Requests the next `bytes` of a reply. With 0, the rest of the reply is discarded.
+    pub(super) fn fetch(&mut self, id: u64, bytes: u64, shared: &Shared, effects: &mut Effects) {
+        if let Some(reply) = self.replies.get(&id) {
             shared.outboxes.send(&reply.via, Message::Fetch { id, bytes }, effects);
         }
         if bytes == 0 {
-            forwards.remote.remove(id);
+            self.remove(id);
         }
     }
 
-    /// Drops a peer's buffered replies that no client has begun to read, if together they exceed the total reply
-    /// credit.
-    pub(crate) fn drop_buffered_replies(&self, shared: &Shared, effects: &mut Effects) {
-        let total_reply_credit = self.forwards.lock().credits.capacity.unsigned_abs();
-        shared.outboxes.drop_buffered_replies(total_reply_credit, &overloaded(), effects);
-    }
-
-    pub(crate) fn set_total_reply_credit(&self, bytes: u64) {
-        let credits = &mut self.forwards.lock().credits;
-        *credits = ReplyCredits { reserved: credits.reserved, ..ReplyCredits::new(bytes) };
-    }
-
-    pub(crate) fn connection_closed(&self, connection: u64, shared: &Shared, effects: &mut Effects) {
-        drop(self.delayed.take(connection));
-        self.no_touch.set(connection, false);
-        let mut forwards = self.forwards.lock();
-        if forwards.remote.len() == 0 {
+    /// Discards the replies for a closed connection, here and on the members that buffer them.
+    pub(super) fn discard_for(&mut self, connection: u64, shared: &Shared, effects: &mut Effects) {
+        if self.replies.is_empty() {
             return;
         }
         let is_closed = |_: &u64, reply: &mut RemoteReply| reply.request_id.connection == connection;
-        for (id, reply) in forwards.remote.replies.extract_if(.., is_closed) {
+        for (id, reply) in self.replies.extract_if(.., is_closed) {
             shared.outboxes.send(&reply.via, Message::Fetch { id, bytes: 0 }, effects);
         }
     }

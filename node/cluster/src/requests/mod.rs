@@ -11,15 +11,31 @@
 //!
 //! Requests of one connection for one partition keep their order on each of these paths (rule F2, order of
 //! commands), unless they are delayed.
+//!
+//! [`Requests`] owns the state and chooses the path. Its methods are in this file for clients, in `from_peers` for
+//! other members' messages, and in `serve` for requests that may have to wait. The other modules do the work, borrow
+//! only the state that they need, and never call back:
+//!
+//! | work | modules |
+//! |---|---|
+//! | executing one command | `admission`, `execute`, `local_reads`, `publish`; `execute_batch` for a peer's batch |
+//! | executing several commands atomically | `atomic`, `transactions`, [`scripts`], `calls` |
+//! | forwarding | `forward`, `send_batch`, `forward_outcomes`; their state is in `forward_table` |
+//! | waiting | `queue`, `delayed` |
 
+mod admission;
+mod atomic;
 pub mod awaited;
 mod calls;
 mod delayed;
 mod execute;
 mod execute_batch;
 mod forward;
+mod forward_outcomes;
 mod forward_table;
+mod from_peers;
 mod later_writes;
+mod local_reads;
 mod long_replies;
 pub mod near_cache;
 mod no_touch;
@@ -27,6 +43,7 @@ mod publish;
 mod queue;
 pub mod scripts;
 mod send_batch;
+mod serve;
 mod transactions;
 
 use std::sync::{
@@ -37,7 +54,7 @@ use std::sync::{
 use arc_swap::Guard;
 use bytes::Bytes;
 use mizuya_store::{
-    clock::Clock,
+    clock::{Clock, Millis},
     commands::{
         self, Access, Args, Database, borrow_args,
         command_table::{self, Command, Cost},
@@ -45,31 +62,29 @@ use mizuya_store::{
     },
     entries::LookupHint,
     partition::Partition,
-    resp::{Declined, OutputBuffer, Reply, ReplyWriter},
+    resp::{Declined, Reply, ReplyWriter},
 };
 use parking_lot::Mutex;
 
 use self::{
-    calls::RoutedCall,
     delayed::{Delayed, FetchDeadline},
-    execute::{Execution, known_command},
-    forward::Owner,
+    execute::{CommandRunner, known_command},
+    forward::Forwarder,
+    forward_outcomes::OutcomeHandler,
     forward_table::Forwards,
+    local_reads::try_local_get,
     near_cache::{NearCache, NearCacheLookup},
     no_touch::NoTouch,
-    queue::{NotServed, Queued, Queues, Waiters},
-    send_batch::UnsentBatch,
+    queue::{Queued, Queues},
+    scripts::{LocalScript, run_local_script},
+    send_batch::{Collected, UnsentBatch, UnsentBatches},
 };
 use crate::{
     call::{CallContext, Shared},
     config::Config,
     effects::Effects,
     origin::{Origin, RequestId},
-    problems,
-    replica::{
-        MAX_QUEUE_WAIT,
-        errors::{copies_behind, not_begun},
-    },
+    replica::MAX_QUEUE_WAIT,
     topology::Routing,
 };
 
@@ -169,6 +184,25 @@ pub struct RoutedCommand<'a> {
     pub may_use_near_cache: bool,
 }
 
+/// The result of trying to execute a command on this member.
+enum Execution {
+    /// The requesting member may keep the value in its near cache for `near_cache_ms`.
+    Answered { reply: Reply, near_cache_ms: u64 },
+    /// The command was executed, and its reply waits for the replicas' confirmations.
+    AwaitsCopies,
+    /// The command was not executed, and may be retried until this time.
+    RetryUntil(Millis),
+    /// The command was not executed, and waits for locks on these keys (rule X6, waiters).
+    Locked(KeySet),
+}
+
+impl Execution {
+    /// Converts a reply, where `None` means that it waits for replicas.
+    fn of(reply: Option<Reply>) -> Self {
+        reply.map_or(Self::AwaitsCopies, |reply| Self::Answered { reply, near_cache_ms: 0 })
+    }
+}
+
 /// How much of a list of values is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ListPart {
@@ -185,13 +219,12 @@ pub struct BatchContext {
     routing: Guard<Arc<Routing>>,
     clock: Clock,
     random: u64,
-    /// At most one for each primary.
-    unsent: Vec<UnsentBatch>,
+    unsent: UnsentBatches,
 }
 
 impl BatchContext {
     pub(crate) fn new(shared: &Shared, clock: Clock, random: u64) -> Self {
-        Self { routing: shared.view.routing(), clock, random, unsent: Vec::new() }
+        Self { routing: shared.view.routing(), clock, random, unsent: UnsentBatches::default() }
     }
 
     /// Counter of the topology that this batch uses; 0 without one.
@@ -260,17 +293,18 @@ impl Requests {
             Envelope { database, hot, fetch_deadline, accepts_long_reply: command.has_plain_reply(), ..request }
         };
         let mut deadline = clock + MAX_QUEUE_WAIT;
-        let is_local = self.can_execute_locally(&batch.routing, partition);
+        let is_local = self.queues.can_execute_locally(&batch.routing, partition);
         let mut hot = false;
         if is_local {
             if let Some(writer) = &mut writer
                 && !self.no_touch.has(request_id.connection)
-                && Self::try_local_get(&routed, clock.now, writer, shared)
+                && try_local_get(&routed, clock.now, writer, shared)
             {
                 return Some(Reply::Written);
             }
             let mut cx = CallContext { shared, clock, random, effects };
-            match self.execute(&Origin::Client(request_id), routed, deadline, writer, &mut cx) {
+            match self.runner(&Origin::Client(request_id)).execute(routed, &self.near_cache, deadline, writer, &mut cx)
+            {
                 Execution::Answered { reply, .. }
                     if self.delayed.should_retry_fetch(fetch_deadline, &reply, clock.now) =>
                 {
@@ -286,7 +320,7 @@ impl Requests {
                 }
             }
         } else {
-            match self.look_up_near_cache(&batch.routing, routed, clock.now) {
+            match self.near_cache.look_up(&batch.routing, routed, &self.queues, clock.now) {
                 NearCacheLookup::Hit(value) => {
                     let hits = shared.counters.near_cache_hits.fetch_add(1, Ordering::Relaxed);
                     if hits.is_multiple_of(NEAR_CACHE_SAMPLE) {
@@ -308,7 +342,7 @@ impl Requests {
         let queued = Queued { request: to_envelope(hot), deadline, epoch: 0 };
         let mut cx = CallContext { shared, clock, random, effects };
         if is_local {
-            self.enqueue(queued, &mut cx)
+            self.queues.enqueue(queued, &mut cx)
         } else {
             self.serve_in_order(queued, &mut cx)
         }
@@ -361,59 +395,102 @@ impl Requests {
         }
     }
 
-    /// Whether this member is the partition's primary in the topology, and no earlier request is waiting.
-    fn can_execute_locally(&self, routing: &Routing, partition: Partition) -> bool {
-        routing.is_primary_of(partition) && self.queues.is_empty(partition) && !self.queues.has_forwards(partition)
+    /// Reads keys of the default map atomically, if that needs no other member. Returns false if nothing was done.
+    pub(crate) fn try_local_mget(
+        &self,
+        batch: &mut BatchContext,
+        keys: &[(Partition, &[u8])],
+        part: ListPart,
+        writer: ReplyWriter<'_>,
+        shared: &Shared,
+    ) -> bool {
+        local_reads::try_local_mget(&self.queues, batch, keys, part, writer, shared)
     }
 
-    /// Executes or forwards a request if possible, and otherwise gives it back. `waiters` are the earlier requests that
-    /// wait for locks.
-    #[expect(clippy::result_large_err, reason = "the request is given back, which a box would make slower")]
-    fn serve(&self, queued: Queued, waiters: &Waiters, cx: &mut CallContext<'_>) -> Result<(), NotServed> {
-        let partition = queued.request.partition;
-        let routing = cx.shared.view.routing();
-        let topology = routing.topology.as_ref().filter(|_| routing.epoch >= queued.epoch);
-        let Some(topology) = topology else { return Err(NotServed::Later(queued)) };
-        let assignment = topology.assignment(partition);
-        let Some(primary) = assignment.primary() else { return Err(NotServed::Later(queued)) };
-        if Some(primary) != routing.me {
-            let Some(member) = topology.member(primary) else { return Err(NotServed::Later(queued)) };
-            let owner = Owner { primary: member.name.clone(), since: assignment.epoch, epoch: routing.epoch };
-            return self.forward(queued, owner, cx).map_err(NotServed::Later);
+    /// Runs `EVAL` or a relative if this member is the primary of its keys, and the script has never needed another
+    /// partition.
+    pub(crate) fn try_local_script(
+        &self,
+        batch: &mut BatchContext,
+        request_id: RequestId,
+        routed: RoutedCommand<'_>,
+        permissions: Option<&[u8]>,
+        shared: &Shared,
+        effects: &mut Effects,
+    ) -> LocalScript {
+        if shared.executor.is_disabled || !self.queues.can_execute_locally(&batch.routing, routed.partition) {
+            return LocalScript::NeedsTask;
         }
-        if queued.request.keeps_order() {
-            // Earlier requests went to a former primary, and are still in flight (rule F2, order of commands).
-            if self.queues.has_forwards(partition) && matches!(queued.request.origin, Origin::Client(_)) {
-                return Err(NotServed::Later(queued));
+        run_local_script(self.runner(&Origin::Client(request_id)), batch, routed, permissions, shared, effects)
+    }
+
+    /// Adds a client's command to the batch for its primary. Returns false if the command must be forwarded
+    /// individually.
+    fn add_to_forward_batch(
+        &self,
+        batch: &mut BatchContext,
+        request_id: RequestId,
+        routed: RoutedCommand<'_>,
+        shared: &Shared,
+        effects: &mut Effects,
+    ) -> bool {
+        match batch.unsent.add(&batch.routing, request_id, routed, &self.no_touch, shared) {
+            Collected::Yes => true,
+            Collected::Displaced(earlier) => {
+                self.send_batch(earlier, batch, shared, effects);
+                true
             }
-            if waiters.has_connection_of(&queued.request, cx) {
-                return Err(NotServed::Locked(queued, KeySet::default()));
-            }
+            Collected::No => false,
         }
-        let mut encoded = OutputBuffer::for_peer(SMALL_REPLY);
-        let execution = match &queued.request.body {
-            Request::Command(_) => self.execute_queued(&queued, &mut encoded, cx),
-            Request::Script(_) | Request::Transaction(_) => self.execute_together(&queued, cx),
-            Request::Call(call) => self.execute_call(
-                RoutedCall { origin: &queued.request.origin, partition, call, wanted: waiters.keys() },
-                cx,
-            ),
-            Request::KillScripts => {
-                Execution::Answered { reply: cx.shared.executor.running_scripts.kill(), near_cache_ms: 0 }
-            }
-        };
-        match execution {
-            Execution::Answered { reply: Reply::Written, near_cache_ms } => {
-                cx.shared.outboxes.reply_encoded(queued.request.origin, encoded, near_cache_ms, cx.effects);
-            }
-            Execution::Answered { reply, near_cache_ms } => {
-                self.delayed.reply_or_retry(queued.request, reply, near_cache_ms, cx)
-            }
-            Execution::AwaitsCopies => {}
-            Execution::RetryUntil(deadline) => return Err(NotServed::Later(Queued { deadline, ..queued })),
-            Execution::Locked(keys) => return Err(NotServed::Locked(queued, keys)),
+    }
+
+    /// Sends all collected commands.
+    #[inline]
+    pub(crate) fn send_forwards(&self, batch: &mut BatchContext, shared: &Shared, effects: &mut Effects) {
+        while let Some(unsent) = batch.unsent.pop() {
+            self.send_batch(unsent, batch, shared, effects);
         }
-        Ok(())
+    }
+
+    /// Sends a batch. If any of its commands can't go directly to the primary now, all are submitted individually, in
+    /// order.
+    fn send_batch(&self, unsent: UnsentBatch, batch: &mut BatchContext, shared: &Shared, effects: &mut Effects) {
+        let first_order = self.next.fetch_add(unsent.len() as u64, Ordering::Relaxed);
+        let Err(commands) = unsent.send(first_order, &self.forwarder(), batch, shared, effects) else { return };
+        for index in 0..commands.entries.len() {
+            let queued = Queued { request: commands.envelope(index), deadline: batch.clock + MAX_QUEUE_WAIT, epoch: 0 };
+            self.serve_in_order(queued, &mut batch.call(shared, effects));
+        }
+    }
+
+    pub(crate) fn fetch_reply(&self, id: u64, bytes: u64, shared: &Shared, effects: &mut Effects) {
+        self.forwards.lock().remote.fetch(id, bytes, shared, effects);
+    }
+
+    /// Drops a peer's buffered replies that no client has begun to read, if together they exceed the total reply
+    /// credit.
+    pub(crate) fn drop_buffered_replies(&self, shared: &Shared, effects: &mut Effects) {
+        let total_reply_credit = self.forwards.lock().credits.capacity();
+        shared.outboxes.drop_buffered_replies(total_reply_credit, &overloaded(), effects);
+    }
+
+    pub(crate) fn set_total_reply_credit(&self, bytes: u64) {
+        self.forwards.lock().credits.set_capacity(bytes);
+    }
+
+    pub(crate) fn connection_closed(&self, connection: u64, shared: &Shared, effects: &mut Effects) {
+        drop(self.delayed.take(connection));
+        self.no_touch.set(connection, false);
+        self.forwards.lock().remote.discard_for(connection, shared, effects);
+    }
+
+    pub(crate) fn tick(&self, cx: &mut CallContext<'_>) {
+        self.serve_all_queues(cx);
+        for request in self.delayed.take_due(cx.now()) {
+            self.serve_in_order(Queued { request, deadline: cx.clock + MAX_QUEUE_WAIT, epoch: 0 }, cx);
+        }
+        self.outcomes().give_up_late_forwards(cx);
+        self.near_cache.tick(cx.now());
     }
 
     fn envelope(
@@ -426,32 +503,18 @@ impl Requests {
         Envelope::new(origin, partition, command, body, self.next.fetch_add(1, Ordering::Relaxed))
     }
 
-    pub(crate) fn tick(&self, cx: &mut CallContext<'_>) {
-        self.serve_all_queues(cx);
-        self.serve_delayed(cx);
-        self.give_up_late_forwards(cx);
-        self.near_cache.tick(cx.now());
+    fn runner<'a>(&'a self, origin: &'a Origin) -> CommandRunner<'a> {
+        CommandRunner { origin, no_touch: &self.no_touch }
     }
 
-    /// Returns the error for a command whose partition was unavailable until its deadline.
-    fn timeout_error(partition: Partition, cx: &CallContext<'_>) -> Reply {
-        let routing = cx.shared.view.routing();
-        let Some(topology) = &routing.topology else {
-            return Reply::Error(
-                "LOADING the node is not a member of a cluster yet; see /readyz for the reason".to_owned(),
-            );
-        };
-        if cx.shared.view.has_lease(cx.now()) {
-            if cx.shared.partitions.is_growing_too_fast() {
-                return Reply::error(
-                    "OVERLOADED not executed: large values are written faster than memory is freed; try again later",
-                );
-            }
-            let is_behind = !cx.shared.partitions.lock(partition).has_log_capacity(cx.shared.partitions.log_limit());
-            return if is_behind { copies_behind(partition) } else { not_begun(partition) };
-        }
-        let needed = problems::needed(topology);
-        Reply::Error(format!("CLUSTERQUORUM no quorum: {needed} must be reachable; see the status page"))
+    fn forwarder(&self) -> Forwarder<'_> {
+        let Self { forwards, queues, near_cache, no_touch, .. } = self;
+        Forwarder { forwards, queues, near_cache, no_touch }
+    }
+
+    fn outcomes(&self) -> OutcomeHandler<'_> {
+        let Self { forwards, queues, near_cache, delayed, .. } = self;
+        OutcomeHandler { forwards, queues, near_cache, delayed }
     }
 }
 

@@ -38,7 +38,7 @@ use mizuya_store::{
 };
 use parking_lot::Mutex;
 
-use super::{Envelope, Requests, RoutedCommand};
+use super::{Envelope, RoutedCommand, queue::Queues};
 use crate::{
     call::{CallContext, Shared},
     config::NearCacheConfig,
@@ -176,6 +176,29 @@ impl NearCache {
 
     fn set(&self, hash: u64) -> &Mutex<Set> {
         &self.sets[hash as usize % SETS]
+    }
+
+    /// Looks up the key of a command whose primary is another member.
+    pub(super) fn look_up(
+        &self,
+        routing: &Routing,
+        routed: RoutedCommand<'_>,
+        queues: &Queues,
+        now: Millis,
+    ) -> NearCacheLookup {
+        let RoutedCommand { command, partition, args, may_use_near_cache, .. } = routed;
+        let [_, key] = args else { return NearCacheLookup::Cold };
+        // A queued request may be a write of the same client.
+        if !self.is_on() || !command.is_get() || !may_use_near_cache || !queues.is_empty(partition) {
+            return NearCacheLookup::Cold;
+        }
+        let topology = routing.topology.as_ref().filter(|topology| topology.live.read_quorum <= 1);
+        let Some(topology) = topology else { return NearCacheLookup::Cold };
+        let assignment = topology.assignment(partition);
+        if assignment.primary() == routing.me {
+            return NearCacheLookup::Cold;
+        }
+        self.read(partition, assignment.epoch, key, now)
     }
 
     /// Counts a client's read, and looks the key up.
@@ -317,30 +340,6 @@ impl NearCache {
                 self.freed(watched.cached.take_if(|cached| now >= cached.until));
             }
         }
-    }
-}
-
-impl Requests {
-    /// Looks up the key of a command whose primary is another member.
-    pub(super) fn look_up_near_cache(
-        &self,
-        routing: &Routing,
-        routed: RoutedCommand<'_>,
-        now: Millis,
-    ) -> NearCacheLookup {
-        let RoutedCommand { command, partition, args, may_use_near_cache, .. } = routed;
-        let [_, key] = args else { return NearCacheLookup::Cold };
-        // A queued request may be a write of the same client.
-        if !self.near_cache.is_on() || !command.is_get() || !may_use_near_cache || !self.queues.is_empty(partition) {
-            return NearCacheLookup::Cold;
-        }
-        let topology = routing.topology.as_ref().filter(|topology| topology.live.read_quorum <= 1);
-        let Some(topology) = topology else { return NearCacheLookup::Cold };
-        let assignment = topology.assignment(partition);
-        if assignment.primary() == routing.me {
-            return NearCacheLookup::Cold;
-        }
-        self.near_cache.read(partition, assignment.epoch, key, now)
     }
 }
 

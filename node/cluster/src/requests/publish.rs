@@ -7,10 +7,7 @@ use mizuya_store::{
     resp::Reply,
 };
 
-use super::{
-    Requests, RoutedCommand,
-    execute::{Execution, Requirements},
-};
+use super::{Execution, RoutedCommand, admission::Requirements};
 use crate::{
     call::CallContext,
     event::{Event, Publication},
@@ -35,37 +32,35 @@ pub(super) struct Published {
     paced_backlog: usize,
 }
 
-impl Requests {
-    #[cold]
-    pub(super) fn execute_publish(
-        origin: &Origin,
-        routed: RoutedCommand<'_>,
-        deadline: Millis,
-        cx: &mut CallContext<'_>,
-    ) -> Execution {
-        // A message is not stored, so its arguments need no memory.
-        let requirements = Requirements { access: Access::Write, may_grow: false, args: &[] };
-        let mut replica = match Self::admit(routed.partition, requirements, deadline, cx) {
-            Ok(replica) => replica,
-            Err(execution) => return execution,
-        };
-        let Published { reply, recipients, paced_backlog } = match publish(&mut replica, routed, cx) {
-            Ok(published) => published,
-            Err(error) => return Execution::Answered { reply: error, near_cache_ms: 0 },
-        };
-        let sequence = replica.last().sequence;
-        let reply = if recipients.backlog() > paced_backlog {
-            replica.events.pace(origin.clone(), reply, recipients.catch_up(paced_backlog), cx.now());
-            None
-        } else {
-            replica.answer_write(origin, reply, sequence, cx.now())
-        };
-        if reply.is_none() {
-            cx.schedule_replication(&mut replica);
-        }
-        replica.release_events(cx.effects);
-        Execution::of(reply)
+#[cold]
+pub(super) fn execute_publish(
+    origin: &Origin,
+    routed: RoutedCommand<'_>,
+    deadline: Millis,
+    cx: &mut CallContext<'_>,
+) -> Execution {
+    // A message is not stored, so its arguments need no memory.
+    let requirements = Requirements { access: Access::Write, may_grow: false, args: &[] };
+    let mut replica = match requirements.admit(routed.partition, deadline, cx) {
+        Ok(replica) => replica,
+        Err(execution) => return execution,
+    };
+    let Published { reply, recipients, paced_backlog } = match publish(&mut replica, routed, cx) {
+        Ok(published) => published,
+        Err(error) => return Execution::Answered { reply: error, near_cache_ms: 0 },
+    };
+    let sequence = replica.last().sequence;
+    let reply = if recipients.backlog() > paced_backlog {
+        replica.events.pace(origin.clone(), reply, recipients.catch_up(paced_backlog), cx.now());
+        None
+    } else {
+        replica.answer_write(origin, reply, sequence, cx.now())
+    };
+    if reply.is_none() {
+        cx.schedule_replication(&mut replica);
     }
+    replica.release_events(cx.effects);
+    Execution::of(reply)
 }
 
 /// Queues a message behind the partition's changes.

@@ -17,33 +17,20 @@ use mizuya_store::{
     clock::Millis,
     commands::request::{AttemptId, CallAction, KeySet},
     partition::Partition,
-    resp::{Declined, Reply},
 };
 use parking_lot::Mutex;
 
-use super::{Envelope, NOT_NOW, Requests, overloaded};
-use crate::{call::CallContext, membership::member::MemberName, origin::Origin, replica::errors::still_locked};
+use super::{Envelope, NOT_NOW, overloaded};
+use crate::{call::CallContext, membership::member::MemberName, origin::Origin, topology::Routing};
 
 /// Maximum number of queued requests in all partitions.
 const MAX_QUEUED: usize = 65_536;
-/// Nanoseconds of work after which the remaining queues wait for the next call, because the caller blocks timers and
-/// heartbeats.
-const MAX_WORK_PER_CALL: usize = 20_000_000;
-
 pub(super) struct Queued {
     pub(super) request: Envelope,
     /// The time at which the request fails if it is still queued.
     pub(super) deadline: Millis,
     /// The minimum topology counter that the request needs.
     pub(super) epoch: u64,
-}
-
-/// Why a request comes back from [`Requests::serve`].
-pub(super) enum NotServed {
-    /// No request of its partition can be served now.
-    Later(Queued),
-    /// The request waits for these keys, or with an empty set behind an earlier request of its connection.
-    Locked(Queued, KeySet),
 }
 
 /// The requests that wait for locks, in the order of arrival.
@@ -66,7 +53,7 @@ impl Waiters {
             && !mutant!("command_overtakes_a_waiter_of_its_connection")
     }
 
-    fn push(&mut self, queued: Queued, keys: KeySet, cx: &CallContext<'_>) {
+    pub(super) fn push(&mut self, queued: Queued, keys: KeySet, cx: &CallContext<'_>) {
         self.keys.extend(&keys);
         if queued.request.call().is_none() {
             self.connections.insert(queued.request.origin.connection(cx.shared.config.identity.generation));
@@ -75,9 +62,13 @@ impl Waiters {
     }
 
     /// Removes the `Lock` of a finished attempt, which would otherwise hold its keys for a whole lease.
-    fn remove(&mut self, attempt: AttemptId) -> Option<Queued> {
+    pub(super) fn remove(&mut self, attempt: AttemptId) -> Option<Queued> {
         let is_of_it = |(queued, _): &(Queued, _)| queued.request.call().is_some_and(|call| call.attempt == attempt);
         Some(self.requests.remove(self.requests.iter().position(is_of_it)?).0)
+    }
+
+    pub(super) fn into_requests(self) -> impl Iterator<Item = (Queued, KeySet)> {
+        self.requests.into_iter()
     }
 }
 
@@ -114,10 +105,10 @@ enum OpenForwards {
 
 /// A partition's queued requests. Each lane is in the order of arrival.
 #[derive(Default)]
-struct Lanes {
-    from_peers: VecDeque<Queued>,
-    from_clients: VecDeque<Queued>,
-    for_locks: Waiters,
+pub(super) struct Lanes {
+    pub(super) from_peers: VecDeque<Queued>,
+    pub(super) from_clients: VecDeque<Queued>,
+    pub(super) for_locks: Waiters,
 }
 
 impl Lanes {
@@ -132,12 +123,12 @@ impl Lanes {
 
     /// Queues a request until its partition is served. A call is declined instead, so that its owner releases its locks
     /// and retries.
-    fn keep(&mut self, queued: Queued, cx: &mut CallContext<'_>) {
+    pub(super) fn keep(&mut self, queued: Queued, cx: &mut CallContext<'_>) {
         if queued.request.keeps_order() { self.insert(queued) } else { cx.reply(queued.request.origin, NOT_NOW) }
     }
 
     /// Whether nothing is served before this request.
-    fn is_next(&self, queued: &Queued) -> bool {
+    pub(super) fn is_next(&self, queued: &Queued) -> bool {
         self.from_peers.is_empty() && (self.from_clients.is_empty() || is_from_peer(queued))
     }
 
@@ -146,6 +137,18 @@ impl Lanes {
         let lane = if is_from_peer(&queued) { &mut self.from_peers } else { &mut self.from_clients };
         let place = lane.partition_point(|other| other.request.order <= queued.request.order);
         lane.insert(place, queued);
+    }
+
+    /// Removes the requests whose deadline has passed, except those that wait for locks.
+    pub(super) fn remove_overdue(&mut self, now: Millis) -> Vec<Queued> {
+        let mut overdue = Vec::new();
+        for lane in self.in_order() {
+            let (late, rest): (VecDeque<_>, VecDeque<_>) =
+                std::mem::take(lane).into_iter().partition(|queued| now >= queued.deadline);
+            *lane = rest;
+            overdue.extend(late);
+        }
+        overdue
     }
 }
 
@@ -169,6 +172,11 @@ impl Queues {
     /// Whether forwards of this partition are without an answer.
     pub(super) fn has_forwards(&self, partition: Partition) -> bool {
         self.by_partition[partition.index()].forwards.load(Ordering::Acquire) > 0
+    }
+
+    /// Whether this member is the partition's primary in the topology, and no earlier request is waiting.
+    pub(super) fn can_execute_locally(&self, routing: &Routing, partition: Partition) -> bool {
+        routing.is_primary_of(partition) && self.is_empty(partition) && !self.has_forwards(partition)
     }
 
     /// Whether all of the partition's in-flight forwards went directly to `primary`.
@@ -221,7 +229,7 @@ impl Queues {
     }
 
     /// Changes a queue under its lock, and updates its length.
-    fn change<T>(&self, partition: Partition, change: impl FnOnce(&mut Lanes) -> T) -> T {
+    pub(super) fn change<T>(&self, partition: Partition, change: impl FnOnce(&mut Lanes) -> T) -> T {
         let queue = &self.by_partition[partition.index()];
         let mut lanes = queue.lanes.lock();
         let before = lanes.len();
@@ -232,149 +240,34 @@ impl Queues {
         result
     }
 
-    fn is_full(&self) -> bool {
+    pub(super) fn is_full(&self) -> bool {
         self.total.load(Ordering::Relaxed) >= MAX_QUEUED
-    }
-}
-
-impl Requests {
-    /// Serves a request after those that wait for its partition.
-    pub(super) fn serve_in_order(&self, queued: Queued, cx: &mut CallContext<'_>) {
-        if !self.queues.is_empty(queued.request.partition) || !queued.request.keeps_order() {
-            return self.serve_behind_queue(queued, cx);
-        }
-        match self.serve(queued, &Waiters::default(), cx) {
-            Ok(()) => {}
-            Err(NotServed::Later(queued)) => self.enqueue(queued, cx),
-            Err(NotServed::Locked(queued, _)) => self.serve_behind_queue(queued, cx),
-        }
-    }
-
-    /// Serves a request in order, under the queue's lock. Releasing a key lock takes the queue's lock too, so no waiter
-    /// misses a wakeup.
-    pub(super) fn serve_behind_queue(&self, queued: Queued, cx: &mut CallContext<'_>) {
-        let is_full = self.queues.is_full();
-        self.queues.change(queued.request.partition, |lanes| {
-            let last_call =
-                queued.request.call().filter(|call| matches!(call.action, CallAction::Commit | CallAction::Release));
-            let ends = last_call.is_some();
-            if let Some(lock) = last_call.and_then(|call| lanes.for_locks.remove(call.attempt)) {
-                cx.reply(lock.request.origin, Reply::Declined(Declined::Aborted));
-            }
-            // The requests before it may have been served meanwhile.
-            let is_next = lanes.is_next(&queued) || !queued.request.keeps_order();
-            let result = if is_next { self.serve(queued, &lanes.for_locks, cx) } else { Err(NotServed::Later(queued)) };
-            match result {
-                Ok(()) if ends => self.serve_waiters(lanes, cx),
-                Ok(()) => {}
-                Err(NotServed::Later(queued) | NotServed::Locked(queued, _)) if is_full => {
-                    cx.reply(queued.request.origin, overloaded());
-                }
-                Err(NotServed::Later(queued)) => lanes.keep(queued, cx),
-                Err(NotServed::Locked(queued, keys)) => lanes.for_locks.push(queued, keys, cx),
-            }
-        });
     }
 
     pub(super) fn enqueue(&self, queued: Queued, cx: &mut CallContext<'_>) {
-        if self.queues.is_full() {
+        if self.is_full() {
             return cx.reply(queued.request.origin, overloaded());
         }
         // No other code retries a `Release` that a broken stream has lost, and its keys would stay locked for a whole
         // lease.
         let is_release = queued.request.call().is_some_and(|call| call.action == CallAction::Release);
-        self.queues.change(queued.request.partition, |lanes| {
-            if is_release { lanes.insert(queued) } else { lanes.keep(queued, cx) }
-        });
+        self.change(
+            queued.request.partition,
+            |lanes| {
+                if is_release { lanes.insert(queued) } else { lanes.keep(queued, cx) }
+            },
+        );
     }
 
-    /// Serves the requests whose keys are no longer locked, and fails those that have timed out.
-    fn serve_waiters(&self, lanes: &mut Lanes, cx: &mut CallContext<'_>) {
-        let mut former = std::mem::take(&mut lanes.for_locks).requests.into_iter();
-        for (queued, keys) in former.by_ref() {
-            // A script would run up to its locked key once more. A `Lock` has to learn of a handover.
-            let is_locked = || cx.shared.partitions.lock(queued.request.partition).is_locked(&keys, cx.now());
-            let result = if keys.conflicts_with(&lanes.for_locks.keys) || queued.request.call().is_none() && is_locked()
-            {
-                Err(NotServed::Locked(queued, keys))
-            } else {
-                self.serve(queued, &lanes.for_locks, cx)
-            };
-            match result {
-                Ok(()) => {}
-                Err(NotServed::Locked(queued, _)) if cx.now() >= queued.deadline => {
-                    let is_call = queued.request.call().is_some();
-                    let reply = if is_call {
-                        Reply::Declined(Declined::Conflict)
-                    } else {
-                        still_locked(queued.request.partition)
-                    };
-                    cx.reply(queued.request.origin, reply);
-                }
-                Err(NotServed::Locked(queued, keys)) => lanes.for_locks.push(queued, keys, cx),
-                Err(NotServed::Later(queued)) => {
-                    lanes.keep(queued, cx);
-                    break;
-                }
-            }
-        }
-        former.for_each(|(queued, _)| lanes.keep(queued, cx));
+    /// Returns all partitions, beginning with the one whose queue is served first.
+    pub(super) fn partitions_in_turn(&self) -> impl Iterator<Item = Partition> {
+        let first = self.first.load(Ordering::Relaxed);
+        (first..self.by_partition.len()).chain(0..first).map(|number| Partition(number as u16))
     }
 
-    /// Serves the queued requests of all partitions, as far as possible.
-    pub(crate) fn serve_all_queues(&self, cx: &mut CallContext<'_>) {
-        let first = self.queues.first.load(Ordering::Relaxed);
-        for number in (first..self.queues.by_partition.len()).chain(0..first) {
-            let partition = Partition(number as u16);
-            if self.queues.is_empty(partition) {
-                continue;
-            }
-            if cx.effects.work > MAX_WORK_PER_CALL {
-                return self.queues.first.store(number, Ordering::Relaxed);
-            }
-            self.serve_queue(partition, cx);
-        }
-    }
-
-    /// A copy has confirmed changes, so the log may have capacity for the next write.
-    pub(crate) fn on_log_capacity(&self, partition: Partition, cx: &mut CallContext<'_>) {
-        if !self.queues.is_empty(partition) {
-            self.serve_queue(partition, cx);
-        }
-    }
-
-    /// Serves a partition's queued requests as far as possible, and fails those that have timed out.
-    pub(super) fn serve_queue(&self, partition: Partition, cx: &mut CallContext<'_>) {
-        let mut overdue = Vec::new();
-        self.queues.change(partition, |lanes| {
-            // Serve before checking deadlines: a request may be late only because this process was paused.
-            self.serve_waiters(lanes, cx);
-            let Lanes { from_peers, from_clients, for_locks } = lanes;
-            for lane in [from_peers, from_clients] {
-                while cx.effects.work <= MAX_WORK_PER_CALL
-                    && let Some(first) = lane.pop_front()
-                {
-                    match self.serve(first, for_locks, cx) {
-                        Ok(()) => {}
-                        Err(NotServed::Locked(first, keys)) => for_locks.push(first, keys, cx),
-                        Err(NotServed::Later(first)) => {
-                            lane.push_front(first);
-                            break;
-                        }
-                    }
-                }
-            }
-            for lane in lanes.in_order() {
-                let (late, rest): (VecDeque<_>, VecDeque<_>) =
-                    std::mem::take(lane).into_iter().partition(|queued| cx.now() >= queued.deadline);
-                *lane = rest;
-                overdue.extend(late);
-            }
-        });
-        for queued in overdue {
-            let reply = Self::timeout_error(partition, cx);
-            cx.reply(queued.request.origin, reply);
-        }
+    /// Makes [`Self::partitions_in_turn`] begin with this partition.
+    pub(super) fn resume_at(&self, partition: Partition) {
+        self.first.store(partition.index(), Ordering::Relaxed);
     }
 }
 

@@ -20,15 +20,15 @@ use mizuya_store::{
 use smallvec::SmallVec;
 
 use super::{
-    BatchContext, Requests, RoutedCommand,
-    execute::{Execution, Requirements},
-    transactions::{ExecutionBudget, Halt, Scope},
+    BatchContext, Execution, RoutedCommand,
+    admission::Requirements,
+    atomic::{ExecutionBudget, Halt, Scope},
+    execute::CommandRunner,
 };
 use crate::{
     call::{CallContext, Shared},
     effects::Effects,
     executor::{MAX_ATOMIC_SCRIPT_TIME, known_scripts::Locality},
-    origin::{Origin, RequestId},
     replica::{MAX_QUEUE_WAIT, Replica},
 };
 
@@ -50,74 +50,16 @@ struct Invocation<'a> {
     rights: Rights<'a>,
 }
 
-impl Requests {
-    /// Runs `EVAL` or a relative if this member is the primary of its keys, and the script has never needed another
-    /// partition.
-    pub(crate) fn try_local_script(
-        &self,
-        batch: &mut BatchContext,
-        request_id: RequestId,
-        routed: RoutedCommand<'_>,
-        permissions: Option<&[u8]>,
-        shared: &Shared,
-        effects: &mut Effects,
-    ) -> LocalScript {
-        let RoutedCommand { command, partition, database, args, .. } = routed;
-        if shared.executor.is_disabled || !self.can_execute_locally(&batch.routing, partition) {
-            return LocalScript::NeedsTask;
-        }
-        let known = shared.executor.known_scripts.called_by(command, args);
-        let Some(known) = known.filter(|known| known.stays_in_its_partition()) else { return LocalScript::NeedsTask };
-        // The task answers invalid calls.
-        let (Ok(arguments), Ok(access)) = (Arguments::parse(args), access_of(&known.source, command)) else {
-            return LocalScript::NeedsTask;
-        };
-        let invocation = Invocation { source: &known.source, arguments, rights: Rights { access, permissions } };
-        let mut words = SmallVec::<[&[u8]; 8]>::from_slice(&[invocation.source]);
-        words.extend_from_slice(arguments.keys);
-        words.extend_from_slice(arguments.args);
-        let requirements = Requirements { access, may_grow: true, args: &words };
-        let scope = Scope { origin: &Origin::Client(request_id), partition, database };
-        let cx = &mut batch.call(shared, effects);
-        let execution = Self::execute_atomically(scope, requirements, cx.clock + MAX_QUEUE_WAIT, cx, |replica, cx| {
-            replica.begin_undoable();
-            self.run_script(replica, scope, invocation, &mut ExecutionBudget::new(size_of_args(&words), cx), cx)
-        });
-        match execution {
-            Execution::Answered { reply: Reply::Declined(Declined::NeedsOtherPartitions), .. } => {
-                known.record_run(Locality::SeveralPartitions);
-                LocalScript::NeedsTask
-            }
-            Execution::Answered { reply, .. } => LocalScript::Answered(reply),
-            Execution::AwaitsCopies => LocalScript::AwaitsReplicas,
-            Execution::RetryUntil(_) | Execution::Locked(_) => LocalScript::NeedsTask,
-        }
-    }
-
-    /// Runs a script that a task or another member has sent.
-    pub(super) fn run_sent_script(
-        &self,
+impl Invocation<'_> {
+    fn run(
+        self,
         replica: &mut Replica,
         scope: Scope<'_>,
-        script: &Script,
         budget: &mut ExecutionBudget,
         cx: &mut CallContext<'_>,
     ) -> Result<Reply, Halt> {
-        let arguments = Arguments { keys: &borrow_args(&script.keys), args: &borrow_args(&script.args) };
-        let invocation = Invocation { source: &script.source, arguments, rights: script.into() };
-        self.run_script(replica, scope, invocation, budget, cx)
-    }
-
-    fn run_script(
-        &self,
-        replica: &mut Replica,
-        scope: Scope<'_>,
-        invocation: Invocation<'_>,
-        budget: &mut ExecutionBudget,
-        cx: &mut CallContext<'_>,
-    ) -> Result<Reply, Halt> {
-        let Scope { origin, partition, database } = scope;
-        let Invocation { source, arguments: Arguments { keys, args }, rights } = invocation;
+        let Scope { runner, partition, database } = scope;
+        let Invocation { source, arguments: Arguments { keys, args }, rights } = self;
         let executor = &cx.shared.executor;
         let clock = cx.clock;
         let mut calls = Calls::new(rights, database, executor.authorize(), &executor.default_map, || {
@@ -148,9 +90,60 @@ impl Requests {
             let database = calls.database;
             let routed = RoutedCommand { command, partition, database, args, hint: None, may_use_near_cache: false };
             let too_much = |_| Reply::error("ERR the script read or rewrote too much data and was aborted");
-            self.execute_step(replica, origin, routed, budget, cx).map_err(too_much)
+            budget.execute_step(replica, runner, routed, cx).map_err(too_much)
         });
         cx.effects.work += ran.work;
         ran.result.map_err(|reply| locked.map_or(Halt::Failed(reply), Halt::Locked))
     }
+}
+
+/// Runs `EVAL` or a relative from the client's buffer, unless the script has ever needed another partition.
+pub(super) fn run_local_script(
+    runner: CommandRunner<'_>,
+    batch: &mut BatchContext,
+    routed: RoutedCommand<'_>,
+    permissions: Option<&[u8]>,
+    shared: &Shared,
+    effects: &mut Effects,
+) -> LocalScript {
+    let RoutedCommand { command, partition, database, args, .. } = routed;
+    let known = shared.executor.known_scripts.called_by(command, args);
+    let Some(known) = known.filter(|known| known.stays_in_its_partition()) else { return LocalScript::NeedsTask };
+    // The task answers invalid calls.
+    let (Ok(arguments), Ok(access)) = (Arguments::parse(args), access_of(&known.source, command)) else {
+        return LocalScript::NeedsTask;
+    };
+    let invocation = Invocation { source: &known.source, arguments, rights: Rights { access, permissions } };
+    let mut words = SmallVec::<[&[u8]; 8]>::from_slice(&[invocation.source]);
+    words.extend_from_slice(arguments.keys);
+    words.extend_from_slice(arguments.args);
+    let requirements = Requirements { access, may_grow: true, args: &words };
+    let scope = Scope { runner, partition, database };
+    let cx = &mut batch.call(shared, effects);
+    let execution = scope.execute_atomically(requirements, cx.clock + MAX_QUEUE_WAIT, cx, |replica, cx| {
+        replica.begin_undoable();
+        invocation.run(replica, scope, &mut ExecutionBudget::new(size_of_args(&words), cx), cx)
+    });
+    match execution {
+        Execution::Answered { reply: Reply::Declined(Declined::NeedsOtherPartitions), .. } => {
+            known.record_run(Locality::SeveralPartitions);
+            LocalScript::NeedsTask
+        }
+        Execution::Answered { reply, .. } => LocalScript::Answered(reply),
+        Execution::AwaitsCopies => LocalScript::AwaitsReplicas,
+        Execution::RetryUntil(_) | Execution::Locked(_) => LocalScript::NeedsTask,
+    }
+}
+
+/// Runs a script that a task or another member has sent.
+pub(super) fn run_sent_script(
+    replica: &mut Replica,
+    scope: Scope<'_>,
+    script: &Script,
+    budget: &mut ExecutionBudget,
+    cx: &mut CallContext<'_>,
+) -> Result<Reply, Halt> {
+    let arguments = Arguments { keys: &borrow_args(&script.keys), args: &borrow_args(&script.args) };
+    let invocation = Invocation { source: &script.source, arguments, rights: script.into() };
+    invocation.run(replica, scope, budget, cx)
 }

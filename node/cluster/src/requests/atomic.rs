@@ -1,0 +1,147 @@
+//! What transactions, scripts and the steps of isolated commands share: they run several commands under one partition's
+//! lock, within a budget, and their changes are replicated together or undone (rule C3, several keys; rule C6,
+//! scripts).
+
+use mizuya_store::{
+    clock::Millis,
+    commands::{
+        Access, Database, MAX_WORK, command_table,
+        request::{KeySet, size_of_args},
+        transaction::MAX_PROCESSED_BYTES,
+    },
+    entries::mix,
+    partition::Partition,
+    resp::{Declined, Reply},
+};
+
+use super::{Execution, RoutedCommand, admission::Requirements, execute::CommandRunner, publish::publish};
+use crate::{call::CallContext, origin::Origin, replica::Replica};
+
+/// Why a transaction or script has not run to its end.
+pub(super) enum Halt {
+    /// It has to wait for these keys (rule X6, waiters).
+    Locked(KeySet),
+    /// It failed or was declined, with this reply.
+    Failed(Reply),
+}
+
+impl Halt {
+    pub(super) const TOO_LARGE: Self = Self::Failed(Reply::Declined(Declined::TooLarge));
+}
+
+/// Where the commands of a transaction or script run, and for whom.
+#[derive(Clone, Copy)]
+pub(super) struct Scope<'a> {
+    pub(super) runner: CommandRunner<'a>,
+    pub(super) partition: Partition,
+    pub(super) database: Database,
+}
+
+impl Scope<'_> {
+    /// Calls `run` under the partition's lock. Its changes are replicated together, or undone if it halts.
+    pub(super) fn execute_atomically(
+        self,
+        requirements: Requirements<'_>,
+        deadline: Millis,
+        cx: &mut CallContext<'_>,
+        run: impl FnOnce(&mut Replica, &mut CallContext<'_>) -> Result<Reply, Halt>,
+    ) -> Execution {
+        let origin = self.runner.origin;
+        let mut replica = match requirements.admit(self.partition, deadline, cx) {
+            Ok(replica) => replica,
+            Err(execution) => return execution,
+        };
+        let before = replica.last().sequence;
+        let result = run(&mut replica, cx);
+        if result.is_err() && !mutant!("stopped_script_keeps_its_changes") {
+            cx.shared.partitions.accounted(&mut replica, Replica::undo_changes);
+        }
+        replica.keep_changes();
+        match result {
+            Err(Halt::Locked(keys)) => Execution::Locked(keys),
+            Err(Halt::Failed(reply)) => Execution::Answered { reply, near_cache_ms: 0 },
+            Ok(reply) if requirements.access == Access::Read && replica.last().sequence == before => {
+                let reply = replica.answer_read(origin, reply, cx.now());
+                if reply.is_none() {
+                    cx.schedule_replication(&mut replica);
+                }
+                Execution::of(reply)
+            }
+            Ok(reply) => Execution::of(answer_together(&mut replica, origin, reply, before, cx)),
+        }
+    }
+}
+
+/// The resources that a transaction or script has used. They are limited, because other clients of the partition wait
+/// (rule M3, short work).
+pub(super) struct ExecutionBudget {
+    pub(super) reply_bytes: usize,
+    written_bytes: usize,
+    /// Writes up to the request's own size don't count, because the client's values are in memory already.
+    request_bytes: usize,
+    work_before: usize,
+}
+
+impl ExecutionBudget {
+    pub(super) fn new(request_bytes: usize, cx: &CallContext<'_>) -> Self {
+        Self { reply_bytes: 0, written_bytes: 0, request_bytes, work_before: cx.effects.work }
+    }
+
+    pub(super) fn is_used_up(&self, cx: &CallContext<'_>) -> bool {
+        let bytes = self.reply_bytes + self.written_bytes.saturating_sub(self.request_bytes);
+        bytes > MAX_PROCESSED_BYTES || cx.effects.work - self.work_before > MAX_WORK
+    }
+
+    /// Executes one command of a transaction or script and counts its cost, unless the budget is exhausted.
+    pub(super) fn execute_step(
+        &mut self,
+        replica: &mut Replica,
+        runner: CommandRunner<'_>,
+        routed: RoutedCommand<'_>,
+        cx: &mut CallContext<'_>,
+    ) -> Result<Reply, Halt> {
+        let RoutedCommand { command, args, .. } = routed;
+        if self.is_used_up(cx) {
+            return Err(Halt::TOO_LARGE);
+        }
+        if command.is_publish() {
+            self.written_bytes += size_of_args(args);
+            return Ok(publish(replica, routed, cx).map_or_else(|error| error, |published| published.reply));
+        }
+        // Each command needs its own random number.
+        cx.random = mix(cx.random);
+        if command.is_mget()
+            && let Some(get) = command_table::find(b"get")
+        {
+            // Read the keys one by one, because the command may name a long value many times.
+            let read = |key: &&[u8]| {
+                let one = RoutedCommand { command: get, args: &[&b"get"[..], *key], ..routed };
+                let reply = self.execute_step(replica, runner, one, cx)?;
+                Ok(if reply.is_error() { Reply::Nil } else { reply })
+            };
+            return args[1..].iter().map(read).collect::<Result<_, _>>().map(Reply::Array);
+        }
+        let hint = cx.shared.partitions.hint_for(command, routed.database, args);
+        let done = runner.execute_on_store(replica, RoutedCommand { hint, ..routed }, None, cx);
+        if done.last_change.is_some() {
+            // Keys take memory, too.
+            self.written_bytes += done.written.max(size_of_args(args));
+        }
+        self.reply_bytes += done.reply.size_hint();
+        Ok(done.reply)
+    }
+}
+
+/// Replicates the changes after `before` atomically (rule W11, batches), and makes the reply wait for them.
+pub(super) fn answer_together(
+    replica: &mut Replica,
+    origin: &Origin,
+    reply: Reply,
+    before: u64,
+    cx: &mut CallContext<'_>,
+) -> Option<Reply> {
+    cx.schedule_replication(replica);
+    replica.mark_atomic_since(before);
+    let last = mutant!("transaction_is_answered_before_a_copy_has_it", replica.last().sequence, before);
+    replica.answer_write(origin, reply, last, cx.now())
+}

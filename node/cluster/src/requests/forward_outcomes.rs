@@ -1,0 +1,153 @@
+//! Ends this member's forwards: with a reply, a returned request, a broken stream or a timeout (rules F1, F2 and F3,
+//! forwarding).
+
+use bytes::Bytes;
+use mizuya_store::{
+    commands::Access,
+    partition::Partition,
+    resp::{DecodeError, Reply},
+};
+use parking_lot::Mutex;
+
+use super::{
+    delayed::Delayed,
+    forward_table::{Forwards, Open},
+    long_replies::RemoteReply,
+    near_cache::NearCache,
+    queue::{Queued, Queues},
+};
+use crate::{
+    call::CallContext,
+    effects::LongReply,
+    forward_batch::ReplyBatch,
+    membership::member::MemberName,
+    origin::{Origin, RequestId},
+    replica::{
+        MAX_QUEUE_WAIT,
+        errors::{not_begun, outcome_unknown, stream_broke},
+    },
+};
+
+/// Removes forwards that have ended, and answers their requests or queues them again.
+pub(super) struct OutcomeHandler<'a> {
+    pub(super) forwards: &'a Mutex<Forwards>,
+    pub(super) queues: &'a Queues,
+    pub(super) near_cache: &'a NearCache,
+    pub(super) delayed: &'a Delayed,
+}
+
+impl OutcomeHandler<'_> {
+    /// Handles a reply. Like the handlers of the other outcomes, returns the partition if later requests may be waiting
+    /// for this forward.
+    pub(super) fn receive_reply(
+        &self,
+        id: u64,
+        bytes: &Bytes,
+        near_cache_ms: u64,
+        cx: &mut CallContext<'_>,
+    ) -> Option<Partition> {
+        let mut forwards = self.forwards.lock();
+        let open = forwards.remove(id);
+        let remote = forwards.remote.remove(id);
+        drop(forwards);
+        let reply = Reply::from_resp3(bytes).unwrap_or_else(unreadable_reply);
+        if let Some(remote) = remote {
+            // The primary dropped the buffered reply to free memory.
+            let partition = remote.request.partition;
+            let was_executed = remote.request.access() == Access::Write;
+            cx.reply(remote.request.origin, if was_executed { outcome_unknown(partition) } else { reply });
+            return None;
+        }
+        let Open { request, read, .. } = open?;
+        if let Some(read) = &read {
+            self.near_cache.read_answered(&request, read, &reply, near_cache_ms, cx.shared);
+        }
+        let partition = request.keeps_order().then_some(request.partition);
+        self.delayed.reply_or_retry(request, reply, 0, cx);
+        partition
+    }
+
+    pub(super) fn receive_buffered(&self, id: u64, bytes: u64, cx: &mut CallContext<'_>) -> Option<Partition> {
+        let mut forwards = self.forwards.lock();
+        let Open { request, via, since, read, .. } = forwards.remove(id)?;
+        let partition = request.keeps_order().then_some(request.partition);
+        if let Some(read) = &read {
+            self.near_cache.read_answered(&request, read, &Reply::Nil, 0, cx.shared);
+        }
+        if let Origin::Client(request_id) = request.origin {
+            // Under the same lock, so that the request never stops counting as in flight.
+            forwards.remote.add(id, RemoteReply { request, request_id, via, since, rest: bytes, is_begun: false });
+            cx.effects.long_replies.push((request_id, LongReply::Remote { id, bytes }));
+        }
+        partition
+    }
+
+    pub(super) fn queue_again(&self, id: u64, epoch: u64, cx: &mut CallContext<'_>) -> Option<Partition> {
+        let Open { request, may_wait_until, .. } = self.forwards.lock().remove(id)?;
+        let partition = request.keeps_order().then_some(request.partition);
+        let deadline = if request.relayed { may_wait_until } else { cx.clock + MAX_QUEUE_WAIT };
+        self.queues.enqueue(Queued { request, deadline, epoch }, cx);
+        partition
+    }
+
+    /// Removes the batched commands that these replies answer. Calls `each` for every reply in order, while the
+    /// forwards are locked, with `None` if the reply belongs to no unanswered batched command.
+    pub(super) fn remove_batched(&self, replies: &ReplyBatch, mut each: impl FnMut(Option<(RequestId, Partition)>)) {
+        self.forwards.lock().remove_batched(replies.replies().map(|(id, _)| id), |found| {
+            each(found.map(|(batch, index)| {
+                let entry = &batch.commands.entries[index];
+                if let Some(read) = batch.for_near_cache(index).filter(|_| entry.command.is_get()) {
+                    self.near_cache.answered(batch.commands.decode(index).args[1], &read, None);
+                }
+                (entry.request_id, entry.partition)
+            }));
+        });
+    }
+
+    /// Handles the loss of the stream to a peer. In-flight writes have an unknown outcome. Reads are retried where that
+    /// is safe.
+    pub(super) fn stream_broke(&self, peer: &MemberName, cx: &mut CallContext<'_>) {
+        let mut forwards = self.forwards.lock();
+        forwards.unbatch_sent_to(peer);
+        let Forwards { open, remote, later_writes, credits, .. } = &mut *forwards;
+        let mut lost = remote.lose(peer, later_writes, cx);
+        let mut partitions = Vec::new();
+        for (id, open) in open.extract_if(.., |_, open| open.via == *peer) {
+            credits.release(open.reply_credit);
+            partitions.extend(open.request.keeps_order().then_some(open.request.partition));
+            lost.push((later_writes.may_repeat(id, &open.request), open.request));
+        }
+        drop(forwards);
+        for (may_repeat, request) in lost {
+            if may_repeat {
+                let deadline = cx.clock + MAX_QUEUE_WAIT;
+                self.queues.enqueue(Queued { request, deadline, epoch: 0 }, cx);
+            } else {
+                // Nothing of an attempt is written before its commit.
+                let is_private = request.call().is_some() && request.access() == Access::Read;
+                cx.reply(request.origin, if is_private { stream_broke } else { outcome_unknown }(request.partition));
+            }
+        }
+        for partition in partitions {
+            self.queues.forward_ended(partition);
+        }
+    }
+
+    pub(super) fn give_up_late_forwards(&self, cx: &mut CallContext<'_>) {
+        let late = self.forwards.lock().remove_late(cx.now());
+        for Open { request, .. } in late {
+            if request.keeps_order() {
+                self.queues.forward_ended(request.partition);
+            }
+            let reply = match request.access() {
+                Access::Read => not_begun(request.partition),
+                Access::Write => outcome_unknown(request.partition),
+            };
+            cx.reply(request.origin, reply);
+        }
+    }
+}
+
+pub(super) fn unreadable_reply(error: DecodeError) -> Reply {
+    Reply::Error(format!("OUTCOMEUNKNOWN the primary sent an unreadable reply: {error}"))
+}

@@ -1,0 +1,166 @@
+//! The entry points for other members' messages: their forwarded requests, and the outcomes of this member's forwards.
+
+use bytes::Bytes;
+use mizuya_store::{commands::request::Request, partition::Partition, resp::Reply};
+use smallvec::SmallVec;
+
+use super::{
+    Envelope, Requests, command_in, execute_batch::BatchRun, forward_outcomes::unreadable_reply, queue::Queued,
+};
+use crate::{
+    call::CallContext,
+    forward_batch::{ForwardBatch, ReplyBatch},
+    membership::member::MemberName,
+    message::{Forward, Forwarded, Message},
+    origin::{Origin, RequestId},
+    replica::MAX_QUEUE_WAIT,
+};
+
+impl Requests {
+    /// Handles a command that another member has forwarded.
+    pub(crate) fn receive_forward(&self, from: &MemberName, forward: Forward, cx: &mut CallContext<'_>) {
+        let Forward {
+            id,
+            epoch,
+            hops,
+            partition,
+            database,
+            body,
+            wants_near_cache,
+            reply_credit,
+            request,
+            connection,
+            no_touch,
+        } = forward;
+        let origin = Origin::Peer {
+            name: from.clone(),
+            id,
+            hops,
+            wants_near_cache,
+            reply_credit,
+            request,
+            connection,
+            no_touch,
+        };
+        let own_epoch = cx.shared.view.routing().epoch;
+        if cx.shared.partitions.get(partition).is_none() || matches!(&body, Request::Command(args) if args.is_empty()) {
+            return cx.send(from, Message::Forwarded { id, outcome: Forwarded::NotExecuted(own_epoch) });
+        }
+        let request = Envelope { database, ..self.envelope(origin, partition, command_in(&body), body) };
+        // Earlier requests are being returned to the sender, and this request must not overtake them.
+        if let Some(needed) = self.queues.needed_by(partition, from, epoch)
+            && request.keeps_order()
+            && !mutant!("later_forward_overtakes_a_returned_one")
+        {
+            return self.forwarder().not_executed(request, needed, cx);
+        }
+        if own_epoch < epoch {
+            cx.send(from, Message::TopologyWanted);
+        }
+        let deadline = cx.clock + MAX_QUEUE_WAIT;
+        // A commit can't wait for a topology, and needs none: its partition doesn't move while it has locks.
+        let epoch = if request.keeps_order() { epoch } else { 0 };
+        self.serve_in_order(Queued { request, deadline, epoch }, cx);
+    }
+
+    /// Executes a batch. Returns its remainder if it is time to yield to other work (rule M3, short work).
+    pub(crate) fn receive_batch(
+        &self,
+        from: &MemberName,
+        batch: &ForwardBatch,
+        cx: &mut CallContext<'_>,
+    ) -> Option<ForwardBatch> {
+        let mut run = BatchRun::new(from, batch, &self.queues, &self.near_cache, &self.no_touch, cx);
+        let rest = self.execute_batch(&mut run);
+        run.send_replies();
+        rest
+    }
+
+    fn execute_batch(&self, run: &mut BatchRun<'_>) -> Option<ForwardBatch> {
+        let batch = run.batch;
+        // With equal topologies, no earlier command of the sender is being returned to it (rule F2, order of commands).
+        let mut stays_batched = run.context.epoch() == batch.epoch;
+        let mut input = &batch.commands[..];
+        let mut id = batch.first_id;
+        let mut group = SmallVec::new();
+        loop {
+            run.read_group(input, &mut group);
+            if group.is_empty() {
+                return None;
+            }
+            for received in &group {
+                if stays_batched && !run.execute(id, received) {
+                    stays_batched = false;
+                    if mutant!("half_executed_batch_is_unbatched_as_a_whole") && id != batch.first_id {
+                        return Some(ForwardBatch { epoch: batch.epoch - 1, ..batch.clone() });
+                    }
+                }
+                if !stays_batched {
+                    let forward = run.unbatch(id, received);
+                    self.receive_forward(run.from, forward, &mut run.context.call(run.shared, run.effects));
+                }
+                id = id.wrapping_add(1);
+                input = received.rest;
+                if run.effects.exceeds_time_slice() && !input.is_empty() {
+                    return Some(ForwardBatch { first_id: id, commands: batch.commands.slice_ref(input), ..*batch });
+                }
+            }
+        }
+    }
+
+    /// Handles the outcome of one of this member's forwards.
+    pub(crate) fn receive_outcome(&self, id: u64, outcome: Forwarded, cx: &mut CallContext<'_>) {
+        let answered = match outcome {
+            Forwarded::Piece(bytes) => return self.forwards.lock().remote.receive_piece(id, bytes, cx.effects),
+            Forwarded::Buffered(bytes) => self.outcomes().receive_buffered(id, bytes, cx),
+            Forwarded::Reply { bytes, near_cache_ms } => self.outcomes().receive_reply(id, &bytes, near_cache_ms, cx),
+            Forwarded::NotExecuted(epoch) => self.outcomes().queue_again(id, epoch, cx),
+        };
+        // Last, so that no later request overtakes one that was queued again.
+        if let Some(partition) = answered {
+            self.forward_ended(partition, cx);
+        }
+    }
+
+    /// Passes short replies on to their clients.
+    pub(crate) fn receive_replies(&self, replies: &ReplyBatch, cx: &mut CallContext<'_>) {
+        // Replies are decoded later, because every thread needs this lock.
+        let mut batched: SmallVec<[Option<(RequestId, Partition)>; 32]> = SmallVec::new();
+        self.outcomes().remove_batched(replies, |found| batched.push(found));
+        cx.effects.replies.reserve(batched.len());
+        for ((id, encoded), batched) in replies.replies().zip(batched) {
+            if let Some((request_id, partition)) = batched {
+                let reply = Reply::from_resp3_in(&replies.0, encoded).unwrap_or_else(unreadable_reply);
+                cx.effects.replies.push((request_id, reply));
+                self.forward_ended(partition, cx);
+            } else {
+                self.receive_outcome(
+                    id,
+                    Forwarded::Reply { bytes: replies.0.slice_ref(encoded), near_cache_ms: 0 },
+                    cx,
+                );
+            }
+        }
+    }
+
+    /// Serves the requests that have waited for the partition's last forward.
+    fn forward_ended(&self, partition: Partition, cx: &mut CallContext<'_>) {
+        if self.queues.forward_ended(partition) && !self.queues.is_empty(partition) {
+            self.serve_queue(partition, cx);
+        }
+    }
+
+    /// Handles a primary's notice that a key has changed, or all keys for `None` (rule C4, near cache).
+    pub(crate) fn invalidate_near_cache(&self, partition: Partition, key: Option<&Bytes>, cx: &CallContext<'_>) {
+        if cx.shared.partitions.get(partition).is_some() {
+            // Reads that are already in flight may have been executed before the change.
+            let next = self.forwards.lock().sent() + 1;
+            self.near_cache.end(partition, key.map(|key| &key[..]), next);
+        }
+    }
+
+    /// Handles the loss of the stream to a peer.
+    pub(crate) fn stream_broke(&self, peer: &MemberName, cx: &mut CallContext<'_>) {
+        self.outcomes().stream_broke(peer, cx);
+    }
+}

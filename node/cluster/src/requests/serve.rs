@@ -1,0 +1,225 @@
+//! Decides where a request goes: it is executed here, forwarded to its primary, or left in its partition's
+//! [queue](super::queue). Queued requests are tried again in order (rule F2, order of commands).
+
+use mizuya_store::{
+    commands::request::{CallAction, KeySet, Request},
+    partition::Partition,
+    resp::{Declined, OutputBuffer, Reply},
+};
+
+use super::{
+    Execution, Requests, SMALL_REPLY,
+    calls::RoutedCall,
+    forward::Owner,
+    overloaded,
+    queue::{Lanes, Queued, Waiters},
+    transactions::execute_together,
+};
+use crate::{
+    call::CallContext,
+    origin::Origin,
+    problems,
+    replica::errors::{copies_behind, not_begun, still_locked},
+};
+
+/// Nanoseconds of work after which the remaining queues wait for the next call, because the caller blocks timers and
+/// heartbeats.
+const MAX_WORK_PER_CALL: usize = 20_000_000;
+
+/// Why a request comes back from [`Requests::serve`].
+enum NotServed {
+    /// No request of its partition can be served now.
+    Later(Queued),
+    /// The request waits for these keys, or with an empty set behind an earlier request of its connection.
+    Locked(Queued, KeySet),
+}
+
+impl Requests {
+    /// Serves a request after those that wait for its partition.
+    pub(super) fn serve_in_order(&self, queued: Queued, cx: &mut CallContext<'_>) {
+        if !self.queues.is_empty(queued.request.partition) || !queued.request.keeps_order() {
+            return self.serve_behind_queue(queued, cx);
+        }
+        match self.serve(queued, &Waiters::default(), cx) {
+            Ok(()) => {}
+            Err(NotServed::Later(queued)) => self.queues.enqueue(queued, cx),
+            Err(NotServed::Locked(queued, _)) => self.serve_behind_queue(queued, cx),
+        }
+    }
+
+    /// Serves a request in order, under the queue's lock. Releasing a key lock takes the queue's lock too, so no waiter
+    /// misses a wakeup.
+    pub(super) fn serve_behind_queue(&self, queued: Queued, cx: &mut CallContext<'_>) {
+        let is_full = self.queues.is_full();
+        self.queues.change(queued.request.partition, |lanes| {
+            let last_call =
+                queued.request.call().filter(|call| matches!(call.action, CallAction::Commit | CallAction::Release));
+            let ends = last_call.is_some();
+            if let Some(lock) = last_call.and_then(|call| lanes.for_locks.remove(call.attempt)) {
+                cx.reply(lock.request.origin, Reply::Declined(Declined::Aborted));
+            }
+            // The requests before it may have been served meanwhile.
+            let is_next = lanes.is_next(&queued) || !queued.request.keeps_order();
+            let result = if is_next { self.serve(queued, &lanes.for_locks, cx) } else { Err(NotServed::Later(queued)) };
+            match result {
+                Ok(()) if ends => self.serve_waiters(lanes, cx),
+                Ok(()) => {}
+                Err(NotServed::Later(queued) | NotServed::Locked(queued, _)) if is_full => {
+                    cx.reply(queued.request.origin, overloaded());
+                }
+                Err(NotServed::Later(queued)) => lanes.keep(queued, cx),
+                Err(NotServed::Locked(queued, keys)) => lanes.for_locks.push(queued, keys, cx),
+            }
+        });
+    }
+
+    /// Executes or forwards a request if possible, and otherwise gives it back. `waiters` are the earlier requests that
+    /// wait for locks.
+    #[expect(clippy::result_large_err, reason = "the request is given back, which a box would make slower")]
+    fn serve(&self, queued: Queued, waiters: &Waiters, cx: &mut CallContext<'_>) -> Result<(), NotServed> {
+        let partition = queued.request.partition;
+        let routing = cx.shared.view.routing();
+        let topology = routing.topology.as_ref().filter(|_| routing.epoch >= queued.epoch);
+        let Some(topology) = topology else { return Err(NotServed::Later(queued)) };
+        let assignment = topology.assignment(partition);
+        let Some(primary) = assignment.primary() else { return Err(NotServed::Later(queued)) };
+        if Some(primary) != routing.me {
+            let Some(member) = topology.member(primary) else { return Err(NotServed::Later(queued)) };
+            let owner = Owner { primary: member.name.clone(), since: assignment.epoch, epoch: routing.epoch };
+            return self.forwarder().forward(queued, owner, cx).map_err(NotServed::Later);
+        }
+        if queued.request.keeps_order() {
+            // Earlier requests went to a former primary, and are still in flight (rule F2, order of commands).
+            if self.queues.has_forwards(partition) && matches!(queued.request.origin, Origin::Client(_)) {
+                return Err(NotServed::Later(queued));
+            }
+            if waiters.has_connection_of(&queued.request, cx) {
+                return Err(NotServed::Locked(queued, KeySet::default()));
+            }
+        }
+        let mut encoded = OutputBuffer::for_peer(SMALL_REPLY);
+        let runner = self.runner(&queued.request.origin);
+        let execution = match &queued.request.body {
+            Request::Command(_) => runner.execute_queued(&queued, &self.near_cache, &mut encoded, cx),
+            Request::Script(_) | Request::Transaction(_) => execute_together(runner, &queued, cx),
+            Request::Call(call) => RoutedCall { runner, partition, call, wanted: waiters.keys() }.execute(cx),
+            Request::KillScripts => {
+                Execution::Answered { reply: cx.shared.executor.running_scripts.kill(), near_cache_ms: 0 }
+            }
+        };
+        match execution {
+            Execution::Answered { reply: Reply::Written, near_cache_ms } => {
+                cx.shared.outboxes.reply_encoded(queued.request.origin, encoded, near_cache_ms, cx.effects);
+            }
+            Execution::Answered { reply, near_cache_ms } => {
+                self.delayed.reply_or_retry(queued.request, reply, near_cache_ms, cx)
+            }
+            Execution::AwaitsCopies => {}
+            Execution::RetryUntil(deadline) => return Err(NotServed::Later(Queued { deadline, ..queued })),
+            Execution::Locked(keys) => return Err(NotServed::Locked(queued, keys)),
+        }
+        Ok(())
+    }
+
+    /// Serves the requests whose keys are no longer locked, and fails those that have timed out.
+    fn serve_waiters(&self, lanes: &mut Lanes, cx: &mut CallContext<'_>) {
+        let mut former = std::mem::take(&mut lanes.for_locks).into_requests();
+        for (queued, keys) in former.by_ref() {
+            // A script would run up to its locked key once more. A `Lock` has to learn of a handover.
+            let is_locked = || cx.shared.partitions.lock(queued.request.partition).is_locked(&keys, cx.now());
+            let result =
+                if keys.conflicts_with(lanes.for_locks.keys()) || queued.request.call().is_none() && is_locked() {
+                    Err(NotServed::Locked(queued, keys))
+                } else {
+                    self.serve(queued, &lanes.for_locks, cx)
+                };
+            match result {
+                Ok(()) => {}
+                Err(NotServed::Locked(queued, _)) if cx.now() >= queued.deadline => {
+                    let is_call = queued.request.call().is_some();
+                    let reply = if is_call {
+                        Reply::Declined(Declined::Conflict)
+                    } else {
+                        still_locked(queued.request.partition)
+                    };
+                    cx.reply(queued.request.origin, reply);
+                }
+                Err(NotServed::Locked(queued, keys)) => lanes.for_locks.push(queued, keys, cx),
+                Err(NotServed::Later(queued)) => {
+                    lanes.keep(queued, cx);
+                    break;
+                }
+            }
+        }
+        former.for_each(|(queued, _)| lanes.keep(queued, cx));
+    }
+
+    /// Serves the queued requests of all partitions, as far as possible.
+    pub(crate) fn serve_all_queues(&self, cx: &mut CallContext<'_>) {
+        for partition in self.queues.partitions_in_turn() {
+            if self.queues.is_empty(partition) {
+                continue;
+            }
+            if cx.effects.work > MAX_WORK_PER_CALL {
+                return self.queues.resume_at(partition);
+            }
+            self.serve_queue(partition, cx);
+        }
+    }
+
+    /// A copy has confirmed changes, so the log may have capacity for the next write.
+    pub(crate) fn on_log_capacity(&self, partition: Partition, cx: &mut CallContext<'_>) {
+        if !self.queues.is_empty(partition) {
+            self.serve_queue(partition, cx);
+        }
+    }
+
+    /// Serves a partition's queued requests as far as possible, and fails those that have timed out.
+    pub(super) fn serve_queue(&self, partition: Partition, cx: &mut CallContext<'_>) {
+        let overdue = self.queues.change(partition, |lanes| {
+            // Serve before checking deadlines: a request may be late only because this process was paused.
+            self.serve_waiters(lanes, cx);
+            let Lanes { from_peers, from_clients, for_locks } = lanes;
+            for lane in [from_peers, from_clients] {
+                while cx.effects.work <= MAX_WORK_PER_CALL
+                    && let Some(first) = lane.pop_front()
+                {
+                    match self.serve(first, for_locks, cx) {
+                        Ok(()) => {}
+                        Err(NotServed::Locked(first, keys)) => for_locks.push(first, keys, cx),
+                        Err(NotServed::Later(first)) => {
+                            lane.push_front(first);
+                            break;
+                        }
+                    }
+                }
+            }
+            lanes.remove_overdue(cx.now())
+        });
+        for queued in overdue {
+            let reply = timeout_error(partition, cx);
+            cx.reply(queued.request.origin, reply);
+        }
+    }
+}
+
+/// Returns the error for a command whose partition was unavailable until its deadline.
+fn timeout_error(partition: Partition, cx: &CallContext<'_>) -> Reply {
+    let routing = cx.shared.view.routing();
+    let Some(topology) = &routing.topology else {
+        return Reply::Error(
+            "LOADING the node is not a member of a cluster yet; see /readyz for the reason".to_owned(),
+        );
+    };
+    if cx.shared.view.has_lease(cx.now()) {
+        if cx.shared.partitions.is_growing_too_fast() {
+            return Reply::error(
+                "OVERLOADED not executed: large values are written faster than memory is freed; try again later",
+            );
+        }
+        let is_behind = !cx.shared.partitions.lock(partition).has_log_capacity(cx.shared.partitions.log_limit());
+        return if is_behind { copies_behind(partition) } else { not_begun(partition) };
+    }
+    let needed = problems::needed(topology);
+    Reply::Error(format!("CLUSTERQUORUM no quorum: {needed} must be reachable; see the status page"))
+}
