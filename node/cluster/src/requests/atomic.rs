@@ -132,7 +132,7 @@ impl ExecutionBudget {
     }
 }
 
-/// Replicates the changes after `before` atomically (rule W11, batches), and makes the reply wait for them.
+/// Replicates the changes after `before` atomically (rule W11, atomicity), and makes the reply wait for them.
 pub(super) fn answer_together(
     replica: &mut Replica,
     origin: &Origin,

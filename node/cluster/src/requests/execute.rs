@@ -131,7 +131,7 @@ impl CommandRunner<'_> {
         let before = replica.last().sequence;
         let Executed { reply, last_change, changes, .. } = self.execute_on_store(replica, routed, writer, cx);
         if let Some(sequence) = last_change {
-            // `SMOVE` removes and adds: a promoted replica must have both changes or neither (rule W11, batches).
+            // `SMOVE` removes and adds: a promoted replica must have both changes or neither (rule W11, atomicity).
             if changes > 1 && !mutant!("copy_gets_a_part_of_a_command") {
                 replica.mark_atomic_since(before);
             }
