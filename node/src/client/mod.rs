@@ -6,7 +6,8 @@
 //! 2. [`connection`] reads bytes from the socket, and writes the replies to it.
 //! 3. [`session`] works on what was read. Its files are in the same order: `parsing` finds the commands and looks each
 //!    up once, `permissions` and `transactions` may refuse or keep one, and `dispatch` gives those about keys to the
-//!    [`Engine`](crate::engine::Engine). `tasks` drives commands with several steps, such as scripts and `SCAN`.
+//!    [`Engine`](crate::engine::Engine). `tasks` drives commands with several steps, such as scripts and `SCAN`, and
+//!    `outbox` collects the replies.
 //! 4. [`commands`] answers the others, which are about the connection or the whole server.
 //! 5. [`reply_queue`] holds replies until all earlier ones are there. [`long_reply`] passes on what other members hold
 //!    for a client, piece by piece.

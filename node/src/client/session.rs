@@ -6,83 +6,62 @@
 //! A command must wait if an earlier one for the same partition is unanswered and the topology has changed since,
 //! because the two could go to different primaries and be reordered (rule F2, order of commands). No more input is
 //! processed until it is sent.
+//!
+//! [`Session`] has its methods in three files: this one processes the input, [`dispatch`] executes a command, and
+//! [`tasks`] resumes what had to wait. The other files hold the parts of a session's state and the rules about them.
+//! They don't know the session: they get what they need as arguments, and return what the session has to do.
 
+mod confirmation;
 mod dispatch;
 mod loads;
 mod long_list;
 mod monitor;
+mod outbox;
 mod parsing;
 mod permissions;
 mod pushes;
-mod scripts;
 mod subscriptions;
 mod tasks;
 mod timing;
 mod tracking;
 mod tracking_options;
 mod transactions;
+mod waits;
 
-use std::{io, sync::Arc, time::Duration};
+use std::{io, sync::Arc};
 
-use bytes::{Buf, Bytes};
-use mizuya_cluster::{multi::Output, origin::RequestId};
+use bytes::Buf;
+use mizuya_cluster::{multi::Task, origin::RequestId};
 use mizuya_store::{
-    commands::{
-        Database, borrow_args,
-        command_table::{self, Command},
-        copy_args,
-    },
-    resp::{OutputBuffer, Protocol, ProtocolError, Reply, RequestParser},
+    commands::{Args, Database, command_table::Command},
+    resp::{OutputBuffer, Reply, RequestParser},
 };
-use smallvec::SmallVec;
 use tokio::time::Instant;
 
+pub use self::outbox::MAX_IN_FLIGHT;
 use self::{
     loads::PendingLoads,
-    parsing::{CommandGroup, KeyCommand, ParsedCommand, ParsedKind, limits},
+    outbox::{CloseState, Outbox},
+    parsing::{CommandGroup, ParsedCommand, ParsedKind, limits},
+    permissions::Authorizer,
     pushes::PushState,
-    tasks::Waits,
     timing::Timings,
     transactions::TransactionState,
+    waits::Waits,
 };
 use super::{
     access::{CommandRate, Login},
     clients::Client,
-    long_reply::WriteProgress,
     port::PortContext,
-    reply_queue::{Received, ReplyQueue},
+    pushes::{Mailbox, trackers::invalidate},
 };
-use crate::{
-    engine::{
-        Batch,
-        reply_router::{LateReplies, LateReply},
-    },
-    memory::client_memory::MAX_UNREAD_WHEN_FULL,
+use crate::engine::{
+    Batch,
+    reply_router::{LateReplies, LateReply},
 };
 
-/// Unanswered requests of one connection, or parts of requests, beyond which no more are accepted.
-pub const MAX_IN_FLIGHT: usize = 1024;
-/// First words of the lines of an HTTP request. A web page could make a browser send commands in a request's body.
-const HTTP: [&[u8]; 2] = [b"post", b"host:"];
-
-/// Maximum time that replies wait for the other replies to the same read. Only a stalled command makes them wait that
-/// long.
-const MAX_PIPELINE_DELAY: Duration = Duration::from_millis(10);
-
-/// Bytes of replies that a client may leave unread before it has authenticated.
-const MAX_UNREAD_BEFORE_LOGIN: usize = 16 << 10;
-
-/// Whether and how the connection ends.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum CloseState {
-    Open,
-    /// After the replies to what was accepted, because of `QUIT`.
-    AfterReplies,
-    /// After those replies too, but because the client's input was refused. The client may keep sending for a while.
-    Refused,
-    /// At once: the rest of a reply is lost, or the client doesn't read while memory is short.
-    Broken,
-}
+/// Unread bytes beyond which pushes stay in the mailbox, where connections share them.
+const PUSH_WINDOW: usize = 16 << 10;
 
 /// Whether a command was executed or sent to the partition's primary.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -92,49 +71,22 @@ enum Dispatch {
     MustWait,
 }
 
-/// Bytes of this connection that are charged to the accounts of all connections.
-#[derive(Default)]
-struct Charged {
-    replies: u32,
-    requests: u32,
-}
-
 pub(super) struct Session {
     port: Arc<PortContext>,
     client: Arc<Client>,
-    protocol: Protocol,
+    login: Login,
     database: Database,
     parser: RequestParser,
-    replies: ReplyQueue,
-    output: OutputBuffer,
-    deferred: DeferredWork,
+    outbox: Outbox,
     transaction: TransactionState,
-    login: Login,
-    close_state: CloseState,
-    charged: Charged,
-}
-
-/// Work that has to wait. Boxed, because an idle connection should take little memory.
-#[derive(Default)]
-struct DeferredWork {
-    waits: Option<Box<Waits>>,
-    /// A long reply continues when the client has read what is written of it.
-    waits_for_reader: bool,
+    waits: Waits,
+    timings: Timings,
+    loads: PendingLoads,
+    pushes: PushState,
     /// The limits did not allow to execute all of the input.
     has_unprocessed_input: bool,
     /// The last commands took long, so other clients of this thread go first.
     yields: bool,
-    write_delay: Option<Box<WriteDelay>>,
-    timings: Option<Box<Timings>>,
-    loads: Option<Box<PendingLoads>>,
-    pushes: Option<Box<PushState>>,
-}
-
-/// Keeps finished replies in the output for a while.
-struct WriteDelay {
-    until: Instant,
-    /// The delay ends early once this many requests are answered. `None` for a drill's delay.
-    awaited_requests: Option<u64>,
 }
 
 impl Session {
@@ -144,16 +96,17 @@ impl Session {
         Self {
             port,
             client,
-            protocol: Protocol::default(),
+            login,
             database: Database::default(),
             parser: RequestParser::new(limits),
-            login,
-            replies: ReplyQueue::default(),
-            output: OutputBuffer::default(),
-            deferred: DeferredWork::default(),
+            outbox: Outbox::default(),
             transaction: TransactionState::default(),
-            close_state: CloseState::Open,
-            charged: Charged::default(),
+            waits: Waits::default(),
+            timings: Timings::default(),
+            loads: PendingLoads::default(),
+            pushes: PushState::default(),
+            has_unprocessed_input: false,
+            yields: false,
         }
     }
 
@@ -162,40 +115,40 @@ impl Session {
     }
 
     pub(super) fn is_closing(&self) -> bool {
-        self.close_state != CloseState::Open
+        !self.outbox.is_open()
     }
 
     /// Whether the connection must be closed at once, because the client can't be told otherwise that a reply is
     /// incomplete.
     pub(super) fn is_broken(&self) -> bool {
-        self.close_state == CloseState::Broken
+        self.outbox.close_state() == CloseState::Broken
     }
 
     /// Whether the connection is closing because of a protocol error, such as an oversized request.
     pub(super) fn is_refused(&self) -> bool {
-        self.close_state == CloseState::Refused
+        self.outbox.close_state() == CloseState::Refused
     }
 
     /// Whether every command has its reply; replies may still wait to be written.
     pub(super) fn is_answered(&self) -> bool {
-        self.replies.is_empty() && !self.is_blocked()
+        self.outbox.queue().is_empty() && !self.waits.is_blocked()
     }
 
     /// Whether the last call of [`Session::process`] has left commands in the input.
     pub(super) fn has_unprocessed_input(&self) -> bool {
-        self.deferred.has_unprocessed_input
+        self.has_unprocessed_input
     }
 
     /// Whether [`Session::process`] can do more now: the client has read its replies, or there is memory again.
     pub(super) fn can_resume(&self) -> bool {
-        self.deferred.has_unprocessed_input && self.accepts_commands()
-            || self.deferred.waits_for_reader && !self.has_output()
+        self.has_unprocessed_input && self.accepts_commands()
+            || self.waits_for_reader() && !self.has_output()
             || self.gets_pushes() && self.has_pushes_to_take()
     }
 
     /// Bytes of commands that were taken from the input and are not answered.
     pub(super) fn pending_request_bytes(&self) -> usize {
-        self.queued_bytes() + self.blocking_bytes() + self.replies.request_bytes()
+        self.transaction.queued_bytes() + self.waits.blocking_bytes() + self.outbox.queue().request_bytes()
     }
 
     /// Returns how many bytes of commands may be buffered until the client reads its replies. Commands of
@@ -210,74 +163,70 @@ impl Session {
     }
 
     pub(super) fn output(&mut self) -> &mut OutputBuffer {
-        &mut self.output
+        self.outbox.output_mut()
     }
 
     pub(super) fn has_output(&self) -> bool {
-        self.output.has_remaining()
+        self.outbox.output().has_remaining()
     }
 
     /// Whether the only unwritten reply answers a `PING`, as when a pool tests the connection.
     pub(super) fn has_only_pong(&self) -> bool {
         const PONG: &[u8] = b"+PONG\r\n";
-        self.client.has_just_pinged() && self.output.remaining() == PONG.len() && PONG.starts_with(self.output.chunk())
+        let output = self.outbox.output();
+        self.client.has_just_pinged() && output.remaining() == PONG.len() && PONG.starts_with(output.chunk())
     }
 
     /// Whether the connection closes with the pending reply, for rebalancing.
     pub(super) fn ends_with_this_reply(&self) -> bool {
-        self.has_output() && self.client.should_move() && !self.has_transaction_state() && !self.gets_pushes()
+        self.has_output() && self.client.should_move() && self.transaction.is_empty() && !self.gets_pushes()
     }
 
     /// Whether a long reply continues only when the client has read more.
     pub(super) fn waits_for_reader(&self) -> bool {
-        self.deferred.waits_for_reader
+        self.outbox.waits_for_reader()
     }
 
     /// Whether replies are held back, by a drill or for the rest of their pipeline.
     #[inline]
     pub(super) fn is_delayed(&mut self) -> bool {
-        let written = self.replies.written_requests();
-        self.deferred.write_delay.take_if(|delay| {
-            delay.awaited_requests.is_some_and(|awaited| written >= awaited) || delay.until <= Instant::now()
-        });
-        self.deferred.write_delay.is_some()
+        self.outbox.is_delayed()
     }
 
     pub(super) fn delayed_until(&self) -> Option<Instant> {
-        self.deferred.write_delay.as_ref().map(|delay| delay.until)
+        self.outbox.delayed_until()
     }
 
-    /// Sends the replies to all commands so far in one write, as Redis answers one read with one write. They come from
-    /// several nodes, and a write per node would cost more than the commands.
-    fn write_replies_together(&mut self) {
-        let awaited_requests = Some(self.replies.next_request());
-        let delay = || Box::new(WriteDelay { until: Instant::now() + MAX_PIPELINE_DELAY, awaited_requests });
-        self.deferred.write_delay.get_or_insert_with(delay);
+    pub(super) fn is_in_transaction(&self) -> bool {
+        self.transaction.is_open()
     }
 
-    /// Shows a command to drills and monitors.
-    #[cold]
-    fn observe(&mut self, batch: &mut Batch, group: &CommandGroup<'_>, parsed: &ParsedCommand) {
-        if self.port.engine.node().protection().delays_reads() {
-            self.delay(group, parsed);
-        }
-        if self.port.engine.node().events().has_monitors() {
-            self.report_to_monitors(batch, group, parsed);
-        }
+    /// Returns the task that waits for other clients, such as for their lock.
+    pub(super) fn interruptible_task(&mut self) -> Option<&mut Task> {
+        self.waits.interruptible_task()
     }
 
-    /// Delays the replies if a drill slows down this read.
-    fn delay(&mut self, group: &CommandGroup<'_>, parsed: &ParsedCommand) {
-        let (ParsedKind::OneKey(KeyCommand { command, .. }, args) | ParsedKind::Other(command, args)) = &parsed.kind
-        else {
-            return;
-        };
-        let delay = self.port.engine.node().protection().read_delay(command, &group.args[args.clone()]);
-        // Later commands don't extend the delay, or they could hold back the first reply forever.
-        let is_drilled = self.deferred.write_delay.as_ref().is_some_and(|delay| delay.awaited_requests.is_none());
-        if !delay.is_zero() && !is_drilled {
-            let until = Instant::now() + delay;
-            self.deferred.write_delay = Some(Box::new(WriteDelay { until, awaited_requests: None }));
+    /// Returns when a task must wake up even without a reply.
+    pub(super) fn task_deadline(&self) -> Option<Instant> {
+        self.waits.deadline(&self.port.engine)
+    }
+
+    /// Whether the connection has to wake for pushes while it is idle.
+    #[inline]
+    pub(super) fn gets_pushes(&self) -> bool {
+        self.pushes.has_mailbox()
+    }
+
+    /// Whether the idle timeout spares the connection (rule P6, subscribers in a roll).
+    pub(super) fn stays_connected(&self) -> bool {
+        self.pushes.is_subscribed() || self.pushes.is_monitor()
+    }
+
+    /// Invalidates everything after the last reply, when the node closes the connection. Jedis doesn't notice a closed
+    /// connection while it serves hits, but it reads pushes (rule I5, missed changes).
+    pub(super) fn invalidate_before_close(&mut self) {
+        if self.pushes.tracking().is_some() {
+            self.outbox.write_push(&invalidate(Reply::Nil));
         }
     }
 
@@ -293,8 +242,8 @@ impl Session {
 
     /// For [`Clients::slowest_reader`](super::clients::Clients::slowest_reader).
     pub(super) fn report_unread_bytes(&mut self) {
-        self.client.set_unread(self.output.remaining());
-        self.charge_memory();
+        self.client.set_unread(self.outbox.output().remaining());
+        self.outbox.charge_memory(&self.port.memory);
     }
 
     /// Counts written bytes. Fails if the socket accepted none.
@@ -303,74 +252,62 @@ impl Session {
         if count == 0 { Err(io::ErrorKind::WriteZero.into()) } else { Ok(()) }
     }
 
-    /// Bytes of replies that are here and that the client has not read.
-    fn unread_bytes(&self) -> usize {
-        self.replies.waiting_bytes() + self.output.remaining()
-    }
-
-    fn charge_memory(&mut self) {
-        let unread = self.unread_bytes();
-        self.port.memory.replies.charge(&mut self.charged.replies, unread);
-        self.port.memory.requests.charge(&mut self.charged.requests, self.replies.request_bytes());
-    }
-
     /// Whether the client's next command can be executed now.
     #[inline]
     pub(super) fn accepts_commands(&self) -> bool {
-        self.close_state == CloseState::Open && !self.is_blocked() && self.is_within_limits()
+        self.outbox.is_open()
+            && !self.waits.is_blocked()
+            && self.outbox.is_within_limits(&self.port.memory, &self.login)
     }
 
-    /// Whether the limits allow one more command.
-    fn is_within_limits(&self) -> bool {
-        let unread = self.unread_bytes();
-        self.replies.in_flight() < MAX_IN_FLIGHT
-            && unread + self.replies.remote_bytes() < self.port.memory.replies.limit()
-            && (unread < MAX_UNREAD_BEFORE_LOGIN || self.login.is_authenticated())
-            && self.replies.request_bytes() < self.port.memory.requests.limit()
+    /// Whether a command has to yield to other clients of this thread.
+    pub(super) fn should_yield(&self) -> bool {
+        self.yields || !self.waits.is_empty() && self.waits.has_ready_task()
     }
 
     /// Executes the commands in `input` as far as limits allow. Returns how many bytes they took.
     pub(super) fn process(&mut self, input: &[u8]) -> usize {
-        self.continue_long_reply();
+        self.outbox.continue_long_reply(&self.port);
         self.finish_timing();
-        self.deferred.yields = false;
-        self.deferred.loads.take_if(|_| self.replies.is_empty());
-        self.charge_memory();
+        self.yields = false;
+        self.loads.release_if_answered(self.outbox.queue());
+        self.outbox.charge_memory(&self.port.memory);
         if !self.login.refresh(&self.port.access) {
-            self.close_state = CloseState::AfterReplies;
+            self.outbox.close(CloseState::AfterReplies);
         }
         if self.gets_pushes() {
             self.receive_pushes();
         }
-        if input.is_empty() && self.deferred.waits.is_none() {
-            self.client.set_buffered(0, self.output.remaining());
-            self.deferred.has_unprocessed_input = false;
+        if input.is_empty() && self.waits.is_empty() {
+            self.client.set_buffered(0, self.outbox.output().remaining());
+            self.has_unprocessed_input = false;
             return 0;
         }
         let mut batch = self.port.engine.batch();
-        let was_answered = self.replies.is_empty() && !self.has_output();
+        let was_answered = self.outbox.queue().is_empty() && !self.has_output();
         let mut executed = 0;
         let mut last = None;
         let mut taken = 0;
         let node = self.port.engine.node();
         let is_observed = node.protection().delays_reads() || node.events().has_monitors();
-        let mut group = CommandGroup { commands: SmallVec::new(), args: SmallVec::new(), inline: Vec::new() };
+        let mut group = CommandGroup::new();
         loop {
-            if self.deferred.waits.is_some() {
+            if !self.waits.is_empty() {
                 self.continue_waits(&mut batch);
             }
             if self.gets_pushes() && taken < input.len() {
                 self.take_pushes();
             }
-            self.deferred.has_unprocessed_input = !self.accepts_commands() || batch.effects.exceeds_time_slice();
-            if self.deferred.has_unprocessed_input {
+            self.has_unprocessed_input = !self.accepts_commands() || batch.effects.exceeds_time_slice();
+            if self.has_unprocessed_input {
                 break;
             }
-            self.parse_group(&input[taken..], &batch.context, &mut group);
+            let max_commands = self.max_commands_to_parse();
+            group.parse(&mut self.parser, &input[taken..], max_commands, &self.port.engine, &batch.context);
             if group.commands.is_empty() {
                 break;
             }
-            self.prefetch(&mut group.commands);
+            group.prefetch(&self.port.engine);
             for parsed in &group.commands {
                 if !self.accepts_commands() || batch.effects.exceeds_time_slice() {
                     // The rest of the group is parsed again later.
@@ -382,7 +319,7 @@ impl Session {
                 }
                 let is_timed = parsed.command().is_some_and(|command| self.port.command_stats.count_call(command));
                 if is_timed {
-                    self.start_timing_parsed(parsed, &group.args);
+                    self.start_timing_parsed(&group, parsed);
                 }
                 let command = self.execute_parsed(&mut batch, &group, parsed);
                 if is_timed {
@@ -394,8 +331,8 @@ impl Session {
                 last = command.or(last);
             }
         }
-        if !self.replies.is_empty() && was_answered && executed > 1 && !self.deferred.has_unprocessed_input {
-            self.write_replies_together();
+        if !self.outbox.queue().is_empty() && was_answered && executed > 1 && !self.has_unprocessed_input {
+            self.outbox.write_replies_together();
         }
         if let Some(command) = last {
             self.client.set_last_command(command, batch.context.clock().now);
@@ -404,88 +341,55 @@ impl Session {
                 self.port.access.limited_reads.add();
             }
         }
-        self.client.set_buffered(input.len() - taken, self.output.remaining());
-        self.charge_memory();
+        self.client.set_buffered(input.len() - taken, self.outbox.output().remaining());
+        self.outbox.charge_memory(&self.port.memory);
         self.finish_timing();
-        self.deferred.yields = batch.effects.exceeds_time_slice();
+        self.yields = batch.effects.exceeds_time_slice();
         self.port.engine.finish(batch);
         taken
     }
 
-    /// Executes a command of a group, or defers it if it must wait. Returns its entry in the command table, if any.
-    fn execute_parsed(
-        &mut self,
-        batch: &mut Batch,
-        group: &CommandGroup<'_>,
-        parsed: &ParsedCommand,
-    ) -> Option<&'static Command> {
-        let is_special =
-            !self.login.is_unrestricted() || self.is_in_transaction() || batch.has_loads || self.gets_pushes();
-        if is_special
-            && let ParsedKind::OneKey(KeyCommand { command, .. }, args) | ParsedKind::Other(command, args) =
-                &parsed.kind
-            && self.reject_or_queue(batch, command, &group.args[args.clone()])
+    /// Returns how many commands to parse: no more than can be accepted, or the rest would have to be parsed again.
+    fn max_commands_to_parse(&self) -> usize {
+        let max = MAX_IN_FLIGHT - self.outbox.queue().in_flight();
+        // The next request has other limits if this one is a login.
+        if self.login.is_authenticated() { max } else { max.min(1) }
+    }
+
+    /// Shows a command to drills and monitors.
+    #[cold]
+    fn observe(&mut self, batch: &mut Batch, group: &CommandGroup<'_>, parsed: &ParsedCommand) {
+        let node = self.port.engine.node();
+        if node.protection().delays_reads()
+            && let Some((command, args)) = group.resolve(parsed)
         {
-            return Some(command);
+            self.outbox.delay_for_drill(node.protection().read_delay(command, args));
         }
-        match &parsed.kind {
-            ParsedKind::OneKey(key_command, args) => {
-                let args = &group.args[args.clone()];
-                if self.execute_on_partition(batch, *key_command, args) == Dispatch::MustWait {
-                    self.defer(Output::Command(copy_args(args)));
-                }
-                Some(key_command.command)
-            }
-            ParsedKind::Other(command, args) => {
-                let args = &group.args[args.clone()];
-                if self.execute(batch, command, args) == Dispatch::MustWait {
-                    self.defer(Output::Command(copy_args(args)));
-                }
-                Some(command)
-            }
-            ParsedKind::Inline => self.execute_inline(batch, &group.inline),
-            ParsedKind::Invalid(error, command) => {
-                self.refuse_transaction();
-                self.answer((**error).clone());
-                *command
-            }
-            ParsedKind::Empty => None,
-            ParsedKind::ProtocolError(error) => {
-                if matches!(error, ProtocolError::LongArg { .. }) && self.login.is_authenticated() {
-                    self.port.command_stats.count_oversized_value();
-                }
-                self.answer(Reply::error(format!("ERR Protocol error: {error}")));
-                self.close_state = CloseState::Refused;
-                None
-            }
+        // Unauthenticated clients must not be able to trip a monitor's rate limit.
+        if node.events().has_monitors() && self.login.is_authenticated() {
+            monitor::report(&self.port, &self.client, self.next_database(), batch, group, parsed);
         }
     }
 
-    fn execute_inline(&mut self, batch: &mut Batch, line: &[Bytes]) -> Option<&'static Command> {
-        if line.first().is_some_and(|word| HTTP.iter().any(|http| word.eq_ignore_ascii_case(http))) {
-            self.answer(Reply::error("ERR Protocol error: this port speaks the Redis protocol, not HTTP"));
-            self.close_state = CloseState::Refused;
-            return None;
+    /// To be called before the command is executed.
+    #[cold]
+    fn start_timing_parsed(&mut self, group: &CommandGroup<'_>, parsed: &ParsedCommand) {
+        if let Some((command, args)) = group.resolve(parsed) {
+            self.start_timing(command, args);
         }
-        let args = borrow_args(line);
-        match command_table::lookup(&args) {
-            Ok(command) => {
-                if self.port.command_stats.count_call(command) {
-                    self.start_timing(command, &args);
-                }
-                if !self.reject_or_queue(batch, command, &args)
-                    && self.execute(batch, command, &args) == Dispatch::MustWait
-                {
-                    self.defer(Output::Command(line.to_vec()));
-                }
-                Some(command)
-            }
-            Err(error) => {
-                self.refuse_transaction();
-                self.answer(error);
-                args.first().and_then(|name| command_table::find(name))
-            }
+    }
+
+    fn start_timing(&mut self, command: &'static Command, args: &Args<'_>) {
+        // A command in a transaction is only queued now. `EXEC` is timed.
+        if self.is_in_transaction() && command.name != "exec" {
+            return;
         }
+        self.timings.start(&self.port, self.outbox.queue().next_request(), command, args);
+    }
+
+    #[inline]
+    fn finish_timing(&mut self) {
+        self.timings.finish(&self.port, &self.client, self.outbox.queue());
     }
 
     pub(super) fn receive_replies(&mut self, replies: LateReplies) {
@@ -499,57 +403,67 @@ impl Session {
         if matches!(reply, LateReply::Wake) {
             return;
         }
-        let Some(reply) = self.receive_for_task(request_id, reply) else { return };
-        let Some(reply) = self.receive_miss(request_id, reply) else { return };
-        match self.replies.receive(request_id, reply, &mut self.output, &self.port.command_stats) {
-            Received::Forget(remote) => remote.into_iter().for_each(|id| self.port.engine.fetch_reply(id, 0)),
-            Received::Close if self.output.remaining() > MAX_UNREAD_WHEN_FULL => self.close_state = CloseState::Broken,
-            // A client that was to lose its connection may have read its replies meanwhile.
-            Received::Close | Received::Nothing => {}
+        let Some(reply) = self.waits.receive_for_task(request_id, reply) else { return };
+        let Some(reply) = self.loads.receive_miss(&self.port, request_id, reply) else { return };
+        self.outbox.receive(&self.port, request_id, reply);
+    }
+
+    /// A command with several steps may be in the middle of its reply (rule E7, order of pushes).
+    fn can_buffer_pushes(&self, max_unread: usize) -> bool {
+        self.accepts_commands() && self.outbox.unread_bytes() < max_unread
+    }
+
+    /// Whether [`Session::receive_pushes`] would take some.
+    fn has_pushes_to_take(&self) -> bool {
+        self.pushes.mailbox().is_some_and(|mailbox| mailbox.queued_bytes() > 0) && self.can_buffer_pushes(PUSH_WINDOW)
+    }
+
+    /// Takes as many pushes as the client is likely to read soon, or ends the connection if its mailbox was closed.
+    #[cold]
+    fn receive_pushes(&mut self) {
+        if self.pushes.mailbox().is_some_and(Mailbox::is_closed) {
+            self.outbox.close(CloseState::Broken);
         }
+        self.take_pushes_up_to(PUSH_WINDOW);
     }
 
-    /// Whether a command has to yield to other clients of this thread.
-    pub(super) fn should_yield(&self) -> bool {
-        self.deferred.yields || self.deferred.waits.is_some() && self.has_ready_task()
+    /// Puts the waiting pushes before the replies to later commands.
+    #[cold]
+    fn take_pushes(&mut self) {
+        self.take_pushes_up_to(usize::MAX);
     }
 
-    /// Writes more of a long reply if the client has read what was written, and asks for more of it.
-    fn continue_long_reply(&mut self) {
-        self.deferred.waits_for_reader = false;
-        while let Some(progress) = self.replies.write_long(&mut self.output, self.port.memory.window()) {
-            match progress {
-                WriteProgress::Done => {}
-                WriteProgress::Wait => return,
-                WriteProgress::Full => {
-                    self.deferred.waits_for_reader = true;
-                    return;
-                }
-                WriteProgress::Fetch { id, bytes } => return self.port.engine.fetch_reply(id, bytes),
-                WriteProgress::Broken => {
-                    self.close_state = CloseState::Broken;
-                    return;
-                }
-            }
+    fn take_pushes_up_to(&mut self, max_unread: usize) {
+        while self.can_buffer_pushes(max_unread)
+            && let Some(push) = self.pushes.mailbox().and_then(Mailbox::pop)
+        {
+            self.pushes.write(&push, &self.login, self.database, &mut self.outbox);
         }
     }
 
     /// Answers the newest command.
     fn answer(&mut self, reply: Reply) {
-        self.port.command_stats.count_reply(&reply);
-        self.replies.push_ready(reply, self.protocol, &mut self.output);
+        self.outbox.push_ready(reply, &self.port.command_stats);
     }
 
     fn request_id(&self, part: u32) -> RequestId {
-        RequestId { connection: self.client.id, request: self.replies.next_request(), part }
+        RequestId { connection: self.client.id, request: self.outbox.queue().next_request(), part }
+    }
+
+    /// The database of the client's next command, also within a transaction.
+    fn next_database(&self) -> Database {
+        self.transaction.selected_database().unwrap_or(self.database)
+    }
+
+    fn authorizer(&self) -> Authorizer<'_> {
+        Authorizer { port: &self.port, client: &self.client, login: &self.login }
     }
 }
 
 impl Drop for Session {
     fn drop(&mut self) {
-        self.abandon_tasks();
-        self.end_pushes();
-        self.port.memory.replies.charge(&mut self.charged.replies, 0);
-        self.port.memory.requests.charge(&mut self.charged.requests, 0);
+        self.waits.abandon_all(&self.port.engine);
+        self.pushes.end(&self.port, &self.client);
+        self.outbox.release_memory(&self.port.memory);
     }
 }

@@ -3,23 +3,36 @@
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
-use mizuya_cluster::{ListPart, RoutedCommand, multi::Task};
+use mizuya_cluster::{
+    ListPart, LocalScript, RoutedCommand,
+    multi::{Output, Task},
+};
 use mizuya_store::{
     commands::{
-        self, Access, Args, MAX_KEYS_AT_ONCE, ReplyMerge, Route, command_table::Command, copy_args,
-        loaded::is_not_loaded, partition, request::size_of_args,
+        self, Access, Args, MAX_KEYS_AT_ONCE, ReplyMerge, Route, borrow_args,
+        command_table::{self, Command},
+        copy_args,
+        loaded::is_not_loaded,
+        partition,
+        request::size_of_args,
+        transaction::only_partition,
     },
     partition::Partition,
-    resp::{Reply, ReplyWriter},
+    resp::{ProtocolError, Reply},
 };
 use smallvec::{SmallVec, smallvec};
 
 use super::{
     Dispatch, Session,
-    long_list::is_long_list,
-    parsing::{KeyCommand, limits},
-    tracking::is_tracking_command,
-    transactions::{TransactionState, is_control},
+    confirmation::{Confirmation, InterestReply},
+    loads,
+    long_list::{MGET, MgetParts, is_long_list},
+    outbox::CloseState,
+    parsing::{CommandGroup, KeyCommand, ParsedCommand, ParsedKind, limits},
+    subscriptions::{publish_weight, reply_for_subscriber},
+    tracking::{self, is_tracked, is_tracking_command},
+    transactions::{TransactionAction, TransactionState, is_control},
+    waits::Wait,
 };
 use crate::{
     client::{
@@ -30,14 +43,139 @@ use crate::{
     engine::{Batch, reply_router::LateReply},
 };
 
+/// First words of the lines of an HTTP request. A web page could make a browser send commands in a request's body.
+const HTTP: [&[u8]; 2] = [b"post", b"host:"];
+
 impl Session {
+    /// Executes a command of a group, or defers it if it must wait. Returns its entry in the command table, if any.
+    pub(super) fn execute_parsed(
+        &mut self,
+        batch: &mut Batch,
+        group: &CommandGroup<'_>,
+        parsed: &ParsedCommand,
+    ) -> Option<&'static Command> {
+        let is_special =
+            !self.login.is_unrestricted() || self.is_in_transaction() || batch.has_loads || self.gets_pushes();
+        if is_special
+            && let Some((command, args)) = group.resolve(parsed)
+            && self.reject_or_queue(batch, command, args)
+        {
+            return Some(command);
+        }
+        match &parsed.kind {
+            ParsedKind::OneKey(key_command, args) => {
+                let args = &group.args[args.clone()];
+                if self.execute_on_partition(batch, *key_command, args) == Dispatch::MustWait {
+                    self.waits.defer(Output::Command(copy_args(args)));
+                }
+                Some(key_command.command)
+            }
+            ParsedKind::Other(command, args) => {
+                let args = &group.args[args.clone()];
+                if self.execute(batch, command, args) == Dispatch::MustWait {
+                    self.waits.defer(Output::Command(copy_args(args)));
+                }
+                Some(command)
+            }
+            ParsedKind::Inline => self.execute_inline(batch, &group.inline),
+            ParsedKind::Invalid(error, command) => {
+                self.refuse_transaction();
+                self.answer((**error).clone());
+                *command
+            }
+            ParsedKind::Empty => None,
+            ParsedKind::ProtocolError(error) => {
+                if matches!(error, ProtocolError::LongArg { .. }) && self.login.is_authenticated() {
+                    self.port.command_stats.count_oversized_value();
+                }
+                self.answer(Reply::error(format!("ERR Protocol error: {error}")));
+                self.outbox.close(CloseState::Refused);
+                None
+            }
+        }
+    }
+
+    fn execute_inline(&mut self, batch: &mut Batch, line: &[Bytes]) -> Option<&'static Command> {
+        if line.first().is_some_and(|word| HTTP.iter().any(|http| word.eq_ignore_ascii_case(http))) {
+            self.answer(Reply::error("ERR Protocol error: this port speaks the Redis protocol, not HTTP"));
+            self.outbox.close(CloseState::Refused);
+            return None;
+        }
+        let args = borrow_args(line);
+        match command_table::lookup(&args) {
+            Ok(command) => {
+                if self.port.command_stats.count_call(command) {
+                    self.start_timing(command, &args);
+                }
+                if !self.reject_or_queue(batch, command, &args)
+                    && self.execute(batch, command, &args) == Dispatch::MustWait
+                {
+                    self.waits.defer(Output::Command(line.to_vec()));
+                }
+                Some(command)
+            }
+            Err(error) => {
+                self.refuse_transaction();
+                self.answer(error);
+                args.first().and_then(|name| command_table::find(name))
+            }
+        }
+    }
+
+    /// Returns whether the request was answered without being executed: the ACL denies it, it writes a loaded key, or
+    /// it was queued in a transaction.
+    #[cold]
+    fn reject_or_queue(&mut self, batch: &Batch, command: &'static Command, args: &Args<'_>) -> bool {
+        if let Err(reply) = self.admit(batch, command, args) {
+            self.answer(reply);
+            self.refuse_transaction();
+            return true;
+        }
+        if let Some(reply) = self.transaction.queue(command, args, limits(&self.login, &self.port).request) {
+            if reply.is_error() {
+                self.refuse_transaction();
+            }
+            self.answer(reply);
+            return true;
+        }
+        if let Some(tracking) = self.pushes.tracking_mut()
+            && is_tracked(command, &self.transaction)
+        {
+            tracking.track(&self.port, self.client.id, command, args, &mut self.outbox);
+        }
+        false
+    }
+
+    /// Checks that the connection's user and mode allow a command. `Err` has the reply that the command gets instead.
+    fn admit(&self, batch: &Batch, command: &'static Command, args: &Args<'_>) -> Result<(), Reply> {
+        let database = self.next_database();
+        self.authorizer().check(batch, database, command, args)?;
+        loads::check_command(&self.port, database, command, args)?;
+        let subscriptions = self.pushes.subscriptions();
+        if let Some(reply) =
+            reply_for_subscriber(subscriptions, self.outbox.protocol(), &self.transaction, command, args)
+        {
+            return Err(reply);
+        }
+        tracking::check_command(self.pushes.tracking(), &self.transaction, command, args)
+    }
+
+    /// A command was answered with an error, so a transaction that it belongs to cannot be executed.
+    fn refuse_transaction(&mut self) {
+        self.pushes.end_caching_exception();
+        self.transaction.refuse();
+    }
+
     /// Executes a command whose arguments were validated.
     pub(super) fn execute(&mut self, batch: &mut Batch, command: &'static Command, args: &Args<'_>) -> Dispatch {
         if is_long_list(command, args.len()) {
             self.start(batch, Task::long_list(self.task_context().0, args));
             return Dispatch::Accepted;
         }
-        if command.is_watch() && self.reject_watch(args) {
+        if command.is_watch()
+            && let Err(error) = self.transaction.check_watch(args)
+        {
+            self.answer(error);
             return Dispatch::Accepted;
         }
         if command.is_mget() && self.try_local_mget(batch, args, ListPart::Whole) {
@@ -51,31 +189,38 @@ impl Session {
         }
         match commands::route(command, args, self.port.engine.partitions()) {
             Err(error) => self.answer(error),
-            Ok(Route::Connection) if is_control(command) => {
-                self.control_transaction(batch, command, args);
-                if !self.is_in_transaction() {
-                    self.end_caching_exception();
-                }
+            Ok(Route::Connection) if is_control(command) => self.control_transaction(batch, command, args),
+            Ok(Route::Connection) if is_tracking_command(command, args) => {
+                let protocol = self.outbox.protocol();
+                let reply = self.pushes.execute_tracking_command(&self.port, &self.client, protocol, batch, args);
+                self.answer_interest_change(reply);
             }
-            Ok(Route::Connection) if is_tracking_command(command, args) => self.answer_tracking_command(batch, args),
-            Ok(Route::Connection) if command.name == "monitor" => self.begin_monitor(batch),
+            Ok(Route::Connection) if command.name == "monitor" => {
+                let reply = self.pushes.begin_monitor(&self.port, &self.client, batch);
+                self.answer_interest_change(reply);
+            }
             Ok(Route::Connection) if command.name == "config" && args[1].eq_ignore_ascii_case(b"set") => {
                 self.set_config(batch, &args[2..]);
             }
-            Ok(Route::Connection) if command.name == "wait" && !self.replies.awaited().is_empty() => {
+            Ok(Route::Connection) if command.name == "wait" && !self.outbox.queue().awaited().is_empty() => {
                 return Dispatch::MustWait;
             }
             // The connection's earlier commands must still see the old subscriptions.
-            Ok(Route::Connection) if command.changes_subscriptions() && !self.replies.awaited().is_empty() => {
+            Ok(Route::Connection) if command.changes_subscriptions() && !self.outbox.queue().awaited().is_empty() => {
                 return Dispatch::MustWait;
             }
-            Ok(Route::Connection) if command.changes_subscriptions() => self.change_subscriptions(batch, command, args),
+            Ok(Route::Connection) if command.changes_subscriptions() => {
+                let reply = self.pushes.change_subscriptions(&self.port, &self.client, batch, command, args);
+                self.answer_interest_change(reply);
+            }
             // Subscribers must see the connection's earlier writes (rule P2, order after writes).
-            Ok(Route::Partition(partition)) if command.is_publish() && !self.replies.awaited().has_only(partition) => {
+            Ok(Route::Partition(partition))
+                if command.is_publish() && !self.outbox.queue().awaited().has_only(partition) =>
+            {
                 return Dispatch::MustWait;
             }
             // The reply must reflect all earlier commands.
-            Ok(Route::Connection) if may_ask_all_nodes(command, args) && !self.replies.is_empty() => {
+            Ok(Route::Connection) if may_ask_all_nodes(command, args) && !self.outbox.queue().is_empty() => {
                 return Dispatch::MustWait;
             }
             Ok(Route::Connection) if command.name != "script" => {
@@ -93,8 +238,8 @@ impl Session {
                 let (partitions, requests): (Vec<_>, Vec<_>) = parts.into_iter().unzip();
                 return self.execute_in_parts(batch, command, &partitions, merge, |part| &requests[part]);
             }
-            // Excludes `FLUSHDB`, which visits each entry of a partition with several databases, and a restricted user's
-            // `RANDOMKEY`, whose task hides keys that the user may not read.
+            // Excludes `FLUSHDB`, which visits each entry of a partition with several databases, and a restricted
+            // user's `RANDOMKEY`, whose task hides keys that the user may not read.
             Ok(Route::AllPartitions(merge))
                 if command.access == Access::Read && (!command.is_random_key() || self.login.is_unrestricted()) =>
             {
@@ -110,6 +255,17 @@ impl Session {
         Dispatch::Accepted
     }
 
+    /// Executes `MULTI`, `EXEC` and `DISCARD`.
+    fn control_transaction(&mut self, batch: &mut Batch, command: &Command, args: &Args<'_>) {
+        match self.transaction.control(command, args) {
+            TransactionAction::Answer(reply) => self.answer(reply),
+            TransactionAction::Execute { queue, watched } => self.start_transaction(batch, queue, watched),
+        }
+        if !self.is_in_transaction() {
+            self.pushes.end_caching_exception();
+        }
+    }
+
     /// `CONFIG SET`. Answers when all members have the value (rule Y2, keyspace flags).
     fn set_config(&mut self, batch: &mut Batch, pairs: &Args<'_>) {
         let node = self.port.engine.node();
@@ -117,9 +273,20 @@ impl Session {
             Ok(flags) => {
                 let ticket =
                     node.subscriptions().set_keyspace_flags(flags.0, batch.context.clock(), &mut batch.effects);
-                self.answer_when_confirmed(Reply::OK, ticket);
+                self.answer_interest_change(InterestReply::WhenConfirmed { reply: Reply::OK, ticket });
             }
             Err(error) => self.answer(error),
+        }
+    }
+
+    /// Answers the newest command, and blocks later ones while the reply waits for a confirmation.
+    fn answer_interest_change(&mut self, reply: InterestReply) {
+        match reply {
+            InterestReply::Immediate(reply) => self.answer(reply),
+            InterestReply::WhenConfirmed { reply, ticket } => {
+                self.waits.defer(Output::Reply(reply));
+                self.waits.push(Wait::Interests(Confirmation::new(self.port.clone(), self.client.id, ticket)));
+            }
         }
     }
 
@@ -128,13 +295,13 @@ impl Session {
         let request_id = self.request_id(0);
         let parts =
             Parts { partitions: smallvec![], replies: smallvec![None], merge: None, values: 1, request_bytes: 0 };
-        self.replies.push_pending(parts, self.protocol, batch.context.epoch());
+        self.outbox.push_pending(parts, batch.context.epoch());
         let port = self.port.clone();
         let task = tokio::spawn(async move {
             let activity = port.clone().cache_activity(query.request).await;
             port.engine.answer(request_id, (query.reply)(activity));
         });
-        self.wait_for_nodes(task);
+        self.waits.wait_for_nodes(task);
     }
 
     /// A command about the connection or the whole server.
@@ -144,12 +311,12 @@ impl Session {
             client: &self.client,
             access: &self.port.access,
             login: &mut self.login,
-            protocol: self.protocol,
+            protocol: self.outbox.protocol(),
             database: self.database,
             is_closing: false,
         };
         let reply = connection_commands::answer(command, args, &mut context);
-        self.protocol = context.protocol;
+        self.outbox.set_protocol(context.protocol);
         self.database = context.database;
         if matches!(command.name, "reset" | "unwatch") {
             self.transaction = TransactionState::default();
@@ -158,7 +325,7 @@ impl Session {
             self.end_after_reply();
         }
         if command.name == "reset" {
-            self.end_pushes();
+            self.pushes.end(&self.port, &self.client);
         }
         if command.is_for_login() {
             self.parser.set_limits(limits(&self.login, &self.port));
@@ -168,12 +335,15 @@ impl Session {
 
     /// Writes the values of an `MGET` directly from the store to the output. False: nothing was done.
     pub(super) fn try_local_mget<'a>(&mut self, batch: &mut Batch, args: &Args<'a>, part: ListPart) -> bool {
-        if !self.replies.is_empty() || !self.database.is_default() || self.client.no_touch.load(Ordering::Relaxed) {
+        if !self.outbox.queue().is_empty()
+            || !self.database.is_default()
+            || self.client.no_touch.load(Ordering::Relaxed)
+        {
             return false;
         }
         let partition = |key: &&'a [u8]| Some((partition(key, self.port.engine.partitions()).ok()?, *key));
         let Some(keys) = args[1..].iter().map(partition).collect::<Option<SmallVec<[_; 64]>>>() else { return false };
-        let writer = ReplyWriter { sink: &mut self.output, protocol: self.protocol };
+        let writer = self.outbox.writer();
         let is_written = self.port.engine.try_local_mget(batch, &keys, part, writer);
         if is_written {
             self.answer(Reply::Written);
@@ -181,10 +351,34 @@ impl Session {
         is_written
     }
 
+    /// Executes `EVAL` or a relative on this node, if it is the primary of the keys (rule C6, scripts). False: nothing
+    /// was done, and the script needs a task.
+    fn try_local_script(&mut self, batch: &mut Batch, command: &'static Command, args: &Args<'_>) -> bool {
+        let partition = only_partition(command, args, self.port.engine.partitions());
+        let Some(partition) = partition.filter(|partition| self.may_send(&[*partition])) else { return false };
+        let routed =
+            RoutedCommand { command, partition, database: self.database, args, hint: None, may_use_near_cache: false };
+        let permissions = self.login.permissions();
+        let node = self.port.engine.node();
+        let id = self.request_id(0);
+        match node.requests().try_local_script(
+            &mut batch.context,
+            id,
+            routed,
+            permissions.as_deref(),
+            &mut batch.effects,
+        ) {
+            LocalScript::Answered(reply) => self.answer(reply),
+            LocalScript::AwaitsReplicas => self.await_slow_reply(batch, partition, size_of_args(args)),
+            LocalScript::NeedsTask => return false,
+        }
+        true
+    }
+
     /// Whether a command for these partitions may be sent now (rule F2, order of commands).
     #[inline]
     pub(super) fn may_send(&self, partitions: &[Partition]) -> bool {
-        let awaited = self.replies.awaited();
+        let awaited = self.outbox.queue().awaited();
         if awaited.is_empty() {
             return true;
         }
@@ -193,7 +387,7 @@ impl Session {
     }
 
     #[inline]
-    pub(super) fn execute_on_partition(&mut self, batch: &mut Batch, command: KeyCommand, args: &Args<'_>) -> Dispatch {
+    fn execute_on_partition(&mut self, batch: &mut Batch, command: KeyCommand, args: &Args<'_>) -> Dispatch {
         let KeyCommand { command, partition, hint } = command;
         if !self.may_send(&[partition]) {
             return Dispatch::MustWait;
@@ -207,16 +401,16 @@ impl Session {
             hint: hint.filter(|_| self.database.is_default()),
             may_use_near_cache: self.database.is_default()
                 && !self.gets_pushes()
-                && !self.replies.awaited().contains(partition),
+                && !self.outbox.queue().awaited().contains(partition),
         };
         // Only the reply to the oldest command can be written directly.
-        let writer = self.replies.is_empty().then_some(ReplyWriter { sink: &mut self.output, protocol: self.protocol });
+        let writer = self.outbox.queue().is_empty().then_some(self.outbox.writer());
         let mut reply = self.port.engine.submit_in_batch(batch, request_id, request, writer);
         if let Some(reply) = reply.take_if(|reply| !is_not_loaded(reply)) {
             self.answer(reply);
         } else {
             if batch.has_loads {
-                self.expect_miss(command, 0, args);
+                self.loads.expect_miss(&self.port.engine, request_id, self.database, command, args);
             }
             self.reserve_reply_slot(command, partition, args, batch.context.epoch());
             if let Some(miss) = reply {
@@ -230,7 +424,7 @@ impl Session {
     fn reserve_reply_slot(&mut self, command: &Command, partition: Partition, args: &Args<'_>, epoch: u64) {
         let values = command.values_in_reply(args.len());
         let weight = if command.is_publish() {
-            self.publish_weight(command, args)
+            publish_weight(&self.port.engine, command, args)
         } else if command.may_take_long() {
             SLOW_COMMAND_WEIGHT
         } else {
@@ -238,7 +432,7 @@ impl Session {
         };
         let bytes = size_of_args(args) as u32;
         let Some(values) = values else {
-            return self.replies.push_single(SingleRequest { partition, weight, bytes }, self.protocol, epoch);
+            return self.outbox.push_single(SingleRequest { partition, weight, bytes }, epoch);
         };
         // Another member may buffer the reply, so the queue must know that it is a list.
         let parts = Parts {
@@ -248,11 +442,23 @@ impl Session {
             values: weight,
             request_bytes: bytes,
         };
-        self.replies.push_pending(parts, self.protocol, epoch);
+        self.outbox.push_pending(parts, epoch);
+    }
+
+    /// Sends the parts of an `MGET` to their partitions. `merge` takes the positions of each part's keys.
+    pub(super) fn execute_list(
+        &mut self,
+        batch: &mut Batch,
+        args: &Args<'_>,
+        merge: fn(Vec<Vec<usize>>) -> ReplyMerge,
+    ) -> Result<Dispatch, Reply> {
+        let command = &command_table::all()[MGET];
+        let MgetParts { partitions, requests, positions } = MgetParts::split(&self.port.engine, self.database, args)?;
+        Ok(self.execute_in_parts(batch, command, &partitions, merge(positions), |part| &requests[part]))
     }
 
     /// Sends one part of a command to each of the partitions. `args`: those of a part, by its number.
-    pub(super) fn execute_in_parts<'a>(
+    fn execute_in_parts<'a>(
         &mut self,
         batch: &mut Batch,
         command: &'static Command,
@@ -279,7 +485,8 @@ impl Session {
         for (part, reply) in replies.iter_mut().enumerate() {
             misses.extend(reply.take_if(|reply| is_not_loaded(reply)).map(|miss| (self.request_id(part as u32), miss)));
             if reply.is_none() && batch.has_loads {
-                self.expect_miss(command, part as u32, args(part));
+                let request_id = self.request_id(part as u32);
+                self.loads.expect_miss(&self.port.engine, request_id, self.database, command, args(part));
             }
         }
         let is_answered = replies.iter().all(Option::is_some);
@@ -289,9 +496,9 @@ impl Session {
             (0..partitions.len()).map(|part| size_of_args(args(part)) as u32).fold(0, u32::saturating_add);
         let parts = Parts { partitions: partitions.into(), replies, merge: Some(merge), values, request_bytes };
         if is_answered {
-            self.replies.push_answered(parts, self.protocol, &mut self.output, &self.port.command_stats);
+            self.outbox.push_answered(parts, &self.port.command_stats);
         } else {
-            self.replies.push_pending(parts, self.protocol, batch.context.epoch());
+            self.outbox.push_pending(parts, batch.context.epoch());
         }
         for (request_id, miss) in misses {
             self.receive_reply(request_id, LateReply::Whole(miss));

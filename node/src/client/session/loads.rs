@@ -8,20 +8,28 @@ use std::{collections::HashMap, sync::Arc};
 
 use bytes::Bytes;
 use mizuya_cluster::origin::RequestId;
-use mizuya_store::commands::{
-    Args, Database, borrow_args,
-    command_table::Command,
-    copy_request,
-    loaded::{check_client_command, is_not_loaded, loads_rows, reply_with_rows},
+use mizuya_store::{
+    commands::{
+        Args, Database, borrow_args,
+        command_table::Command,
+        copy_request,
+        loaded::{check_client_command, is_not_loaded, loads_rows, reply_with_rows},
+    },
+    resp::Reply,
 };
 use tokio::task::JoinSet;
 
-use super::Session;
-use crate::{client::port::PortContext, engine::reply_router::LateReply};
+use crate::{
+    client::{port::PortContext, reply_queue::ReplyQueue},
+    engine::{Engine, reply_router::LateReply},
+};
 
-/// The reads of one connection that may need the loader, or wait for it.
+/// The reads of one connection that may need the loader, or wait for it. Boxed, because most connections have none.
 #[derive(Default)]
-pub(super) struct PendingLoads {
+pub(super) struct PendingLoads(Option<Box<ReadsInFlight>>);
+
+#[derive(Default)]
+struct ReadsInFlight {
     /// By their number on the connection.
     reads: HashMap<u64, Read>,
     /// The running loads. Aborted when the connection closes.
@@ -41,65 +49,39 @@ struct MissedPart {
     args: Vec<Bytes>,
 }
 
-impl Session {
-    pub(super) fn is_loaded(&self, key: &[u8]) -> bool {
-        self.database.is_default() && self.port.engine.node().protection().rules().loads().contains(key)
-    }
-
-    /// Whether a command reads from the map that has the loaded keys, and loads the rows that it misses.
-    fn may_load(&self, command: &Command, args: &Args<'_>, database: Database) -> bool {
-        let default_map = self.port.engine.settings().dmap_name.as_bytes();
-        loads_rows(command) && command.map_in(args).map_or(database.is_default(), |map| map == default_map)
-    }
-
-    /// Answers a command that would write a loaded key (rule G7, no writes). Otherwise picks some of its keys for
-    /// `compareOneIn`.
-    pub(super) fn reject_for_loads(&mut self, command: &Command, args: &Args<'_>) -> bool {
-        let rules = self.port.engine.node().protection().rules();
-        if rules.loads().is_empty() {
-            return false;
-        }
-        let database = self.next_database();
-        if let Some(error) = check_client_command(command, args, database, rules.loads()) {
-            self.answer(error);
-            return true;
-        }
-        if self.may_load(command, args, database) {
-            let map = self.port.engine.settings().dmap_name.as_bytes();
-            for key in command.keys_in(args) {
-                let one_in = rules.compare_one_in(map, key);
-                if one_in > 0 && rand::random_ratio(1, one_in) && rules.loads().contains(key) {
-                    self.port.loads.loader.compare(key);
-                }
-            }
-        }
-        false
-    }
-
+impl PendingLoads {
     /// Remembers an unanswered part of the newest command, if a miss of it has to be loaded.
     #[inline]
-    pub(super) fn expect_miss(&mut self, command: &'static Command, part: u32, args: &Args<'_>) {
-        let rules = self.port.engine.node().protection().rules();
+    pub(super) fn expect_miss(
+        &mut self,
+        engine: &Engine,
+        id: RequestId,
+        database: Database,
+        command: &'static Command,
+        args: &Args<'_>,
+    ) {
+        let rules = engine.node().protection().rules();
         let loads = rules.loads();
         if loads.is_empty()
-            || !self.may_load(command, args, self.database)
+            || !may_load(engine, database, command, args)
             || !command.keys_in(args).all(|key| loads.contains(key))
         {
             return;
         }
-        let reads = &mut self.deferred.loads.get_or_insert_default().reads;
+        let reads = &mut self.0.get_or_insert_default().reads;
         let new = || Read { command, unanswered: HashMap::new(), missed: Vec::new() };
-        reads
-            .entry(self.replies.next_request())
-            .or_insert_with(new)
-            .unanswered
-            .insert(part, copy_request(command, args));
+        reads.entry(id.request).or_insert_with(new).unanswered.insert(id.part, copy_request(command, args));
     }
 
     /// Holds back the reply of a part that missed. Returns any other reply unchanged.
     #[inline]
-    pub(super) fn receive_miss(&mut self, id: RequestId, reply: LateReply) -> Option<LateReply> {
-        let Some(PendingLoads { reads, tasks }) = self.deferred.loads.as_deref_mut() else { return Some(reply) };
+    pub(super) fn receive_miss(
+        &mut self,
+        port: &Arc<PortContext>,
+        id: RequestId,
+        reply: LateReply,
+    ) -> Option<LateReply> {
+        let Some(ReadsInFlight { reads, tasks }) = self.0.as_deref_mut() else { return Some(reply) };
         let read = reads.get_mut(&id.request).filter(|_| !matches!(reply, LateReply::Close));
         let Some(read) = read else { return Some(reply) };
         let Some(args) = read.unanswered.remove(&id.part) else { return Some(reply) };
@@ -111,10 +93,53 @@ impl Session {
             && let Some(read) = reads.remove(&id.request).filter(|read| !read.missed.is_empty())
         {
             while tasks.try_join_next().is_some() {}
-            tasks.spawn(load(self.port.clone(), read));
+            tasks.spawn(load(port.clone(), read));
         }
         (!is_miss).then_some(reply)
     }
+
+    /// Frees the state once every request has its reply.
+    #[inline]
+    pub(super) fn release_if_answered(&mut self, queue: &ReplyQueue) {
+        self.0.take_if(|_| queue.is_empty());
+    }
+}
+
+pub(super) fn is_loaded(engine: &Engine, database: Database, key: &[u8]) -> bool {
+    database.is_default() && engine.node().protection().rules().loads().contains(key)
+}
+
+/// Whether a command reads from the map that has the loaded keys, and loads the rows that it misses.
+fn may_load(engine: &Engine, database: Database, command: &Command, args: &Args<'_>) -> bool {
+    let default_map = engine.settings().dmap_name.as_bytes();
+    loads_rows(command) && command.map_in(args).map_or(database.is_default(), |map| map == default_map)
+}
+
+/// Refuses a command that would write a loaded key (rule G7, no writes). Otherwise picks some of its keys for
+/// `compareOneIn`.
+pub(super) fn check_command(
+    port: &PortContext,
+    database: Database,
+    command: &Command,
+    args: &Args<'_>,
+) -> Result<(), Reply> {
+    let rules = port.engine.node().protection().rules();
+    if rules.loads().is_empty() {
+        return Ok(());
+    }
+    if let Some(error) = check_client_command(command, args, database, rules.loads()) {
+        return Err(error);
+    }
+    if may_load(&port.engine, database, command, args) {
+        let map = port.engine.settings().dmap_name.as_bytes();
+        for key in command.keys_in(args) {
+            let one_in = rules.compare_one_in(map, key);
+            if one_in > 0 && rand::random_ratio(1, one_in) && rules.loads().contains(key) {
+                port.loads.loader.compare(key);
+            }
+        }
+    }
+    Ok(())
 }
 
 async fn load(port: Arc<PortContext>, Read { command, missed, .. }: Read) {

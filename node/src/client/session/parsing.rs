@@ -11,12 +11,14 @@ use mizuya_store::{
     },
     entries::LookupHint,
     partition::Partition,
-    resp::{Limits, ProtocolError, Reply, Request},
+    resp::{Limits, ProtocolError, Reply, Request, RequestParser},
 };
 use smallvec::SmallVec;
 
-use super::{MAX_IN_FLIGHT, Session};
-use crate::client::{access::Login, port::PortContext};
+use crate::{
+    client::{access::Login, port::PortContext},
+    engine::Engine,
+};
 
 /// Maximum number of commands in a group. The next constant is its approximate limit in bytes.
 const GROUP: usize = 16;
@@ -88,34 +90,43 @@ pub(super) struct KeyCommand {
     pub(super) hint: Option<LookupHint>,
 }
 
-impl Session {
-    pub(super) fn parse_group<'a>(&mut self, buffer: &'a [u8], batch: &BatchContext, group: &mut CommandGroup<'a>) {
-        group.commands.clear();
-        group.args.clear();
+impl<'a> CommandGroup<'a> {
+    #[inline]
+    pub(super) fn new() -> Self {
+        Self { commands: SmallVec::new(), args: SmallVec::new(), inline: Vec::new() }
+    }
+
+    /// Replaces the group with the first commands in `buffer`, at most `max_commands` of them.
+    #[inline]
+    pub(super) fn parse(
+        &mut self,
+        parser: &mut RequestParser,
+        buffer: &'a [u8],
+        max_commands: usize,
+        engine: &Engine,
+        batch: &BatchContext,
+    ) {
+        self.commands.clear();
+        self.args.clear();
         let mut at = 0;
-        // Parse no more than can be accepted, or the rest would have to be parsed again.
-        let mut max = GROUP.min(MAX_IN_FLIGHT - self.replies.in_flight());
-        if !self.login.is_authenticated() {
-            // The next request has other limits if this one is a login.
-            max = max.min(1);
-        }
-        while group.commands.len() < max && at < GROUP_BYTES {
-            let first = group.args.len();
-            let (kind, length) = match self.parser.next(&buffer[at..], |arg| group.args.push(arg)) {
+        let max = GROUP.min(max_commands);
+        while self.commands.len() < max && at < GROUP_BYTES {
+            let first = self.args.len();
+            let (kind, length) = match parser.next(&buffer[at..], |arg| self.args.push(arg)) {
                 Ok(None) => break,
                 Ok(Some((Request::Empty, length))) => (ParsedKind::Empty, length),
                 Ok(Some((Request::Inline(args), length))) => {
-                    group.inline = args;
+                    self.inline = args;
                     (ParsedKind::Inline, length)
                 }
                 Ok(Some((Request::Multibulk, length))) => {
-                    let range = first..group.args.len();
-                    (self.look_up(&group.args[first..], range, batch), length)
+                    let range = first..self.args.len();
+                    (look_up(&self.args[first..], range, engine, batch), length)
                 }
                 Err(error) => (ParsedKind::ProtocolError(error), 0),
             };
             let is_last = matches!(kind, ParsedKind::Inline | ParsedKind::ProtocolError(_));
-            group.commands.push(ParsedCommand { kind, length });
+            self.commands.push(ParsedCommand { kind, length });
             at += length;
             if is_last {
                 break;
@@ -124,29 +135,41 @@ impl Session {
     }
 
     #[inline]
-    fn look_up(&self, args: &Args<'_>, range: Range<usize>, batch: &BatchContext) -> ParsedKind {
-        let command = match command_table::lookup(args) {
-            Ok(command) => command,
-            Err(error) => return invalid(error, args),
-        };
-        match commands::partition_of_only_key(command, args, self.port.engine.partitions()) {
-            Some(partition) => {
-                let key = command.key_of_default_map(args).filter(|_| batch.is_primary_of(partition));
-                let hint = key.map(|key| self.port.engine.node().requests().lookup_hint(key));
-                ParsedKind::OneKey(KeyCommand { command, partition, hint }, range)
-            }
-            None => ParsedKind::Other(command, range),
-        }
-    }
-
-    pub(super) fn prefetch(&self, commands: &mut [ParsedCommand]) {
-        if commands.len() < MIN_PREFETCH_BATCH {
+    pub(super) fn prefetch(&mut self, engine: &Engine) {
+        if self.commands.len() < MIN_PREFETCH_BATCH {
             return;
         }
-        self.port.engine.node().requests().prefetch(commands, |parsed| match &mut parsed.kind {
+        engine.node().requests().prefetch(&mut self.commands, |parsed| match &mut parsed.kind {
             ParsedKind::OneKey(KeyCommand { partition, hint: Some(hint), .. }, _) => Some((*partition, hint)),
             _ => None,
         });
+    }
+
+    /// Returns a command's table entry and arguments, unless the command is invalid or inline.
+    #[inline]
+    pub(super) fn resolve(&self, parsed: &ParsedCommand) -> Option<(&'static Command, &Args<'a>)> {
+        match &parsed.kind {
+            ParsedKind::OneKey(KeyCommand { command, .. }, args) | ParsedKind::Other(command, args) => {
+                Some((*command, &self.args[args.clone()]))
+            }
+            ParsedKind::Invalid(..) | ParsedKind::Inline | ParsedKind::Empty | ParsedKind::ProtocolError(_) => None,
+        }
+    }
+}
+
+#[inline]
+fn look_up(args: &Args<'_>, range: Range<usize>, engine: &Engine, batch: &BatchContext) -> ParsedKind {
+    let command = match command_table::lookup(args) {
+        Ok(command) => command,
+        Err(error) => return invalid(error, args),
+    };
+    match commands::partition_of_only_key(command, args, engine.partitions()) {
+        Some(partition) => {
+            let key = command.key_of_default_map(args).filter(|_| batch.is_primary_of(partition));
+            let hint = key.map(|key| engine.node().requests().lookup_hint(key));
+            ParsedKind::OneKey(KeyCommand { command, partition, hint }, range)
+        }
+        None => ParsedKind::Other(command, range),
     }
 }
 

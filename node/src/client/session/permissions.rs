@@ -1,45 +1,45 @@
 //! Checks the user's ACL before a command is executed or queued in a transaction.
 
-use mizuya_store::commands::{Args, Database, command_table::Command};
+use mizuya_store::{
+    commands::{
+        Args, Database,
+        command_table::Command,
+        transaction::{CommandQueue, selected_by},
+    },
+    resp::Reply,
+};
 
-use super::Session;
-use crate::{client::access::Refusal, engine::Batch};
+use crate::{
+    client::{
+        access::{Login, Refusal},
+        clients::Client,
+        port::PortContext,
+    },
+    engine::Batch,
+};
 
-impl Session {
-    /// Returns whether the request was answered without being executed: the ACL denies it, it writes a loaded key, or
-    /// it was queued in a transaction.
-    #[cold]
-    pub(super) fn reject_or_queue(&mut self, batch: &Batch, command: &'static Command, args: &Args<'_>) -> bool {
-        if !self.login.is_unrestricted() && self.reject_by_acl_in(self.next_database(), batch, command, args)
-            || self.reject_for_loads(command, args)
-            || self.answer_for_subscriber(command, args)
-            || self.reject_for_tracking(command, args)
-        {
-            self.refuse_transaction();
-            return true;
-        }
-        let is_queued = self.queue(command, args);
-        if !is_queued {
-            self.track(command, args);
-        }
-        is_queued
-    }
+/// Checks the commands of one client against its user's ACL, and records the denials.
+pub(super) struct Authorizer<'a> {
+    pub(super) port: &'a PortContext,
+    pub(super) client: &'a Client,
+    pub(super) login: &'a Login,
+}
 
-    /// Replies with an error if the ACL denies the request, and returns whether it did.
-    pub(super) fn reject_by_acl(&mut self, batch: &Batch, command: &'static Command, args: &Args<'_>) -> bool {
-        self.reject_by_acl_in(self.database, batch, command, args)
-    }
-
-    pub(super) fn reject_by_acl_in(
-        &mut self,
-        database: Database,
+impl Authorizer<'_> {
+    /// Returns the error reply if the ACL denies the command in `database`.
+    pub(super) fn check(
+        &self,
         batch: &Batch,
+        database: Database,
         command: &'static Command,
         args: &Args<'_>,
-    ) -> bool {
+    ) -> Result<(), Reply> {
+        if self.login.is_unrestricted() {
+            return Ok(());
+        }
         let default_map = &self.port.engine.settings().dmap_name;
         let Some(refusal) = self.login.check_acl(command, args, database, default_map.as_bytes()) else {
-            return false;
+            return Ok(());
         };
         let (reason, object) = match &refusal {
             Refusal::Command(name) => ("command", name.as_bytes()),
@@ -54,7 +54,23 @@ impl Session {
             let user = self.login.user_name().as_bytes();
             self.port.access.denials.add(reason, object, user, self.client.line(now), now);
         }
-        self.answer(refusal.reply_to(command.name));
-        true
+        Err(refusal.reply_to(command.name))
+    }
+
+    /// Returns the error reply for the first denied command of a transaction that starts in `database`.
+    pub(super) fn check_transaction(
+        &self,
+        batch: &Batch,
+        mut database: Database,
+        queue: &CommandQueue,
+    ) -> Result<(), Reply> {
+        if self.login.is_unrestricted() {
+            return Ok(());
+        }
+        for (command, args) in queue.iter() {
+            self.check(batch, database, command, &args)?;
+            database = selected_by(command, &args).unwrap_or(database);
+        }
+        Ok(())
     }
 }

@@ -1,63 +1,79 @@
-//! Moves pushes from the connection's mailbox to its replies, and blocks commands until all members know the
-//! connection's interests.
+//! A connection's mailbox and its reasons to get pushes: subscriptions, tracking and `MONITOR`.
 
-use std::{
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::sync::{Arc, atomic::Ordering};
 
-use mizuya_cluster::{event::InterestTicket, multi::Output};
 use mizuya_store::{
-    clock::Millis,
-    resp::{Reply, Sink},
+    commands::{Args, Database, command_table::Command},
+    resp::{Protocol, Reply},
 };
 
-use super::{CloseState, Session, subscriptions::Subscriptions, tracking_options::TrackingOptions};
-use crate::client::{
-    port::PortContext,
-    pushes::{Mailbox, Push, PushKind},
+use super::{
+    confirmation::InterestReply,
+    monitor,
+    outbox::{CloseState, Outbox},
+    subscriptions::{Subscriptions, parse_interests},
+    tracking::{ClientTracking, write_invalidation},
+    tracking_options::{TrackingMode, TrackingOptions},
+};
+use crate::{
+    client::{
+        access::Login,
+        clients::Client,
+        port::PortContext,
+        pushes::{Mailbox, Push, PushKind},
+    },
+    engine::Batch,
 };
 
-/// Unread bytes beyond which pushes stay in the mailbox, where connections share them.
-const PUSH_WINDOW: usize = 16 << 10;
-/// A connection whose interests are not confirmed within this time is closed (rule E2, confirmed interests).
-const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(5);
+/// The push state of one connection. Boxed, because most connections get no pushes.
+#[derive(Default)]
+pub(super) struct PushState(Option<Box<Recipient>>);
 
 /// The state of a connection that gets pushes.
-pub(super) struct PushState {
-    pub(super) mailbox: Arc<Mailbox>,
-    pub(super) subscriptions: Subscriptions,
-    pub(super) tracking: Option<TrackingOptions>,
-    pub(super) is_monitor: bool,
+struct Recipient {
+    mailbox: Arc<Mailbox>,
+    subscriptions: Subscriptions,
+    tracking: Option<ClientTracking>,
+    is_monitor: bool,
 }
 
-/// The wait for an [`InterestTicket`].
-pub(super) struct Confirmation {
-    port: Arc<PortContext>,
-    connection: u64,
-    ticket: InterestTicket,
-    pub(super) until: Millis,
-}
-
-impl Confirmation {
-    pub(super) fn is_done(&self) -> bool {
-        self.ticket <= self.port.engine.node().events().confirmed()
+impl PushState {
+    #[inline]
+    pub(super) fn has_mailbox(&self) -> bool {
+        self.0.is_some()
     }
-}
 
-impl Drop for Confirmation {
-    fn drop(&mut self) {
-        self.port.pushes.cancel_confirmation(self.connection, self.ticket);
+    pub(super) fn mailbox(&self) -> Option<&Mailbox> {
+        self.0.as_ref().map(|recipient| &*recipient.mailbox)
     }
-}
 
-impl Session {
-    pub(super) fn push_state(&mut self) -> &mut PushState {
-        self.deferred.pushes.get_or_insert_with(|| {
-            let PortContext { engine, memory, pushes, .. } = &*self.port;
-            self.client.gets_pushes.store(true, Ordering::Relaxed);
-            let mailbox = Mailbox::new(self.client.id, engine.clone(), memory.clone(), pushes.closed_slow.clone());
-            Box::new(PushState {
+    pub(super) fn subscriptions(&self) -> Option<&Subscriptions> {
+        self.0.as_ref().map(|recipient| &recipient.subscriptions)
+    }
+
+    pub(super) fn is_subscribed(&self) -> bool {
+        self.subscriptions().is_some_and(|subscriptions| !subscriptions.is_empty())
+    }
+
+    pub(super) fn is_monitor(&self) -> bool {
+        self.0.as_ref().is_some_and(|recipient| recipient.is_monitor)
+    }
+
+    pub(super) fn tracking(&self) -> Option<&ClientTracking> {
+        self.0.as_ref()?.tracking.as_ref()
+    }
+
+    pub(super) fn tracking_mut(&mut self) -> Option<&mut ClientTracking> {
+        self.0.as_mut()?.tracking.as_mut()
+    }
+
+    /// Creates the mailbox on first use.
+    fn recipient(&mut self, port: &PortContext, client: &Client) -> &mut Recipient {
+        self.0.get_or_insert_with(|| {
+            let PortContext { engine, memory, pushes, .. } = port;
+            client.gets_pushes.store(true, Ordering::Relaxed);
+            let mailbox = Mailbox::new(client.id, engine.clone(), memory.clone(), pushes.closed_slow.clone());
+            Box::new(Recipient {
                 mailbox: Arc::new(mailbox),
                 subscriptions: Subscriptions::default(),
                 tracking: None,
@@ -66,102 +82,154 @@ impl Session {
         })
     }
 
-    pub(super) fn mailbox(&mut self) -> Arc<Mailbox> {
-        self.push_state().mailbox.clone()
+    /// Executes `SUBSCRIBE`, `UNSUBSCRIBE` or one of their relatives.
+    pub(super) fn change_subscriptions(
+        &mut self,
+        port: &PortContext,
+        client: &Client,
+        batch: &mut Batch,
+        command: &'static Command,
+        args: &Args<'_>,
+    ) -> InterestReply {
+        let interests = match parse_interests(command, args) {
+            Ok(interests) => interests,
+            Err(error) => return InterestReply::Immediate(error),
+        };
+        let Recipient { mailbox, subscriptions, .. } = self.recipient(port, client);
+        let reply = subscriptions.change(port, mailbox, batch, command, interests);
+        client.labels.lock().subscriptions = subscriptions.counts();
+        reply
     }
 
-    /// Whether the connection has to wake for pushes while it is idle.
-    #[inline]
-    pub(in crate::client) fn gets_pushes(&self) -> bool {
-        self.deferred.pushes.is_some()
-    }
-
-    /// Whether the idle timeout spares the connection (rule P6, subscribers in a roll).
-    pub(in crate::client) fn stays_connected(&self) -> bool {
-        self.is_subscribed() || self.is_monitor()
-    }
-
-    /// The reply and all later commands wait until every member has confirmed the ticket.
-    pub(super) fn answer_when_confirmed(&mut self, reply: Reply, ticket: InterestTicket) {
-        self.defer(Output::Reply(reply));
-        let connection = self.client.id;
-        self.port.pushes.await_confirmation(connection, ticket);
-        let until = self.port.engine.clock().now + CONFIRMATION_TIMEOUT;
-        self.wait_for_confirmation(Confirmation { port: self.port.clone(), connection, ticket, until });
-    }
-
-    /// A command with several steps may be in the middle of its reply (rule E7, order of pushes).
-    fn can_buffer_pushes(&self, max_unread: usize) -> bool {
-        self.accepts_commands() && self.unread_bytes() < max_unread
-    }
-
-    /// Whether [`Session::receive_pushes`] would take some.
-    pub(super) fn has_pushes_to_take(&self) -> bool {
-        let is_waiting = |state: &PushState| state.mailbox.queued_bytes() > 0;
-        self.deferred.pushes.as_deref().is_some_and(is_waiting) && self.can_buffer_pushes(PUSH_WINDOW)
-    }
-
-    /// Takes as many pushes as the client is likely to read soon, or ends the connection if its mailbox was closed.
-    #[cold]
-    pub(super) fn receive_pushes(&mut self) {
-        if self.deferred.pushes.as_ref().is_some_and(|state| state.mailbox.is_closed()) {
-            self.close_state = CloseState::Broken;
+    /// Executes `MONITOR`. The reply waits until all members report their commands.
+    pub(super) fn begin_monitor(&mut self, port: &PortContext, client: &Client, batch: &mut Batch) -> InterestReply {
+        if self.is_monitor() {
+            return InterestReply::Immediate(Reply::OK);
         }
-        self.take_pushes_up_to(PUSH_WINDOW);
-    }
-
-    /// Puts the waiting pushes before the replies to later commands.
-    #[cold]
-    pub(super) fn take_pushes(&mut self) {
-        self.take_pushes_up_to(usize::MAX);
-    }
-
-    fn take_pushes_up_to(&mut self, max_unread: usize) {
-        while self.can_buffer_pushes(max_unread)
-            && let Some(push) = self.deferred.pushes.as_ref().and_then(|state| state.mailbox.pop())
-        {
-            match push.kind {
-                PushKind::Message if self.accepts_push(&push) => self.write_message(&push),
-                PushKind::Message => {}
-                PushKind::Invalidation { broadcast_in } => self.write_invalidation(&push.reply, broadcast_in),
-                PushKind::MonitorLine => self.write_monitor_line(&push.reply),
+        let clock = batch.context.clock();
+        match port.engine.node().subscriptions().add_interests(&monitor::interest(), clock, &mut batch.effects) {
+            Ok(ticket) => {
+                let recipient = self.recipient(port, client);
+                port.pushes.monitors.add(recipient.mailbox.clone());
+                recipient.is_monitor = true;
+                InterestReply::WhenConfirmed { reply: Reply::OK, ticket }
             }
+            Err(error) => InterestReply::Immediate(error),
         }
     }
 
-    fn write_message(&mut self, push: &Push) {
-        match push.encoded(self.protocol) {
-            Some(encoded) if self.replies.is_empty() => self.output.put(encoded),
-            _ => self.write_push(&push.reply),
+    /// Executes `CLIENT TRACKING` or one of its relatives.
+    pub(super) fn execute_tracking_command(
+        &mut self,
+        port: &PortContext,
+        client: &Client,
+        protocol: Protocol,
+        batch: &mut Batch,
+        args: &Args<'_>,
+    ) -> InterestReply {
+        let is = |index: usize, word: &str| args[index].eq_ignore_ascii_case(word.as_bytes());
+        let reply = match &args[1].to_ascii_lowercase()[..] {
+            b"getredir" => TrackingOptions::redirect(self.tracking_options()),
+            b"trackinginfo" => TrackingOptions::describe(self.tracking_options()),
+            b"caching" if is(2, "yes") => ClientTracking::make_exception(self.tracking_mut(), TrackingMode::OptIn),
+            b"caching" if is(2, "no") => ClientTracking::make_exception(self.tracking_mut(), TrackingMode::OptOut),
+            b"tracking" if is(2, "off") => {
+                self.end_tracking(port, client);
+                Reply::OK
+            }
+            b"tracking" if is(2, "on") => match self.begin_tracking(port, client, protocol, batch, &args[3..]) {
+                Ok(reply) => return reply,
+                Err(error) => error,
+            },
+            _ => Reply::error("ERR syntax error"),
+        };
+        InterestReply::Immediate(reply)
+    }
+
+    fn tracking_options(&self) -> Option<&TrackingOptions> {
+        self.tracking().map(ClientTracking::options)
+    }
+
+    /// Turns tracking on, or changes its options. The reply waits until all members send their changes to this node.
+    fn begin_tracking(
+        &mut self,
+        port: &PortContext,
+        client: &Client,
+        protocol: Protocol,
+        batch: &mut Batch,
+        words: &Args<'_>,
+    ) -> Result<InterestReply, Reply> {
+        let options = TrackingOptions::parse(words, self.tracking_options())?;
+        if protocol != Protocol::Resp3 {
+            return Err(Reply::error("ERR CLIENT TRACKING needs RESP3; send HELLO 3 first"));
+        }
+        let node = port.engine.node();
+        let clock = batch.context.clock();
+        let ticket = node.subscriptions().add_interests(&options.interests(), clock, &mut batch.effects)?;
+        let recipient = self.recipient(port, client);
+        let tracking = ClientTracking::enable(port, recipient.mailbox.clone(), options, ticket);
+        if let Some(former) = recipient.tracking.replace(tracking) {
+            node.subscriptions().remove_interests(&former.options().interests(), clock, &mut batch.effects);
+        }
+        Ok(InterestReply::WhenConfirmed { reply: Reply::OK, ticket })
+    }
+
+    fn end_tracking(&mut self, port: &PortContext, client: &Client) {
+        if let Some(tracking) = self.0.as_mut().and_then(|recipient| recipient.tracking.take()) {
+            tracking.disable(port, client.id);
         }
     }
 
-    pub(super) fn write_push(&mut self, push: &Reply) {
-        self.replies.push_shared(push, self.protocol, &mut self.output);
+    /// Ends the effect of `CLIENT CACHING`, if tracking is on.
+    pub(super) fn end_caching_exception(&mut self) {
+        if let Some(tracking) = self.tracking_mut() {
+            tracking.end_exception();
+        }
+    }
+
+    /// Writes a push from the mailbox, as far as the connection still wants it and its user may see it.
+    pub(super) fn write(&self, push: &Push, login: &Login, database: Database, outbox: &mut Outbox) {
+        match push.kind {
+            PushKind::Message if self.accepts_message(push, login, outbox) => outbox.write_message(push),
+            PushKind::Invalidation { broadcast_in } if self.tracking().is_some() => {
+                write_invalidation(&push.reply, broadcast_in, login, outbox);
+            }
+            PushKind::Message | PushKind::Invalidation { .. } => {}
+            PushKind::MonitorLine => monitor::write_line(&push.reply, login, database, outbox),
+        }
     }
 
     /// Ends the connection if its user has lost the permission for the subscription (rule P7, permissions for
     /// channels).
-    fn accepts_push(&mut self, push: &Push) -> bool {
+    fn accepts_message(&self, push: &Push, login: &Login, outbox: &mut Outbox) -> bool {
         let Some(interest) = &push.interest else { return true };
-        if !self.deferred.pushes.as_ref().is_some_and(|state| state.subscriptions.contains(interest)) {
+        if !self.subscriptions().is_some_and(|subscriptions| subscriptions.contains(interest)) {
             return false;
         }
-        if !self.login.may_subscribe(interest) {
-            self.close_state = CloseState::AfterReplies;
+        if !login.may_subscribe(interest) {
+            outbox.close(CloseState::AfterReplies);
             return false;
         }
-        push.key.as_ref().is_none_or(|(database, key)| self.login.may_read(*database, key))
+        push.key.as_ref().is_none_or(|(database, key)| login.may_read(*database, key))
     }
 
-    /// For `RESET`, and for the end of the connection.
-    pub(super) fn end_pushes(&mut self) {
-        self.end_subscriptions();
-        self.end_tracking();
-        self.end_monitor();
-        if let Some(state) = self.deferred.pushes.take() {
-            state.mailbox.close();
-            self.client.gets_pushes.store(false, Ordering::Relaxed);
+    /// Ends all pushes, for `RESET` and at the end of the connection.
+    pub(super) fn end(&mut self, port: &PortContext, client: &Client) {
+        let Some(mut recipient) = self.0.take() else { return };
+        if !recipient.subscriptions.is_empty() {
+            recipient.subscriptions.end(port, client.id);
+            client.labels.lock().subscriptions = recipient.subscriptions.counts();
         }
+        if let Some(tracking) = recipient.tracking.take() {
+            tracking.disable(port, client.id);
+        }
+        if recipient.is_monitor {
+            port.pushes.monitors.remove(client.id);
+            port.engine.call(|node, clock, _, effects| {
+                node.subscriptions().remove_interests(&monitor::interest(), clock, effects)
+            });
+        }
+        recipient.mailbox.close();
+        client.gets_pushes.store(false, Ordering::Relaxed);
     }
 }

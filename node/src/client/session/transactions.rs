@@ -1,8 +1,10 @@
 //! `MULTI`, `EXEC`, `DISCARD` and `WATCH` (rule C3, several keys).
 //!
 //! The connection collects commands and watched keys. `EXEC` gives them to a [`Task`], which decides how they run.
+//!
+//! [`Task`]: mizuya_cluster::multi::Task
 
-use mizuya_cluster::multi::{Task, Watched};
+use mizuya_cluster::multi::Watched;
 use mizuya_store::{
     commands::{
         Args, Database,
@@ -11,9 +13,6 @@ use mizuya_store::{
     },
     resp::Reply,
 };
-
-use super::{Session, parsing::limits};
-use crate::engine::Batch;
 
 /// Limit on queued bytes, so that the whole transaction fits into one frame between nodes.
 const MAX_QUEUED_BYTES: usize = 64 << 20;
@@ -46,7 +45,74 @@ struct Transaction {
     database: Option<Database>,
 }
 
+/// What the session has to do for `MULTI`, `EXEC` or `DISCARD`.
+pub(super) enum TransactionAction {
+    Answer(Reply),
+    Execute { queue: CommandQueue, watched: Watched },
+}
+
 impl TransactionState {
+    /// Memory of commands that wait for `EXEC`.
+    #[inline]
+    pub(super) fn queued_bytes(&self) -> usize {
+        self.open.as_ref().map_or(0, |transaction| transaction.queue.bytes())
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.open.is_some()
+    }
+
+    /// Whether a new connection would lose nothing: no transaction is open, and no key is watched.
+    pub(super) fn is_empty(&self) -> bool {
+        !self.is_open() && self.watched.is_none()
+    }
+
+    /// Returns the database of the open transaction's last `SELECT`.
+    pub(super) fn selected_database(&self) -> Option<Database> {
+        self.open.as_ref()?.database
+    }
+
+    /// Makes `EXEC` fail, if a transaction is open.
+    pub(super) fn refuse(&mut self) {
+        if let Some(transaction) = &mut self.open {
+            **transaction = Transaction { is_refused: true, ..Transaction::default() };
+        }
+    }
+
+    /// Queues a command until `EXEC`, and returns its reply: an error if the transaction has become too long. Returns
+    /// `None` if the command must be executed now.
+    #[cold]
+    pub(super) fn queue(&mut self, command: &Command, args: &Args<'_>, max_request: usize) -> Option<Reply> {
+        let Transaction { queue, is_refused, database } = self.open.as_deref_mut()?;
+        if is_control(command) || command.is_watch() || matches!(command.name, "quit" | "reset") {
+            return None;
+        }
+        if !*is_refused {
+            queue.push(args);
+            *database = selected_by(command, args).or(*database);
+        }
+        Some(if queue.bytes() > max_request.min(MAX_QUEUED_BYTES) {
+            Reply::error("ERR the transaction is too long: send its commands in several parts")
+        } else {
+            Reply::Simple("QUEUED")
+        })
+    }
+
+    /// Refuses a `WATCH` that can't be executed.
+    pub(super) fn check_watch(&mut self, args: &Args<'_>) -> Result<(), Reply> {
+        if self.open.is_some() {
+            return Err(Reply::error("ERR WATCH inside MULTI is not allowed"));
+        }
+        let known = self.watched.iter().flat_map(|watched| &watched.keys).map(|watched| &watched.key[..]);
+        let bytes: usize = known.chain(args[1..].iter().copied()).map(|key| key.len() + WATCHED_KEY_OVERHEAD).sum();
+        if bytes > MAX_WATCHED_BYTES {
+            // A client that pipelines doesn't see the error in time, so its transaction has to fail, too.
+            self.watched.get_or_insert_default().is_incomplete = true;
+            return Err(Reply::error("ERR too many keys are watched; send UNWATCH, and watch fewer"));
+        }
+        Ok(())
+    }
+
     /// A key that is watched already keeps its first version.
     pub(super) fn add_watched(&mut self, keys: Watched) {
         let watched = &mut self.watched.get_or_insert_default().keys;
@@ -56,93 +122,25 @@ impl TransactionState {
             }
         }
     }
-}
 
-impl Session {
-    /// Memory of commands that wait for `EXEC`.
-    pub(in crate::client) fn queued_bytes(&self) -> usize {
-        self.transaction.open.as_ref().map_or(0, |transaction| transaction.queue.bytes())
-    }
-
-    pub(in crate::client) fn is_in_transaction(&self) -> bool {
-        self.transaction.open.is_some()
-    }
-
-    /// Whether a new connection would lose queued commands or watched keys.
-    pub(super) fn has_transaction_state(&self) -> bool {
-        self.is_in_transaction() || self.transaction.watched.is_some()
-    }
-
-    /// The database of the client's next command, also within a transaction.
-    pub(super) fn next_database(&self) -> Database {
-        self.transaction.open.as_ref().and_then(|transaction| transaction.database).unwrap_or(self.database)
-    }
-
-    /// A command was answered with an error, so a transaction that it belongs to cannot be executed.
-    pub(super) fn refuse_transaction(&mut self) {
-        self.end_caching_exception();
-        if let Some(transaction) = &mut self.transaction.open {
-            **transaction = Transaction { is_refused: true, ..Transaction::default() };
-        }
-    }
-
-    /// Queues a command until `EXEC`. Returns false if the command must be executed now.
-    #[cold]
-    pub(super) fn queue(&mut self, command: &Command, args: &Args<'_>) -> bool {
-        let most = limits(&self.login, &self.port).request.min(MAX_QUEUED_BYTES);
-        let Some(Transaction { queue, is_refused, database }) = self.transaction.open.as_deref_mut() else {
-            return false;
-        };
-        if is_control(command) || command.is_watch() || matches!(command.name, "quit" | "reset") {
-            return false;
-        }
-        if !*is_refused {
-            queue.push(args);
-            *database = selected_by(command, args).or(*database);
-        }
-        if queue.bytes() > most {
-            self.refuse_transaction();
-            self.answer(Reply::error("ERR the transaction is too long: send its commands in several parts"));
-        } else {
-            self.answer(Reply::Simple("QUEUED"));
-        }
-        true
-    }
-
-    /// Answers a `WATCH` that can't be executed.
-    pub(super) fn reject_watch(&mut self, args: &Args<'_>) -> bool {
-        if self.transaction.open.is_some() {
-            self.answer(Reply::error("ERR WATCH inside MULTI is not allowed"));
-            return true;
-        }
-        let known = self.transaction.watched.iter().flat_map(|watched| &watched.keys).map(|watched| &watched.key[..]);
-        let bytes: usize = known.chain(args[1..].iter().copied()).map(|key| key.len() + WATCHED_KEY_OVERHEAD).sum();
-        if bytes > MAX_WATCHED_BYTES {
-            // A client that pipelines doesn't see the error in time, so its transaction has to fail, too.
-            self.transaction.watched.get_or_insert_default().is_incomplete = true;
-            self.answer(Reply::error("ERR too many keys are watched; send UNWATCH, and watch fewer"));
-        }
-        bytes > MAX_WATCHED_BYTES
-    }
-
-    /// Answers `MULTI`, `EXEC` and `DISCARD`.
-    pub(super) fn control_transaction(&mut self, batch: &mut Batch, command: &Command, args: &Args<'_>) {
-        let ends = command.name != "multi" && self.is_in_transaction();
-        let watched = self.transaction.watched.take_if(|_| ends);
-        let error = match (command.name, self.transaction.open.take()) {
+    /// Handles `MULTI`, `EXEC` and `DISCARD`.
+    pub(super) fn control(&mut self, command: &Command, args: &Args<'_>) -> TransactionAction {
+        let ends = command.name != "multi" && self.is_open();
+        let watched = self.watched.take_if(|_| ends);
+        let error = match (command.name, self.open.take()) {
             ("exec", Some(_)) if args.len() > 1 => {
                 "EXECABORT Transaction discarded because of: wrong number of arguments for 'exec' command"
             }
             ("exec", None) if args.len() > 1 => "ERR wrong number of arguments for 'exec' command",
             ("multi", None) => {
-                self.transaction.open = Some(Box::default());
-                return self.answer(Reply::OK);
+                self.open = Some(Box::default());
+                return TransactionAction::Answer(Reply::OK);
             }
             ("multi", open) => {
-                self.transaction.open = open;
+                self.open = open;
                 "ERR MULTI calls can not be nested"
             }
-            ("discard", Some(_)) => return self.answer(Reply::OK),
+            ("discard", Some(_)) => return TransactionAction::Answer(Reply::OK),
             ("discard", None) => "ERR DISCARD without MULTI",
             (_, Some(transaction)) if transaction.is_refused => {
                 "EXECABORT Transaction discarded because of previous errors."
@@ -151,35 +149,12 @@ impl Session {
                 "EXECABORT Transaction discarded because too many keys were watched."
             }
             (_, Some(transaction)) => {
-                return self.execute_transaction(
-                    batch,
-                    transaction.queue,
-                    watched.map(|watched| watched.keys).unwrap_or_default(),
-                );
+                let watched = watched.map(|watched| watched.keys).unwrap_or_default();
+                return TransactionAction::Execute { queue: transaction.queue, watched };
             }
             (_, None) => "ERR EXEC without MULTI",
         };
-        self.answer(Reply::error(error));
-    }
-
-    fn execute_transaction(&mut self, batch: &mut Batch, queue: CommandQueue, watched: Watched) {
-        // Permissions may have changed meanwhile.
-        if !self.login.is_unrestricted() {
-            let mut database = self.database;
-            for (command, args) in queue.iter() {
-                if self.reject_by_acl_in(database, batch, command, &args) {
-                    return;
-                }
-                database = selected_by(command, &args).unwrap_or(database);
-            }
-        }
-        self.track_transaction(&queue);
-        let (context, caller) = self.task_context();
-        let task = match queue.partition_of_short_writes(self.port.engine.partitions()).filter(|_| watched.is_empty()) {
-            Some(partition) => Task::short_transaction(context, &caller, queue, partition),
-            None => Task::transaction(context, caller, queue, watched),
-        };
-        self.start(batch, task);
+        TransactionAction::Answer(Reply::error(error))
     }
 }
 

@@ -1,0 +1,260 @@
+//! The sending side of a session: puts replies and pushes into the output in order, limits the bytes that wait for the
+//! client, and knows whether the connection ends after them.
+
+use std::time::Duration;
+
+use bytes::Buf;
+use mizuya_cluster::origin::RequestId;
+use mizuya_store::resp::{OutputBuffer, Protocol, Reply, ReplyWriter, Sink};
+use tokio::time::Instant;
+
+use crate::{
+    client::{
+        access::Login,
+        command_stats::CommandStats,
+        long_reply::WriteProgress,
+        port::PortContext,
+        pushes::Push,
+        reply_queue::{Parts, Received, ReplyQueue, SingleRequest},
+    },
+    engine::reply_router::LateReply,
+    memory::client_memory::{ClientMemory, MAX_UNREAD_WHEN_FULL},
+};
+
+/// Unanswered requests of one connection, or parts of requests, beyond which no more are accepted.
+pub const MAX_IN_FLIGHT: usize = 1024;
+
+/// Maximum time that replies wait for the other replies to the same read. Only a stalled command makes them wait that
+/// long.
+const MAX_PIPELINE_DELAY: Duration = Duration::from_millis(10);
+
+/// Bytes of replies that a client may leave unread before it has authenticated.
+const MAX_UNREAD_BEFORE_LOGIN: usize = 16 << 10;
+
+/// Whether and how the connection ends.
+#[derive(Clone, Copy, PartialEq, Eq, Default)]
+pub(super) enum CloseState {
+    #[default]
+    Open,
+    /// After the replies to what was accepted, because of `QUIT`.
+    AfterReplies,
+    /// After those replies too, but because the client's input was refused. The client may keep sending for a while.
+    Refused,
+    /// At once: the rest of a reply is lost, or the client doesn't read while memory is short.
+    Broken,
+}
+
+/// Bytes of this connection that are charged to the accounts of all connections.
+#[derive(Default)]
+struct Charged {
+    replies: u32,
+    requests: u32,
+}
+
+/// Keeps finished replies in the output for a while.
+struct WriteDelay {
+    until: Instant,
+    /// The delay ends early once this many requests are answered. `None` for a drill's delay.
+    awaited_requests: Option<u64>,
+}
+
+/// The replies and pushes that one connection has yet to send.
+#[derive(Default)]
+pub(super) struct Outbox {
+    /// The protocol of the next reply.
+    protocol: Protocol,
+    queue: ReplyQueue,
+    output: OutputBuffer,
+    /// Boxed, because an idle connection should take little memory.
+    write_delay: Option<Box<WriteDelay>>,
+    /// A long reply continues when the client has read what is written of it.
+    waits_for_reader: bool,
+    close_state: CloseState,
+    charged: Charged,
+}
+
+impl Outbox {
+    pub(super) fn protocol(&self) -> Protocol {
+        self.protocol
+    }
+
+    pub(super) fn set_protocol(&mut self, protocol: Protocol) {
+        self.protocol = protocol;
+    }
+
+    /// Returns the requests whose replies are not in the output yet.
+    #[inline]
+    pub(super) fn queue(&self) -> &ReplyQueue {
+        &self.queue
+    }
+
+    #[inline]
+    pub(super) fn output(&self) -> &OutputBuffer {
+        &self.output
+    }
+
+    #[inline]
+    pub(super) fn output_mut(&mut self) -> &mut OutputBuffer {
+        &mut self.output
+    }
+
+    #[inline]
+    pub(super) fn close_state(&self) -> CloseState {
+        self.close_state
+    }
+
+    #[inline]
+    pub(super) fn is_open(&self) -> bool {
+        self.close_state == CloseState::Open
+    }
+
+    pub(super) fn close(&mut self, how: CloseState) {
+        self.close_state = how;
+    }
+
+    /// Returns a writer that bypasses the queue, which must be empty.
+    #[inline]
+    pub(super) fn writer(&mut self) -> ReplyWriter<'_> {
+        ReplyWriter { sink: &mut self.output, protocol: self.protocol }
+    }
+
+    /// Answers the newest command.
+    #[inline]
+    pub(super) fn push_ready(&mut self, reply: Reply, stats: &CommandStats) {
+        stats.count_reply(&reply);
+        self.queue.push_ready(reply, self.protocol, &mut self.output);
+    }
+
+    /// Answers the newest command with the merged replies of its parts.
+    #[inline]
+    pub(super) fn push_answered(&mut self, parts: Parts, stats: &CommandStats) {
+        self.queue.push_answered(parts, self.protocol, &mut self.output, stats);
+    }
+
+    /// Reserves the place of the newest command, which one partition answers later.
+    #[inline]
+    pub(super) fn push_single(&mut self, request: SingleRequest, epoch: u64) {
+        self.queue.push_single(request, self.protocol, epoch);
+    }
+
+    /// Reserves the place of the newest command, whose parts are answered later.
+    #[inline]
+    pub(super) fn push_pending(&mut self, parts: Parts, epoch: u64) {
+        self.queue.push_pending(parts, self.protocol, epoch);
+    }
+
+    /// Puts a reply that was not ready immediately into its reserved place.
+    #[inline]
+    pub(super) fn receive(&mut self, port: &PortContext, request_id: RequestId, reply: LateReply) {
+        match self.queue.receive(request_id, reply, &mut self.output, &port.command_stats) {
+            Received::Forget(remote) => remote.into_iter().for_each(|id| port.engine.fetch_reply(id, 0)),
+            Received::Close if self.output.remaining() > MAX_UNREAD_WHEN_FULL => self.close_state = CloseState::Broken,
+            // A client that was to lose its connection may have read its replies meanwhile.
+            Received::Close | Received::Nothing => {}
+        }
+    }
+
+    pub(super) fn write_message(&mut self, push: &Push) {
+        match push.encoded(self.protocol) {
+            Some(encoded) if self.queue.is_empty() => self.output.put(encoded),
+            _ => self.write_push(&push.reply),
+        }
+    }
+
+    pub(super) fn write_push(&mut self, push: &Reply) {
+        self.queue.push_shared(push, self.protocol, &mut self.output);
+    }
+
+    /// Writes more of a long reply if the client has read what was written, and asks for more of it.
+    #[inline]
+    pub(super) fn continue_long_reply(&mut self, port: &PortContext) {
+        self.waits_for_reader = false;
+        while let Some(progress) = self.queue.write_long(&mut self.output, port.memory.window()) {
+            match progress {
+                WriteProgress::Done => {}
+                WriteProgress::Wait => return,
+                WriteProgress::Full => {
+                    self.waits_for_reader = true;
+                    return;
+                }
+                WriteProgress::Fetch { id, bytes } => return port.engine.fetch_reply(id, bytes),
+                WriteProgress::Broken => {
+                    self.close_state = CloseState::Broken;
+                    return;
+                }
+            }
+        }
+    }
+
+    /// Whether a long reply continues only when the client has read more.
+    pub(super) fn waits_for_reader(&self) -> bool {
+        self.waits_for_reader
+    }
+
+    /// Resumes the session when the client has read the output, if there is any.
+    pub(super) fn wait_for_reader(&mut self) {
+        self.waits_for_reader |= self.output.has_remaining();
+    }
+
+    /// Whether replies are held back, by a drill or for the rest of their pipeline.
+    #[inline]
+    pub(super) fn is_delayed(&mut self) -> bool {
+        let written = self.queue.written_requests();
+        self.write_delay.take_if(|delay| {
+            delay.awaited_requests.is_some_and(|awaited| written >= awaited) || delay.until <= Instant::now()
+        });
+        self.write_delay.is_some()
+    }
+
+    #[inline]
+    pub(super) fn delayed_until(&self) -> Option<Instant> {
+        self.write_delay.as_ref().map(|delay| delay.until)
+    }
+
+    /// Sends the replies to all commands so far in one write, as Redis answers one read with one write. They come from
+    /// several nodes, and a write per node would cost more than the commands.
+    pub(super) fn write_replies_together(&mut self) {
+        let awaited_requests = Some(self.queue.next_request());
+        let delay = || Box::new(WriteDelay { until: Instant::now() + MAX_PIPELINE_DELAY, awaited_requests });
+        self.write_delay.get_or_insert_with(delay);
+    }
+
+    /// Delays the replies because a drill slows down a read.
+    pub(super) fn delay_for_drill(&mut self, delay: Duration) {
+        // Later commands don't extend the delay, or they could hold back the first reply forever.
+        let is_drilled = self.write_delay.as_ref().is_some_and(|delay| delay.awaited_requests.is_none());
+        if !delay.is_zero() && !is_drilled {
+            let until = Instant::now() + delay;
+            self.write_delay = Some(Box::new(WriteDelay { until, awaited_requests: None }));
+        }
+    }
+
+    /// Bytes of replies that are here and that the client has not read.
+    #[inline]
+    pub(super) fn unread_bytes(&self) -> usize {
+        self.queue.waiting_bytes() + self.output.remaining()
+    }
+
+    /// Whether the limits allow one more command.
+    #[inline]
+    pub(super) fn is_within_limits(&self, memory: &ClientMemory, login: &Login) -> bool {
+        let unread = self.unread_bytes();
+        self.queue.in_flight() < MAX_IN_FLIGHT
+            && unread + self.queue.remote_bytes() < memory.replies.limit()
+            && (unread < MAX_UNREAD_BEFORE_LOGIN || login.is_authenticated())
+            && self.queue.request_bytes() < memory.requests.limit()
+    }
+
+    #[inline]
+    pub(super) fn charge_memory(&mut self, memory: &ClientMemory) {
+        let unread = self.unread_bytes();
+        memory.replies.charge(&mut self.charged.replies, unread);
+        memory.requests.charge(&mut self.charged.requests, self.queue.request_bytes());
+    }
+
+    /// Takes back the charges of a connection that ends.
+    pub(super) fn release_memory(&mut self, memory: &ClientMemory) {
+        memory.replies.charge(&mut self.charged.replies, 0);
+        memory.requests.charge(&mut self.charged.requests, 0);
+    }
+}
