@@ -195,7 +195,7 @@ impl Removal<'_> {
             MemberState::Active => self.at(RemovalStage::Cordon, format!("cordoning {pod}")),
             MemberState::Cordoned => {
                 let drain = DrainProgress::new(ordinal, Intent::Depart, member);
-                let text = drain.describe(self.observed, "");
+                let text = drain.describe(self.observed, "starting its removal");
                 self.at(RemovalStage::StartDrain(drain), text)
             }
             MemberState::Leaving => {
