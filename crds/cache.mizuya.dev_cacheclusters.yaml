@@ -110,7 +110,7 @@ spec:
             description: 'A partitioned, replicated in-memory cache for Redis clients. `spec: {}` is valid: three nodes with two copies of each key.'
             properties:
               auth:
-                description: Passwords and ACLs. If unset, anyone who can connect has all permissions. Adding or removing it causes a rolling restart; other changes take effect within a minute, without a restart.
+                description: Passwords and ACLs. If unset, anyone who can connect has all permissions. Adding or removing it, or naming another Secret, causes a rolling restart; other changes take effect within a minute, without a restart.
                 properties:
                   allowAnonymous:
                     default: false
@@ -131,7 +131,7 @@ spec:
                 - secretName
                 type: object
               autoscaling:
-                description: Enables the built-in autoscaler, which picks the size at which more memory would avoid few further misses. If `resources` sets a CPU request or limit, it also keeps mean CPU usage below 70 % of that. `replicas` is then ignored, unless it is `0`. Only in mode `ha`.
+                description: Enables the built-in autoscaler, which picks the size at which more memory would avoid few further misses. It also keeps mean CPU usage below 70 % of the CPU request (or else the limit), if `resources` sets one. With autoscaling, `replicas` is ignored unless it is `0`. Only in mode `ha`.
                 properties:
                   maxReplicas:
                     description: Maximum number of nodes. At most 256, and at most `partitions`.
@@ -155,11 +155,11 @@ spec:
                       format: int32
                       minimum: 1.0
                       type: integer
-                    description: Rate limit in commands per second and node, by user name (`default` without `auth`). All connections of a user share the limit. Clients above it are throttled, not rejected.
+                    description: Rate limit in commands per second and node, by user name (`default` without `auth`). All connections of a user share the limit. Clients above it are throttled, not rejected. Users without an entry have no limit.
                     maxProperties: 1000
                     type: object
                   idleTimeout:
-                    description: Closes connections that have sent nothing for this long, such as `10m`. If unset, idle connections stay open. A change applies to an open connection from its next command.
+                    description: Closes connections that have sent nothing for this long, such as `10m`, except subscribers and `MONITOR` clients. If unset, idle connections stay open. A change applies to an open connection from its next command.
                     maxLength: 1024
                     type: string
                   maxConnections:
@@ -176,7 +176,7 @@ spec:
                   message: clientLimits.idleTimeout must be a duration such as 10m; leave it out to keep idle connections
                   rule: '!has(self.idleTimeout) || self.idleTimeout.matches(''^[0-9]{1,6}(ms|s|m|h)$'')'
               defaultMap:
-                description: Name of the Olric map that Redis commands read and write. Only relevant to Olric clients. The default is `cc-relay`. Can only change while the cache is stopped and has no volumes.
+                description: Name of the Olric map that Redis commands read and write. Only relevant to Olric clients; see `maps`. The default is `cc-relay`. Can only change while the cache is stopped and has no volumes.
                 maxLength: 1024
                 type: string
               defaultTtl:
@@ -226,14 +226,14 @@ spec:
                 description: Invalidates keys when the rows that they depend on change in PostgreSQL. Only in mode `ha`.
                 properties:
                   postgres:
-                    description: Streams committed changes from a PostgreSQL logical replication slot, in a separate pod.
+                    description: Streams committed changes from a PostgreSQL logical replication slot, in a separate pod. The pod creates the slot and the publication, and drops the slot when `invalidation` is removed. PostgreSQL needs `wal_level = logical` and a limit in `max_slot_wal_keep_size`.
                     properties:
                       secretName:
                         description: Name of the Secret with the database URI in the key `uri`, such as `postgresql://user:password@host:5432/database`. The user needs the REPLICATION attribute. If the Secret has a CA certificate in `ca.crt`, the server's certificate is verified.
                         maxLength: 1024
                         type: string
                       slotName:
-                        description: 'Name of the publication, and prefix of the replication slot''s name: up to 50 lower-case letters, digits or `_`. The default is unique to this CacheCluster.'
+                        description: 'Name of the publication, and prefix of the replication slot''s name: up to 50 lower-case letters, digits or `_`. The default is unique to this CacheCluster. A change invalidates all keys of the watched tables.'
                         maxLength: 1024
                         type: string
                       tables:
@@ -272,7 +272,7 @@ spec:
                 type: object
               isolation:
                 default: auto
-                description: 'Which commands with keys in several partitions are atomic, as in Redis. `auto`: scripts, `MULTI` with `WATCH`, and commands such as `RENAME`; a command above 1,024 keys, 7 MiB or 100 ms of CPU time runs without isolation and is reported. `strict`: also every other `MULTI`, which is much slower on hot keys; a command above the limits is rejected. A change causes a rolling restart. Default: `auto`.'
+                description: 'Which commands with keys in several partitions are atomic, as in Redis. `auto`: scripts, `MULTI` with `WATCH`, and commands such as `RENAME`; a command above 1,024 keys, 7 MiB or 100 ms of CPU time runs without isolation and is reported in `status.problems`. `strict`: also every other `MULTI`, which is much slower on hot keys; a command above the limits is rejected. A change causes a rolling restart. Default: `auto`.'
                 enum:
                 - auto
                 - strict
@@ -304,12 +304,12 @@ spec:
                     description: 'Allows loads on a cache that accepts clients without a password. Anyone who can connect can then read the listed columns of all rows. Default: `false`.'
                     type: boolean
                   rows:
-                    description: The key templates to load, each from one table.
+                    description: The key templates to load, each from one table. `GET` returns a row as a JSON object, or nil if there is no such row.
                     items:
                       description: The rows of one table, each cached as a JSON object.
                       properties:
                         columns:
-                          description: 'Columns that become the fields of the JSON object. Immutable: to change them, use a new key, such as `v2:user:{id}`.'
+                          description: 'Columns that become the fields of the JSON object that `GET` returns. Immutable: to change them, use a new key, such as `v2:user:{id}`.'
                           items:
                             maxLength: 63
                             minLength: 1
@@ -322,7 +322,7 @@ spec:
                           maxLength: 256
                           type: string
                         table:
-                          description: Table name with its schema, such as `public.users`. Views, unlogged tables and tables with row-level security are rejected.
+                          description: Table name with its schema, such as `public.users`. Views, unlogged tables and tables with row-level security are rejected. Immutable, like `columns`.
                           maxLength: 127
                           type: string
                         ttl:
@@ -387,7 +387,7 @@ spec:
                     type: string
                 type: object
               maps:
-                description: Policies for the named maps of Olric clients. A change takes effect within seconds, without a restart.
+                description: Policies for the named maps (key namespaces) of clients of Olric, a Go cache whose protocol the nodes also speak. Redis clients use `rules` and `defaultTtl` instead. A change takes effect within seconds, without a restart.
                 items:
                   description: Policies for one map of Olric clients.
                   properties:
@@ -416,11 +416,11 @@ spec:
                             description: 'Fault injection: for a limited time, reads of some keys miss or are delayed, to test your database and applications.'
                             properties:
                               delay:
-                                description: Delays replies by up to this time instead of causing misses, such as `200ms`. At most `10s`.
+                                description: Delays the replies to reads by this time instead of causing misses, such as `200ms`. At most `10s`. Cannot be combined with `maxReadsPerSecond`.
                                 maxLength: 16
                                 type: string
                               maxReadsPerSecond:
-                                description: Aborts the drill if it causes more than this many misses per second. The limit is for the whole cache; each node enforces its share. If unset, there is no limit.
+                                description: Aborts the drill if it causes more than this many misses per second. The limit is for the whole cache; each node enforces its share. The misses of all concurrent drills count towards the limit. If unset, there is no limit.
                                 format: int32
                                 type: integer
                               percent:
@@ -455,11 +455,11 @@ spec:
                             format: int32
                             type: integer
                           maxMemory:
-                            description: Per-node memory quota for entries with this prefix, such as `64Mi`. Above it, entries with this prefix are evicted instead of others.
+                            description: Per-node memory quota for entries with this prefix, including replicas, such as `64Mi`. Above it, entries with this prefix are evicted, even with `evictLast` or if the node has free memory.
                             maxLength: 16
                             type: string
                           negativeTtl:
-                            description: 'Maximum TTL of negative entries, such as `5s`: empty or `null` values by which applications cache "no such row".'
+                            description: 'Maximum TTL of negative entries, such as `5s`: empty or `null` values by which applications cache "no such row". Also how long `loads` and `FILL` cache a missing row, by default `5s`.'
                             maxLength: 16
                             type: string
                           prefix:
@@ -527,7 +527,7 @@ spec:
                     - volatile-lru
                     type: string
                   maxMemory:
-                    description: Memory for the entries of each node, including replicas, such as `180Mi`; must be below the memory limit. The default is 70 % of that limit or the limit minus 96Mi, whichever is lower, but at least a third. A higher setting is capped at 85 % of the limit minus 32Mi. A value that does not fit is never stored. In mode `single`, this is the `max_cost` of cc-relay and Ristretto.
+                    description: Memory for the entries of each node, including replicas, such as `180Mi`; must be below the memory limit. The default is 70 % of that limit or the limit minus 96Mi, whichever is lower, but at least a third. A higher setting is capped at (85 % of the limit) minus 32Mi. A key's value can take at most an eighth of this memory, and at most 64Mi.
                     maxLength: 1024
                     type: string
                 type: object
@@ -537,7 +537,7 @@ spec:
                   rule: '!has(self.maxMemory) || self.maxMemory.matches(''^[1-9]([0-9]{0,14}(k|M|G|Ki|Mi|Gi)|[0-9]{6,14})$'')'
               mode:
                 default: ha
-                description: '`ha`: a replicated cluster. `single`: one node. `disabled`: nothing is stored, and every read misses. Switching between `single` and `ha` keeps the keys (to `single` it is a scale-down). To switch to or from `disabled`, the cache must be stopped and have no volumes. Default: `ha`.'
+                description: '`ha`: a replicated cluster. `single`: one node; omit `replicas` or set it to 1. `disabled`: nothing is stored, and every read misses. Switching between `single` and `ha` keeps the keys (to `single` it is a scale-down). To switch to or from `disabled`, the cache must be stopped and have no volumes. Default: `ha`.'
                 enum:
                 - single
                 - ha
@@ -656,7 +656,7 @@ spec:
                     type: array
                   policy:
                     default: true
-                    description: 'Whether the operator creates NetworkPolicies. They allow the traffic that the cache needs, even in a default-deny namespace, and deny all other traffic of its pods. Default: `true`.'
+                    description: 'Whether the operator creates NetworkPolicies. They allow the traffic that the cache needs, even in a default-deny namespace, and deny all other traffic of its pods. `ports.http` stays open to all, and the `invalidation` pod may connect anywhere. Default: `true`.'
                     type: boolean
                   sameNamespace:
                     default: true
@@ -1632,7 +1632,7 @@ spec:
                   message: replication.memberCountQuorum must be auto or a number of at least 1
                   rule: 'type(self.memberCountQuorum) == int ? self.memberCountQuorum >= 1 : self.memberCountQuorum == ''auto'''
               resources:
-                description: 'CPU and memory of each pod. Defaults: a memory limit of 256Mi, a memory request equal to the limit, a CPU request of 50m, and no CPU limit. A change is applied in place where Kubernetes can resize pods, and otherwise by a rolling restart.'
+                description: CPU and memory of each pod. The memory request and limit default to each other, or to 256Mi if both are unset. The CPU request defaults to the CPU limit, or to 50m without one. A change is applied in place where Kubernetes can resize pods, and otherwise by a rolling restart.
                 properties:
                   limits:
                     additionalProperties:
@@ -1668,11 +1668,11 @@ spec:
                       description: 'Fault injection: for a limited time, reads of some keys miss or are delayed, to test your database and applications.'
                       properties:
                         delay:
-                          description: Delays replies by up to this time instead of causing misses, such as `200ms`. At most `10s`.
+                          description: Delays the replies to reads by this time instead of causing misses, such as `200ms`. At most `10s`. Cannot be combined with `maxReadsPerSecond`.
                           maxLength: 16
                           type: string
                         maxReadsPerSecond:
-                          description: Aborts the drill if it causes more than this many misses per second. The limit is for the whole cache; each node enforces its share. If unset, there is no limit.
+                          description: Aborts the drill if it causes more than this many misses per second. The limit is for the whole cache; each node enforces its share. The misses of all concurrent drills count towards the limit. If unset, there is no limit.
                           format: int32
                           type: integer
                         percent:
@@ -1707,11 +1707,11 @@ spec:
                       format: int32
                       type: integer
                     maxMemory:
-                      description: Per-node memory quota for entries with this prefix, such as `64Mi`. Above it, entries with this prefix are evicted instead of others.
+                      description: Per-node memory quota for entries with this prefix, including replicas, such as `64Mi`. Above it, entries with this prefix are evicted, even with `evictLast` or if the node has free memory.
                       maxLength: 16
                       type: string
                     negativeTtl:
-                      description: 'Maximum TTL of negative entries, such as `5s`: empty or `null` values by which applications cache "no such row".'
+                      description: 'Maximum TTL of negative entries, such as `5s`: empty or `null` values by which applications cache "no such row". Also how long `loads` and `FILL` cache a missing row, by default `5s`.'
                       maxLength: 16
                       type: string
                     prefix:
@@ -1768,12 +1768,12 @@ spec:
                     type: string
                   extraMisses:
                     default: 25
-                    description: 'Allows a full cache to lose nodes or memory if misses would rise by at most this percentage (0 to 1000), estimated from the last hour, and its `evictLast` entries still fit. Default: `25`.'
+                    description: 'Allows a full cache to lose nodes or memory if misses would rise by at most this percentage (0 to 1000), estimated from the last hour, and its `evictLast` entries still fit. Otherwise the change is blocked, unless `allowEviction` is set. Default: `25`.'
                     format: int32
                     type: integer
                   stabilization:
                     default: 5m
-                    description: 'Cooldown after a cancelled scale-down before the next one starts. Default: `5m`.'
+                    description: 'Cooldown after a scale-down was cancelled midway, for example by raising `replicas` again, before the next one starts. Unlike the stabilization window of an HPA, it delays no other scale-down. Default: `5m`.'
                     maxLength: 1024
                     type: string
                 type: object
@@ -1844,7 +1844,7 @@ spec:
                     type: array
                   type:
                     default: ClusterIP
-                    description: '`ClusterIP` serves clients inside the Kubernetes cluster. `NodePort` and `LoadBalancer` also serve external clients, and require `auth`, client certificates or `sourceRanges`. Default: `ClusterIP`.'
+                    description: '`ClusterIP` serves clients inside the Kubernetes cluster. `NodePort` and `LoadBalancer` also serve external clients, and require `auth`, client certificates or `sourceRanges`. With `origins`, they always require `sourceRanges`. Default: `ClusterIP`.'
                     enum:
                     - ClusterIP
                     - NodePort
@@ -1947,7 +1947,7 @@ spec:
                   message: storage.snapshotInterval must be a duration such as 5m; use 0s for no periodic snapshots
                   rule: self.snapshotInterval.matches('^[0-9]{1,6}(ms|s|m|h)$')
               tls:
-                description: TLS for clients. If unset, clients connect in plaintext. Adding or removing it causes a rolling restart; other changes take effect within a minute, without a restart.
+                description: TLS for clients. If unset, clients connect in plaintext. Adding or removing it, or naming another Secret, causes a rolling restart; other changes take effect within a minute, without a restart.
                 properties:
                   mode:
                     default: required
@@ -2152,7 +2152,7 @@ spec:
                 maxLength: 1024
                 type: string
               conditions:
-                description: '`Available`, `Ready`, `Reconciling`, `Stalled` and others. `kubectl describe` shows them with reasons.'
+                description: '`Available`: every key is served. `Ready`: the cache matches its spec. `Reconciling`: the operator is working on that. `Stalled`: a user has to fix something first. `kubectl describe` shows these and others with reasons.'
                 items:
                   description: Condition contains details for one aspect of the current state of this API Resource.
                   properties:
@@ -2226,7 +2226,7 @@ spec:
                 maxLength: 1024
                 type: string
               image:
-                description: Image of the nodes.
+                description: Image that the nodes should run. During a rolling restart, some still run the previous one.
                 maxLength: 1024
                 type: string
               lastReadyCapacity:
