@@ -14,6 +14,10 @@ pub struct RequestId {
     pub part: u32,
 }
 
+/// The reply credit of a request whose reply must be sent whole, never in pieces. No memory is reserved for it.
+pub(crate) const WHOLE_REPLY: u32 = u32::MAX;
+
+/// Where a request came from, and so where its reply goes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
     /// A client of this node.
@@ -27,7 +31,7 @@ pub enum Origin {
         hops: u8,
         /// The member asks whether it may keep the value in its near cache.
         wants_near_cache: bool,
-        /// The member's reply credit: the bytes of the reply that it can accept.
+        /// The member's reply credit: the bytes of the reply that it can accept at once, or `WHOLE_REPLY`.
         reply_credit: u32,
         /// Identifies the command. Unchanged when the command is resent.
         request: u64,

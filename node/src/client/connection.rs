@@ -279,7 +279,8 @@ struct Wait {
     throttled: Option<Box<ThrottledRead>>,
     /// Whether to write the pending output as soon as the socket is writable.
     writes: bool,
-    awaits_replies: bool,
+    /// Whether a reply or a push can arrive from another task.
+    polls_late_replies: bool,
     deadline: Option<Instant>,
     /// No more input is accepted after the deadline.
     ends_input: bool,
@@ -347,7 +348,7 @@ impl Connection {
                 draining = Some(Box::new(new));
             }
             // One statement, because every local variable here enlarges the future of a waiting connection.
-            let Some(Wait { wanted, throttled, writes, awaits_replies, deadline, ends_input }) =
+            let Some(Wait { wanted, throttled, writes, polls_late_replies, deadline, ends_input }) =
                 self.next_wait(draining.as_deref())?
             else {
                 return Ok(());
@@ -358,7 +359,7 @@ impl Connection {
                 written = writer.send(writes.then(|| session.output())), if writes || writer.is_unflushed() => {
                     written?.map_or(Ok(()), |written| self.count_written(written))?;
                 }
-                Ok(replies) = late_replies.recv(), if awaits_replies => {
+                Ok(replies) = late_replies.recv(), if polls_late_replies => {
                     session.receive_replies(replies);
                     while let Ok(replies) = late_replies.try_recv() {
                         session.receive_replies(replies);
@@ -410,8 +411,8 @@ impl Connection {
         // The last reply goes out with the end of the stream.
         let holds_back = delayed_until.is_some() || matches!(phase, Phase::Draining { until: Some(_), .. });
         let writes = self.session.has_output() && (!holds_back || self.needs_replies_to_continue());
-        let awaits_replies = !matches!(phase, Phase::Reading { .. }) || self.session.gets_pushes();
-        Ok(Some(Wait { wanted, throttled, writes, awaits_replies, deadline, ends_input }))
+        let polls_late_replies = !matches!(phase, Phase::Reading { .. }) || self.session.gets_pushes();
+        Ok(Some(Wait { wanted, throttled, writes, polls_late_replies, deadline, ends_input }))
     }
 
     /// Returns the phase to wait in, after all possible work is done.

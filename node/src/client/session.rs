@@ -9,7 +9,7 @@
 //!
 //! [`Session`] has its methods in three files: this one processes the input, [`dispatch`] executes a command, and
 //! [`tasks`] resumes what had to wait. The other files hold the parts of a session's state and the rules about them.
-//! They don't know the session: they get what they need as arguments, and return what the session has to do.
+//! They don't know the session: they get what they need as arguments, such as the `Outbox` for replies.
 
 mod confirmation;
 mod dispatch;

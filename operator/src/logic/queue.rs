@@ -66,7 +66,8 @@ pub struct ReconcileResult {
 /// The requeue policy after a reconcile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequeuePolicy {
-    /// A change is in progress.
+    /// The cluster does not match its spec yet, or the reconcile failed. Resyncs back off as for `Steady`, but they
+    /// start fast after a restart of the operator too.
     Converging,
     /// The cluster matches its spec.
     Steady,

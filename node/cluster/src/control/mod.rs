@@ -1,7 +1,8 @@
 //! The control plane of one member: membership, the coordinator, and agreement on the topology.
 //!
 //! [`Control`] receives all messages that are not about data, and the control tick. Its methods are in this file and in
-//! [`voting`]. They call its parts, none of which calls back. In the order of a cluster's life:
+//! [`voting`]. They call its parts, none of which calls back. Only `Recovery` is not a part: it locks `Control` when it
+//! finishes. In the order of a cluster's life:
 //!
 //! | file | type | what happens |
 //! |---|---|---|

@@ -25,7 +25,7 @@ use crate::{
     forward_batch::{FULL_BATCH_BYTES, ReplyBatchWriter},
     membership::member::MemberName,
     message::{Forwarded, Lane, Message},
-    origin::Origin,
+    origin::{Origin, WHOLE_REPLY},
     replica::{ReadyReply, Replica},
 };
 
@@ -124,7 +124,7 @@ impl Outboxes {
     pub(crate) fn reply(&self, origin: Origin, reply: Reply, near_cache_ms: u64, effects: &mut Effects) {
         match origin {
             Origin::Client(request_id) => effects.replies.push((request_id, reply)),
-            Origin::Peer { reply_credit: u32::MAX, .. } if reply.size_hint() > MAX_WHOLE_REPLY => {
+            Origin::Peer { reply_credit: WHOLE_REPLY, .. } if reply.size_hint() > MAX_WHOLE_REPLY => {
                 let error = Reply::error(
                     "ERR executed, but the reply is too long; read large collections with HSCAN, SSCAN or ranges",
                 );

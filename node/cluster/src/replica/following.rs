@@ -141,7 +141,8 @@ impl Following {
 }
 
 impl Replica {
-    pub(super) fn confirm_for(&mut self, to: &MemberName) -> Option<Confirm> {
+    /// Takes the pending confirmation, if one is due and `to` is the primary.
+    pub(super) fn take_due_confirm(&mut self, to: &MemberName) -> Option<Confirm> {
         let partition = self.partition;
         let version = self.last;
         let Role::Follower(following) = &mut self.role else { return None };

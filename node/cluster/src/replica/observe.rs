@@ -45,7 +45,7 @@ impl PendingEvents {
 }
 
 impl Replica {
-    /// Whether [`Replica::observe`] may have something to do.
+    /// Whether a change may need an event or a near-cache invalidation, which [`Replica::observe`] creates.
     #[inline]
     pub(super) fn is_observed(&self) -> bool {
         self.events.watches_changes() || !self.near_cache_grants.is_empty()

@@ -16,7 +16,8 @@ pub(super) struct Primary {
     pub(super) serve_from: ServeFrom,
     pub(super) write_quorum: usize,
     pub(super) read_quorum: usize,
-    /// Sorted by member number. A `Vec`, because each write and confirmation iterates over it several times.
+    /// The replicas, without this primary, sorted by member number. A `Vec`, because each write and confirmation
+    /// iterates over it several times.
     pub(super) copies: Vec<CopyProgress>,
     pub(super) writes: VecDeque<PendingWrite>,
     /// Since when writes wait for copies that are being built.

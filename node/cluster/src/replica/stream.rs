@@ -73,7 +73,7 @@ impl Replica {
         match &mut self.role {
             Role::None => Unsent::default(),
             Role::Follower(_) => {
-                if let Some(confirm) = self.confirm_for(to) {
+                if let Some(confirm) = self.take_due_confirm(to) {
                     outgoing.confirm(&confirm);
                 }
                 let Some(usage) = self.usage_for(to) else { return Unsent::default() };

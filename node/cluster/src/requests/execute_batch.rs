@@ -1,8 +1,8 @@
 //! Executes a batch of forwarded commands on their primary (rule F4, batches).
 //!
 //! Commands run as a local pipeline does: their arguments stay in the message, their keys are prefetched in groups, and
-//! values are written straight from the store. A command that can't run at once becomes a single [`Forward`], and later
-//! commands for its partition follow it.
+//! values are written straight from the store. A command that can't run at once becomes a single [`Forward`], and so do
+//! all later commands of the batch.
 
 use mizuya_store::{
     commands::{Access, command_table, copy_args, request::Request},

@@ -21,7 +21,7 @@ use crate::{
     call::CallContext,
     membership::member::{MemberName, MemberState},
     message::{Forward, Forwarded, Message},
-    origin::{Origin, Sender},
+    origin::{Origin, Sender, WHOLE_REPLY},
     peers::outbox::Outbox,
 };
 
@@ -84,7 +84,7 @@ impl Forwarder<'_> {
         let read = self.near_cache.forwarded(&queued.request, number, since, cx.now());
         let Envelope { partition, database, body, hot, origin, accepts_long_reply, .. } = &queued.request;
         let wants_near_cache = *hot && via == primary;
-        let reply_credit = if *accepts_long_reply { forwards.credits.reserve(1) } else { u32::MAX };
+        let reply_credit = if *accepts_long_reply { forwards.credits.reserve(1) } else { WHOLE_REPLY };
         let request = queued.request.origin.request(cx.shared.config.identity.generation);
         let request = mutant!("repeated_read_counts_as_another_reader", request, id);
         let forward = Forward {
@@ -165,8 +165,9 @@ impl Forwarder<'_> {
         }
     }
 
-    /// Records the ordering constraints for later requests to the same partitions (rule F2, order of commands).
-    pub(super) fn keep_order(&self, commands: &Commands, first_id: u64, forwards: &mut Forwards) {
+    /// Counts each command as in flight until `Queues::forward_ended`, and records the writes that make earlier reads
+    /// unsafe to retry (rule F2, order of commands).
+    pub(super) fn register_in_flight(&self, commands: &Commands, first_id: u64, forwards: &mut Forwards) {
         for (entry, index) in commands.entries.iter().zip(0..) {
             if entry.command.access == Access::Write
                 && self.may_follow_a_read(entry.partition, forwards)

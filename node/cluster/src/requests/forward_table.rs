@@ -23,11 +23,12 @@ use super::{
 use crate::{
     forward_batch::BatchedCommand,
     membership::member::MemberName,
-    origin::{Origin, RequestId},
+    origin::{Origin, RequestId, WHOLE_REPLY},
 };
 
 pub(super) struct Forwards {
-    first_id: u64,
+    /// Ids count up from this number, the generation, so that replies to an earlier process match no forward.
+    id_base: u64,
     pub(super) last_id: u64,
     pub(super) open: BTreeMap<u64, Open>,
     /// By the id of their first command.
@@ -75,7 +76,8 @@ pub(super) struct CommandEntry {
     pub(super) since: PartitionEpoch,
     /// Where the command begins in [`Commands::encoded`].
     pub(super) offset: u32,
-    pub(super) is_answered: bool,
+    /// The command was answered, or became a single forward.
+    pub(super) has_left_batch: bool,
 }
 
 pub(super) struct OpenBatch {
@@ -86,12 +88,13 @@ pub(super) struct OpenBatch {
     pub(super) deadline: Millis,
     /// Bytes that are reserved for each reply that can be taken in pieces.
     pub(super) reply_credit: u32,
+    /// Commands that are still in the batch.
     pub(super) unanswered: usize,
 }
 
 /// Returns the reply credit of a command, if its batch has reserved `reply_credit` for each.
 pub(super) fn credit_for(command: &Command, reply_credit: u32) -> u32 {
-    if command.has_plain_reply() { reply_credit } else { u32::MAX }
+    if command.has_plain_reply() { reply_credit } else { WHOLE_REPLY }
 }
 
 impl Commands {
@@ -125,16 +128,18 @@ impl OpenBatch {
         }
     }
 
-    /// Marks a command as answered. Returns false if it was so before, or if the batch has no such command.
-    fn mark_answered(&mut self, index: usize) -> bool {
-        let Some(entry) = self.commands.entries.get_mut(index).filter(|entry| !entry.is_answered) else { return false };
-        entry.is_answered = true;
+    /// Returns false if the command has left before, or if the batch has no such command.
+    fn remove_from_batch(&mut self, index: usize) -> bool {
+        let Some(entry) = self.commands.entries.get_mut(index).filter(|entry| !entry.has_left_batch) else {
+            return false;
+        };
+        entry.has_left_batch = true;
         self.unanswered -= 1;
         true
     }
 
     fn unbatch(&mut self, index: usize) -> Option<Open> {
-        let entry = self.mark_answered(index).then(|| &self.commands.entries[index])?;
+        let entry = self.remove_from_batch(index).then(|| &self.commands.entries[index])?;
         Some(Open {
             since: entry.since,
             read: self.for_near_cache(index).filter(|_| entry.command.is_get()),
@@ -152,7 +157,7 @@ impl Forwards {
     /// Ids of different generations must differ: an answer to a former one may still be on its way.
     pub(super) fn new(generation: u64, total_credit: u64) -> Self {
         Self {
-            first_id: generation,
+            id_base: generation,
             last_id: generation,
             open: BTreeMap::new(),
             batches: BTreeMap::new(),
@@ -170,7 +175,7 @@ impl Forwards {
 
     /// The number of commands that were sent since the start.
     pub(super) fn sent(&self) -> u64 {
-        self.last_id.wrapping_sub(self.first_id)
+        self.last_id.wrapping_sub(self.id_base)
     }
 
     /// Returns the number of commands for which no outcome has arrived.
@@ -226,7 +231,7 @@ impl Forwards {
             let length = batch.commands.entries.len() as u64;
             while let Some(id) = ids.next_if(|id| id.wrapping_sub(first_id) < length) {
                 let index = id.wrapping_sub(first_id) as usize;
-                let is_new = batch.mark_answered(index);
+                let is_new = batch.remove_from_batch(index);
                 if is_new {
                     self.batched -= 1;
                     self.credits.release(credit_for(batch.commands.entries[index].command, batch.reply_credit));

@@ -25,7 +25,7 @@ use crate::{
     effects::{Effects, LongReply},
     membership::member::MemberName,
     message::Message,
-    origin::RequestId,
+    origin::{RequestId, WHOLE_REPLY},
 };
 
 /// Bounds of the credit for one reply.
@@ -62,9 +62,8 @@ impl ReplyCredits {
         credit as u32
     }
 
-    /// `u32::MAX` stands for a reply that is needed whole, for which nothing was reserved.
     pub(super) fn release(&mut self, credit: u32) {
-        if credit < u32::MAX {
+        if credit != WHOLE_REPLY {
             self.reserved -= i64::from(credit);
         }
     }

@@ -29,7 +29,7 @@ pub(super) struct Queued {
     pub(super) request: Envelope,
     /// The time at which the request fails if it is still queued.
     pub(super) deadline: Millis,
-    /// The minimum topology counter that the request needs.
+    /// The minimum topology epoch that the request needs.
     pub(super) epoch: u64,
 }
 
@@ -221,7 +221,7 @@ impl Queues {
         *known = epoch.max(*known);
     }
 
-    /// Returns the topology counter that a peer needs, if it sent a request under `epoch` before it knew that earlier
+    /// Returns the topology epoch that a peer needs, if it sent a request under `epoch` before it knew that earlier
     /// requests were returned.
     pub(super) fn needed_by(&self, partition: Partition, from: &MemberName, epoch: u64) -> Option<u64> {
         let returned = self.by_partition[partition.index()].returned.lock();

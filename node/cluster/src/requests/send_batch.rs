@@ -78,7 +78,7 @@ impl UnsentBatches {
         };
         let UnsentBatch { encoded, entries, .. } = &mut self.batches[index];
         let offset = encoded.len() as u32;
-        entries.push(CommandEntry { request_id, command, partition, since, offset, is_answered: false });
+        entries.push(CommandEntry { request_id, command, partition, since, offset, has_left_batch: false });
         encoded.push(partition, Origin::Client(request_id).request(shared.config.identity.generation), args);
         collected
     }
@@ -168,7 +168,7 @@ impl UnsentBatch {
             return Err(open.commands);
         }
         effects.wake_peer(&open.commands.primary);
-        forwarder.keep_order(&open.commands, first_id, &mut forwards);
+        forwarder.register_in_flight(&open.commands, first_id, &mut forwards);
         forwards.add_batch(first_id, open);
         Ok(())
     }

@@ -123,7 +123,8 @@ pub enum KubernetesWrite {
         /// The `StatefulSet` with the resource version that was observed.
         manifest: Value,
     },
-    /// Set an unowned `spec.replicas` to the actual size, through `/scale` (rule O4, number of nodes).
+    /// Set the `CacheCluster`'s `spec.replicas`, which no field manager owns, to the actual size, through `/scale`
+    /// (rule O4, number of nodes).
     CorrectScale { replicas: u32 },
     /// Exclude a pod from the disruption budget, then evict it. Its node must have been drained.
     EvictPod {

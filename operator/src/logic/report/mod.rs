@@ -73,8 +73,8 @@ struct Reconciled<'a> {
 }
 
 impl Reconciled<'_> {
-    /// The size that this reconcile wrote to `spec.replicas`.
-    fn written_replicas(&self) -> Option<u32> {
+    /// The size that [`Step::CorrectScale`] wrote to the `CacheCluster`'s `spec.replicas` in this reconcile, if any.
+    fn corrected_spec_replicas(&self) -> Option<u32> {
         self.outcome.done.iter().find_map(|step| match step {
             Step::Kubernetes(KubernetesWrite::CorrectScale { replicas }) => Some(*replicas),
             _ => None,
@@ -86,7 +86,7 @@ impl Reconciled<'_> {
     /// other change came in between.
     fn generation(&self) -> Option<i64> {
         let observed = self.observed.kubernetes.cluster.metadata.generation?;
-        Some(observed + i64::from(self.written_replicas().is_some()))
+        Some(observed + i64::from(self.corrected_spec_replicas().is_some()))
     }
 }
 

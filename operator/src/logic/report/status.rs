@@ -122,7 +122,7 @@ fn loads(reconciled: &Reconciled<'_>) -> Option<LoadsStatus> {
 
 /// Returns the size that the operator last wrote to `spec.replicas`, as long as nobody else sets that field.
 fn corrected_replicas(reconciled: &Reconciled<'_>) -> Option<i32> {
-    let written = reconciled.written_replicas().map(|replicas| replicas as i32);
+    let written = reconciled.corrected_spec_replicas().map(|replicas| replicas as i32);
     let is_unmanaged = reconciled.observed.kubernetes.replicas_from() == ReplicasFrom::Default;
     written.or(reconciled.previous.corrected_replicas).filter(|_| is_unmanaged)
 }
