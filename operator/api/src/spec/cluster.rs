@@ -94,7 +94,7 @@ pub enum Isolation {
     /// Commands within the size limits are atomic, except for `MULTI` without `WATCH`.
     #[default]
     Auto,
-    /// All commands are atomic. Commands above the size limits are rejected.
+    /// `MULTI` without `WATCH` is atomic too. Commands above the size limits are rejected.
     Strict,
 }
 

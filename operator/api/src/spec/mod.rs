@@ -152,10 +152,12 @@ pub struct CacheClusterSpec {
     /// Which commands with keys in several partitions are atomic, as in Redis. `auto`: scripts, `MULTI` with `WATCH`,
     /// and commands such as `RENAME`; a command above 1,024 keys, 7 MiB or 100 ms of CPU time runs without isolation
     /// and is reported in `status.problems`. `strict`: also every other `MULTI`, which is much slower on hot keys; a
-    /// command above the limits is rejected. A change causes a rolling restart.
+    /// command above the limits is rejected. In both modes, a standalone `MGET`, `MSET` or `DEL` is atomic only per
+    /// partition. A change causes a rolling restart.
     pub isolation: Isolation,
-    /// Passwords and ACLs. If unset, anyone who can connect has all permissions. Adding or removing it, or naming
-    /// another Secret, causes a rolling restart; other changes take effect within a minute, without a restart.
+    /// Passwords and ACLs of the client port. If unset, anyone who can connect has all permissions. Adding or removing
+    /// it, or naming another Secret, causes a rolling restart; other changes take effect within a minute, without a
+    /// restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub auth: Option<Auth>,
     /// TLS for clients. If unset, clients connect in plaintext. Adding or removing it, or naming another Secret, causes
@@ -184,8 +186,9 @@ pub struct CacheClusterSpec {
     #[schemars(schema_with = "field_schemas::duration")]
     pub default_ttl: Option<String>,
     /// Maximum number of concurrent fills (clients that read the database to refresh a key) in the whole cache, from 1
-    /// to 10000. Above it, `GET` returns stale values as long as `serveStale` allows, and `FETCH` makes clients wait. A
-    /// `GET` miss is never delayed. If unset, there is no limit. A change takes effect without a restart.
+    /// to 10000. Above it, `GET` returns stale values as long as `serveStale` allows, and `FETCH` (Mizuya's
+    /// single-flight `GET`) makes clients wait. A `GET` miss is never delayed. If unset, there is no limit. A change
+    /// takes effect without a restart.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_concurrent_fills: Option<i32>,
     /// Policies for the named maps (key namespaces) of clients of Olric, a Go cache whose protocol the nodes also
@@ -202,8 +205,8 @@ pub struct CacheClusterSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub loads: Option<Loads>,
     /// HTTP services for which the cache is a caching reverse proxy. Each gets a port on the cache's Service and on the
-    /// Service NAME-http, which also works while the cache has no quorum. A change takes effect within seconds, without
-    /// a restart.
+    /// Service NAME-http, which also works while the cache has no quorum. `tls` applies to these ports, but `auth` does
+    /// not. A change takes effect within seconds, without a restart.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub origins: Vec<Origin>,
     /// Name of the Olric map that Redis commands read and write. Only relevant to Olric clients; see `maps`. The

@@ -37,9 +37,10 @@ pub struct Origin {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "field_schemas::duration")]
     pub error_ttl: Option<String>,
-    /// Request headers that don't affect the response, such as `X-Debug` or `X-Debug-*`. `Idempotency-Key`,
-    /// `User-Agent` and the usual tracing headers are always ignored. If you list a credential such as `Cookie` or
-    /// `X-Api-Key`, all clients share the responses, including clients without that credential.
+    /// Request headers to exclude from the cache key of a `POST`, such as `X-Debug` or `X-Debug-*`. `Idempotency-Key`,
+    /// `User-Agent` and the usual tracing headers are always excluded. A `GET` is keyed by its URL and `Vary`, and
+    /// bypasses the cache if it has a credential such as `Cookie` or `X-Api-Key`. If you list a credential, all clients
+    /// share the responses, including clients without it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(schema_with = "field_schemas::header_names")]
     pub ignore_headers: Vec<String>,
@@ -55,8 +56,9 @@ pub struct Origin {
     /// `status.statistics.accuracy` counts the mismatches. If unset, nothing is compared.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub compare_one_in: Option<i32>,
-    /// URLs of other caches to keep warm, such as a cache in another region. When this cache stores a response, they
-    /// prefetch the same request from their own origin.
+    /// Other caches to keep warm, such as a cache in another region: the URLs at which they serve this origin, such as
+    /// `https://cache.eu.example.com:8090`. When this cache stores the response to a `GET`, they prefetch it from their
+    /// own origin.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warm_caches: Vec<String>,
 }

@@ -74,7 +74,8 @@ pub struct KeyRule {
     /// Shadow mode: values are stored, but `GET`, `MGET` and `FETCH` miss. Metrics show how many reads would have hit.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub shadow: bool,
-    /// Measures cache accuracy: for one in this many `FETCH` hits, the client also reads the database.
+    /// Measures cache accuracy: one in this many hits is compared with the database. Applies only to the keys of
+    /// `loads`, and to `FETCH` (Mizuya's single-flight `GET`), which asks the client to reload the value.
     /// `status.statistics.accuracy` counts the mismatches.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub compare_one_in: Option<i32>,
