@@ -1,6 +1,6 @@
-//! How long writes fail after a crash. Kills one of three nodes again and again, and measures the time from SIGKILL to the
-//! first acknowledged write of a key whose primary it was. Then pauses nodes for a little less than the suspicion time, and
-//! counts how many are wrongly declared down.
+//! How long writes fail after a crash. Kills one of three nodes again and again, and measures the time from SIGKILL to
+//! the first acknowledged write of a key whose primary it was. Then pauses nodes for a little less than the suspicion
+//! time, and counts how many are wrongly declared down.
 //!
 //!     cargo bench --profile ci --workspace --bench failover -- --environment lan --kills 30
 

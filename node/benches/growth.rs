@@ -1,7 +1,7 @@
-//! How the costs of an idle cluster grow with its number of members. All nodes run in one process and in simulated time,
-//! without clients. Counts messages and datagrams, measures the size of a topology and the time to compute and to apply one,
-//! and what follows from the loss of one member. Bytes are those of messages and of unencrypted datagrams; HTTP/2, TLS, TCP
-//! and UDP add to them.
+//! How the costs of an idle cluster grow with its number of members. All nodes run in one process and in simulated
+//! time, without clients. Counts messages and datagrams, measures the size of a topology and the time to compute and to
+//! apply one, and what follows from the loss of one member. Bytes are those of messages and of unencrypted datagrams;
+//! HTTP/2, TLS, TCP and UDP add to them.
 //!
 //!     cargo bench --profile ci --workspace --bench growth -- --nodes 3 --nodes 10 --nodes 30 --nodes 100
 
@@ -46,7 +46,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const FACTOR: u32 = 2;
 /// Milliseconds between two ticks of a node, as in the server.
 const TICK: u64 = 20;
-/// Simulated milliseconds for which an idle cluster is measured: long enough for what members tell each other every 10 s.
+/// Simulated milliseconds for which an idle cluster is measured: long enough for what members tell each other every 10
+/// s.
 const IDLE_TIME: u64 = 10_000;
 /// Simulated milliseconds that a cluster may take to form or to recover.
 const TIMEOUT: u64 = 300_000;

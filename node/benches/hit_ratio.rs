@@ -1,8 +1,8 @@
-//! Hit ratios of our eviction policies, compared with an exact LRU and moka's W-TinyLFU of the same number of entries. Each
-//! read of a generated trace that misses writes its entry. The first quarter of a trace only fills the cache.
+//! Hit ratios of our eviction policies, compared with an exact LRU and moka's W-TinyLFU of the same number of entries.
+//! Each read of a generated trace that misses writes its entry. The first quarter of a trace only fills the cache.
 //!
-//! Hash tags put many keys into one partition. The columns `20 tags` and `1 tag` show `auto` with the same traces: either all keys have
-//! one of 20 tags, or three quarters of the popular keys and all others have the same tag.
+//! Hash tags put many keys into one partition. The columns `20 tags` and `1 tag` show `auto` with the same traces:
+//! either all keys have one of 20 tags, or three quarters of the popular keys and all others have the same tag.
 //!
 //!     cargo bench --profile ci --workspace --bench hit_ratio -- 1000000 1 "Zipf 0.99"
 //!

@@ -1,6 +1,6 @@
-//! How long clients wait while a node works on all of its entries: a `SCAN` through everything, snapshots, `FLUSHDB`, a comparison
-//! with another node; and while it frees the longest values. One connection writes a thousand times a second, and latency counts
-//! from when a write was due, so a stall is not hidden.
+//! How long clients wait while a node works on all of its entries: a `SCAN` through everything, snapshots, `FLUSHDB`, a
+//! comparison with another node; and while it frees the longest values. One connection writes a thousand times a
+//! second, and latency counts from when a write was due, so a stall is not hidden.
 //!
 //!     cargo bench --profile ci --workspace --bench long_work -- --entries 5000000
 

@@ -1,6 +1,6 @@
-//! How much slower reads are while partitions move. Fills three members, lets a fourth one join, and compares the latency of
-//! reads with that just before. Reads are sent at a fixed rate, and latency counts from when a read was due, so a stall is
-//! not hidden. After each run the fourth member is killed and removed.
+//! How much slower reads are while partitions move. Fills three members, lets a fourth one join, and compares the
+//! latency of reads with that just before. Reads are sent at a fixed rate, and latency counts from when a read was due,
+//! so a stall is not hidden. After each run the fourth member is killed and removed.
 //!
 //!     cargo bench --profile ci --workspace --bench moves -- --size 1Gi --runs 7
 

@@ -1,5 +1,5 @@
-//! Microbenchmarks of the parts that a command passes through, on one thread and without network. `store.rs` measures the
-//! store with millions of entries.
+//! Microbenchmarks of the parts that a command passes through, on one thread and without network. `store.rs` measures
+//! the store with millions of entries.
 //!
 //!     cargo bench --profile ci --workspace --bench parts
 

@@ -1,5 +1,5 @@
-//! Memory per entry and time per operation of the store, with millions of entries: 256 partitions, keys of 16 bytes, values
-//! of 100 bytes, random order, one thread, no network. `expiring` gives every entry a time to live.
+//! Memory per entry and time per operation of the store, with millions of entries: 256 partitions, keys of 16 bytes,
+//! values of 100 bytes, random order, one thread, no network. `expiring` gives every entry a time to live.
 //!
 //!     cargo bench --profile ci --workspace --bench store -- 5000000
 //!     cargo bench --profile ci --workspace --bench store -- 5000000 expiring

@@ -1,8 +1,8 @@
 //! The threads that serve connections, of clients and of other members, and the control thread for heartbeats.
 //!
-//! A connection stays on the thread that accepted it first, and no thread takes work from another one. With work stealing,
-//! threads wake each other for work that one of them could do alone; where many connections have little to do, that costs
-//! more than the work itself.
+//! A connection stays on the thread that accepted it first, and no thread takes work from another one. With work
+//! stealing, threads wake each other for work that one of them could do alone; where many connections have little to
+//! do, that costs more than the work itself.
 
 use std::{
     io,
@@ -35,11 +35,12 @@ const EVENT_INTERVAL: u32 = 8;
 /// Clients that may wait to be accepted. If there are more, their connections take a second longer.
 const BACKLOG: u32 = 4096;
 
-/// Places for connections that wait for their thread. Further ones wait in the kernel, so that a thousand that come at once don't delay
-/// those that are open.
+/// Places for connections that wait for their thread. Further ones wait in the kernel, so that a thousand that come at
+/// once don't delay those that are open.
 static ARRIVING: Semaphore = Semaphore::const_new(8);
 
-/// A connection has one of these places. Unlike a permit it takes no memory, which the connection would need until its end.
+/// A connection has one of these places. Unlike a permit it takes no memory, which the connection would need until its
+/// end.
 struct Arriving;
 
 impl Arriving {
@@ -126,7 +127,8 @@ impl Thread {
 }
 
 impl Threads {
-    /// Starts `count` threads for connections, and the control thread. With 0, the runtime of the caller does all their work.
+    /// Starts `count` threads for connections, and the control thread. With 0, the runtime of the caller does all their
+    /// work.
     pub(crate) fn start(count: usize) -> io::Result<Self> {
         let stop = CancellationToken::new();
         let guard = stop.clone().drop_guard();
@@ -138,7 +140,8 @@ impl Threads {
         Ok(Self { all, control: start_runtime("control".to_owned(), stop)?, _stop: guard })
     }
 
-    /// The thread for heartbeats, leases, votes and gossip. Its tasks must not wait for commands (rule T13, heartbeats first).
+    /// The thread for heartbeats, leases, votes and gossip. Its tasks must not wait for commands (rule T13, heartbeats
+    /// first).
     pub(crate) fn control(&self) -> &Handle {
         &self.control
     }
@@ -148,8 +151,8 @@ impl Threads {
         self.all.len()
     }
 
-    /// Runs `work` on each thread, between two tasks of its connections, and waits until all are done. A thread on which
-    /// the work of an earlier call still waits is left out.
+    /// Runs `work` on each thread, between two tasks of its connections, and waits until all are done. A thread on
+    /// which the work of an earlier call still waits is left out.
     pub(crate) async fn run_on_each(&self, work: fn()) {
         let start = |Thread { handle, has_work, .. }: &Thread| {
             let has_work = has_work.clone();
@@ -175,9 +178,9 @@ impl Threads {
         }
     }
 
-    /// For how many calls in a row a thread has not begun a task that was ready: a command doesn't end, or it waits for a lock.
-    /// Each call gives an empty task to the threads that have finished the last one. Calls are counted, not time, because a
-    /// process that was paused as a whole does not hang.
+    /// For how many calls in a row a thread has not begun a task that was ready: a command doesn't end, or it waits for
+    /// a lock. Each call gives an empty task to the threads that have finished the last one. Calls are counted, not
+    /// time, because a process that was paused as a whole does not hang.
     pub(crate) fn longest_stall(&self) -> u32 {
         let stall = |Thread { handle, is_asked, stalled, .. }: &Thread| {
             if is_asked.swap(true, Ordering::AcqRel) {
@@ -191,8 +194,8 @@ impl Threads {
         self.all.iter().map(stall).max().unwrap_or_default()
     }
 
-    /// Moves an accepted connection to the thread with the fewest tasks, and serves it there as one of `tasks`. Waits while too many are
-    /// on their way.
+    /// Moves an accepted connection to the thread with the fewest tasks, and serves it there as one of `tasks`. Waits
+    /// while too many are on their way.
     pub(crate) async fn serve<F: Future<Output = ()> + Send + 'static>(
         &self,
         tasks: &mut JoinSet<()>,

@@ -162,7 +162,8 @@ impl Contender {
     }
 }
 
-/// Opens the workload's connections. A cluster client is one group for each primary, which uses only that primary's keys.
+/// Opens the workload's connections. A cluster client is one group for each primary, which uses only that primary's
+/// keys.
 async fn connect(server: &Server, setup: Setup, workload: &Workload) -> Result<Vec<Clients>> {
     let addresses = if setup.client == Client::OneNode { &server.addresses[..1] } else { &server.addresses };
     if setup.client != Client::Cluster {

@@ -2,8 +2,8 @@
 //! depends on the machine. It doesn't include the kernel.
 //!
 //! A node is about 50 times slower under callgrind, but its timers fire as often as usual, so they would outweigh the
-//! commands. The functions in [`PERIODIC_WORK`] are not counted. The remaining instructions of an idle second are counted
-//! first, and subtracted for each second of a measurement.
+//! commands. The functions in [`PERIODIC_WORK`] are not counted. The remaining instructions of an idle second are
+//! counted first, and subtracted for each second of a measurement.
 
 use super::clients::Clients;
 use super::deployment::Deployment;

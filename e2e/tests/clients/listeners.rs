@@ -1,11 +1,14 @@
-//! Checks the tables in `docs/pubsub.md` and `docs/client-side-caching.md`: which subscribers and client-side caches keep working
-//! through a scale-down, a rolling restart and crashes.
+//! Checks the tables in `docs/pubsub.md` and `docs/client-side-caching.md`: which subscribers and client-side caches
+//! keep working through a scale-down, a rolling restart and crashes.
 //!
-//! A program `listen` in `roll/` gets `HOST PORT` and runs until it is killed. It prints one line for each event of its clients:
+//! A program `listen` in `roll/` gets `HOST PORT` and runs until it is killed. It prints one line for each event of its
+//! clients:
 //!
-//! - A subscriber, such as `jedis/pattern`, prints its name with `subscribed` whenever its library reports a subscription, and with the
-//!   number in each message. It subscribes to the channel `numbers`, the pattern `numbers*` or the shard channel `shard-numbers`.
-//! - A reader, such as `jedis/cache`, reads the key `round` ten times a second, and prints its name with each new value.
+//! - A subscriber, such as `jedis/pattern`, prints its name with `subscribed` whenever its library reports a
+//!   subscription, and with the number in each message. It subscribes to the channel `numbers`, the pattern `numbers*`
+//!   or the shard channel `shard-numbers`.
+//! - A reader, such as `jedis/cache`, reads the key `round` ten times a second, and prints its name with each new
+//!   value.
 
 use anyhow::{Context, Result, bail, ensure};
 use futures::future::try_join_all;
@@ -93,7 +96,8 @@ async fn disrupt(scenario: &Scenario, cache: &Cache, listeners: &Listeners) -> R
     for round in 1..=4 {
         wait_for_local_hits(service).await?;
         let value = round.to_string();
-        // Redisson's local cache hears nothing of this write, as if it had missed the invalidation while it reconnected.
+        // Redisson's local cache hears nothing of this write, as if it had missed the invalidation while it
+        // reconnected.
         execute(service, &[args(["HSET", "map", "round", &value])]).await?;
         if round == 1 {
             scenario.log("a scale-down and a rolling restart");
@@ -128,7 +132,8 @@ async fn execute(service: SocketAddr, commands: &[RedisCommand]) -> Result<()> {
     Connection::open(service).await?.execute_all(commands).await
 }
 
-/// Waits until no `GET` or `HGET` reaches the cache. A library that had switched its cache off would pass every other check.
+/// Waits until no `GET` or `HGET` reaches the cache. A library that had switched its cache off would pass every other
+/// check.
 async fn wait_for_local_hits(service: SocketAddr) -> Result<()> {
     let reads = async || {
         let Reply::BulkString(info) = Connection::open(service).await?.call(&["INFO", "commandstats"]).await? else {
@@ -191,7 +196,8 @@ impl Listeners {
         bail!("{:?} has ended", command.as_std())
     }
 
-    /// Publishes consecutive numbers and never returns. It repeats a number after an error, so every gap is a lost message.
+    /// Publishes consecutive numbers and never returns. It repeats a number after an error, so every gap is a lost
+    /// message.
     async fn publish(&self, service: SocketAddr) -> Result<()> {
         loop {
             tokio::time::sleep(PUBLISH_INTERVAL).await;
@@ -224,7 +230,8 @@ impl Listeners {
         waited.with_context(|| format!("in round {round}, these clients are behind: {:?}", behind()))
     }
 
-    /// Prints the table, and fails if a subscriber has lost messages silently or if a warning of the documentation is wrong.
+    /// Prints the table, and fails if a subscriber has lost messages silently or if a warning of the documentation is
+    /// wrong.
     fn check(&self, last_round: u64) -> Result<()> {
         let clients = self.clients.borrow();
         println!("{} messages, one every {PUBLISH_INTERVAL:?}", self.published.get());

@@ -1,10 +1,10 @@
-//! Clients of several languages: the functions of the documentation ([`fetch`]), Olric's Go client ([`olric`]), failed commands in a
-//! rolling restart ([`roll`]), subscribers and client-side caches that lose their connection ([`listeners`]), and connections to the
-//! Service over TLS while their password and the certificate change.
+//! Clients of several languages: the functions of the documentation ([`fetch`]), Olric's Go client ([`olric`]), failed
+//! commands in a rolling restart ([`roll`]), subscribers and client-side caches that lose their connection
+//! ([`listeners`]), and connections to the Service over TLS while their password and the certificate change.
 //!
 //! A client that connects over TLS is a small program that gets an address, the CA certificate and the file with its
-//! password. It runs commands in new connections and in one that stays open. It fails with the first command that fails, and ends
-//! when the file is gone.
+//! password. It runs commands in new connections and in one that stays open. It fails with the first command that
+//! fails, and ends when the file is gone.
 
 mod fetch;
 mod listeners;

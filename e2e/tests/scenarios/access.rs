@@ -126,7 +126,8 @@ async fn limits_channels(cache: &Cache, authority: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The status names it, pods that run keep the old certificate, and a pod that starts meanwhile still keeps copies for the others.
+/// The status names it, pods that run keep the old certificate, and a pod that starts meanwhile still keeps copies for
+/// the others.
 async fn has_a_wrong_key_for_a_while(
     scenario: &Scenario,
     cache: &Cache,

@@ -1,4 +1,5 @@
-//! Settings that can change while the cache runs, without restarting a pod (rule O1, live settings; rule T3, changes of the quorum).
+//! Settings that can change while the cache runs, without restarting a pod (rule O1, live settings; rule T3, changes of
+//! the quorum).
 
 use anyhow::{Result, ensure};
 use mizuya_e2e::load::Retries;

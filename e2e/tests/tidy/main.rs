@@ -80,6 +80,15 @@ fn functions_and_mains_are_short() {
 }
 
 #[test]
+fn comments_are_no_wider_than_the_code() {
+    let sources = [tree::sources(), rules::protos()].concat();
+    require_none(
+        "comments fit into 120 columns",
+        &faults_in(&sources, |_| true, |source| sizes::wide_comments(&source.text)),
+    );
+}
+
+#[test]
 fn packages_have_only_allowed_dependencies() {
     let manifests = tree::manifests();
     assert!(manifests.len() >= 4, "only {} packages were found", manifests.len());

@@ -1,5 +1,5 @@
-//! Comments cite the rules of the protocol and the operator by number. Each number has a heading in `docs/internals`, such as
-//! `### W2: When a write is acknowledged`.
+//! Comments cite the rules of the protocol and the operator by number. Each number has a heading in `docs/internals`,
+//! such as `### W2: When a write is acknowledged`.
 
 use std::collections::BTreeSet;
 use std::fs;

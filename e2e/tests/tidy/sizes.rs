@@ -1,4 +1,4 @@
-//! Limits for the length of functions and of `main.rs`.
+//! Limits for the length of functions, of `main.rs` and of comment lines.
 
 use syn::spanned::Spanned;
 use syn::visit::{self, Visit};
@@ -7,6 +7,14 @@ use syn::visit::{self, Visit};
 const LONGEST_FUNCTION: usize = 100;
 /// A `main.rs` must have fewer lines.
 const LONGEST_MAIN: usize = 50;
+/// Most characters in a line with a comment. rustfmt enforces this limit for code, but doesn't wrap comments.
+const MAX_COLUMNS: usize = 120;
+
+/// Comment lines that are too wide.
+pub fn wide_comments(text: &str) -> Vec<String> {
+    let is_wide = |line: &str| line.trim_start().starts_with("//") && line.chars().count() > MAX_COLUMNS;
+    text.lines().zip(1..).filter(|(line, _)| is_wide(line)).map(|(_, number)| format!("line {number}")).collect()
+}
 
 /// Functions that are too long.
 pub fn long_functions(text: &str) -> Vec<String> {
@@ -75,4 +83,10 @@ fn long_functions_are_found_wherever_they_are() {
 fn a_long_main_is_found() {
     assert!(long_main(&"\n".repeat(49)).is_empty());
     assert_eq!(long_main(&"\n".repeat(50)), ["50 lines"]);
+}
+
+#[test]
+fn a_wide_comment_is_found() {
+    let comment = |columns: usize| format!("    /// {}\n", "→".repeat(columns - 8));
+    assert_eq!(wide_comments(&(comment(MAX_COLUMNS) + &comment(MAX_COLUMNS + 1))), ["line 2"]);
 }

@@ -27,8 +27,8 @@ use crate::{
     topology::view::View,
 };
 
-/// The parts of a node that both `Control` and `Requests` work with. Neither of the two can be reached from here, so no lock of
-/// theirs can be taken twice.
+/// The parts of a node that both `Control` and `Requests` work with. Neither of the two can be reached from here, so no
+/// lock of theirs can be taken twice.
 pub(crate) struct Shared {
     pub(crate) config: Config,
     pub(crate) view: View,
@@ -90,8 +90,8 @@ impl Shared {
         }
     }
 
-    /// The last report that [`Shared::refresh_heartbeat_report`] took. Locks no partition: under a CPU limit a script may hold
-    /// such a lock for longer than a lease.
+    /// The last report that [`Shared::refresh_heartbeat_report`] took. Locks no partition: under a CPU limit a script
+    /// may hold such a lock for longer than a lease.
     pub(crate) fn heartbeat_report(&self) -> MemberReport {
         let stored = self.counters.snapshot_stored.load(Ordering::Relaxed);
         MemberReport { stored, ..self.counters.heartbeat_report.lock().report }

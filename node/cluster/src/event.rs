@@ -1,4 +1,5 @@
-//! Events that a member sends to the members whose clients wait for them, and the interests that select them (rules E1 to E6, events).
+//! Events that a member sends to the members whose clients wait for them, and the interests that select them (rules E1
+//! to E6, events).
 
 use bytes::Bytes;
 use mizuya_store::{commands::Database, partition::Partition};
@@ -92,7 +93,8 @@ pub struct Publication {
     pub payload: Bytes,
     /// From `SPUBLISH`.
     pub is_sharded: bool,
-    /// The key of a keyspace event. Only users who may read the key get the message (rule P7, permissions for channels).
+    /// The key of a keyspace event. Only users who may read the key get the message (rule P7, permissions for
+    /// channels).
     pub key: Option<(Database, Bytes)>,
 }
 

@@ -15,7 +15,8 @@ use mizuya_store::{
 };
 use smallvec::SmallVec;
 
-/// The most bytes of a command or reply in a batch. Longer ones gain nothing from it, and travel in messages of their own.
+/// The most bytes of a command or reply in a batch. Longer ones gain nothing from it, and travel in messages of their
+/// own.
 pub(crate) const MAX_ITEM_BYTES: usize = 16 << 10;
 /// A batch is closed once it has this many bytes.
 pub(crate) const FULL_BATCH_BYTES: usize = 32 << 10;
@@ -26,8 +27,8 @@ pub const MAX_REPLY_BATCH_BYTES: usize = 4 * FULL_BATCH_BYTES;
 const INITIAL_COMMAND_BYTES: usize = 256;
 const INITIAL_REPLY_BYTES: usize = 1 << 10;
 
-/// Commands of one connection for one primary. Stands for one [`Forward`](crate::message::Forward) for each command, with
-/// consecutive ids.
+/// Commands of one connection for one primary. Stands for one [`Forward`](crate::message::Forward) for each command,
+/// with consecutive ids.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ForwardBatch {
     pub first_id: u64,
@@ -55,7 +56,8 @@ pub struct BatchedCommand<'a> {
 }
 
 impl<'a> BatchedCommand<'a> {
-    /// Reads the first command and removes it from `input`. Returns none at the end, and for a truncated or empty command.
+    /// Reads the first command and removes it from `input`. Returns none at the end, and for a truncated or empty
+    /// command.
     #[inline]
     pub fn read(input: &mut &'a [u8]) -> Option<Self> {
         let partition = Partition(u16::from_le_bytes(read_array(input)?));

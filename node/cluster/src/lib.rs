@@ -1,14 +1,16 @@
 //! The replication protocol: how nodes become one cluster that keeps its keys.
 //!
 //! Nothing here does IO. Time, random numbers and messages are arguments; what the server has to do is returned as
-//! [`Effects`](effects::Effects). So the [simulation](../simulation/main.rs) can run whole clusters of this code, and finds
-//! what breaks them.
+//! [`Effects`](effects::Effects). So the [simulation](../simulation/main.rs) can run whole clusters of this code, and
+//! finds what breaks them.
 //!
-//! Log lines for everybody are among the effects. What only somebody who debugs a cluster wants to know goes to `tracing` at the
-//! level `debug`: promises, topologies, and the roles and states of copies, each with its epoch. No command logs anything.
+//! Log lines for everybody are among the effects. What only somebody who debugs a cluster wants to know goes to
+//! `tracing` at the level `debug`: promises, topologies, and the roles and states of copies, each with its epoch. No
+//! command logs anything.
 //!
 //! A [`Node`] has two halves. [`control`] decides with the other members who belongs to the cluster and who owns what.
-//! [`requests`] serves clients with what was decided, and [`multi`] builds commands with several steps on that. Both halves work with the same parts:
+//! [`requests`] serves clients with what was decided, and [`multi`] builds commands with several steps on that. Both
+//! halves work with the same parts:
 //!
 //! | module | owns |
 //! |---|---|
@@ -27,9 +29,9 @@
 //!
 //! The rules that comments cite (`rule W2`) are explained in `docs/internals/protocol.md`.
 //!
-//! Locks are always taken in this order: control, the queue of a partition, that partition, forwards, where a partition's
-//! forwards went, a set of the near cache, the interests, a feed of events, an outbox, discarded entries. Hold one
-//! partition lock at a time. Only `local_reads::try_local_mget` takes several, in ascending order.
+//! Locks are always taken in this order: control, the queue of a partition, that partition, forwards, where a
+//! partition's forwards went, a set of the near cache, the interests, a feed of events, an outbox, discarded entries.
+//! Hold one partition lock at a time. Only `local_reads::try_local_mget` takes several, in ascending order.
 
 #[macro_use(mutant)]
 extern crate mizuya_store;
@@ -225,8 +227,8 @@ impl Node {
         self.tick_data(clock, random, effects);
     }
 
-    /// Sends heartbeats, renews the lease and drives votes. Call it about every 20 ms. Unless the topology changes, it waits for
-    /// no partition's lock (rule T13, heartbeats first).
+    /// Sends heartbeats, renews the lease and drives votes. Call it about every 20 ms. Unless the topology changes, it
+    /// waits for no partition's lock (rule T13, heartbeats first).
     pub fn tick_control(&self, clock: Clock, random: u64, effects: &mut Effects) {
         self.control.lock().tick(&mut self.call(clock, random, effects));
     }
@@ -245,8 +247,8 @@ impl Node {
         self.answer_publishers(clock.now, effects);
     }
 
-    /// Sends again what copies have not confirmed, gives up late replies, removes expired entries, evicts what is over the
-    /// budget, and reports copies to the coordinator.
+    /// Sends again what copies have not confirmed, gives up late replies, removes expired entries, evicts what is over
+    /// the budget, and reports copies to the coordinator.
     fn tick_partitions(&self, clock: Clock, random: u64, effects: &mut Effects) {
         let Shared { config, partitions, outboxes, .. } = &self.shared;
         let mut due = Vec::new();

@@ -1,14 +1,15 @@
 //! What members say to each other.
 //!
-//! Messages travel on two ordered streams for each direction of each pair of members, one for each [`Lane`]. A stream that
-//! breaks loses what was on its way, so every message may be lost, repeated or late, and every sender that needs an answer
-//! sends again. The transport knows who sent a message (name and generation).
+//! Messages travel on two ordered streams for each direction of each pair of members, one for each [`Lane`]. A stream
+//! that breaks loses what was on its way, so every message may be lost, repeated or late, and every sender that needs
+//! an answer sends again. The transport knows who sent a message (name and generation).
 //!
 //! | purpose | messages |
 //! |---|---|
 //! | getting to know each other | [`Hello`], `Welcome`, `Refused` |
 //! | who is alive, and leases | `Heartbeat`, `HeartbeatAck` |
-//! | agreeing on a topology | `Prepare`, `Promise`, `Propose`, `ProposeChange`, `Accepted`, `Committed`, `Commit`, `TopologyWanted` |
+//! | agreeing on a topology | `Prepare`, `Promise`, `Propose`, `ProposeChange`, `Accepted` |
+//! | distributing a topology | `Committed`, `Commit`, `TopologyWanted` |
 //! | asking the coordinator | `Request` |
 //! | replication, from primary to copy and back | [`Appends`], [`Chunk`], [`Digests`]; [`Confirms`] |
 //! | handing a partition over | `Usage` |
@@ -65,8 +66,8 @@ pub struct Hello {
     pub protocols: ProtocolRange,
     /// What earlier generations left on its volume.
     pub saved: SavedState,
-    /// How long the cluster of the topology has run, in milliseconds. 0: there is none, or an older program doesn't say it (rule
-    /// V4, two clusters of one name).
+    /// How long the cluster of the topology has run, in milliseconds. 0: there is none, or an older program doesn't say
+    /// it (rule V4, two clusters of one name).
     pub cluster_age: u64,
     /// The sender could answer commands in the last seconds.
     pub served_lately: bool,
@@ -313,7 +314,8 @@ impl Message {
         }
     }
 
-    /// Its approximate size in a frame. Keys and values are counted, topologies are estimated, everything else is small.
+    /// Its approximate size in a frame. Keys and values are counted, topologies are estimated, everything else is
+    /// small.
     pub fn weight(&self) -> usize {
         const FIXED: usize = 48;
         let op = |op: &Op| FIXED + op.size();

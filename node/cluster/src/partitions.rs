@@ -1,8 +1,8 @@
 //! This member's part in every partition, and the one account of their memory.
 //!
-//! Each partition has a lock of its own. What a change adds or frees is charged with the [`Account`]; a primary that would pass
-//! the budget evicts first (rule W4, expiry and eviction): see [`eviction`]. Copies never evict by themselves: they ask
-//! their primary.
+//! Each partition has a lock of its own. What a change adds or frees is charged with the [`Account`]; a primary that
+//! would pass the budget evicts first (rule W4, expiry and eviction): see [`eviction`]. Copies never evict by
+//! themselves: they ask their primary.
 
 pub(crate) mod eviction;
 
@@ -92,6 +92,7 @@ pub(crate) struct DeferredCharge<'a> {
 }
 
 impl DeferredCharge<'_> {
+    /// Runs `change` on a locked partition, and adds the bytes that it stored or freed to the pending charge.
     #[inline]
     pub(crate) fn change<T>(&mut self, replica: &mut Replica, change: impl FnOnce(&mut Replica) -> T) -> T {
         let before = replica.store.bytes();
@@ -180,8 +181,8 @@ impl Partitions {
         LookupHint::new(self.order.position(key))
     }
 
-    /// Asks the processor to load what the lookups of these keys will read. The first pass loads the hash table's lists, the
-    /// second the entries, so that memory serves many lookups at a time instead of one after the other.
+    /// Asks the processor to load what the lookups of these keys will read. The first pass loads the hash table's
+    /// lists, the second the entries, so that memory serves many lookups at a time instead of one after the other.
     ///
     /// `key_of` finds an item's partition and hint; the hint is updated with the entry's place.
     pub(crate) fn prefetch<T>(&self, items: &mut [T], key_of: impl Fn(&mut T) -> Option<(Partition, &mut LookupHint)>) {

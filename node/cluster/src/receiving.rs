@@ -1,5 +1,5 @@
-//! Applies a peer's appends and confirmations. Apart from the partitions' locks, shared state is touched once for each message or
-//! group of changes, not for each partition.
+//! Applies a peer's appends and confirmations. Apart from the partitions' locks, shared state is touched once for each
+//! message or group of changes, not for each partition.
 
 use std::sync::atomic::Ordering;
 
@@ -45,8 +45,9 @@ impl<'a> Group<'a> {
         }
     }
 
-    /// Loads the hash table's lists and then the entries, as [`Partitions::prefetch`](crate::partitions::Partitions::prefetch)
-    /// does, but with one lock for all changes of a partition.
+    /// Loads the hash table's lists and then the entries, as
+    /// [`Partitions::prefetch`](crate::partitions::Partitions::prefetch) does, but with one lock for all changes of a
+    /// partition.
     fn prefetch(&mut self, cx: &CallContext<'_>) {
         let partitions = &cx.shared.partitions;
         self.for_each_append(|append, changes| {

@@ -1,7 +1,9 @@
-//! The partitions that have changes or confirmations for one peer: a bit for each, so that a write takes no lock to set it.
+//! The partitions that have changes or confirmations for one peer: a bit for each, so that a write takes no lock to set
+//! it.
 //!
-//! A writer sets the bit after its change under the partition's lock, and the sender clears the bit before it takes that lock. So
-//! the sender either sees the change or finds the bit set again, and the atomics need no ordering of their own.
+//! A writer sets the bit after its change under the partition's lock, and the sender clears the bit before it takes
+//! that lock. So the sender either sees the change or finds the bit set again, and the atomics need no ordering of
+//! their own.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 

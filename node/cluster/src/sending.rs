@@ -1,4 +1,5 @@
-//! Fills a frame for a peer: messages from its outbox, and the changes and confirmations of the partitions in its send queue.
+//! Fills a frame for a peer: messages from its outbox, and the changes and confirmations of the partitions in its send
+//! queue.
 
 use mizuya_store::clock::Clock;
 
@@ -11,8 +12,8 @@ use crate::{
 };
 
 /// Messages for a peer, of about `max_bytes`; empty: nothing now. Live changes, commands and everything else go before
-/// existing entries, of which there is one chunk at most: entries that nobody read lately may be slow to read, and the sender can
-/// let others have the core between two chunks.
+/// existing entries, of which there is one chunk at most: entries that nobody read lately may be slow to read, and the
+/// sender can let others have the core between two chunks.
 pub(crate) fn take_messages(shared: &Shared, peer: &MemberName, max_bytes: usize, clock: Clock) -> Vec<Message> {
     let partitions = &shared.partitions;
     let outbox = shared.outboxes.outbox(peer);

@@ -1,7 +1,8 @@
-//! What strangers can send, as functions that take any bytes. None of them may panic, hang, or take much more memory than the
-//! input has.
+//! What strangers can send, as functions that take any bytes. None of them may panic, hang, or take much more memory
+//! than the input has.
 //!
-//! `make fuzz` runs them under libFuzzer. The test `fuzz_inputs` runs them on the kept inputs and on random changes of these.
+//! `make fuzz` runs them under libFuzzer. The test `fuzz_inputs` runs them on the kept inputs and on random changes of
+//! these.
 
 use std::{
     fs,

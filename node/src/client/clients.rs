@@ -129,6 +129,8 @@ impl Client {
         self.last_command.store(ptr::from_ref(command).addr(), Ordering::Relaxed);
     }
 
+    /// Publishes the bytes of unprocessed input and of unwritten replies, for `CLIENT LIST` and to find the slowest
+    /// reader.
     pub(super) fn set_buffered(&self, input: usize, output: usize) {
         self.buffered.0.store(input, Ordering::Relaxed);
         self.buffered.1.store(output, Ordering::Relaxed);

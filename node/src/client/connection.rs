@@ -548,6 +548,8 @@ impl Connection {
         self.session.count_written(count)
     }
 
+    /// Handles a completed socket read of `count` bytes: updates the statistics, the backpressure state and the size of
+    /// the next read. 0 means that the client has closed its sending side.
     fn count_read(&mut self, count: usize) {
         self.session.count_read(count);
         self.read_size = next_size(self.read_size, count);

@@ -240,7 +240,8 @@ impl Session {
         self.port.clients.count_bytes(count, 0);
     }
 
-    /// For [`Clients::slowest_reader`](super::clients::Clients::slowest_reader).
+    /// Publishes the number of unwritten reply bytes, by which the node finds its slowest reader, and updates this
+    /// connection's share of the memory of all clients.
     pub(super) fn report_unread_bytes(&mut self) {
         self.client.set_unread(self.outbox.output().remaining());
         self.outbox.charge_memory(&self.port.memory);
@@ -387,6 +388,7 @@ impl Session {
         self.timings.start(&self.port, self.outbox.queue().next_request(), command, args);
     }
 
+    /// Records the latency of each timed command whose reply has reached the output. Unanswered commands stay timed.
     #[inline]
     fn finish_timing(&mut self) {
         self.timings.finish(&self.port, &self.client, self.outbox.queue());
@@ -446,6 +448,8 @@ impl Session {
         self.outbox.push_ready(reply, &self.port.command_stats);
     }
 
+    /// Returns the id for the command that is being dispatched, so it must be called before that command enters the
+    /// reply queue. `part` numbers the parts of a command that is split over partitions, and is 0 otherwise.
     fn request_id(&self, part: u32) -> RequestId {
         RequestId { connection: self.client.id, request: self.outbox.queue().next_request(), part }
     }

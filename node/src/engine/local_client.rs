@@ -61,8 +61,8 @@ impl LocalClient {
         Self { engine, connection, requests: AtomicU64::new(0), waiting }
     }
 
-    /// Executes a command, by its position in the command table. `args` are those after its name. The first one is a key, by which
-    /// it finds its partition.
+    /// Executes a command, by its position in the command table. `args` are those after its name. The first one is a
+    /// key, by which it finds its partition.
     pub async fn call(&self, command: usize, args: &[&[u8]]) -> Reply {
         self.call_partition(command, partition_of(args[0], self.engine.partitions()), args).await
     }

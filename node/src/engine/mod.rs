@@ -1,9 +1,9 @@
 //! Runs the replication protocol of `mizuya_cluster`, which does no IO itself.
 //!
 //! Whoever has an event for the protocol, such as a client's command, a peer's message or a timer, calls it through
-//! [`Engine`]. The protocol returns [`Effects`], and [`Engine::apply`] passes each to the part of the server that carries
-//! it out: replies to the [`reply_router`], messages for other members to their [`links`], topologies and snapshots to the
-//! [`volume_queue`].
+//! [`Engine`]. The protocol returns [`Effects`], and [`Engine::apply`] passes each to the part of the server that
+//! carries it out: replies to the [`reply_router`], messages for other members to their [`links`], topologies and
+//! snapshots to the [`volume_queue`].
 
 pub mod links;
 pub mod local_client;
@@ -81,8 +81,8 @@ pub(crate) fn total_reply_credit(max_bytes: u64) -> u64 {
     (max_bytes / SHARE).min(MAX_BYTES)
 }
 
-/// Commands that arrived together. The clock and the topology are read once for all of them, and their effects are applied once,
-/// by [`Engine::finish`].
+/// Commands that arrived together. The clock and the topology are read once for all of them, and their effects are
+/// applied once, by [`Engine::finish`].
 pub struct Batch {
     /// The topology and the clock for all of them.
     pub context: BatchContext,
@@ -198,8 +198,8 @@ impl Engine {
         }
     }
 
-    /// Executes or forwards a command of a batch. None: the [`ReplyRouter`] delivers the reply later. A value may be written
-    /// to `writer` instead of being returned.
+    /// Executes or forwards a command of a batch. None: the [`ReplyRouter`] delivers the reply later. A value may be
+    /// written to `writer` instead of being returned.
     #[inline]
     pub fn submit_in_batch(
         &self,
@@ -256,8 +256,8 @@ impl Engine {
         self.call(|node, _, _, effects| node.requests().connection_closed(id, effects));
     }
 
-    /// Writes the values of these keys of the default map to the client, if all are here and can be read at once. False:
-    /// nothing was written.
+    /// Writes the values of these keys of the default map to the client, if all are here and can be read at once.
+    /// False: nothing was written.
     pub fn try_local_mget(
         &self,
         batch: &mut Batch,
@@ -411,8 +411,8 @@ fn log(Notice { level, text }: &Notice) {
     }
 }
 
-/// Frees entries in small steps, so that connections on the same thread wait for none of them. At the end of the program the
-/// rest is freed at once.
+/// Frees entries in small steps, so that connections on the same thread wait for none of them. At the end of the
+/// program the rest is freed at once.
 async fn free(discarded: Vec<Discarded>) {
     let mut steps = 0;
     for mut entries in discarded {
@@ -439,7 +439,8 @@ pub fn read_clock() -> nix::Result<Clock> {
     const SINCE_BOOT: ClockId = ClockId::CLOCK_MONOTONIC;
     let boot = Duration::from(clock_gettime(SINCE_BOOT)?).as_nanos();
     let wall = since_unix_epoch().as_nanos();
-    // Both begin each millisecond together. Otherwise a TTL that was given as a Unix time would come back a millisecond off.
+    // Both begin each millisecond together. Otherwise a TTL that was given as a Unix time would come back a millisecond
+    // off.
     let boot = boot + PHASE.get_or_init(|| wall.saturating_sub(boot) % MILLISECOND);
     let now = (boot / MILLISECOND) as u64;
     let offset = (wall.saturating_sub(boot) + MILLISECOND / 2) / MILLISECOND;

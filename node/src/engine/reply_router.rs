@@ -1,5 +1,5 @@
-//! Delivers replies that are ready later, because another member or a replica had to answer first, to the connection that
-//! waits for them.
+//! Delivers replies that are ready later, because another member or a replica had to answer first, to the connection
+//! that waits for them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -132,7 +132,8 @@ impl ReplyRouter {
         (self.connections.read().len() as u64).saturating_sub(self.internal.load(Ordering::Relaxed))
     }
 
-    /// Takes the replies out of `effects`. Returns connections that are closed while another member holds a reply for them.
+    /// Takes the replies out of `effects`. Returns connections that are closed while another member holds a reply for
+    /// them.
     pub(super) fn deliver(&self, effects: &mut Effects) -> Vec<u64> {
         if effects.replies.is_empty() && effects.long_replies.is_empty() {
             return Vec::new();

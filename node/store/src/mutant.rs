@@ -12,7 +12,8 @@
 //! The second form is the first expression, or in that process the second one. A name says what is wrong. The table in
 //! `node/cluster/simulation/mutants/list.rs` says which test must notice.
 
-/// Whether this process plays a mutant, or one of two expressions by that: see the [module](crate::mutant).
+/// A deliberate bug for mutation testing, enabled by name in `make sim-mutants`. In normal builds, `mutant!(name)` is
+/// `false`, and `mutant!(name, right, wrong)` is `right`.
 #[macro_export]
 macro_rules! mutant {
     ($name:literal) => {

@@ -21,8 +21,8 @@ fn settings(auth: Auth, tls: Tls) -> Settings {
     Settings { mode: Mode::Single, max_memory: Some(64 << 20), auth, tls, ..Settings::default() }
 }
 
-/// Users `default` with the password `one`, and `app`, which may use only the keys `app:…`. The permissions of `forgotten` are written
-/// under another name.
+/// Users `default` with the password `one`, and `app`, which may use only the keys `app:…`. The permissions of
+/// `forgotten` are written under another name.
 fn users(dir: &Path) -> Auth {
     fs::write(dir.join("default"), "one\n").unwrap();
     fs::write(dir.join("app"), "two\r\nthree\n\n").unwrap();

@@ -1,7 +1,7 @@
 //! `CLIENT TRACKING` on three nodes (rules I1 to I7, tracking).
 //!
-//! Events of one partition keep their order. So a test shows that a key is *not* invalidated by then changing a tracked key with the
-//! same hash tag.
+//! Events of one partition keep their order. So a test shows that a key is *not* invalidated by then changing a tracked
+//! key with the same hash tag.
 
 use std::{
     collections::BTreeMap,

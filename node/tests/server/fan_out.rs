@@ -1,6 +1,7 @@
 //! The work of a fan-out is bounded in each turn of a thread (rule E8, limits of pushes; rule P4, limits of pub/sub).
 //!
-//! The node runs on the test's own thread. So the test is a task like any other client's, and sees what happens between two of its turns.
+//! The node runs on the test's own thread. So the test is a task like any other client's, and sees what happens between
+//! two of its turns.
 
 use std::{
     io::{ErrorKind, Read, Write},

@@ -1,5 +1,5 @@
-//! `MULTI` and `EXEC`, through members that do and don't have the keys. The replies themselves are compared with those of Redis
-//! in `redis_compatibility`.
+//! `MULTI` and `EXEC`, through members that do and don't have the keys. The replies themselves are compared with those
+//! of Redis in `redis_compatibility`.
 
 use mizuya_node::client::MAX_IN_FLIGHT;
 

@@ -134,6 +134,8 @@ impl Reconciler {
         }))
     }
 
+    /// Runs all phases of one reconcile: observes, plans, applies the plan, and writes the status. A failed step is
+    /// reported in the status, not returned as an error.
     async fn reconcile_steps(&self, cluster: &CacheCluster) -> Result<ReconcileResult, ReconcileError> {
         let Some((observed, plan)) = self.decide(cluster).await? else { return Ok(requeue_with_backoff(&"deleted")) };
         let uid = observed.id().uid;

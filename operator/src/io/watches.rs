@@ -195,6 +195,7 @@ where
     }
 }
 
+/// Returns a watch configuration without selectors, whose initial list is paginated.
 fn pages() -> Config {
     Config::default().page_size(PAGE)
 }

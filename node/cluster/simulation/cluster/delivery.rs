@@ -106,8 +106,8 @@ impl Cluster {
         }
     }
 
-    /// A command of a client that doesn't wait for answers, after all earlier ones of its connection. The server keeps their
-    /// order in the same way (rule F2, order of commands).
+    /// A command of a client that doesn't wait for answers, after all earlier ones of its connection. The server keeps
+    /// their order in the same way (rule F2, order of commands).
     fn deliver_in_order(&mut self, host: usize, command: Command) {
         let Some(process) = self.nodes.process_mut(host) else { return };
         let connection = command.0.connection;

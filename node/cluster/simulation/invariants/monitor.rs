@@ -1,5 +1,5 @@
-//! Watches a history while it runs: the messages between nodes, and the topologies that are committed. Finds what clients
-//! may never notice, and counts what a run must have seen.
+//! Watches a history while it runs: the messages between nodes, and the topologies that are committed. Finds what
+//! clients may never notice, and counts what a run must have seen.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -42,14 +42,14 @@ pub(crate) struct Monitor {
     copies_before: VecDeque<Vec<usize>>,
     /// Who proposed a successor of each topology.
     proposers: BTreeMap<Epoch, BTreeSet<u64>>,
-    /// Forwarded commands without an answer, by the host that forwards and its number: partition, whether it writes, and how long a
-    /// reply may be.
+    /// Forwarded commands without an answer, by the host that forwards and its number: partition, whether it writes,
+    /// and how long a reply may be.
     forwards: BTreeMap<(usize, u64), (usize, bool, u32)>,
     primaries: Primaries,
     complete_copies: CompleteCopies,
     answered_epochs: AnsweredEpochs,
-    /// So few members are left that remember the newest topology that an old one, or a new cluster, may replace it. Then two
-    /// sides may both be right.
+    /// So few members are left that remember the newest topology that an old one, or a new cluster, may replace it.
+    /// Then two sides may both be right.
     pub(crate) has_amnesia: bool,
     /// When all members were in one cluster again, after the end of all faults.
     reunited: Option<u64>,

@@ -362,8 +362,8 @@ pub(crate) const MUTANTS: &[Mutant] = &[
     ),
 ];
 
-/// Mutants that the simulation does not catch in a run of the default length, and why. They are only played if `ONLY` names
-/// them.
+/// Mutants that the simulation does not catch in a run of the default length, and why. They are only played if `ONLY`
+/// names them.
 pub(crate) const UNCAUGHT: &[(Mutant, &str)] = &[
     (
         mutant(

@@ -16,7 +16,8 @@ impl Cluster {
     }
 }
 
-/// A fourth node takes over some partitions of a primary, so a batch meets partitions that stay and partitions that move.
+/// A fourth node takes over some partitions of a primary, so a batch meets partitions that stay and partitions that
+/// move.
 #[test]
 fn a_batch_that_meets_a_moving_partition_executes_each_command_once_and_in_order() {
     let keys: Vec<String> = (0..24).map(|number| format!("key{number}")).collect();
@@ -42,7 +43,8 @@ fn a_batch_that_meets_a_moving_partition_executes_each_command_once_and_in_order
     }
 }
 
-/// The reads are answered at once and the writes after their replication, so the stream may lose any part of the replies.
+/// The reads are answered at once and the writes after their replication, so the stream may lose any part of the
+/// replies.
 #[test]
 fn a_batch_whose_stream_breaks_repeats_only_reads_that_no_write_has_followed() {
     let mut unknown_reads = 0;

@@ -52,7 +52,8 @@ impl Cluster {
     }
 }
 
-/// Random histories of the fault models that lose no acknowledged write: rolls, scaling, crashes, pauses and network faults.
+/// Random histories of the fault models that lose no acknowledged write: rolls, scaling, crashes, pauses and network
+/// faults.
 #[test]
 fn scripts_and_transactions_are_strictly_serializable() {
     let keeps_all = |seed: &u64| {

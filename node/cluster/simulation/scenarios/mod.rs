@@ -1,5 +1,5 @@
-//! Scenarios: each test tells one story, step by step. Histories at random would rarely meet these cases, or could not say
-//! what must come of them.
+//! Scenarios: each test tells one story, step by step. Histories at random would rarely meet these cases, or could not
+//! say what must come of them.
 
 mod batches;
 mod collections;

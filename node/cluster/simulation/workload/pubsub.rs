@@ -1,4 +1,5 @@
-//! The messages that publishers sent and subscribers received. Each node has one subscriber of all channels, which connects again when it is closed.
+//! The messages that publishers sent and subscribers received. Each node has one subscriber of all channels, which
+//! connects again when it is closed.
 
 use std::collections::BTreeMap;
 

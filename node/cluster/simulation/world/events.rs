@@ -1,4 +1,5 @@
-//! The event queue that drives a history. Events of the same millisecond happen in the order in which they were scheduled.
+//! The event queue that drives a history. Events of the same millisecond happen in the order in which they were
+//! scheduled.
 
 use std::{cmp::Reverse, collections::BinaryHeap};
 

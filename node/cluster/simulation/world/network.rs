@@ -12,7 +12,8 @@ use rand::{RngExt, rngs::StdRng};
 
 /// Machines in the simulated world. Each runs at most one process at a time, `node-0` to `node-7`, and has a disk.
 pub(crate) const HOSTS: usize = 8;
-/// Frames that a stream still delivers while only the way back is blocked: TCP's window, until acknowledgements are missing.
+/// Frames that a stream still delivers while only the way back is blocked: TCP's window, until acknowledgements are
+/// missing.
 const WINDOW: u8 = 6;
 /// Milliseconds that data may wait in the buffers of a slow stream.
 const BUFFERED: u64 = 20;
@@ -158,8 +159,8 @@ impl Network {
         self.streams.insert((from, to), stream);
     }
 
-    /// Breaks a stream. Some of what is under way may still arrive, even after a new stream was opened. Returns false if
-    /// there was no stream.
+    /// Breaks a stream. Some of what is under way may still arrive, even after a new stream was opened. Returns false
+    /// if there was no stream.
     pub(crate) fn close(&mut self, from: usize, to: usize, now: u64, rng: &mut StdRng) -> bool {
         let Some(stream) = self.streams.remove(&(from, to)) else { return false };
         let lost_from = match rng.random_range(0..3) {
@@ -236,8 +237,8 @@ impl Network {
     }
 }
 
-/// Applies `convert` to the deadlines in a chunk. Clocks differ, so they travel as time left, as the server's peer protocol sends
-/// them. Appends carry their sender's clock instead (rule W9, time left).
+/// Applies `convert` to the deadlines in a chunk. Clocks differ, so they travel as time left, as the server's peer
+/// protocol sends them. Appends carry their sender's clock instead (rule W9, time left).
 pub(crate) fn convert_deadlines(message: &mut Message, convert: impl Fn(Millis) -> Millis) {
     let Message::Chunk(chunk) = message else { return };
     for record in &mut chunk.entries {

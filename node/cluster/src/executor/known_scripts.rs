@@ -1,7 +1,7 @@
 //! The scripts that this node's clients have used, by their SHA-1.
 //!
-//! This is a cache. Scripts are entries of a hidden map, where every node finds them: behind one address, a client's next command may reach
-//! another node.
+//! This is a cache. Scripts are entries of a hidden map, where every node finds them: behind one address, a client's
+//! next command may reach another node.
 
 use std::{
     collections::BTreeMap,
@@ -37,7 +37,8 @@ pub(crate) struct KnownScript {
 }
 
 impl KnownScript {
-    /// Whether it has always stayed in the partition of its `KEYS`. Then later commands of a pipeline need not wait for it.
+    /// Whether it has always stayed in the partition of its `KEYS`. Then later commands of a pipeline need not wait for
+    /// it.
     pub(crate) fn stays_in_its_partition(&self) -> bool {
         self.ran_in_one_partition.load(Ordering::Relaxed) && !self.needed_other_partitions.load(Ordering::Relaxed)
     }

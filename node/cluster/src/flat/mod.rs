@@ -7,11 +7,12 @@
 //! Numbers are LEB128 varints, and byte strings follow their length. `a ^ b` is the XOR of two numbers that are mostly
 //! equal or close, which takes one byte. Fields in brackets are present if a flag says so.
 //!
-//! | item | fields |
-//! |---|---|
-//! | append | flags, partition, epoch ^ epoch of the append before, previous epoch ^ epoch, previous sequence, high watermark ^ previous sequence, read barrier, (digest), number of records, the records |
-//! | record | kind and flags, epoch ^ epoch of the record before, (deadline), (map), (key), the fields of its kind, (data) |
-//! | confirmation | flags, partition, epoch ^ epoch of the confirmation before, since ^ epoch, version's epoch ^ epoch, version's sequence, read barrier, needed piece, (needed position) |
+//! - **Append:** flags, partition, epoch ^ epoch of the append before, previous epoch ^ epoch, previous sequence, high
+//!   watermark ^ previous sequence, read barrier, (digest), number of records, the records.
+//! - **Record:** kind and flags, epoch ^ epoch of the record before, (deadline), (map), (key), the fields of its kind,
+//!   (data).
+//! - **Confirmation:** flags, partition, epoch ^ epoch of the confirmation before, since ^ epoch, version's epoch ^
+//!   epoch, version's sequence, read barrier, needed piece, (needed position).
 //!
 //! A record has no sequence, because the log has no gaps. Data of [`LONG_DATA`] bytes or more is not part of the
 //! record: it travels beside the flat bytes, so that log and message share it instead of copying it.

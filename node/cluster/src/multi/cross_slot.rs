@@ -10,8 +10,8 @@
 //! | `LMPOP 2 a b` | `LMPOP 1 a`, `LMPOP 1 b` |
 //! | `MSETNX a 1 b 2` | `EXISTS a`, `EXISTS b`, `SET a 1`, `SET b 2` |
 //!
-//! The first two bring whole values to this node. So they ask for their sizes first, and reserve memory. With values that are too large for
-//! isolation they run without it, in an order that loses no value.
+//! The first two bring whole values to this node. So they ask for their sizes first, and reserve memory. With values
+//! that are too large for isolation they run without it, in an order that loses no value.
 
 use std::collections::BTreeSet;
 
@@ -203,7 +203,8 @@ impl Steps<'_> {
         Ok(Reply::NilArray)
     }
 
-    /// Whether `source` has elements. Then fails if `target` is of another type. `length`: the command that counts them.
+    /// Whether `source` has elements. Then fails if `target` is of another type. `length`: the command that counts
+    /// them.
     async fn has_elements(&mut self, length: &[u8], source: &[u8], target: &[u8]) -> Result<bool, Reply> {
         let parts = vec![
             self.router.part(self.database, &[length, source])?,
@@ -279,7 +280,8 @@ impl Steps<'_> {
         Ok(!self.together(&key, Some(watched), vec![deletion]).await?.is_empty())
     }
 
-    /// Returns the option with which a step publishes the keyspace events of the whole command (rule Y1, keyspace events).
+    /// Returns the option with which a step publishes the keyspace events of the whole command (rule Y1, keyspace
+    /// events).
     fn step_option(&self) -> Vec<&'static [u8]> {
         if self.router.has_keyspace_events { vec![STEP_OF, self.command.name.as_bytes()] } else { Vec::new() }
     }
@@ -302,7 +304,8 @@ impl Steps<'_> {
         self.router.scatter(vec![part]).await.pop().ok_or_else(unexpected_reply)?.into_result()
     }
 
-    /// Without isolation: runs commands as one transaction in the partition of `key`. No replies: the watched key has changed.
+    /// Without isolation: runs commands as one transaction in the partition of `key`. No replies: the watched key has
+    /// changed.
     async fn together(
         &mut self,
         key: &[u8],

@@ -27,11 +27,13 @@ use crate::{
 
 /// CPU time of a script that is too large for isolation.
 const MAX_TIME: Duration = Duration::from_secs(5);
-/// The same together with its commands. A script that deletes a site's keys one by one waits for other nodes most of the time.
+/// The same together with its commands. A script that deletes a site's keys one by one waits for other nodes most of
+/// the time.
 const MAX_TOTAL_TIME: Duration = Duration::from_mins(1);
 /// How long a script with locks waits for its slot.
 const MAX_SLOT_WAIT: Duration = Duration::from_millis(400);
-/// For how many seconds the hidden map has a script that came with `EVAL`. Some applications make a new one for each call.
+/// For how many seconds the hidden map has a script that came with `EVAL`. Some applications make a new one for each
+/// call.
 const EVAL_TTL: &[u8] = b"3600";
 
 /// The state of a client's connection that its commands depend on.
@@ -42,7 +44,8 @@ pub struct Caller {
     pub permissions: Option<Bytes>,
 }
 
-/// Finds the script of `EVAL` or a relative, on this node or in the hidden map. A new script is stored there, so that `EVALSHA` works through every node.
+/// Finds the script of `EVAL` or a relative, on this node or in the hidden map. A new script is stored there, so that
+/// `EVALSHA` works through every node.
 pub(super) async fn find(router: &mut Router, command: &Command, args: &Args<'_>) -> Result<Arc<KnownScript>, Reply> {
     if let Some(script) = router.executor.known_scripts.called_by(command, args) {
         return Ok(script);
@@ -77,7 +80,8 @@ pub(super) fn call_of(
     })
 }
 
-/// Runs a script, in the router's attempt if there is one. The script never sees why a command of the cluster has failed: it is stopped.
+/// Runs a script, in the router's attempt if there is one. The script never sees why a command of the cluster has
+/// failed: it is stopped.
 pub(super) async fn run(router: &mut Router, database: Database, script: &Script) -> CommandResult {
     let executor = router.executor.clone();
     let scripts = &executor.running_scripts;

@@ -140,7 +140,8 @@ impl Task {
 
     /// An `MGET` whose values go to the client in parts.
     pub fn long_list(context: TaskContext, args: &Args<'_>) -> Self {
-        // Packed, because a slow client keeps them here: short keys would take several times their bytes as separate arguments.
+        // Packed, because a slow client keeps them here: short keys would take several times their bytes as separate
+        // arguments.
         let mut steps = CommandQueue::default();
         for keys in args[1..].chunks(MAX_KEYS_AT_ONCE) {
             steps.push(&[&args[..1], keys].concat());

@@ -4,7 +4,7 @@
 //! | state | has every acknowledged write | writes wait for it |
 //! |---|---|---|
 //! | building | perhaps not | no |
-//! | eligible | yes: none was acknowledged since it was in sync | yes, until a topology makes it building; but the log isn't kept for it |
+//! | eligible | yes: none was acknowledged since it was in sync | yes, until it is demoted; the log isn't kept for it |
 //! | either of them, and caught up | yes: the primary has asked for its in-sync mark | yes |
 //! | in sync | yes | yes |
 //!

@@ -25,7 +25,9 @@ pub(super) struct Requirements<'a> {
 }
 
 impl Requirements<'_> {
-    /// Locks the partition, if this member may execute such a request on it now.
+    /// Locks the partition, if this member may execute such a request on it now. Evicts first if a write needs memory.
+    /// `Err` is the request's outcome instead: an error reply, or a retry until `deadline`, which is extended while a
+    /// new primary waits for a handover.
     #[inline]
     pub(super) fn admit<'a>(
         self,

@@ -80,6 +80,7 @@ pub(super) struct CommandEntry {
     pub(super) has_left_batch: bool,
 }
 
+/// A batch that was sent to its primary, and still has unanswered commands.
 pub(super) struct OpenBatch {
     pub(super) commands: Commands,
     /// The number of its first command among all forwards of this member, or `None` if the near cache is off.

@@ -66,6 +66,8 @@ pub(super) enum NearCacheLookup {
     Hit(Bytes),
     /// The primary should be asked for permission to cache the value.
     Hot,
+    /// The near cache plays no part: it is off, the command is not a `GET` that it may answer, or the key is not hot.
+    /// The command is forwarded as usual.
     Cold,
 }
 

@@ -39,8 +39,8 @@ impl Net {
         effects.replies.extend(reply.map(|reply| (request_id, reply)));
     }
 
-    /// Waits for the answers to `count` commands, the first ones of which are there, and returns all in the order of the
-    /// commands.
+    /// Waits for the answers to `count` commands, the first ones of which are there, and returns all in the order of
+    /// the commands.
     fn answers(&mut self, mut replies: Vec<(RequestId, Reply)>, count: u64, within: Duration) -> Vec<Reply> {
         let limit = self.clock.now + within;
         while replies.len() < count as usize {

@@ -1,8 +1,8 @@
 //! What the commands of a comparison with Redis are made of.
 
-/// `K` is a key, `T` one of those that are in one partition, `Z` a sorted set whose scores are equal, `F` a field or member, `V` a value,
-/// `I` an integer, `S` a score, `B` a bound of scores, `L` one of names, `U` a Unix time, `M` many pairs of a number and a field.
-/// `|` separates alternatives, of which one may be nothing.
+/// `K` is a key, `T` one of those that are in one partition, `Z` a sorted set whose scores are equal, `F` a field or
+/// member, `V` a value, `I` an integer, `S` a score, `B` a bound of scores, `L` one of names, `U` a Unix time, `M` many
+/// pairs of a number and a field. `|` separates alternatives, of which one may be nothing.
 pub(super) const FORMS: &[&str] = &[
     "SET K V",
     "SET K V NX|XX GET|",

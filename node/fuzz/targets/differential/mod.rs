@@ -1,8 +1,9 @@
 //! Sends the same commands to Mizuya and to a real Redis, and compares the replies byte by byte.
 //!
-//! Each command is drawn from a list of forms, with arguments of few different values, so that commands meet each other's keys and kinds.
-//! Now and then one is damaged: an argument is missing, doubled or nonsense. They go out in pipelines and transactions. The test
-//! `same_as_redis` chooses at random, and the fuzz target of that name by its input.
+//! Each command is drawn from a list of forms, with arguments of few different values, so that commands meet each
+//! other's keys and kinds. Now and then one is damaged: an argument is missing, doubled or nonsense. They go out in
+//! pipelines and transactions. The test `same_as_redis` chooses at random, and the fuzz target of that name by its
+//! input.
 
 mod forms;
 
@@ -86,7 +87,8 @@ impl<C: FnMut(usize) -> usize> Generator<C> {
             return vec!["PING".to_owned()];
         }
         let mut words: Words = form.split(' ').flat_map(|word| self.words_for(word)).collect();
-        // Other cursors mean something else here, and the errors for wrong arguments of the others differ between versions of Redis.
+        // Other cursors mean something else here, and the errors for wrong arguments of the others differ between
+        // versions of Redis.
         let differing = [" T", "RANK K", "SCAN", " Z ", "FIELDS", "DELEX", "BITCOUNT", "BITPOS"];
         let is_different = differing.iter().any(|word| form.contains(word));
         if !is_different && words.len() > 1 && (self.choose)(25) == 0 {

@@ -245,6 +245,8 @@ impl Outbox {
             && self.queue.request_bytes() < memory.requests.limit()
     }
 
+    /// Updates the node-wide totals of client memory with the bytes that this connection now holds in unread replies
+    /// and unanswered requests. Replaces the previous charge, so it also releases memory.
     #[inline]
     pub(super) fn charge_memory(&mut self, memory: &ClientMemory) {
         let unread = self.unread_bytes();

@@ -29,7 +29,8 @@ impl<'a> Arguments<'a> {
     }
 }
 
-/// Parses a first line such as `#!lua flags=no-writes`. Returns whether the script declares that it writes, or none without such a line.
+/// Parses a first line such as `#!lua flags=no-writes`. Returns whether the script declares that it writes, or none
+/// without such a line.
 pub fn declared_access(source: &[u8]) -> Result<Option<Access>, Reply> {
     /// Bytes of a word that an error repeats.
     const SHOWN: usize = 128;

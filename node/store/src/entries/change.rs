@@ -31,8 +31,8 @@ pub enum Cause {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CollectionEdit {
     pub kind: Kind,
-    /// The version that the collection has before this change. Without it another copy's collection is not the same, and must not get
-    /// the change. None: this is a new collection, whatever the key had.
+    /// The version that the collection has before this change. Without it another copy's collection is not the same,
+    /// and must not get the change. None: this is a new collection, whatever the key had.
     pub base: Option<Version>,
     /// Packed: see [`collection`](super::collection).
     pub elements: Bytes,
@@ -288,7 +288,8 @@ impl Op {
         }
     }
 
-    /// As [`Op::change`], but the store shares a long value instead of copying it. The value must not be a part of a larger buffer.
+    /// As [`Op::change`], but the store shares a long value instead of copying it. The value must not be a part of a
+    /// larger buffer.
     pub fn shared_change(&self) -> Change<'_> {
         let mut change = self.change();
         if let (Change::Put { value, .. }, Self::Put { value: own, .. }) = (&mut change, self) {

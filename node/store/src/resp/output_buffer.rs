@@ -1,7 +1,8 @@
 //! The bytes of replies that wait until a client or another node takes them.
 //!
-//! Short values are copied into one buffer, so that most replies need a single write. Long values are shared with the store, and
-//! so are all that the store can share while much waits. The elements of a large collection are encoded when their turn comes.
+//! Short values are copied into one buffer, so that most replies need a single write. Long values are shared with the
+//! store, and so are all that the store can share while much waits. The elements of a large collection are encoded when
+//! their turn comes.
 
 use std::{collections::VecDeque, io::IoSlice, ops::RangeInclusive};
 
@@ -44,7 +45,8 @@ impl Segment {
 }
 
 impl OutputBuffer {
-    /// For a reply that another node may leave here for a while. It has space for this many bytes beside what it shares.
+    /// For a reply that another node may leave here for a while. It has space for this many bytes beside what it
+    /// shares.
     pub fn for_peer(bytes: usize) -> Self {
         Self { tail: BytesMut::with_capacity(bytes), is_for_peer: true, ..Self::default() }
     }

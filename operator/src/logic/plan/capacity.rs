@@ -135,6 +135,8 @@ pub fn last_ready_capacity(observed: &Observed) -> Option<u64> {
     observed.kubernetes.cluster.status.as_ref()?.last_ready_capacity?.try_into().ok()
 }
 
+/// Estimates the bytes of all entries in the cache, without replicas. While some keys are not served, the last
+/// statistics in the status are a lower bound, unless the entries are certainly gone.
 fn entry_bytes(observed: &Observed) -> u64 {
     let kubernetes = &observed.kubernetes;
     let measured = measured_bytes(observed, |totals| totals.bytes);

@@ -205,6 +205,8 @@ impl Removal<'_> {
         }
     }
 
+    /// Plans the next stage for a member that is already being drained: waits, removes the pod once the drain is
+    /// confirmed, or suspends the removal if the other nodes can't hold all copies.
     fn continue_drain(&self) -> PlannedOperation {
         let observed = self.observed;
         let pod = &self.pod;
@@ -294,6 +296,8 @@ impl Removal<'_> {
         (until > self.observed.now).then_some(until)
     }
 
+    /// Checks that the configured number of pods without this one still reaches a fixed `memberCountQuorum`. Ignores
+    /// their health, and always passes for `auto`. The error is a message for the status.
     fn check_remaining_quorum(&self) -> Result<(), String> {
         let pod = &self.pod;
         let left = self.ordinal;

@@ -365,6 +365,8 @@ fn stopped(observed: &Observed) -> &'static str {
     }
 }
 
+/// Returns the `Ready` message of a cluster that matches its spec, with a hint for each removed pod that is stuck on a
+/// lost Kubernetes node.
 fn complete(observed: &Observed) -> String {
     let left_behind = observed.left_behind().filter_map(|pod| Some((&pod.name, pod.kubernetes_node.as_ref()?)));
     let texts = left_behind.map(|(pod, node)| {

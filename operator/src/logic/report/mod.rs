@@ -73,7 +73,8 @@ struct Reconciled<'a> {
 }
 
 impl Reconciled<'_> {
-    /// The size that [`Step::CorrectScale`] wrote to the `CacheCluster`'s `spec.replicas` in this reconcile, if any.
+    /// The size that `KubernetesWrite::CorrectScale` wrote to the `CacheCluster`'s `spec.replicas` in this reconcile,
+    /// if any.
     fn corrected_spec_replicas(&self) -> Option<u32> {
         self.outcome.done.iter().find_map(|step| match step {
             Step::Kubernetes(KubernetesWrite::CorrectScale { replicas }) => Some(*replicas),

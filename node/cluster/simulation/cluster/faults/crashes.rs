@@ -105,8 +105,8 @@ impl Cluster {
         self.maybe_change_topology()
     }
 
-    /// Some members cannot reach a primary for longer than it waits for its copies, and then it crashes. Their copies are out
-    /// of date, and may be all that is left of a partition. No failure detector reports anything until then.
+    /// Some members cannot reach a primary for longer than it waits for its copies, and then it crashes. Their copies
+    /// are out of date, and may be all that is left of a partition. No failure detector reports anything until then.
     pub(super) fn crash_after_partial_isolation(&mut self) -> bool {
         let Some(victim) = (!self.spec.gossip).then(|| self.random_victim()).flatten() else { return false };
         let mut others = self.nodes.running();
