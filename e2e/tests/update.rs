@@ -17,7 +17,7 @@ const LIMIT: Duration = Duration::from_mins(4);
 /// The node of this source tree.
 const IMAGE: &str = "localhost/mizuya/node:dev";
 
-/// An operator that is installed is removed first, with its caches.
+/// First uninstalls any existing operator, with its caches.
 #[tokio::test]
 async fn an_update_restarts_no_pod_and_a_roll_to_the_new_nodes_causes_no_client_errors() -> Result<()> {
     let earlier = env::var("EARLIER_MANIFEST").context("EARLIER_MANIFEST is not set: run `make update`")?;

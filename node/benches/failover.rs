@@ -100,7 +100,7 @@ async fn kill_one(place: &Place, process: &mut Process, victim: u8) -> Duration 
     written.await.unwrap()
 }
 
-/// Returns whether the paused node was declared down: then the topology has changed.
+/// Returns whether the paused node was declared down, which shows as a change of the topology.
 async fn pause_one(place: &Place, process: &Process, paused: u8, suspicion: Duration) -> bool {
     let other = paused % MEMBERS + 1;
     let before = place.until(other, "healthy", is_healthy).await.epoch;

@@ -46,8 +46,8 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 const FACTOR: u32 = 2;
 /// Milliseconds between two ticks of a node, as in the server.
 const TICK: u64 = 20;
-/// Simulated milliseconds for which an idle cluster is measured: long enough for what members tell each other every 10
-/// s.
+/// Simulated milliseconds for which an idle cluster is measured: long enough to include the messages that members
+/// exchange every 10 s.
 const IDLE_TIME: u64 = 10_000;
 /// Simulated milliseconds that a cluster may take to form or to recover.
 const TIMEOUT: u64 = 300_000;
@@ -184,7 +184,7 @@ fn planning(topology: &Topology) -> Row {
     ]
 }
 
-/// Time that this thread ran meanwhile, so that others on the machine count less.
+/// Returns the thread's CPU time for `work`, which other processes affect less than wall time.
 fn on_cpu(work: impl FnOnce()) -> Duration {
     let now = || Duration::from(clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).unwrap());
     let start = now();
@@ -325,7 +325,7 @@ impl Cluster {
                         | Message::Commit { .. }
                 );
                 let took = on_cpu(|| {
-                    // No client sends commands here, so no message is left half done.
+                    // No client sends commands here, so no message is processed only in part.
                     self.with(to, |node, clock, effects| {
                         drop(node.peers().receive(&name, start, message, clock, random, effects))
                     });

@@ -28,7 +28,7 @@ use mizuya_wire::settings::Eviction;
 const PARTITIONS: u64 = 64;
 /// Numbers from here on are keys of scans and loops.
 const FAR: u64 = 1 << 40;
-/// After so many requests, a node measures the sizes of its partitions again.
+/// The number of requests after which a node measures the sizes of its partitions again.
 const REQUESTS_PER_TICK: u64 = 2000;
 /// Length of a trace.
 const REQUESTS_PER_KEY: u64 = 20;
@@ -118,7 +118,7 @@ struct Ours {
     stores: Vec<Store>,
     lottery: Lottery,
     written: u64,
-    /// Since the tickets were dealt.
+    /// Bytes evicted since the lottery tickets were last dealt.
     freed: u64,
     limit: u64,
     bytes: u64,
@@ -148,7 +148,7 @@ impl Ours {
         }
     }
 
-    /// What a node does every 20 ms.
+    /// Does the periodic eviction work that a node does every 20 ms.
     fn tick(&mut self) {
         let now = Millis(self.requests / REQUESTS_PER_TICK * 20);
         let entries = self.stores.iter().map(Store::len).sum();

@@ -87,7 +87,7 @@ fn main() {
     compare_copies(&place, folder.path(), entries, pause);
 }
 
-/// One of two nodes restarts with a volume. What it still has is compared with the other one's entries.
+/// Restarts one of two nodes from its volume, so that its restored entries are compared with the other node's.
 fn compare_copies(place: &Place, folder: &Path, entries: u64, pause: impl FnOnce()) {
     let settings = |member: u8| {
         let data = folder.join(format!("member-{member}")).to_string_lossy().into_owned();
@@ -99,7 +99,7 @@ fn compare_copies(place: &Place, folder: &Path, entries: u64, pause: impl FnOnce
     let mut nodes = [spawn(&folder.join("first.yaml")), start(&settings(2), folder)];
     let address = settings(1).bind_addr;
     fill(address, entries);
-    // It hands over its primaries and writes a snapshot.
+    // The node hands over its primaries and writes a snapshot.
     kill(Pid::from_raw(nodes[1].id() as i32), Signal::SIGTERM).unwrap();
     nodes[1].wait().unwrap();
     nodes[1] = spawn(&folder.join("settings.yaml"));

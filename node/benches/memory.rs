@@ -39,8 +39,8 @@ const BATCH_BYTES: usize = 1 << 20;
 /// How many times more keys there are than fit, so that some are evicted.
 const OVERCOMMIT: u64 = 2;
 
-/// What is written for a while: the range of value sizes, with each power of two equally often, and the percentage of
-/// commands that delete a key instead.
+/// One phase of the workload: the range of value sizes, distributed log-uniformly, and the percentage of commands that
+/// delete a key instead.
 struct Phase {
     name: &'static str,
     sizes: (usize, usize),
@@ -108,16 +108,16 @@ async fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Bytes.
+/// Memory usage in bytes.
 struct Usage {
-    /// Of all entries, as the node counts them.
+    /// The size of all entries, as the node counts it.
     accounted: u64,
     resident: u64,
 }
 
 fn run(address: SocketAddr, arguments: &Arguments, max: u64) -> Usage {
     let lasting = Duration::from_secs(arguments.minutes * 60);
-    // Each phase runs twice, so that every change of sizes does.
+    // Each phase runs twice, so that every transition between sizes occurs.
     let every = lasting / (2 * PHASES.len() as u32);
     let stop = Arc::new(AtomicBool::new(false));
     let phase = Arc::new(AtomicU64::new(0));
@@ -220,7 +220,7 @@ impl Writer {
             }
             self.written.fetch_add(bytes as u64, Ordering::Relaxed);
             let takes = (bytes as f64 / self.rate as f64).max(commands as f64 / self.commands as f64);
-            // If it is late, it does not catch up.
+            // A writer that falls behind its rate does not catch up.
             due = due.max(Instant::now()) + Duration::from_secs_f64(takes);
             thread::sleep(due.saturating_duration_since(Instant::now()));
         }
@@ -232,7 +232,7 @@ impl Writer {
         let (least, most) = phase.sizes;
         let exponent = self.random.random_range((least as f64).ln()..=(most as f64).ln());
         let size = (exponent.exp() as usize).clamp(least, most);
-        // The mean size of a value, and what an entry takes besides.
+        // The mean size of a value, plus the overhead of an entry.
         let average = (most - least) as f64 / (most as f64 / least as f64).ln() + 64.0;
         // All phases use the same keys, so values are overwritten with other sizes.
         let key = format!("key-{}", self.random.random_range(0..OVERCOMMIT * (self.max as f64 / average) as u64));

@@ -36,14 +36,14 @@ const MEMBERS: u8 = 3;
 const JOINER: u8 = MEMBERS + 1;
 const PARTITIONS: u16 = 256;
 const FACTOR: u64 = 2;
-/// Connections that read, and that write the values before.
+/// The numbers of connections that read, and that write the values beforehand.
 const READERS: u64 = 16;
 const FILLERS: u64 = 6;
 /// Writes that are sent before the answers are read.
 const PIPELINE: u64 = 256;
 /// How long each step may take.
 const TIMEOUT: Duration = Duration::from_mins(10);
-/// Not more often, as each request for the status is work for a member.
+/// The polling interval. It is no shorter because each status request adds load to a member.
 const STATUS_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Parser)]
@@ -81,7 +81,7 @@ async fn main() {
     let settings = |member| Settings {
         environment: Environment::Lan,
         partitions: PARTITIONS,
-        // Enough for all copies on two members, and for what an entry takes besides its value.
+        // Enough for all copies on two members, including the overhead of each entry.
         max_memory: Some(keys * (arguments.value + 512) * FACTOR + (64 << 20)),
         ..place.settings(member, MEMBERS)
     };

@@ -34,7 +34,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Commands in a pipeline, and changes in a frame that a busy primary sends.
 const BATCH: u64 = 64;
-/// As many as one partition of a node with 1 GiB has.
+/// The number of entries in one partition of a node with 1 GiB.
 const ENTRIES: u64 = 20_000;
 const MEMBERS: u32 = 30;
 const PARTITIONS: usize = 1024;
@@ -94,7 +94,7 @@ fn store(criterion: &mut Criterion) {
         });
     });
     group.bench_function("set", |bencher| bencher.iter(|| put(&mut store, any.next().unwrap())));
-    // The longest step on a partition: nothing else can use it meanwhile.
+    // The longest operation on a partition, which stays locked meanwhile.
     let two_maps = || {
         let mut store = Store::new(42);
         for (number, key) in keys.iter().enumerate() {

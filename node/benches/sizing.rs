@@ -29,7 +29,7 @@ use tokio::time::sleep_until;
 
 const NODES: u8 = 4;
 const VALUES: Keys = Keys::new("key:", 500);
-/// Reads between two looks at the clock and the windows.
+/// Reads per step. Each step waits for the rate limit and polls the sizing windows.
 const STEP: usize = 2000;
 
 #[derive(Parser)]
@@ -84,7 +84,7 @@ async fn run(arguments: &Arguments, members: u8, values: Keys, keys: &[u64]) -> 
     let started = Instant::now();
     let mut warm_since = None;
     let mut misses = Vec::new();
-    // By their contents, because each window is reported many times.
+    // Deduplicated by content, because each window is reported many times.
     let mut windows = BTreeMap::new();
     for (step, part) in keys.chunks(STEP).enumerate() {
         sleep_until((started + Duration::from_secs((step * STEP) as u64) / arguments.rate).into()).await;

@@ -84,7 +84,7 @@ impl Bench {
         entry.and_then(|entry| entry.to_bytes()).is_some_and(|value| std::hint::black_box(value).len() == VALUE)
     }
 
-    /// As a node does at its limit: it evicts entries of the partition that it writes to.
+    /// Writes as a node does at its memory limit: evicts entries from the partition that is written to.
     fn put_evicting(&mut self, number: u64, expires: Option<Millis>) {
         let partition = name(number).0;
         let before = self.stores[partition].bytes();
@@ -111,7 +111,7 @@ impl Bench {
         Version { epoch: PartitionEpoch(1_800_000_000), sequence: self.sequence / PARTITIONS as u64 }
     }
 
-    /// Adds the same entries three times. What is slow each time is caused by the store, not by the machine.
+    /// Returns the slowest insert. Takes each entry's fastest time of three runs, to exclude noise from the machine.
     fn longest_add(&mut self) -> Duration {
         let mut shortest = vec![Duration::MAX; self.entries as usize];
         // Stores are dropped at the end, so that freeing them is not measured.
@@ -140,7 +140,7 @@ fn measure(what: &str, count: u64, mut step: impl FnMut(u64)) {
     println!("{what:24} {:8.0} ns", all.as_nanos() as f64 / count as f64);
 }
 
-/// CPU time of this thread, so that other programs disturb less.
+/// Returns the thread's CPU time for `work`, which other processes affect less than wall time.
 fn on_cpu(work: impl FnOnce()) -> Duration {
     let now = || Duration::from(clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).unwrap());
     let start = now();

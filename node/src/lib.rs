@@ -1,7 +1,7 @@
 //! The Mizuya cache node: the program that pods run. The crate `mizuya_cache` embeds the same server in other programs.
 //!
 //! This crate is the server around the replication protocol in `mizuya_cluster`, which does no IO. Events come in
-//! through sockets and timers; [`engine`] gives them to the protocol and passes on what it wants done.
+//! through sockets and timers; [`engine`] passes them to the protocol and executes the effects that it returns.
 //!
 //! ```text
 //!  applications ── client ──┐             ┌── replies ── client
@@ -11,25 +11,25 @@
 //!
 //! # Where a request goes
 //!
-//! A `SET` arrives at the [`client`] port, whose page lists the steps from the socket to the engine. If this member has
-//! the partition's primary, the protocol changes the entry and the [`peer`] streams carry the change to the replicas;
-//! when they have confirmed it, the reply goes back to the connection. If another member has the primary, the same
-//! command travels to it over the peer stream.
+//! A `SET` arrives at the [`client`] port, whose documentation lists the steps from the socket to the engine. If this
+//! member is the partition's primary, the protocol changes the entry and the [`peer`] streams carry the change to the
+//! replicas; when they have confirmed it, the reply goes back to the connection. If another member is the primary, the
+//! command is forwarded to it over the peer stream.
 //!
-//! In `mizuya_cluster` the way is `requests/execute.rs` → `replica/acknowledge.rs` → `replica/stream.rs`, and on the
+//! In `mizuya_cluster` the path is `requests/execute.rs` → `replica/acknowledge.rs` → `replica/stream.rs`, and on the
 //! replica `replica/following.rs`. Confirmations come back to `Replica::on_confirm`, which releases the reply.
 //!
 //! # Where to look
 //!
 //! | module | what it does |
 //! |---|---|
-//! | [`process`] | the life of a node: arguments, start, and what happens on SIGTERM |
-//! | [`client`] | the port of applications, which speaks Redis' protocol |
+//! | [`process`] | the lifecycle of a node: arguments, startup, and shutdown on SIGTERM |
+//! | [`client`] | the client port, which speaks Redis' protocol |
 //! | [`peer`] | streams between members, the admin service, and why a peer cannot be reached |
 //! | `gossip` | sends and receives the datagrams of the failure detector |
 //! | `volume` | writes topologies and snapshots to disk, and reads them at the start |
 //! | `http` | health, metrics, statistics and the status page |
-//! | `http_cache` | ports at which the node answers in place of HTTP services |
+//! | `http_cache` | the ports of the caching reverse proxy for HTTP services |
 //! | `loads` | connects the loader of database rows to the node |
 //! | [`engine`] | calls the protocol and applies its effects |
 //! | [`memory`] | keeps the process under its memory limit |

@@ -43,7 +43,8 @@ impl Loads {
         join(self.loader.run(), self.report_problems()).await;
     }
 
-    /// Takes a report of the change stream, and returns a new reading of the clock (rule G11, maximum age).
+    /// Applies a progress report of the change stream. Returns a new reading of this node's clock, which the stream
+    /// confirms in a later report (rule G11, maximum age).
     pub(crate) fn confirm_changes(&self, request: ConfirmChangesRequest) -> ClockReading {
         let ConfirmChangesRequest { confirmed, covered, refused } = request;
         let now = ClockReading { generation: self.engine.identity().generation.0, millis: self.engine.clock().now.0 };
@@ -66,7 +67,7 @@ impl Loads {
         })
     }
 
-    /// Returns the templates whose cached rows are not used.
+    /// Returns the templates whose cached rows are not used, because the change stream is more than `maxAge` behind.
     pub(crate) fn too_old(&self) -> Vec<String> {
         let rules = self.engine.node().protection().rules();
         rules.loads().too_old(self.engine.clock().now).map(|template| template.key().to_string()).collect()

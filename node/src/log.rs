@@ -40,7 +40,7 @@ impl fmt::Debug for LogFilter {
 }
 
 impl LogFilter {
-    /// Reports an invalid filter, and keeps the previous filter.
+    /// Replaces the filter. An invalid filter is logged, and the previous filter stays in effect.
     pub(crate) fn set(&self, filter: &str) {
         let mut current = self.current.lock();
         if *current == filter {

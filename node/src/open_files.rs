@@ -1,5 +1,5 @@
-//! The limit of open files. Each connection takes one, and a node that has none left can't answer the kubelet or
-//! another member.
+//! The limit of open files. Each connection uses a file descriptor, and a node that runs out of them can't answer the
+//! kubelet or other members.
 
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
@@ -8,7 +8,7 @@ const RESERVED: u64 = 256;
 /// The HTTP cache gets this fraction of all file descriptors. Each of its requests may need two.
 const HTTP_SERVICES_SHARE: u64 = 16;
 
-/// Raises the limit of this process as far as it may. Containers often begin with 1,024.
+/// Raises the process's soft limit to its hard limit. Containers often start with a soft limit of 1,024.
 pub(crate) fn raise_limit() {
     let raised = getrlimit(Resource::RLIMIT_NOFILE).and_then(|(current, most)| {
         if current < most { setrlimit(Resource::RLIMIT_NOFILE, most, most) } else { Ok(()) }

@@ -1,8 +1,8 @@
 //! The threads that serve connections, of clients and of other members, and the control thread for heartbeats.
 //!
-//! A connection stays on the thread that accepted it first, and no thread takes work from another one. With work
-//! stealing, threads wake each other for work that one of them could do alone; where many connections have little to
-//! do, that costs more than the work itself.
+//! A connection stays on the thread to which it was first assigned, and there is no work stealing. With work stealing,
+//! threads wake each other for work that one of them could do alone; with many mostly idle connections, that costs more
+//! than the work itself.
 
 use std::{
     io,
@@ -24,23 +24,24 @@ use tokio::{
 };
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-/// By default there is one thread per this many bytes of entries, because each keeps some free memory for itself.
+/// By default there is one thread per this many bytes of entries, because the allocator caches free memory per thread.
 const BYTES_PER_THREAD: u64 = 256 << 20;
-/// A node that was given CPUs has a thread for each, as long as every thread has this many bytes of entries.
+/// With `--cpus`, a node has a thread for each CPU, as long as there are this many bytes of entries per thread.
 const MIN_BYTES_PER_THREAD: u64 = 64 << 20;
 /// A busy thread checks for new tasks from other threads after this many tasks of its own.
 const GLOBAL_QUEUE_INTERVAL: u32 = 2;
-/// It looks at its sockets after this many tasks: a client that reads large values can take a millisecond.
+/// A busy thread polls its sockets after this many tasks. It is low, because a task that sends large values can take a
+/// millisecond.
 const EVENT_INTERVAL: u32 = 8;
-/// Clients that may wait to be accepted. If there are more, their connections take a second longer.
+/// The listen backlog. When it overflows, a client's connect takes a second longer, because the SYN is retransmitted.
 const BACKLOG: u32 = 4096;
 
-/// Places for connections that wait for their thread. Further ones wait in the kernel, so that a thousand that come at
-/// once don't delay those that are open.
+/// Limits the accepted connections that wait for their thread to start serving them. Further connections stay in the
+/// listen backlog, so that a burst of a thousand doesn't delay the open connections.
 static ARRIVING: Semaphore = Semaphore::const_new(8);
 
-/// A connection has one of these places. Unlike a permit it takes no memory, which the connection would need until its
-/// end.
+/// A guard for one permit of `ARRIVING`. Unlike a `SemaphorePermit` it is zero-sized, so it doesn't enlarge the
+/// connection's future for its whole lifetime.
 struct Arriving;
 
 impl Arriving {
@@ -76,13 +77,13 @@ fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     socket.listen(BACKLOG)
 }
 
-/// Returns how many threads to start when the command line gives no number, for entries that may take `max_bytes`.
-/// `cpus`: how many the user has given this node, if known.
+/// Returns the default number of connection threads for `max_bytes` of memory for entries. `cpus` is the value of
+/// `--cpus`, if set.
 pub(crate) fn default_count(max_bytes: u64, cpus: Option<NonZeroUsize>) -> usize {
     count_for(thread::available_parallelism().map_or(1, NonZeroUsize::get), max_bytes, cpus)
 }
 
-/// The CPUs that so many threads can use, within the process's affinity and its container's CPU limit.
+/// Returns how many CPUs `threads` threads can use, within the process's affinity and its container's CPU limit.
 pub(crate) fn usable_cores(threads: usize) -> f64 {
     let cores = thread::available_parallelism().map_or(threads, |cores| threads.min(cores.get())) as f64;
     // `available_parallelism` rounds a limit such as `500m` to whole CPUs.
@@ -112,11 +113,11 @@ pub(crate) struct Threads {
 
 struct Thread {
     handle: Handle,
-    /// Work of [`Threads::run_on_each`] waits for it.
+    /// A task of [`Threads::run_on_each`] is pending on this thread.
     has_work: Arc<AtomicBool>,
-    /// A task of [`Threads::longest_stall`] waits for it.
+    /// A probe task of [`Threads::longest_stall`] is pending on this thread.
     is_asked: Arc<AtomicBool>,
-    /// For how many calls.
+    /// The number of consecutive calls that have found the probe still pending.
     stalled: Arc<AtomicU32>,
 }
 
@@ -146,13 +147,14 @@ impl Threads {
         &self.control
     }
 
-    /// For the log; at least 1, because the caller's runtime counts where it serves connections.
+    /// Returns the number of connection threads. It is at least 1, because the caller's runtime counts if it serves the
+    /// connections.
     pub(crate) fn count(&self) -> usize {
         self.all.len()
     }
 
-    /// Runs `work` on each thread, between two tasks of its connections, and waits until all are done. A thread on
-    /// which the work of an earlier call still waits is left out.
+    /// Runs `work` on each connection thread, between two of its tasks, and waits until all are done. Skips a thread on
+    /// which an earlier call's work is still pending.
     pub(crate) async fn run_on_each(&self, work: fn()) {
         let start = |Thread { handle, has_work, .. }: &Thread| {
             let has_work = has_work.clone();
@@ -178,9 +180,9 @@ impl Threads {
         }
     }
 
-    /// For how many calls in a row a thread has not begun a task that was ready: a command doesn't end, or it waits for
-    /// a lock. Each call gives an empty task to the threads that have finished the last one. Calls are counted, not
-    /// time, because a process that was paused as a whole does not hang.
+    /// Spawns an empty probe task on each thread that has finished its previous probe. Returns the highest number of
+    /// consecutive calls for which a thread has not run its probe, because a command doesn't end or waits for a lock.
+    /// Counting calls instead of time keeps a pause of the whole process from looking like a hang.
     pub(crate) fn longest_stall(&self) -> u32 {
         let stall = |Thread { handle, is_asked, stalled, .. }: &Thread| {
             if is_asked.swap(true, Ordering::AcqRel) {
@@ -195,7 +197,7 @@ impl Threads {
     }
 
     /// Moves an accepted connection to the thread with the fewest tasks, and serves it there as one of `tasks`. Waits
-    /// while too many are on their way.
+    /// while too many other connections are being handed over.
     pub(crate) async fn serve<F: Future<Output = ()> + Send + 'static>(
         &self,
         tasks: &mut JoinSet<()>,
@@ -259,7 +261,7 @@ mod tests {
         thread::current().name().unwrap_or_default().to_owned()
     }
 
-    /// Connections that stay, by their threads.
+    /// Opens connections that stay open, and counts them by thread name.
     async fn connect(threads: &Threads, connections: usize) -> (BTreeMap<String, usize>, Vec<oneshot::Receiver<()>>) {
         let mut names = BTreeMap::new();
         let mut ends = Vec::new();
@@ -305,7 +307,7 @@ mod tests {
         assert_eq!(TURNS.load(Ordering::Relaxed), 0b111);
     }
 
-    /// Returns when the thread hangs. It continues when something is sent.
+    /// Blocks the thread, and returns once it is blocked. A message on the returned channel unblocks it.
     async fn hang(thread: &Thread) -> mpsc::Sender<()> {
         let (started, has_started) = oneshot::channel();
         let (go, wait) = mpsc::channel();

@@ -28,7 +28,7 @@ use tokio::{
 static HEAP: PeakAlloc = PeakAlloc;
 
 const CONNECTIONS: usize = 100;
-/// A connection's share, its entries in topologies included.
+/// The most heap bytes per connection, including its entries in shared tables.
 const MOST: usize = 2 << 10;
 
 const TICKS: Duration = Duration::from_millis(200);
@@ -39,7 +39,7 @@ async fn connect(address: SocketAddr, requests: Vec<(Vec<u8>, usize)>) -> Vec<Tc
         let stream = TcpStream::connect(address).unwrap();
         stream.set_read_timeout(Some(LIMIT)).unwrap();
         for (request, reply) in &requests {
-            // Both at a time: replies may be larger than what sockets hold.
+            // Writes and reads concurrently, because the replies may exceed the socket buffers.
             thread::scope(|scope| {
                 let mut writer = &stream;
                 scope.spawn(move || writer.write_all(request).unwrap());
@@ -130,6 +130,6 @@ async fn an_idle_connection_takes_less_than_2_kib() {
     let members = place.cluster(2).await;
     let port = Port::of(members[0].server()).await;
     let keys: Vec<u8> = (0..900).flat_map(|key| command(&[b"GET", format!("none:{key}").as_bytes()])).collect();
-    // The node was started with one that needs no socket.
+    // The member already has one connection, which has no socket.
     check(&port, (1, MOST), "what another member has", vec![(keys, "$-1\r\n".len() * 900)]).await;
 }

@@ -26,7 +26,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         println!("cargo::rerun-if-changed={file}");
     }
     let descriptors = protox::compile(files, ["proto"])?;
-    // Messages are as large as their largest kind and move often: the rare kinds that are large go on the heap.
+    // An enum is as large as its largest variant, and messages are moved often, so box the rare large variants.
     let large = ["hello", "welcome", "heartbeat", "promise", "propose", "propose_change", "committed"];
     let build = large
         .iter()

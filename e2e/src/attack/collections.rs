@@ -1,4 +1,4 @@
-//! Attacks with collections, scripts and transactions: short commands that ask for much work or memory.
+//! Attacks with collections, scripts and transactions: short commands that cost much CPU or memory.
 
 use super::client::{RawClient, command};
 use super::{HOLD_TIME, MIB, Target};
@@ -18,9 +18,9 @@ const ELEMENT_BYTES: usize = 16;
 /// Timeout for scripts or a transaction. Shorter than an attack's time limit, because an attack that hits that limit
 /// passes.
 const WORK_TIMEOUT: Duration = Duration::from_secs(35);
-/// Longest time without any reply while commands take turns.
+/// Longest allowed time without any reply while the commands queue behind each other.
 const STALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Clients that send the same expensive command at once.
+/// Clients that send the same expensive command concurrently.
 const CONCURRENT_CLIENTS: usize = 60;
 
 pub(super) const INFINITE_LOOP: &str = "while true do pcall(function() while true do end end) end";
@@ -45,7 +45,7 @@ pub(super) enum ScriptKeys {
 }
 
 impl Collection {
-    /// The command that adds these elements. Each is its own value, or its own score.
+    /// Encodes the command that adds these elements. Each field is also its value, and each member is also its score.
     fn add(self, key: &[u8], numbers: Range<usize>) -> Vec<u8> {
         let name: &[u8] = match self {
             Self::Hash => b"HSET",
@@ -94,8 +94,8 @@ pub(super) async fn combinations(target: &Target) -> Result<()> {
     result.and(delete(target, b"union").await)
 }
 
-/// The unions take turns for memory and for the destination's lock. Without spare CPU, a union can outlast its lock's
-/// lease and be refused, and the queue can outlast the attack. So the replies must keep coming, and one must succeed.
+/// The unions queue for memory and for the destination's lock. Without spare CPU, a union can outlast its lock's lease
+/// and be refused, and the queue can outlast the attack. So replies must keep arriving, and one union must succeed.
 async fn store_unions(target: &Target) -> Result<()> {
     let union = command(&[b"ZUNIONSTORE", b"union", b"2", b"scores", b"no scores"]);
     let mut clients = RawClient::open_many(&target.addresses, CONCURRENT_CLIENTS).await?;

@@ -154,8 +154,8 @@ async fn store(target: &Target, name: &str, count: usize, size: usize) -> Result
     Ok(keys)
 }
 
-/// Writes small values and then values of 1 KiB, until the cache evicts. Evicting a small value frees little, because
-/// others keep its page in use.
+/// Writes small values and then `bytes` of 1 KiB values, so that the cache evicts. Evicting a small value frees little,
+/// because other values keep its page in use.
 pub(super) async fn fill(target: &Target, bytes: usize) -> Result<()> {
     const SMALL: usize = 800_000;
     let clients = RawClient::open_many(&target.addresses, 2 * target.addresses.len()).await?;
@@ -469,7 +469,7 @@ async fn handshakes(target: &Target) -> Result<()> {
 async fn hash_collisions(target: &Target) -> Result<()> {
     const WRITTEN: usize = 200_000;
     write_small(RawClient::open_many(&target.addresses, 10).await?, "{list}", WRITTEN).await?;
-    // 64 slots are one of 256 partitions, and a cursor has the partition above 24 bits of position.
+    // A partition has 64 slots (there are 256 partitions). A cursor holds the partition above 24 position bits.
     let start = (u64::from(redis_keyslot(b"{list}") / 64) << 24).to_string();
     let scan = ["SCAN", &start, "MATCH", "{list}:*", "COUNT", "4000"];
     let Reply::Array(page) = Connection::open(target.addresses[0]).await?.call(&scan).await? else {

@@ -203,7 +203,8 @@ async fn attack_under_load(
 }
 
 /// Runs an attack on its own low-priority thread. Real attackers run on other machines, so the thread gets only the CPU
-/// that the pods and the checked load leave. Reaching the time limit is not a failure.
+/// that the pods and the checked load leave. Reaching the time limit is not a failure. The outer error is a failure of
+/// the thread, and the inner result is the attack's.
 fn run_at_low_priority(attack: &Attack, target: &Target) -> Result<Result<()>> {
     let run = || {
         rustix::process::nice(ATTACK_NICENESS)?;

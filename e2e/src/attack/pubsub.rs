@@ -58,7 +58,7 @@ pub(super) async fn fast_publishers(target: &Target) -> Result<()> {
     published
 }
 
-/// The patterns never match, and are just cheap enough to keep their connections.
+/// The patterns never match, and are just cheap enough that the node doesn't disconnect their subscribers.
 pub(super) async fn hostile_patterns(target: &Target) -> Result<()> {
     let patterns: Vec<_> = (0..1000).map(|number| format!("*[{}]{number}", "b".repeat(50))).collect();
     let mut args: Vec<&[u8]> = vec![b"PSUBSCRIBE"];

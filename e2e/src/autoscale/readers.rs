@@ -1,4 +1,4 @@
-//! An application that reads keys of a working set, and writes those that it misses.
+//! A cache-aside application: reads the keys of a working set, and writes a key after a miss.
 
 use crate::load::connection::{Command, Connection, Reply};
 use anyhow::{Result, bail};
@@ -32,7 +32,7 @@ pub struct Readers {
 }
 
 impl Readers {
-    /// Each of `keys` is read equally often.
+    /// Starts reading a working set of `keys` keys, with a uniform distribution.
     pub fn start(address: SocketAddr, keys: u64) -> Self {
         let shared = Arc::new(Shared { keys: keys.into(), ..Shared::default() });
         Self { task: AbortOnDropHandle::new(tokio::spawn(read(address, shared.clone()))), shared }
@@ -47,7 +47,7 @@ impl Readers {
         self.set_working_set(READ_ONCE);
     }
 
-    /// None while keys are read once.
+    /// Returns the number of keys in the working set, or `None` after `read_each_key_once`.
     pub fn working_set(&self) -> Option<u64> {
         Some(self.shared.keys.load(Ordering::Relaxed)).filter(|keys| *keys != READ_ONCE)
     }
@@ -82,7 +82,8 @@ async fn read(address: SocketAddr, shared: Arc<Shared>) -> Result<()> {
     }
 }
 
-/// A node that leaves closes its connections between two commands. The rest is then sent on a new connection.
+/// Sends a pipeline. A draining node closes connections between two commands, so the unanswered commands are resent
+/// once on a new connection.
 async fn send(connection: &mut Connection, address: SocketAddr, commands: &[Command]) -> Result<Vec<Reply>> {
     let mut replies = Vec::new();
     if connection.exchange(commands, |_, reply| replies.push(reply)).await.is_err() {

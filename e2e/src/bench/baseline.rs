@@ -55,7 +55,7 @@ impl Baseline {
                         connections.insert(token, Connection { stream, read: 0, waiting: 0 });
                     }
                 } else if let Some(connection) = connections.get_mut(&event.token()) {
-                    // A closed connection only fails again.
+                    // Errors are ignored: a closed connection just fails again at its next event.
                     let _ = connection.serve(self, &mut input, &replies);
                 }
             }

@@ -16,7 +16,8 @@ use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
 
-/// Batches that are prepared for each connection, because building them would take the clients' time.
+/// Batches that are prebuilt for each connection, so that the clients spend no CPU on building them during a
+/// measurement.
 const BATCHES: usize = 64;
 /// Approximate bytes of a batch that fills the server.
 const FILL_BATCH: usize = 16 << 10;

@@ -102,7 +102,7 @@ impl CollectionRequest {
     }
 }
 
-/// Not a number, which Redis would store in fewer bytes.
+/// Returns a non-numeric element, because Redis would store a number in fewer bytes.
 fn element(number: usize) -> Vec<u8> {
     format!("{number:e>ELEMENT_BYTES$}").into_bytes()
 }

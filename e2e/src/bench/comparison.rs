@@ -65,7 +65,7 @@ const SCRIPT: Column =
 
 pub(super) struct Comparison {
     pub(super) name: &'static str,
-    /// The setups of a group run at the same time, and take turns.
+    /// The servers of a group run at the same time, and are measured in turn.
     groups: &'static [&'static [Setup]],
     columns: &'static [Column],
 }
@@ -80,7 +80,7 @@ struct Column {
 struct Contender {
     setup: Setup,
     server: Rc<Server>,
-    /// One for each column. None: the setup doesn't support the command.
+    /// One for each column. `None` if the setup doesn't support the column's command.
     measurements: Vec<Option<Measurement>>,
 }
 
@@ -101,7 +101,7 @@ impl Comparison {
         Ok(Table { name: self.name, unit: "µs of CPU per command", columns, rows })
     }
 
-    /// Starts the setups that this machine has. They take turns for each column of each round.
+    /// Starts the setups that are installed on this machine, and measures them in turn for each column of each round.
     async fn measure_group(&self, run: &Run<'_>, setups: &[Setup]) -> Result<Vec<TableRow>> {
         let mut contenders = Vec::new();
         for setup in setups.iter().filter(|setup| run.servers.contains(&setup.kind)) {

@@ -219,8 +219,8 @@ fn loopback(index: usize, port: u16) -> SocketAddr {
     SocketAddr::from((Ipv4Addr::new(127, 0, 0, index as u8 + 1), port))
 }
 
-/// A port that is free together with the port + 2, which Mizuya uses for its peers. Redis uses the port + 10,000 for
-/// them.
+/// Finds a free port whose peer ports are free too: the port + 2 for Mizuya, and the port + 10,000 for Redis' cluster
+/// bus.
 fn free_port() -> Result<u16> {
     for _ in 0..100 {
         let port = TcpListener::bind((Ipv4Addr::UNSPECIFIED, 0))?.local_addr()?.port();

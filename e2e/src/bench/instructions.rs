@@ -29,7 +29,7 @@ const KEYS: Keys = Keys::First(20_000);
 /// Valgrind translates code when it first runs, which slows the node down even more.
 const WARM_UP: Duration = Duration::from_secs(1);
 const IDLE_TIME: Duration = Duration::from_secs(3);
-/// A measurement takes steps of this length until it has enough requests, so a busy machine only makes it longer.
+/// A measurement runs in steps of this length until it has enough requests, so a busy machine only makes it longer.
 const STEP: Duration = Duration::from_secs(2);
 /// A measurement ends after this many round trips or keys.
 const MIN_ROUND_TRIPS: u64 = 4_000;
@@ -186,7 +186,7 @@ impl Profiler {
         self.tell_all(&["dump"]).await?;
         let mut sum = 0;
         for node in 0..self.setup.nodes {
-            // Callgrind numbers its dumps. The previous one was renamed, so only one has a number.
+            // Callgrind numbers its dump files. The previous dump was renamed, so only the new one matches.
             let prefix = format!("{}.", output_name(node));
             let mut files = fs::read_dir(self.folder.path())?.flatten();
             let dump = files.find(|file| file.file_name().to_string_lossy().starts_with(&prefix));

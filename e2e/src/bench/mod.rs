@@ -48,7 +48,7 @@ pub async fn run(options: &Options) -> Result<()> {
     ensure!(options.plot.is_none() || has_chart, "the chart shows the table \"{}\": select it too", comparison::SETUPS);
     let run = Run::new(options)?;
     let mut tables = Vec::new();
-    // Each table is printed at once, so that it is not lost if a later one fails.
+    // Each table is printed immediately, so that it is not lost if a later measurement fails.
     let mut publish = |table: Table| {
         if !options.json {
             println!("{table}");

@@ -184,7 +184,7 @@ impl OpenLoopClients {
             self.poll.poll(&mut events, Some(Duration::ZERO))?;
             for event in &events {
                 let connection = &mut self.connections[event.token().0];
-                // There may be another event for a reply that is complete already.
+                // A spurious event may arrive after the reply is complete.
                 if connection.missing > 0 && connection.receive()? {
                     idle.push(event.token().0);
                     let latencies = if connection.writes { &mut latencies.writes } else { &mut latencies.reads };

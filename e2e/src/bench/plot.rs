@@ -51,7 +51,7 @@ pub(super) fn svg(table: &Table) -> Result<String, fmt::Error> {
     ))
 }
 
-/// None for the rows that the chart leaves out.
+/// Returns the colour of a row's bars, or `None` if the chart omits the row.
 fn colour(row: &TableRow) -> Option<&'static str> {
     match (row.setup.kind, row.setup.client) {
         (ServerKind::Mizuya, Client::Plain) => Some("#1b7f79"),

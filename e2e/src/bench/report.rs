@@ -98,7 +98,7 @@ impl Row {
     }
 }
 
-/// A Markdown table, and how Mizuya's costs grow.
+/// Formats the rows as a Markdown table, followed by how Mizuya's costs scale with the size of the data.
 pub(super) fn table(rows: &[Row], kinds: &[ServerKind]) -> String {
     let kinds: Vec<_> = kinds.iter().filter(|kind| rows.iter().any(|row| row.cell(**kind).is_some())).collect();
     let mut text = String::new();
@@ -135,7 +135,7 @@ fn curves(rows: &[Row]) -> Vec<String> {
     }
     let sentence = |((of, unit), points): (&(&str, &str), &mut Vec<(f64, f64)>)| {
         points.sort_by(|a, b| a.0.total_cmp(&b.0));
-        // The first point is a special case: with few entries, buffers outweigh them.
+        // The fit skips the first point: with few entries, buffers dominate the memory usage.
         let grows = exponent(&points[1..])?;
         let costs: Vec<String> =
             points.iter().map(|(size, cost)| format!("{} at {size}", format_number(*cost))).collect();

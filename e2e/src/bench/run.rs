@@ -41,7 +41,7 @@ pub struct Options {
     pub rounds: usize,
     /// How long one measurement takes.
     pub duration: Duration,
-    /// Only measure tables and rows whose name contains one of these. Empty: measure everything.
+    /// Only tables and rows whose name contains one of these strings are measured. If empty, everything is measured.
     pub only: Vec<String>,
     /// Number of entries for the measurement of memory, or 0 to skip it.
     pub entries: u64,
@@ -62,14 +62,15 @@ impl Options {
 /// A run of the benchmark.
 pub(super) struct Run<'a> {
     pub(super) options: &'a Options,
-    /// The kinds of servers that this machine has.
+    /// The kinds of servers that are installed on this machine.
     pub(super) servers: Vec<ServerKind>,
     /// The core for servers, then the core for clients.
     pub(super) cores: [usize; 2],
 }
 
 impl<'a> Run<'a> {
-    /// Moves this process, which is the client, to the second core.
+    /// Finds the installed servers, raises the limit of open files, and pins this process, which is the client, to the
+    /// second core.
     pub(super) fn new(options: &'a Options) -> Result<Self> {
         for node in [&options.node].into_iter().chain(&options.before) {
             ensure!(node.is_file(), "{} doesn't exist: name a build of mizuya-node", node.display());
@@ -122,7 +123,7 @@ impl<'a> Run<'a> {
 
     /// Starts the processes on these cores, and waits until they are ready.
     pub(super) async fn launch(deployment: Deployment, cores: &[usize]) -> Result<Server> {
-        // A server chooses its number of threads by the cores that it may use when it starts.
+        // A server sizes its thread pool by the CPU affinity that it inherits at startup.
         let own = sched_getaffinity(Pid::from_raw(0))?;
         pin(cores)?;
         let started = Server::spawn(deployment);
@@ -142,7 +143,7 @@ impl<'a> Run<'a> {
     }
 }
 
-/// Binds this process, and those that it starts, to these cores.
+/// Pins the calling thread, and the processes that it starts afterwards, to these cores.
 pub(super) fn pin(cores: &[usize]) -> Result<()> {
     let mut set = CpuSet::new();
     cores.iter().try_for_each(|core| set.set(*core))?;

@@ -83,7 +83,7 @@ impl Server {
         run_successfully(command, "").await.map(drop)
     }
 
-    /// Polls `condition`. Fails at once if a process has exited.
+    /// Polls `condition` until it is true. Fails immediately if a process has exited.
     async fn wait(&mut self, what: &str, condition: impl AsyncFn() -> bool) -> Result<()> {
         let check = async || {
             for process in &mut self.processes {

@@ -49,7 +49,7 @@ impl ServerKind {
         matches!(self, Self::HaProxy | Self::Twemproxy)
     }
 
-    /// The program to look for in `$PATH`. None for the programs of this repository.
+    /// The program to look for in `$PATH`, or `None` if the server is built from this repository.
     pub(super) fn program(self) -> Option<&'static str> {
         match self {
             Self::Mizuya | Self::MizuyaBefore | Self::Baseline | Self::MizuyaOneThread => None,

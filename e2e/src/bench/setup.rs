@@ -35,7 +35,8 @@ impl Setup {
         Self { kind, nodes, client: Client::Cluster }
     }
 
-    /// Whether only the client differs. Redis and Valkey need another mode for cluster clients.
+    /// Whether both setups can share one server, because only the client differs. Never true for Redis and Valkey,
+    /// which need cluster mode for cluster clients.
     pub(super) fn has_same_server(self, other: Self) -> bool {
         let serves_all_clients = matches!(self.kind, ServerKind::Mizuya | ServerKind::MizuyaBefore);
         serves_all_clients && self.kind == other.kind && self.nodes == other.nodes

@@ -18,7 +18,7 @@ pub(super) struct Table {
 pub(super) struct TableRow {
     pub(super) label: String,
     pub(super) setup: Setup,
-    /// One for each column. None: the setup doesn't support the command.
+    /// One for each column. `None` if the setup doesn't support the column's command.
     pub(super) cells: Vec<Option<Cell>>,
 }
 
@@ -34,7 +34,7 @@ impl Table {
         json!({ "table": self.name, "unit": self.unit, "rows": self.rows.iter().map(row).collect::<Vec<_>>() })
     }
 
-    /// Describes the variation between rounds. None if there was only one round.
+    /// Describes the variation between rounds. Returns `None` if there was only one round.
     fn caption(&self) -> Option<String> {
         let cells = || self.rows.iter().flat_map(|row| row.cells.iter().flatten());
         let rounds = cells().next().map(Cell::rounds).filter(|rounds| *rounds > 1)?;

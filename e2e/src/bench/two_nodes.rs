@@ -26,7 +26,7 @@ pub(super) async fn replication(run: &Run<'_>) -> Result<Row> {
     Ok(row(ROWS[0], 0.3, costs))
 }
 
-/// CPU of both nodes for a GET that the first one forwards to the second, minus that for a GET of its own keys.
+/// Measures the cost of forwarding: the CPU of both nodes for a forwarded `GET`, minus their CPU for a local `GET`.
 pub(super) async fn forwarding(run: &Run<'_>) -> Result<Row> {
     run.pin_clients()?;
     let workload = Workload::two_nodes(Request::Get, 16, 1);

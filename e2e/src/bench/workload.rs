@@ -29,7 +29,7 @@ pub(super) enum Request {
     /// Reads this many keys with one command.
     GetMany(usize),
     Collection(CollectionRequest),
-    /// Reads and writes two keys. A hot first key is the same for all clients.
+    /// Reads the first of two keys and writes both. With `is_hot`, all clients use the same first key.
     TwoKeys {
         form: Form,
         is_hot: bool,
@@ -88,7 +88,7 @@ pub(super) struct Workload {
     pub(super) nodes: usize,
     /// Copies of each key if there are several nodes.
     pub(super) copies: usize,
-    /// Whether clients know the cluster's slots, and ask the primary of each key.
+    /// Whether clients know the cluster's hash slots, and send each command to its key's primary.
     pub(super) knows_slots: bool,
     /// Whether clients and servers share both cores.
     pub(super) two_cores: bool,
@@ -96,7 +96,7 @@ pub(super) struct Workload {
 }
 
 impl Workload {
-    /// The workloads whose CPU is measured, except for those of other modules.
+    /// Returns the workloads whose CPU cost is measured, except for those that other modules define.
     pub(super) fn all() -> Vec<Self> {
         let short = |name: &str, request, pipeline, goal| Self {
             name: format!("{name}, pipeline {pipeline}"),
@@ -203,7 +203,7 @@ impl Workload {
         self.limit == SCARCE_MEMORY
     }
 
-    /// Keys in one request. Each counts as one operation.
+    /// Operations in one request: the keys of an `MGET`, the commands of a collection request, and otherwise 1.
     pub(super) fn keys_of_request(&self) -> u64 {
         match self.request {
             Request::GetMany(keys) => keys as u64,

@@ -30,7 +30,7 @@ pub(super) enum Fault {
     NodeLossAndCrash,
     /// Deletes a pod and its volume.
     VolumeLoss,
-    /// SIGKILL to all pods at once.
+    /// SIGKILL to all pods simultaneously.
     PowerCut,
     /// `kubectl rollout restart`.
     Roll,
@@ -79,7 +79,7 @@ impl Fault {
         }
     }
 
-    /// Whether no copy of any key is left, so that the cache may start empty.
+    /// Whether the fault can destroy every copy of every key, so that the cache may restart empty.
     pub(super) fn loses_all_copies(self) -> bool {
         self == Self::PowerCut
     }

@@ -120,7 +120,6 @@ async fn inject_and_recover(cache: &Cache, injector: &mut FaultInjector<'_>, fau
     Ok(description)
 }
 
-/// For runs without a given seed.
 pub fn random_seed() -> u64 {
     rand::rng().random_range(1..1_000_000)
 }

@@ -107,8 +107,9 @@ async fn write_keys(cache: &Cache) -> Result<()> {
 }
 
 async fn scale_down(cache: &Cache) -> Result<()> {
-    // Through a port forward, a client learns that its connection was closed some time after the last reply. Commands
-    // that it has sent meanwhile need a retry. On a direct connection both arrive together, and no command may fail.
+    // Through a port forward, a client sees the connection close some time after the last reply, so commands that it
+    // sent meanwhile need a retry. On a direct connection the reply and the close arrive together, and no command may
+    // fail.
     let retries = if cache.kubernetes.has_routes { Retries::Off } else { Retries::Once };
     let options = Options { prefix: "demo:load:".to_owned(), ..cache.load_options(retries).await? };
     let mut load = Load::start(options).await?;

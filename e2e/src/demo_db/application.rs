@@ -65,7 +65,7 @@ impl Application {
         Connection::open(self.service).await
     }
 
-    /// The version of a product that a client sees.
+    /// Reads a product with the application's strategy, and returns the version that the client sees.
     pub(super) async fn read(&self, cache: &mut Connection, product: usize) -> Result<i64> {
         let key = self.strategy.key(product);
         match self.strategy {

@@ -19,6 +19,7 @@ const STALE: Duration = Duration::from_secs(2);
 pub(super) struct Database {
     pub(super) server: Postgres,
     idle: Mutex<Vec<Client>>,
+    /// Limits the connections in use to `CONNECTIONS`.
     places: Semaphore,
     versions: RowVersions,
     queries: AtomicU64,
@@ -28,7 +29,7 @@ pub(super) struct Database {
 }
 
 impl Database {
-    /// Starts a database with this number of products, in its own folder.
+    /// Creates the table with this number of products on a running server.
     pub(super) async fn start(server: Postgres, products: usize) -> Result<Self> {
         let database = Self {
             server,
@@ -39,8 +40,8 @@ impl Database {
             running: (0..products).map(|_| AtomicU32::new(0)).collect(),
             at_once: AtomicU32::new(0),
         };
-        // A load has no SQL that could sleep. So it reads a column whose conversion to JSON takes as long, for each
-        // row.
+        // `spec.loads` accepts no SQL, so its query can't call `pg_sleep`. It reads the column `delay` instead, whose
+        // conversion to JSON sleeps for `QUERY` seconds per row.
         let create = format!(
             "CREATE TYPE slow AS ENUM ('slow');
              CREATE FUNCTION slow_json(slow) RETURNS json LANGUAGE sql AS 'SELECT to_json(0) FROM pg_sleep({QUERY})';
@@ -77,7 +78,7 @@ impl Database {
         self.versions.staleness(product, version, begun) >= STALE
     }
 
-    /// Returns the number of queries, and the peak of concurrent queries for one product.
+    /// Returns and resets the number of queries and the peak of concurrent queries for one product.
     pub(super) fn take_queries(&self) -> (u64, u32) {
         (self.queries.swap(0, Ordering::Relaxed), self.at_once.swap(0, Ordering::Relaxed))
     }

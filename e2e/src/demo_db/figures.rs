@@ -11,10 +11,11 @@ const CACHE_FRONT: &str =
 #[derive(Clone, Debug)]
 pub(super) struct Figures {
     strategy: Strategy,
+    /// The latency of each read. `merge` sorts them, which `quantile` relies on.
     waits: Vec<Duration>,
     stale: u64,
     pub(super) queries: u64,
-    /// Peak of concurrent queries for one product. Unknown if the cache runs the queries.
+    /// Peak of concurrent queries for one product. `None` if the cache runs the queries, because they aren't observed.
     pub(super) at_once: Option<u32>,
     pub(super) duration: Duration,
     /// The failed reads and all reads during the database outage.
@@ -51,6 +52,7 @@ impl Figures {
         self.waits.get(index.min(self.waits.len().saturating_sub(1))).map_or(0.0, |wait| wait.as_secs_f64() * 1e3)
     }
 
+    /// Converts a count into a rate per second of the measurement.
     fn a_second(&self, count: u64) -> f64 {
         count as f64 / self.duration.as_secs_f64()
     }
@@ -80,7 +82,7 @@ pub(super) fn table(all: &[Figures]) -> String {
     text
 }
 
-/// Compares loads with no cache, as Markdown. None unless both were measured.
+/// Compares read-through loads with no cache, as Markdown. Returns `None` unless both strategies were measured.
 pub(super) fn comparison(all: &[Figures]) -> Option<String> {
     let of = |strategy| all.iter().find(|figures| figures.strategy == strategy);
     let loads = of(Strategy::Loads)?;

@@ -41,7 +41,7 @@ pub struct Options {
     pub changes: u32,
     /// How long stale values are served, such as `1m`.
     pub serve_stale: String,
-    /// How long the database is down after each measurement. Products live for 10 seconds in the cache.
+    /// How long the database is down after each measurement. Cached products have a TTL of 10 seconds.
     pub outage: Duration,
     /// Substrings of the names of the strategies to measure, separated by `|`.
     pub only: String,
@@ -103,7 +103,7 @@ pub async fn show(options: &Options) -> Result<()> {
     Ok(())
 }
 
-/// Lets clients read products while others change. Also returns the number of updates.
+/// Measures clients that read products while writers update them. Also returns the number of updates.
 async fn measure(application: &Arc<Application>, options: &Options) -> Result<(Figures, u64)> {
     let duration = options.duration;
     let counted_from = Instant::now() + WARM_UP;
@@ -165,7 +165,7 @@ async fn measure(application: &Arc<Application>, options: &Options) -> Result<(F
     Ok((figures, changed))
 }
 
-/// Lets clients read while the database is down. Returns how many reads failed, and how many there were.
+/// Runs the clients while the database is down. Returns the number of failed reads and of all reads.
 async fn read_without_database(application: &Arc<Application>, outage: Duration) -> Result<(u64, u64)> {
     let end = Instant::now() + outage;
     let mut clients = JoinSet::new();

@@ -39,7 +39,7 @@ pub enum Part {
     Remove,
 }
 
-/// All parts, or only one.
+/// Runs all parts, or `only` one. `time` is how long the idle operator is measured.
 pub async fn run(caches: usize, time: Duration, only: Option<Part>) -> Result<()> {
     let kubernetes = Kubernetes::connect().await?;
     operator::require_installed(&kubernetes).await?;
@@ -101,7 +101,7 @@ async fn measure(kubernetes: &Kubernetes, time: Duration) -> Result<()> {
         })
         .await?;
     let before = Usage::of_operator(kubernetes).await?;
-    // Not earlier, because an event follows the last status.
+    // The audit starts only now, because the operator writes an event after the last status update.
     let audit = AuditLog::from_now()?;
     tokio::time::sleep(time).await;
     let usage = Usage::of_operator(kubernetes).await?.since(&before);
@@ -121,7 +121,7 @@ async fn measure(kubernetes: &Kubernetes, time: Duration) -> Result<()> {
     Ok(())
 }
 
-/// Seconds since it was applied.
+/// Seconds from applying a new cache until its `StatefulSet` exists, and until it is ready.
 struct NewCache {
     created: f64,
     ready: f64,

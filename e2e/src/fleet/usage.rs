@@ -1,4 +1,4 @@
-//! The operator's resource usage, from the kernel and its own metrics. Only on the local cluster.
+//! The operator's resource usage, from the kernel and from the operator's metrics. Works only on the local cluster.
 
 use crate::testbed::processes::processes_of;
 use crate::testbed::{Kubernetes, operator};

@@ -21,7 +21,7 @@ pub struct ChangeGenerator {
 }
 
 impl ChangeGenerator {
-    /// For writer `index` of `writers`, which together change `keys` keys.
+    /// Creates the generator of writer `index` out of `writers`, which divide `keys` keys among them.
     pub fn of_writer(index: u32, writers: u32, keys: u32, seed: u64) -> Self {
         let first = index * keys / writers;
         let end = (index + 1) * keys / writers;

@@ -70,8 +70,8 @@ impl Client {
         Ok(())
     }
 
-    /// Returns false when the load stops. Reconnects if the cache closes the connection meanwhile: between commands
-    /// that is no error.
+    /// Waits for the next batch, and returns `false` if the load has stopped. Reconnects if the cache closes the
+    /// connection meanwhile, which is not an error between commands.
     async fn wait_for_next_batch(&mut self) -> Result<bool> {
         let closed = tokio::select! {
             () = self.progress.stop.cancelled() => return Ok(false),

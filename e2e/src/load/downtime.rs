@@ -15,14 +15,14 @@ impl Downtime {
         Self { last_success: vec![now; groups], longest: vec![Millis(0); groups] }
     }
 
-    /// A write to a key of this group has succeeded.
+    /// Records a successful write to a key of this group.
     pub fn success(&mut self, group: usize, now: Millis) {
         let downtime = Millis(now.0.saturating_sub(self.last_success[group].0));
         self.longest[group] = self.longest[group].max(downtime);
         self.last_success[group] = self.last_success[group].max(now);
     }
 
-    /// Returns the longest downtime of all groups since the last call, up to `now`, and forgets it.
+    /// Returns and resets the longest downtime of any group since the last call, including an ongoing one.
     pub fn take_longest(&mut self, now: Millis) -> Millis {
         let since = self.last_success.iter().map(|last| Millis(now.0.saturating_sub(last.0)));
         let longest = self.longest.iter().copied().chain(since).max().unwrap_or_default();
@@ -30,7 +30,7 @@ impl Downtime {
         longest
     }
 
-    /// No more writes are sent. The time since the last success counts too.
+    /// Ends the measurement. The time since each group's last successful write counts as downtime too.
     pub fn end(&mut self, now: Millis) {
         for group in 0..self.last_success.len() {
             self.success(group, now);

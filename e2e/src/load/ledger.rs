@@ -121,13 +121,12 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    /// For `keys` keys whose names begin with `prefix`, with values of at least `value_length` bytes.
+    /// Creates a ledger for `keys` keys whose names begin with `prefix`, with values of at least `value_length` bytes.
     pub fn new(prefix: &str, keys: u32, value_length: usize) -> Self {
         let histories = vec![History::default(); keys as usize];
         Self { prefix: prefix.to_owned(), value_length, histories, violations: BTreeMap::new() }
     }
 
-    /// All keys.
     pub fn keys(&self) -> impl Iterator<Item = Key> + use<> {
         (0..self.histories.len() as u32).map(Key)
     }

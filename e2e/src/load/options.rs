@@ -35,7 +35,7 @@ pub struct Options {
 }
 
 impl Options {
-    /// The load that all scenarios share.
+    /// Returns the default load, which all scenarios share.
     pub fn new(address: SocketAddr, retries: Retries) -> Self {
         Self {
             address,

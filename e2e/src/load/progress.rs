@@ -10,7 +10,7 @@ use std::time::Instant;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-/// Violations and errors that the report describes.
+/// Maximum number of violations, and of errors, that the report describes.
 const EXAMPLES: usize = 10;
 
 #[derive(Debug)]

@@ -61,8 +61,8 @@ impl Load {
         self.progress.counts().errors
     }
 
-    /// Returns and forgets the first errors since the last call. Errors that are still there at the end are in the
-    /// report.
+    /// Removes and returns the texts of the first errors since the last call. The report only lists errors that were
+    /// not taken.
     pub fn take_error_texts(&self) -> Vec<String> {
         std::mem::take(&mut self.progress.counts().error_texts)
     }
@@ -135,8 +135,8 @@ impl Load {
                     answered = first + index + 1;
                 };
                 let Err(error) = connection.exchange(&commands[first..], take).await else { break };
-                // A node may close a connection between two commands, so that its client finds one that has just
-                // started.
+                // A node may close a connection between two commands, so that the client reconnects to a newly started
+                // node.
                 if was_closed && answered == first {
                     return Err(error);
                 }

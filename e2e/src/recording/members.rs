@@ -16,7 +16,7 @@ const INTERVAL: Duration = Duration::from_millis(25);
 pub struct Sample {
     /// When the report arrived.
     pub at: Instant,
-    /// Their states, the reporting member's among them.
+    /// The state of each member, including the reporting member.
     pub members: Vec<MemberSummary>,
 }
 
@@ -67,7 +67,8 @@ async fn clients(cache: &Cache) -> Vec<Node> {
     for pod in cache.pod_names().await.unwrap_or_default() {
         clients.extend(cache.admin_client(&pod, Credentials::Operator).await);
     }
-    // The last one is asked. A scale-down removes the highest ordinals first, so the lowest goes last.
+    // The sampler queries the last client. A scale-down removes the highest ordinals first, so the lowest ordinal is
+    // put last.
     clients.reverse();
     clients
 }
@@ -82,7 +83,8 @@ pub fn was_empty(samples: &[Sample], pod: &str, then: Instant) -> bool {
     around(samples, pod, then).any(|member| member.primaries == 0 && member.replicas == 0)
 }
 
-/// The member in the last sample before a time and in the first one after it: on a busy machine, samples come late.
+/// Returns the pod's member from the last sample before `then` and from the first sample after it, because samples
+/// arrive late on a busy machine.
 fn around<'a>(samples: &'a [Sample], pod: &'a str, then: Instant) -> impl Iterator<Item = &'a MemberSummary> {
     let first_after = samples.partition_point(|sample| sample.at <= then);
     let own = |sample: &'a Sample| sample.members.iter().find(|member| is_pod(member, pod));

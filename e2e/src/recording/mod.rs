@@ -14,7 +14,7 @@ use std::time::Instant;
 use transfers::TransferCounter;
 use watch::{Snapshot, WatchRecorder};
 
-/// Writes before a test changes the cache, and after it. Their number is about half the number of keys.
+/// Writes to wait for before a test changes the cache, and again afterwards: about half the number of keys.
 const WRITES_AROUND: u64 = 12_000;
 /// Minimum writes per second: a slower load would prove little. On an idle machine, the load sends more.
 const MIN_RATE: u64 = 200;
@@ -49,7 +49,7 @@ impl RecordedLoad {
         Self::start_with(cache, cache.load_options(retries).await?).await
     }
 
-    /// As [`Self::start`], with another load.
+    /// Starts the recordings and a load with these options, and waits for the first writes.
     pub async fn start_with(cache: &Cache, options: Options) -> Result<Self> {
         // A Service lists its pods shortly after they are ready.
         let pods = cache.pod_addresses().await?.len();
@@ -95,7 +95,8 @@ impl Outcome {
         Ok(())
     }
 
-    /// As [`Self::require_correct`], and fails if any command has failed. Only useful with [`Retries::Off`].
+    /// Fails if [`Self::require_correct`] does, if any command has failed, or if the write rate was below `MIN_RATE`.
+    /// Only useful with [`Retries::Off`].
     pub fn require_no_errors(&self) -> Result<()> {
         self.require_correct()?;
         ensure!(self.report.errors == 0, "{}\n{}", self.report, self.report.examples.join("\n"));

@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio_util::task::AbortOnDropHandle;
 
-/// Time between two requests to each node. A node that is removed has sent its last entry well before its process ends,
-/// so none is missed.
+/// Polling interval for each node. A node that is removed sends its last entry well before its process exits, so no
+/// transfer is missed.
 const INTERVAL: Duration = Duration::from_millis(250);
 
 /// Counts until it is stopped.

@@ -1,5 +1,5 @@
-//! Records a watch over time, for example which pods are up, so that a test can check afterwards that enough always
-//! were.
+//! Records a watch over time, for example which pods are up, so that a test can check afterwards that enough pods were
+//! up at all times.
 
 use crate::testbed::pods::is_up;
 use crate::testbed::wait::{self, Objects};
@@ -91,7 +91,7 @@ impl WatchRecorder {
     }
 }
 
-/// The addresses that a Service leads to now.
+/// Returns the current addresses of a Service's ready endpoints.
 pub async fn service_addresses(api: Api<EndpointSlice>, service: &str) -> Result<Vec<String>> {
     let slices = api.list(&ListParams::default().labels(&slices_of(service))).await?;
     Ok(slices.iter().flat_map(ready_addresses).collect())

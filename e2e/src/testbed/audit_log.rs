@@ -37,7 +37,7 @@ pub struct Object {
     pub resource: String,
     /// Such as `eviction`.
     pub subresource: String,
-    /// Empty for objects of the whole cluster.
+    /// Empty for cluster-scoped objects.
     pub namespace: String,
     /// Empty if the API server generates the name.
     pub name: String,
@@ -51,7 +51,7 @@ pub struct Status {
     pub code: u16,
 }
 
-/// The audit log from some time on.
+/// The part of the audit log that was written after `from_now`.
 #[derive(Debug)]
 pub struct AuditLog {
     path: PathBuf,
@@ -69,7 +69,7 @@ impl AuditLog {
         Ok(Self { path, from })
     }
 
-    /// All writes since then.
+    /// Returns all writes since `from_now`.
     pub fn writes(&self) -> Result<Vec<Write>> {
         let mut file = File::open(&self.path)?;
         file.seek(SeekFrom::Start(self.from))?;
@@ -77,7 +77,7 @@ impl AuditLog {
         Ok(lines.map_while(Result::ok).filter_map(|line| serde_json::from_str(&line).ok()).collect())
     }
 
-    /// The operator's writes in one namespace since then.
+    /// Returns the operator's writes in one namespace since `from_now`.
     pub fn operator_writes(&self, namespace: &str) -> Result<Vec<Write>> {
         let mut writes = self.writes()?;
         writes.retain(|write| write.is_by_operator() && write.object_ref.namespace == namespace);

@@ -39,7 +39,8 @@ fn collect(folder: &Path, paths: &mut Vec<PathBuf>) -> Result<()> {
     Ok(())
 }
 
-/// In a page, an example is a block of YAML or a here-document. One without a kind is a part of a CacheCluster.
+/// Extracts the specs of a file's examples. In Markdown, an example is a YAML block or a here-document. An example
+/// without a `kind` counts as a fragment of a `CacheCluster`.
 fn specs(path: &Path) -> Result<Vec<Value>> {
     let text = fs::read_to_string(path)?;
     let between = |start: &'static str, end| text.split(start).skip(1).filter_map(move |rest| rest.split(end).next());

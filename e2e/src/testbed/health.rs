@@ -27,7 +27,7 @@ const SETTLED_LIMIT: Duration = Duration::from_mins(2);
 const ALARMS_AFTER_REMOVAL: u64 = 15;
 const INTERVAL: Duration = Duration::from_secs(1);
 const METRICS_LIMIT: Duration = Duration::from_secs(5);
-/// Conditions, and their status when all is well. The others say what the spec itself means, such as `Resilient`.
+/// Conditions, and their status in a healthy cache. Other conditions, such as `Resilient`, depend on the spec.
 const NORMAL: [(&str, &str); 12] = [
     ("Available", "True"),
     ("Ready", "True"),
@@ -42,7 +42,7 @@ const NORMAL: [(&str, &str); 12] = [
     ("InvalidationReady", "True"),
     ("LoadsReady", "True"),
 ];
-/// The alerts that a single scrape of a pod can decide.
+/// The alerts that can be evaluated from a single scrape of a pod.
 const CHECKED_ALERTS: [&str; 7] = [
     "MizuyaPartitionsUnavailable",
     "MizuyaCopiesMissing",
@@ -75,8 +75,8 @@ struct Alert {
     limit: String,
 }
 
-/// Waits until all caches of a namespace are healthy, then fails if one turns unhealthy before the time in which late
-/// alarms can fire has passed. Signs named in `accepted` are ignored.
+/// Waits until all caches of a namespace are healthy. Then keeps checking until `ALARMS_AFTER_REMOVAL` seconds after
+/// the last container was stopped, and fails if a cache turns unhealthy again. Signs named in `accepted` are ignored.
 pub async fn require_health(kubernetes: &Kubernetes, namespace: &str, accepted: &BTreeSet<&'static str>) -> Result<()> {
     let alerts = alerts()?;
     let end = Instant::now() + SETTLED_LIMIT;
@@ -199,7 +199,7 @@ fn alerts() -> Result<Vec<Alert>> {
     CHECKED_ALERTS.iter().map(|name| find(name).with_context(|| format!("can't read the alert {name}"))).collect()
 }
 
-/// Takes the first metric and the last comparison.
+/// Reduces a `PromQL` expression to its first metric and its last comparison.
 fn parse(expression: &str) -> Option<Alert> {
     let is_above = expression.contains(" > ");
     let (left, limit) = expression.rsplit_once(if is_above { " > " } else { " < " })?;
@@ -208,7 +208,7 @@ fn parse(expression: &str) -> Option<Alert> {
     Some(Alert { metric: name[..end].to_owned(), is_above, limit: limit.to_owned() })
 }
 
-/// The lines of these metrics that are beyond the limit of an alert. A problem is named by its code.
+/// Returns the metric lines that cross an alert's threshold, each with its problem code or else its metric's name.
 fn fired<'a>(alerts: &'a [Alert], metrics: &'a str) -> impl Iterator<Item = (String, &'a str)> {
     let value = |line: &str| line.rsplit(' ').next()?.parse::<f64>().ok();
     let lines_of = |name: &str| {

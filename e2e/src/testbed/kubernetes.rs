@@ -20,12 +20,12 @@ const ROUTE_LIMIT: Duration = Duration::from_secs(2);
 /// A connection to the cluster under test.
 #[derive(Clone)]
 pub struct Kubernetes {
-    /// Has the administrator's rights.
+    /// A client with administrator rights.
     pub client: kube::Client,
     /// Whether this machine can reach the addresses of pods and Services. It usually can't if the nodes are containers
     /// or other machines.
     pub has_routes: bool,
-    /// Replaces the routes if there are none.
+    /// The way to reach pods and Services if `has_routes` is false.
     pub port_forwards: PortForwards,
     kubectl: PathBuf,
     kubeconfig: PathBuf,
@@ -61,7 +61,7 @@ impl Kubernetes {
         if Cluster::from_environment()? == Cluster::Local {
             return Ok(mizuya_local_kubernetes::HOST_ADDRESS.parse()?);
         }
-        // The address that this machine would use to reach others. Nothing is sent.
+        // Connecting a UDP socket selects this machine's outgoing address without sending anything.
         let socket = UdpSocket::bind("0.0.0.0:0")?;
         socket.connect("192.0.2.1:9")?;
         Ok(socket.local_addr()?.ip())
@@ -88,7 +88,8 @@ impl Kubernetes {
         Ok(output.stdout)
     }
 
-    /// As [`Self::kubectl_with_input`], for tests of what kubectl prints when it fails.
+    /// Runs kubectl with a standard input. Unlike [`Self::kubectl_with_input`], returns `Ok` if kubectl fails, so that
+    /// tests can check its error message.
     pub async fn try_kubectl(&self, arguments: &[&str], input: &str) -> Result<Output> {
         run(self.kubectl_command(arguments), input).await
     }
@@ -107,7 +108,8 @@ impl Kubernetes {
     }
 }
 
-/// Whether the API server answers at its Service's address. Its certificate proves that it is no other server there.
+/// Whether the API server answers at its Service's cluster IP. Certificate verification rules out that another server
+/// has that address.
 async fn has_routes(client: &kube::Client, mut config: kube::Config) -> Result<bool> {
     let services: Api<Service> = Api::namespaced(client.clone(), "default");
     let spec = services.get("kubernetes").await?.spec.unwrap_or_default();

@@ -30,7 +30,7 @@ pub enum Language {
 pub struct Programs {
     language: Language,
     sources: PathBuf,
-    /// Has the packages and the build output. It is outside of the source tree, and the next run uses it again.
+    /// Holds the packages and the build output. It is outside of the source tree, and later runs reuse it.
     folder: PathBuf,
 }
 
@@ -94,7 +94,7 @@ async fn install_python(sources: &Path, folder: &Path) -> Result<()> {
 }
 
 async fn install_node(sources: &Path, folder: &Path) -> Result<()> {
-    // Modules are found from where the program is.
+    // Node.js resolves modules relative to the program, so the programs are copied next to `node_modules`.
     for file in std::fs::read_dir(sources)? {
         let file = file?.path();
         std::fs::copy(&file, folder.join(file.file_name().context("a name")?))?;

@@ -26,8 +26,8 @@ pub async fn install(kubernetes: &Kubernetes) -> Result<()> {
     install_from(kubernetes, &source_tree().join(MANIFEST)).await
 }
 
-/// Installs the operator of this manifest. If one is installed already, it is restarted, because a new image of a tree
-/// has the same tag as the old one.
+/// Installs the operator of this manifest. An installed operator is restarted, because a rebuilt image has the same tag
+/// as the previous one.
 pub async fn install_from(kubernetes: &Kubernetes, manifest: &Path) -> Result<()> {
     let deployments: Api<Deployment> = Api::namespaced(kubernetes.client.clone(), NAMESPACE);
     let installed = deployments.get_opt(DEPLOYMENT).await?.is_some();

@@ -11,7 +11,8 @@ use tokio::process::Command;
 
 /// Makes the script fail fast, and kill its background jobs on exit.
 const PREFACE: &str = "set -euxo pipefail\ntrap 'kill $(jobs -p) 2>/dev/null || true' EXIT\n";
-/// A reader waits some seconds for a forwarded port. On a busy machine it may take longer.
+/// Stands for a reader's pause after a background command. If the script forwards a port, the pause is replaced by
+/// polling that port, which may take longer on a busy machine.
 const WAIT: &str = "sleep 3\n";
 
 /// The code blocks of a language in a page below `docs/`.
@@ -24,14 +25,14 @@ pub fn blocks(page: &str, language: &str) -> Result<Vec<String>> {
     Ok(blocks)
 }
 
-/// The port of this machine in `kubectl port-forward service/NAME 3320`.
+/// Returns the local port in a command such as `kubectl port-forward service/NAME 3320`.
 fn forwarded_port(script: &str) -> Option<&str> {
     let command = script.lines().find(|line| line.starts_with("kubectl port-forward"))?;
     command.split_whitespace().find_map(|word| word.split(':').next().filter(|port| port.parse::<u16>().is_ok()))
 }
 
-/// Runs all blocks of `sh` in a page below `docs/`, one after the other. `replace` has texts that differ here, such as
-/// the address of the registry; `programs` are on the path, beside kubectl.
+/// Runs all `sh` blocks of a page below `docs/` as one script. `replace` lists text substitutions for the test, such as
+/// the registry's address. `programs` and kubectl are put on the `PATH`.
 pub async fn run_page(
     kubernetes: &Kubernetes,
     namespace: &str,

@@ -1,5 +1,5 @@
-//! Connections to pods from a machine that has no route to them. A port of this machine leads to the pod through the
-//! API server, as with `kubectl port-forward`.
+//! Connections to pods from a machine that has no route to them. A local port is forwarded to the pod through the API
+//! server, as with `kubectl port-forward`.
 
 use super::pods::is_up;
 use anyhow::{Context, Result};
@@ -22,7 +22,7 @@ pub enum Target {
     AnyReady(String),
 }
 
-/// The pods' namespace, which of them, and their port.
+/// The namespace, the target pods, and their port.
 type Key = (String, Target, u16);
 
 /// The ports that are forwarded. They close with the tokio runtime on which they were opened.
@@ -30,7 +30,7 @@ type Key = (String, Target, u16);
 pub struct PortForwards(Arc<Mutex<BTreeMap<Key, SocketAddr>>>);
 
 impl PortForwards {
-    /// The address on this machine that leads to a port of the target. It is opened at the first call.
+    /// Returns the local address that is forwarded to a port of the target. The first call opens the listener.
     pub async fn open(&self, pods: Api<Pod>, target: Target, port: u16) -> Result<SocketAddr> {
         let mut forwards = self.0.lock().await;
         let key = (pods.namespace().unwrap_or_default().to_owned(), target.clone(), port);

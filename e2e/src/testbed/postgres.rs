@@ -18,7 +18,7 @@ use tempfile::TempDir;
 use tokio_postgres::{Client, NoTls};
 
 const START_LIMIT: Duration = Duration::from_secs(20);
-/// The password has characters that must be escaped in a URI.
+/// The password, plain and percent-encoded. It has characters that must be escaped in a URI.
 const PASSWORD: (&str, &str) = ("p@ss/word", "p%40ss%2Fword");
 
 /// A server that is stopped, and whose data is deleted, on drop.
@@ -35,7 +35,7 @@ impl Drop for Postgres {
     }
 }
 
-/// A standby that confirms what it has received, as a synchronous one does. It only keeps the log.
+/// A `pg_receivewal` process that confirms received WAL like a synchronous standby, but doesn't replay it.
 pub struct Standby(Child);
 
 impl Standby {
@@ -69,7 +69,8 @@ fn program(name: &str) -> Result<PathBuf> {
     found.with_context(|| format!("{name} is missing: apt-get install postgresql"))
 }
 
-/// The user that its programs run as: they refuse to run as root.
+/// Returns the user to run PostgreSQL's programs as, because they refuse to run as root. `None` if this process is not
+/// root.
 fn user() -> Result<Option<User>> {
     if !geteuid().is_root() {
         return Ok(None);
@@ -138,7 +139,7 @@ impl Postgres {
         }
     }
 
-    /// Starts the server, and waits until it answers.
+    /// Stops the server if it is running, starts it, and waits until it accepts connections.
     pub async fn restart(&self) -> Result<()> {
         self.stop();
         let mut server = command("postgres")?;
@@ -152,8 +153,8 @@ impl Postgres {
         Ok(())
     }
 
-    /// Lets pods connect over TLS as a user who may read changes. `host` is this machine's address as pods see it.
-    /// Returns the data of a Secret with the database's address.
+    /// Restarts the server so that pods can connect over TLS, as the user `shop` with the right to stream changes.
+    /// `host` is this machine's address as pods see it. Returns the data of a Secret with the database's URI and CA.
     pub async fn admit_pods(&self, host: IpAddr) -> Result<Value> {
         let authority = Authority::new()?;
         let certificate = authority.sign(&host.to_string())?;
@@ -172,8 +173,9 @@ impl Postgres {
         Ok(json!({ "uri": uri, "ca.crt": authority.pem() }))
     }
 
-    /// Creates the user `reader` for `spec.loads`, who may read all tables that are created later. `stream` is the
-    /// result of [`Self::admit_pods`]. Returns the data of a Secret with the reader's address.
+    /// Restarts the server and creates the user `reader` for `spec.loads`, who may read all tables that are created
+    /// later. `stream` is the result of [`Self::admit_pods`]. Returns the data of a Secret with the reader's URI and
+    /// CA.
     pub async fn admit_reader(&self, stream: &Value) -> Result<Value> {
         self.append("pg_hba.conf", "hostssl all reader all scram-sha-256")?;
         self.append(
@@ -198,7 +200,7 @@ impl Postgres {
         Ok(self.connect().await?.query_one(count, &[&table]).await?.get::<_, i64>(0).try_into()?)
     }
 
-    /// Starts a physical replica, and lets all commits wait for it.
+    /// Starts a physical replica, and makes all commits wait for it.
     pub async fn start_synchronous_replica(&self) -> Result<Self> {
         let replica = Self::without_data()?;
         let address = format!("host=127.0.0.1 port={} user=demo application_name=replica", self.port);
@@ -218,7 +220,7 @@ impl Postgres {
         Ok(replica)
     }
 
-    /// Keeps this replica from confirming anything for a while.
+    /// Pauses this replica's WAL receiver for `duration`, so that it confirms no commits.
     pub async fn stall_replication(&self, duration: Duration) -> Result<()> {
         let receiver = self.connect().await?.query_one("SELECT pid FROM pg_stat_wal_receiver", &[]).await?;
         let receiver = Pid::from_raw(receiver.get(0));

@@ -1,9 +1,9 @@
-//! Processes of pods. They are this machine's own only on the local cluster.
+//! Finds the processes of pods. They run on this machine only with the local cluster.
 
 use anyhow::Result;
 use nix::unistd::Pid;
 
-/// The processes of a container, such as `containerd://0af3`. They are in a cgroup with its id.
+/// Returns the processes of a container, such as `containerd://0af3`: those in the cgroup named after its id.
 pub fn processes_of(container: &str) -> Result<Vec<Pid>> {
     let container = container.rsplit('/').next().unwrap_or_default();
     let mut found = Vec::new();

@@ -25,9 +25,9 @@ pub fn built_node() -> Result<PathBuf> {
 pub struct Output {
     /// Whether its exit code was 0.
     pub success: bool,
-    /// As text, with replacement characters for what is not UTF-8.
+    /// The standard output, with invalid UTF-8 replaced.
     pub stdout: String,
-    /// As [`Self::stdout`].
+    /// The standard error, with invalid UTF-8 replaced.
     pub stderr: String,
 }
 

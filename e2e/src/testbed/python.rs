@@ -6,7 +6,6 @@ use mizuya_local_kubernetes::cache_folder;
 use std::path::PathBuf;
 use tokio::process::Command;
 
-/// For pip.
 const PACKAGES: [&str; 2] = ["redis==6.4.0", "django==5.2.20"];
 
 /// A Python with redis-py and Django in a virtual environment, which is cached for the next run.

@@ -31,7 +31,7 @@ pub struct Scenario {
     /// Only this test uses it. It is deleted when the test ends.
     pub namespace: String,
     start: Instant,
-    /// The signs of bad health that are accepted at the end. `None`: all are accepted.
+    /// The signs of bad health that the final health check ignores. `None` skips the check.
     accepted: Mutex<Option<BTreeSet<&'static str>>>,
 }
 
@@ -95,21 +95,21 @@ impl Scenario {
         self.kubernetes.kubectl_with_input(&["apply", "--namespace", &self.namespace, "-f", "-"], manifest).await
     }
 
-    /// Creates or changes a Secret in the test's namespace. Returns its version.
+    /// Creates or updates a Secret in the test's namespace. Returns its `resourceVersion`.
     pub async fn apply_secret(&self, name: &str, data: Value) -> Result<String> {
         let secret = json!({ "apiVersion": "v1", "kind": "Secret", "metadata": { "name": name }, "stringData": data });
         self.apply(&secret.to_string()).await?;
         self.kubectl(&["get", "secret", name, "--output=jsonpath={.metadata.resourceVersion}"]).await
     }
 
-    /// Accepts signs that the test causes on purpose and leaves visible: condition types, problem codes, or metrics
-    /// that an alert checks.
+    /// Makes the final health check ignore signs that the test causes on purpose: condition types, problem codes, or
+    /// metrics that an alert checks.
     pub fn ends_with(&self, signs: &[&'static str]) {
         let mut accepted = self.accepted.lock().unwrap_or_else(PoisonError::into_inner);
         accepted.iter_mut().for_each(|accepted| accepted.extend(signs));
     }
 
-    /// The test leaves a cache that can't work.
+    /// Skips the final health check, for a test that leaves a broken cache behind.
     pub fn ends_with_a_broken_cache(&self) {
         *self.accepted.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }

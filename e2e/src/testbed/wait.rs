@@ -13,7 +13,8 @@ use std::time::Duration;
 /// The objects that a watch has shown, by name.
 pub type Objects<K> = BTreeMap<String, K>;
 
-/// Something to wait for, and for how long. All ways to wait fail after this time, with a message that names it.
+/// A description of what is awaited, and a timeout. Every method fails after the timeout, with the description in its
+/// error.
 #[derive(Clone, Copy, Debug)]
 pub struct Wait<'a> {
     what: &'a str,

@@ -1,4 +1,4 @@
-//! The functions with `FETCH` and `FILL` that the documentation has for several languages.
+//! Tests the documentation's example functions with `FETCH` and `FILL`, in several languages.
 
 use super::{java_program, run_successfully};
 use anyhow::{Context, Result, ensure};
@@ -12,7 +12,7 @@ use tokio::process::Command;
 
 const LIMIT: Duration = Duration::from_mins(10);
 
-/// A program in `fetch/`, and the file that it expects to have the function.
+/// A test program in `fetch/`, and the file from which it loads the example function.
 struct Program {
     language: &'static str,
     example: &'static str,

@@ -96,8 +96,7 @@ async fn disrupt(scenario: &Scenario, cache: &Cache, listeners: &Listeners) -> R
     for round in 1..=4 {
         wait_for_local_hits(service).await?;
         let value = round.to_string();
-        // Redisson's local cache hears nothing of this write, as if it had missed the invalidation while it
-        // reconnected.
+        // Redisson's local cache gets no invalidation for this write, as if it had missed one while it reconnected.
         execute(service, &[args(["HSET", "map", "round", &value])]).await?;
         if round == 1 {
             scenario.log("a scale-down and a rolling restart");

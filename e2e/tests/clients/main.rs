@@ -83,7 +83,7 @@ async fn change_credentials(
     change("users", json!({ "default": "second" })).await
 }
 
-/// Replaces the file as a whole, because the clients read it all the time.
+/// Replaces the password file atomically, because the clients read it constantly.
 fn set_password(folder: &Path, password: &str) -> Result<()> {
     let new = folder.join("password.new");
     std::fs::write(&new, password)?;

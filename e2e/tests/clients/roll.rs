@@ -44,7 +44,7 @@ const WITHOUT_FAILURES: [&str; 9] = [
     "jedis+setting",
     "rueidis+setting",
 ];
-/// No behaviour of a server prevents the failures of these clients (rule L3, closed connections).
+/// No server behaviour can prevent the failures of these clients (rule L3, closed connections).
 const ONLY_MEASURED: [&str; 3] = ["jedis", "node-redis", "rueidis"];
 
 #[test]

@@ -29,7 +29,7 @@ fn drain_of_a_node_during_a_roll_causes_no_client_errors() {
     });
 }
 
-/// Drains the node of one pod of a full cache under load. `also` is called just before that.
+/// Drains the Kubernetes node of one pod of a full cache under load. `also` is called just before the drain.
 async fn drained(scenario: &Scenario, also: impl AsyncFnOnce(&Cache) -> Result<()>) -> Result<()> {
     let cache = scenario.cache("drained");
     let _ballast = cache.create_full(&Ballast::spec(json!({ "replicas": 3 }))).await?;
@@ -45,7 +45,7 @@ async fn drained(scenario: &Scenario, also: impl AsyncFnOnce(&Cache) -> Result<(
         Ok(_) => cache.wait_for_replacement(&pod, &before, STEP_LIMIT).await,
         Err(error) => Err(error),
     };
-    // Also after a failure, because the next test needs the node.
+    // Uncordons even after a failure, because the next test needs the node.
     scenario.kubernetes.kubectl(&["uncordon", &node]).await?;
     replaced?;
     cache.wait_until_ready(LIMIT).await?;

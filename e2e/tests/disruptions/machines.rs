@@ -71,12 +71,12 @@ fn machine_that_is_lost_with_another_pod_has_to_be_given_up_before_the_last_one_
     });
 }
 
-/// Two of three pods stop at once, and no Kubernetes node can run one of them again. Its peers can't know that it has
-/// stopped, and would wait for 30 s, but the operator knows.
+/// Two of three pods stop simultaneously, and one of them can't be scheduled again. Its peers can't know that it has
+/// terminated and would wait for 30 s, but the operator knows.
 #[test]
 fn machines_without_room_for_an_ended_pod_are_not_waited_for() {
     scenario("ended", LIMIT, async |scenario| {
-        // Some keys had both copies on the pods that ended.
+        // Some keys had both copies on the two stopped pods.
         scenario.ends_with(&["mizuya_lost_partitions_total"]);
         let cache = create(scenario).await?;
         let kubernetes = &scenario.kubernetes;
@@ -135,7 +135,7 @@ async fn require_keys(cache: &Cache) -> Result<()> {
     Ok(())
 }
 
-/// Kills a Kubernetes node, and starts it again after `body`, also if that failed: the next test needs it.
+/// Kills a Kubernetes node and restarts it after `body`, even if `body` fails, because the next test needs the node.
 async fn without_node(scenario: &Scenario, node: &str, body: impl AsyncFnOnce() -> Result<()>) -> Result<()> {
     move_operator_away(scenario, node).await?;
     kill_node(node)?;

@@ -53,7 +53,7 @@ fn operator_killed_at_each_step_rotates_everything_twice_while_a_pod_is_down() {
         }
         ensure!(cache.pod_uids().await? == running, "a pod was replaced");
         scenario.kubectl(&["delete", "quota", "two-pods"]).await?;
-        // A change ends the backoff of the StatefulSet's controller.
+        // Any update of the StatefulSet ends its controller's backoff.
         scenario.kubectl(&["annotate", "statefulset", &cache.name, "e2e.mizuya.dev/quota=deleted"]).await?;
         cache.wait_for_pods(3, READY_LIMIT).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
@@ -100,7 +100,8 @@ async fn rotate_with_crashes(scenario: &Scenario, cache: &Cache, request: &str) 
     Ok(())
 }
 
-/// The new CA is first appended, then moved to the front, and at last left alone.
+/// Counts the completed steps of a CA rotation: the new CA is appended to the bundle, then moved to the front, and
+/// finally the old CA is removed.
 fn steps_taken(files: &Files, old: &Certificate) -> Result<u32> {
     Ok(match &Certificate::all(&files[CA_CERTIFICATE], CA_CERTIFICATE)?[..] {
         [only] if only == old => 0,
@@ -141,7 +142,7 @@ fn operator_without_its_secret_still_scales_and_rolls() {
         cache.apply(&json!({ "replicas": 3 })).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
         scenario.kubectl(&["delete", "secret", "scaled-operator"]).await?;
-        // A new process remembers no Secrets.
+        // A restarted operator has no cached Secrets.
         operator::kill(&scenario.kubernetes).await?;
         cache.scale(2).await?;
         cache.wait_for_pods(2, LIMIT).await?;
@@ -163,7 +164,7 @@ fn operator_that_is_down_leaves_a_command_on_the_budget_that_unblocks_a_drain() 
         cache.wait_until_ready(READY_LIMIT).await?;
         operator::scale(kubernetes, 0).await?;
         let unblocked = async {
-            // The state in which the operator leaves the budget during a roll.
+            // Sets the disruption budget as the operator does during a roll.
             scenario.kubectl(&["patch", "pdb", &cache.name, "-p", r#"{"spec":{"maxUnavailable":0}}"#]).await?;
             cache.wait_for_eviction(&cache.pod(0), Eviction::Refused, READY_LIMIT).await?;
             let annotation = r"-o=jsonpath={.metadata.annotations.cache\.mizuya\.dev/if-the-operator-is-down}";

@@ -22,14 +22,14 @@ const REPLACEMENT_LIMIT: Duration = Duration::from_mins(5);
 struct Program<'a> {
     installed: Programs,
     name: &'static str,
-    /// None: the program runs outside of the pod network.
+    /// The pod in whose network namespace the program runs, or `None` to run outside of the pod network.
     pod: Option<&'a IdlePod>,
 }
 
-/// These programs ask the cache for its nodes. The answer differs in the pod network, so they run there, too.
+/// These programs discover the cache's nodes. The reply differs inside the pod network, so they also run there.
 const CLUSTER_AWARE: [&str; 4] = ["redis-py-cluster", "go-redis-cluster", "rueidis", "LettuceCluster"];
 
-/// The programs, by the names of their files without an ending.
+/// The programs, by their file names without the extension.
 const PROGRAMS: [(Language, &[&str]); 6] = [
     (
         Language::Python,
@@ -114,7 +114,7 @@ async fn replace(cache: &Cache, scenario: &Scenario, pod: &str) -> Result<()> {
     Ok(())
 }
 
-/// Returns what failed.
+/// Runs every program once, and returns the failures.
 async fn run_all(scenario: &Scenario, programs: &[Program<'_>], service: SocketAddr) -> Result<Vec<String>> {
     let mut failed = Vec::new();
     for Program { installed, name, pod } in programs {

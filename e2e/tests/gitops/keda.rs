@@ -125,8 +125,8 @@ impl<'a> Keda<'a> {
         self.scenario.kubernetes.kubectl_with_input(&["apply", "-f", "-"], &api.to_string()).await.map(drop)
     }
 
-    /// Removes what would keep namespaces from being deleted: KEDA's finalizers, and an API that nobody serves. Adds
-    /// the programs' log to an error in `result`.
+    /// Removes KEDA's finalizers and the `APIService` of the stopped adapter, which would block the deletion of
+    /// namespaces. Adds the programs' log to an error in `result`.
     pub(crate) async fn stop(self, result: Result<()>) -> Result<()> {
         let deleted = self.scenario.kubectl(&["delete", "scaledobjects", "--all", "--timeout=30s"]).await;
         self.scenario.kubernetes.kubectl(&["delete", "apiservice", API, "--ignore-not-found"]).await?;

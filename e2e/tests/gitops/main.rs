@@ -1,5 +1,5 @@
-//! Caches that GitOps tools and autoscalers own: Flux' kustomize-controller applies them, KEDA scales them,
-//! and health is what kstatus and Argo CD's checks make of their status. Each program is the real one.
+//! Caches that are managed by GitOps tools and autoscalers: Flux' kustomize-controller applies them, KEDA scales them,
+//! and kstatus and Argo CD's health check assess their status. No program is mocked.
 
 mod flux;
 mod keda;

@@ -75,7 +75,7 @@ impl Fault {
                     ["get", "pods", "--namespace", &cache.namespace, selector, "-o=jsonpath={.items[0].metadata.name}"];
                 let pod = cache.kubernetes.kubectl(&list).await?;
                 let restarts = cache.restart_count(&pod).await?;
-                // Without its stream, the cache must stop serving the rows that it has.
+                // While the change stream is down, the cache must stop serving its cached rows.
                 cache.pause_pod(&pod, stall).await?;
                 cache.kill_pod(&pod).await?;
                 cache.wait_for_restart(&pod, restarts, RECOVERY_LIMIT).await

@@ -16,13 +16,13 @@ const COUNTED_ROWS: usize = 200;
 
 pub(crate) struct Options {
     pub(crate) size: Size,
-    /// None: staleness is only printed, to show what `maxAge` prevents.
+    /// With `None`, staleness is only printed, to show what `maxAge` prevents.
     pub(crate) max_age: Option<Duration>,
     /// How long the load goes on after the cache has recovered from a fault.
     pub(crate) phase: Duration,
     /// The size that the cache grows to.
     pub(crate) nodes: u32,
-    /// Part of the names of the faults to inject.
+    /// Only faults whose name contains this are injected.
     pub(crate) only: String,
 }
 
@@ -47,7 +47,7 @@ pub(crate) async fn check(scenario: &Scenario, options: &Options) -> Result<()> 
         fault.inject(&targets).await.context(name)?;
         wait_for_recovery(&cache).await.context(name)?;
         sleep(options.phase).await;
-        // A promoted replica counts from zero.
+        // After a failover, the promoted replica's query count starts from zero.
         let queries = primary.queries_of_reader("products").await?;
         let queries = if matches!(fault, Fault::Failover) { queries } else { queries - queries_before };
         let Counts { changes, reads, failed_reads, staleness, connections } = workload.take_counts()?;
@@ -113,7 +113,7 @@ async fn wait_for_recovery(cache: &Cache) -> Result<()> {
     Ok(())
 }
 
-/// Runs without `maxAge`, because a late mark would add queries.
+/// Runs without `maxAge`, because a late watermark of the change stream would cause extra queries.
 async fn count_queries(cache: &Cache, database: &Postgres) -> Result<()> {
     let key = |number: usize| format!("product:{}", ROWS + number);
     let addresses = cache.pod_addresses().await?;

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
-/// Rows from 0 to here are read and changed.
+/// Rows with ids below this are read and updated.
 pub(crate) const ROWS: usize = 10_000;
 /// Each writer has rows of its own, so their versions are recorded in order.
 const WRITERS: u32 = 20;
@@ -34,7 +34,7 @@ pub(crate) struct Counts {
     pub(crate) failed_reads: u64,
     /// The longest time for which a newer version had been committed when a read began.
     pub(crate) staleness: Duration,
-    /// The most connections of the user `reader` at one time.
+    /// Peak of concurrent connections of the user `reader`.
     pub(crate) connections: i64,
 }
 
@@ -145,7 +145,8 @@ impl Shared {
     }
 }
 
-/// A few rows are popular, and most are read and changed rarely. A stale value of a rare row stays for long.
+/// Picks a row with a skewed distribution: a few rows are hot, and most are rarely read or updated. A stale value of a
+/// cold row stays cached for long.
 fn any_row() -> usize {
     (ROWS as f64).powf(rand::rng().random_range(0.0..1.0)) as usize - 1
 }

@@ -57,7 +57,7 @@ fn keep_requesting(cache: SocketAddr, pause: Duration) -> Task {
     })
 }
 
-/// Reads one key with `FETCH`, and fills it with what `source` returns.
+/// Keeps reading one key with `FETCH`, and filling it with the value that `source` returns.
 fn keep_filling(address: SocketAddr, key: &'static str, source: fn(u64) -> u64) -> Task {
     repeat(Duration::from_millis(500), move |count| async move {
         let mut connection = Connection::open(address).await?;
@@ -121,7 +121,7 @@ fn a_healthy_cache_fills_the_dashboard_and_raises_no_alert_until_its_workload_go
         let _healthy = [
             keep_requesting(address, Duration::from_millis(500)),
             keep_filling(address, "price:1", |_| 7),
-            // A client's own mistake is no reason for an alert.
+            // A client error such as `WRONGTYPE` must not fire an alert.
             keep_sending(address, |_| vec![args(["SET", "session:0", "x"]), args(["LPUSH", "session:0", "x"])]),
         ];
         let _inserts = keep_inserting(&sql);

@@ -9,7 +9,7 @@ use mizuya_local_kubernetes::test_program;
 use serde_json::Value;
 use tokio::process::Command;
 
-/// A healthy cache has no series of these.
+/// A healthy cache has no series of these metrics.
 const METRICS_OF_FAULTS: [&str; 2] = ["ALERTS", "mizuya_problems"];
 
 #[derive(Clone, Copy, PartialEq)]

@@ -37,7 +37,7 @@ impl Manifest {
     }
 }
 
-/// The elements of an array. Nothing for other values.
+/// Iterates over an array's elements. Yields nothing for other JSON values.
 pub(crate) fn items(array: &Value) -> impl Iterator<Item = &Value> {
     array.as_array().into_iter().flatten()
 }

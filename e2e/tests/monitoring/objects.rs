@@ -25,7 +25,7 @@ async fn chart(values: &str) -> Result<Manifest> {
     Manifest::parse(documents.collect::<Vec<_>>().join("---\n"))
 }
 
-/// The values that turn everything on, and those that change alerts.
+/// Returns two sets of Helm values from the documentation: one enables all monitoring, the other customizes alerts.
 fn documented_values() -> Result<[String; 2]> {
     Ok([blocks("monitoring.md", "yaml")?.swap_remove(0), blocks("alerts.md", "yaml")?.swap_remove(0)])
 }

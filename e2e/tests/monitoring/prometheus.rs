@@ -1,7 +1,7 @@
 //! A Prometheus on this machine with the `PodMonitor`s and the rules of `manifests/monitoring.yaml`.
 //!
-//! The Prometheus Operator does not run. This module takes its part: it finds the pods that the `PodMonitor`s select,
-//! and passes their relabelings on. All durations are divided by [`SPEEDUP`], so that an alert fires within a minute or
+//! The Prometheus Operator does not run. This module replaces it: it finds the pods that the `PodMonitor`s select, and
+//! passes their relabelings on. All durations are divided by [`SPEEDUP`], so that an alert fires within a minute or
 //! two.
 
 use crate::manifest::{Manifest, items, text};
@@ -79,7 +79,8 @@ fn scrape_config(monitor: &Value) -> Result<Value> {
     }))
 }
 
-/// Returns the pod with the labels that the Prometheus Operator gives it. None if it lacks an address or the port.
+/// Returns a pod's scrape target, with the labels that the Prometheus Operator would set. Returns `None` if the pod
+/// lacks an address or the port.
 fn target(monitor: &Value, pod: &Pod) -> Option<Value> {
     let spec = &monitor["spec"];
     let mut ports = pod.spec.as_ref()?.containers.iter().flat_map(|container| container.ports.iter().flatten());
@@ -120,7 +121,8 @@ impl<'a> Prometheus<'a> {
         Ok(prometheus)
     }
 
-    /// Updates the targets and calls `check`, until that succeeds. Otherwise fails with its last error.
+    /// Updates the targets and calls `check` until it succeeds. After the timeout, fails with the last error of
+    /// `check`.
     pub(crate) async fn wait_until(&self, what: &str, mut check: impl AsyncFnMut() -> Result<()>) -> Result<()> {
         let deadline = Instant::now() + WAIT_LIMIT;
         loop {
@@ -135,7 +137,7 @@ impl<'a> Prometheus<'a> {
         Ok(())
     }
 
-    /// Leaves out the caches of other tests.
+    /// Updates the scrape targets, leaving out the caches of other tests.
     async fn discover(&self) -> Result<()> {
         for monitor in &self.monitors {
             let spec = &monitor["spec"];

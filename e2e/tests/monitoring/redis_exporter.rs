@@ -48,7 +48,7 @@ fn check(metrics: &str) -> Result<()> {
         (r#"redis_commands_total{cmd="get"}"#, 3 * KEYS_PER_POD),
         (r#"redis_errors_total{err="WRONGTYPE"}"#, 3),
         (r#"redis_errors_total{err="ERR"}"#, 3),
-        // So the cache has refused no command of the exporter, which logs most refusals only at the level debug.
+        // Proves that the cache has rejected no command of the exporter, which logs most errors only at debug level.
         ("redis_total_error_replies", 6),
         ("redis_keyspace_hits_total", 3 * KEYS_PER_POD),
     ] {

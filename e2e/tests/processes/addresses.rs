@@ -1,5 +1,5 @@
-//! Programs with the settings of a pod, each node in a network namespace of its own that has addresses of one family
-//! only. They are those in the target folder. It needs root.
+//! Runs the programs in the target folder with a pod's settings, each node in its own IPv4-only or IPv6-only network
+//! namespace. Needs root.
 
 use anyhow::{Result, ensure};
 use mizuya_e2e::testbed::Wait;
@@ -11,9 +11,9 @@ use std::time::Duration;
 
 const LIMIT: Duration = Duration::from_mins(1);
 const NODES: [u8; 3] = [0, 1, 2];
-/// Ports for health: of a node, and of the program that reads changes from a database.
+/// The health check ports of a node and of the change stream reader.
 const HEALTH_PORTS: [u16; 2] = [8080, 8099];
-/// Gets a folder, the program, and the prefix of all addresses with its length. Everything ends with the shell.
+/// Arguments: a folder, the program, and the address prefix and its length. All processes exit with the shell.
 const SCRIPT: &str = "
 set -e
 folder=$0 program=$1 prefix=$2 length=$3
@@ -59,7 +59,7 @@ impl Network {
         let mut command = Command::new("unshare");
         command.args(["--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "sh", "-c", SCRIPT]);
         command.args([folder, &built_node()?]).args([prefix, length]);
-        // `MIZUYA_TEST_LOG=1` shows what they do.
+        // `MIZUYA_TEST_LOG=1` shows the programs' logs.
         let output = if std::env::var_os("MIZUYA_TEST_LOG").is_some() { Stdio::inherit } else { Stdio::null };
         let shell = command.stdin(Stdio::null()).stdout(output()).stderr(output()).spawn()?;
         Ok(Self { shell, prefix })
@@ -69,7 +69,7 @@ impl Network {
         format!("{}1{node}", self.prefix)
     }
 
-    /// Runs a command beside the nodes.
+    /// Runs a command in the network namespace of the shell that started the nodes.
     fn run(&self, command: &[&str]) -> Result<String> {
         let process = self.shell.id().to_string();
         let output = Command::new("nsenter").args(["--net", "--target", &process]).args(command).output()?;

@@ -25,7 +25,7 @@ const HEALTHY: [(&str, &str); 34] = [
     (r#"mizuya_members{state="down",CACHE}"#, "0x69 1x3 0x30"),
     (r#"up{job="mizuya",pod="1",CACHE}"#, "1x69 0x2 1x30"),
     (r#"mizuya_partitions_unavailable{pod="0",CACHE}"#, "0x100"),
-    // A node that has just started reaches nobody.
+    // A node that has just started hasn't reached any peer yet.
     (r#"mizuya_partitions_unavailable{pod="1",CACHE}"#, "0x69 256x30"),
     ("mizuya_partitions_short_of_copies{CACHE}", "0x69 9x5 0x30"),
     ("mizuya_lost_partitions_total{CACHE}", "2x69 0x30"),
@@ -85,7 +85,7 @@ const FAULTS: [(&str, &str, &str); 22] = [
     ),
 ];
 
-/// Changes that look like a fault, but are none.
+/// Changes that resemble a fault, but must not fire an alert.
 const HARMLESS: [(&str, &[(&str, &str)]); 3] = [
     ("a fixed size", &[("mizuya_min_replicas{CACHE}", "4x100"), ("mizuya_max_replicas{CACHE}", "4x100")]),
     (

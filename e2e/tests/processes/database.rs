@@ -42,7 +42,7 @@ struct Shop {
     folder: TempDir,
     /// The node and the change stream reader.
     programs: Vec<Program>,
-    /// The node's setting of this name, or null.
+    /// The node's `loads` setting, or null.
     loads: Value,
 }
 
@@ -126,7 +126,7 @@ impl Shop {
         self.wait_until_reading(0).await.map(drop)
     }
 
-    /// Returns the process of PostgreSQL that sends the changes, which is not the `former` one.
+    /// Waits for a streaming WAL sender whose pid is not `former`, and returns its pid.
     async fn wait_until_reading(&self, former: i32) -> Result<i32> {
         let query = format!(
             "SELECT s.active_pid FROM pg_replication_slots s JOIN pg_stat_replication r ON r.pid = s.active_pid
@@ -231,7 +231,7 @@ async fn clients_that_ask_at_once_never_keep_an_old_row() -> Result<()> {
     Ok(())
 }
 
-/// Waits until a query counts this many.
+/// Waits until a counting query returns `expected`.
 async fn wait_for_count(client: &Client, expected: i64, query: &str) -> Result<()> {
     let is_reached = async || Ok((client.query_one(query, &[]).await?.get::<_, i64>(0) == expected).then_some(()));
     Wait::new(query, LIMIT).by_polling(is_reached).await
@@ -270,7 +270,7 @@ async fn a_commit_that_is_held_back_ends_its_key_when_it_is_visible_and_delays_n
         ensure!(shop.cache.get(&key(product)).await?.is_some(), "{product} has ended before its change is visible");
     }
 
-    // A restarted reader gets these changes again, although the nodes know of a later one.
+    // A restarted reader receives these changes again, although the nodes have already seen a later change.
     let confirmed = format!("SELECT count(*) FROM pg_replication_slots WHERE confirmed_flush_lsn >= '{begin}'");
     wait_for_count(&reader, 1, &confirmed).await?;
     let process = shop.wait_until_reading(0).await?;
@@ -292,8 +292,8 @@ async fn a_commit_that_is_held_back_ends_its_key_when_it_is_visible_and_delays_n
     Ok(())
 }
 
-/// PostgreSQL waits for some transactions when it creates a slot, but not for all: one that commits at the end is
-/// neither in the slot nor visible.
+/// When PostgreSQL creates a slot, it waits for some running transactions, but not for all. A transaction that commits
+/// at the end of the creation is neither in the slot nor visible yet.
 #[tokio::test]
 async fn a_commit_that_a_new_slot_lacks_ends_its_key_when_it_is_visible() -> Result<()> {
     let mut shop = Shop::without_reader().await?;
@@ -343,8 +343,8 @@ async fn commits_go_on_if_the_cache_counts_as_a_standby_and_the_status_says_so()
         timeout(LIMIT, change).await.context("the commit hangs")??;
         anyhow::Ok(())
     };
-    // This client reads the old row, because the commit waits until the nodes were told. They are told again when it is
-    // visible.
+    // This client reads the old row, because the commit waits until the nodes have received the invalidation. The key
+    // is invalidated again once the commit is visible.
     try_join(changed, refill(cache, 1, &reader)).await?;
     let has_ended = async || Ok((cache.get(&key(1)).await?.as_deref() != Some("1")).then_some(()));
     Wait::new("the old row to end", LIMIT).by_polling(has_ended).await?;
@@ -357,8 +357,8 @@ async fn commits_go_on_if_the_cache_counts_as_a_standby_and_the_status_says_so()
     Ok(())
 }
 
-/// Each table's name, how it is created, and words of its refusal. All are loaded by their column `id`, with the column
-/// `name`.
+/// Each table's name, the SQL that creates it, and a substring of the error that rejects it. All are loaded by their
+/// column `id`, with the column `name`.
 const REFUSED_TABLES: [(&str, &str, &str); 12] = [
     ("a_view", "CREATE VIEW a_view AS SELECT id, 'a' AS name FROM products", "is a view"),
     ("fast", "CREATE UNLOGGED TABLE fast (id int PRIMARY KEY, name text)", "ALTER TABLE fast SET LOGGED"),

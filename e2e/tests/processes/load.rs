@@ -36,7 +36,7 @@ impl Redis {
         let redis = Self { server, address: (Ipv4Addr::LOCALHOST, port).into() };
         let connect = async || Ok(Connection::open(redis.address).await.ok());
         let mut connection = Wait::new("redis-server", Duration::from_secs(10)).by_polling(connect).await?;
-        // This may be the other test's server, which may also exit just now.
+        // The reply may come from another test's server, which may also be exiting right now.
         let answer = connection.call(&["INFO", "server"]).await;
         let own = format!("process_id:{}\r", redis.server.id());
         Ok(matches!(answer, Ok(Reply::BulkString(text)) if String::from_utf8_lossy(&text).contains(&own))

@@ -15,7 +15,7 @@ pub(super) struct Program(Child);
 impl Program {
     pub(super) fn start(arguments: &[&str]) -> Result<Self> {
         let mut command = Command::new(built_node()?);
-        // `MIZUYA_TEST_LOG=1` shows what they do.
+        // `MIZUYA_TEST_LOG=1` shows the program's log.
         let output = if std::env::var_os("MIZUYA_TEST_LOG").is_some() { Stdio::inherit } else { Stdio::null };
         command.args(arguments).stdin(Stdio::null()).stdout(output()).stderr(output());
         Ok(Self(command.spawn()?))

@@ -34,7 +34,7 @@ async fn a_release_is_installed_updated_and_removed_with_helm() -> Result<()> {
     publish(&registry, VERSION).await?;
     let helm = Helm::new(&kubernetes, &registry)?;
     let result = walk(&kubernetes, &registry, &helm).await;
-    // Whatever has failed, the next test finds a cluster without an operator.
+    // Cleans up even after a failure, so that the next test finds a cluster without an operator.
     helm.uninstall().await?;
     operator::uninstall(&kubernetes).await?;
     result
@@ -97,7 +97,7 @@ async fn values_of_the_chart_reach_the_operators_pod() -> Result<()> {
     });
     let deployment = deployment_with(&values).await?;
     let pod = &deployment["spec"]["template"];
-    // The Deployment finds its pods by these.
+    // The pods must keep the Deployment's selector labels.
     let mut labels = deployment["spec"]["selector"]["matchLabels"].clone();
     ensure!(labels["app.kubernetes.io/name"] == operator::DEPLOYMENT, "{labels}");
     labels["team"] = json!("caches");

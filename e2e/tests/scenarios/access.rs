@@ -118,7 +118,7 @@ async fn limits_channels(cache: &Cache, authority: &Path) -> Result<()> {
         for args in
             [&["PUBLISH", "orders", "1"][..], &["SUBSCRIBE", "orders"], &["PSUBSCRIBE", "*"], &["EVAL", script, "0"]]
         {
-            // `-e` ends redis-cli at an error. It would otherwise wait for messages.
+            // `-e` makes redis-cli exit on an error reply. It would otherwise wait for messages.
             let found = call(address, Some(authority), "shop:second", &[&["-e"], args].concat()).await?;
             ensure!(found.contains("channel") && found.contains("permissions"), "{address} {args:?}: {found}");
         }
@@ -126,8 +126,8 @@ async fn limits_channels(cache: &Cache, authority: &Path) -> Result<()> {
     Ok(())
 }
 
-/// The status names it, pods that run keep the old certificate, and a pod that starts meanwhile still keeps copies for
-/// the others.
+/// Applies a `tls.key` that doesn't match its certificate. The status reports the mismatch, running pods keep the
+/// previous certificate, and a pod that starts meanwhile still holds replicas for the others.
 async fn has_a_wrong_key_for_a_while(
     scenario: &Scenario,
     cache: &Cache,
@@ -142,7 +142,7 @@ async fn has_a_wrong_key_for_a_while(
     let stalled = cache.wait_for_condition("Stalled", "True", CHANGE_LIMIT).await?;
     ensure!(stalled.message.contains("tls.key does not match tls.crt"), "{}", stalled.message);
     let running = cache.pod(0);
-    // A change of the pod makes the kubelet update its files at once.
+    // Any update of the pod makes the kubelet refresh its mounted Secrets immediately.
     scenario.kubectl(&["annotate", "pod", &running, "example.com/changed=yes"]).await?;
     let look = async || Ok(scenario.kubectl(&["logs", &running]).await?.contains("keeping the previous").then_some(()));
     Wait::new("a node to see the wrong key", CHANGE_LIMIT).by_polling(look).await?;
@@ -171,7 +171,7 @@ fn access_with_a_secret_that_has_a_username_and_a_password_is_one_login() {
         });
         scenario.apply(&secret.to_string()).await?;
         let cache = scenario.cache("guarded");
-        // The first line of each certificate would be a password.
+        // If a TLS Secret were accepted as the users' Secret, the first line of each PEM file would become a password.
         scenario.apply_secret("certificate", Authority::new()?.sign("guarded")?).await?;
         cache.apply(&json!({ "replicas": 1, "auth": { "secretName": "certificate" } })).await?;
         let stalled = cache.wait_for_condition("Stalled", "True", READY_LIMIT).await?;
@@ -188,7 +188,7 @@ fn access_with_a_secret_that_has_a_username_and_a_password_is_one_login() {
     });
 }
 
-/// Clients of all pods need a certificate of this issuer from now on.
+/// Enables `requireClientCertificate`, and checks that every pod requires a client certificate from this issuer.
 async fn needs_client_certificate(cache: &Cache, issuer: &Authority, authority: &Path) -> Result<()> {
     cache.patch(&json!({ "tls": { "requireClientCertificate": true } })).await?;
     let folder = tempfile::tempdir()?;

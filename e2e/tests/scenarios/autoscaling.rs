@@ -1,4 +1,4 @@
-//! The miss-ratio curve decides about the size of a full cache.
+//! The miss-ratio curve determines the size of a full cache.
 
 use anyhow::ensure;
 use kube::core::DynamicObject;
@@ -19,7 +19,7 @@ fn autoscaling_adds_a_node_for_misses_and_a_scale_down_passes_only_when_it_costs
         spec["autoscaling"]["maxReplicas"] = json!(4);
         cache.apply_as_gitops_agent(&spec).await?;
         cache.wait_until_ready(READY_LIMIT).await?;
-        // Only four nodes hold these.
+        // This working set needs four nodes.
         let mut readers = Readers::start(cache.service_address().await?, 15 * KEYS / 8);
         scenario.wait_for_event(READY_LIMIT, |event| event.starts_with("SizeRecommended: 3 → 4 nodes")).await?;
         cache.wait_for_pods(4, READY_LIMIT).await?;

@@ -60,7 +60,7 @@ async fn redis_cli(service: SocketAddr) -> Result<()> {
 }
 
 async fn redis_benchmark(service: SocketAddr) -> Result<()> {
-    // It doesn't reconnect, so new nodes must not rebalance its connections.
+    // redis-benchmark doesn't reconnect, so new nodes must not rebalance its connections.
     let args = ["-t", "ping,set,get,incr,mset", "-n", "20000", "-c", "20", "-P", "80", "-r", "10000", "-q"];
     let printed = client("redis-benchmark", service, &args).await?;
     let results: Vec<&str> = printed.split(['\r', '\n']).filter(|line| line.contains("requests per second")).collect();

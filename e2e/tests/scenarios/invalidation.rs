@@ -55,7 +55,7 @@ fn invalidation_ends_keys_when_their_rows_change() {
         client.batch_execute("DELETE FROM \"order\" WHERE id = 3").await?;
         wait_until_gone(&mut connection, "product:3").await?;
 
-        // As if the table was dropped and created again: its slot has not seen these changes.
+        // Simulates a table that was dropped and recreated: the slot doesn't see this update.
         write(&mut connection, &["product:5"]).await?;
         let publication: String = client.query_one("SELECT pubname::text FROM pg_publication", &[]).await?.get(0);
         client.batch_execute(&format!("ALTER PUBLICATION \"{publication}\" DROP TABLE \"order\"")).await?;
@@ -65,7 +65,7 @@ fn invalidation_ends_keys_when_their_rows_change() {
         let reads = async || Ok(reader(&client).await?.filter(|now| Some(*now) != before).map(drop));
         Wait::new("a new reader", STEP_LIMIT).by_polling(reads).await?;
 
-        // Without the slot, the changes are unknown.
+        // A dropped slot loses changes, so all keys of the table must be invalidated.
         write(&mut connection, &["product:4", "other"]).await?;
         client.batch_execute("SELECT pg_terminate_backend(active_pid) FROM pg_replication_slots").await?;
         let drop = async || {
@@ -103,7 +103,8 @@ async fn wait_for_problem(cache: &Cache, words: &str) -> Result<()> {
     cache.wait_for(&format!("a problem with {words}"), STEP_LIMIT, found).await
 }
 
-/// The process of PostgreSQL that sends changes now. A slot is active while it is created, too.
+/// Returns the pid of the WAL sender that is streaming now. Checks its state, because a slot is also active while it is
+/// being created.
 async fn reader(client: &Client) -> Result<Option<i32>> {
     let query = "SELECT pid FROM pg_stat_replication WHERE state = 'streaming'";
     Ok(client.query_opt(query, &[]).await?.map(|row| row.get(0)))

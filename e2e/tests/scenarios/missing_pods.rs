@@ -15,7 +15,7 @@ const LIMIT: Duration = Duration::from_mins(6);
 /// The same node with another tag. `make test` builds both.
 const OTHER_IMAGE: &str = "localhost/mizuya/node:next";
 
-/// Each Kubernetes node may have one pod of the cache, and there are three.
+/// The placement allows one pod of the cache per Kubernetes node, and there are three nodes.
 #[test]
 fn missing_pods_without_room_are_explained_and_can_be_removed_at_once() {
     scenario("pending", LIMIT, async |scenario| {
@@ -137,7 +137,7 @@ fn missing_pods_keep_no_change_from_those_that_run() {
         says(&three, "without it too few nodes would be left").await?;
         ensure!(three.pod_uids().await?[..2] == first_pods[..2], "a pod with the last copies of keys was restarted");
 
-        // Without the missing pod, nothing has to wait.
+        // Once the missing pod is scaled away, nothing blocks the roll.
         four.scale(3).await?;
         three.scale(2).await?;
         for cache in [&four, &three] {
@@ -185,7 +185,7 @@ fn claim_without_a_volume(pod: &str) -> Value {
     })
 }
 
-/// None if the password is wrong.
+/// Connects to a pod and authenticates. Returns `None` if `AUTH` fails.
 async fn log_in(cache: &Cache, ordinal: u32, password: &str) -> Result<Option<Connection>> {
     let address = cache.reachable_address(&cache.pod(ordinal), CLIENT_PORT).await?;
     let mut connection = Connection::open(address).await?;

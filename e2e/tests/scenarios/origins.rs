@@ -115,7 +115,7 @@ fn origins_are_asked_once_for_what_their_answers_allow_to_keep() {
         }
         ensure!(cache.pod_uids().await? == pods, "a pod was replaced");
 
-        // Many clients of all nodes at once.
+        // Concurrent requests of many clients, through all nodes.
         let mut clients = JoinSet::new();
         for client in 0..60 {
             let node = nodes[client % nodes.len()];
@@ -180,7 +180,8 @@ fn origins_warm_other_caches_and_are_compared_with_what_is_cached() {
             cache.wait_until_ready(READY_LIMIT).await?;
             nodes.push(cache.reachable_address(&cache.pod(0), PORT).await?);
         }
-        // The Service of the other one needs a moment, and nothing is announced twice.
+        // The other cache's Service takes a moment to work, and each URL is announced only once. So every attempt uses
+        // a new URL.
         let mut number = 0;
         let is_warmed = async || {
             let path = format!("/minute?{number}");
@@ -322,7 +323,7 @@ fn origins_use_tls_and_stay_reachable_through_their_service_without_a_quorum() {
         std::fs::write(&authority, nginx.authority.pem())?;
         let authority = authority.display().to_string();
         let connect_to = format!("::{address}");
-        // A connection to a stopped pod times out, and the next attempt may reach the one that runs.
+        // A connection to a stopped pod times out, and the next attempt may reach the running pod.
         let options = ["--cacert", &authority, "--connect-to", &connect_to, "--connect-timeout", "1"];
         let wait_for = async |status: &str| {
             let has_status = async || {
@@ -374,7 +375,7 @@ async fn keeps_the_rules_of_http(nodes: &[SocketAddr]) -> Result<()> {
     ensure!(get(nodes[2], "/changed", &[]).await?.body == first, "a change that failed has ended the response");
     get(nodes[1], "/changed", &["-X", "PUT", "-d", "new"]).await?;
     ensure!(get(nodes[2], "/changed", &[]).await?.body != first, "the response is older than the change");
-    // A client that has the response already gets no second copy.
+    // A conditional request with a matching ETag gets a 304 without a body.
     let file = get(nodes[0], "/file", &[]).await?;
     let tag = file.header("etag").context("the response has no ETag")?;
     let unchanged = get(nodes[1], "/file", &["-H", &format!("If-None-Match: {tag}")]).await?;
@@ -388,7 +389,7 @@ async fn keeps_the_rules_of_http(nodes: &[SocketAddr]) -> Result<()> {
     Ok(())
 }
 
-/// Two addresses have the same tag.
+/// Invalidates two URLs through the tag that they share.
 async fn ends_by_tag(cache: &Cache, nodes: &[SocketAddr]) -> Result<()> {
     let mut connection = Connection::open(cache.service_address().await?).await?;
     let mut bodies = Vec::new();

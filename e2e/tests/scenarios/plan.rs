@@ -13,7 +13,8 @@ const LIMIT: Duration = Duration::from_mins(6);
 /// The plugin's exit status if a change would be refused or blocked.
 const BLOCKED: i32 = 2;
 
-/// Fields that replace those of the running cache, the kinds of change that they cause, and words of the messages.
+/// Each case has fields that replace those of the running cache, the kinds of change that they cause, and a substring
+/// of the plan.
 fn proposals() -> Vec<(Value, &'static [&'static str], &'static str)> {
     vec![
         (json!({}), &[], ": no change"),
@@ -89,7 +90,7 @@ async fn plan(scenario: &Scenario, cache: &Cache, spec: &Value) -> Result<Printe
     Ok(Printed { text, status: output.status.code() })
 }
 
-/// Formats `status.plan` as the plugin does. None while the status is about an older spec.
+/// Formats `status.plan` as the plugin does. Returns `None` while the status describes an older spec.
 fn plan_in(object: &DynamicObject) -> Option<Vec<String>> {
     let line = |change: &Value| Some(format!("- **{}**: {}", change["kind"].as_str()?, change["message"].as_str()?));
     let changes = object.data["status"]["plan"].as_array().into_iter().flatten();

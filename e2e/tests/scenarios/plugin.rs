@@ -15,7 +15,7 @@ const LIMIT: Duration = Duration::from_mins(10);
 const FIND_LIMIT: Duration = Duration::from_mins(2);
 const APP_PASSWORD: &str = "password-of-app";
 const OPS_PASSWORD: &str = "password-of-ops";
-/// In an annotation of the pods.
+/// A secret in a pod annotation, which the plugin's report must not contain.
 const TOKEN: &str = "token-of-a-sidecar";
 const HOT_KEY: &str = "product:bestseller";
 const BIG_KEY: &str = "catalog:everything";
@@ -73,7 +73,7 @@ fn plugin_reports_values_that_a_single_cache_rejects_while_a_slow_fill_is_stored
 
         ensure!(connection.call(&["SET", "large", &"x".repeat(600 << 10)]).await.is_err(), "the value was accepted");
         ensure!(connection.get("large").await?.is_none());
-        // This also takes longer than a lease without the rule.
+        // This wait also outlasts the default fill lease, so the `FILL` below depends on the rule's `fillTimeout`.
         let doctor = async || Ok(plugin(scenario, "doctor --interval 6s").await?.stdout);
         wait_for_text(&["ValuesTooLarge", "above 512Ki"], doctor).await?;
 

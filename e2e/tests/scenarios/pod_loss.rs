@@ -39,7 +39,7 @@ fn pod_loss_by_two_crashes_one_after_the_other_loses_nothing_with_two_copies() {
     });
 }
 
-/// Five of the nodes vote for all. Those that are lost have a vote, which others take over.
+/// Five of the seven nodes are voters. Both crashed nodes are voters, and other nodes take over their votes.
 #[test]
 fn pod_loss_of_two_voters_among_seven_nodes_loses_nothing() {
     scenario("seven", LIMIT, async |scenario| {
@@ -53,8 +53,8 @@ fn pod_loss_of_two_voters_among_seven_nodes_loses_nothing() {
     });
 }
 
-/// First stops only the thread that serves connections, while the rest of the process still answers gossip. Then stops
-/// the timer, which would have noticed.
+/// First freezes only the thread that serves connections, while the rest of the process still answers gossip. Then
+/// freezes the threads of the main timer, which normally detects hung threads.
 #[test]
 fn pod_loss_by_a_hung_thread_loses_nothing_and_ends_with_a_restart() {
     scenario("hung-thread", LIMIT, async |scenario| {
@@ -70,7 +70,7 @@ fn pod_loss_by_a_hung_thread_loses_nothing_and_ends_with_a_restart() {
     });
 }
 
-/// Its keys can't be reached meanwhile, and nothing else tells the operator.
+/// While the only pod is paused its keys are unavailable, and no other node can report that to the operator.
 #[test]
 fn pod_loss_of_the_only_pod_is_soon_told_by_the_condition_available() {
     scenario("only-pod", LIMIT, async |scenario| {
@@ -89,7 +89,7 @@ fn pod_loss_of_the_only_pod_is_soon_told_by_the_condition_available() {
             }
             Ok(())
         };
-        // The kubelet asks three times, 5 s each, before the pod counts as not ready. After six times it restarts it.
+        // The pod becomes unready after three failed probes of 5 s each. After six, the kubelet restarts it.
         tokio::try_join!(cache.pause_pod(&pod, Duration::from_secs(28)), conditions).map(drop)
     });
 }
@@ -100,7 +100,7 @@ fn pod_loss_by_a_crash_with_a_single_copy_is_found_by_the_load() {
     scenario("crash-control", LIMIT, async |scenario| {
         scenario.ends_with(&["SingleCopyLost", "mizuya_lost_partitions_total"]);
         let outcome = lose_pod(scenario, 3, json!({ "factor": 1 }), crash).await?;
-        // A third of all keys is lost; most of them are written again before anyone reads them.
+        // A third of all keys is lost, but most of them are overwritten before they are read.
         ensure!(outcome.report.lost > 100, "the loss was not found: {}", outcome.report);
         ensure!(outcome.report.wrong + outcome.report.came_back == 0, "{:?}", outcome.report.examples);
         Ok(())

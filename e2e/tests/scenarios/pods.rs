@@ -89,7 +89,7 @@ fn pods_that_crash_in_a_new_cache_do_not_block_a_drain() {
     scenario("crashing", LIMIT, async |scenario| {
         scenario.ends_with_a_broken_cache();
         let cache = scenario.cache("crashing");
-        // This program ends at once, because it doesn't know the node's arguments.
+        // The operator's binary exits immediately, because it doesn't accept the node's arguments.
         cache.apply(&json!({ "replicas": 2, "image": "localhost/mizuya/operator:dev" })).await?;
         let crashes = |object: &_| condition(object, "Ready").filter(|ready| ready.reason == "CrashLoopBackOff");
         cache.wait_for("a crash in the status", READY_LIMIT, crashes).await?;

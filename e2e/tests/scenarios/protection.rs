@@ -46,7 +46,7 @@ fn protection_lets_one_client_at_a_time_ask_the_database_also_during_a_restart()
         cache.patch(&json!({ "rules": [{ "prefix": "page:", "serveStale": "1m" }] })).await?;
         wait_for_rules(&cache).await?;
         ensure!(cache.pod_uids().await? == pods, "a pod was replaced");
-        // Values that nobody ever read are not protected.
+        // `serveStale` only protects values that have been read before.
         fill(&cache).await?;
         let protected = Readers::start(&cache, &database).await?;
         sleep(Duration::from_secs(5)).await;
@@ -220,7 +220,7 @@ async fn rules_change_times_to_live(connection: &mut Connection) -> Result<()> {
     Ok(())
 }
 
-/// Many clients read all rows. Returns how many queries that costs, and how many run at once.
+/// Starts many clients that read all rows. Returns the number of queries, and the peak of concurrent queries.
 async fn start_cold(service: SocketAddr) -> Result<(u64, u32)> {
     let database = Arc::new(Database::default());
     let mut clients = JoinSet::new();
@@ -329,7 +329,7 @@ print(queries)
     Ok(())
 }
 
-/// Counts queries, for each page and at once.
+/// Counts all queries, and the concurrent queries for each page.
 #[derive(Default)]
 struct Database {
     running: [AtomicU32; PAGES],
@@ -344,12 +344,12 @@ impl Database {
         sleep(QUERY).await;
     }
 
-    /// The page is in the cache again.
+    /// Ends a page's query once its result is stored in the cache.
     fn is_written(&self, page: usize) {
         self.running[page].fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// All queries, and the most at once for one page.
+    /// Returns and resets the number of queries and the peak of concurrent queries for one page.
     fn take(&self) -> (u64, u32) {
         (self.queries.swap(0, Ordering::Relaxed), self.most.swap(0, Ordering::Relaxed))
     }

@@ -50,7 +50,7 @@ fn quickstart_of_a_single_node_needs_only_its_mode() {
 
 async fn hits_are_those_of_all_pods(cache: &Cache) -> Result<()> {
     let mut connection = Connection::open(cache.service_address().await?).await?;
-    // Each key is missed once and found three times, so the share is the same on each pod, but the number is not.
+    // Each key gets one miss and three hits, so all pods have the same hit ratio, but different hit counts.
     for number in 0..30 {
         let key = format!("key-{number}");
         connection.get(&key).await?;
@@ -66,7 +66,7 @@ async fn hits_are_those_of_all_pods(cache: &Cache) -> Result<()> {
         };
         Wait::new("the hits of all pods in INFO", READY_LIMIT).by_polling(look).await?;
     }
-    // A change of less than 5 % is not written.
+    // The operator doesn't write a change of less than 5 % to the status.
     let shows_them = |object: &kube::core::DynamicObject| {
         object.data.pointer("/status/statistics/hitPercent")?.as_i64().filter(|percent| (70..=80).contains(percent))
     };

@@ -75,7 +75,7 @@ fn resize_in_place_restarts_no_pod() {
     });
 }
 
-/// The nodes hold more than the lower limit allows, so they have to evict before their pods get it.
+/// The nodes hold more than the lower limit allows, so they have to evict before their pods are resized.
 #[test]
 fn resize_of_a_full_cache_to_half_the_memory_keeps_all_protected_keys() {
     scenario("resize-halved", LIMIT, async |scenario| {

@@ -24,7 +24,8 @@ const LIMIT: Duration = Duration::from_mins(10);
 /// The prefix of the namespaces that copies are restored into.
 const COPY: &str = "copy";
 const YEAR: Duration = Duration::from_hours(24 * 365);
-/// Velero restores these kinds first, so the pods run before their owners exist. The others follow by the alphabet.
+/// Velero restores these kinds first, so the pods run before their owners exist. The other kinds follow in alphabetical
+/// order.
 const FIRST_KINDS: &str = "persistentvolumeclaims,serviceaccounts,secrets,configmaps,pods,services";
 const OTHER_KINDS: &str = "cacheclusters,controllerrevisions,networkpolicies,poddisruptionbudgets,statefulsets";
 
@@ -32,7 +33,7 @@ const OTHER_KINDS: &str = "cacheclusters,controllerrevisions,networkpolicies,pod
 fn restore_under_another_name_is_a_cache_of_its_own_and_the_original_notices_nothing() {
     scenario("original", LIMIT, async |scenario| {
         let original = scenario.cache("sessions");
-        // Without the policy, nothing but the nodes themselves keeps the copies out.
+        // Without the network policy, only the nodes' own checks keep the restored copies out.
         let spec = json!({ "replicas": 3, "storage": {}, "network": { "policy": false } });
         let _ballast = original.create_full(&Ballast::small_spec(spec)).await?;
         let load = RecordedLoad::start(&original, Retries::Off).await?;
@@ -176,7 +177,7 @@ async fn require_independence(copy: &Cache, original: &Cache) -> Result<()> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Owners {
     Removed,
-    /// They name uids that don't exist in the namespace, as in velero#7862 and kamaji#427.
+    /// The references name uids that don't exist in the namespace, as in velero#7862 and kamaji#427.
     Stale,
 }
 
@@ -222,7 +223,7 @@ impl Backup {
     }
 }
 
-/// Returns the objects of these kinds, but for those that Kubernetes puts into each namespace.
+/// Returns the objects of these kinds, except those that Kubernetes creates in every namespace.
 async fn objects(scenario: &Scenario, kinds: &str) -> Result<Vec<Value>> {
     let others = "--field-selector=metadata.name!=default,metadata.name!=kube-root-ca.crt";
     let list = scenario.kubectl(&["get", kinds, others, "--show-managed-fields", "--output=json"]).await?;
@@ -236,7 +237,7 @@ async fn create(cache: &Cache, objects: impl Iterator<Item = &Value>, owners: Ow
     let list = json!({ "apiVersion": "v1", "kind": "List", "items": items }).to_string();
     let output = cache.kubernetes.try_kubectl(&["create", "--namespace", &cache.namespace, "-f", "-"], &list).await?;
     let mut errors = output.stderr.lines().filter(|line| !line.starts_with("Warning"));
-    // Kubernetes deletes an account with a stale owner, and then refuses its pods.
+    // Kubernetes garbage-collects a service account with a stale owner, and then rejects its pods.
     let lacks_account = |line: &str| owners == Owners::Stale && line.contains("error looking up service account");
     ensure!(errors.all(|line| line.contains("AlreadyExists") || lacks_account(line)), "{}", output.stderr);
     Ok(())

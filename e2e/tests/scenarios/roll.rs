@@ -128,7 +128,8 @@ fn roll_is_finished_although_a_policy_changes_the_image() {
     });
 }
 
-/// In the test's namespace, every StatefulSet gets another image than its author wrote. The namespace owns the policy.
+/// Installs an admission policy that rewrites the image of every `StatefulSet` in the test's namespace. The namespace
+/// owns the policy.
 async fn take_images_from_elsewhere(scenario: &Scenario) -> Result<()> {
     let name = &scenario.namespace;
     let uid = scenario.kubectl(&["get", "namespace", name, "-o", "jsonpath={.metadata.uid}"]).await?;
@@ -197,7 +198,7 @@ async fn require_one_event_for_each(scenario: &Scenario, pods: &[String]) -> Res
     Ok(())
 }
 
-/// The operator evicted each pod once, and nobody else removed one.
+/// Checks that the operator evicted each pod once, and that no pod was removed in any other way.
 fn require_evictions_by_the_operator(audit: &AuditLog, cache: &Cache, pods: &[String]) -> Result<()> {
     let writes = audit.writes()?.into_iter().filter(|write| {
         let object = &write.object_ref;
@@ -208,7 +209,7 @@ fn require_evictions_by_the_operator(audit: &AuditLog, cache: &Cache, pods: &[St
         evictions.iter().filter(|write| write.is_by_operator()).map(|write| &write.object_ref.name).collect();
     evicted.sort();
     ensure!(evictions.len() == pods.len() && evicted == pods.iter().collect::<Vec<_>>(), "evictions: {evictions:?}");
-    // A kubelet deletes the pod object after an eviction. A delete by anyone else would be another way to remove a pod.
+    // The kubelet deletes the pod object after an eviction. A delete by any other user would bypass the eviction API.
     let unexpected =
         others.iter().find(|write| write.verb == "delete" && !write.user.username.starts_with("system:node:"));
     ensure!(unexpected.is_none(), "a pod was removed without an eviction: {unexpected:?}");

@@ -35,7 +35,7 @@ fn scale_from_3_to_2_loses_nothing_and_causes_no_client_errors() {
             require_bulk_entries(&cache).await?;
             scenario.require_health().await
         };
-        // The common check alone would accept an alarm that ends by itself.
+        // The final health check alone would miss a transient `Degraded` condition.
         let degraded = |object: &_| condition(object, "Degraded").filter(|found| found.status == "True");
         tokio::select! {
             alarm = cache.wait_for("an alarm", LIMIT, degraded) => bail!("a false alarm: {}", alarm?.message),

@@ -77,7 +77,7 @@ fn service_of_a_cache_per_kubernetes_node_leads_only_to_the_local_one() {
         counters.retain(|counter| *counter != Reply::Null);
         ensure!(counters == [Reply::BulkString("20".into())], "the pods have counted {counters:?}");
 
-        // Its pods have no ordinals, by which the operator tracks those of a StatefulSet.
+        // Per-node pods have no ordinals, which the operator uses to track the pods of a StatefulSet.
         let before = cache.pod_uids().await?;
         cache.patch(&json!({ "podTemplate": { "metadata": { "labels": { "team": "shop" } } } })).await?;
         cache.wait_until_ready(READY_LIMIT).await?;

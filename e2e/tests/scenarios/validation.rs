@@ -6,7 +6,7 @@ use mizuya_e2e::testbed::{Scenario, scenario};
 use serde_json::{Value, json};
 use std::time::Duration;
 
-/// Invalid specs, and words of the message that say what to do instead.
+/// Invalid specs, each with the substrings of its error message that say how to fix it.
 fn invalid() -> Vec<(&'static str, Value, &'static [&'static str])> {
     vec![
         (
@@ -82,7 +82,7 @@ fn invalid() -> Vec<(&'static str, Value, &'static [&'static str])> {
     ]
 }
 
-/// As [`invalid`], for rules about keys.
+/// Like [`invalid`], for per-key policies such as `spec.rules`.
 fn invalid_rules() -> Vec<(&'static str, Value, &'static [&'static str])> {
     vec![
         ("a TTL in words", json!({ "defaultTtl": "soon" }), &["defaultTtl", "1h"]),
@@ -96,7 +96,7 @@ fn invalid_rules() -> Vec<(&'static str, Value, &'static [&'static str])> {
     ]
 }
 
-/// Changes that a running cache can't make, and words of the message that name the way there.
+/// Changes that a running cache rejects, each with the substrings of its error message that name the alternative.
 fn immutable() -> Vec<(&'static str, Value, &'static [&'static str])> {
     vec![
         ("mode disabled", json!({ "mode": "disabled" }), &["mode cannot be changed", "enabledPercent: 0"]),

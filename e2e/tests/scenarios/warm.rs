@@ -51,7 +51,7 @@ fn warm_copies_the_entries_of_a_redis_server_and_of_another_cache() {
         let printed = warm(scenario, &["guarded", client, "--from", &url, "--prefix", "page:"]).await?;
         let expected = "guarded: copied 3001 entries, 4 were already cached, 1 have an unsupported type";
         ensure!(printed.trim() == expected, "{printed}");
-        // The Redis of the tests may be too old for TTLs of fields.
+        // The installed Redis may be too old for hash field TTLs.
         let mut cli = scenario.plugin("cli")?;
         cli.args(["guarded", client, "--database=1"]);
         run_successfully(cli, "hexpire page:hash 900 fields 1 name").await?;
@@ -103,7 +103,7 @@ async fn require_same_collections(redis: &mut Connection, copy: &mut Connection)
     Ok(())
 }
 
-/// Allows for all the time that the test may take.
+/// Checks a TTL, allowing it to have decreased by up to the test's time limit.
 fn require_ttl(reply: &Reply, seconds: i64) -> Result<()> {
     let Reply::Integer(ttl) = *reply else { bail!("TTL returns {reply:?}") };
     ensure!((seconds - LIMIT.as_secs() as i64..=seconds).contains(&ttl), "the TTL is {ttl} s instead of {seconds} s");

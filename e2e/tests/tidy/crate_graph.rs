@@ -2,8 +2,8 @@
 
 use super::tree::Source;
 
-/// Each package with the packages of ours that it may depend on. Packages that are not listed may not exist; those that
-/// are listed need not.
+/// Each package, with the workspace packages that it may depend on. Every existing package must be listed, but a listed
+/// package need not exist.
 const ALLOWED: &[(&str, &[&str])] = &[
     ("node/wire/Cargo.toml", &[]),
     ("node/pki/Cargo.toml", &[]),

@@ -1,4 +1,4 @@
-//! Every file belongs to a crate. A file that no `mod` item declares is never compiled, and nobody would notice.
+//! Every file belongs to a crate. A file that no `mod` item declares is silently never compiled.
 
 use super::modules;
 use super::tree::Source;

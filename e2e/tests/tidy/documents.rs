@@ -57,7 +57,7 @@ fn anchors(markdown: &str) -> BTreeSet<String> {
     titles.map(|title| title.to_lowercase().chars().filter(kept).collect::<String>().replace(' ', "-")).collect()
 }
 
-/// Without `..`, which the file system would follow through links.
+/// Resolves `..` lexically, because the file system would resolve it through symbolic links.
 fn normalized(path: &Path) -> PathBuf {
     let mut normalized = PathBuf::new();
     for component in path.components() {

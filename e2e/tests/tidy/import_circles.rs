@@ -75,7 +75,7 @@ impl<'a> Scopes<'a> {
                 let Some((to, name)) = self.definition(from, &used.segments, MAX_HOPS) else { continue };
                 let shared = from.iter().zip(&to).take_while(|(one, other)| one == other).count();
                 let target = &self.found.modules[&to];
-                // One of them is a parent of the other, or both are in the same file.
+                // Skips imports between a module and its ancestor, and within one file.
                 if shared == from.len() || shared == to.len() || module.file == target.file {
                     continue;
                 }

@@ -29,7 +29,7 @@ fn faults_in(sources: &[Source], chosen: impl Fn(&str) -> bool, rule: impl Fn(&S
     chosen.flat_map(|source| rule(source).into_iter().map(|fault| format!("{}: {fault}", source.path))).collect()
 }
 
-/// Its unit tests may use threads: what must hold whatever several of them do at once can't be shown otherwise.
+/// Like `is_logic`, but without unit tests, which need threads to test concurrent access.
 fn is_shipped_logic(path: &str) -> bool {
     is_logic(path) && !path.contains("/tests/") && !path.ends_with("/tests.rs")
 }

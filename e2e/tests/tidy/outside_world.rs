@@ -45,7 +45,7 @@ fn forbidden(path: &str) -> Option<String> {
     // `super::super::io` counts as `super::io`.
     let shortened = path.replace("super::super", "super");
     let is_below = |forbidden: &&&str| shortened == **forbidden || shortened.starts_with(&format!("{forbidden}::"));
-    // It only describes a slice.
+    // `IoSlice` only wraps a slice, and does no IO.
     if path.ends_with("std::io::IoSlice") {
         return None;
     }

@@ -36,6 +36,7 @@ const MAX_ABANDONED: usize = 32;
 pub(crate) struct Client {
     connection: Arc<Connection>,
     fetcher: Arc<Fetcher>,
+    /// The background task that connects and reconnects.
     keeper: JoinHandle<()>,
     /// Reads that have exceeded the adaptive timeout, and still wait for their replies.
     abandoned: Mutex<JoinSet<()>>,
@@ -128,6 +129,7 @@ impl Fetcher {
         self.connection.near.as_ref().map(|near| near.ticket(key))
     }
 
+    /// Stores a value in the near cache, unless the key was invalidated since `ticket` was taken.
     fn keep(&self, key: &str, value: &Bytes, ticket: Option<Ticket>) {
         if let Some((near, ticket)) = self.connection.near.as_ref().zip(ticket) {
             near.store(key, value.clone(), ticket);
@@ -141,6 +143,7 @@ impl Fetcher {
         }
     }
 
+    /// Counts `of` reads, of which `found` were hits.
     fn count(&self, found: usize, of: usize) {
         self.hits.fetch_add(found as u64, Ordering::Relaxed);
         self.misses.fetch_add((of - found) as u64, Ordering::Relaxed);
@@ -179,6 +182,7 @@ fn set(key: &str, value: &[u8], ttl: Duration) -> Cmd {
     set
 }
 
+/// Caps a TTL for the fallback cache. Zero, which means no TTL, is capped too.
 fn local(ttl: Duration) -> Duration {
     if ttl.is_zero() { LOCAL_TTL } else { ttl.min(LOCAL_TTL) }
 }

@@ -22,7 +22,7 @@ use tokio::{
 
 use crate::{interface::CacheError, near_cache::NearCache, single::Single};
 
-/// Longer than a node delays a command during a failover.
+/// Timeout for connecting. Longer than a node delays a command during a failover.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long the cluster may be unreachable before the fallback cache takes over.
 const FALL_BACK_AFTER: Duration = Duration::from_secs(3);
@@ -48,6 +48,7 @@ const KEYS_IN_ONE_DELETION: usize = 1000;
 pub(crate) struct Connection {
     clients: Vec<Client>,
     state: watch::Sender<ConnectionState>,
+    /// Wakes the background task to reconnect.
     broken: Notify,
     /// The fallback cache, used while no node is reachable.
     pub(crate) local: Single,
@@ -60,6 +61,7 @@ pub(crate) struct Connection {
 enum ConnectionState {
     Connecting,
     Connected {
+        /// Increases with each reconnect, so that a late error can't mark a newer connection as broken.
         number: u64,
         connection: MultiplexedConnection,
     },
@@ -192,6 +194,7 @@ impl Connection {
         known.map_or(ConnectionState::Closed, |state| state.clone())
     }
 
+    /// Clears the near cache and triggers a reconnect, unless the connection with this number was already replaced.
     fn mark_broken(&self, connection: u64) {
         let was_in_use = self.state.send_if_modified(|state| {
             let is_it = matches!(state, ConnectionState::Connected { number, .. } if *number == connection);
@@ -220,6 +223,7 @@ impl Connection {
         was_away
     }
 
+    /// Connects, reconnects after failures, and switches to the fallback cache during an outage. Never returns.
     pub(crate) async fn stay_connected(self: Arc<Self>) {
         let mut number = 0;
         let mut tried_since = Instant::now();

@@ -41,7 +41,7 @@ const EXISTS: usize = position("exists");
 
 pub(crate) struct Member {
     engine: Arc<Engine>,
-    /// None after [`Cache::close`].
+    /// `None` after [`Cache::close`].
     server: Mutex<Option<Server>>,
     client: LocalClient,
 }

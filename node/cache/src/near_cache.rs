@@ -68,6 +68,7 @@ impl NearCache {
         Ticket { generation: self.generation.load(Ordering::Acquire), invalidations: *self.stripe(key).lock() }
     }
 
+    /// Stores the value, unless an invalidation has arrived in the key's stripe since `ticket` was taken.
     pub(crate) fn store(&self, key: &str, value: Bytes, ticket: Ticket) {
         let invalidations = self.stripe(key).lock();
         if *invalidations == ticket.invalidations {

@@ -24,7 +24,9 @@ const LONGEST_PAUSE: Duration = Duration::from_millis(100);
 /// A key that this caller loads.
 struct Claim {
     key: String,
+    /// The stale value, returned if the loader fails.
     old: Option<Bytes>,
+    /// `None` if this caller has no fill lease, so its result is not stored.
     token: Option<Bytes>,
 }
 
@@ -121,9 +123,9 @@ impl dyn Cache + '_ {
         Ok(self.load_and_fill(vec![claim], ttl, loading).await?.pop().map(|(_, value)| value))
     }
 
-    /// Returns the hits among `keys` at once, and a future that brings the other values. The future calls `load` for
-    /// all missing keys that no other caller loads, as [`get_or_fill`](trait@Cache#method.get_or_fill) does for one.
-    /// Keys that `load` leaves out have no value in the database.
+    /// Returns the hits among `keys` immediately, and a future for the other values. The future calls `load` for all
+    /// missing keys that no other caller is loading, as [`get_or_fill`](trait@Cache#method.get_or_fill) does for a
+    /// single key. Keys that `load` omits have no value in the database.
     ///
     /// Await the future within 5 seconds: it renews the leases, and other callers take over when they end.
     ///

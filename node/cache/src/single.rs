@@ -99,6 +99,7 @@ impl Single {
         self.entries.invalidate_all();
     }
 
+    /// Checks that the cache has not been closed.
     fn open(&self) -> Result<(), CacheError> {
         if self.closed.load(Ordering::Relaxed) { Err(CacheError::Closed) } else { Ok(()) }
     }

@@ -26,7 +26,7 @@ pub(crate) struct Process {
     pub(crate) node: Node,
     pub(crate) generation: Generation,
     pub(crate) clock: ClockSkew,
-    /// The real failure detector. None: the simulated one reports who is up.
+    /// The real failure detector, or `None` if the simulated detector reports who is up.
     pub(crate) failure_detector: Option<Box<FailureDetector>>,
     pub(crate) is_paused: bool,
     /// Input that arrived while the process was paused.
@@ -40,7 +40,7 @@ pub(crate) struct Process {
 /// Commands with several steps.
 #[derive(Default)]
 pub(crate) struct Tasks {
-    /// By their numbers, each with its client's request.
+    /// The running tasks by task number, each with its client's request id.
     pub(crate) running: BTreeMap<u64, (Task, u64)>,
     pub(crate) started: u64,
     pub(crate) watched: Watched,

@@ -55,7 +55,7 @@ pub(crate) enum Variation {
     HashSeed(u64),
     /// Some values have a megabyte, so that a few of them reach the limit on replication lag.
     LargeValues,
-    /// Three of at least four members vote for all.
+    /// Only three of at least four members are voters.
     FewVoters,
     /// The first member has the first presets, and all others have the second.
     Environments(Environments, Environments),
@@ -117,8 +117,8 @@ impl ClusterSpec {
         }
     }
 
-    /// The variation depends on the seed alone. So the other histories stay as they are when one is added, and find the
-    /// same mutants.
+    /// Picks the variation from the seed alone, without the random generator. So adding a variation leaves the other
+    /// histories unchanged, and they catch the same mutants.
     pub(crate) fn vary(&mut self, seed: u64, fault_model: FaultModel) {
         let keeps_all = matches!(fault_model, FaultModel::PlannedOnly | FaultModel::Linearizable);
         self.variation = match seed % 5 {
@@ -126,7 +126,7 @@ impl ClusterSpec {
             1 if keeps_all && !self.evicts() => Variation::Pipelines,
             2 => Variation::PartialCuts,
             3 => Variation::HashSeed(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15)),
-            // Copying them takes time, so there are few of these histories.
+            // Copying large values is slow, so these histories are rare.
             4 if seed % 40 == 4 && !self.evicts() => Variation::LargeValues,
             4 if self.members > 2 => Variation::FewVoters,
             _ => Variation::None,

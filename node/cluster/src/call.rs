@@ -1,4 +1,4 @@
-//! What a call of the node works with.
+//! The state that all calls into the node share, and the context of one call.
 
 use std::sync::{
     Arc,
@@ -27,8 +27,8 @@ use crate::{
     topology::view::View,
 };
 
-/// The parts of a node that both `Control` and `Requests` work with. Neither of the two can be reached from here, so no
-/// lock of theirs can be taken twice.
+/// The state that `Control` and `Requests` share. It references neither of them, so code that has only `Shared` can't
+/// take one of their locks a second time.
 pub(crate) struct Shared {
     pub(crate) config: Config,
     pub(crate) view: View,
@@ -39,7 +39,7 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
-    /// This member's numbers, as every heartbeat carries them.
+    /// Returns this member's counters, as every heartbeat carries them. Locks each partition in turn.
     pub(crate) fn totals(&self) -> Totals {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let partitions = &self.partitions;
@@ -81,6 +81,7 @@ impl Shared {
         Totals { recent_hits: recent.hits, recent_misses: recent.misses, ..totals }
     }
 
+    /// Builds a current report. Locks each partition in turn, so heartbeats use `heartbeat_report` instead.
     pub(crate) fn report(&self) -> MemberReport {
         MemberReport {
             totals: self.totals(),
@@ -90,8 +91,8 @@ impl Shared {
         }
     }
 
-    /// The last report that [`Shared::refresh_heartbeat_report`] took. Locks no partition: under a CPU limit a script
-    /// may hold such a lock for longer than a lease.
+    /// Returns the report cached by [`Shared::refresh_heartbeat_report`]. Locks no partition: under a CPU limit a
+    /// script may hold such a lock for longer than a lease.
     pub(crate) fn heartbeat_report(&self) -> MemberReport {
         let stored = self.counters.snapshot_stored.load(Ordering::Relaxed);
         MemberReport { stored, ..self.counters.heartbeat_report.lock().report }
@@ -113,18 +114,19 @@ impl Shared {
     }
 }
 
-/// Since the start of the process. The server sets the first four.
+/// Node-wide counters and gauges. Counters start with the process. The server sets the first four fields.
 #[derive(Default)]
 pub(crate) struct Counters {
     pub(crate) connections: AtomicU64,
     pub(crate) rejected_callers: AtomicU64,
     pub(crate) cpu_ms: AtomicU64,
     pub(crate) oversized_values: AtomicU64,
-    /// At the last tick.
+    /// The longest wait of an unacknowledged write, as of the last tick.
     pub(crate) replication_lag_ms: AtomicU64,
     pub(crate) lost_partitions: AtomicU64,
     pub(crate) diverged_copies: AtomicU64,
     pub(crate) restored_partitions: AtomicU64,
+    /// The restored partitions that had no final snapshot.
     pub(crate) restored_lossy: AtomicU64,
     /// Reads that the near cache answered.
     pub(crate) near_cache_hits: AtomicU64,
@@ -145,7 +147,7 @@ struct CachedReport {
 pub(crate) struct CallContext<'a> {
     pub(crate) shared: &'a Shared,
     pub(crate) clock: Clock,
-    /// Fresh for each call.
+    /// A random number that the server draws for each call.
     pub(crate) random: u64,
     pub(crate) effects: &'a mut Effects,
 }

@@ -35,7 +35,7 @@ pub struct Config {
     pub bootstrap_timeout: Duration,
     /// How long the cluster waits for a restarting member before it rebuilds the member's copies elsewhere.
     pub rejoin_timeout: Duration,
-    /// Which snapshots may be used; none: there is no volume.
+    /// Which snapshots may be restored, or `None` if the node has no volume.
     pub restore: Option<Restore>,
     /// Near cache settings (rule C4, near cache).
     pub near_cache: NearCacheConfig,
@@ -80,7 +80,7 @@ pub struct Identity {
     pub peer_port: u16,
     /// Preset of the failure detector, as the settings file spells it.
     pub environment: String,
-    /// Map of the commands that name none.
+    /// The map for commands that don't name a map, such as `GET`.
     pub default_map: String,
     /// Empty when unknown.
     pub zone: String,
@@ -88,7 +88,7 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// This generation's entry in a topology.
+    /// Returns this generation's entry in a topology, or `None` if it is not a member.
     pub(crate) fn in_topology<'a>(&self, topology: &'a Topology) -> Option<&'a Member> {
         topology.with_generation(&self.name, self.generation)
     }
@@ -99,7 +99,6 @@ impl Identity {
     }
 }
 
-/// Near cache settings.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NearCacheConfig {
     /// TTL of a near cache entry. Zero disables the near cache.

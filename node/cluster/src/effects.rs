@@ -12,7 +12,7 @@ pub(crate) const MAX_WORK_AT_ONCE: usize = 1_000_000;
 
 #[derive(Debug, Default)]
 pub struct Effects {
-    /// To be written to clients.
+    /// Replies to write to clients.
     pub replies: Vec<(RequestId, Reply)>,
     /// Progress of long replies, which are fetched in pieces.
     pub long_replies: Vec<(RequestId, LongReply)>,
@@ -21,17 +21,17 @@ pub struct Effects {
     /// Peers that have messages of the control lane waiting: see
     /// [`PeersApi::take_control_messages`](crate::api::PeersApi::take_control_messages).
     pub wake_control: Vec<MemberName>,
-    /// Events, a gap or a confirmation wait for this member's clients: see
+    /// Events, a gap or a confirmed interest are ready for this member's clients: see
     /// [`SubscriptionsApi::take_events`](crate::api::SubscriptionsApi::take_events).
     pub has_events: bool,
     /// Log lines.
     pub notices: Vec<Notice>,
     /// A new topology is committed: other peers may have to be dialled.
     pub topology_changed: bool,
-    /// The cluster continued without this generation: the process must end and start again.
+    /// Set to the reason if the cluster has continued without this generation. The process must then exit and restart.
     pub must_restart: Option<String>,
     pub persist: Option<Persist>,
-    /// The snapshot on the volume is to be deleted (rule S2, writes to the volume).
+    /// The server must delete the snapshot on the volume (rule S2, writes to the volume).
     pub erase: bool,
     /// Entries that were dropped in bulk. The server frees them in small steps, so that no core is blocked for long.
     pub discarded: Vec<Discarded>,
@@ -81,7 +81,7 @@ pub enum LongReply {
     Remote { id: u64, bytes: u64 },
     /// The next bytes, in RESP3.
     Piece { id: u64, bytes: Bytes },
-    /// The member is gone, and the rest of the reply with it.
+    /// The connection to the peer was lost, and so was the rest of the reply.
     Lost { id: u64 },
 }
 

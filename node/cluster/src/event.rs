@@ -6,7 +6,7 @@ use mizuya_store::{commands::Database, partition::Partition};
 
 use crate::membership::member::Generation;
 
-/// The numbers are sent between nodes.
+/// The kind of a subscription. The discriminants are part of the peer protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum InterestKind {
     Channel = 0,
@@ -19,10 +19,11 @@ pub enum InterestKind {
 }
 
 impl InterestKind {
-    /// In the order of their numbers.
+    /// All kinds, ordered by discriminant.
     pub const ALL: [Self; 5] = [Self::Channel, Self::Pattern, Self::ShardChannel, Self::Prefix, Self::Monitor];
 }
 
+/// A subscription that a member announces to the others, so that they send it the matching events.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Interest {
     pub kind: InterestKind,
@@ -62,7 +63,8 @@ pub enum Event {
 }
 
 impl Event {
-    /// The approximate bytes in a queue. Both ends of a stream count positions with it, so it is part of the protocol.
+    /// Returns the event's approximate size in a queue, in bytes. Both ends of a stream compute positions from it, so
+    /// it is part of the protocol.
     pub fn weight(&self) -> usize {
         const FIXED: usize = 128;
         let bytes = match self {
@@ -80,9 +82,10 @@ impl Event {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyChange {
     pub key: Bytes,
-    /// None: the key is in a named map.
+    /// `None` if the key is in a named map.
     pub database: Option<Database>,
-    /// Names the client's connection in the whole cluster, for `NOLOOP`. 0: the key expired or was evicted.
+    /// The cluster-wide id of the writing connection, for `NOLOOP`. 0 if no client made the change, as for an expiry or
+    /// eviction.
     pub writer: u64,
 }
 
@@ -99,13 +102,13 @@ pub struct Publication {
 }
 
 impl Publication {
-    /// The kind of interest that names its channel.
+    /// Returns the kind of interest that subscribes to this message's channel by name.
     pub fn kind(&self) -> InterestKind {
         if self.is_sharded { InterestKind::ShardChannel } else { InterestKind::Channel }
     }
 }
 
-/// `notify-keyspace-events`. The greatest value holds in the whole cluster.
+/// The `notify-keyspace-events` setting. The greatest value, ordered by `counter` first, wins in the whole cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KeyspaceSetting {
     pub counter: u64,
@@ -119,7 +122,7 @@ pub struct InterestTicket(pub u64);
 /// Events for the clients of this member.
 #[derive(Debug, Default)]
 pub struct Delivery {
-    /// Events may have been lost. To be handled before `events`, some of which may have come after the loss.
+    /// Events may have been lost. Handle this before `events`, some of which may be newer than the loss.
     pub has_gap: bool,
     pub events: Vec<Event>,
 }
@@ -127,12 +130,12 @@ pub struct Delivery {
 /// A member's interests, or a change of them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InterestUpdate {
-    /// The version that this change continues. 0: it is the whole table.
+    /// The version that this delta applies to, or 0 if the update is the whole table.
     pub base: u64,
     pub version: u64,
     /// Counter of a topology in which the sender is a member.
     pub epoch: u64,
-    /// With the number of connections. 0 ends an interest.
+    /// Each interest with its number of connections. A count of 0 removes the interest.
     pub counts: Vec<(Interest, u32)>,
     pub keyspace: KeyspaceSetting,
 }
@@ -140,7 +143,7 @@ pub struct InterestUpdate {
 /// Events for one member, and the sender's progress with that member's events and interests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EventBatch {
-    /// A later process of the same name ignores the batch.
+    /// The receiver's generation. A later process of the same name ignores the batch.
     pub to: Generation,
     /// The [weight](Event::weight) of all earlier events for the receiver, lost ones included.
     pub position: u64,
@@ -151,7 +154,8 @@ pub struct EventBatch {
     pub delivered: u64,
     /// The version of the receiver's interests that the sender has.
     pub confirmed: u64,
-    /// The version that the sender had when it first became a primary. None: the confirmed one.
+    /// The version of the receiver's interests that the sender had when it first became a primary. `None` means
+    /// `confirmed`.
     pub serving_from: Option<u64>,
 }
 

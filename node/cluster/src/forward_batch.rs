@@ -15,33 +15,33 @@ use mizuya_store::{
 };
 use smallvec::SmallVec;
 
-/// The most bytes of a command or reply in a batch. Longer ones gain nothing from it, and travel in messages of their
-/// own.
+/// Maximum bytes of a command or reply in a batch. Longer ones gain nothing from batching, and get their own messages.
 pub(crate) const MAX_ITEM_BYTES: usize = 16 << 10;
 /// A batch is closed once it has this many bytes.
 pub(crate) const FULL_BATCH_BYTES: usize = 32 << 10;
 const LENGTH_BYTES: usize = size_of::<u16>();
-/// The longest [`ReplyBatch`]: one that is almost full may get another one appended.
+/// Maximum bytes of a [`ReplyBatch`]. A second batch may be appended to an almost full one.
 pub const MAX_REPLY_BATCH_BYTES: usize = 4 * FULL_BATCH_BYTES;
-/// Initial capacities. That for commands is small, because a batch of one command keeps it until its reply arrives.
+/// Initial buffer capacities. The command buffer is small, because a batch of a single command keeps it until the reply
+/// arrives.
 const INITIAL_COMMAND_BYTES: usize = 256;
 const INITIAL_REPLY_BYTES: usize = 1 << 10;
 
-/// Commands of one connection for one primary. Stands for one [`Forward`](crate::message::Forward) for each command,
-/// with consecutive ids.
+/// Commands of one connection for one primary. Equivalent to one [`Forward`](crate::message::Forward) per command, with
+/// consecutive ids.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ForwardBatch {
     pub first_id: u64,
     /// Counter of the sender's topology.
     pub epoch: u64,
     pub database: Database,
-    /// Bytes that the sender has reserved for each reply that it can take in pieces (rule M1, long replies).
+    /// Bytes that the sender has reserved for each reply that it can fetch in pieces (rule M1, long replies).
     pub reply_credit: u32,
     /// Identifies the client's connection in the whole cluster.
     pub connection: u64,
     /// `CLIENT NO-TOUCH`.
     pub no_touch: bool,
-    /// Read them with [`BatchedCommand::read`].
+    /// The encoded commands. Decode them with [`BatchedCommand::read`].
     pub commands: Bytes,
 }
 
@@ -56,7 +56,7 @@ pub struct BatchedCommand<'a> {
 }
 
 impl<'a> BatchedCommand<'a> {
-    /// Reads the first command and removes it from `input`. Returns none at the end, and for a truncated or empty
+    /// Reads the first command and removes it from `input`. Returns `None` at the end, and for a truncated or empty
     /// command.
     #[inline]
     pub fn read(input: &mut &'a [u8]) -> Option<Self> {
@@ -109,12 +109,12 @@ impl CommandWriter {
     }
 }
 
-/// Short replies to forwards, whether those came in a batch or not.
+/// Short replies to forwards, whether the forwards were batched or not.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplyBatch(pub Bytes);
 
 impl ReplyBatch {
-    /// Yields the id of each forward with its reply in RESP3. Stops at a truncated one.
+    /// Yields the id of each forward with its reply in RESP3. Stops at a truncated reply.
     pub fn replies(&self) -> impl Iterator<Item = (u64, &[u8])> {
         let mut input = &self.0[..];
         std::iter::from_fn(move || Some((u64::from_le_bytes(read_array(&mut input)?), read_item(&mut input)?)))
@@ -173,7 +173,7 @@ impl ReplyBatchWriter {
         }
         let needed = self.len() + later.len();
         if needed > self.0.capacity() {
-            // More are likely to follow, and each growth would copy all replies.
+            // More replies are likely to follow, and each growth would copy all replies.
             self.0.reserve_exact((8 * needed).min(FULL_BATCH_BYTES + later.len()).max(needed) - self.len());
         }
         self.0.extend_from_slice(&later.0);

@@ -2,36 +2,35 @@
 //!
 //! Nothing here does IO. Time, random numbers and messages are arguments; what the server has to do is returned as
 //! [`Effects`](effects::Effects). So the [simulation](../simulation/main.rs) can run whole clusters of this code, and
-//! finds what breaks them.
+//! search for failures.
 //!
-//! Log lines for everybody are among the effects. What only somebody who debugs a cluster wants to know goes to
-//! `tracing` at the level `debug`: promises, topologies, and the roles and states of copies, each with its epoch. No
-//! command logs anything.
+//! Log lines for operators are returned as effects. Details for debugging go to `tracing` at the level `debug`:
+//! promises, topologies, and the roles and states of copies, each with its epoch. Commands log nothing.
 //!
-//! A [`Node`] has two halves. [`control`] decides with the other members who belongs to the cluster and who owns what.
-//! [`requests`] serves clients with what was decided, and [`multi`] builds commands with several steps on that. Both
-//! halves work with the same parts:
+//! A [`Node`] has two halves. The control plane, [`control`], agrees with the other members on membership and partition
+//! ownership. The data plane, [`requests`], serves clients under that topology, and [`multi`] builds multi-step
+//! commands on top of it. Both halves share these modules:
 //!
 //! | module | owns |
 //! |---|---|
 //! | [`api`] | the methods that the server calls, in groups such as [`Node::requests`] and [`Node::peers`] |
-//! | [`membership`] | what a member is, and the failure detector |
-//! | [`topology`] | who owns what: the plan for the next topology, and how members agree on it |
-//! | [`partitions`], [`replica`] | this member's copies: entries, log, what copies have confirmed |
+//! | [`membership`] | member identities and states, and the failure detector |
+//! | [`topology`] | partition ownership: the plan for the next topology, and how members agree on it |
+//! | [`partitions`], [`replica`] | this member's copies: entries, log, and the progress of replicas |
 //! | [`flat`] | how changes and confirmations are encoded, in the log and on the wire |
-//! | [`peers`] | what waits to be sent to other members |
+//! | [`peers`] | outgoing messages for other members |
 //! | [`events`] | the interests of all members, and the events on their way to them |
-//! | [`tracking`] | the keys that this member's clients keep in their own memory |
+//! | [`tracking`] | client-side caching: the keys that this member's clients have cached |
 //! | [`budget`] | how much memory entries may take |
 //! | [`protection`] | the rules that protect the database behind the cache |
-//! | [`executor`] | what commands with several steps share: scripts, memory, counters |
-//! | [`snapshot`] | the format of what outlives the process |
+//! | [`executor`] | the shared state of multi-step commands: scripts, memory, counters |
+//! | [`snapshot`] | the file format of snapshots |
 //!
 //! The rules that comments cite (`rule W2`) are explained in `docs/internals/protocol.md`.
 //!
-//! Locks are always taken in this order: control, the queue of a partition, that partition, forwards, where a
-//! partition's forwards went, a set of the near cache, the interests, a feed of events, an outbox, discarded entries.
-//! Hold one partition lock at a time. Only `local_reads::try_local_mget` takes several, in ascending order.
+//! Locks are always taken in this order: control, a partition's queue, that partition, the forward table, the
+//! destination of a partition's forwards, a set of the near cache, the interests, an event feed, an outbox, discarded
+//! entries. Hold one partition lock at a time. Only `local_reads::try_local_mget` takes several, in ascending order.
 
 #[macro_use(mutant)]
 extern crate mizuya_store;
@@ -112,7 +111,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// A node that knows nobody yet.
+    /// Creates a node that has not joined a cluster yet.
     pub fn new(config: Config, clock: Clock) -> Self {
         Self {
             control: Mutex::new(Control::new(&config, clock.now)),
@@ -180,17 +179,17 @@ impl Node {
         &self.shared.config
     }
 
-    /// The committed topology and this node's place in it.
+    /// Returns the committed topology and this node's member id in it.
     pub fn routing(&self) -> Arc<Routing> {
         Arc::clone(&self.shared.view.routing())
     }
 
-    /// Counter of the committed topology; 0 without one.
+    /// Returns the counter of the committed topology, or 0 if there is no topology yet.
     pub fn epoch(&self) -> u64 {
         self.shared.view.routing().epoch
     }
 
-    /// The longest value (rule M2, longest value).
+    /// Returns the maximum size of a value, in bytes (rule M2, longest value).
     pub fn max_value(&self) -> usize {
         self.shared.partitions.max_value()
     }
@@ -247,8 +246,8 @@ impl Node {
         self.answer_publishers(clock.now, effects);
     }
 
-    /// Sends again what copies have not confirmed, gives up late replies, removes expired entries, evicts what is over
-    /// the budget, and reports copies to the coordinator.
+    /// Resends unconfirmed changes, times out pending requests, removes expired entries, evicts down to the budget, and
+    /// reports the state of replicas to the coordinator.
     fn tick_partitions(&self, clock: Clock, random: u64, effects: &mut Effects) {
         let Shared { config, partitions, outboxes, .. } = &self.shared;
         let mut due = Vec::new();

@@ -1,17 +1,17 @@
-//! What members say to each other.
+//! The messages of the peer protocol.
 //!
-//! Messages travel on two ordered streams for each direction of each pair of members, one for each [`Lane`]. A stream
-//! that breaks loses what was on its way, so every message may be lost, repeated or late, and every sender that needs
-//! an answer sends again. The transport knows who sent a message (name and generation).
+//! Messages travel on two ordered streams for each direction of each pair of members, one for each [`Lane`]. A broken
+//! stream loses the messages in flight, so every message may be lost, duplicated or delayed, and a sender that needs a
+//! response retries. The transport identifies the sender (name and generation).
 //!
 //! | purpose | messages |
 //! |---|---|
-//! | getting to know each other | [`Hello`], `Welcome`, `Refused` |
-//! | who is alive, and leases | `Heartbeat`, `HeartbeatAck` |
+//! | handshake | [`Hello`], `Welcome`, `Refused` |
+//! | liveness and leases | `Heartbeat`, `HeartbeatAck` |
 //! | agreeing on a topology | `Prepare`, `Promise`, `Propose`, `ProposeChange`, `Accepted` |
 //! | distributing a topology | `Committed`, `Commit`, `TopologyWanted` |
-//! | asking the coordinator | `Request` |
-//! | replication, from primary to copy and back | [`Appends`], [`Chunk`], [`Digests`]; [`Confirms`] |
+//! | requests to the coordinator | `Request` |
+//! | replication, from primary to replica and back | [`Appends`], [`Chunk`], [`Digests`]; [`Confirms`] |
 //! | handing a partition over | `Usage` |
 //! | commands | [`ForwardBatch`], [`Forward`]; [`ReplyBatch`], [`Forwarded`]; `Fetch`, `NearCacheInvalidation` |
 //! | pub/sub and other events | `Interests`, `Events` |
@@ -40,7 +40,7 @@ use crate::{
     },
 };
 
-/// Who a node is and what its settings say: the first message on every stream, and repeated until it is a member.
+/// A node's identity and settings. It is the first message on every stream, and is repeated until the node is a member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
     pub cluster_name: String,
@@ -52,22 +52,22 @@ pub struct Hello {
     /// Preset of the failure detector, as the settings file spells it.
     pub environment: String,
     pub default_map: String,
-    /// Copies of each key, by the settings. The topology's number holds once there is one.
+    /// The replication factor in the sender's settings. Once a topology exists, its factor applies instead.
     pub factor: u32,
-    /// Partitions, by the settings.
+    /// The partition count in the sender's settings.
     pub partitions: u16,
     /// Empty when unknown.
     pub zone: String,
     /// The committed topology on the sender.
     pub topology: Option<(ClusterId, Epoch)>,
-    /// It wants to become a member.
+    /// The sender wants to become a member.
     pub joining: bool,
-    /// What the sender speaks; if it is a member, what all members speak.
+    /// The protocol versions that the sender supports or, if it is a member, that all members support.
     pub protocols: ProtocolRange,
-    /// What earlier generations left on its volume.
+    /// The state that earlier generations saved on the sender's volume.
     pub saved: SavedState,
-    /// How long the cluster of the topology has run, in milliseconds. 0: there is none, or an older program doesn't say
-    /// it (rule V4, two clusters of one name).
+    /// The age of the sender's cluster, in milliseconds. 0 if the sender has no topology, or runs an older version that
+    /// omits the field (rule V4, two clusters of one name).
     pub cluster_age: u64,
     /// The sender could answer commands in the last seconds.
     pub served_lately: bool,
@@ -76,17 +76,17 @@ pub struct Hello {
 /// Why a `Hello` can't be accepted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
-    /// A stable word, such as `EnvironmentMismatch`.
+    /// A stable reason code, such as `EnvironmentMismatch`.
     pub code: String,
     /// One sentence that names the fix.
     pub message: String,
 }
 
-/// What a member says about itself in every heartbeat, so that any member can report on all.
+/// A member's statistics. Every heartbeat carries them, so that any member can report on the whole cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemberReport {
     pub totals: Totals,
-    /// A snapshot is on its volume now.
+    /// Whether the member's volume currently has a snapshot.
     pub stored: bool,
     pub matched_rules: MatchedRules,
     pub miniatures: miniatures::Counts,
@@ -95,14 +95,14 @@ pub struct MemberReport {
 /// A bit for each key rule of the settings: whether it has matched a key.
 pub type MatchedRules = [u64; 4];
 
-/// What a member asks the coordinator for, again and again until the committed topology shows it.
+/// A change that a member requests from the coordinator. The member retries until the committed topology contains it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TopologyChange {
     /// Cordon, uncordon, leave or away.
     SetState(MemberName, MemberState),
     /// Remove a member that is down and will not return, or that has left.
     Forget(MemberName),
-    /// Ignored unless their generation is higher than the present one.
+    /// Change the live settings. Ignored unless their generation is higher than the current one.
     Settings(LiveSettings),
     /// A primary reports that a copy has confirmed every acknowledged write (rule W2, acknowledged writes).
     CopyInSync(CopyId),
@@ -116,17 +116,19 @@ pub struct Chunk {
     pub partition: Partition,
     /// A replica that knows a higher epoch ignores the message.
     pub epoch: PartitionEpoch,
-    /// The entries were read at this version. The copy must be exactly there.
+    /// The version at which the entries were read. The replica must be at exactly this version, unless the chunk starts
+    /// a full sync.
     pub at: Version,
     /// Entries with higher versions are in the primary's window of new entries.
     pub window_start: Version,
-    /// First position in hash order. 0 is the start: the copy empties the partition first.
+    /// First position in hash order. 0 starts a full sync, for which the replica empties the partition first.
     pub from: u64,
-    /// Where the next chunk starts; none: this was the last.
+    /// Where the next chunk starts, or `None` if this is the last chunk.
     pub next: Option<u64>,
-    /// Each with the version that the entry has.
+    /// The entries, each with its own version.
     pub entries: Vec<Record>,
-    /// Set if the only entry is a part of the large collection at `from`. Then `next` holds after its last piece.
+    /// Set if the only entry is a piece of the large collection at `from`. Then `next` applies only after the last
+    /// piece.
     pub piece: Option<Piece>,
 }
 
@@ -139,9 +141,10 @@ pub struct Digests {
     pub epoch: PartitionEpoch,
     /// As in [`Chunk`].
     pub at: Version,
-    /// First position in hash order. 0 is the start: the copy keeps its entries until they are found to differ.
+    /// First position in hash order. 0 starts a resync, in which the replica keeps its entries until they are found to
+    /// differ.
     pub from: u64,
-    /// One after the other.
+    /// Consecutive ranges, starting at `from`.
     pub ranges: Vec<RangeDigest>,
 }
 
@@ -152,7 +155,7 @@ pub struct Forward {
     pub id: u64,
     /// Counter of the sender's topology.
     pub epoch: u64,
-    /// How often it was forwarded.
+    /// The number of hops so far, including this one.
     pub hops: u8,
     pub partition: Partition,
     pub database: Database,
@@ -161,11 +164,11 @@ pub struct Forward {
     pub wants_near_cache: bool,
     /// Bytes of the reply that the sender has reserved (rule M1, long replies).
     pub reply_credit: u32,
-    /// Names the command. The same if it is sent again, with another id (rule R1, refills).
+    /// Identifies the command. Unchanged when the command is resent with a new `id` (rule R1, refills).
     pub request: u64,
-    /// Names the client's connection in the whole cluster, whose requests keep their order (rule X6, waiters).
+    /// The cluster-wide id of the client's connection, whose requests keep their order (rule X6, waiters).
     pub connection: u64,
-    /// Its reads don't count as uses: `CLIENT NO-TOUCH`.
+    /// `CLIENT NO-TOUCH`: the command's reads don't affect the eviction order.
     pub no_touch: bool,
 }
 
@@ -179,7 +182,7 @@ pub enum Forwarded {
         /// Milliseconds, from when the forward was sent, for which the near cache may keep the value. May be 0.
         near_cache_ms: u64,
     },
-    /// It was certainly not executed. Best sent again once the topology with this counter is known.
+    /// The command was certainly not executed. The sender should retry once it has the topology with this counter.
     NotExecuted(u64),
     /// The command was executed. Its reply has this many bytes, more than the reply credit, so the sender has to
     /// `Fetch` them.
@@ -188,18 +191,18 @@ pub enum Forwarded {
     Piece(Bytes),
 }
 
-/// Everything that one member sends to another.
+/// A message from one member to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
     /// The first message on a stream, and a request to join.
     Hello(Box<Hello>),
-    /// The answer: the receiver's own `Hello`.
+    /// The response to `Hello`: the responder's own `Hello`.
     Welcome(Box<Hello>),
-    /// The answer if the two can't be in one cluster.
+    /// The response to `Hello` if the two nodes can't be in one cluster.
     Refused(Refusal),
     /// The sender is alive.
     Heartbeat {
-        /// When it was sent, and by which process; the answer repeats it.
+        /// The send time, tagged with the sender's generation. `HeartbeatAck` echoes it.
         sent: u64,
         /// The highest topology that the sender has accepted.
         accepted: Epoch,
@@ -208,33 +211,35 @@ pub enum Message {
         /// Members whose heartbeats the sender does not receive (rule T10, failure detection).
         silent: Vec<MemberId>,
     },
-    /// The answer. `confirms`: the answerer's highest topology has the sender as running, which renews its lease (rule
-    /// W7, leases).
+    /// The response to `Heartbeat`. `confirms` is true if the responder's highest topology lists the heartbeat's sender
+    /// as running, which renews that member's lease (rule W7, leases).
     HeartbeatAck {
         sent: u64,
         confirms: bool,
     },
     /// Asks for the promise to accept no lower epoch (rule T1, two rounds).
     Prepare(Epoch),
-    /// The answer.
+    /// The response to `Prepare`.
     Promise {
         asked: Epoch,
-        /// Higher than `asked`: refused, because another proposer was promised more.
+        /// If this is higher than `asked`, the `Prepare` was rejected, because another proposer was promised a higher
+        /// epoch.
         promised: Epoch,
-        /// The highest topology that the sender has accepted. None: the receiver has accepted one that is as high.
+        /// The highest topology that the sender has accepted, or `None` if the receiver has accepted one that is at
+        /// least as high.
         accepted: Option<Arc<Topology>>,
     },
     /// Asks to accept this topology (rule T2, commits).
     Propose(Arc<Topology>),
-    /// As `Propose`, to a member that has committed the topology before it.
+    /// A `Propose` as a delta, for a member that has committed the preceding topology.
     ProposeChange(Box<Difference>),
-    /// The answer.
+    /// The response to `Propose` or `ProposeChange`.
     Accepted {
-        /// The proposal's.
+        /// The epoch of the proposal.
         epoch: Epoch,
-        /// The same if it was accepted; higher if it was refused.
+        /// Equal to `epoch` if the proposal was accepted, and higher if it was rejected.
         promised: Epoch,
-        /// Last versions of the partitions that the proposal takes from the sender.
+        /// The last version of each partition whose primary role the proposal takes from the sender.
         handed_over: Vec<(Partition, Version)>,
     },
     /// Enough members have accepted the topology.
@@ -243,21 +248,21 @@ pub enum Message {
         /// New primaries serve once they have these versions.
         handed_over: Vec<(Partition, Version)>,
     },
-    /// As `Committed`, for a topology that was proposed to the receiver.
+    /// A `Committed` without the topology, for a receiver that already has it from the proposal.
     Commit {
         epoch: Epoch,
         handed_over: Vec<(Partition, Version)>,
     },
     /// Asks for the committed topology.
     TopologyWanted,
-    /// To the coordinator.
+    /// Asks the coordinator for a topology change.
     Request(TopologyChange),
     Appends(Appends),
     Chunk(Chunk),
     Digests(Digests),
     Confirms(Confirms),
-    /// From a former primary to its successor. It is sent once, because a loss only costs misses (rule W13, usage
-    /// follows the primary).
+    /// Access statistics, from a former primary to its successor. They are never resent, because a loss only costs
+    /// misses (rule W13, usage follows the primary).
     Usage {
         partition: Partition,
         buckets: Vec<BucketUsage>,
@@ -265,14 +270,14 @@ pub enum Message {
     ForwardBatch(ForwardBatch),
     Replies(ReplyBatch),
     Forward(Forward),
-    /// The answer to the forward with this id.
+    /// The outcome of the forward with this id.
     Forwarded {
         id: u64,
         outcome: Forwarded,
     },
-    /// Asks for the next bytes of a buffered reply. 0: it is not needed any more.
+    /// Requests the next `bytes` of a buffered reply. With 0, the rest of the reply is discarded.
     Fetch {
-        /// Of the forward.
+        /// The id of the forward.
         id: u64,
         bytes: u64,
     },
@@ -280,7 +285,7 @@ pub enum Message {
     /// (rule C4, near cache).
     NearCacheInvalidation {
         partition: Partition,
-        /// None: all keys.
+        /// `None` stands for all keys of the partition.
         key: Option<Bytes>,
     },
     Interests(InterestUpdate),
@@ -314,8 +319,8 @@ impl Message {
         }
     }
 
-    /// Its approximate size in a frame. Keys and values are counted, topologies are estimated, everything else is
-    /// small.
+    /// Returns the message's approximate size in a frame, in bytes. Keys and values are counted, topologies are
+    /// estimated, and everything else is small.
     pub fn weight(&self) -> usize {
         const FIXED: usize = 48;
         let op = |op: &Op| FIXED + op.size();

@@ -10,7 +10,7 @@ pub struct RequestId {
     pub connection: u64,
     /// Number of the request on its connection.
     pub request: u64,
-    /// For a request that was split over partitions.
+    /// Distinguishes the parts of a request that was split over partitions.
     pub part: u32,
 }
 
@@ -27,17 +27,17 @@ pub enum Origin {
         name: MemberName,
         /// The id of the forwarded request.
         id: u64,
-        /// How often the command was forwarded.
+        /// The number of hops that the command has taken.
         hops: u8,
         /// The member asks whether it may keep the value in its near cache.
         wants_near_cache: bool,
-        /// The member's reply credit: the bytes of the reply that it can accept at once, or `WHOLE_REPLY`.
+        /// The member's reply credit: the bytes of the reply that it accepts without a `Fetch`, or `WHOLE_REPLY`.
         reply_credit: u32,
         /// Identifies the command. Unchanged when the command is resent.
         request: u64,
-        /// Names the client's connection.
+        /// The cluster-wide id of the client's connection.
         connection: u64,
-        /// The connection's reads don't count as uses (`CLIENT NO-TOUCH`).
+        /// The connection's reads don't affect the eviction order (`CLIENT NO-TOUCH`).
         no_touch: bool,
     },
 }

@@ -1,7 +1,7 @@
-//! This member's part in every partition, and the one account of their memory.
+//! This member's copies of all partitions, and their shared memory accounting.
 //!
-//! Each partition has a lock of its own. What a change adds or frees is charged with the [`Account`]; a primary that
-//! would pass the budget evicts first (rule W4, expiry and eviction): see [`eviction`]. Copies never evict by
+//! Each partition has its own lock. The bytes that a change adds or frees are charged to the [`Account`]. A primary
+//! that would exceed the budget evicts first (rule W4, expiry and eviction): see [`eviction`]. Replicas never evict by
 //! themselves: they ask their primary.
 
 pub(crate) mod eviction;
@@ -39,32 +39,32 @@ use crate::{
     topology::Topology,
 };
 
-/// Partitions that one tick searches for expired entries, and entries removed from each at most.
+/// The number of partitions that one tick searches for expired entries, and the maximum number of entries per batch.
 const SWEPT_PARTITIONS: usize = 16;
 const EXPIRED_BATCH: usize = 64;
-/// The same for entries that were invalidated with their prefix: these may be many at once.
+/// Batch size for entries that were invalidated by prefix. It is larger, because one command may invalidate many.
 const INVALIDATED_BATCH: usize = 256;
-/// Bytes of names of expired fields that a batch removes: some hundred fields.
+/// Limits a batch of expired fields by the bytes of their names: a few hundred fields.
 const EXPIRED_FIELDS_BATCH: usize = 4 << 10;
-/// How many such batches one partition may have in a tick if it had more to remove than others.
+/// Maximum batches per tick for the one partition that has a backlog of expired entries.
 const BATCHES_IF_BEHIND: usize = 16;
-/// Part of the budget that the logs of all partitions may take, and at least this many bytes.
+/// The logs of all partitions may together take `max_memory` divided by this, and at least `MIN_LOGS_BYTES`.
 const LOGS_SHARE: u64 = 16;
 const MIN_LOGS_BYTES: usize = 4 << 20;
-/// What each of them may take when that is used up.
+/// The limit of each partition's log while the logs together exceed their share.
 const MIN_LOG_BYTES: usize = 64 << 10;
 /// Fewer bytes don't count as growth: the next write evicts about as much beyond its own needs.
 const MIN_GROWTH: usize = 16 << 10;
-/// After this many entries, a tick counts no further partitions for new quotas, and looks for no further victims.
+/// After this many entries, a tick stops counting partitions for new quotas, and stops searching for entries to evict.
 pub(crate) const MAX_ENTRIES_PER_TICK: usize = 20_000;
 
 pub(crate) struct Partitions {
     replicas: Box<[Mutex<Replica>]>,
-    /// Map of the commands that name none, such as `GET`.
+    /// The map for commands that don't name a map, such as `GET`.
     pub(crate) default_map: Bytes,
     pub(crate) protection: Protection,
     pub(crate) events: Arc<Events>,
-    /// Where the keys of that map are in the hash order.
+    /// Computes the position of the default map's keys in the hash order.
     order: HashOrder,
     account: Account,
     /// `max_memory`; the budget may be less for a while.
@@ -75,7 +75,7 @@ pub(crate) struct Partitions {
     /// Locked after `miniatures` and before a partition.
     key_statistics: Mutex<KeyStatistics>,
     expiry: ExpiryState,
-    /// Entries that were dropped all at once. The server frees them in small steps.
+    /// Entries that were dropped in bulk. The server frees them in small steps.
     discarded: Mutex<Vec<Discarded>>,
     /// Bytes that the logs of all partitions took at the last tick.
     log_bytes: AtomicUsize,
@@ -85,7 +85,7 @@ pub(crate) struct Partitions {
     pub(crate) uncommitted: Arc<AtomicUsize>,
 }
 
-/// Adds up the bytes of several changes, and charges them when it is dropped: all threads share the account.
+/// Sums the bytes of several changes, and charges them once on drop, because all threads contend for the account.
 pub(crate) struct DeferredCharge<'a> {
     partitions: &'a Partitions,
     bytes: i64,
@@ -118,9 +118,9 @@ pub(crate) struct PrimaryLoad {
 
 #[derive(Default)]
 struct ExpiryState {
-    /// Where the next search for expired entries starts.
+    /// The partition at which the next search for expired entries starts.
     next: AtomicU64,
-    /// A partition that had more of them than one batch.
+    /// A partition that had more expired entries than its batches could remove.
     behind: Mutex<Option<usize>>,
     /// Entries that expired since the start.
     expired: AtomicU64,
@@ -157,7 +157,7 @@ impl Partitions {
         self.replicas[partition.index()].lock()
     }
 
-    /// For partition numbers that come from another member: one that doesn't exist here is `None`.
+    /// Returns `None` if the partition doesn't exist. Use this for partition numbers from other members.
     pub(crate) fn get(&self, partition: Partition) -> Option<&Mutex<Replica>> {
         self.replicas.get(partition.index())
     }
@@ -169,22 +169,22 @@ impl Partitions {
 
     // ---- lookups
 
-    /// Where the first argument is, if that is a key of the default map.
+    /// Returns the lookup hint for the command's first argument, if that is a key of the default map.
     pub(crate) fn hint_for(&self, command: &Command, database: Database, args: &Args<'_>) -> Option<LookupHint> {
         let key = command.key_of_default_map(args).filter(|_| database.is_default());
         key.map(|key| self.hint(key))
     }
 
-    /// Where a key of the default map is in the hash order.
+    /// Returns the position of a key of the default map in the hash order.
     #[inline]
     pub(crate) fn hint(&self, key: &[u8]) -> LookupHint {
         LookupHint::new(self.order.position(key))
     }
 
-    /// Asks the processor to load what the lookups of these keys will read. The first pass loads the hash table's
-    /// lists, the second the entries, so that memory serves many lookups at a time instead of one after the other.
+    /// Prefetches into the CPU cache what the lookups of these keys will read. The first pass loads the hash buckets
+    /// and the second the entries, so that the CPU cache misses of many lookups overlap.
     ///
-    /// `key_of` finds an item's partition and hint; the hint is updated with the entry's place.
+    /// `key_of` returns an item's partition and hint. The hint is updated with the entry's position.
     pub(crate) fn prefetch<T>(&self, items: &mut [T], key_of: impl Fn(&mut T) -> Option<(Partition, &mut LookupHint)>) {
         for (partition, hint) in items.iter_mut().filter_map(&key_of) {
             if let Some(replica) = self.get(partition) {
@@ -218,7 +218,8 @@ impl Partitions {
         self.max_bytes.load(Ordering::Relaxed)
     }
 
-    /// Changes `max_memory`. The budget falls with it at once, and rises only by [`Partitions::set_budget`].
+    /// Changes `max_memory`. A lower value cuts the budget immediately. The budget rises only through
+    /// [`Partitions::set_budget`].
     pub(crate) fn set_max_bytes(&self, bytes: u64) {
         self.max_bytes.store(bytes, Ordering::Relaxed);
         self.set_budget(self.budget());
@@ -234,7 +235,8 @@ impl Partitions {
         self.account.excess() > self.account.budget() / 64
     }
 
-    /// To be called in each tick, with the bytes of all logs.
+    /// Records the bytes of all logs, and resets the growth counter if memory is within its limits. Call it in each
+    /// tick.
     pub(crate) fn set_log_bytes(&self, bytes: usize) {
         self.log_bytes.store(bytes, Ordering::Relaxed);
         if bytes <= self.max_log_bytes() && !self.far_over_budget() {
@@ -242,7 +244,7 @@ impl Partitions {
         }
     }
 
-    /// A command has stored this many bytes, for which nothing was evicted in advance.
+    /// Records that a command has stored this many bytes without evicting for them in advance.
     pub(crate) fn count_growth(&self, bytes: usize) {
         if bytes > MIN_GROWTH {
             self.growth.fetch_add(bytes, Ordering::Relaxed);
@@ -263,7 +265,8 @@ impl Partitions {
         self.log_bytes.load(Ordering::Relaxed)
     }
 
-    /// Bytes that the log of one partition may take now. If all together take much, each gets only a little.
+    /// Returns the current limit of one partition's log, in bytes. It is much lower while the logs together exceed
+    /// their share.
     pub(crate) fn log_limit(&self) -> usize {
         let most = self.max_log_bytes();
         if self.log_bytes() > most { MIN_LOG_BYTES } else { MAX_LOG_BYTES.min(most / 2) }
@@ -290,13 +293,14 @@ impl Partitions {
         }
     }
 
+    /// Moves the entries that were dropped in bulk to `effects`, for the server to free.
     pub(crate) fn take_discarded(&self, effects: &mut Effects) {
         effects.discarded.append(&mut self.discarded.lock());
     }
 
-    /// Removes expired and invalidated entries (rule W4, expiry and eviction): some from each of a few partitions, and
-    /// many from one that had more than that. Otherwise the keys of one hash tag would expire faster than they are
-    /// removed.
+    /// Removes expired and invalidated entries (rule W4, expiry and eviction): one batch from each of a few partitions,
+    /// and several batches from a partition with a backlog. Otherwise the keys of one hash tag would expire faster than
+    /// they are removed.
     pub(crate) fn remove_expired(&self, clock: Clock, outboxes: &Outboxes, effects: &mut Effects) {
         let first = self.expiry.next.fetch_add(SWEPT_PARTITIONS as u64, Ordering::Relaxed) as usize;
         let in_turn = (first..first + SWEPT_PARTITIONS.min(self.replicas.len())).map(|number| (number, 1));
@@ -323,7 +327,7 @@ impl Partitions {
         }
     }
 
-    /// Returns how many were removed.
+    /// Removes one batch of expired and invalidated entries, and returns their number.
     fn remove_batch(&self, replica: &mut Replica, clock: Clock) -> usize {
         let rules = self.protection.rules();
         let is_kept = |map: &[u8], key: &[u8], deadline| clock.now < rules.stale_until(map, key, deadline);
@@ -340,7 +344,8 @@ impl Partitions {
         expired.len()
     }
 
-    /// Returns for how many entries of a batch this counts.
+    /// Removes one batch of expired fields. Returns the cost as a number of entries, which is a whole batch if the byte
+    /// limit was reached.
     fn remove_expired_fields(&self, replica: &mut Replica, clock: Clock) -> usize {
         let changes = replica.store.expired_fields(clock.now, EXPIRED_BATCH, EXPIRED_FIELDS_BATCH);
         if changes.is_empty() {
@@ -406,7 +411,7 @@ impl Partitions {
         self.key_statistics.lock().evicted_ages()
     }
 
-    /// The partitions whose primary is here, locked one after the other.
+    /// Yields the partitions of which this member is the primary, locking each in turn.
     fn primaries(&self) -> impl Iterator<Item = MutexGuard<'_, Replica>> {
         self.replicas.iter().map(Mutex::lock).filter(|replica| replica.is_primary())
     }

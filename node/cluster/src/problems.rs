@@ -139,8 +139,8 @@ pub(crate) fn lost_members(
     topology.members.iter().filter(is_lost).map(report).collect()
 }
 
-/// Peers in the settings whose port is not their peer port. They are reached anyway as long as other members know them,
-/// but a cluster with such settings would never start.
+/// Reports configured peers whose port is not their peer port. They are still reached as long as other members know
+/// them, but a cluster with such settings would never start.
 pub(crate) fn misdirected_peers(shared: &Shared, control: &Control) -> Vec<Problem> {
     let mut known: BTreeMap<MemberName, (u16, u16)> = BTreeMap::new();
     let hellos = control.handshakes.hellos().iter();

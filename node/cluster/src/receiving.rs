@@ -19,7 +19,7 @@ const GROUP: usize = 32;
 /// Limits the first allocation for the replies that one message of confirmations releases.
 const MAX_EXPECTED_REPLIES: usize = 512;
 
-/// Whole appends, and the changes of all of them in their order.
+/// Decoded appends, and all their changes in order.
 #[derive(Default)]
 struct Group<'a> {
     appends: SmallVec<[Append; GROUP]>,
@@ -45,7 +45,7 @@ impl<'a> Group<'a> {
         }
     }
 
-    /// Loads the hash table's lists and then the entries, as
+    /// Prefetches the hash buckets and then the entries, as
     /// [`Partitions::prefetch`](crate::partitions::Partitions::prefetch) does, but with one lock for all changes of a
     /// partition.
     fn prefetch(&mut self, cx: &CallContext<'_>) {
@@ -74,7 +74,7 @@ impl<'a> Group<'a> {
         });
     }
 
-    /// Returns whether the primary is to be answered.
+    /// Applies the appends. Returns whether a confirmation for the primary was queued.
     fn apply(&mut self, from: &MemberName, send_queue: &SendQueue, cx: &mut CallContext<'_>) -> bool {
         let partitions = &cx.shared.partitions;
         let mut has_new_confirms = false;
@@ -118,7 +118,7 @@ pub(crate) fn receive_appends(from: &MemberName, appends: &Appends, cx: &mut Cal
 }
 
 /// Releases the replies that have waited for these confirmations, and calls `on_log_capacity` for each partition.
-/// Returns the remaining confirmations if that has taken long (rule M3, short work).
+/// Returns the remaining confirmations if the time slice is used up (rule M3, short work).
 pub(crate) fn receive_confirms(
     from: &MemberName,
     member: MemberId,

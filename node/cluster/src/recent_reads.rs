@@ -13,7 +13,7 @@ pub(crate) struct Reads {
     pub(crate) misses: u64,
 }
 
-/// The counters at the last whole minutes, the oldest first.
+/// Samples of the counters, one per minute, oldest first.
 #[derive(Default)]
 pub(crate) struct RecentReads {
     readings: VecDeque<Reads>,
@@ -31,7 +31,7 @@ impl RecentReads {
         self.readings.push_back(total);
     }
 
-    /// The part of `total` that is newer than the oldest reading.
+    /// Returns the increase from the oldest sample to `total`.
     pub(crate) fn of(&self, total: Reads) -> Reads {
         let start = self.readings.front().copied().unwrap_or_default();
         Reads { hits: total.hits.saturating_sub(start.hits), misses: total.misses.saturating_sub(start.misses) }

@@ -11,14 +11,14 @@ use crate::{
     replica::{CHUNK_BYTES, FrameLimit, Outgoing},
 };
 
-/// Messages for a peer, of about `max_bytes`; empty: nothing now. Live changes, commands and everything else go before
-/// existing entries, of which there is one chunk at most: entries that nobody read lately may be slow to read, and the
-/// sender can let others have the core between two chunks.
+/// Takes about `max_bytes` of messages for a peer, or none if nothing is ready. Live changes, commands and all other
+/// messages take priority over full syncs, which get at most one chunk per call: cold entries may be slow to read, and
+/// the sender can yield the core between two chunks.
 pub(crate) fn take_messages(shared: &Shared, peer: &MemberName, max_bytes: usize, clock: Clock) -> Vec<Message> {
     let partitions = &shared.partitions;
     let outbox = shared.outboxes.outbox(peer);
     let changes_first = outbox.changes_first();
-    // Events get half of a frame at most, so that a flood of them holds up nothing else (rule E5, queues of events).
+    // Events get half of a frame at most, so that a flood of them delays no other messages (rule E5, queues of events).
     let events = partitions.events.take_messages(peer, max_bytes / 2, &shared.view);
     let mut bytes: usize = events.iter().map(Message::weight).sum();
     let max_bytes = max_bytes.max(bytes + max_bytes / 2);

@@ -32,7 +32,7 @@ pub(crate) struct Windows {
     /// The start of the open window.
     open: Option<Reading>,
     next_try: Millis,
-    /// The oldest first, each with its end.
+    /// The closed windows with their end times, oldest first.
     closed: VecDeque<(SizingWindow, Millis)>,
     /// Readings at least one window apart, oldest first. CPU usage is measured even without reads.
     cpu_readings: VecDeque<Reading>,
@@ -49,7 +49,7 @@ struct Reading {
 }
 
 impl Reading {
-    /// None until all members simulate the same sizes, for this many members.
+    /// Returns `None` until all members simulate the same sizes, based on the current member count.
     fn of(members: &[MemberReport], at: Millis) -> Option<Self> {
         let scale = members.first()?.miniatures.scale;
         let agree = scale.nodes as usize == members.len() && members.iter().all(|it| it.miniatures.scale == scale);
@@ -68,7 +68,8 @@ impl Reading {
         })
     }
 
-    /// The misses at another size are the real ones plus the difference between two miniatures.
+    /// Computes the window from `start` to this reading. The misses at another size are the real misses plus the
+    /// difference between the miniatures of that size and of the current size.
     fn since(&self, start: &Self) -> SizingWindow {
         let misses = self.misses.wrapping_sub(start.misses);
         let reads = self.hits.wrapping_sub(start.hits).wrapping_add(misses);
@@ -79,7 +80,7 @@ impl Reading {
             misses: misses.saturating_add(simulated(size)).saturating_sub(simulated(PRESENT)).min(reads),
             variance: self.miniatures.variances[size].wrapping_sub(start.miniatures.variances[size]),
         };
-        // Of equal sizes, the present one has the real misses.
+        // If several sizes are equal, keep the current one, which has the real misses.
         let is_new = |size: &usize| *size == PRESENT || nodes[*size] != nodes[PRESENT];
         let mut curve: Vec<CurvePoint> = (0..SIZES).filter(is_new).map(point).collect();
         curve.dedup_by_key(|point| point.nodes);
@@ -112,7 +113,8 @@ impl Windows {
         now >= self.next_try && self.open.is_none_or(|start| now >= start.at + self.settings.window)
     }
 
-    /// `members`: the reports of all members, if they are known.
+    /// Samples the counters, and closes the open window if it has enough reads. `members` has the reports of all
+    /// members, or is `None` if any is missing.
     pub(crate) fn observe(&mut self, members: Option<&[MemberReport]>, now: Millis) {
         self.next_try = now + RETRY_INTERVAL;
         let Some(reading) = members.and_then(|members| Reading::of(members, now)) else { return };
@@ -135,7 +137,7 @@ impl Windows {
         self.open = Some(reading);
     }
 
-    /// The mean CPU usage of all members together. None until enough time has passed with this topology.
+    /// The mean CPU usage of all members together. `None` until enough time has passed with this topology.
     pub(crate) fn cpu_millicores(&self) -> Option<u64> {
         let first = self.cpu_readings.front()?;
         let last = self.cpu_readings.get(CPU_WINDOWS)?;

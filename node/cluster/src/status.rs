@@ -16,13 +16,13 @@ use crate::{
 
 /// How long a member without a lease stays ready, in milliseconds (rule O10, readiness).
 const READY_WITHOUT_LEASE: u64 = 10_000;
-/// In this time a node connects to all others.
+/// How long after its start a node may still be connecting to the others.
 const NEW_FOR: Duration = Duration::from_secs(10);
 
-/// Work that waits on a member.
+/// A member's pending work.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Backlog {
-    /// Accounted bytes of its entries.
+    /// Accounted bytes of the member's entries.
     pub bytes: u64,
     /// Commands without a reply: forwarded, queued, or waiting for copies.
     pub requests: usize,
@@ -37,13 +37,13 @@ pub struct ProcessUsage {
     pub connections: u64,
     /// Connections to the peer port that had no certificate of this cluster.
     pub rejected_callers: u64,
-    /// Of all threads, in user and kernel mode.
+    /// CPU time of all threads, in user and kernel mode.
     pub cpu_time: Duration,
     /// Commands that were refused because a value was too large.
     pub oversized_values: u64,
 }
 
-/// Whether clients should be sent here, or why not (rule O10, readiness).
+/// Checks whether clients should be sent here. The error says why not (rule O10, readiness).
 pub(crate) fn ready(shared: &Shared, control: &Control, clock: Clock) -> Result<(), String> {
     if control.departure.has_begun() {
         return Err("the node is leaving the cluster".to_owned());
@@ -106,12 +106,12 @@ fn why_not_a_member(shared: &Shared, control: &Control, clock: Clock) -> String 
     }
 }
 
-/// Open connections of clients, of this member and those that it reaches.
+/// The open client connections of this member, and of the active members that it reaches.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientConnections {
     /// On this member.
     pub own: u64,
-    /// The connection count and start time of each other member.
+    /// For each other member, its connection count and when this member first heard from its current generation.
     pub others: Vec<(u64, Millis)>,
 }
 
@@ -158,7 +158,8 @@ pub(crate) fn status(own: &MemberReport, shared: &Shared, control: &Control, clo
     reply
 }
 
-/// The reports of all members, from their last heartbeats. None if a member's present run was not heard yet.
+/// Returns the reports of all members, from their last heartbeats. `None` until every member's current generation has
+/// been heard from.
 pub(crate) fn reports_of_all(own: &MemberReport, shared: &Shared, control: &Control) -> Option<Vec<MemberReport>> {
     with_other_members(own, shared.view.routing().topology.as_ref()?, shared, control)
 }
@@ -214,7 +215,8 @@ impl ClusterView<'_> {
         }
     }
 
-    /// Whether the primary is heard, and would therefore have a lease. This member knows its own.
+    /// Whether the partition's primary is reachable, and so presumably has a lease. This member checks its own lease
+    /// directly.
     fn is_served(&self, partition: &Assignment) -> bool {
         partition.primary().and_then(|id| self.topology.member(id)).is_some_and(|primary| {
             let is_own = primary.name == self.shared.config.identity.name;
@@ -260,7 +262,7 @@ impl ClusterView<'_> {
     }
 }
 
-/// The admin service's topology: who owns which partition.
+/// Returns each partition's owners for the admin service.
 pub(crate) fn owners(topology: &Topology) -> admin::TopologyReply {
     let index = |id| topology.members.iter().position(|member| member.id == id).unwrap_or_default() as u32;
     let is_known = |id| topology.member(id).is_some();

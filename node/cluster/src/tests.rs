@@ -33,14 +33,14 @@ use crate::{
 
 const PARTITIONS: u16 = 16;
 
-/// Nodes with streams between them that carry everything at once.
+/// Nodes connected by streams that deliver every message immediately.
 struct Net {
     nodes: Vec<(Node, MemberName, Generation)>,
     cut: BTreeSet<(usize, usize)>,
     clock: Clock,
 }
 
-/// What both streams to a peer would send next.
+/// Takes the next messages of both streams to a peer.
 fn take_all(sender: &Node, to: &MemberName, max_bytes: usize, clock: Clock) -> Vec<Message> {
     let mut messages = sender.peers().take_control_messages(to);
     messages.extend(sender.peers().take_messages(to, max_bytes, clock));
@@ -113,7 +113,7 @@ impl Net {
         carried
     }
 
-    /// A node's process ends, and a new one begins in its place.
+    /// Restarts a node with a new generation.
     fn restart(&mut self, number: usize) {
         let (old, name, generation) = &self.nodes[number];
         let name = name.clone();
@@ -139,7 +139,7 @@ impl Net {
         }
     }
 
-    /// A partition of which one node is primary and another holds the copy.
+    /// Finds a partition with this primary and this replica.
     fn held_by(&self, primary: usize, copy: usize) -> Partition {
         let routing = self.nodes[primary].0.routing();
         let topology = routing.topology.as_ref().expect("a topology");
@@ -156,7 +156,7 @@ impl Net {
         self.call(through, partition, &["SET", "key", "value"])
     }
 
-    /// A command for a partition through a node, and its answer.
+    /// Submits a command for a partition through a node, and waits for the reply.
     fn call(&mut self, through: usize, partition: Partition, args: &[&str]) -> Reply {
         let args: Vec<Bytes> = args.iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
         let request_id = RequestId { connection: 1, request: 0, part: 0 };
@@ -175,7 +175,7 @@ impl Net {
         }
     }
 
-    /// Who answers for a partition now.
+    /// Returns the nodes that serve a partition now.
     fn serving(&self, partition: Partition) -> Vec<&MemberName> {
         self.nodes
             .iter()
@@ -257,7 +257,8 @@ fn a_member_that_all_lost_answers_no_more_before_its_successors_do() {
     let mut net = Net::new(3, MemberQuorum::Auto);
     let all = || (0..PARTITIONS).map(Partition);
     net.until("whole", |net| all().all(|partition| net.serving(partition).len() == 1));
-    // The coordinator loses the last member first. As long as the second one hears and confirms it, it continues.
+    // The coordinator loses contact with the last member first. That member keeps serving while the second member
+    // confirms its heartbeats.
     net.cut(0, 2);
     let lost = net.nodes[2].1.clone();
     let generation = net.nodes[2].2;
@@ -282,7 +283,7 @@ fn a_member_that_all_lost_answers_no_more_before_its_successors_do() {
             answered_after |= net.clock.now > lost_at && serving.first() == Some(&&lost);
         }
     }
-    // Else this shows nothing: it had a lease when nobody heard it any more.
+    // The test is only meaningful if the member still had a lease after it was cut off from all others.
     assert!(answered_after);
 }
 
@@ -293,7 +294,8 @@ fn copies_that_cannot_be_reached_in_one_direction_are_named() {
     let c = net.nodes[2].1.clone();
     let short = |net: &Net| net.nodes[1].0.reports().status(net.clock).partitions_short_of_copies;
     net.until("whole", |net| short(net) == 0);
-    // The last member still reaches the first, so it is not down; but copies of the first one's partitions starve.
+    // The last member still reaches the first, so it is not down, but its replicas of the first member's partitions
+    // receive nothing.
     net.cut.insert((0, 2));
     net.nodes[0].0.peers().stream_down(&c, net.clock, &mut Effects::default());
     assert_eq!(net.set(0, net.held_by(0, 2)), Reply::OK);
@@ -303,7 +305,7 @@ fn copies_that_cannot_be_reached_in_one_direction_are_named() {
     let expected = format!("{a} has no connection to that node");
     assert!(problems.len() == 1 && problems[0].subject == c.as_str(), "{problems:?}");
     assert!(problems[0].message.contains(&expected), "{problems:?}");
-    // The way is open again.
+    // The link is restored.
     net.cut.clear();
     net.nodes[0].0.peers().stream_up(&c, net.clock, &mut Effects::default());
     net.until("whole", |net| short(net) == 0 && net.nodes[0].0.reports().stalled_copies(net.clock).is_empty());

@@ -1,8 +1,7 @@
-//! What strangers can send, as functions that take any bytes. None of them may panic, hang, or take much more memory
-//! than the input has.
+//! Fuzz targets for untrusted input. Each accepts arbitrary bytes, and must not panic, hang, or use much more memory
+//! than the size of its input.
 //!
-//! `make fuzz` runs them under libFuzzer. The test `fuzz_inputs` runs them on the kept inputs and on random changes of
-//! these.
+//! `make fuzz` runs them under libFuzzer. The test `fuzz_inputs` runs them on the corpus and on random mutations of it.
 
 use std::{
     fs,
@@ -49,10 +48,10 @@ use mizuya_wire::{
 use prost::Message;
 use tokio::{net::TcpListener, runtime::Runtime};
 
-/// Takes any bytes.
+/// A fuzz target, which accepts arbitrary bytes.
 type Target = fn(&[u8]);
 
-/// Their names are those of the folders with kept inputs.
+/// The fuzz targets, each with the name of its corpus in `fuzz/corpus`.
 pub const TARGETS: [(&str, Target); 7] = [
     ("commands", commands),
     ("connections", connections),
@@ -127,19 +126,19 @@ fn execute_scan(args: &Args<'_>, store: &mut Store, context: &Context<'_>) {
     }
 }
 
-/// What a client sends to a node with users and TLS. The user `default` has the password `one`.
+/// Sends the input as a client to a node with users and TLS. The user `default` has the password `one`.
 pub fn connections(data: &[u8]) {
     static COUNT: AtomicU32 = AtomicU32::new(0);
-    // Another address each time, because the kernel remembers closed connections for a minute.
+    // Uses another address each time, because closed connections stay in `TIME_WAIT` for a minute.
     let host = Ipv4Addr::from_bits(Ipv4Addr::LOCALHOST.to_bits() + COUNT.fetch_add(1, Ordering::Relaxed) % 60_000);
     let mut client = TcpStream::connect((host, port_of_node())).expect("a connection");
-    // The node may close it first.
+    // The node may close the connection first.
     let _ = client.write_all(data);
     let _ = client.shutdown(Shutdown::Write);
     let _ = client.read_to_end(&mut Vec::new());
 }
 
-/// Starts that node at the first call.
+/// Returns the client port of the node that `connections` uses. The first call starts the node.
 pub fn port_of_node() -> u16 {
     static NODE: LazyLock<(u16, Server, Runtime)> = LazyLock::new(start_node);
     NODE.0
@@ -172,7 +171,7 @@ fn start_node() -> (u16, Server, Runtime) {
     (port, server, runtime)
 }
 
-/// Gossip, after its decryption. Each datagram has its length in front.
+/// The input is decrypted gossip datagrams, each prefixed with its length.
 pub fn datagrams(data: &[u8]) {
     let setup = Setup {
         name: MemberName::from("a"),
@@ -196,7 +195,7 @@ pub fn datagrams(data: &[u8]) {
     }
 }
 
-/// What a member sends on a stream, after TLS.
+/// The input is a frame of a peer stream, after TLS decryption.
 pub fn frames(data: &[u8]) {
     let Ok(frame) = Frame::decode(data) else { return };
     for message in frame.messages {
@@ -211,7 +210,7 @@ pub fn frames(data: &[u8]) {
     }
 }
 
-/// A Lua script, and after a zero byte its argument. Its commands are answered with their own arguments.
+/// The input is a Lua script, a zero byte and the script's argument. `redis.call` echoes its arguments.
 pub fn scripts(data: &[u8]) {
     let mut parts = data.splitn(2, |byte| *byte == 0);
     let text = parts.next().unwrap_or_default();
@@ -233,7 +232,7 @@ pub fn settings(data: &[u8]) {
     }
 }
 
-/// The sections of a snapshot: for each its kind, the length of its body, and the body. Their checksums are right.
+/// The input is the sections of a snapshot, each as kind, body length and body. The target adds valid checksums.
 pub fn snapshots(data: &[u8]) {
     const CRC: Crc<u32> = Crc::<u32>::new(&CRC_32_ISCSI);
     let mut reader = snapshot::Reader::new(NOW);

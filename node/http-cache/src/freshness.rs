@@ -224,14 +224,14 @@ impl Freshness {
     }
 }
 
-/// Whether the origin has said how long a response is fresh.
+/// Whether the response has an explicit freshness lifetime.
 fn states_lifetime(response: &HeaderMap) -> bool {
     response.contains_key(header::EXPIRES)
         || ["max-age", "s-maxage"].iter().any(|name| has_directive(response, name))
         || has_pragma_no_cache(response)
 }
 
-/// Whether a request accepts no response that the origin has sent before the request arrived.
+/// Whether a request demands revalidation by the origin: `no-cache`, `max-age=0` or `Pragma: no-cache`.
 pub(crate) fn demands_revalidation(request: &HeaderMap) -> bool {
     has_directive(request, "no-cache") || seconds(request, "max-age") == Some(0) || has_pragma_no_cache(request)
 }

@@ -43,13 +43,16 @@ struct LoadState {
     running: usize,
     /// The fraction of the limit that is currently in effect.
     accepts: f64,
+    /// When the effective limit was last halved.
     halved: Option<Instant>,
+    /// Optional requests are paused until this time, after an overload.
     rests_until: Option<Instant>,
     /// The estimated p99 of the time until a response begins.
     latency: LatencyEstimate,
 }
 
 impl LoadState {
+    /// Returns this node's current number of slots: its share of the effective limit.
     fn places(&self, nodes: usize) -> usize {
         let Some(limit) = self.limit else { return usize::MAX };
         (f64::from(limit) / nodes.max(1) as f64 * self.accepts).ceil() as usize

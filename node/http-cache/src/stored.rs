@@ -43,7 +43,7 @@ pub(crate) struct Variants {
 }
 
 impl Stored {
-    /// None: the value has an unknown format, and counts as a miss.
+    /// Returns `None` if the value has an unknown format, which counts as a miss.
     pub(crate) fn decode(bytes: &Bytes) -> Option<Self> {
         let [FORMAT_VERSION, json @ ..] = &bytes[..] else { return None };
         serde_json::from_slice(json).ok()

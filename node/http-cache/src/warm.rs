@@ -22,6 +22,7 @@ pub(crate) const PURPOSE: HeaderName = HeaderName::from_static("sec-purpose");
 pub(crate) const PREFETCH: &str = "prefetch";
 /// Maximum number of queued announcements. Further ones are dropped, and the other cache fills those on demand.
 const MOST_WAITING: usize = 1000;
+/// Maximum number of concurrent prefetch requests per cache.
 const AT_ONCE: usize = 4;
 
 pub(crate) struct OtherCache {
@@ -29,6 +30,7 @@ pub(crate) struct OtherCache {
     origin: Origin,
     waiting: Arc<Semaphore>,
     running: Semaphore,
+    /// Whether the last request failed, so that an outage is logged only once.
     fails: AtomicBool,
 }
 

@@ -1,5 +1,6 @@
-//! Tells every node which loaded tables are refused, and up to which reading of its own clock all changes have been
-//! invalidated (rule G11, maximum age). Nodes are called independently, so a hung node delays no other.
+//! Reports to every node which loaded tables are refused, and a watermark: the reading of that node's clock up to which
+//! all changes have been invalidated (rule G11, maximum age). Nodes are called independently, so a hung node doesn't
+//! delay the others.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -38,6 +39,7 @@ const REFUSAL_INTERVAL: Duration = Duration::from_secs(2);
 /// The newest clock reading of each node.
 pub(crate) type Readings = BTreeMap<SocketAddr, ClockReading>;
 
+/// The state that `ConfirmChanges` sends to the nodes.
 #[derive(Default)]
 struct News {
     confirmed: Readings,
@@ -113,7 +115,7 @@ impl Confirmations {
                 let reading = client.confirm_changes(request).await?.into_inner();
                 self.lock_readings().insert(address, reading);
             }
-            // A new confirmation or refusal is sent at once, without waiting for the interval.
+            // A new confirmation or refusal is sent immediately, without waiting for the interval.
             let _ = timeout(interval, news.changed()).await;
         }
     }

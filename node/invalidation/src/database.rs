@@ -80,8 +80,8 @@ fn slots_of(settings: &Settings) -> String {
     format!("pg_replication_slots WHERE slot_name ~ '^{}_[0-9a-f]{{8}}(_new)?$'", settings.slot)
 }
 
-/// Checks the server and the tables, and creates the publication and the slot if they are missing. Errors say how to
-/// fix it.
+/// Checks the server and the tables, and creates the publication and the slot if they are missing. Each error names its
+/// fix.
 pub(crate) async fn prepare(client: &mut ReplicationClient, settings: &Settings) -> Result<Prepared> {
     if text(client, "SHOW wal_level").await? != "logical" {
         bail!("PostgreSQL does not record row changes; run: ALTER SYSTEM SET wal_level = logical, and restart it");
@@ -121,7 +121,7 @@ pub(crate) async fn keep_slot(client: &mut ReplicationClient, settings: &Setting
     forget(client, settings, &slot).await
 }
 
-/// Drops the cache's inactive slots except `but`, so that PostgreSQL does not retain WAL that nobody will read.
+/// Drops the cache's inactive slots except `but`, so that PostgreSQL stops retaining WAL for them.
 async fn forget(client: &mut ReplicationClient, settings: &Settings, but: &str) -> Result<()> {
     let slots = slots_of(settings);
     rows(
@@ -159,7 +159,8 @@ async fn check_table(client: &mut ReplicationClient, table: &Table) -> Result<(u
     Ok((id, sql_name.unwrap_or_default()))
 }
 
-/// Creates the publication, or adds the tables that it lacks.
+/// Creates the publication, or adds the tables that it lacks. If the publication has to change, first drops the cache's
+/// slots.
 async fn publish(client: &mut ReplicationClient, settings: &Settings, tables: &BTreeMap<u32, Table>) -> Result<()> {
     let name = &settings.slot;
     let query = format!("SELECT puballtables, pubviaroot FROM pg_publication WHERE pubname = '{name}'");
@@ -197,6 +198,7 @@ async fn publish(client: &mut ReplicationClient, settings: &Settings, tables: &B
     Ok(())
 }
 
+/// Runs a query, and returns the first column of its last row. Empty if there is no row, or the value is `NULL`.
 pub(crate) async fn text(client: &mut ReplicationClient, query: &str) -> Result<String> {
     let row = rows(client, query).await?.pop();
     Ok(row.and_then(|row| row.into_iter().next()?).unwrap_or_default())

@@ -31,7 +31,7 @@ pub(crate) struct ReaderProgress {
     pub(crate) keys: Counter,
     pub(crate) gaps: Counter,
     delay: Gauge<f64, AtomicU64>,
-    /// Why the change stream is not being read, if it isn't.
+    /// Why the change stream is not being read. `None` means ready.
     problem: Mutex<Option<String>>,
 }
 

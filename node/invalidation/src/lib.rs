@@ -56,12 +56,12 @@ use self::{
 const SETTINGS_INTERVAL: Duration = Duration::from_secs(5);
 /// Backoff after an error.
 const PAUSE: Duration = Duration::from_secs(2);
-/// Errors that end sooner, such as during a database restart, are not reported.
+/// Errors are reported to the nodes only after they have persisted this long, so a database restart is not reported.
 const REPORT_AFTER: Duration = Duration::from_secs(10);
 /// Number of attempts to drop the slots.
 const ATTEMPTS: u32 = 5;
 
-/// Runs until SIGTERM.
+/// Runs until SIGTERM or SIGINT. Then drops the replication slots if the cache was deleted.
 pub async fn run(settings_file: PathBuf, http_addr: SocketAddr) -> Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;

@@ -26,7 +26,7 @@ impl Marks {
         Self { pending: VecDeque::new(), next: now }
     }
 
-    /// Returns when the next mark should be committed. None while too many are pending.
+    /// Returns when the next mark should be committed, or `None` while too many are pending.
     pub(crate) fn due_at(&self) -> Option<Instant> {
         (self.pending.len() < MAX_PENDING).then_some(self.next)
     }

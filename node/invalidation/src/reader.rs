@@ -60,13 +60,15 @@ pub(crate) struct Reader<'a> {
     /// The LSN up to which everything has been received.
     received: Option<Lsn>,
     retry_interval: Duration,
+    /// When the visibility snapshot was last queried.
     looked: Option<Instant>,
+    /// When `CommitsWaitForCache` was last reported.
     reported: Option<Instant>,
     loads: LoadsWatch,
 }
 
 struct LoadsWatch {
-    /// None without `loads.maxAge`.
+    /// `None` without `loads.maxAge`.
     marks: Option<Marks>,
     /// The table checks from the start of the stream.
     verdicts: TableChecks,
@@ -172,7 +174,7 @@ impl<'a> Reader<'a> {
     /// Invalidates the keys of visible transactions, and acknowledges to PostgreSQL only what the nodes have received.
     pub(crate) async fn end_values(&mut self) -> Result<()> {
         let Pipeline { settings, nodes, confirmations, progress } = self.pipeline;
-        // Taken before the snapshot, which therefore sees everything that was visible at these readings.
+        // Take the marks before the snapshot, so that the snapshot sees everything that was visible at their readings.
         let marked =
             self.loads.marks.as_mut().zip(self.received).and_then(|(marks, received)| marks.take_arrived(received));
         if marked.is_some() || !self.waiting.is_empty() || is_due(self.looked) {

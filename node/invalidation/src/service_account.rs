@@ -26,12 +26,12 @@ const UNAUTHORIZED: &[u8] = b"HTTP/1.1 401";
 /// Time for a successor to take over the slot. The token is also rejected if only this pod was force-deleted.
 const TAKEOVER: Duration = Duration::from_secs(15);
 
-/// The namespace of this pod. None outside of Kubernetes.
+/// Returns the namespace of this pod, or `None` outside of Kubernetes.
 pub(crate) fn namespace() -> Option<String> {
     fs::read_to_string(format!("{FOLDER}/namespace")).ok().map(|text| text.trim().to_owned())
 }
 
-/// Whether the account is deleted within `WAIT`.
+/// Polls for up to `WAIT` whether the service account was deleted. Sleeps for `TAKEOVER` before it returns true.
 pub(crate) async fn is_deleted() -> bool {
     let end = Instant::now() + WAIT;
     while Instant::now() < end {

@@ -95,7 +95,7 @@ impl Observer {
         let mut session = connect(database, settings).await?;
         // The session may be idle for a long time.
         rows(&mut session, "SET idle_session_timeout = 0").await?;
-        // A mark must reach the stream at once, and must not wait for a standby.
+        // A mark must reach the stream immediately, and must not wait for a standby.
         rows(&mut session, "SET synchronous_commit = local").await?;
         Ok(Self { session, stream: settings.slot.clone() })
     }
@@ -126,6 +126,7 @@ impl Observer {
         Lsn::parse(&position).map_err(|error| anyhow!("cannot parse the WAL marker's position '{position}': {error}"))
     }
 
+    /// Queries the current snapshot, and whether commits wait for this stream.
     pub(crate) async fn look(&mut self) -> Result<View> {
         const QUERY: &str = "SELECT pg_current_snapshot(), current_setting('synchronous_standby_names')";
         let found = timeout(QUERY_TIMEOUT, rows(&mut self.session, QUERY)).await;

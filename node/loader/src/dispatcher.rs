@@ -88,6 +88,7 @@ pub(crate) async fn run(shared: Arc<Shared>) {
 }
 
 impl Dispatcher {
+    /// Returns this node's share of the connections: 1 until the node has joined its cluster.
     fn limit(&self) -> usize {
         match self.shared.cache.members() {
             0 => 1,
@@ -168,7 +169,7 @@ impl Dispatcher {
         let surplus = (self.batches.len() + self.idle.len()).saturating_sub(limit);
         self.idle.drain(..surplus.min(self.idle.len()));
         if self.shared.cache.members() == 0 {
-            // Delay the probes until the other nodes have reduced their connections to make room for this node's.
+            // Delay the probes until this node has joined, when the other nodes reduce their share of the connections.
             self.tables
                 .iter_mut()
                 .filter_map(|table| table.next_probe.as_mut())

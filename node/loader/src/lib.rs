@@ -86,7 +86,8 @@ impl Loader {
         join_all(reads).await.into_iter().map(|outcome| Ok(outcome?.map(detach))).collect()
     }
 
-    /// Loads rows like [`Loader::load`], but returns them empty, never accepts a stale row, and warms no other cache.
+    /// Loads rows like [`Loader::load`], but returns an empty value for each existing row, never accepts a stale row,
+    /// and warms no other cache.
     pub async fn prefetch(&self, keys: Vec<Bytes>) -> Result<Vec<Option<Bytes>>, Reply> {
         let deadline = Instant::now() + MAX_WAIT;
         let receivers = self.enqueue(&keys, LoadReason::Prefetch, deadline)?;
@@ -104,7 +105,7 @@ impl Loader {
         Some(self.shared.counters.read(max_connections))
     }
 
-    /// Passes all keys to the dispatcher at once, so that they share a query.
+    /// Passes all keys to the dispatcher together, so that they share a query.
     fn enqueue(
         &self,
         keys: &[Bytes],

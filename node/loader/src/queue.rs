@@ -67,6 +67,7 @@ impl Wanted {
         Self { backoff: (self.backoff * 2).clamp(Duration::from_millis(1), MAX_BACKOFF), ..self }
     }
 
+    /// Sends the outcome to all waiters. Only readers get the row; the others get an empty value in its place.
     pub(crate) fn resolve(self, outcome: &LoadOutcome) {
         for Waiter { purpose, sender, .. } in self.waiters {
             let is_emptied = purpose != LoadReason::Read && matches!(outcome, Ok(Some(_)));

@@ -22,7 +22,7 @@ const MAX_WAITING_KEYS: usize = 4096;
 /// Longer keys are not sent.
 const MAX_KEY_BYTES: usize = 1 << 10;
 const MAX_KEYS_PER_COMMAND: usize = 256;
-/// Longer than the other cache waits for its database.
+/// Timeout for connecting and for `PREFETCH`. Longer than the other cache waits for its database.
 const TIMEOUT: Duration = Duration::from_secs(10);
 const PAUSE_AFTER_ERROR: Duration = Duration::from_secs(1);
 const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
@@ -31,6 +31,7 @@ const CA_FILE: &str = "ca.crt";
 /// The folder's files by name.
 type Files = BTreeMap<String, Vec<u8>>;
 
+/// Queues a loaded key for the caches to warm, if there are any.
 pub(crate) fn announce(shared: &Shared, key: &Bytes) {
     if let Some(sender) = shared.stored_keys.lock().as_ref().filter(|_| key.len() <= MAX_KEY_BYTES) {
         // Fails only if there is no usable address, and so no receiver.

@@ -16,7 +16,7 @@ use crate::{CA_CERTIFICATE, CERTIFICATE, Error, Files, KEY, file, unverified::Un
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientCertificates {
     Ignored,
-    /// A client without one completes the handshake, so that the server can say why it is refused.
+    /// A client without a certificate completes the handshake, so that the server can tell it why it is rejected.
     Optional,
     Required,
 }
@@ -45,7 +45,7 @@ pub fn mutual_client(files: &Files) -> Result<ClientConfig, Error> {
     builder.with_client_auth_cert(chain(file(files, CERTIFICATE)?, CERTIFICATE)?, key(files)?).map_err(refused)
 }
 
-/// As [`mutual_client`], for gRPC calls to a node's admin service.
+/// Configures mutual TLS like [`mutual_client`], for gRPC calls to a node's admin service.
 pub fn admin_client(files: &Files, server_name: &str) -> Result<ClientTlsConfig, Error> {
     Ok(ClientTlsConfig::new()
         .domain_name(server_name)

@@ -1,4 +1,4 @@
-//! Opens connections to the PostgreSQL server that a Secret names, with TLS as its `sslmode` asks.
+//! Opens connections to the PostgreSQL server that a Secret names, with TLS according to its `sslmode`.
 //!
 //! The change stream and the loader each speak their own protocol over such a connection.
 
@@ -61,6 +61,7 @@ pub struct Database {
     login: Login,
     /// `None` with `sslmode=disable`.
     tls: Option<Arc<ClientConfig>>,
+    /// Whether to fail if the server declines TLS, instead of continuing in plaintext.
     needs_tls: bool,
 }
 

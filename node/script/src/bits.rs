@@ -47,5 +47,5 @@ pub(crate) fn library(lua: &Lua) -> mlua::Result<Table> {
     Ok(bit)
 }
 
-/// Only to name the type of what other libraries return.
+/// The arguments or results of a variadic library function.
 pub(crate) type Items = Variadic<Value>;

@@ -15,7 +15,7 @@ use smallvec::SmallVec;
 
 use crate::values::{Conversion, Digits, write_number};
 
-/// Bytes that an item of a command's reply takes at least while it is converted, in addition to its text.
+/// Minimum bytes per item of a command's reply during conversion to Lua, in addition to the item's text.
 const ITEM_BYTES: usize = 24;
 
 /// Returns the reply for the script, or the reason why the script must stop.
@@ -38,7 +38,7 @@ impl Commands {
         lua.create_function(move |lua, arguments: StackArguments| commands.call(lua, &arguments))
     }
 
-    /// Gives the commands of scripts to `execute` until `run` returns or panics.
+    /// Calls `run`, and routes each `redis.call` to `execute` until `run` returns or panics.
     pub(crate) fn serve<T>(&self, execute: &mut Execute<'_>, run: impl FnOnce() -> T) -> T {
         struct Loan<'a>(&'a Commands);
         impl Drop for Loan<'_> {
@@ -60,7 +60,7 @@ impl Commands {
         let mut digits = Digits::new();
         let mut args = SmallVec::new();
         let reply = if arguments.read(&mut digits, &mut args) {
-            // A few long arguments can be named thousands of times.
+            // A script can pass the same long string thousands of times.
             watch.check_output(args.iter().map(|arg| arg.len()).sum::<usize>() / 2)?;
             self.execute(&args).map_err(|reason| watch.stop(reason))?
         } else {
@@ -102,7 +102,7 @@ impl FromLuaMulti for StackArguments {
 }
 
 impl StackArguments {
-    /// Appends the text of each argument to `args`. False: an argument is neither a string nor a number.
+    /// Appends the text of each argument to `args`. Returns false if an argument is neither a string nor a number.
     fn read<'a>(&'a self, digits: &'a mut Digits, args: &mut SmallVec<[&'a [u8]; 8]>) -> bool {
         let mut numbers = SmallVec::<[_; 8]>::new();
         for position in self.positions.clone() {

@@ -12,7 +12,9 @@ const NUMBER_DIGITS: usize = 14;
 /// Settings that a script can change.
 #[derive(Default)]
 pub(crate) struct Options {
-    /// Sparse arrays are encoded as objects if most slots are empty and the last index is large.
+    /// The `(convert, ratio, safe)` of `cjson.encode_sparse_array`. An array is too sparse if its highest index exceeds
+    /// both `safe` and `ratio` times its number of items. It is then encoded as an object if `convert` is set, and
+    /// rejected otherwise.
     sparse: Cell<(bool, f64, f64)>,
     encode_depth: Cell<usize>,
     decode_depth: Cell<usize>,
@@ -212,7 +214,7 @@ impl Parser<'_> {
         }
     }
 
-    /// Consumes the next byte if it equals `byte`.
+    /// Skips whitespace, and consumes the next byte if it equals `byte`.
     fn skips(&mut self, byte: u8) -> bool {
         self.skip_space();
         let is_next = self.text.get(self.at) == Some(&byte);

@@ -46,14 +46,14 @@ pub use self::{
     suspendable::{ScriptProgress, Suspendable},
 };
 
-/// Idle interpreters that a thread keeps. Creating one takes as long as a hundred short scripts.
+/// Maximum number of idle interpreters per thread. Creating an interpreter takes as long as a hundred short scripts.
 const MAX_IDLE: usize = 32;
 /// Maximum bytes of compiled scripts and garbage in a thread's idle interpreters.
 const MAX_KEPT_BYTES: usize = 4 << 20;
 /// Maximum number of compiled scripts in an interpreter. Each takes a slot on a Lua stack.
 const MAX_COMPILED: usize = 500;
-/// An interpreter is also replaced after a script that took longer: the script may have filled Lua's string table with
-/// collisions.
+/// An interpreter is discarded after a script that ran for longer than this, because the script may have filled Lua's
+/// string table with collisions.
 const MAX_KEPT_AFTER: Duration = Duration::from_millis(10);
 /// Limits for compiling a script without running it.
 const COMPILE_LIMITS: Limits = Limits { time: Duration::from_millis(100), memory: MAX_KEPT_BYTES };
@@ -74,7 +74,7 @@ pub struct Call<'a> {
     pub keys: &'a Args<'a>,
     pub args: &'a Args<'a>,
     pub limits: Limits,
-    /// For `math.random`.
+    /// Seed for `math.random`.
     pub random: u64,
 }
 
@@ -137,7 +137,7 @@ struct Interpreter {
 }
 
 impl Interpreter {
-    /// An idle interpreter of this thread, or a new one.
+    /// Takes an idle interpreter from this thread's pool, or creates a new interpreter.
     fn take() -> Result<Box<Self>, Reply> {
         let interpreter = IDLE.with_borrow_mut(Vec::pop).map_or_else(|| Self::new().map(Box::new), Ok);
         interpreter.map_err(|error| Reply::error(format!("ERR no memory for scripts: {error}")))
@@ -157,6 +157,7 @@ impl Interpreter {
         });
     }
 
+    /// Calls `run` under `limits`, and measures its CPU time.
     fn within(&mut self, limits: Limits, run: impl FnOnce(&mut Self) -> mlua::Result<Reply>) -> Ran {
         self.watch.begin(limits);
         let result = run(self);
@@ -168,7 +169,7 @@ impl Interpreter {
         Ran { result, work }
     }
 
-    /// Fails only without memory.
+    /// Fails only if memory is exhausted.
     fn new() -> mlua::Result<Self> {
         let libraries = StdLib::TABLE | StdLib::STRING | StdLib::MATH;
         let lua = Lua::new_with(libraries, LuaOptions::new().catch_rust_panics(false))?;

@@ -24,7 +24,7 @@ const CHECK_EVERY: u32 = 16;
 /// Up to this duration, wall time substitutes for CPU time, which takes a system call to read. A script that can pause
 /// does so after this time.
 const SHORT: Duration = Duration::from_millis(1);
-/// Values that our libraries create or encode between two checks.
+/// Number of values that the Rust libraries create or encode between two checks.
 const VALUES_PER_CHECK: u32 = 16;
 
 /// The limits for one run of a script.
@@ -45,13 +45,13 @@ impl Limits {
 
 /// Aborts scripts that hold a lock which urgent work needs. Under a CPU limit, their CPU time may stretch over seconds.
 ///
-/// While a request is open, a script is aborted once its time limit has passed on the wall clock. A script that has
-/// used less than a tenth of its CPU time is spared: it is short, and was only descheduled.
+/// While a request is active, a script is aborted once its time limit has passed on the wall clock. A script that has
+/// used less than a tenth of its CPU time is exempt: it is short, and was only descheduled.
 #[derive(Clone, Debug, Default)]
 pub struct Interrupt(Arc<AtomicUsize>);
 
 impl Interrupt {
-    /// The request is open until the result is dropped.
+    /// Requests an interrupt, which stays active until the returned guard is dropped.
     #[must_use]
     pub fn request(&self) -> InterruptRequest<'_> {
         self.0.fetch_add(1, Ordering::Relaxed);
@@ -75,23 +75,24 @@ impl Drop for InterruptRequest<'_> {
 /// Suspends a script so that other tasks of its thread can run. Fails with the reason if the script must not continue.
 pub(crate) type Pause = Box<dyn Fn() -> Result<(), Reply>>;
 
+/// Enforces the time and memory limits of the script that an interpreter is running.
 #[derive(Default)]
 pub(crate) struct Watch {
     limits: Cell<Limits>,
     /// Memory limit of the whole interpreter.
     max_memory: Cell<usize>,
-    /// The thread's CPU time when the script began or was resumed. None: it hasn't run for [`SHORT`] yet.
+    /// The thread's CPU time when the script began or was resumed. `None` until the script has run for [`SHORT`].
     cpu_before: Cell<Option<Duration>>,
     /// When the script began or was resumed.
     started: Cell<Option<Instant>>,
     /// CPU time before the script was last suspended.
     pub(crate) used_before: Cell<Duration>,
-    /// Nothing is due before this, so earlier checks need no CPU clock.
+    /// Before this time, `check` returns early without reading the CPU clock.
     next_check: Cell<Option<Instant>>,
     /// Why the script is being aborted, even if it catches the error.
     stopped: RefCell<Option<Reply>>,
     values: Cell<u32>,
-    /// None: the script keeps its thread until it ends.
+    /// `None` if the script can't be suspended, and so blocks its thread until it ends.
     pub(crate) pause: RefCell<Option<Pause>>,
     pub(crate) interrupt: RefCell<Option<Interrupt>>,
 }
@@ -148,16 +149,18 @@ impl Watch {
         if values.is_multiple_of(VALUES_PER_CHECK) { self.check() } else { Ok(()) }
     }
 
-    /// Returns the error that aborts the script. The first reason wins.
+    /// Marks the script as aborted, and returns the Lua error to raise. The first reason wins.
     pub(crate) fn stop(&self, reason: Reply) -> mlua::Error {
         self.stopped.borrow_mut().get_or_insert(reason);
         ended()
     }
 
+    /// Whether the script has been aborted.
     pub(crate) fn is_over(&self) -> bool {
         self.stopped.borrow().is_some()
     }
 
+    /// Returns the script's CPU time so far. Wall time stands in for the first millisecond after a start or resume.
     pub(crate) fn elapsed(&self) -> Duration {
         let wall = self.started.get().map_or(Duration::ZERO, |started| started.elapsed());
         if wall < SHORT {
@@ -182,7 +185,7 @@ impl Watch {
         self.next_check.set(Some(now + SHORT));
     }
 
-    /// Runs `wait`, whose time doesn't count. Afterwards the script may be on another thread.
+    /// Runs `wait` without counting its duration toward the time limit. Afterwards the script may be on another thread.
     pub(crate) fn suspended<T>(&self, wait: impl FnOnce() -> T) -> T {
         self.used_before.set(self.elapsed());
         let result = wait();
@@ -195,7 +198,7 @@ impl Watch {
         result
     }
 
-    /// Bytes that the script has allocated, if the interpreter has `used` in all.
+    /// Returns the bytes that the script has allocated, given the interpreter's total `used` bytes.
     pub(crate) fn allocated(&self, used: usize) -> usize {
         (used + self.limits.get().memory).saturating_sub(self.max_memory.get())
     }
@@ -225,7 +228,7 @@ impl Watch {
         result
     }
 
-    /// Returns why the script was stopped, if it was.
+    /// Ends the run, and resets the watch for the next run. Returns why the script was aborted, if it was.
     pub(crate) fn end(&self) -> Option<Reply> {
         self.started.set(None);
         self.next_check.set(None);

@@ -1,4 +1,4 @@
-//! The library `struct`: binary data by a format, such as `>I2s`.
+//! The library `struct`: packs and unpacks binary data according to a format string, such as `>I2s`.
 
 use std::rc::Rc;
 
@@ -27,7 +27,7 @@ enum Item {
     Padding,
 }
 
-/// Reads a format. Calls `each` with every item and whether its bytes are little-endian.
+/// Parses a format string. Calls `each` with every item, whether it is little-endian, and the maximum alignment.
 fn items(format: &[u8], mut each: impl FnMut(Item, bool, usize) -> mlua::Result<()>) -> mlua::Result<()> {
     let mut at = 0;
     let mut is_little = cfg!(target_endian = "little");

@@ -47,7 +47,7 @@ pub(crate) fn library(lua: &Lua, watch: &Rc<Watch>) -> mlua::Result<Table> {
     Ok(cmsgpack)
 }
 
-/// The offset to continue at comes first; -1 at the end.
+/// Unpacks up to `limit` values. The first result is the offset of the next value, or -1 at the end of the input.
 fn unpack_with_offset(
     lua: &Lua,
     watch: &Watch,
@@ -108,7 +108,7 @@ fn pack(value: &Value, depth: usize, out: &mut Vec<u8>, watch: &Watch) -> mlua::
 
 fn pack_table(table: &Table, depth: usize, out: &mut Vec<u8>, watch: &Watch) -> mlua::Result<()> {
     let length = table.raw_len();
-    // Not collected: Lua can only lend about 8,000 strings and tables at a time.
+    // Count the pairs without collecting them: Rust can hold only about 8,000 references to Lua values at a time.
     let count = table.pairs::<Value, Value>().count();
     if length == count && length > 0 {
         pack_length(length, 0x90..0xa0, [None, Some(0xdc), Some(0xdd)], out);
@@ -122,7 +122,8 @@ fn pack_table(table: &Table, depth: usize, out: &mut Vec<u8>, watch: &Watch) -> 
     })
 }
 
-/// `short`: the first bytes that contain the length. `longer`: those before a length of one, two and four bytes.
+/// Writes a length header. `short` is the range of type bytes that embed the length. `longer` has the type bytes that
+/// precede a length of one, two and four bytes.
 fn pack_length(length: usize, short: std::ops::Range<u8>, longer: [Option<u8>; 3], out: &mut Vec<u8>) {
     let [one, two, four] = longer;
     match length {

@@ -9,7 +9,7 @@ use mlua::{Lua, LuaString, Table, Value};
 use crate::{bits::Items, limits::Watch};
 
 const MAX_CAPTURES: usize = 32;
-/// Deepest nesting of parts that can match in several ways.
+/// Maximum recursion depth of the backtracking matcher.
 const MAX_DEPTH: usize = 200;
 /// Steps between two time checks.
 const CHECK_EVERY: usize = 10_000;
@@ -45,8 +45,8 @@ pub(crate) fn library(lua: &Lua, watch: &Rc<Watch>) -> mlua::Result<Table> {
         }
     };
     patterns.set("match", lua.create_function(first_match)?)?;
-    // For `gmatch` and `gsub`, which the prelude has: where the next match starts and ends, counted from 0, and its
-    // captures.
+    // For `gmatch` and `gsub`, which the prelude implements. Returns the zero-based start and end of the next match,
+    // and its captures.
     let of_search = watch.clone();
     let search = move |lua: &Lua, (text, pattern, from, anchored): (LuaString, LuaString, usize, bool)| {
         let text = text.as_bytes();
@@ -252,7 +252,7 @@ impl<'a> Matcher<'a> {
         Ok(end)
     }
 
-    /// `%1`
+    /// Matches a back-reference such as `%1`, and returns the end of the match.
     fn same_as_capture(&mut self, at: usize, digit: u8) -> mlua::Result<Option<usize>> {
         let capture = usize::from(digit).checked_sub(usize::from(b'1')).and_then(|number| self.captures.get(number));
         let Some(&Capture { start, length }) = capture else { return Err(failure("invalid capture index")) };
@@ -266,7 +266,7 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// `%b()`
+    /// Matches a balanced pair such as `%b()`, and returns the end of the match.
     fn balanced(&mut self, at: usize, pattern: usize) -> mlua::Result<Option<usize>> {
         let Some([open, close]) = self.pattern.get(pattern..pattern + 2) else {
             return Err(failure("unbalanced pattern"));
@@ -298,7 +298,7 @@ impl<'a> Matcher<'a> {
             b'%' => Ok(start + 2),
             b'[' => {
                 let mut at = start + 1 + usize::from(self.pattern.get(start + 1) == Some(&b'^'));
-                // A `]` in the first place is a member.
+                // A `]` in the first position is a literal member of the set.
                 loop {
                     let byte = self.pattern.get(at).ok_or_else(|| failure("malformed pattern (missing ']')"))?;
                     at += if *byte == b'%' && at + 1 < self.pattern.len() { 2 } else { 1 };
@@ -312,6 +312,7 @@ impl<'a> Matcher<'a> {
         }
     }
 
+    /// Whether the text's byte at `at` matches the single-character class at the range `class` of the pattern.
     fn is_one(&self, at: usize, class: &Range<usize>) -> bool {
         let Some(byte) = self.text.get(at) else { return false };
         match self.pattern[class.start] {
@@ -322,7 +323,7 @@ impl<'a> Matcher<'a> {
         }
     }
 
-    /// `[^a-z%d_]`
+    /// Tests a set such as `[^a-z%d_]`. `set` is its range in the pattern, including the brackets.
     fn is_in_set(&self, byte: u8, set: Range<usize>) -> bool {
         // The caller's next step checks the time.
         self.steps.set(self.steps.get() + set.len());

@@ -20,16 +20,16 @@ use crate::{Call, Interpreter, Limits, MAX_IDLE, Ran};
 const STACK_BYTES: usize = 4 << 20;
 
 thread_local! {
-    /// Mapping a stack takes three system calls.
+    /// Stacks for reuse, because mapping a stack takes three system calls.
     static IDLE_STACKS: RefCell<Vec<DefaultStack>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Why a script has suspended or ended.
 #[derive(Debug)]
 pub enum ScriptProgress {
-    /// It waits for the reply to this command.
+    /// The script waits for the reply to this command.
     Command(Vec<Bytes>),
-    /// It has computed for a while. Any `Ok` resumes it.
+    /// The script has used up its time slice. Any `Ok` resumes it.
     Paused,
     Ended(Ran),
 }
@@ -41,7 +41,7 @@ type Output = (ScriptProgress, usize, Duration);
 
 /// One run of a script. Dropping it stops the script.
 pub struct Suspendable {
-    /// None once the script has ended.
+    /// `None` once the script has ended.
     coroutine: Option<Coroutine<Input, Output, (Box<Interpreter>, Ran)>>,
     memory: usize,
     work: usize,

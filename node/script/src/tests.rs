@@ -181,7 +181,7 @@ fn libraries_read_what_they_write() {
     assert_eq!(text("return redis.sha1hex('')"), "da39a3ee5e6b4b0d3255bfef95601890afd80709");
 }
 
-/// Random patterns and texts give the same with ours as with Lua's own functions.
+/// Random patterns and texts give the same results as with Lua's own functions.
 #[test]
 fn patterns_match_as_in_lua() {
     const PARTS: [&str; 33] = [

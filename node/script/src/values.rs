@@ -1,4 +1,4 @@
-//! Replies as Lua values, and back, by the rules of Redis.
+//! Converts replies to Lua values and back, following Redis' conversion rules.
 
 use std::{cell::Cell, rc::Rc};
 
@@ -12,7 +12,8 @@ use smallvec::SmallVec;
 
 use crate::{bits::Items, limits::Watch};
 
-/// Deepest list that a script can return: another node has to read it, maybe as a part of a transaction's reply.
+/// Maximum nesting depth of a script's reply. Another node must be able to decode the reply, even inside a
+/// transaction's reply.
 const MAX_DEPTH: usize = decode::MAX_DEPTH - 1;
 
 /// Maximum number of results of a library function, which is the limit of Lua's stack.
@@ -34,7 +35,7 @@ pub(crate) struct Conversion {
     fields: Fields,
 }
 
-/// The names that make a table a special kind of reply. Kept, so that Lua need not hash them for each reply.
+/// The field names that mark a table as a special reply type. Cached, so that Lua need not hash them for each reply.
 struct Fields {
     ok: LuaString,
     err: LuaString,
@@ -151,8 +152,8 @@ fn field(lua: &Lua, name: &LuaString, value: impl IntoLua) -> mlua::Result<Value
 /// The concatenated texts of numbers.
 pub(crate) type Digits = SmallVec<[u8; 64]>;
 
-/// Appends a number as Redis 8 turns it into an argument: the fewest digits that give the same number, with an exponent
-/// only if it is far from 1.
+/// Appends a number as Redis 8 formats a command argument: the shortest text that round-trips, with an exponent only
+/// for very large or very small magnitudes.
 pub(crate) fn write_number(number: f64, out: &mut Digits) {
     #[expect(clippy::float_cmp, reason = "only a whole number stays exactly the same")]
     if number.abs() <= 2_f64.powi(62) && (number as i64) as f64 == number {
@@ -179,7 +180,7 @@ fn float_text(number: f64) -> String {
     if is_plain { number.to_string() } else { format!("{digits}e{exponent:+}") }
 }
 
-/// As C's `%.{digits}g`.
+/// Formats a number like C's `%.{digits}g`.
 pub(crate) fn shortest_g(number: f64, digits: usize) -> String {
     if !number.is_finite() {
         return if number.is_nan() {

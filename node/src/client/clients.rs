@@ -22,11 +22,12 @@ use parking_lot::Mutex;
 
 use super::{access::DEFAULT_USER, stream::Transport};
 
-/// A client that has sent nothing for this long is idle.
+/// A client that has sent nothing for this long is idle, and is not rebalanced.
 const IDLE: Duration = Duration::from_mins(1);
-/// A younger connection may still be in its handshake, which libraries don't retry.
+/// Minimum age of a connection for rebalancing. A younger one may still be in its handshake, which libraries don't
+/// retry.
 const MIN_AGE_TO_MOVE: Duration = Duration::from_secs(1);
-/// Bytes of a name in the list of the busiest clients.
+/// Maximum bytes of a client's or library's name in the list of the busiest clients.
 const MAX_LISTED_LABEL: usize = 64;
 
 /// The names that a client has set with `CLIENT SETNAME`, `CLIENT SETINFO` or `HELLO`.
@@ -35,7 +36,7 @@ pub(super) struct Labels {
     pub(super) name: String,
     /// Name and version.
     pub(super) library: (String, String),
-    /// None: `default`.
+    /// `None` for the user `default`.
     pub(super) user: Option<Box<str>>,
     /// The numbers of its channels, patterns and shard channels.
     pub(super) subscriptions: [u32; 3],
@@ -61,7 +62,7 @@ pub(super) struct Client {
     commands: AtomicU64,
     opened: Millis,
     pub(super) labels: Mutex<Labels>,
-    /// When it last sent a command, in `Millis`.
+    /// When the client last sent a command, in `Millis`.
     last_used: AtomicU64,
     /// Address of that command's entry in the command table.
     last_command: AtomicUsize,
@@ -136,6 +137,7 @@ impl Client {
         self.buffered.1.store(output, Ordering::Relaxed);
     }
 
+    /// Publishes the bytes of replies that are not yet written to the socket.
     pub(super) fn set_unread(&self, output: usize) {
         self.buffered.1.store(output, Ordering::Relaxed);
     }
@@ -224,12 +226,13 @@ pub(super) struct Clients {
 }
 
 impl Clients {
-    /// Clients see the ids of their connections counted from `first_id`.
+    /// Creates an empty list. `first_id` is added to each connection's number to form its `CLIENT ID`.
     pub(super) fn new(first_id: u64) -> Self {
         Self { first_id, ..Self::default() }
     }
 
-    /// The caller must [remove](Self::remove) the connection before it closes the socket.
+    /// Registers a connection. The caller must [remove](Self::remove) it before closing the socket, or `CLIENT KILL`
+    /// could shut down a reused file descriptor.
     pub(super) fn add(&self, id: u64, socket: Socket, now: Millis) -> Arc<Client> {
         let client = Arc::new(Client::new(id, self.first_id + id, socket, now));
         self.accepted.fetch_add(1, Ordering::Relaxed);
@@ -265,7 +268,8 @@ impl Clients {
         }
     }
 
-    /// Marks up to `count` connections that can move, the oldest first, to be closed with their next reply.
+    /// Marks up to `count` eligible connections, oldest first, to be closed with their next reply, and unmarks all
+    /// others.
     pub(super) fn move_away(&self, count: usize, now: Millis) {
         let mut left = count;
         for client in self.open.lock().values() {
@@ -284,12 +288,12 @@ impl Clients {
         slow.max_by_key(|client| (!client.no_evict.load(Ordering::Relaxed), unread(client))).map(|client| client.id)
     }
 
-    /// A copy of the list, so that connections can open and close while the caller goes through it.
+    /// Copies the list, so that connections can open and close while the caller iterates.
     fn snapshot(&self) -> Vec<Arc<Client>> {
         self.open.lock().values().cloned().collect()
     }
 
-    /// The lines of the connections that match, in the order of their ids.
+    /// Returns the `CLIENT LIST` lines of the matching connections, ordered by id.
     pub(super) fn list(&self, filter: &ClientFilter, now: Millis) -> String {
         self.snapshot().iter().filter(|client| client.matches(filter, now)).map(|client| client.line(now)).collect()
     }

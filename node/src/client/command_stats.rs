@@ -25,10 +25,12 @@ const SAMPLES_PER_SECOND: u64 = 200;
 /// The sampling period is adapted after this many samples, or at the first sample after [`ADAPT_EVERY`].
 const ADAPT_AFTER_SAMPLES: u64 = 32;
 const ADAPT_EVERY: Duration = Duration::from_millis(250);
-/// When the load drops, about this many commands pass until the period follows.
+/// The sampling period is at most one in this many commands. So after the load drops, the period adapts within about
+/// this many commands.
 const MAX_PERIOD: u64 = 256;
 
-/// The first words of error replies. A script can return any other, even a key's name; those count as the last one.
+/// The error codes that are counted separately. A script can return any other first word, even a key's name; those
+/// count as `OTHER`.
 const ERROR_CODES: [&str; 27] = [
     "BUSY",
     "BUSYKEY",
@@ -87,7 +89,7 @@ struct ThreadStats {
 
 struct CallCount {
     calls: AtomicU64,
-    /// A short request may take long, and must not escape the slow log.
+    /// Set for commands that can be slow despite a short request, so that sampling can't hide them from the slow log.
     is_always_timed: bool,
 }
 
@@ -118,7 +120,7 @@ impl ThreadStats {
 }
 
 impl CommandStats {
-    /// Returns whether this call is to be timed.
+    /// Counts a call. Returns whether the caller should time it.
     #[inline]
     pub(super) fn count_call(&self, command: &Command) -> bool {
         let thread = self.threads.get_or(ThreadStats::new);
@@ -129,7 +131,8 @@ impl CommandStats {
         *is_always_timed || phase <= thread.threshold.load(Ordering::Relaxed)
     }
 
-    /// Begins to time a call that [`Self::count_call`] has chosen. Returns the number of calls that it stands for.
+    /// Starts a sample for a call that [`Self::count_call`] has chosen, and adapts the sampling period. Returns the
+    /// sample's weight: the number of calls that it represents.
     pub(super) fn begin_sample(&self, command: &Command, now: Instant) -> u64 {
         let thread = self.threads.get_or(ThreadStats::new);
         if thread.commands[command.index()].is_always_timed {
@@ -199,7 +202,7 @@ impl CommandStats {
         command_table::all().iter().filter_map(statistics).collect()
     }
 
-    /// Every code, also with a count of 0, so that `rate()` sees its first error.
+    /// Returns the count of every error code, including zeros, so that Prometheus' `rate()` sees a code's first error.
     pub(super) fn errors(&self) -> impl Iterator<Item = (String, u64)> {
         ERROR_CODES.map(str::to_owned).into_iter().zip(self.errors.iter().map(|count| count.load(Ordering::Relaxed)))
     }
@@ -218,7 +221,7 @@ fn group(command: &Command) -> &'static str {
 mod tests {
     use super::*;
 
-    /// Sends `calls` of `GET` with a fixed distance. Returns the weight of each call; 0 if it was not timed.
+    /// Sends `calls` `GET` commands, `distance` apart. Returns the weight of each call, or 0 if it was not timed.
     fn weights(stats: &CommandStats, now: &mut Instant, calls: usize, distance: Duration) -> Vec<u64> {
         let get = command_table::find(b"get").unwrap();
         let call = |_| {

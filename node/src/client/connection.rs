@@ -62,11 +62,12 @@ const LINGER_BYTES: u64 = 1 << 20;
 /// As [`LINGER`], for a client whose request is too large. It reads the error only after it has sent the whole request.
 const LINGER_REFUSED: Duration = Duration::from_secs(10);
 const LINGER_REFUSED_BYTES: u64 = 1 << 30;
-/// How long a client may stall while it is sent its last replies.
+/// How long a client may stop reading its final replies before it is disconnected.
 const LAST_REPLIES: Duration = Duration::from_secs(30);
-/// Poll interval at which a paused connection checks whether it may continue, and one that holds much memory checks
-/// whether others wait for it.
+/// Poll interval of a paused connection, which checks whether it may continue, and of a connection with a memory
+/// reservation, which checks whether other connections wait for memory.
 const MEMORY_CHECK: Duration = Duration::from_millis(100);
+/// Buffer size for reading input that is discarded.
 const DISCARDED_AT_ONCE: usize = 16 << 10;
 /// Unsent bytes that the kernel may buffer for a client beyond those in flight. Its default is 4 MiB, which count
 /// against the container's limit.
@@ -81,7 +82,7 @@ pub(super) fn run(stream: TcpStream, port: Arc<PortContext>) -> impl Future<Outp
     let (mut connection, unknown) = if port.access.needs_accept() {
         (None, Some(Box::new((stream, port))))
     } else {
-        // Fails if the client is gone already.
+        // Fails if the client has already disconnected.
         (Connection::open(Stream::Plain(stream), port).ok(), None)
     };
     async move {
@@ -106,8 +107,8 @@ pub(super) fn run(stream: TcpStream, port: Arc<PortContext>) -> impl Future<Outp
     }
 }
 
-/// Limits a thread to closing one connection at a time, between serving the others. Thousands of clients may disconnect
-/// at once, and closing a connection takes the kernel longer than serving a command.
+/// Limits a thread to closing one connection at a time, and serves other connections in between. Thousands of clients
+/// may disconnect simultaneously, and closing a connection takes the kernel longer than serving a command.
 async fn acquire_close_permit() -> Option<OwnedSemaphorePermit> {
     thread_local! {
         static TURN: Arc<Semaphore> = Arc::new(Semaphore::new(1));
@@ -200,7 +201,7 @@ impl Input {
     }
 }
 
-/// Removes the connection from all lists, however it ends.
+/// Unregisters the connection from the engine and the client list when it is dropped.
 struct Registration {
     id: u64,
     port: Arc<PortContext>,
@@ -215,7 +216,7 @@ impl Drop for Registration {
 
 struct Connection {
     session: Session,
-    /// Replies that were not ready at once.
+    /// Replies that were not ready immediately.
     late_replies: mpsc::UnboundedReceiver<LateReplies>,
     /// Dropped before the socket: see [`Clients::add`](super::clients::Clients::add).
     registration: Registration,
@@ -231,7 +232,7 @@ struct Connection {
 /// The limits that the next read has to wait for.
 #[derive(Default)]
 struct ReadBackpressure {
-    /// Bytes of the last read that the throttle has not seen.
+    /// Bytes of the last read that are not yet charged to the read throttle.
     unthrottled_bytes: usize,
     /// Set while the connection holds a large amount of input.
     reservation: Option<Box<InputReservation>>,
@@ -282,7 +283,7 @@ struct Wait {
     /// Whether a reply or a push can arrive from another task.
     polls_late_replies: bool,
     deadline: Option<Instant>,
-    /// No more input is accepted after the deadline.
+    /// Whether the connection stops accepting input when `deadline` passes.
     ends_input: bool,
 }
 
@@ -394,7 +395,7 @@ impl Connection {
         };
         let wanted = if intake == Intake::Open { self.wanted_bytes() } else { 0 };
         let throttled = if wanted > 0 { self.throttled(wanted, draining) } else { None };
-        // A draining connection has no time for a delay.
+        // A draining connection ignores write delays.
         let delayed_until = self.session.delayed_until().filter(|_| draining.is_none());
         if delayed_until.is_some() || throttled.is_some() {
             self.reset_stall_timers();
@@ -408,7 +409,7 @@ impl Connection {
             Phase::Draining { .. } => self.is_answered(),
             Phase::Answering(_) | Phase::Closing => false,
         };
-        // The last reply goes out with the end of the stream.
+        // While draining, hold the last replies back, so that they are sent together with the FIN.
         let holds_back = delayed_until.is_some() || matches!(phase, Phase::Draining { until: Some(_), .. });
         let writes = self.session.has_output() && (!holds_back || self.needs_replies_to_continue());
         let polls_late_replies = !matches!(phase, Phase::Reading { .. }) || self.session.gets_pushes();
@@ -442,7 +443,7 @@ impl Connection {
         Phase::Answering(intake)
     }
 
-    /// Whether every command has its reply, also those that are still in the buffer.
+    /// Whether every command is answered, including those that are still in the input buffer.
     fn is_answered(&self) -> bool {
         self.session.is_answered() && !(self.session.has_unprocessed_input() && self.input.len() > 0)
     }
@@ -500,7 +501,7 @@ impl Connection {
         let session = &mut self.session;
         self.input.process(|bytes| {
             let taken = session.process(bytes);
-            // Nothing is accepted any more.
+            // A closing connection discards the rest of its input.
             if session.is_closing() { bytes.len() } else { taken }
         });
         if self.session.is_broken() {
@@ -572,7 +573,7 @@ impl Connection {
         is_full || self.session.is_in_transaction()
     }
 
-    /// How much to read at once.
+    /// Returns the number of bytes to request in the next read.
     fn wanted_bytes(&self) -> usize {
         // Small reads share a user's rate limit fairly between its connections.
         let largest = if self.session.rate().is_some() { *READ_BYTES.start() } else { self.read_size as usize };
@@ -590,7 +591,7 @@ impl Connection {
     fn next_deadline(&self, phase: &Phase, throttled: Option<&ThrottledRead>) -> Option<Instant> {
         match phase {
             Phase::Draining { until: end, .. } => *end,
-            // The read continues by itself.
+            // The throttled read has its own timer.
             _ if throttled.is_some() => None,
             // Poll, because no event signals that memory is free again, or that others wait for this client's memory.
             _ if self.backpressure.reservation.is_some() || self.session.has_unprocessed_input() => {
@@ -629,13 +630,12 @@ impl Connection {
         throttle.is_on().then(|| throttle.clone())
     }
 
-    /// Closes the connection so that the client receives the last replies. They go out in one segment with the end of
-    /// the stream, so a client that has read them can see that no more will come. What the client still sends is read,
-    /// because closing a socket with unread bytes resets the connection, and the client may lose what it has not read
-    /// yet.
+    /// Closes the connection so that the client receives the last replies. They go out in one segment with the FIN, so
+    /// a client that has read them also sees the end of the stream. Further input is read and discarded, because
+    /// closing a socket with unread bytes resets the connection, and the client could lose unread replies.
     async fn close(&mut self) -> io::Result<()> {
-        // A pool that gets PONG sends its real command without another check. Without the reply it takes another
-        // connection.
+        // A connection pool that gets `PONG` sends its real command without another check. Without the reply, it picks
+        // another connection.
         let withholds_pong = self.input_end == InputEnd::ByNode && self.session.has_only_pong();
         if self.input_end == InputEnd::ByNode {
             self.session.invalidate_before_close();
@@ -647,7 +647,7 @@ impl Connection {
         }
         self.writer.shutdown().await?;
         if self.input_end == InputEnd::ByClient {
-            // Thousands of clients may disconnect at once, so skip the remaining steps.
+            // Thousands of clients may disconnect simultaneously, so skip the lingering read.
             return Ok(());
         }
         let is_refused = self.session.is_refused();

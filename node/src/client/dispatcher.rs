@@ -29,9 +29,9 @@ use crate::threads::Threads;
 const PUSH_WORK: usize = 100;
 /// Estimated nanoseconds per step of pattern matching.
 const STEP_WORK: usize = 3;
-/// The dispatcher yields after this much work.
+/// The dispatcher yields after this many estimated nanoseconds of work.
 const MAX_WORK_AT_ONCE: usize = 50_000;
-/// Connections that are woken at once, for each thread.
+/// Connections to wake per thread before the dispatcher waits for them to run.
 const WAKEUPS_AT_ONCE: usize = 8;
 /// Connections are woken after so many bytes of pushes: half of what a mailbox may hold while memory is short.
 const MAX_UNWOKEN_BYTES: usize = 32 << 10;
@@ -40,7 +40,7 @@ const MAX_UNWOKEN_BYTES: usize = 32 << 10;
 const MAX_UNSHARED_BYTES: usize = 512 << 10;
 /// Consecutive messages of a channel become one push, up to this [weight](Event::weight).
 const MAX_MERGED_WEIGHT: usize = 16 << 10;
-/// The invalidations of this many events share a write.
+/// Events are checked for invalidations in chunks of this size, and the invalidations of a chunk share a write.
 const CHANGES_AT_ONCE: usize = 128;
 
 /// Never returns.
@@ -50,7 +50,8 @@ pub(crate) async fn run(port: ClientPort) {
     let mut fan_out = FanOut { port, threads, wakeups: Wakeups::default(), unwoken_bytes: 0, woken: 0, work: 0 };
     loop {
         engine.until_events().await;
-        // Read first, so that a gap from before the confirmation is delivered before a connection is woken for it.
+        // Read the confirmed ticket first, so that an earlier event gap is delivered before the confirmation wakes a
+        // connection.
         let confirmed = engine.node().events().confirmed();
         fan_out.deliver(engine.call(|node, clock, _, effects| node.subscriptions().take_events(clock, effects))).await;
         port.pushes.take_confirmed(confirmed).into_iter().for_each(|connection| engine.replies().wake(connection));
@@ -66,7 +67,7 @@ struct FanOut<'a> {
     unwoken_bytes: usize,
     /// Connections that were woken and may not have run yet.
     woken: usize,
-    /// Work since the dispatcher last yielded.
+    /// Estimated nanoseconds of work since the dispatcher last yielded.
     work: usize,
 }
 
@@ -110,7 +111,8 @@ impl FanOut<'_> {
         self.wake_all().await;
     }
 
-    /// Closing is the only way to tell a Redis client of a loss (rule P5, at most once).
+    /// Disconnects the affected subscribers, which is the only way to tell a Redis client that messages were lost
+    /// (rule P5, at most once).
     fn close_subscribers(&self, lost: &str, is_affected: fn(&Interest) -> bool) {
         let subscribers = self.port.pushes.subscribers_where(is_affected);
         tracing::warn!(
@@ -192,7 +194,8 @@ impl FanOut<'_> {
         }
     }
 
-    /// Copies the messages, which would otherwise keep the whole frame that they came in.
+    /// Builds the push for one subscription. Copies the messages, which would otherwise keep their whole peer frame in
+    /// memory.
     fn push_of(&self, interest: &Interest, messages: &[Publication]) -> Push {
         let first = &messages[0];
         let word = |text: &'static str| Reply::Bulk(Bytes::from_static(text.as_bytes()));

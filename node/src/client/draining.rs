@@ -1,5 +1,5 @@
-//! How a connection ends when the node closes it, so that its client loses no command (rule L3, closed connections).
-//! That is when the node shuts down, and when the client should use another node.
+//! Closes a connection gracefully, so that its client loses no command (rule L3, closed connections). The node does
+//! this when it shuts down, and when the client should use another node.
 //!
 //! TCP has no way to ask a client to stop sending, other than closing the connection. Clients that take connections
 //! from a pool check for that before they send, so the end of the stream must arrive together with the reply that the
@@ -51,7 +51,7 @@ impl Draining {
         now >= self.deadline
     }
 
-    /// When to close, if everything is answered by then.
+    /// Returns when to close the connection, provided that all commands are answered by then.
     pub(super) fn end(&self) -> Instant {
         let end = self.burst.map(|(first, last)| (last + SILENCE).min(first + LONGEST_BURST));
         end.map_or(self.deadline, |end| end.min(self.deadline))

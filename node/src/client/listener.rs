@@ -48,7 +48,8 @@ pub async fn serve(listener: TcpListener, port: ClientPort) {
     }
 }
 
-/// The error is short and the socket's buffer empty, so in practice this does not wait.
+/// Sends the max-clients error and closes the connection. The error is short and the socket's buffer is empty, so in
+/// practice this doesn't wait.
 async fn refuse(mut stream: TcpStream, clients: &Clients) {
     clients.count_refused();
     let text = b"-ERR max number of clients reached\r\n";

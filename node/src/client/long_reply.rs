@@ -30,8 +30,9 @@ impl PartReply {
 #[derive(Debug)]
 pub(super) struct RemoteReply {
     id: u64,
-    /// Bytes that were not asked for, and bytes that were asked for and have not arrived.
+    /// Bytes that were not requested yet.
     to_fetch: u64,
+    /// Bytes that were requested and have not arrived.
     under_way: u64,
     received: BytesMut,
     relay: Relay,
@@ -71,7 +72,8 @@ impl RemoteReply {
         Some(self.received.split_to(end + 1).freeze())
     }
 
-    /// How many bytes to ask for now, so that the next ones arrive while the client reads.
+    /// Returns the next fetch of up to `window` bytes and marks it as in flight, so that data arrives while the client
+    /// reads. Returns `None` if a fetch is in flight or nothing is left.
     fn wants(&mut self, window: u64) -> Option<WriteProgress> {
         if self.to_fetch == 0 || self.under_way > 0 {
             return None;
@@ -101,11 +103,12 @@ pub(super) enum WriteProgress {
 #[derive(Debug)]
 pub(super) struct LongReply {
     parts: Vec<Source>,
-    /// For each value of a list, the part that has it. A single value is no list.
+    /// For each value of the reply, the index of the part that has it. A reply that is not a list has one item.
     order: Vec<usize>,
     is_list: bool,
-    /// Values that were written.
+    /// The number of values written so far.
     written: usize,
+    /// Whether part of the reply was already written to the client, so that an error can't replace it.
     is_begun: bool,
 }
 

@@ -75,15 +75,15 @@ impl PortContext {
         }
     }
 
-    /// Carries out a request on all nodes, and merges their replies.
+    /// Executes an activity request on all nodes, and merges their replies.
     pub(super) async fn cache_activity(self: Arc<Self>, request: ActivityRequest) -> CacheActivity {
         self.peers.ask(&request, self.clone().node_activity(request.clone())).await
     }
 
-    /// Carries out a request on this node. None if the runtime is shutting down.
+    /// Executes an activity request on this node. Returns `None` if the runtime is shutting down.
     async fn node_activity(self: Arc<Self>, request: ActivityRequest) -> Option<NodeActivity> {
         let permit = self.report_permit.clone().acquire_owned().await.ok()?;
-        // A census of the keys or a list of all clients would hold up this thread's clients or heartbeats.
+        // Use a blocking thread: counting keys or listing all clients would delay this thread's clients or heartbeats.
         let report = move || {
             let _permit = permit;
             self.report(&request)
@@ -131,7 +131,7 @@ impl ClientPort {
         security: Arc<Security>,
     ) -> Self {
         engine.node().executor().set_script_host(ScriptHost { authorize: authorize_script, read_time: unix_micros });
-        // Each run of a node has its own range of ids, below 2⁵³ so that JavaScript and Lua can hold them.
+        // Each generation of a node has its own range of ids, below 2⁵³ so that JavaScript and Lua can represent them.
         let first_id = (engine.identity().generation.0 % (1 << 20) + 1) << 32;
         let context = PortContext {
             throttle,
@@ -158,7 +158,7 @@ impl ClientPort {
         self.context.command_stats.oversized_values()
     }
 
-    /// Carries out a request on this node. None if the runtime is shutting down.
+    /// Executes an activity request on this node. Returns `None` if the runtime is shutting down.
     pub(crate) async fn activity(&self, request: ActivityRequest) -> Option<NodeActivity> {
         self.context.clone().node_activity(request).await
     }
@@ -176,7 +176,7 @@ impl ClientPort {
         &self.context.engine
     }
 
-    /// At least 1. For the log.
+    /// Returns the number of connection threads, which is at least 1.
     pub(crate) fn thread_count(&self) -> usize {
         self.threads.count()
     }
@@ -207,15 +207,15 @@ pub(super) struct Admission {
 }
 
 impl Admission {
-    /// Lets the open connections end between two commands (rule L3, closed connections). New ones are closed at once,
-    /// until [`Admission::admit`].
+    /// Drains the open connections, which close between two commands (rule L3, closed connections). New connections are
+    /// closed immediately, until [`Admission::admit`].
     pub(super) fn close_connections(&self) {
         let signal = self.connections.lock().clone();
         signal.is_given.store(true, Ordering::Release);
         signal.token.cancel();
     }
 
-    /// Clients may connect again.
+    /// Accepts new connections again, unless the port is closed permanently.
     pub(super) fn admit(&self) {
         let mut signal = self.connections.lock();
         if signal.is_given() && !self.closed.is_cancelled() {

@@ -37,7 +37,7 @@ struct PendingReply {
     state: ReplyState,
 }
 
-/// A request for one partition whose reply is passed on as it is.
+/// A request for one partition, whose reply needs no merging.
 #[derive(Clone, Copy)]
 pub(super) struct SingleRequest {
     pub(super) partition: Partition,
@@ -82,7 +82,7 @@ impl Parts {
         (self.partitions.len() as u32).max(self.values)
     }
 
-    /// With the reply to each part.
+    /// Merges the replies of the parts, which must all be answered.
     fn merged(self) -> ReplyState {
         let Self { replies, merge, .. } = self;
         let is_begun = matches!(merge, Some(ReplyMerge::NextItems(_)));
@@ -107,7 +107,7 @@ impl Parts {
 /// The action to take after a reply was received.
 pub(super) enum Received {
     Nothing,
-    /// Replies that other members hold are not needed, because another part of their request has failed.
+    /// Other members can discard the buffered replies with these ids, because another part of the request has failed.
     Forget(Vec<u64>),
     /// The node wants to close the connection: see [`LateReply::Close`].
     Close,
@@ -115,7 +115,7 @@ pub(super) enum Received {
 
 #[derive(Default)]
 pub(super) struct ReplyQueue {
-    /// From the first unanswered request on.
+    /// All requests from the oldest one whose reply is not in the output yet.
     queue: VecDeque<PendingReply>,
     /// Number of the request at the front.
     first: u64,
@@ -163,7 +163,7 @@ impl ReplyQueue {
         self.request_bytes as usize
     }
 
-    /// Bytes that other members hold.
+    /// Returns the bytes of replies that other members buffer for this connection.
     pub(super) fn remote_bytes(&self) -> usize {
         self.remote_kib as usize * KIB as usize
     }
@@ -188,10 +188,10 @@ impl ReplyQueue {
         &self.awaited
     }
 
-    /// Adds a request that is answered already, and writes its reply if no other one comes first.
+    /// Adds a request that is already answered, and writes its reply unless earlier replies are pending.
     pub(super) fn push_ready(&mut self, reply: Reply, protocol: Protocol, out: &mut OutputBuffer) {
         if self.queue.is_empty() {
-            // The usual case. A reply that was written already needs no call.
+            // The usual case. `Reply::Written` is already in the output.
             if !matches!(reply, Reply::Written) {
                 reply.encode(protocol, out);
             }
@@ -202,7 +202,7 @@ impl ReplyQueue {
         }
     }
 
-    /// As [`ReplyQueue::push_ready`], for a push that other connections get, too.
+    /// Writes or queues a push like [`ReplyQueue::push_ready`], but clones it only if it must be queued.
     pub(super) fn push_shared(&mut self, push: &Reply, protocol: Protocol, out: &mut OutputBuffer) {
         if self.queue.is_empty() {
             push.encode(protocol, out);
@@ -243,7 +243,7 @@ impl ReplyQueue {
         });
     }
 
-    /// As [`ReplyQueue::push_pending`], for the most frequent kind of request.
+    /// Adds an unanswered request for one partition: the fast path of [`ReplyQueue::push_pending`].
     pub(super) fn push_single(&mut self, request: SingleRequest, protocol: Protocol, epoch: u64) {
         self.push(PendingReply { protocol, request_bytes: request.bytes, state: ReplyState::Single(request) });
         self.awaited.sent(request.partition, epoch);
@@ -266,7 +266,7 @@ impl ReplyQueue {
         self.answered = self.answered.saturating_sub(1);
     }
 
-    /// Stores the reply to a part. One that was received before, or is unknown, is ignored.
+    /// Stores the reply to a part, and writes the replies that are now in order. Ignores duplicate and unknown replies.
     pub(super) fn receive(
         &mut self,
         request_id: RequestId,
@@ -348,7 +348,7 @@ impl ReplyQueue {
         Received::Nothing
     }
 
-    /// Stores the state of a request that is answered completely, and writes the replies whose turn has come.
+    /// Stores the state of a fully answered request, and writes the replies that no longer wait for earlier ones.
     fn complete(&mut self, index: usize, state: ReplyState, out: &mut OutputBuffer, stats: &CommandStats) {
         if let ReplyState::Ready(reply) = &state {
             stats.count_reply(reply);

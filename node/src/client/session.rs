@@ -8,8 +8,8 @@
 //! processed until it is sent.
 //!
 //! [`Session`] has its methods in three files: this one processes the input, [`dispatch`] executes a command, and
-//! [`tasks`] resumes what had to wait. The other files hold the parts of a session's state and the rules about them.
-//! They don't know the session: they get what they need as arguments, such as the `Outbox` for replies.
+//! [`tasks`] resumes blocked commands. Each of the other files has one part of a session's state and its logic. Those
+//! don't depend on `Session`: they take their dependencies as arguments, such as the `Outbox` for replies.
 
 mod confirmation;
 mod dispatch;
@@ -83,7 +83,7 @@ pub(super) struct Session {
     timings: Timings,
     loads: PendingLoads,
     pushes: PushState,
-    /// The limits did not allow to execute all of the input.
+    /// A limit stopped processing before the end of the input.
     has_unprocessed_input: bool,
     /// The last commands took long, so other clients of this thread go first.
     yields: bool,
@@ -118,8 +118,8 @@ impl Session {
         !self.outbox.is_open()
     }
 
-    /// Whether the connection must be closed at once, because the client can't be told otherwise that a reply is
-    /// incomplete.
+    /// Whether the connection must be closed immediately, which is the only way to tell the client that a reply is
+    /// incomplete or a push was lost.
     pub(super) fn is_broken(&self) -> bool {
         self.outbox.close_state() == CloseState::Broken
     }
@@ -201,7 +201,7 @@ impl Session {
         self.transaction.is_open()
     }
 
-    /// Returns the task that waits for other clients, such as for their lock.
+    /// Returns the blocking task if it waits for another client, for example for a lock, and so can be interrupted.
     pub(super) fn interruptible_task(&mut self) -> Option<&mut Task> {
         self.waits.interruptible_task()
     }
@@ -217,7 +217,7 @@ impl Session {
         self.pushes.has_mailbox()
     }
 
-    /// Whether the idle timeout spares the connection (rule P6, subscribers in a roll).
+    /// Whether the connection is exempt from the idle timeout (rule P6, subscribers in a roll).
     pub(super) fn stays_connected(&self) -> bool {
         self.pushes.is_subscribed() || self.pushes.is_monitor()
     }
@@ -266,7 +266,7 @@ impl Session {
         self.yields || !self.waits.is_empty() && self.waits.has_ready_task()
     }
 
-    /// Executes the commands in `input` as far as limits allow. Returns how many bytes they took.
+    /// Executes the commands in `input` as far as limits allow. Returns the number of bytes consumed.
     pub(super) fn process(&mut self, input: &[u8]) -> usize {
         self.outbox.continue_long_reply(&self.port);
         self.finish_timing();
@@ -353,11 +353,11 @@ impl Session {
     /// Returns how many commands to parse: no more than can be accepted, or the rest would have to be parsed again.
     fn max_commands_to_parse(&self) -> usize {
         let max = MAX_IN_FLIGHT - self.outbox.queue().in_flight();
-        // The next request has other limits if this one is a login.
+        // Before login, parse one command at a time: a login changes the parser's limits for the next command.
         if self.login.is_authenticated() { max } else { max.min(1) }
     }
 
-    /// Shows a command to drills and monitors.
+    /// Applies a drill's read delay to a command, and reports the command to monitors.
     #[cold]
     fn observe(&mut self, batch: &mut Batch, group: &CommandGroup<'_>, parsed: &ParsedCommand) {
         let node = self.port.engine.node();
@@ -372,7 +372,7 @@ impl Session {
         }
     }
 
-    /// To be called before the command is executed.
+    /// Starts timing a parsed command. Call this before the command is executed.
     #[cold]
     fn start_timing_parsed(&mut self, group: &CommandGroup<'_>, parsed: &ParsedCommand) {
         if let Some((command, args)) = group.resolve(parsed) {
@@ -410,12 +410,13 @@ impl Session {
         self.outbox.receive(&self.port, request_id, reply);
     }
 
-    /// A command with several steps may be in the middle of its reply (rule E7, order of pushes).
+    /// Whether pushes may be added to the output now. They may not while a multi-step command could be in the middle of
+    /// its reply (rule E7, order of pushes), or while `max_unread` bytes are unread.
     fn can_buffer_pushes(&self, max_unread: usize) -> bool {
         self.accepts_commands() && self.outbox.unread_bytes() < max_unread
     }
 
-    /// Whether [`Session::receive_pushes`] would take some.
+    /// Whether [`Session::receive_pushes`] would move a push to the output.
     fn has_pushes_to_take(&self) -> bool {
         self.pushes.mailbox().is_some_and(|mailbox| mailbox.queued_bytes() > 0) && self.can_buffer_pushes(PUSH_WINDOW)
     }

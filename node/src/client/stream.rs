@@ -89,7 +89,7 @@ impl AsyncRead for Reader {
 }
 
 impl Writer {
-    /// Writes as much as can be written at once, or fails with `WouldBlock`.
+    /// Writes as much as possible without blocking, or fails with `WouldBlock`.
     #[inline]
     pub(super) fn try_write(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         match self {
@@ -136,7 +136,8 @@ impl Writer {
         matches!(self, Self::Plain(_))
     }
 
-    /// Lets the kernel collect what is written until the connection is closed, TLS's `close_notify` included.
+    /// Sets `TCP_CORK`, so that the kernel sends the last writes, including TLS's `close_notify`, together with the
+    /// FIN.
     #[cfg(target_os = "linux")]
     pub(super) fn cork(&self) -> io::Result<()> {
         match self {
@@ -146,6 +147,7 @@ impl Writer {
     }
 }
 
+/// Converts `Poll::Pending` into a `WouldBlock` error.
 fn now<T>(result: Poll<io::Result<T>>) -> io::Result<T> {
     match result {
         Poll::Ready(result) => result,

@@ -36,9 +36,9 @@ pub fn connect_timeout(timing: &Timing) -> Duration {
 /// State of the stream to one peer, for the diagnosis.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LinkState {
-    /// None while the stream is down.
+    /// `None` while the stream is down.
     pub up_since: Option<Millis>,
-    /// None while the stream is up.
+    /// `None` while the stream is up.
     pub down_since: Option<Millis>,
     /// Why the last attempt failed.
     pub error: Option<LinkError>,
@@ -67,7 +67,7 @@ pub struct Link {
 }
 
 impl Link {
-    /// For the diagnosis; senders use [`Link::is_up`].
+    /// Returns a copy of the state, for the diagnosis. Senders use [`Link::is_up`], which takes no lock.
     pub fn state(&self) -> LinkState {
         self.state.lock().clone()
     }
@@ -96,17 +96,18 @@ impl Link {
         self.datagrams.lock().drain(..).collect()
     }
 
-    /// Waits until messages wait for the peer. A notification since the last call counts.
+    /// Waits until messages are queued for the data stream. Returns immediately if there was a wakeup since the last
+    /// call.
     pub(crate) async fn has_messages(&self) {
         self.has_messages.notified().await;
     }
 
-    /// As [`Link::has_messages`], for the control stream.
+    /// Waits like [`Link::has_messages`], but for the control stream.
     pub(crate) async fn has_control_messages(&self) {
         self.has_control_messages.notified().await;
     }
 
-    /// Waits until the peer was heard in another way, so that the next attempt to connect need not wait.
+    /// Waits for a sign of life from the peer, by gossip or an incoming stream, which ends the reconnect backoff.
     pub(crate) async fn peer_is_alive(&self) {
         self.peer_is_alive.notified().await;
     }
@@ -116,7 +117,7 @@ impl Link {
         self.up.store(true, Ordering::Release);
     }
 
-    /// Returns whether the stream was up.
+    /// Marks the link as down, and drops its queued datagrams. Returns whether it was up.
     pub(crate) fn set_down(&self, error: Option<LinkError>, now: Millis) -> bool {
         let was_up = self.up.swap(false, Ordering::AcqRel);
         let mut state = self.state.lock();
@@ -153,7 +154,7 @@ impl Links {
         }
     }
 
-    /// None: this member keeps no stream to the peer.
+    /// Returns the link to a peer, or `None` if this member keeps no stream to it.
     pub fn get(&self, peer: &MemberName) -> Option<Arc<Link>> {
         self.by_peer.read().get(peer).cloned()
     }
@@ -169,14 +170,14 @@ impl Links {
         }
     }
 
-    /// Reconnects at once to a peer that was just heard from, if its stream is down.
+    /// Reconnects immediately to a peer that was just heard from, if its stream is down.
     pub(crate) fn peer_is_alive(&self, peer: &MemberName) {
         if let Some(link) = self.get(peer).filter(|link| !link.is_up()) {
             link.peer_is_alive.notify_one();
         }
     }
 
-    /// The list of peers to keep a stream to may have changed.
+    /// Signals that the list of peers to connect to may have changed.
     pub(crate) fn peers_changed(&self) {
         self.peers_changed.notify_one();
     }

@@ -23,7 +23,7 @@ use tokio::{sync::oneshot, time::timeout};
 
 use super::{Engine, reply_router::ReplyAssembler};
 
-/// How long a call waits for its reply. The node answers every request long before.
+/// How long a call waits for its reply. Only a safety net: the node's own timeouts are much shorter.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 
 const INVALIDATEPREFIX: usize = command_table::position("invalidateprefix");
@@ -61,13 +61,13 @@ impl LocalClient {
         Self { engine, connection, requests: AtomicU64::new(0), waiting }
     }
 
-    /// Executes a command, by its position in the command table. `args` are those after its name. The first one is a
-    /// key, by which it finds its partition.
+    /// Executes a command, given by its position in the command table. `args` excludes the command's name, and must
+    /// begin with the key that selects the partition.
     pub async fn call(&self, command: usize, args: &[&[u8]]) -> Reply {
         self.call_partition(command, partition_of(args[0], self.engine.partitions()), args).await
     }
 
-    /// As [`LocalClient::call`], on this partition.
+    /// Executes a command like [`LocalClient::call`], but on the given partition.
     pub(crate) async fn call_partition(&self, command: usize, partition: Partition, args: &[&[u8]]) -> Reply {
         let command = &command_table::all()[command];
         let with_name: SmallVec<[&[u8]; 4]> = iter::once(command.name.as_bytes()).chain(args.iter().copied()).collect();
@@ -99,7 +99,7 @@ impl LocalClient {
         replies.into_iter().find(|reply| matches!(reply, Reply::Error(_))).unwrap_or(Reply::OK)
     }
 
-    /// Ends calls that wait.
+    /// Closes the connection. Pending calls return an `OUTCOMEUNKNOWN` error.
     pub fn close(&self) {
         self.engine.close_connection(self.connection);
         self.waiting.lock().clear();

@@ -1,9 +1,9 @@
 //! Runs the replication protocol of `mizuya_cluster`, which does no IO itself.
 //!
-//! Whoever has an event for the protocol, such as a client's command, a peer's message or a timer, calls it through
-//! [`Engine`]. The protocol returns [`Effects`], and [`Engine::apply`] passes each to the part of the server that
-//! carries it out: replies to the [`reply_router`], messages for other members to their [`links`], topologies and
-//! snapshots to the [`volume_queue`].
+//! Every input of the protocol, such as a client's command, a peer's message or a timer, goes through [`Engine`]. The
+//! protocol returns [`Effects`], and [`Engine::apply`] passes each to the part of the server that executes it: replies
+//! to the [`reply_router`], messages for other members to their [`links`], topologies and snapshots to the
+//! [`volume_queue`].
 
 pub mod links;
 pub mod local_client;
@@ -74,7 +74,7 @@ pub struct Engine {
     last_data_tick: AtomicU64,
 }
 
-/// Returns the bytes that are reserved for replies of other members when entries may take `max_bytes`.
+/// Returns the bytes to reserve for replies from other members, given `max_bytes` of memory for entries.
 pub(crate) fn total_reply_credit(max_bytes: u64) -> u64 {
     const SHARE: u64 = 16;
     const MAX_BYTES: u64 = 64 << 20;
@@ -84,7 +84,7 @@ pub(crate) fn total_reply_credit(max_bytes: u64) -> u64 {
 /// Commands that arrived together. The clock and the topology are read once for all of them, and their effects are
 /// applied once, by [`Engine::finish`].
 pub struct Batch {
-    /// The topology and the clock for all of them.
+    /// The topology and the clock reading that the commands share.
     pub context: BatchContext,
     pub effects: Effects,
     /// Whether `spec.loads` has a template.
@@ -92,7 +92,7 @@ pub struct Batch {
 }
 
 impl Engine {
-    /// An engine that has not ticked yet. `volume` receives what the node wants written, if it has a volume.
+    /// Creates an engine whose timers have not run yet. `volume` queues the node's disk writes, if it has a volume.
     pub fn new(settings: Settings, config: Config, volume: Option<VolumeQueue>, now: Clock) -> Self {
         let node = Node::new(config, now);
         set_rules(&node, &settings, &settings.dmap_name);
@@ -113,18 +113,19 @@ impl Engine {
         }
     }
 
-    /// For calls that have no effects, such as reading the topology.
+    /// Returns the protocol's node, for calls without effects, such as reading the topology. Other calls go through
+    /// `call`.
     #[inline]
     pub fn node(&self) -> &Node {
         &self.node
     }
 
-    /// As the node was started with; `CONFIG` and the admin service change nothing in here.
+    /// Returns the settings that the node was started with. Reloads, `CONFIG` and the admin service don't change them.
     pub fn settings(&self) -> &Settings {
         &self.settings
     }
 
-    /// Takes over the rules of maps and the loaded keys from new settings.
+    /// Applies the rules, loaded keys, origin prefixes and keyspace event flags of reloaded settings.
     pub fn set_rules(&self, settings: &Settings) {
         set_rules(&self.node, settings, &self.settings.dmap_name);
     }
@@ -155,7 +156,7 @@ impl Engine {
         self.node.config().timing
     }
 
-    /// Where replies that are not ready at once are delivered.
+    /// Returns the router for replies that are not ready immediately.
     pub fn replies(&self) -> &ReplyRouter {
         &self.replies
     }
@@ -165,12 +166,12 @@ impl Engine {
         &self.links
     }
 
-    /// None: the settings name no `data_dir`.
+    /// Returns the queue of disk writes, or `None` if the settings have no `data_dir`.
     pub fn volume(&self) -> Option<&VolumeQueue> {
         self.volume.as_ref()
     }
 
-    /// What the server itself found wrong; [`Engine::status`] adds what the node found.
+    /// Returns the problems that the server's own checks found. [`Engine::status`] merges them with the protocol's.
     pub fn problems(&self) -> &Problems {
         &self.problems
     }
@@ -183,7 +184,7 @@ impl Engine {
     /// Time since boot and wall time.
     #[inline]
     pub fn clock(&self) -> Clock {
-        // It could be read when the server started, so the kernel has this clock.
+        // The server fails to start if this clock can't be read, so the default is never used.
         read_clock().unwrap_or_default()
     }
 
@@ -198,8 +199,8 @@ impl Engine {
         }
     }
 
-    /// Executes or forwards a command of a batch. None: the [`ReplyRouter`] delivers the reply later. A value may be
-    /// written to `writer` instead of being returned.
+    /// Executes or forwards a command of a batch. Returns `None` if the [`ReplyRouter`] delivers the reply later. A
+    /// value may be written directly to `writer`; then the result is `Reply::Written`.
     #[inline]
     pub fn submit_in_batch(
         &self,
@@ -214,7 +215,7 @@ impl Engine {
         self.node.requests().submit_in_batch(&mut batch.context, request_id, command, writer, &mut batch.effects)
     }
 
-    /// As [`Engine::submit_in_batch`], for a single command.
+    /// Submits a single command in its own batch; see [`Engine::submit_in_batch`].
     pub fn submit(&self, request_id: RequestId, command: RoutedCommand<'_>) -> Option<Reply> {
         let mut batch = self.batch();
         let reply = self.submit_in_batch(&mut batch, request_id, command, None);
@@ -230,7 +231,7 @@ impl Engine {
         self.apply(batch.effects);
     }
 
-    /// Asks for so many bytes more of a reply that another member holds.
+    /// Requests the next `bytes` of a reply that another member buffers. 0 discards the rest of the reply.
     pub fn fetch_reply(&self, id: u64, bytes: u64) {
         self.call(|node, _, _, effects| node.requests().fetch_reply(id, bytes, effects));
     }
@@ -240,24 +241,24 @@ impl Engine {
         self.apply(Effects { replies: vec![(request_id, reply)], ..Effects::default() });
     }
 
-    /// Drops replies that this node holds for others, if they are many.
+    /// Drops the replies that this node buffers for other members' clients, if they take much memory.
     pub(crate) fn drop_buffered_replies(&self) {
         self.call(|node, _, _, effects| node.memory().drop_buffered_replies(effects));
     }
 
-    /// A client sends no more: answers its requests that wait for a value.
+    /// Answers a connection's blocked `FETCH … WAIT` requests. Call this when the client has closed its sending side.
     pub fn unblock_fetches_of(&self, connection: u64) {
         self.call(|node, clock, _, effects| node.requests().unblock_fetches_of(connection, clock, effects));
     }
 
-    /// Forgets a connection: nobody waits for its replies any more.
+    /// Unregisters a closed connection. Its outstanding replies are dropped.
     pub fn close_connection(&self, id: u64) {
         self.replies.close(id);
         self.call(|node, _, _, effects| node.requests().connection_closed(id, effects));
     }
 
-    /// Writes the values of these keys of the default map to the client, if all are here and can be read at once.
-    /// False: nothing was written.
+    /// Writes the values of these keys of the default map to the client, if all can be read on this node immediately.
+    /// Otherwise writes nothing, and returns false.
     pub fn try_local_mget(
         &self,
         batch: &mut Batch,
@@ -349,7 +350,7 @@ impl Engine {
         self.last_data_tick.store(self.clock().now.0, Ordering::Relaxed);
     }
 
-    /// The older of the two timers' last runs, in milliseconds. Takes no lock.
+    /// Returns when the less recent of the two timers last ran, in milliseconds since boot. Takes no lock.
     pub fn last_tick(&self) -> u64 {
         self.last_control_tick.load(Ordering::Relaxed).min(self.last_data_tick.load(Ordering::Relaxed))
     }
@@ -359,7 +360,7 @@ impl Engine {
         Millis(self.last_tick()) + HEALTHY_WITHIN > self.clock().now
     }
 
-    /// Whether clients should be sent here, or why not (rule O10, readiness).
+    /// Returns `Ok` if clients should use this node, or else the reason why not (rule O10, readiness).
     pub fn ready(&self) -> Result<(), String> {
         if self.settings.mode == Mode::Disabled { Ok(()) } else { self.node.reports().ready(self.clock()) }
     }
@@ -370,7 +371,7 @@ impl Engine {
         let _ = self.must_restart.subscribe().wait_for(|must_restart| *must_restart).await;
     }
 
-    /// What the admin service, `/_stats` and the status page show.
+    /// Builds the status for the admin service, `/_stats` and the status page.
     pub fn status(&self) -> admin::StatusReply {
         let mut status = self.node.reports().status(self.clock());
         self.mode().clone_into(&mut status.mode);
@@ -411,8 +412,8 @@ fn log(Notice { level, text }: &Notice) {
     }
 }
 
-/// Frees entries in small steps, so that connections on the same thread wait for none of them. At the end of the
-/// program the rest is freed at once.
+/// Frees entries in small steps, so that connections on the same thread are not delayed. When the runtime shuts down,
+/// the rest is freed in one go.
 async fn free(discarded: Vec<Discarded>) {
     let mut steps = 0;
     for mut entries in discarded {
@@ -439,8 +440,8 @@ pub fn read_clock() -> nix::Result<Clock> {
     const SINCE_BOOT: ClockId = ClockId::CLOCK_MONOTONIC;
     let boot = Duration::from(clock_gettime(SINCE_BOOT)?).as_nanos();
     let wall = since_unix_epoch().as_nanos();
-    // Both begin each millisecond together. Otherwise a TTL that was given as a Unix time would come back a millisecond
-    // off.
+    // Align the millisecond boundaries of the two clocks. Otherwise an expiry that was given as a Unix time could be
+    // read back a millisecond off.
     let boot = boot + PHASE.get_or_init(|| wall.saturating_sub(boot) % MILLISECOND);
     let now = (boot / MILLISECOND) as u64;
     let offset = (wall.saturating_sub(boot) + MILLISECOND / 2) / MILLISECOND;

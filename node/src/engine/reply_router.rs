@@ -1,5 +1,4 @@
-//! Delivers replies that are ready later, because another member or a replica had to answer first, to the connection
-//! that waits for them.
+//! Delivers late replies, which had to wait for another member or a replica, to their connections.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -16,12 +15,12 @@ use smallvec::{SmallVec, smallvec};
 
 use super::Engine;
 
-/// What a connection receives for a request that was not answered at once.
+/// What a connection receives for a request that was not answered immediately.
 #[derive(Debug)]
 pub enum LateReply {
-    /// The reply.
+    /// The complete reply.
     Whole(Reply),
-    /// A part of it, or where it is.
+    /// An event of a reply that another member buffers: its announcement, a piece of it, or its loss.
     Long(LongReply),
     /// Not a reply: the connection must end, because its client doesn't read and memory is short.
     Close,
@@ -29,15 +28,15 @@ pub enum LateReply {
     Wake,
 }
 
-/// Puts replies that another member holds together, for callers that need them whole.
+/// Reassembles replies that another member buffers, for callers that need the complete reply.
 #[derive(Default)]
 pub struct ReplyAssembler {
-    /// What has arrived, and how many bytes there are.
+    /// For each request, the bytes received so far and the total length.
     parts: HashMap<RequestId, (BytesMut, u64)>,
 }
 
 impl ReplyAssembler {
-    /// The whole reply, when its last piece has arrived.
+    /// Returns the complete reply once its last piece has arrived. Fetches a buffered reply when it is announced.
     pub fn receive(&mut self, engine: &Engine, request_id: RequestId, reply: LateReply) -> Option<Reply> {
         match reply {
             LateReply::Whole(reply) => {
@@ -70,11 +69,11 @@ impl ReplyAssembler {
 /// Replies for one connection that became ready together.
 pub type LateReplies = SmallVec<[(RequestId, LateReply); 1]>;
 
-/// Receives the replies of one connection. Unbounded, because a connection has a limit of unanswered requests
-/// (`client::MAX_IN_FLIGHT`); an idle one takes no memory for it.
+/// The channel for one connection's late replies. It is unbounded, because `client::MAX_IN_FLIGHT` already limits a
+/// connection's unanswered requests, and so that an idle connection preallocates no capacity.
 pub type ReplySender = UnboundedSender<LateReplies>;
 
-/// Bit in the numbers of connections that this process has to itself.
+/// Marks the numbers of in-process connections (`LocalClient`).
 const INTERNAL: u64 = 1 << 63;
 
 /// The open connections by number.
@@ -83,7 +82,7 @@ pub struct ReplyRouter {
     connections: RwLock<HashMap<u64, ReplySender>>,
     /// The most recently assigned connection number.
     last: AtomicU64,
-    /// How many of them are internal.
+    /// The number of open in-process connections.
     internal: AtomicU64,
 }
 
@@ -95,7 +94,7 @@ impl ReplyRouter {
         id
     }
 
-    /// As [`ReplyRouter::open`], for a connection of this process to itself: it is no client's.
+    /// Registers an in-process connection like [`ReplyRouter::open`]. It doesn't count as a client connection.
     pub(super) fn open_internal(&self, replies: ReplySender) -> u64 {
         let id = (self.last.fetch_add(1, Ordering::Relaxed) + 1) | INTERNAL;
         self.internal.fetch_add(1, Ordering::Relaxed);
@@ -111,7 +110,7 @@ impl ReplyRouter {
         }
     }
 
-    /// Ends a connection at once.
+    /// Tells a slow reader's connection to close. It stays open if its client has caught up meanwhile.
     pub(crate) fn end(&self, id: u64) {
         self.signal(id, LateReply::Close);
     }
@@ -122,7 +121,7 @@ impl ReplyRouter {
 
     fn signal(&self, id: u64, signal: LateReply) {
         if let Some(connection) = self.connections.read().get(&id) {
-            // Fails if it ends already.
+            // Fails only if the connection is already closing.
             let _ = connection.unbounded_send(smallvec![(RequestId { connection: id, request: 0, part: 0 }, signal)]);
         }
     }
@@ -132,14 +131,14 @@ impl ReplyRouter {
         (self.connections.read().len() as u64).saturating_sub(self.internal.load(Ordering::Relaxed))
     }
 
-    /// Takes the replies out of `effects`. Returns connections that are closed while another member holds a reply for
-    /// them.
+    /// Takes the replies out of `effects` and sends them to their connections. Returns the closed connections for which
+    /// another member still buffers a reply.
     pub(super) fn deliver(&self, effects: &mut Effects) -> Vec<u64> {
         if effects.replies.is_empty() && effects.long_replies.is_empty() {
             return Vec::new();
         }
         let connections = self.connections.read();
-        // Fails when the connection is closing: then nobody waits for the replies.
+        // Fails if the connection is closing, and so no longer needs the replies.
         let send = |connection: u64, replies: LateReplies| connections.get(&connection)?.unbounded_send(replies).ok();
         let mut replies = effects.replies.drain(..);
         while let Some(connection) = replies.as_slice().first().map(|(request_id, _)| request_id.connection) {

@@ -31,6 +31,7 @@ pub(super) struct Values {
     pub(super) protection: protection::Metrics,
     pub(super) slowed_reads: u64,
     pub(super) limited_reads: u64,
+    /// The memory budget for entries, in bytes.
     pub(super) budget: u64,
     pub(super) volume: Volume,
     pub(super) cross_slot: CrossSlot,
@@ -198,7 +199,7 @@ struct Histograms {
     series: BTreeMap<Vec<(&'static str, String)>, Histogram>,
     /// How many of the recorded units make a second.
     per_second: f64,
-    /// The bucket of the lowest bound that is exposed.
+    /// The index of the first exposed bucket. Lower buckets are merged into it.
     first_bucket: usize,
 }
 

@@ -1,4 +1,4 @@
-//! The ports of the HTTP cache, which answers in place of origins (`origins`).
+//! The ports of the HTTP cache, a caching reverse proxy for the services in `origins`.
 
 mod storage;
 
@@ -24,7 +24,7 @@ use crate::{
     threads::{Threads, listen_at},
 };
 
-/// Connections to all of these ports, if the process may open enough files. Further clients wait.
+/// Connection limit over all origins' ports; a low open file limit reduces it. Further clients wait.
 const MAX_CONNECTIONS: usize = 1000;
 /// The fraction of the entries' budget that in-flight bodies may use, and its bounds in KiB.
 const MEMORY_SHARE: u64 = 16;
@@ -61,7 +61,7 @@ impl Origins {
     }
 }
 
-/// Serves the services that `wanted` has, and follows its changes. Never returns.
+/// Serves the origins in `wanted`, and follows its changes. Never returns.
 pub(crate) async fn run(
     engine: Arc<Engine>,
     threads: Arc<Threads>,

@@ -22,6 +22,7 @@ use crate::engine::{Engine, local_client::LocalClient};
 /// For this long after the node has lost its lease, commands wait for it to return. Most losses are that short, and
 /// must not turn all hits into requests to the origin.
 const GRACE_PERIOD: Duration = Duration::from_secs(2);
+/// The value of `lease_lost_at` while the node has its lease.
 const HAS_LEASE: u64 = u64::MAX;
 
 const DEL: usize = position("del");
@@ -46,7 +47,7 @@ impl ClusterStorage {
         Self { client: LocalClient::new(engine.clone()), engine, lease_lost_at: AtomicU64::new(HAS_LEASE) }
     }
 
-    /// Fails at once during an outage, where the node would queue the command for seconds.
+    /// Executes a command. Fails immediately during an outage, when the node would queue the command for seconds.
     async fn call(&self, command: usize, args: &[&[u8]]) -> Result<Reply, Unavailable> {
         if !self.is_available() {
             return Err(Unavailable);

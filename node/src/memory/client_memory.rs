@@ -29,7 +29,7 @@ const LIMITS: (u64, u64) = (4 << 20, 256 << 20);
 /// Smaller changes are not charged, so that small connections don't contend on the account.
 const STEP: usize = 16 << 10;
 /// Limit on one client's unread replies, above which its commands are paused: normally, and while the account is full.
-/// Clients that send a long pipeline before reading depend on some space.
+/// It is generous, because some clients send a long pipeline before they read.
 pub const MAX_UNREAD: usize = 8 << 20;
 pub(crate) const MAX_UNREAD_WHEN_FULL: usize = 64 << 10;
 /// Limit on one client's unanswered requests while that account is full, in bytes. It is small, because one member may
@@ -50,6 +50,7 @@ const RETRY: Duration = Duration::from_millis(50);
 /// The memory of one kind that all connections hold together.
 pub(crate) struct Account {
     bytes: AtomicUsize,
+    /// The total at which the account is full.
     limit: AtomicUsize,
     /// The limit for each connection.
     most: AtomicUsize,
@@ -86,7 +87,8 @@ impl Account {
         self.bytes.fetch_sub(bytes, Ordering::Relaxed);
     }
 
-    /// How much a connection may hold before it executes no more commands.
+    /// Returns the limit for one connection, at which it stops executing commands. It is lower while the account is
+    /// full.
     #[inline]
     pub(crate) fn limit(&self) -> usize {
         if self.is_full() { self.most_when_full } else { self.most.load(Ordering::Relaxed) }
@@ -148,7 +150,7 @@ impl ClientMemory {
         self.replies.limit().min(self.limit() / 2)
     }
 
-    /// How much of a long reply to ask another member for.
+    /// Returns how many bytes of a long reply to fetch at a time from the member that buffers it.
     pub(crate) fn window(&self) -> usize {
         let free = self.limit().saturating_sub(self.replies.bytes.load(Ordering::Relaxed));
         (free / 64).clamp(WINDOW.0, WINDOW.1)
@@ -242,6 +244,7 @@ impl InputReservation {
         self.until = Instant::now() + MAX_STALL;
     }
 
+    /// Returns the deadline by which the client must make progress.
     pub(crate) fn until(&self) -> Instant {
         self.until
     }

@@ -43,7 +43,7 @@ const CHECK_TOPOLOGY_EVERY: Duration = Duration::from_millis(20);
 
 /// How long a problem that a caller has reported stays in the status.
 const REPORTED_FOR: Duration = Duration::from_mins(1);
-/// Partitions that are changed at the same time.
+/// Maximum number of partitions that are invalidated concurrently.
 const CONCURRENT_CHANGES: usize = 64;
 
 /// Positions in the command table.
@@ -89,7 +89,7 @@ impl AdminService {
         })
     }
 
-    /// An error if the topology has no such member.
+    /// Returns a member's state in the committed topology, or an error if there is no such member.
     fn state_of(&self, member: &str) -> Result<MemberState, Status> {
         let topology = self.topology()?;
         topology.named(&MemberName::from(member)).map(|found| found.state).ok_or_else(|| {
@@ -124,8 +124,9 @@ impl AdminService {
         Ok(Response::new(ChangeReply { epoch: node.routing().epoch }))
     }
 
-    /// New settings whose quorums need more copies take effect in two steps: first the number of copies, then, when
-    /// those are built, the quorums and the generation. The caller need not wait for the second step.
+    /// Whether a settings change is committed except for its second step, which the caller need not wait for. Settings
+    /// whose quorums need more copies take effect in two steps: first the replication factor, then, when the new copies
+    /// are built, the quorums and the generation.
     fn waits_for_copies(&self, change: &TopologyChange) -> bool {
         let present = self.topology().map(|topology| topology.live);
         matches!((change, present), (TopologyChange::Settings(wanted), Ok(present))
@@ -278,7 +279,7 @@ impl Admin for AdminService {
 }
 
 impl AdminService {
-    /// Runs commands on their partitions, some at the same time.
+    /// Runs commands on their partitions, with limited concurrency. Stops at the first error.
     async fn run_all(&self, commands: Vec<(usize, Partition, Vec<Bytes>)>) -> Result<(), Status> {
         let run = async |(command, partition, args): (usize, Partition, Vec<Bytes>)| {
             self.client.call_partition(command, partition, &borrow_args(&args)).await

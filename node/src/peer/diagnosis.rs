@@ -44,7 +44,7 @@ struct ClientPort {
 struct Findings {
     peer: MemberName,
     problems: Vec<Problem>,
-    /// None: the client port was not due for a check.
+    /// `None` if the client port was not checked this time.
     client_port: Option<ClientPort>,
 }
 
@@ -117,7 +117,7 @@ impl PeerCheck<'_> {
         findings
     }
 
-    /// A member that restarts on purpose may be unreachable for a while.
+    /// Whether the peer has left for a planned restart, and so is expected to be unreachable.
     fn is_restarting(&self) -> bool {
         let routing = self.engine.node().routing();
         let member = routing.topology.as_ref().and_then(|topology| topology.named(&self.name));
@@ -148,7 +148,7 @@ impl PeerCheck<'_> {
         })
     }
 
-    /// Why there is no stream to the peer.
+    /// Diagnoses why there is no stream to the peer.
     async fn check_peer_port(&self, addresses: &[SocketAddr], state: &LinkState) -> Problem {
         let Self { name, port, .. } = self;
         let stream = match connect(addresses, connect_timeout(&self.engine.timing())).await {

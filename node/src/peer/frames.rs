@@ -1,4 +1,5 @@
-//! A stream between members on the wire: eight bytes that tell it from gRPC, then frames, over TCP or TLS.
+//! The wire format of a peer stream: an eight-byte preface that distinguishes it from gRPC, then frames, over TCP or
+//! TLS.
 //!
 //! A frame is its length (four bytes, big-endian) and a protobuf [`Frame`]. The first one in each direction names the
 //! sender; the others carry messages and gossip datagrams.
@@ -36,8 +37,8 @@ pub(super) type Frames = Framed<Socket, FrameCodec>;
 #[cfg(target_os = "linux")]
 const MAX_UNSENT: u32 = 128 << 10;
 
-/// Configures the socket to send small frames at once, and to fail when the peer acknowledges no data or keepalive
-/// probe for `silence`. A peer that only stops reading also counts as failed.
+/// Configures the socket to send small frames immediately (`TCP_NODELAY`), and to fail when the peer acknowledges no
+/// data or keepalive probe for `silence`. A peer that only stops reading also counts as failed.
 pub(super) fn prepare(socket: &TcpStream, silence: Duration) -> io::Result<()> {
     socket.set_nodelay(true)?;
     let socket = SockRef::from(socket);

@@ -1,4 +1,4 @@
-//! Streams that other members opened to this one: checks who opens a stream, and gives each message to the node.
+//! Incoming streams: authenticates the member that opens a stream, and passes each message to the node.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -207,8 +207,8 @@ fn decode(message: wire::Message, peer: &MemberName, now: Millis) -> Option<Mess
     None
 }
 
-/// Tells the node when a peer's data stream begins, and when its newest one ends for any reason, which loses the
-/// replies in flight.
+/// A guard that notifies the node when a peer's data stream begins, and when the peer's newest data stream ends for any
+/// reason. Both lose the replies in flight.
 struct DataStream<'a> {
     streams: &'a IncomingStreams,
     peer: &'a MemberName,

@@ -1,7 +1,7 @@
 //! Accepts connections to the peer port, with TLS where the cluster has certificates.
 //!
-//! The first eight bytes show what a caller wants: a stream of messages, which [`incoming`](super::incoming) serves, or
-//! gRPC, which is the admin service.
+//! The first eight bytes identify the protocol: a peer stream, which [`incoming`](super::incoming) serves, or gRPC for
+//! the admin service.
 
 use std::{
     io,
@@ -36,7 +36,7 @@ use super::{
 };
 use crate::security::Security;
 
-/// Connections whose purpose is not known yet. Beyond that, new ones are closed at once.
+/// Limit on connections that have not identified themselves yet. Further connections are closed immediately.
 const MAX_UNIDENTIFIED: usize = 1024;
 /// Limits on admin connections, for callers with a certificate and for those without, who only get an error.
 const MAX_ADMIN_CONNECTIONS: usize = 256;
@@ -45,7 +45,7 @@ const MAX_ADMIN_CONNECTIONS_OF_STRANGERS: usize = 16;
 const MAX_ADMIN_REQUESTS: u32 = 64;
 /// The first bytes of HTTP/2 and so of gRPC.
 const HTTP2: [u8; 8] = *b"PRI * HT";
-/// The kernel closes a connection whose other end confirms nothing for this long.
+/// The kernel closes a connection whose peer acknowledges nothing for this long.
 const SILENCE: Duration = Duration::from_secs(20);
 /// After this long without a request a caller of the admin service is pinged, and dropped if it does not answer in
 /// time.

@@ -1,9 +1,9 @@
 //! The peer port: streams between members, and the admin service of the operator.
 //!
-//! Each member opens two streams to every other one ([`outgoing`]) and only sends on them; what it receives comes over
-//! the streams that the others opened ([`incoming`]). The [`listener`] accepts connections, which are streams or calls
-//! of the [`admin_service`]. [`frames`] is how a stream looks on the wire, [`convert`] turns messages into protobuf and
-//! back, and [`diagnosis`] finds out why a peer cannot be reached.
+//! Each member opens two streams to every other member ([`outgoing`]) and only sends on them. It receives over the
+//! streams that the other members opened ([`incoming`]). The [`listener`] accepts connections for streams and for the
+//! [`admin_service`]. [`frames`] defines a stream's wire format, [`convert`] turns messages into protobuf and back, and
+//! [`diagnosis`] finds out why a peer cannot be reached.
 
 mod admin_service;
 mod caller;
@@ -59,7 +59,7 @@ pub(crate) enum StreamEvent {
 }
 
 impl PeerPort {
-    /// When the failure detector is too busy the event is lost, as any datagram may be.
+    /// Sends an event to the failure detector. If its queue is full, the event is dropped like a lost datagram.
     fn report(&self, event: StreamEvent) {
         let _ = self.events.try_send(event);
     }

@@ -53,7 +53,7 @@ const SLOW_LOOKUP: Duration = Duration::from_millis(500);
 /// A frame is sent after yielding this many times, or earlier if two consecutive yields added no message.
 const MAX_ROUNDS: usize = 16;
 const QUIET_ROUNDS: usize = 2;
-/// A task that slept this much longer than it wanted had to wait for a core. Timers have a resolution of a millisecond.
+/// A task that oversleeps by more than this had to wait for a CPU. Timers have a resolution of a millisecond.
 const LATE: Duration = Duration::from_millis(2);
 
 /// Why a stream ended or could not be opened.
@@ -266,8 +266,8 @@ impl PeerStreams {
         }
     }
 
-    /// Sends one frame after the other. The next one is built only when the last one is on its way, so messages wait in
-    /// the node, where their memory is accounted.
+    /// Sends frames until the stream fails. The next frame is built only after the previous one was written, so
+    /// messages stay queued in the node, where their memory is accounted.
     async fn send_messages(&self, mut frames: SplitSink<Frames, Frame>) -> StreamError {
         loop {
             // While a replica is being built on the peer, yield to this thread's other connections between chunks.
@@ -333,7 +333,8 @@ impl PeerStreams {
     }
 }
 
-/// One frame, or more if there are several long values.
+/// Packs messages into one frame, or into several if long values exceed the frame limit. Drops and logs a message that
+/// fits no frame.
 fn frames_of(messages: Vec<Message>, peer: &MemberName, now: Millis) -> SmallVec<[Frame; 1]> {
     const MOST: usize = MAX_FRAME_BYTES - FRAME_BYTES;
     let mut frames = SmallVec::<[Frame; 1]>::new();

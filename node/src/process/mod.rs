@@ -1,4 +1,4 @@
-//! The life of a node, from the command line to the exit code.
+//! The lifecycle of a node, from the command line to the exit code.
 //!
 //! [`program`] reads the [`arguments`] and starts a [`Server`](server::Server) on its [`listeners`]. [`shutdown`] is
 //! what happens on SIGTERM. A program that embeds a node uses the same server without the command line.

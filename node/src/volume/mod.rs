@@ -361,7 +361,7 @@ impl SnapshotWriter {
     }
 }
 
-/// Removes files that nobody needs from a full volume.
+/// Frees space on a full volume by removing the unreadable files that were kept for inspection.
 fn free_disk_space(folder: &Path) {
     if let Err(error) = atomic_file::remove_set_aside(folder) {
         tracing::warn!("cannot free up space in {}: {error}", folder.display());

@@ -26,7 +26,7 @@ pub struct LoadedKeys {
 pub struct Template {
     key: RowKey,
     table: String,
-    /// Zero: no age is promised.
+    /// The maximum age of cached rows. Zero: unlimited.
     max_age: Duration,
     /// Shared with the same template of earlier and later settings.
     stream: Arc<StreamState>,
@@ -77,7 +77,7 @@ impl Template {
 impl LoadedKeys {
     pub const NONE: Self = Self { templates: Vec::new() };
 
-    /// Templates that `former` has too keep their confirmations.
+    /// Builds the templates. Those that are also in `former` keep their confirmations from the change stream.
     pub fn new(loads: Option<&Loads>, former: &Self) -> Self {
         let Some(loads) = loads else { return Self::NONE };
         let template = |Rows { key, table, .. }: &Rows| {
@@ -112,7 +112,7 @@ impl LoadedKeys {
         self.templates.iter().filter(move |template| !template.is_refused() && template.usable_until() <= now)
     }
 
-    /// Takes a report of the change stream. `confirmed` is a reading of this node's clock.
+    /// Records a report of the change stream. `confirmed` is a reading of this node's clock.
     pub fn confirm(&self, confirmed: Option<Millis>, covered: &[CoveredRows], refused: &[Problem]) {
         for Template { key, table, stream, .. } in &self.templates {
             let key = key.to_string();

@@ -1,4 +1,4 @@
-//! Named points at which the code can be made wrong, so that tests can be tested.
+//! Named bugs that can be switched on, for mutation testing.
 //!
 //! `mutant!("no_lease_needed")` is `false`, and the compiler removes it. Only `make sim-mutants` builds with
 //! `--cfg mutants`: then it is `true` in a process whose environment has `MUTANT=no_lease_needed`. So a condition shows
@@ -9,8 +9,8 @@
 //! mutant!("oldest_copy_is_restored", copies.max(), copies.min())
 //! ```
 //!
-//! The second form is the first expression, or in that process the second one. A name says what is wrong. The table in
-//! `node/cluster/simulation/mutants/list.rs` says which test must notice.
+//! The second form evaluates to its first expression, or to the second if the mutant is enabled. A name describes the
+//! bug. The table in `node/cluster/simulation/mutants/list.rs` says which test must detect it.
 
 /// A deliberate bug for mutation testing, enabled by name in `make sim-mutants`. In normal builds, `mutant!(name)` is
 /// `false`, and `mutant!(name, right, wrong)` is `right`.
@@ -24,6 +24,7 @@ macro_rules! mutant {
     };
 }
 
+/// Whether this mutant is enabled: never in a normal build.
 #[cfg(not(mutants))]
 #[inline]
 pub const fn is_played(_name: &str) -> bool {

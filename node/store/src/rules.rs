@@ -42,7 +42,7 @@ pub struct Rules {
     longest_window: Duration,
     /// Limit for all databases together. 0: unlimited.
     max_concurrent_fills: u32,
-    /// A rule hides some keys from readers.
+    /// Some rule makes reads of stored keys miss.
     hide_keys: bool,
     /// A drill delays reads of some keys.
     delay_reads: bool,
@@ -56,7 +56,7 @@ pub struct Rules {
 pub struct EvictionRules {
     /// How keys are evicted.
     pub groups: Groups,
-    /// In bytes, of the groups that have a limit.
+    /// The memory limits in bytes, for the groups that have one, by group number.
     pub limits: Vec<u64>,
 }
 
@@ -74,28 +74,29 @@ pub(crate) enum Visibility {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Map {
-    /// Settings without a name hold in all databases that have none of their own.
+    /// The maps that the settings apply to. The default map's settings also apply to all databases that have none of
+    /// their own.
     names: Vec<Bytes>,
-    /// In milliseconds; 0: none.
+    /// In milliseconds. 0: no default TTL.
     default_ttl: u64,
     /// Sorted by prefix length, longest first.
     rules: Vec<KeyRule>,
 }
 
 impl Map {
-    /// The names of the maps in which a rule holds.
+    /// Returns the names of the maps in which a rule applies.
     fn names_of(&self, rule: &KeyRule) -> Vec<Bytes> {
         self.names.iter().filter(|name| self.holds_in(rule, name)).cloned().collect()
     }
 
-    /// A rule with a database is one of the default map, whose name comes first.
+    /// Whether a rule applies in a map. Only rules of the default map, whose name comes first, can have a database.
     fn holds_in(&self, rule: &KeyRule, name: &[u8]) -> bool {
         rule.database.and_then(Database::new).is_none_or(|database| database.map(&self.names[0]) == name)
     }
 }
 
 impl Rules {
-    /// `default_map`: the one that settings without a name are for.
+    /// Settings without a name apply to `default_map`.
     pub fn new(settings: &[MapSettings], default_map: &str) -> Self {
         let is_named =
             |name: &[u8]| settings.iter().any(|map| map.name.as_ref().is_some_and(|own| own.as_bytes() == name));
@@ -184,24 +185,24 @@ impl Rules {
         self.hide_keys
     }
 
-    /// Whether readers have to wait for some keys.
+    /// Whether any drill delays reads.
     pub fn delay_reads(&self) -> bool {
         self.delay_reads
     }
 
-    /// How long readers wait for a key, because a drill slows them.
+    /// Returns the delay that a drill adds to reads of a key. Zero if there is none.
     pub fn read_delay(&self, map: &[u8], key: &[u8]) -> Duration {
         let drill = self.find(map, key).1.and_then(|rule| rule.drill).filter(|drill| concerns(drill, key));
         drill.map(|drill| drill.delay).unwrap_or_default()
     }
 
     pub(crate) fn visibility(&self, map: &[u8], key: &[u8]) -> Visibility {
-        // A response has several keys, which belong together.
+        // A cached HTTP response consists of several keys, so hiding some would break it.
         if !self.hide_keys || self.is_http_cache_key(key) {
             return Visibility::Visible;
         }
         let Some(rule) = self.find(map, key).1 else { return Visibility::Visible };
-        // The same keys on every node, and more of them with a higher percentage.
+        // Every node selects the same keys, and a higher percentage selects a superset.
         let place = || CRC.checksum(key) % 100;
         match rule.enabled_percent {
             Some(percent) if place() >= percent => Visibility::Off,
@@ -222,8 +223,8 @@ impl Rules {
         self.max_concurrent_fills
     }
 
-    /// Returns the limit of concurrent fills that applies to a key. 0: none, as for `origins`, which have limits of
-    /// their own.
+    /// Returns the limit of concurrent fills that applies to a key. 0: unlimited, as for `origins`, which have limits
+    /// of their own.
     pub(crate) fn fill_limit(&self, key: &[u8]) -> u32 {
         if self.is_http_cache_key(key) { 0 } else { self.max_concurrent_fills }
     }
@@ -252,7 +253,7 @@ impl Rules {
         self.find(map, key).1.map(|rule| rule.fill_window).unwrap_or_default()
     }
 
-    /// Returns how long the token for a key is valid if its reader names no time.
+    /// Returns the duration of a key's fill lease if the reader doesn't specify one.
     pub fn fill_timeout(&self, map: &[u8], key: &[u8]) -> Duration {
         let of_rule = self.find(map, key).1.map(|rule| rule.fill_timeout);
         of_rule.filter(|timeout| !timeout.is_zero()).unwrap_or(DEFAULT_LEASE)
@@ -263,7 +264,7 @@ impl Rules {
         self.find(map, key).1.map_or(0, |rule| rule.compare_one_in)
     }
 
-    /// Returns the TTL of a negative entry for this key.
+    /// Returns the TTL of a negative entry for this key, or `None` if no rule sets one.
     pub fn negative_ttl(&self, map: &[u8], key: &[u8]) -> Option<Duration> {
         self.find(map, key).1.map(|rule| rule.negative_ttl).filter(|ttl| !ttl.is_zero())
     }
@@ -274,7 +275,8 @@ impl Rules {
         if jitter == 0 { ttl } else { shortened(ttl, jitter, random) }
     }
 
-    /// Applies the rules to the deadline with which a value is written.
+    /// Returns the deadline to store: applies the default TTL if `expires` is `None`, and `negativeTtl` to a negative
+    /// entry.
     pub fn deadline(
         &self,
         map: &[u8],

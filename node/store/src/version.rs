@@ -1,9 +1,9 @@
 //! The order of a partition's changes.
 //!
 //! All changes of a partition are made by its primary, which numbers them without a gap. The number alone isn't unique:
-//! a primary that lost its role may have made changes that nobody else has. So a version also has the epoch, as a Raft
-//! log entry has its term. For example (3, 17) is followed by (3, 18), or by (5, 18) under the next primary, and the
-//! latter is newer.
+//! a primary that lost its role may have made changes that no other node has. So a version also has the epoch, as a
+//! Raft log entry has its term. For example (3, 17) is followed by (3, 18), or by (5, 18) under the next primary, and
+//! the latter is newer.
 
 use bytes::Bytes;
 
@@ -20,7 +20,7 @@ pub struct Version {
     pub sequence: u64,
 }
 
-/// The version of a key's value, for a client that watches it. Empty: it has none.
+/// Encodes the version of a key's value for `WATCH`. Empty if the key has no value.
 pub fn watched(version: Option<Version>) -> Bytes {
     version.map_or_else(Bytes::new, |version| Bytes::from(format!("{}-{}", version.epoch.0, version.sequence)))
 }

@@ -21,8 +21,8 @@ fn settings(auth: Auth, tls: Tls) -> Settings {
     Settings { mode: Mode::Single, max_memory: Some(64 << 20), auth, tls, ..Settings::default() }
 }
 
-/// Users `default` with the password `one`, and `app`, which may use only the keys `app:…`. The permissions of
-/// `forgotten` are written under another name.
+/// Creates the users, among them `default` with the password `one`, and `app`, which may use only the keys `app:…`. The
+/// permissions of `forgotten` are stored under a misspelled name.
 fn users(dir: &Path) -> Auth {
     fs::write(dir.join("default"), "one\n").unwrap();
     fs::write(dir.join("app"), "two\r\nthree\n\n").unwrap();
@@ -80,12 +80,12 @@ async fn a_script_may_do_what_its_user_may() {
         ("MSET app:{1}a x {1}b y", "+OK"),
         ("AUTH app one", "+OK"),
         ("EVAL \"return redis.call('GET', KEYS[1])\" 1 app:{1}a", "$1\r\nx"),
-        // Not among the keys that it names.
+        // The script uses a key that it doesn't declare.
         ("EVAL \"return redis.call('GET', '{1}b')\" 1 app:{1}a", no_key),
         ("EVAL \"return redis.call('GET', KEYS[1])\" 1 {1}b", no_key),
         ("EVAL \"return redis.call('DEL', KEYS[1])\" 1 app:{1}a", no_command),
         ("EVAL \"#!permissions ~* +@all\\nreturn redis.call('GET', '{1}b')\" 1 app:{1}a", "-ERR Unexpected engine"),
-        // On the node of its client.
+        // Scripts without keys run on the client's node.
         ("EVAL \"return redis.call('GET', '{1}b')\" 0", no_key),
         ("EVAL \"return redis.call('SUNION', 'app:a', '{1}b')\" 0", no_key),
         ("EVAL \"return redis.call('DM.GET', 'map', 'app:{1}a')\" 0", no_key),
@@ -214,7 +214,7 @@ async fn a_user_reaches_only_its_databases() {
         ("FLUSHDB", "-NOPERM"),
         ("SELECT 0", "+OK"),
         ("SET own y", "+OK"),
-        // Their replies could name keys of other databases.
+        // The replies of these commands could name keys of other databases.
         ("HOTKEYS GET", "-NOPERM 'hotkeys' shows key names"),
         ("SLOWLOG GET", "-NOPERM 'slowlog' shows key names"),
         ("ACTIVITY", "-NOPERM 'activity' shows key names"),
@@ -427,7 +427,7 @@ async fn a_user_that_sends_more_commands_than_its_limit_waits_and_others_do_not(
     let mut other = port.client().await;
     assert_eq!(ask(&mut app, "AUTH app two").await, "+OK\r\n");
     assert_eq!(ask(&mut other, "AUTH one").await, "+OK\r\n");
-    // As many as it may send in 15 seconds. They fit into one read.
+    // The user's limit for 15 seconds. These commands fit into one read.
     app.stream.write_all("GET app:1\r\n".repeat(300).as_bytes()).await.unwrap();
     assert_eq!(app.take(5 * 300).await, b"$-1\r\n".repeat(300));
     app.stream.write_all(b"GET app:1\r\n").await.unwrap();
@@ -460,7 +460,7 @@ async fn a_drill_delays_replies_and_loses_none_also_when_the_node_closes() {
     assert!(client.rest().await.is_empty());
 }
 
-/// More than TLS and the sockets hold, in both directions.
+/// The values exceed the TLS and socket buffers, in both directions.
 #[tokio::test(flavor = "multi_thread")]
 async fn long_values_pass_through_tls() {
     if Command::new("redis-cli").arg("-v").output().await.is_err() {

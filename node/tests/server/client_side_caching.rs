@@ -219,7 +219,7 @@ async fn a_client_is_told_of_its_own_write_before_the_reply() {
 
 #[tokio::test]
 async fn cached_values_follow_concurrent_writers_in_a_full_cache_and_through_a_crash() {
-    // On the second node, the table of tracked keys has room for fewer keys than the client reads.
+    // On the second node, the tracking table holds fewer keys than the client reads.
     let small = |settings| Settings { max_memory: Some(8 << 20), near_cache_ttl: MAX_NEAR_CACHE_TTL, ..settings };
     let mut nodes = Nodes::new(3).with(small).patient().started().await;
     let keys: Vec<_> = (0..400).map(|number| format!("key-{number}")).collect();
@@ -234,7 +234,7 @@ async fn cached_values_follow_concurrent_writers_in_a_full_cache_and_through_a_c
             let writers = writers.iter_mut().enumerate().map(|(index, writer)| {
                 let filler = &filler;
                 scope.spawn(move || {
-                    // Most keys are never written again, so that only their eviction ends them.
+                    // Most keys are never written again, so only their eviction invalidates them.
                     let changes = (0..if round == 0 { 400 } else { 40 }).map(|key| format!("INCR key-{key}\n"));
                     let changes: String = changes.collect();
                     for step in 0..if round == 3 { 2 } else { 15 } {

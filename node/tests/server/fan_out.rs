@@ -60,7 +60,7 @@ async fn next_turn(began: Instant) {
     yield_now().await;
 }
 
-/// Checks that the pushes that `commands` cause reach 200 listeners, a few in each turn and in one write for each.
+/// Checks that the pushes caused by `commands` reach 200 listeners: a few listeners per turn, with one write each.
 async fn check_fan_out(setup: &str, last_reply: &str, commands: &str, pushes: &str) {
     let port = Port::single().await;
     let mut listeners = Vec::new();

@@ -1,4 +1,4 @@
-//! No command ends a node: each hostile request gets an error through every node, and afterwards all keys are there.
+//! No command crashes a node: each hostile request gets an error through every node, and afterwards all keys are there.
 
 use crate::support::{
     client::{Answer, Client},
@@ -61,7 +61,7 @@ async fn a_script_that_reads_more_than_a_node_can_hold_gets_an_error() {
     nodes.whole(1, 3).await;
 }
 
-/// Permissions for databases would not hold for them.
+/// Otherwise named maps would bypass the ACL rules for databases.
 #[tokio::test]
 async fn named_maps_do_not_reach_other_databases() {
     let nodes = Nodes::new(1).started().await;

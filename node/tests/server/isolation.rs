@@ -38,7 +38,7 @@ fn number(reply: &Received) -> i64 {
     text.parse().unwrap_or_else(|_| panic!("no number: {reply:?}"))
 }
 
-/// Runs `client` on so many threads, each with its number and a connection, and returns the sum of the results.
+/// Runs `client` on `clients` threads, each with its number and a connection, and returns the sum of the results.
 fn together(clients: usize, connect: Connect<'_>, client: impl Fn(usize, &mut Connection) -> i64 + Sync) -> i64 {
     let client = &client;
     scope(|threads| {
@@ -56,7 +56,7 @@ fn through(nodes: &Nodes) -> impl Fn(usize) -> Connection + Sync + use<> {
 async fn on_redis_and_on_a_full_cache(check: impl Fn(Connect<'_>)) -> Nodes {
     let redis = reference::redis();
     check(&|_| redis.connect());
-    // A key of the check that is evicted would look like a lost write, so the filler has to go first.
+    // An evicted key of the check would look like a lost write, so the filler keys must be evicted first.
     let maps = serde_json::from_str(r#"[{"rules": [{"evict_last": true}, {"prefix": "filler"}]}]"#).unwrap();
     let nodes = Nodes::new(3)
         .with(move |settings| Settings { max_memory: Some(16 << 20), maps: Vec::clone(&maps), ..settings })
@@ -84,7 +84,7 @@ async fn on_redis_and_on_a_full_cache(check: impl Fn(Connect<'_>)) -> Nodes {
     nodes
 }
 
-/// The sum over all nodes of the samples that begin so.
+/// Sums the samples that begin with `prefix` over all nodes.
 async fn metric(nodes: &Nodes, prefix: &str) -> u64 {
     let mut sum = 0;
     for member in 1..=3 {
@@ -326,7 +326,7 @@ async fn slow_scripts_hold_up_no_others_and_can_be_killed_through_any_node() {
     assert!(last(&mut connect(2), "SCRIPT KILL").text.starts_with("-NOTBUSY"));
 }
 
-/// Each call is a member of its own only if `TIME` differs.
+/// Each call adds a new member to the sorted set only if `TIME` returns a new value.
 #[tokio::test]
 async fn a_sliding_window_limiter_admits_exactly_its_limit() {
     let nodes = Nodes::new(3).patient().started().await;

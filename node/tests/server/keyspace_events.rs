@@ -33,7 +33,7 @@ fn ask(connection: &mut Connection, lines: &str) -> String {
     format!("{:?}", connection.ask(&parse(lines)).pop().unwrap())
 }
 
-/// Reads messages of a pattern until each of the keys has had `last`. Returns the payloads of each channel.
+/// Reads pattern messages until the payload `last` has arrived `keys` times. Returns the payloads of each channel.
 fn events_until(subscriber: &mut Connection, last: &str, keys: usize) -> BTreeMap<String, Vec<String>> {
     let mut events = BTreeMap::<_, Vec<_>>::new();
     let mut finished = 0;
@@ -61,7 +61,7 @@ async fn commands_publish_the_same_keyspace_events_as_in_redis() {
     let mut different = Vec::new();
     for (number, line) in COMMANDS.trim().lines().enumerate() {
         for tag in ["", "{tag}"] {
-            // No line has the event that marks the end.
+            // `move_to` marks the end, because no line of `COMMANDS` causes that event.
             let lines = format!(
                 "{line}; DEL a b; ZADD a 0 x; ZADD b 0 x; SELECT 2; SET a 1; SET b 1; MOVE a 3; MOVE b 3; SELECT 0"
             );

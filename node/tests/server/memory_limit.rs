@@ -175,7 +175,7 @@ async fn entries_regain_their_memory_after_value_sizes_have_changed() {
     const LIMIT_MIB: u64 = 256;
     let Some(cgroup) = Cgroup::with_memory_limit(LIMIT_MIB) else { return };
     let place = Place::new();
-    // Protected entries between the others keep every page of their size in use, as popular entries do.
+    // Interleaved protected entries keep every allocator page of their size class in use, as popular entries do.
     let rule = KeyRule { prefix: "kept:".to_owned(), evict_last: true, ..KeyRule::default() };
     let settings =
         Settings { maps: vec![MapSettings { rules: vec![rule], ..MapSettings::default() }], ..single(&place) };

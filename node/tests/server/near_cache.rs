@@ -47,7 +47,7 @@ async fn a_hot_key_is_answered_by_the_node_that_received_the_read() {
     let mut second = port.client().await;
     let mut other = other.client().await;
     for number in 0..20 {
-        // A write through the same node is seen at once, by every client of it.
+        // A write through the same node is visible immediately to all of that node's clients.
         assert_eq!(client.ask(&format!("SET {key} {number}")).await, b"+OK\r\n");
         let value = format!("${}\r\n{number}\r\n", number.to_string().len());
         assert_eq!(second.ask(&format!("GET {key}")).await, value.as_bytes());

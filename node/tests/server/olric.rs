@@ -121,7 +121,7 @@ async fn olric_commands_work_through_every_node_and_their_changes_survive_the_lo
     }
 }
 
-/// The first six end Olric's process, or keep one of its cores busy for ever.
+/// The first six commands crash Olric, or keep one of its cores busy forever.
 #[tokio::test]
 async fn malformed_olric_commands_get_an_error() {
     let port = Port::single().await;
@@ -192,7 +192,7 @@ async fn an_olric_lock_has_one_holder_at_a_time() {
     clients[2].expect(&exchanges).await;
 }
 
-/// In Olric the abandoned request takes the lock later, and nobody has its token.
+/// In Olric the abandoned request takes the lock later, and no client has its token.
 #[tokio::test]
 async fn a_client_that_has_gone_stops_waiting_for_an_olric_lock() {
     let port = Port::single().await;
@@ -244,7 +244,7 @@ async fn rules_hold_for_olric_commands() {
         client.until("DM.GET brief k", |reply| reply.starts_with(NOT_FOUND)).await;
     }
 
-    // A change of the key ends the token of a fill, whichever database the writer has selected.
+    // A change of the key revokes its fill lease, whichever database the writer has selected.
     let mut writer = port.client().await;
     writer.expect(&[("SELECT 1", "+OK")]).await;
     for change in ["DM.DEL cc-relay row", "DM.DESTROY cc-relay", "DM.PUT cc-relay row new"] {

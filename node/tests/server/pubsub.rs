@@ -57,7 +57,7 @@ fn until_closed(mut stream: TcpStream) {
     assert!(matches!(ended, Ok(_) | Err(std::io::ErrorKind::ConnectionReset)), "{ended:?}");
 }
 
-/// Returns the first reply that contains `expected`. On a busy machine, a command about all nodes may lack one of them.
+/// Repeats a command until its reply contains `expected`. On a busy machine, a cluster-wide command may miss a node.
 fn until_reply(connection: &mut Connection, line: &str, expected: &str) -> String {
     let began = Instant::now();
     loop {
@@ -182,7 +182,8 @@ async fn subscribers_of_all_nodes_are_counted_and_see_one_order() {
     until_reply(&mut admin, "PUBSUB NUMSUB news", "news :0");
 }
 
-/// Other servers have sent a message before the reply to SUBSCRIBE, after that to UNSUBSCRIBE, or inside that to EXEC.
+/// Other servers have sent a message before the `SUBSCRIBE` reply, after the `UNSUBSCRIBE` reply, or inside the `EXEC`
+/// reply.
 #[tokio::test]
 async fn messages_never_get_between_the_replies_of_a_pipeline() {
     let nodes = Nodes::new(3).patient().started().await;

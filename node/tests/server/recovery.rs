@@ -1,4 +1,4 @@
-//! A cache comes back after losses (rules V1 to V7, how a cluster comes back): each test is one bad day, on real
+//! A cache recovers after losing nodes (rules V1 to V7, how a cluster comes back). Each test is one outage, on real
 //! processes.
 
 use std::path::Path;

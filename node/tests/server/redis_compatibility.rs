@@ -58,7 +58,7 @@ async fn replay(recording: &str, protocol: Protocol) {
     assert!(different.is_empty() && compared > 50, "{compared} compared; {}", different.join("\n"));
 }
 
-/// The recording's way of writing bytes, as the standard library does it.
+/// Escapes quotes as the standard library does, so that a recording can be compared with escaped bytes.
 fn escaped(text: &str) -> String {
     text.replace('\'', "\\'").replace('"', "\\\"")
 }
@@ -240,7 +240,7 @@ async fn a_protocol_error_is_reported_and_closes_the_connection() {
         if text.contains("CRLF") {
             sent.extend_from_slice(&vec![b'x'; 8 << 20]);
         }
-        // Commands behind it are not executed.
+        // Commands after the protocol error are not executed.
         sent.extend_from_slice(b"\r\nSET never 1\r\n");
         let _ = client.stream.write_all(&sent).await;
         let mut answer = Vec::new();
@@ -329,7 +329,8 @@ async fn a_client_that_stops_sending_still_gets_its_replies() {
     assert_eq!(client.rest().await, b"+OK\r\n$1\r\n1\r\n");
 }
 
-/// It sends all of its commands before it reads. Others don't read for a while, so its replies have little room.
+/// The client sends its whole pipeline before it reads. Other clients don't read for a while, so little memory is left
+/// for its replies.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_long_pipeline_goes_on_when_others_have_read_their_replies() {
     const LONG: usize = 1 << 20;
@@ -414,7 +415,7 @@ async fn values_of_all_sizes_are_returned_unchanged() {
 fn write_through(engine: &Engine, thread: u64) -> u64 {
     let mut most = 0;
     for number in 0..50_000_u64 {
-        // Each thread has partitions of its own, so that nothing but the budget is between them.
+        // Each thread has partitions of its own, so the threads share only the memory budget.
         let partition = Partition((2 * (number % 8) + thread) as u16);
         let value = vec![b'v'; 1000 + (number % 700) as usize];
         let args = ["SET".into(), (number % 1000).to_string().into(), Bytes::from(value)];
@@ -434,8 +435,8 @@ async fn writes_from_several_threads_stay_within_the_budget() {
     let most = thread::scope(|scope| {
         threads.map(|thread| scope.spawn(move || write_through(engine, thread))).map(|thread| thread.join().unwrap())
     });
-    // If the other thread has taken the room and a partition has only new entries, each thread may pass it by one
-    // write.
+    // If the other thread has taken the free memory and a partition has only new entries, each thread may exceed the
+    // budget by one write.
     assert!(most.iter().all(|most| *most <= BUDGET + 2 * 2048), "{most:?} of {BUDGET}");
     assert!(most.iter().all(|most| *most > BUDGET / 2), "{most:?} of {BUDGET}");
 }
@@ -481,7 +482,7 @@ async fn a_disabled_cache_accepts_writes_and_finds_nothing() {
     }
 }
 
-/// A pipeline over all partitions of three members, each reply of which comes from elsewhere or waits for a copy.
+/// Sends a pipeline over all partitions of three members. Each command is forwarded or waits for a replica.
 async fn mixed_pipeline(client: &mut Client, name: &str) {
     let count = MAX_IN_FLIGHT * 5;
     let mut requests = Vec::new();
@@ -561,7 +562,7 @@ async fn scan_all(client: &mut Client) -> BTreeSet<Bytes> {
     }
 }
 
-/// Runs a program of Redis; none: it is not installed.
+/// Runs one of Redis' programs. Returns `None` if it is not installed.
 async fn program(port: &Port, name: &str, arguments: &[&str]) -> Option<String> {
     let number = port.address.port().to_string();
     let mut command = Command::new(name);

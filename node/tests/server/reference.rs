@@ -34,7 +34,7 @@ pub fn redis() -> Redis {
     Redis::start(REDIS_8.as_deref().unwrap_or(Path::new("redis-server")))
 }
 
-/// None: `test` has to be skipped, which this prints.
+/// Starts Redis 8. If it is unavailable, prints that `test` is skipped and returns `None`.
 pub fn redis_8(test: &str) -> Option<Redis> {
     if REDIS_8.is_none() {
         eprintln!("skipped, because it needs Redis 8 from micromamba: {test}");

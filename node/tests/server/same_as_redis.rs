@@ -31,7 +31,7 @@ fn compare_random(suite: Suite, pipelines: u64, nodes: &Nodes, redis: &Redis) {
     let mut generator = Generator::new(suite, |below| rng.random_range(0..below));
     let mut different = Vec::new();
     for round in 0..number("PIPELINES", pipelines) / 50 {
-        // Short connections, because a node that has just started takes some of the others'.
+        // Connections are short-lived, because nodes close some to rebalance them towards a node that has just started.
         let mut ours = connect(nodes, (round % 3) as u8 + 1);
         let mut theirs = redis.connect();
         let hello = parse(&format!("HELLO {}", 2 + round % 2));
@@ -46,7 +46,7 @@ fn compare_random(suite: Suite, pipelines: u64, nodes: &Nodes, redis: &Redis) {
     assert!(different.is_empty(), "SEED={seed}, {} differences:\n{}", different.len(), different.join("\n"));
 }
 
-/// As one pipeline, through each node.
+/// Compares the replies to `lines`, sent as one pipeline through each node.
 fn compare_written(lines: &str, nodes: &Nodes, redis: &Redis) {
     for member in 1..=3 {
         let commands = parse(&format!("FLUSHALL\n{lines}\nFLUSHALL"));
@@ -222,7 +222,7 @@ async fn a_script_that_was_loaded_through_one_node_runs_through_all() {
         clients.push(Client::connect(nodes.place.address(member, 3320)).await.unwrap());
     }
     let words = |words: &[&str]| words.iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect::<Vec<_>>();
-    // Longer than a reply that another node sends at once.
+    // Longer than a reply that another node sends in one message.
     let script = &format!("return redis.call('INCR', KEYS[1]) --{}", "-".repeat(100_000));
     let name = clients[0].ask_words(&words(&["SCRIPT", "LOAD", script])).await;
     let name = String::from_utf8(name).unwrap().lines().nth(1).unwrap().to_owned();
@@ -364,7 +364,7 @@ async fn sequences_of_commands_are_answered_as_redis_does() {
     compare_written(SEQUENCES, &Nodes::new(3).started().await, &reference::redis());
 }
 
-/// Each script ends after the reply to the `GET` behind it has been announced.
+/// Each script finishes after the long reply to the following `GET` has been announced.
 #[tokio::test]
 async fn long_replies_follow_pipelined_scripts() {
     let pair = |key: usize| format!("EVAL \"return redis.call('INCR', KEYS[1])\" 1 n{key}\nGET long{key}\n");

@@ -121,7 +121,7 @@ impl Node {
         fs::rename(new, file).unwrap();
     }
 
-    /// Waits until the log has a line with this text that `cause` leads to.
+    /// Repeats `cause` until a new log line contains `text`.
     async fn logs(&self, text: &str, cause: impl AsyncFn()) {
         let start = Instant::now();
         let before = self.log().len();
@@ -173,7 +173,7 @@ async fn the_two_node_files_share_keys_and_warn_that_they_survive_no_failure() {
     assert_eq!(second.call("GET greeting").await, "hello");
     assert!(nodes[0].log().contains("survive no failure"), "{}", nodes[0].log());
 
-    // As the warning says: one node alone refuses, by name.
+    // As the warning says, the remaining node refuses commands, with `CLUSTERQUORUM`.
     nodes[1].child.kill().unwrap();
     let start = Instant::now();
     loop {
@@ -249,7 +249,7 @@ async fn a_member_that_will_not_return_is_removed_with_one_command() {
     let mut first = Client::new(&place, 1).await;
     assert_eq!(first.call("SET greeting hello").await, "+OK");
 
-    // The other nodes are asked if the one of the settings file doesn't run.
+    // The command falls back to the other nodes if the node in the settings file is not running.
     nodes[0].signal("TERM");
     nodes[0].ended().await;
     let (done, said) = forget(&known);

@@ -41,7 +41,7 @@ async fn a_transaction_about_one_key_is_not_interrupted() {
             }
         }));
     }
-    // Each takes what is there and removes it. A visit between the two commands would be lost.
+    // Each collector reads a counter and deletes it. An increment between the two commands would be lost.
     let mut collecting = Vec::new();
     for port in &ports {
         let mut client = port.client().await;
@@ -102,16 +102,16 @@ async fn a_transaction_that_is_too_long_is_refused_and_one_that_reads_too_much_s
     for part in 0..2 {
         assert_eq!(text(&mut client, &format!("SET {{t}}{part} {value}")).await, "+OK\r\n");
     }
-    // Nothing is removed that was not returned.
+    // A key is not deleted if its value could not be returned.
     let reply = transaction(&mut client, &["GET {t}0", "GET {t}1", "DEL {t}0 {t}1"]).await;
     assert!(reply.contains("-ERR not executed: earlier commands in this transaction read"));
-    // Reads alone go to the client as fast as it takes them.
+    // A read-only transaction streams its replies as fast as the client reads them.
     let reply = transaction(&mut client, &["GET {t}0", "GET {t}1"]).await;
     assert_eq!(reply.len(), "*2\r\n".len() + 2 * (format!("${}\r\n\r\n", value.len()).len() + value.len()));
     let names = " {t}0".repeat(1000);
     let reply = transaction(&mut client, &["INCR {t}n", &format!("MGET{names}")]).await;
     assert!(reply.starts_with("*2\r\n:1\r\n-ERR not executed:"), "{} bytes", reply.len());
-    // What the client sends is limited already, but not what a `COPY` writes.
+    // The size of the request is limited already, but a short `COPY` can write much more.
     let reply = transaction(&mut client, &["COPY {t}0 {t}1 REPLACE"; 10]).await;
     assert_eq!(reply.matches(':').count(), 2 + reply.matches("-ERR not executed:").count(), "{reply}");
     assert_eq!(text(&mut client, "MULTI").await, "+OK\r\n");
@@ -119,7 +119,7 @@ async fn a_transaction_that_is_too_long_is_refused_and_one_that_reads_too_much_s
     assert_eq!(text(&mut client, "EXEC").await, "-ERR EXEC without MULTI\r\n");
 }
 
-/// It has a moment for that, which may pass on a busy machine before the client has sent anything.
+/// A closing port gives the client a short grace period, which may expire on a busy machine before the client sends.
 #[tokio::test]
 async fn a_transaction_can_be_finished_while_the_port_closes() {
     for _ in 0..20 {
@@ -152,7 +152,7 @@ async fn slow_commands_go_on_one_by_one_unless_keys_are_watched() {
     assert_eq!(text(&mut client, "INCR {t}n").await, ":2\r\n");
 }
 
-/// What could undo an `APPEND` keeps the string as it was.
+/// The undo record of an `APPEND` or `SETRANGE` keeps a copy of the previous string.
 #[tokio::test]
 async fn copies_of_long_strings_count_for_the_limit_of_a_script() {
     let port = Port::single().await;
@@ -172,7 +172,7 @@ async fn a_script_that_passes_a_limit_changes_nothing() {
         [("while true do end", "took longer"), ("local s = 'x' while true do s = s .. s end", "memory")]
     {
         let script = format!("EVAL \"if #ARGV == 0 then return end redis.call('INCR', KEYS[1]) {endless}\" 1 n");
-        // As a task, and then directly, as every script that has stayed in its partition.
+        // The script runs first as a task, then directly, like every script that has stayed in its partition.
         for _ in 0..2 {
             let reply = text(&mut client, &format!("{script} go")).await;
             assert!(reply.contains(error), "{reply}");

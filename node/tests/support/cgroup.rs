@@ -46,7 +46,7 @@ impl Cgroup {
         Some(cgroup)
     }
 
-    /// Returns none also if the kernel has no CPU quotas.
+    /// Also returns `None` if the kernel has no CPU quotas.
     pub fn with_cpu_limit(millicores: u64) -> Option<Self> {
         let cgroup = Self::new("cpu")?;
         // Microseconds of each period, which is 100 ms.

@@ -1,4 +1,4 @@
-//! A client that waits for its answers, for threads of their own.
+//! A blocking client, for use on its own thread.
 
 use std::{
     io::{BufRead, BufReader, Read, Write},
@@ -14,11 +14,11 @@ pub struct Client {
     value: Vec<u8>,
 }
 
-/// An answer.
+/// A RESP reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer<'a> {
     Value(&'a [u8]),
-    /// Anything on one line: a status, a number, an error with its `-`, no value.
+    /// Any one-line reply: a status, an integer, an error with its `-`, or nil.
     Line(&'a str),
 }
 

@@ -22,17 +22,17 @@ use tokio::{
 
 use super::LIMIT;
 
-/// A served port.
+/// A node's client port, served on a TCP listener.
 pub struct Port {
     pub address: SocketAddr,
     shared: ClientPort,
     serving: JoinHandle<()>,
-    /// The node, when it is only for this port.
+    /// The node, if it was started only for this port.
     _server: Option<Server>,
 }
 
 impl Port {
-    /// A node alone.
+    /// Starts a node in single mode.
     pub async fn single() -> Self {
         Self::start(Mode::Single).await
     }
@@ -52,7 +52,7 @@ impl Port {
         Self { _server: Some(server), ..port }
     }
 
-    /// Serves a node that runs.
+    /// Serves the client port of a running node.
     pub async fn of(server: &Server) -> Self {
         let port = server.client_port().clone();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -73,7 +73,7 @@ impl Port {
         Client::connect(self.address).await.unwrap()
     }
 
-    /// Waits until nothing is served any more.
+    /// Waits until the port has stopped serving.
     pub async fn stopped(&self) {
         let began = Instant::now();
         while !self.serving.is_finished() {
@@ -149,7 +149,7 @@ impl Client {
         }
     }
 
-    /// Asks until the reply, as text, is as wanted.
+    /// Repeats a command until its reply, as text, satisfies `wanted`.
     pub async fn until(&mut self, line: &str, wanted: impl Fn(&str) -> bool) -> String {
         let began = Instant::now();
         loop {
@@ -162,7 +162,7 @@ impl Client {
         }
     }
 
-    /// The next bytes.
+    /// Reads the next `count` bytes.
     pub async fn take(&mut self, count: usize) -> Vec<u8> {
         while self.buffer.len() < count {
             self.more().await;
@@ -170,7 +170,7 @@ impl Client {
         self.buffer.split_to(count).to_vec()
     }
 
-    /// Everything until the connection ends.
+    /// Reads until the connection ends.
     pub async fn rest(&mut self) -> Vec<u8> {
         let mut rest = self.buffer.split().to_vec();
         timeout(LIMIT, self.stream.read_to_end(&mut rest)).await.expect("the connection ends").unwrap();
@@ -195,7 +195,7 @@ pub fn resp2(reply: &Reply) -> String {
     String::from_utf8(out.to_vec()).unwrap()
 }
 
-/// Where the reply that starts at `start` ends, if it is whole.
+/// Returns the end of the reply that starts at `start`, or `None` if the reply is incomplete.
 fn whole(bytes: &[u8], start: usize) -> Option<usize> {
     let end = start + bytes.get(start..)?.windows(2).position(|pair| pair == b"\r\n")?;
     let count = || std::str::from_utf8(&bytes[start + 1..end]).unwrap().parse::<i64>().unwrap();

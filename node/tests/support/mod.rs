@@ -113,7 +113,7 @@ impl Place {
             replica_count: u32::from(members.min(2)),
             partitions: 32,
             max_memory: Some(64 << 20),
-            // So long that no test mistakes a wait for something else.
+            // Long enough that a test can tell whether a member waited for this timeout.
             leave_timeout: Duration::from_mins(1),
             ..Settings::default()
         };
@@ -129,7 +129,7 @@ impl Place {
         self.cluster_with(members, |settings| settings).await
     }
 
-    /// With settings changed in every member.
+    /// Starts a cluster, with `change` applied to each member's settings.
     pub async fn cluster_with(&self, members: u8, change: impl Fn(Settings) -> Settings) -> Vec<Member> {
         let mut all = Vec::new();
         for member in 1..=members {
@@ -166,7 +166,7 @@ pub async fn channel(address: SocketAddr, tls: Option<&ClientTlsConfig>) -> Resu
     endpoint.connect().await
 }
 
-/// A command that comes alone, and not over a socket. None: the reply comes later.
+/// Submits a single command directly to the engine. Returns `None` if the reply comes later.
 pub fn submit(engine: &Engine, request_id: RequestId, partition: Partition, args: &[Bytes]) -> Option<Reply> {
     let args = &borrow_args(args);
     let command = command_table::lookup(args).unwrap();
@@ -185,7 +185,7 @@ pub struct Member {
 }
 
 impl Member {
-    /// With `udp` false no datagram reaches it.
+    /// Starts a node. If `udp` is false, it receives no datagrams.
     pub async fn start(settings: Settings, udp: bool) -> Self {
         Self::start_with_threads(settings, udp, 2).await
     }
@@ -285,13 +285,13 @@ impl Member {
         found(&status).unwrap().message
     }
 
-    /// As if the process were killed.
+    /// Stops the node abruptly, as if its process were killed.
     pub fn kill(&mut self) {
         drop(self.server.take());
     }
 }
 
-/// One HTTP request; status and body.
+/// Sends a `GET` request, and returns the status and the body.
 pub async fn http(address: SocketAddr, path: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(address).await.unwrap();
     let request = format!("GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n");

@@ -45,7 +45,7 @@ impl Nodes {
         }
     }
 
-    /// They find each other by host names.
+    /// Creates nodes that find each other by host name.
     pub fn with_host_names(members: u8) -> Self {
         let place = Place::with_host_names();
         let names = NameService::new(&place, members);
@@ -56,12 +56,13 @@ impl Nodes {
         Self { volumes: Some(tempfile::tempdir().unwrap()), ..Self::new(members) }
     }
 
-    /// Changes the settings of each.
+    /// Applies `change` to each node's settings.
     pub fn with(self, change: impl Fn(Settings) -> Settings + Send + Sync + 'static) -> Self {
         Self { change: Box::new(change), ..self }
     }
 
-    /// For tests that keep the machine so busy that nodes of the environment `local` would take each other for dead.
+    /// Uses the `wan` timeouts, for tests that load the machine so much that `local` nodes would declare each other
+    /// down.
     pub fn patient(self) -> Self {
         let change = self.change;
         Self {
@@ -86,7 +87,7 @@ impl Nodes {
         self.processes[usize::from(member)] = Some(process);
     }
 
-    /// All of them, until every key has all its copies.
+    /// Starts all nodes, and waits until every partition has all its copies.
     pub async fn started(mut self) -> Self {
         (1..=self.members).for_each(|member| self.start(member));
         self.whole(1, usize::from(self.members)).await;
@@ -122,7 +123,7 @@ impl Nodes {
         self.processes.iter().flatten().map(Process::peak_memory).max().unwrap_or_default()
     }
 
-    /// As on a machine that is lost.
+    /// Kills a node without a handover, as when its machine is lost.
     pub fn kill(&mut self, member: u8) {
         self.processes[usize::from(member)].take().expect("it runs").kill();
     }
@@ -146,7 +147,7 @@ impl Nodes {
         self.start(member);
     }
 
-    /// From now on they have to find each other without host names.
+    /// Makes host name lookups fail from now on.
     pub fn lose_names(&self) {
         self.names.as_ref().expect("they have host names").lose();
     }
@@ -177,7 +178,7 @@ impl Nodes {
         found
     }
 
-    /// None: it refuses one of them.
+    /// Counts the keys that a node finds. Returns `None` if it refuses the connection or any read.
     pub fn found(&self, member: u8, keys: usize) -> Option<usize> {
         let address = self.place.address(member, 3320);
         std::net::TcpStream::connect(address).ok()?;
@@ -194,11 +195,11 @@ impl Nodes {
     }
 }
 
-/// A node that doesn't reach some others, nor they it, until this is dropped.
+/// A network split between one node and some others, in both directions. It ends when dropped.
 pub struct Cut(Vec<(u32, String)>);
 
 impl Cut {
-    /// None without the right to do that.
+    /// Returns `None` if this process may not change the firewall rules.
     pub fn between(place: &Place, one: u8, others: &[u8]) -> Option<Self> {
         let directions =
             others.iter().flat_map(|other| [(group(one), place.name(*other)), (group(*other), place.name(one))]);

@@ -21,7 +21,8 @@ use super::{LIMIT, Place, cgroup::Cgroup};
 const NODE: &str = env!("CARGO_BIN_EXE_mizuya-node");
 const THREADS: [&str; 2] = ["--threads", "2"];
 
-/// Names for processes, until it is lost. After that queries get no answer, as from a DNS server whose machine is down.
+/// Resolves host names for node processes until `lose` is called. After that, queries time out, as with a DNS server
+/// whose machine is down.
 pub struct NameService {
     folder: tempfile::TempDir,
     _silent: UdpSocket,
@@ -48,7 +49,7 @@ pub struct Process {
     child: Child,
 }
 
-/// Writes the settings that have no flag, or that a running node follows.
+/// Writes a file with the settings that have no flag, or that a running node reloads.
 pub fn settings_file(settings: &Settings) -> PathBuf {
     let name = settings.name.as_deref().unwrap();
     let key = settings.data_key.as_ref().map(|key| format!("data_key: {key}\n")).unwrap_or_default();
@@ -72,7 +73,7 @@ impl Process {
         Self::start_with(settings, Stdio::inherit())
     }
 
-    /// `log`: where its log goes.
+    /// Starts a node that logs to `log`.
     pub fn start_with(settings: &Settings, log: Stdio) -> Self {
         Self::start_in_group(settings, log, nix::unistd::getgid().as_raw())
     }
@@ -136,7 +137,7 @@ impl Process {
         Self { child }
     }
 
-    /// A node alone that may open so many files, and has a lower limit at its start.
+    /// Starts a node in single mode, with a hard limit of `files` open files and a soft limit of 64.
     pub fn with_open_files(client: SocketAddr, http: SocketAddr, files: usize) -> Self {
         let script = format!("ulimit -Sn 64 && ulimit -Hn {files} && exec \"$0\" \"$@\"");
         let child = Command::new("sh")
@@ -166,7 +167,7 @@ impl Process {
         }
     }
 
-    /// Time that its threads were on a core.
+    /// Returns the CPU time of all its threads.
     pub fn cpu(&self) -> Duration {
         let threads = fs::read_dir(format!("/proc/{}/task", self.child.id())).unwrap().flatten();
         let of = |thread: fs::DirEntry| {
@@ -190,7 +191,7 @@ impl Process {
         names.filter(|name| name.starts_with("connections-")).count()
     }
 
-    /// Waits until it has ended by itself.
+    /// Waits until the process exits.
     pub async fn ended(&mut self) -> ExitStatus {
         let began = Instant::now();
         loop {
@@ -202,7 +203,7 @@ impl Process {
         }
     }
 
-    /// SIGTERM: it leaves in order.
+    /// Sends SIGTERM, and waits for a graceful shutdown.
     pub async fn stop(mut self) {
         self.signal(Signal::SIGTERM);
         assert!(self.ended().await.success());

@@ -23,7 +23,7 @@ pub enum Access {
 }
 
 impl Volume {
-    /// None: this process may not mount anything, and the test is skipped.
+    /// Returns `None` if this process may not mount a file system. The test is then skipped.
     pub fn new(kibibytes: u64) -> Option<Self> {
         let volume = Self { folder: tempfile::tempdir().unwrap(), size: format!("size={kibibytes}k") };
         let mounted = mount(Some("tmpfs"), volume.path(), Some("tmpfs"), MsFlags::empty(), Some(volume.size.as_str()));
@@ -38,7 +38,7 @@ impl Volume {
         self.folder.path()
     }
 
-    /// Takes all the room that is left.
+    /// Fills all free space.
     pub fn fill(&self) {
         let mut file = File::create(self.path().join("filler")).unwrap();
         while file.write_all(&[1; 4096]).is_ok() {}

@@ -18,7 +18,7 @@ pub fn zipf(keys: u64, seed: u64) -> impl Iterator<Item = u64> {
 pub struct Keys {
     pub prefix: &'static str,
     pub value_bytes: usize,
-    /// Follow the value in `SET`, such as `PX 1000`.
+    /// Arguments that follow the value in `SET`, such as `PX 1000`.
     pub options: &'static [&'static str],
 }
 

@@ -21,7 +21,7 @@ pub enum Fetched {
     Refresh {
         /// The cached value, if it may still be used.
         old: Option<Bytes>,
-        /// Authorizes the `FILL`. None: the cache can't store anything now.
+        /// Authorizes the `FILL`. `None` if the cache can't store the result now, so the caller skips the `FILL`.
         token: Option<Bytes>,
     },
     /// Another caller holds the lease. Try again a little later.

@@ -61,7 +61,7 @@ pub enum FlagError {
     /// Redis has this class, and this cache doesn't.
     #[error("the event class '{0}' isn't supported; use letters of 'Ag$lshzxetdnKE'")]
     Unsupported(char),
-    /// Redis refuses it too.
+    /// The letter is invalid in Redis too.
     #[error("Invalid event class character. Use 'Ag$lshzxetdnKE'.")]
     Invalid,
 }

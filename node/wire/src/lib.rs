@@ -1,5 +1,5 @@
-//! The interfaces between the operator and the nodes, and between nodes: two protobuf services, the settings file, and
-//! the quorum rules, which the operator validates and the nodes apply.
+//! The interfaces between the operator and the nodes, and between nodes: the protobuf messages of the admin service and
+//! the peer streams, the settings file, and the quorum rules, which the operator validates and the nodes apply.
 
 pub mod activity;
 pub mod credentials;

@@ -7,6 +7,7 @@ pub const ENTRIES_PERCENT: u64 = 70;
 const MIN_REST: u64 = 96 << 20;
 /// A configured `max_memory` is capped at this share of the limit, less [`IDLE_NODE`]. The process can't hold more.
 const MAX_ENTRIES_PERCENT: u64 = 85;
+/// Memory that a node needs without any entries, in bytes.
 const IDLE_NODE: u64 = 32 << 20;
 
 /// Returns the bytes that entries may take, from the container's limit and the setting `max_memory`.

@@ -65,7 +65,7 @@ pub enum Mode {
     Disabled,
 }
 
-/// Which snapshots are loaded after all members were down at once (rule S1, restored snapshots).
+/// Which snapshots are loaded after all members were down at the same time (rule S1, restored snapshots).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Restore {
@@ -195,7 +195,7 @@ pub struct Settings {
     /// Time between two snapshots. 0: only one at shutdown.
     #[serde(with = "duration")]
     pub snapshot_interval: Duration,
-    /// Which snapshots are loaded after all members were down at once.
+    /// Which snapshots are loaded after all members were down at the same time.
     pub restore: Restore,
     /// TTL of the near cache for hot keys whose primary is another node; at most [`MAX_NEAR_CACHE_TTL`]. `GET` replies
     /// may be this stale. 0 disables the near cache (rule C4, near cache).

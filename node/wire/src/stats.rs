@@ -62,7 +62,7 @@ pub struct Member {
 /// The committed placement of all partitions.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Topology {
-    /// Rises with each change.
+    /// Increases with each topology change.
     pub epoch: u64,
     /// Ordered by partition number.
     pub partitions: Vec<Owners>,

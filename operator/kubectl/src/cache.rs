@@ -39,7 +39,7 @@ use crate::{
 /// A connection to a client port, with TLS if the cache requires it.
 type ClientStream = Either<DuplexStream, TlsStream<DuplexStream>>;
 
-/// Enough for a batch of values over a slow network.
+/// Long enough to transfer a batch of values over a slow network.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A pod on a lost machine must not delay the report about the other pods for long.
 const POD_TIMEOUT: Duration = Duration::from_secs(10);
@@ -70,7 +70,8 @@ pub(crate) async fn list(kubernetes: &Kubernetes) -> Result<Vec<CacheCluster>> {
 }
 
 impl Cache {
-    /// Accepts `NAME`, and `cc/NAME` as kubectl does.
+    /// Finds the named CacheCluster, or the only one in the namespace if `name` is `None`. Accepts `NAME`, and
+    /// `cc/NAME` as kubectl does.
     pub(crate) async fn find(kubernetes: &Kubernetes, name: Option<&str>) -> Result<Self> {
         let namespace = &kubernetes.namespace;
         let name = name.and_then(|name| name.rsplit('/').next());

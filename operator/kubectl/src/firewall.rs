@@ -45,7 +45,7 @@ enum Syntax {
 struct Rule {
     port: i32,
     protocol: &'static str,
-    /// None: any.
+    /// The allowed network, or `None` for any.
     source: Option<String>,
     purpose: &'static str,
 }

@@ -27,7 +27,7 @@ pub(crate) enum ConnectionUse {
 }
 
 impl LoginFlags {
-    /// Returns the user that the flag names, or that the ACL rules suggest. None if any user will do.
+    /// Returns the user that the flag names, or that the ACL rules suggest. Returns `None` if there is no preference.
     pub(crate) fn user<'a>(&'a self, auth: &'a Auth, purpose: ConnectionUse) -> Option<&'a str> {
         let admins =
             auth.permissions.iter().filter(|(_, rules)| purpose == ConnectionUse::Activity && allows_activity(rules));

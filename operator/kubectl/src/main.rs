@@ -1,4 +1,4 @@
-//! `kubectl mizuya`: what people do with caches beyond `kubectl apply`.
+//! `kubectl mizuya`: the kubectl plugin that inspects, diagnoses and warms caches.
 //!
 //! Each verb is a module: [`status`], [`top`], [`doctor`], [`cli`], [`firewall`], [`report`], [`plan`], [`warm`] and
 //! [`completion`]. [`command_line`] selects the verb. The verbs share:

@@ -98,7 +98,7 @@ async fn changes(client: &Client, namespace: &str, name: &str, manifest: &Value)
         Some(OperatorStatus { namespace, node_image, reads_nodes }) => {
             OperatorFacts { node_image, namespace, reads_nodes }
         }
-        // A cache that no operator has seen has nothing to compare with.
+        // No operator has reconciled this cache yet, so there is nothing to compare with.
         None => OperatorFacts { node_image: String::new(), namespace: String::new(), reads_nodes: false },
     };
     // The watches are never started, so their stores stay empty.

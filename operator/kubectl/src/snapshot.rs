@@ -35,7 +35,7 @@ pub(crate) struct Snapshot {
 pub(crate) struct PodSnapshot {
     pub(crate) pod: Pod,
     pub(crate) state: PodState,
-    /// None if the node's process does not run.
+    /// `None` if the node's process does not run.
     pub(crate) stats: Option<Result<Stats, String>>,
 }
 

@@ -61,7 +61,7 @@ struct Status {
     security: String,
     image: Option<String>,
     quorum: Option<QuorumStatus>,
-    /// None if no pod has answered.
+    /// `None` if no pod has answered.
     usage: Option<Usage>,
     sizing: Option<SizingStatus>,
     pods: Vec<PodRow>,

@@ -47,7 +47,7 @@ const REPORT_MAX_AGE: Duration = Duration::from_mins(10);
 const TOLERATED_REFUSAL: Duration = Duration::from_secs(10);
 /// How long a usually transient observation error may last before the status reports it.
 const TOLERATED_FAILURE: Duration = Duration::from_mins(1);
-/// A write that gets the same 404, 409 or 429 for this long stalls the cluster.
+/// How long a write may keep failing with the same 404, 409 or 429 before the cluster is reported as `Stalled`.
 const TOLERATED_CONFLICT: Duration = Duration::from_secs(30);
 /// TTL of the entries in `failing_since` and `conflicts`.
 const FAILURE_MAX_AGE: Duration = Duration::from_hours(1);
@@ -164,8 +164,8 @@ impl Reconciler {
         Ok(ReconcileResult { requeue_policy: plan.requeue_policy(&observed), ..requeue_with_backoff(&text) })
     }
 
-    /// Turns a conflict into a failure once it has persisted, as a webhook can cause. Normal conflicts end with the
-    /// next observation.
+    /// Returns a failure once the same conflict has lasted for `TOLERATED_CONFLICT`, which a webhook can cause, and
+    /// `None` until then. A normal conflict ends with the next observation.
     async fn persistent_conflict(&self, uid: &str, message: String) -> Option<Failure> {
         let known = self.conflicts.get(uid, ()).await.filter(|(known, _)| *known == message);
         let since = known.map_or_else(Instant::now, |(_, since)| since);
@@ -191,8 +191,8 @@ impl Reconciler {
         }))
     }
 
-    /// Writes an observation error to the status once it has persisted. An API server that has just started may briefly
-    /// reject valid requests.
+    /// Writes an observation error to the status once it has persisted. `None` resets the timer. An API server that has
+    /// just started may briefly reject valid requests.
     async fn report_failure(&self, cluster: &CacheCluster, error: Option<&ObserveError>) {
         let id = Identity::of(cluster);
         let Some(error) = error else {

@@ -17,13 +17,14 @@ impl KubernetesError {
         move |error| Self { action, source: Box::new(error) }
     }
 
-    /// Whether the object has changed since it was observed, or the API server is throttling. This is harmless: the
-    /// next reconcile observes again.
+    /// Whether the object is gone (404) or has changed (409) since it was observed, or the API server is throttling
+    /// (429). This is harmless: the next reconcile observes again.
     pub fn is_conflict(&self) -> bool {
         self.has_code(&[404, 409, 429])
     }
 
-    /// Returns which disruption budget blocked an eviction, and why.
+    /// Returns the API server's message that names the disruption budget that blocked an eviction. `None` for other
+    /// errors.
     pub fn refusing_budget(&self) -> Option<&str> {
         self.causes().iter().find(|cause| cause.reason == "DisruptionBudget").map(|cause| cause.message.as_str())
     }

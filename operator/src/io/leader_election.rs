@@ -100,6 +100,7 @@ impl Election {
         }
     }
 
+    /// Returns how long this process has seen the same `record`. A different record restarts the timer.
     fn unchanged_for(&mut self, record: Option<Record>) -> Duration {
         let Some(record) = record else { return Duration::ZERO };
         match &self.seen {

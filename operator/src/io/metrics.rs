@@ -14,7 +14,7 @@ use crate::{
     logic::{names::ClusterName, plan::step::Step},
 };
 
-/// Metrics about the operator have the prefix `mizuya_operator`.
+/// The registry and its metrics. Those about the operator itself have the prefix `mizuya_operator`.
 pub struct Metrics {
     registry: Registry,
     reconciles: Family<ResultLabel, Counter>,
@@ -124,6 +124,7 @@ impl Default for Metrics {
 }
 
 impl Metrics {
+    /// Records the duration and result of a finished reconcile.
     pub fn reconciled(&self, duration: Duration, is_ok: bool) {
         self.reconcile_seconds.observe(duration.as_secs_f64());
         self.reconciles.get_or_create(&ResultLabel { result: if is_ok { "ok" } else { "error" } }).inc();

@@ -160,7 +160,7 @@ impl Observer {
         let random = rand::random();
         let Some(mut objects) = self.objects(cluster, source).await? else { return Ok(None) };
         let credentials = self.credentials(&objects.cluster).await?;
-        // A new cluster that waits for a Secret creates nothing, so it need not know yet whether its names are free.
+        // A new cluster that waits for a Secret creates nothing, so the check for name conflicts can wait.
         if credentials.problem.is_none() || !objects.children.is_empty() {
             self.read_missing_children(&mut objects).await?;
         }

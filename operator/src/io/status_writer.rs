@@ -43,7 +43,6 @@ impl WrittenVersions {
     }
 }
 
-/// Writes statuses and publishes events.
 pub struct StatusWriter {
     pub client: Client,
     /// Publishes events, and deduplicates repeated ones.
@@ -54,7 +53,7 @@ pub struct StatusWriter {
 }
 
 impl StatusWriter {
-    /// Writes the status only if it has changed.
+    /// Writes the status if it has changed, then publishes the report's events.
     pub async fn write(&self, observed: &Observed, report: &Report) -> Result<(), KubernetesError> {
         let id = observed.id();
         let cluster = &observed.kubernetes.cluster;

@@ -24,7 +24,8 @@ struct Failure {
 pub struct WatchHealth(Mutex<BTreeMap<&'static str, Failure>>);
 
 impl WatchHealth {
-    /// Records an event or error of a watch. Returns whether this error starts a new run of failures.
+    /// Records a watch error, or with `None` a successful event, which clears the failure. Returns whether this error
+    /// starts a new run of failures.
     pub fn seen(&self, kind: &'static str, error: Option<String>, now: Instant) -> bool {
         let mut failures = self.0.lock();
         match error {

@@ -53,7 +53,8 @@ use crate::{
 
 /// Page size of a watch's initial list. Each page is in memory twice until it is stored.
 const PAGE: u32 = 100;
-/// How long startup waits for the watches that only serve diagnostics. An older role may not allow them.
+/// How long startup waits for the watches that only serve diagnostics. The RBAC role of an older installation may
+/// forbid them.
 const EXPLANATIONS_LIMIT: Duration = Duration::from_secs(10);
 /// One child per watched kind. Secrets are not watched, because the operator would receive all others too.
 const KINDS: [Child; 8] = [
@@ -74,7 +75,7 @@ pub struct WatchCaches {
     children: BTreeMap<&'static str, Store<StoredChild>>,
     pods: WatchStore<Pod>,
     claims: WatchStore<PersistentVolumeClaim>,
-    /// Warning events about `StatefulSet`s, the only place that says why a pod can't be created.
+    /// Warning events about `StatefulSet`s, the only source for why a pod can't be created.
     warnings: WatchStore<KubernetesEvent>,
     /// `None` if the operator may not read Kubernetes nodes.
     kubernetes_nodes: Option<Store<NodeMetadata>>,
@@ -212,7 +213,7 @@ fn with_backoff<K: Send + 'static>(
     events.default_backoff().filter_map(|event| ready(event.ok()))
 }
 
-/// Tells `health` whether the watch of this kind works.
+/// Reports the watch's events and errors to `health`, and restarts a failed watch with backoff.
 fn with_health_tracking<K: Send + 'static>(
     health: &Arc<WatchHealth>,
     kind: &'static str,

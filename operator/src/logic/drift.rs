@@ -65,7 +65,8 @@ fn hash_value(value: &Value, hasher: &mut Sha256) {
     }
 }
 
-/// Path of the first rendered field that is missing or different in the live object, such as `.spec.ports[redis].port`.
+/// Returns the path of the first rendered field that is missing or different in the live object, such as
+/// `.spec.ports[redis].port`.
 pub fn first_difference(rendered: &Value, live: &Value) -> Option<String> {
     // Fast path: usually nothing differs, and checking that needs no copy of the manifest.
     compare(rendered, live, "")?;

@@ -36,7 +36,8 @@ pub enum Decision {
     Wait,
 }
 
-/// Decides for the process `identity`, which has seen no change of the record for the time `unchanged`.
+/// Decides the next step of the process `identity`. `unchanged` is how long it has seen the same `record`, which is
+/// `None` if the Lease does not exist.
 pub fn decide(identity: &str, record: Option<&Record>, unchanged: Duration) -> Decision {
     match record {
         Some(record) if record.holder == identity => Decision::Renew,

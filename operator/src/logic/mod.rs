@@ -7,7 +7,7 @@
 //! [`children`] renders the Kubernetes objects of a cluster, with one file for each kind. [`drift`] compares them with
 //! the live ones. [`install`] renders the objects of the operator's own installation.
 //!
-//! [`preview`] says what the plan for another spec would do.
+//! [`preview`] predicts the effects of a spec change.
 //!
 //! [`queue`] chooses the cluster that is reconciled next, and [`kept_fields`] what is kept in memory of each watched
 //! object.

@@ -41,7 +41,7 @@ pub const REVISION_LABEL: &str = "controller-revision-hash";
 pub const RESIZING_ANNOTATION: &str = "cache.mizuya.dev/resizing";
 /// Annotation of the `StatefulSet` of a stopped cache: how many pods it had (rule O32, stopping).
 pub const STOPPED_REPLICAS_ANNOTATION: &str = "cache.mizuya.dev/stopped-replicas";
-/// Annotation on the invalidation pod while `loads.maxAge` is set.
+/// Annotation on the invalidation pod while `loads.maxAge` is set. Its only purpose is to restart the pod.
 pub const MARKS_ANNOTATION: &str = "cache.mizuya.dev/marks";
 /// Name of the cache node's container, and value of `app.kubernetes.io/component`.
 pub const CONTAINER: &str = "node";
@@ -237,7 +237,7 @@ impl Identity {
         spec.origins.iter().map(|origin| (origin.name.clone(), format!("{scheme}://{host}:{}", origin.port))).collect()
     }
 
-    /// Returns the value of the nodes' setting `cluster_name`.
+    /// Returns the value of the nodes' setting `cluster_name`: `NAMESPACE/NAME`.
     pub fn cluster_name(&self) -> String {
         format!("{}/{}", self.namespace, self.name)
     }

@@ -6,9 +6,10 @@ pub const OLDEST_KUBERNETES: u32 = 30;
 /// Facts about the installation, constant while the process runs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OperatorFacts {
-    /// Image for nodes of clusters that name none (rule O26, image names).
+    /// Image for the nodes of clusters without `spec.image` (rule O26, image names).
     pub node_image: String,
-    /// Namespace that the operator's own pod runs in. The `NetworkPolicy` lets it reach the nodes from there.
+    /// Namespace that the operator's own pod runs in. The `NetworkPolicy` admits the operator's connections from this
+    /// namespace.
     pub namespace: String,
     /// Whether the operator may read Kubernetes nodes and their zones. Only a cluster-wide operator may.
     pub reads_nodes: bool,

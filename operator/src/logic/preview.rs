@@ -56,7 +56,8 @@ struct Preview<'a> {
 }
 
 impl Preview<'_> {
-    /// Returns the layouts before and after the change.
+    /// Returns the cluster's size before and after the change. `None` if the cache is unclustered, or either size has
+    /// no nodes.
     fn cluster_sizes(&self) -> Option<(ClusterSize, ClusterSize)> {
         let kubernetes = &self.observed.kubernetes;
         let before = ClusterSize { nodes: kubernetes.current_replicas(), budget: kubernetes.template_memory_budget()? };

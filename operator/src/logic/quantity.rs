@@ -12,12 +12,12 @@ pub fn thousandths(value: &Value) -> Option<i128> {
     }
 }
 
-/// A size in bytes.
+/// Parses a size, in bytes.
 pub fn bytes(quantity: &Quantity) -> Option<u64> {
     u64::try_from(parse(&quantity.0)? / 1000).ok()
 }
 
-/// A number of CPUs in thousandths.
+/// Parses a number of CPUs, in millicores.
 pub fn millicores(quantity: &Quantity) -> Option<u64> {
     u64::try_from(parse(&quantity.0)?).ok()
 }

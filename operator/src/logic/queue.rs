@@ -66,19 +66,19 @@ pub struct ReconcileResult {
 /// The requeue policy after a reconcile.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequeuePolicy {
-    /// The cluster does not match its spec yet, or the reconcile failed. Resyncs back off as for `Steady`, but they
-    /// start fast after a restart of the operator too.
+    /// The cluster does not match its spec yet, or the reconcile failed. Resyncs back off as for `Steady`, but start at
+    /// the shortest interval even after an operator restart.
     Converging,
     /// The cluster matches its spec.
     Steady,
-    /// No node runs, and the status says why. Only a pod change can end that, and a watch will report it.
+    /// No node runs, and the status says why. Only a pod change can end the stall, and a watch reports such changes.
     StalledWithoutNodes,
 }
 
 /// The queue of all clusters. Times are measured from the start of the process.
 pub struct WorkQueue<C> {
     clusters: HashMap<C, QueuedCluster>,
-    /// Waiting clusters by cause, ordered by the time from which they may run.
+    /// Waiting clusters by trigger, ordered by the time from which they may run.
     waiting: [BTreeSet<(Duration, C)>; Trigger::ALL.len()],
     running: usize,
 }
@@ -95,7 +95,8 @@ struct QueuedCluster {
 enum QueueState {
     /// The next reconcile may start from `until` on.
     Waiting { trigger: Trigger, until: Duration },
-    /// `woken_by` is the most urgent trigger since the reconcile started, which causes another one.
+    /// `woken_by` is the most urgent trigger that arrived during the reconcile. If it is set, another reconcile
+    /// follows.
     Running { woken_by: Option<Trigger> },
 }
 
@@ -131,7 +132,8 @@ impl<C: Clone + Eq + Hash + Ord> WorkQueue<C> {
         self.waiting[trigger as usize].insert((until, cluster));
     }
 
-    /// Starts the next due reconcile. Returns `None` if none is due, or the concurrency limit is reached.
+    /// Returns the next due cluster and marks it as running, until `finish` or `finish_deleted` is called for it.
+    /// Returns `None` if none is due, or the concurrency limit is reached.
     pub fn next(&mut self, now: Duration) -> Option<C> {
         let open = Trigger::ALL.into_iter().filter(|trigger| self.running < trigger.concurrency_limit());
         let is_due =

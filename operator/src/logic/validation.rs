@@ -35,7 +35,8 @@ pub fn quorums(cluster: &CacheCluster, replicas: u32) -> Quorums {
     }
 }
 
-/// Settings that work but survive fewer failures than a reader would expect. Each warning says how to fix it.
+/// Returns warnings about valid settings that tolerate fewer failures than a user would expect. Each warning says how
+/// to fix it.
 pub fn warnings(cluster: &CacheCluster, replicas: u32) -> Vec<String> {
     if cluster.spec.mode == Mode::Ha { quorums(cluster, replicas).warnings() } else { Vec::new() }
 }

@@ -89,7 +89,8 @@ pub fn size_for_memory(spec: &CacheClusterSpec) -> Quantity {
     Quantity(format!("{size}Gi"))
 }
 
-/// Volumes that are too small for the spec: for the memory that the nodes have now, or for a size that was added later.
+/// Checks the claims against the spec's current memory and `storage.size`, either of which may have grown since the
+/// claims were created. Returns `None` if all are large enough.
 pub fn too_small(spec: &CacheClusterSpec, claims: &[Claim]) -> Option<TooSmall> {
     let limit = quantity::bytes(&memory_limit(spec))?;
     let entries = spec.memory.max_memory.as_deref().and_then(parse_bytes).unwrap_or(limit / 100 * ENTRIES_PERCENT);

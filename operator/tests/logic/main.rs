@@ -1,4 +1,4 @@
-//! Tests of the operator's logic and of the files that it generates. None needs a Kubernetes.
+//! Tests of the operator's logic and of the files that it generates. They need no Kubernetes cluster.
 
 #![allow(missing_docs, unreachable_pub, clippy::expect_used, clippy::needless_for_each, clippy::unwrap_used)]
 

@@ -1,9 +1,9 @@
 //! Names and addresses of nodes, pods and Services. They are constants, because a machine only has one such cluster.
 
-/// One node. It owns the addresses `10.244.<index>.0/24`, of which the first is its own.
+/// A Kubernetes node. It owns the range `10.244.<index>.0/24`, and has the first address in it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Node {
-    /// From 1, because network 0 is the control plane's.
+    /// Starts at 1, because subnet 0 belongs to the control plane.
     index: u8,
     /// Value of the node's `topology.kubernetes.io/zone` label.
     pub(crate) zone: &'static str,

@@ -25,11 +25,11 @@ pub(crate) fn down(state: &StateFolder) -> Result<Vec<String>> {
     Ok(left)
 }
 
-/// As [`down`], for callers that hold the lock.
+/// Removes the cluster like [`down`], but doesn't report leftovers. The caller must hold the lock.
 pub(crate) fn clean(state: &StateFolder) -> Result<()> {
     let original = OriginalState::load();
-    // Kubelets, containerds and shims carry the mark. They would start new processes, so they are killed first, in
-    // several rounds because one may be starting another at that moment.
+    // Kubelets, containerds and shims have our marker variable in their environment. They would start new processes, so
+    // they are killed first, in several rounds because one may be starting another at that moment.
     for _ in 0..3 {
         kill_all(&marked(state))?;
     }

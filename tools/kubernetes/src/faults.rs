@@ -13,7 +13,7 @@ use std::time::Duration;
 
 const STOP_GRACE: Duration = Duration::from_secs(10);
 
-/// Stops a node's kubelet. Its pods keep running, but nobody probes them, restarts them or reports their status.
+/// Stops a node's kubelet. Its pods keep running, but are not probed or restarted, and their status is not updated.
 pub fn stop_kubelet(node: &str) -> Result<()> {
     Kubelet::new(&StateFolder::from_environment()?, node_named(node)?).daemon().stop(STOP_GRACE)
 }
@@ -25,7 +25,7 @@ pub fn start_kubelet(node: &str) -> Result<()> {
     Kubelet::new(&state, node).start()
 }
 
-/// Ends a node as a power failure does: no process gets a signal that it could handle, and no address answers.
+/// Kills a node as a power failure does: no process gets a signal that it could handle, and no pod address answers.
 pub fn kill_node(node: &str) -> Result<()> {
     let state = StateFolder::from_environment()?;
     let node = node_named(node)?;
@@ -33,13 +33,13 @@ pub fn kill_node(node: &str) -> Result<()> {
     cut_off(node)?;
     Kubelet::new(&state, node).daemon().kill()?;
     containerd.daemon().kill()?;
-    // One of a shim's arguments is the socket of its containerd: that tells the shims of this node from the others.
+    // A shim has its containerd's socket as an argument, which identifies the shims of this node.
     kill_all(&marked_with_argument(&state, &containerd.socket().display().to_string()))?;
     cgroup::kill_node(node)
 }
 
-/// Starts a node that [`kill_node`] ended. Its containers are lost; kubelet starts new ones for the pods that still
-/// belong there.
+/// Starts a node after [`kill_node`]. Its containers are lost; kubelet starts new ones for the pods that are still
+/// assigned to the node.
 pub fn start_node(node: &str) -> Result<()> {
     let state = existing_cluster()?;
     let node = node_named(node)?;

@@ -18,10 +18,10 @@ use std::time::Duration;
 const CHECK_LIMIT: Duration = Duration::from_secs(15);
 const NODES_LIMIT: Duration = Duration::from_mins(2);
 const DNS_LIMIT: Duration = Duration::from_secs(90);
-/// This file is written when a cluster is complete. It names the boot and the programs that the cluster runs.
+/// Written when a cluster has started completely. Holds the boot id and the paths of the cluster's programs.
 const VERSIONS_FILE: &str = "made-of";
 
-/// Fails with the reason when something of the cluster is missing or not ready.
+/// Fails with the reason if any part of the cluster is missing or not ready.
 pub(crate) fn check(state: &StateFolder) -> Result<()> {
     let Ok(noted) = std::fs::read_to_string(state.path(VERSIONS_FILE)) else {
         bail!("its start was never completed");
@@ -37,7 +37,7 @@ pub(crate) fn check(state: &StateFolder) -> Result<()> {
     })
 }
 
-/// Notes that the cluster is complete, for later calls of [`check`].
+/// Records that the cluster has started completely, for later calls of [`check`].
 pub(crate) fn note_complete(state: &StateFolder) -> Result<()> {
     state.write(VERSIONS_FILE, &versions()?).map(drop)
 }
@@ -71,7 +71,7 @@ pub(crate) fn unready_nodes(kubectl: &Kubectl<'_>) -> Result<Vec<String>> {
     Ok(NODES.into_iter().map(Node::name).filter(|name| !is_ready(name)).collect())
 }
 
-/// Fails with the end of its log when a daemon has exited.
+/// Fails if a daemon has exited, with the tail of its log.
 fn check_daemons(state: &StateFolder) -> Result<()> {
     daemons(state).iter().try_for_each(Daemon::check)
 }

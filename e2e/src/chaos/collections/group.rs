@@ -15,7 +15,7 @@ const REMOVE: &str = "redis.call('HDEL', KEYS[1], ARGV[1]) redis.call('SREM', KE
 const READ: &str = "return {redis.call('HGETALL', KEYS[1]), redis.call('SMEMBERS', KEYS[2]), \
     redis.call('ZRANGE', KEYS[3], 0, -1, 'WITHSCORES'), tonumber(redis.call('GET', KEYS[4]) or 0)}";
 
-/// A field that is its own value, and a member that is its own score.
+/// A number that is both a field and its value in the hash, and both a member and its score in the sorted set.
 type Element = u64;
 
 /// How the changes of an element are sent.
@@ -165,7 +165,8 @@ impl Snapshot {
     }
 }
 
-/// `width`: how many strings each element has. They must be equal.
+/// Parses a flat reply in which each element has `width` strings, such as a field and its value. An element's strings
+/// must be equal.
 fn elements(strings: &[Reply], width: usize) -> Result<BTreeSet<Element>> {
     let element = |strings: &[Reply]| match strings {
         [first @ Reply::BulkString(text), rest @ ..] if rest.iter().all(|other| other == first) => {
@@ -180,7 +181,8 @@ fn elements(strings: &[Reply], width: usize) -> Result<BTreeSet<Element>> {
 mod tests {
     use super::*;
 
-    /// 1 was removed, 2 is there, and the commands for 3 and the script for 4 had no reply.
+    /// Checks these contents against a history in which element 1 was removed, 2 is present, and the commands that add
+    /// 3 and the script that adds 4 got no reply.
     fn verdict(collections: [&[Element]; 3], counter: i64) -> String {
         let mut group = Group::new("g", 2);
         for _ in 0..3 {

@@ -51,7 +51,7 @@ impl Cache {
         Ok(reply.into_inner())
     }
 
-    /// As [`Self::node_status`], of all nodes in the order of their pods.
+    /// Returns [`Self::node_status`] of every node, in the order of the pods' ordinals.
     pub async fn node_statuses(&self) -> Result<Vec<StatusReply>> {
         let mut statuses = Vec::new();
         for pod in self.pod_names().await? {
@@ -60,7 +60,7 @@ impl Cache {
         Ok(statuses)
     }
 
-    /// Identifies the process in each pod: a restart changes its entry.
+    /// Returns each node's generation, which changes when its process restarts.
     pub async fn incarnations(&self) -> Result<Vec<u64>> {
         Ok(self.node_statuses().await?.iter().map(|status| status.generation).collect())
     }
@@ -72,7 +72,7 @@ impl Cache {
     }
 }
 
-/// A pod's index among the members of the topology, by which partitions name their owners.
+/// Returns a pod's index in the topology's member list. Partitions refer to their owners by this index.
 pub fn member_index(topology: &TopologyReply, pod: &str) -> Option<u32> {
     let first_label = |member: &String| member.split('.').next().unwrap_or_default().to_owned();
     topology.members.iter().position(|member| first_label(member) == pod).map(|index| index as u32)

@@ -32,7 +32,8 @@ impl Ballast {
         spec
     }
 
-    /// As [`Self::spec`], for tests that wait for copies several times: a busy machine builds them at 1 MB a second.
+    /// Like [`Self::spec`], with less memory and no scale-down stabilization. For tests that wait for re-replication
+    /// several times, which runs at 1 MB/s on a busy machine.
     pub fn small_spec(spec: Value) -> Value {
         let mut spec = Self::spec(spec);
         spec["memory"]["maxMemory"] = "20Mi".into();
@@ -40,7 +41,7 @@ impl Ballast {
         spec
     }
 
-    /// Returns when the cache evicts.
+    /// Fills the cache until it evicts, and then keeps writing in the background.
     pub async fn start(cache: &Cache) -> Result<Self> {
         let address = cache.service_address().await?;
         let statuses = cache.node_statuses().await?;
@@ -62,7 +63,7 @@ fn writes(keys: Range<usize>) -> Vec<Command> {
     keys.map(|key| vec!["SET".to_owned(), format!("{PREFIX}{key}"), "x".repeat(VALUE_BYTES)]).collect()
 }
 
-/// Errors don't count here: the checked load finds those that matter.
+/// Ignores errors, because the checked load detects those that matter.
 async fn keep_writing(address: SocketAddr, mut next: usize) {
     loop {
         if let Ok(mut connection) = Connection::open(address).await {
@@ -84,8 +85,8 @@ impl Cache {
         Ballast::start(self).await
     }
 
-    /// Fails if a node may have evicted checked keys, because a test can't tell those from lost ones. In a cache that
-    /// evicts, they must have `evictLast`.
+    /// Fails if a node may have evicted keys of the checked load, because a test can't tell evicted keys from lost
+    /// keys. In a cache that evicts, the checked keys must have `evictLast`.
     pub async fn require_no_checked_key_evicted(&self) -> Result<()> {
         for status in self.node_statuses().await? {
             let totals = status.totals.unwrap_or_default();

@@ -1,5 +1,5 @@
-//! Crashes and pauses of a cache's pods. The signals go straight to the processes, which are this machine's own only on
-//! the local cluster.
+//! Crashes and pauses of a cache's pods. Signals are sent directly to the processes, so this works only on the local
+//! cluster.
 
 use super::Cache;
 use crate::testbed::Wait;
@@ -36,11 +36,11 @@ impl Cache {
         Ok(())
     }
 
-    /// Stops the threads of a pod that have this name until its process ends, at most for `limit`.
+    /// Freezes a pod's threads of this name with ptrace, and waits until the process exits. Fails after `limit`.
     pub async fn hang_threads(&self, pod: &str, name: &str, limit: Duration) -> Result<()> {
         let tasks = self.processes(pod).await?.into_iter().flat_map(threads_of);
         let threads: Vec<Pid> = tasks.filter(|(_, found)| found == name).map(|(thread, _)| thread).collect();
-        // A tracer is a thread, and its stopped tracees resume when it exits.
+        // ptrace attaches to the calling thread, and the stopped threads resume when that thread exits.
         tokio::task::spawn_blocking(move || {
             let mut stopped = Vec::new();
             for thread in threads {
@@ -52,7 +52,7 @@ impl Cache {
             }
             ensure!(!stopped.is_empty(), "there is no such thread");
             let end = Instant::now() + limit;
-            // All of them: the process stays until its tracer has seen the end of each thread.
+            // Reaps every traced thread, because the process remains until its tracer has done so.
             while !stopped.is_empty() {
                 ensure!(Instant::now() < end, "the process still runs after {} s", limit.as_secs());
                 std::thread::sleep(Duration::from_millis(100));
@@ -121,7 +121,7 @@ fn has_ended(thread: Pid) -> bool {
     matches!(status, Ok(WaitStatus::Exited(..) | WaitStatus::Signaled(..)) | Err(Errno::ECHILD))
 }
 
-/// Ids and names.
+/// Returns the id and name of each thread of a process.
 fn threads_of(process: Pid) -> Vec<(Pid, String)> {
     let tasks = std::fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten().flatten();
     let thread = |task: std::fs::DirEntry| {

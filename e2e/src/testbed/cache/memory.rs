@@ -5,7 +5,7 @@ use anyhow::{Context, Result};
 use std::fs;
 
 impl Cache {
-    /// Forgets the peaks that [`Cache::peak_memory`] has found so far.
+    /// Resets the kernel's peak RSS of each pod, which [`Cache::peak_memory`] reads.
     pub async fn reset_peak_memory(&self) -> Result<()> {
         for pod in self.pod_names().await? {
             for process in self.processes(&pod).await? {

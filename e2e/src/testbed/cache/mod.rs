@@ -43,7 +43,7 @@ pub enum Eviction {
 /// A CacheCluster, which may not exist yet.
 #[derive(Clone)]
 pub struct Cache {
-    /// The cluster it is in.
+    /// The Kubernetes cluster that the cache is in.
     pub kubernetes: Kubernetes,
     /// The namespace of the object and its pods.
     pub namespace: String,
@@ -52,7 +52,7 @@ pub struct Cache {
 }
 
 impl Cache {
-    /// Only a handle: nothing is created.
+    /// Returns a handle, without creating anything in Kubernetes.
     pub fn named(kubernetes: &Kubernetes, namespace: &str, name: &str) -> Self {
         Self { kubernetes: kubernetes.clone(), namespace: namespace.to_owned(), name: name.to_owned() }
     }
@@ -197,8 +197,8 @@ impl Cache {
         Ok(addresses)
     }
 
-    /// Where this machine can reach the client Service. Waits until a cache answers there: a new Service may refuse
-    /// connections until every Kubernetes node knows that its pods are ready.
+    /// Returns the address at which this machine can reach the client Service. Waits until the cache answers there: a
+    /// new Service may refuse connections until its ready endpoints have reached every Kubernetes node.
     pub async fn service_address(&self) -> Result<SocketAddr> {
         let address = if self.kubernetes.has_routes {
             let services: Api<Service> = self.api();
@@ -210,7 +210,7 @@ impl Cache {
         };
         let answers = async || {
             let Ok(mut connection) = Connection::open(address).await else { return Ok(None) };
-            // A cache that wants a password or TLS answers with an error.
+            // Any reply counts: a cache that requires a password or TLS answers with an error.
             Ok(connection.exchange(&[args(["PING"])], |_, _| {}).await.ok())
         };
         Wait::new(&format!("{address} to answer"), SERVICE_LIMIT).by_polling(answers).await?;
@@ -265,7 +265,7 @@ impl Cache {
         let path = format!("/api/v1/namespaces/{}/pods/{pod}/eviction?dryRun=All", self.namespace);
         let eviction = json!({ "apiVersion": "policy/v1", "kind": "Eviction", "metadata": { "name": pod } });
         let is_as_expected = async || {
-            // Through kubectl, because the client retries a refusal for minutes.
+            // Uses kubectl, because the kube-rs client retries a refused eviction for minutes.
             let create = ["create", "--raw", &path, "-f", "-"];
             let output = self.kubernetes.try_kubectl(&create, &eviction.to_string()).await?;
             ensure!(output.success || output.stderr.contains("disruption budget"), "{}", output.stderr);
@@ -294,7 +294,7 @@ pub fn resource() -> ApiResource {
     )
 }
 
-/// A condition of the object, if it has it.
+/// Returns the object's condition of this type, if there is one.
 pub fn condition(object: &DynamicObject, kind: &str) -> Option<Condition> {
     let conditions = object.data.pointer("/status/conditions")?.as_array()?;
     let found = conditions.iter().find(|condition| condition["type"] == kind)?;

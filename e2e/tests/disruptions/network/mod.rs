@@ -1,4 +1,4 @@
-//! Networks that lose or forbid packets.
+//! Packet loss and network policies.
 
 mod packet_loss;
 mod policies;

@@ -16,7 +16,7 @@ const LIMIT: Duration = Duration::from_mins(5);
 const CUT: u64 = 20;
 /// How long the condition `Available` may be out of date.
 const CONDITION_LIMIT: Duration = Duration::from_secs(20);
-/// Keys whose primary was the pod that is cut off, as in [`Cache::load_options_by_primary`].
+/// The load's group of keys whose primary was the pod that is cut off: see [`Cache::load_options_by_primary`].
 const CUT_OFF: usize = 1;
 
 /// Which packets of a pod are lost.

@@ -20,13 +20,13 @@ use std::time::Duration;
 const LIMIT: Duration = Duration::from_mins(8);
 /// How long a policy may take to have an effect.
 const POLICY_LIMIT: Duration = Duration::from_mins(1);
-/// A connection that isn't open after so many seconds was dropped.
+/// A connection that isn't open after this many seconds counts as dropped.
 const CONNECT_SECONDS: &str = "2";
 const PEER_PORT: u16 = 3322;
 const METRICS_PORT: u16 = 8080;
 /// Where the cache serves the origin.
 const ORIGIN_PORT: u16 = 8090;
-/// Where the origin's pod listens. Its Service has port 80, but a policy sees this one.
+/// The port of the origin's pod. Its Service has port 80, but network policies match the pod's port.
 const SERVER_PORT: u16 = 8000;
 
 #[test]
@@ -60,7 +60,7 @@ async fn under_default_deny(scenario: &Scenario, other_namespace: &str) -> Resul
     client.batch_execute("ALTER SYSTEM SET max_slot_wal_keep_size = '1GB'").await?;
     client.batch_execute("SELECT pg_reload_conf()").await?;
 
-    // Without these two, the rest would also pass if nothing were enforced.
+    // Control: without these two checks, the test would also pass if no policy were enforced.
     let postgres = SocketAddr::new(host, database.port);
     stranger.wait_for(Connections::Accepted, postgres).await?;
     neighbour.wait_for(Connections::Dropped, postgres).await?;
@@ -147,12 +147,12 @@ fn policy(name: &str, spec: &Value) -> String {
         .to_string()
 }
 
-/// The running engine. It removes its firewall rules and ends when its standard input is closed.
+/// The running policy engine. It removes its firewall rules and exits when its standard input is closed.
 struct Enforcement(Child);
 
 impl Drop for Enforcement {
     fn drop(&mut self) {
-        // Closes the standard input first.
+        // `wait` closes the engine's standard input first.
         let _ = self.0.wait();
     }
 }

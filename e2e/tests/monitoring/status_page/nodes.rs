@@ -1,4 +1,4 @@
-//! Standalone nodes on loopback addresses. Unlike pods, a stopped one stays stopped until the test starts it again.
+//! Standalone nodes on loopback addresses. Unlike a pod, a stopped node stays stopped until the test starts it again.
 
 use anyhow::{Context, Result, ensure};
 use mizuya_e2e::load::connection::{Command as RedisCommand, Connection, Reply};
@@ -51,7 +51,7 @@ impl Nodes {
             "bind_addr": format!("{}:3320", ip(node)),
             "http_addr": format!("{}:8080", ip(node)),
             "peers": ["shop-0:3322", "shop-1:3322", "shop-2:3322"],
-            // With shorter timeouts, a busy machine makes nodes take each other for dead.
+            // With shorter timeouts, nodes on a busy machine would declare each other failed.
             "environment": "wan",
             "replica_count": 2,
             "max_memory": "64Mi",
@@ -65,7 +65,7 @@ impl Nodes {
         let mut command = Command::new("unshare");
         command.args(["--map-root-user", "--mount", "sh", "-c", script, "sh"]).arg(built_node()?);
         command.args(["--config", &file, "--zone", ZONES[usize::from(node) % ZONES.len()]]);
-        // `MIZUYA_TEST_LOG=1` shows what they do.
+        // `MIZUYA_TEST_LOG=1` shows the nodes' logs.
         let output = if std::env::var_os("MIZUYA_TEST_LOG").is_some() { Stdio::inherit } else { Stdio::null };
         let mut process =
             command.current_dir(self.folder.path()).stdout(output()).stderr(output()).kill_on_drop(true).spawn()?;

@@ -38,7 +38,7 @@ async fn a_stale_row_is_served_only_while_its_query_is_slow() -> Result<()> {
         shop.sql(&format!("UPDATE users SET version = {version} WHERE id = 1")).await?;
         send(&mut cache.connect(0).await?, "INVALIDATE user:1").await
     };
-    // A busy machine may make any query slow, but the node counts that.
+    // On a busy machine any query may be slow enough for a stale reply, but the node counts those replies.
     let mut stale = 0;
     for version in 1..=20 {
         invalidate(version).await?;
@@ -52,7 +52,7 @@ async fn a_stale_row_is_served_only_while_its_query_is_slow() -> Result<()> {
     invalidate(21).await?;
     shop.sql("BEGIN; LOCK users").await?;
     assert_eq!(send(&mut client, "GET user:1").await?, user(1, 20));
-    // The server ends the query, so that queries don't pile up behind the lock.
+    // PostgreSQL's statement timeout cancels the query, so that queries don't pile up behind the lock.
     refusal(&mut client, "GET user:2", "LOADFAILED").await?;
     cache.wait_for_problems(|problems| problems.contains("statement timeout")).await?;
     shop.sql("COMMIT").await?;

@@ -1,4 +1,4 @@
-//! How many queries and connections the database gets, and who waits for them.
+//! The queries and connections that loads cause in the database, and which clients wait for them.
 
 use super::shop::{LIMIT, Queries, Shop, USERS, of_users, refusal, send, user, users, wait_for_reply};
 use anyhow::{Result, ensure};
@@ -35,7 +35,7 @@ async fn a_cluster_queries_each_missing_key_once_and_an_mget_of_100_in_one_query
         assert_eq!(shop.queries().await?, Queries { count: 1, rows: 100 });
     }
 
-    // The ordinary key is read before the write behind it, although the row comes later.
+    // The `MGET` reads the ordinary key before the following `SET` runs, although it has to wait for the row.
     let pipeline = [
         args(["SET", "user:201:cart", "old"]),
         args(["MGET", "user:201", "user:201:cart", "user:1", "other", "user:0", "user:201"]),
@@ -134,7 +134,7 @@ async fn a_full_cache_evicts_rows_and_a_row_that_is_too_long_fails_alone() -> Re
         client.exchange(&["user:0", "user:-1"].map(|key| args(["GET", key])), |_, reply| replies.push(reply)).await?;
         assert!(matches!(&replies[0], Reply::Error(text) if text.contains("more than 1048576 bytes")));
         assert!(matches!(&replies[1], Reply::BulkString(row) if row.len() > 500_000));
-        // The large row is a hit in a part that misses.
+        // The large row is a hit in a part of the `MGET` whose other keys miss.
         let reply =
             send(&mut client, &format!("{} user:-1", of_users("MGET", 10_000 * (node + 1)..10_000 * (node + 1) + 200)))
                 .await?;
@@ -154,7 +154,7 @@ async fn loaded_keys_warm_another_cache_which_reads_its_own_database() -> Result
     for (folder, other) in folders.iter().zip(caches.iter().rev()) {
         fs::write(folder.path().join("other"), format!("redis://{}\n", other.address(0)))?;
     }
-    // A cache that is down holds up no other.
+    // A warmed cache that is down doesn't delay the warming of the others.
     fs::write(folders[0].path().join("down"), "redis://127.0.0.1:1")?;
     let mut client = caches[0].connect(0).await?;
     let mut other = caches[1].connect(0).await?;

@@ -107,7 +107,7 @@ impl AgeCheck {
         Ok(())
     }
 
-    /// Returns when the readers have had many replies during more than [`MAX_AGE`].
+    /// Waits until twice [`MAX_AGE`] has passed and the readers have received over 100 more replies.
     async fn go_on(&self) -> Result<()> {
         let until = Instant::now() + 2 * MAX_AGE;
         let replies = self.replies.get() + 100;

@@ -43,7 +43,7 @@ impl Relay {
         Ok(Self { port, state, _task: AbortOnDropHandle::new(task) })
     }
 
-    /// The connections that are open now get no replies until [`Self::release`]. New ones do.
+    /// Holds back replies on the currently open connections until [`Self::release`]. New connections are not affected.
     pub(super) fn hold_replies(&self) {
         self.state.held_below.send_replace(self.state.accepted.load(Ordering::SeqCst));
     }
@@ -56,7 +56,7 @@ impl Relay {
         self.state.open.load(Ordering::SeqCst)
     }
 
-    /// Returns the most connections at one time since the last call.
+    /// Returns the peak of concurrent connections since the last call.
     pub(super) fn take_most_connections(&self) -> usize {
         self.state.most_open.swap(self.open_connections(), Ordering::SeqCst)
     }

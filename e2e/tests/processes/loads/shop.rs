@@ -19,7 +19,7 @@ use tokio::net::TcpStream;
 use tokio_postgres::Client;
 
 pub(super) const LIMIT: Duration = Duration::from_mins(1);
-/// Their ids begin at 1.
+/// The number of users. Their ids begin at 1.
 pub(super) const USERS: usize = 5000;
 const MAX_NODES: usize = 6;
 
@@ -113,7 +113,7 @@ impl Shop {
         let mut init = Command::new(built_node()?);
         init.arg("init-secrets").args(addresses.iter().map(|address| format!("--name={address}"))).arg(folder.path());
         ensure!(init.output()?.status.success(), "can't create certificates");
-        // On a busy machine, the long timeouts of `wan` keep the nodes from taking each other for dead.
+        // On a busy machine, the long timeouts of `wan` keep the nodes from declaring each other failed.
         let mut settings = json!({
             "environment": "wan",
             "replica_count": 2, "partitions": 32, "max_memory": "64Mi", "security": { "dir": folder.path() },
@@ -123,7 +123,7 @@ impl Shop {
         Ok(Cache { addresses, settings, folder, nodes: Vec::new() })
     }
 
-    /// Starts the program that reads changes, and returns when it has invalidated all keys, as it does with a new slot.
+    /// Starts the change stream reader, and returns when it has invalidated all keys, as it does with a new slot.
     pub(super) async fn follow_changes(&self, cache: &Cache) -> Result<Program> {
         let table = |rows: &Value| json!({ "table": rows["table"], "key": rows["key"], "columns": rows["columns"] });
         let settings = json!({
@@ -255,7 +255,7 @@ impl Cache {
     }
 }
 
-/// Sends a command whose arguments are separated by spaces, and returns its reply, also an error.
+/// Sends a command whose arguments are separated by spaces, and returns its reply. An error reply is `Ok` too.
 pub(super) async fn send(connection: &mut Connection, line: &str) -> Result<Reply> {
     let mut received = None;
     connection.exchange(&[line.split(' ').map(str::to_owned).collect()], |_, reply| received = Some(reply)).await?;

@@ -87,7 +87,7 @@ impl Cluster {
         }
     }
 
-    /// Clients get no answers from a process that has ended.
+    /// Fails the pending requests of a process that has ended with `OUTCOMEUNKNOWN`.
     pub(super) fn close_client_connections(&mut self, host: usize) {
         let reply = Reply::Error("OUTCOMEUNKNOWN connection closed".to_owned());
         for request in self.clients.requests_at(host) {

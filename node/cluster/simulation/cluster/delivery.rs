@@ -1,4 +1,4 @@
-//! Gives a node what reaches it, and does what the node then asks for: its effects.
+//! Delivers input to a node, and executes the effects that the node returns.
 
 use bytes::{Bytes, BytesMut};
 use mizuya_cluster::{
@@ -25,7 +25,7 @@ use crate::{
 };
 
 impl Cluster {
-    /// Something reaches a process, unless that has ended meanwhile.
+    /// Delivers input to a process. Queues it if the process is paused, and drops it if the process has ended.
     pub(crate) fn deliver(&mut self, host: usize, generation: Generation, arrival: Arrival) {
         let Some(process) = self.nodes.generation_mut(host, generation) else { return };
         if process.is_paused {
@@ -106,8 +106,8 @@ impl Cluster {
         }
     }
 
-    /// A command of a client that doesn't wait for answers, after all earlier ones of its connection. The server keeps
-    /// their order in the same way (rule F2, order of commands).
+    /// Queues a pipelined command behind the earlier commands of its connection. The server keeps their order in the
+    /// same way (rule F2, order of commands).
     fn deliver_in_order(&mut self, host: usize, command: Command) {
         let Some(process) = self.nodes.process_mut(host) else { return };
         let connection = command.0.connection;
@@ -142,7 +142,7 @@ impl Cluster {
         }
     }
 
-    /// The node has an answer, or knows where it is.
+    /// Unblocks the request's pipeline. Called when the node has the reply, or knows which node buffers it.
     pub(super) fn command_answered(&mut self, host: usize, request: u64) {
         let Some(process) = self.nodes.process_mut(host) else { return };
         let Some((connection, partition)) = process.pipelines.unanswered.remove(&request) else { return };
@@ -152,7 +152,7 @@ impl Cluster {
         self.continue_pipeline(host, connection);
     }
 
-    /// Submits commands that were read together. A command that may need a task comes alone.
+    /// Submits commands that were read together. A command that may need a task must be submitted alone.
     pub(crate) fn deliver_commands(&mut self, host: usize, commands: Vec<Command>) {
         if let [(id, _, args)] = &commands[..]
             && self.start_task(host, *id, args)
@@ -177,7 +177,7 @@ impl Cluster {
         self.apply_effects(host, effects);
     }
 
-    /// Does what a node asks for: send, write to disk, answer clients, restart.
+    /// Executes a node's effects: sends messages, writes to disk, answers clients, or restarts the node.
     pub(crate) fn apply_effects(&mut self, host: usize, effects: Effects) {
         let world = &mut self.world;
         for notice in &effects.notices {
@@ -223,7 +223,7 @@ impl Cluster {
 impl Cluster {
     /// Fetches a reply that another node holds, as the server does while its client reads.
     fn receive_long_reply(&mut self, host: usize, request: u64, reply: LongReply) {
-        // With several pieces a client may have seen the first one when the node that holds the rest ends.
+        // With several pieces, the node that buffers the rest may stop after the client has received the first piece.
         let in_pieces = self.fault_model != FaultModel::PlannedOnly && self.world.rng.random_bool(0.3);
         self.command_answered(host, request);
         let Some(process) = self.nodes.process_mut(host) else { return };

@@ -18,7 +18,7 @@ use crate::{
 const OF_PUBLISHER: u64 = 1 << 63;
 /// Publishers' connection ids start here, above those of other clients.
 const PUBLISHER_CONNECTION: u64 = 1 << 20;
-/// A publisher pauses while so many requests wait on its node.
+/// A publisher pauses while this many requests wait on its node.
 const MAX_WAITING: usize = 8;
 
 fn interests(pubsub: &PubSub) -> Vec<Interest> {

@@ -1,6 +1,6 @@
-//! The simulated cluster, and the loop that runs it: take the next event, move time forward, let it happen.
+//! The simulated cluster and its event loop: take the next event, advance the time, and handle the event.
 //!
-//! Each file here handles one kind of event. None of them waits: what takes time schedules another event.
+//! Each file here handles one kind of event. No handler blocks: an action that takes time schedules another event.
 
 mod checks;
 mod delivery;
@@ -50,7 +50,7 @@ pub(crate) struct Cluster {
     pub(crate) isolation: Isolation,
     /// The replies to the scenario's commands.
     pub(crate) answers: Vec<Reply>,
-    /// The events of the hosts that a scenario has entered here.
+    /// The events delivered to each host. Only hosts that a scenario has inserted into this map are recorded.
     pub(crate) recorded_deliveries: BTreeMap<usize, Vec<Delivery>>,
     monitor: Monitor,
     /// Until this time a former primary may not know that it was replaced, so former primaries are checked on every
@@ -59,7 +59,7 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    /// A cluster whose nodes start as soon as time passes.
+    /// Creates a cluster whose nodes start when the simulation first runs.
     pub(crate) fn new(fault_model: FaultModel, spec: ClusterSpec, rng: StdRng, trace: Trace) -> Self {
         let mut cluster = Self {
             spec,

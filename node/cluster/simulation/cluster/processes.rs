@@ -28,7 +28,7 @@ const STREAM_CHECK: u64 = 60;
 const PEER_PORT: u16 = 3322;
 
 impl Cluster {
-    /// Starts a node, unless it runs.
+    /// Starts a node, unless it is already running or its host is absent.
     pub(crate) fn start(&mut self, host: usize) {
         if self.nodes.process(host).is_some() || self.faults.absent.contains(&host) {
             return;
@@ -59,7 +59,7 @@ impl Cluster {
         self.world.schedule(self.world.now + tick, Event::Tick(host, generation));
         self.world.schedule(self.world.now + check, Event::CheckStreams(host, generation));
         self.detector_notifies_all(host, generation, true, 20..200);
-        // Streams to the process before this one are reset as soon as the new one answers.
+        // Streams to the host's previous process are reset as soon as the new process answers.
         for other in 0..HOSTS {
             if let Some(stream) = self.world.network.stream(other, host).map(|stream| stream.id) {
                 let at = self.world.now + self.world.rng.random_range(1..50);

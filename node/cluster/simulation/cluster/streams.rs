@@ -51,7 +51,7 @@ impl Cluster {
         }
     }
 
-    /// Breaks a stream. The node that opened it notices at once, the other one later.
+    /// Breaks a stream. The node that opened it notices immediately, and its peer later.
     pub(crate) fn break_stream(&mut self, from: usize, to: usize) {
         if !self.world.network.close(from, to, self.world.now, &mut self.world.rng) {
             return;

@@ -21,7 +21,7 @@ use rand::RngExt;
 use super::Cluster;
 use crate::world::{Arrival, Event};
 
-/// Marks the requests of tasks. The highest bit is left to those of scenarios.
+/// Marks the request ids of tasks. The highest bit is reserved for the requests of scenarios.
 const OF_TASK: u64 = 1 << 62;
 
 fn is_of_task(id: RequestId) -> bool {
@@ -29,7 +29,7 @@ fn is_of_task(id: RequestId) -> bool {
 }
 
 impl Cluster {
-    /// Starts a task for a client's request. False: the command needs none.
+    /// Starts a task for a client's request, or runs a local script. Returns false if the command needs neither.
     pub(crate) fn start_task(&mut self, host: usize, client: RequestId, args: &[Bytes]) -> bool {
         let args = &borrow_args(args)[..];
         if self.try_local_script(host, client, args) {
@@ -129,7 +129,7 @@ impl Cluster {
         }
     }
 
-    /// The clients of all tasks on a host have gone.
+    /// Abandons all tasks on a host, as if their clients had disconnected.
     pub(crate) fn abandon_tasks(&mut self, host: usize) {
         let Some(process) = self.nodes.process_mut(host) else { return };
         let mut effects = Effects::default();

@@ -18,7 +18,7 @@ use crate::world::{Disk, Disks, Event, PendingWrite, SnapshotWrite};
 const PAGE_BYTES: usize = 2 << 10;
 
 impl Cluster {
-    /// Gives every host a volume. To be called before time passes.
+    /// Gives every host a volume. Call this before the simulation runs.
     pub(crate) fn add_volumes(&mut self, restore: Restore) {
         self.world.disks.restore = Some(restore);
         self.world.disks.max_write_time = 20;
@@ -144,7 +144,8 @@ impl Cluster {
         }
     }
 
-    /// The old topology is out of date from now on, and the node continues without its volume.
+    /// Handles a failed topology write: discards the outdated stored topology, and the node continues without its
+    /// volume.
     fn topology_not_written(&mut self, host: usize) {
         self.world.disks.hosts[host].topology = None;
         let clock = self.clock(host);
@@ -166,7 +167,7 @@ impl Cluster {
         self.apply_effects(host, effects);
     }
 
-    /// Reads a page of a partition, and writes the partition after its last one. Anything may happen between two pages.
+    /// Reads a page of a partition, and writes the partition after its last page. Other events may run between pages.
     fn write_next_page(&mut self, host: usize, mut snapshot: Box<SnapshotWrite>) {
         let clock = self.clock(host);
         let partition = Partition(snapshot.next_partition);

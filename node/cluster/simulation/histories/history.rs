@@ -63,7 +63,7 @@ pub(crate) fn play_with(seed: u64, trace: Trace, prepare: impl FnOnce(&mut Clust
     Played { fault_model, violation: world.violation, statistics, watched: world.trace.watched, trace: world.trace }
 }
 
-/// One node starts so late that the others begin without it, if they are enough.
+/// Delays the start of one node for so long that the others form the cluster without it, if they have a quorum.
 fn start_without_one(cluster: &mut Cluster) {
     let late = cluster.world.rng.random_range(0..cluster.spec.members);
     cluster.faults.absent.insert(late);
@@ -103,7 +103,7 @@ fn recover_and_check(cluster: &mut Cluster) {
     become_healthy(cluster, RECOVERY_TIMEOUT);
     cluster.reunited();
     cluster.run_until(10_000, |cluster| cluster.clients.ledger.operations >= MIN_COMMANDS);
-    // There were no new faults since, so it is still healthy, or soon again.
+    // No fault was injected since, so the cluster is still healthy, or recovers soon.
     become_healthy(cluster, 5000);
     if cluster.world.violation.is_some() {
         return;

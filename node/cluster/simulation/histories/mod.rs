@@ -83,8 +83,8 @@ fn play_all(seeds: Range<u64>, is_enough: impl Fn(&Violation) -> bool + Sync) ->
     run.into_inner().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Plays a history again and returns its trace. The trace has the commands for the key in `KEY`, or for the one that
-/// the violation is about.
+/// Replays a history and returns its trace. The trace includes the commands for the key in `KEY`, or else for the key
+/// that the violation is about.
 fn replay(seed: u64) -> (Option<Violation>, String) {
     let watched = number("KEY").map(|key| EntryKey { map: u8::from(key >= 100), key: (key % 100) as u32 });
     let watched = match (watched, play_caught(seed, Trace::default())) {

@@ -14,7 +14,7 @@ use crate::{nodes::Nodes, world::Violation};
 
 pub(crate) const NAME: &str = "copies_are_equal";
 
-/// Deadlines differ by the time that they travelled, and the elements within a page by the order in which they came.
+/// Normalizes what may differ between copies: deadlines, by their network delay, and the order of elements in a page.
 fn comparable(mut records: Vec<Record>) -> Vec<Record> {
     for record in &mut records {
         if let Op::Put { expires, .. } | Op::Edit { expires, .. } = &mut record.op {

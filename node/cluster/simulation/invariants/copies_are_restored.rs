@@ -1,5 +1,5 @@
-//! After a failure every partition gets back as many copies in sync as its factor asks for, if there are enough
-//! members. Otherwise the next failure loses data although the cluster had time to prevent it.
+//! After a failure, every partition returns to its replication factor of in-sync copies, if there are enough members.
+//! Otherwise the next failure loses data although the cluster had time to prevent it.
 
 use mizuya_cluster::topology::Assignment;
 

@@ -1,5 +1,5 @@
-//! As soon as a partition's new primary may answer, its former ones answer no more (rule T2, commits; rule W7, leases).
-//! They do not know of newer writes, so a client that still asks them would read old values.
+//! Once a partition's new primary may serve, its former primaries no longer do (rule T2, commits; rule W7, leases).
+//! They lack the newer writes, so their clients would read stale values.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ pub(super) struct AnsweredEpochs {
 }
 
 impl AnsweredEpochs {
-    /// The primary of `epoch` answers a command.
+    /// Records that the primary of `epoch` answers a command, and checks that no later primary has answered before.
     pub(super) fn check(&mut self, cluster: ClusterId, partition: usize, epoch: PartitionEpoch) -> Option<Violation> {
         let highest = self.highest.entry((cluster.0, partition)).or_insert(epoch);
         let before = std::mem::replace(highest, epoch.max(*highest));

@@ -1,5 +1,5 @@
 //! A node stays within its memory budget, and its queues stay short. Otherwise the kernel kills it under load, which is
-//! when it is needed most. At rest nothing may be left in a queue: that would be a command that nobody answers.
+//! when it is needed most. At rest all queues must be empty: a leftover command would never be answered.
 
 use crate::{
     nodes::{Nodes, Process},
@@ -24,7 +24,7 @@ pub(crate) fn check(process: &Process, budget: u64) -> Option<Violation> {
         .then(|| Violation::new(NAME, format!("more requests wait than clients sent: {backlog:?}")))
 }
 
-/// A node was sent a longer reply than it had asked for (rule M1, long replies).
+/// Reports a reply that exceeds the reply credit of the node that receives it (rule M1, long replies).
 pub(crate) fn reply_exceeds_credit(bytes: usize, reply_credit: u32) -> Violation {
     Violation::new(NAME, format!("a reply of {bytes} bytes was sent to a node that has room for {reply_credit}"))
 }

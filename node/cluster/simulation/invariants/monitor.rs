@@ -1,5 +1,5 @@
-//! Watches a history while it runs: the messages between nodes, and the topologies that are committed. Finds what
-//! clients may never notice, and counts what a run must have seen.
+//! Observes the messages between nodes and the committed topologies while a history runs. Finds violations that clients
+//! may never notice, and counts the events that a run must cover.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -38,18 +38,18 @@ pub(crate) struct Monitor {
     /// Members have volumes, which remember topologies.
     has_volumes: bool,
     newest: Option<Arc<Topology>>,
-    /// For the newest topologies before that: how many copies in sync each partition had.
+    /// The number of in-sync copies of each partition, for the `RECENT` topologies before `newest`.
     copies_before: VecDeque<Vec<usize>>,
-    /// Who proposed a successor of each topology.
+    /// The members that proposed a successor of each topology.
     proposers: BTreeMap<Epoch, BTreeSet<u64>>,
-    /// Forwarded commands without an answer, by the host that forwards and its number: partition, whether it writes,
-    /// and how long a reply may be.
+    /// Unanswered forwarded commands, by forwarding host and request number. The value is the partition, whether the
+    /// command writes, and the reply credit.
     forwards: BTreeMap<(usize, u64), (usize, bool, u32)>,
     primaries: Primaries,
     complete_copies: CompleteCopies,
     answered_epochs: AnsweredEpochs,
-    /// So few members are left that remember the newest topology that an old one, or a new cluster, may replace it.
-    /// Then two sides may both be right.
+    /// So few members remember the newest topology that an older topology, or a new cluster, may replace it. Two sides
+    /// may then each have a valid history.
     pub(crate) has_amnesia: bool,
     /// When all members were in one cluster again, after the end of all faults.
     reunited: Option<u64>,
@@ -80,12 +80,12 @@ impl Monitor {
         self.reunited = Some(now);
     }
 
-    /// From when on reads say anything about order. None: always.
+    /// Returns the time from which reads are checked for order, or `None` if all reads are.
     pub(crate) fn reads_count_since(&self) -> Option<u64> {
         self.has_amnesia.then(|| self.reunited.unwrap_or(u64::MAX))
     }
 
-    /// A message leaves a node.
+    /// Checks a message that a node sends.
     pub(crate) fn message_sent(
         &mut self,
         process: &Process,
@@ -155,7 +155,7 @@ impl Monitor {
         statistics.competing_proposals += u64::from(proposers.insert(epoch.proposer) && proposers.len() == 2);
     }
 
-    /// A node answers a command at once, without waiting for its copies.
+    /// Checks a command that a node answers immediately, without waiting for its replicas.
     pub(crate) fn answered_at_once(&mut self, process: &Process, partition: usize) -> Option<Violation> {
         let routing = process.node.routing();
         let topology = routing.topology.as_ref()?;

@@ -1,6 +1,6 @@
-//! A read that begins after another one has ended never finds something older. Otherwise a client that reloads a page
-//! sees its last change disappear. After a split, in which both sides continued, this holds from the time when the
-//! cluster is one again.
+//! A read that begins after another read has completed never returns an older value. Otherwise a client that reloads a
+//! page sees its last change disappear. After a network split in which both sides continued, this holds from the time
+//! when the sides have merged.
 
 use crate::{
     workload::{Entry, Found, Read, Rules, Write},
@@ -36,7 +36,7 @@ pub(crate) fn check(key: EntryKey, entry: &Entry, read: &Read, since: u64, rules
     None
 }
 
-/// Whether `value` had been read before `seen` was: then it cannot be the newer one of the two.
+/// Whether `value` was read before the read `seen`. If so, it cannot be newer than the result of `seen`.
 fn was_read_before(entry: &Entry, value: u64, seen: &Read, rules: &Rules) -> bool {
     let before = |first: &&Read| rules.must_see(seen, first.completed, first.via);
     entry.reads.iter().filter(before).any(|first| first.found == Found::Value(value))

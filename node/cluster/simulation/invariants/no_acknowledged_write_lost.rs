@@ -15,7 +15,7 @@ use crate::{
 
 pub(crate) const NAME: &str = "no_acknowledged_write_lost";
 
-/// A read finds nothing where a write was acknowledged and nothing can have removed it.
+/// Reports a miss on a key with an acknowledged write that nothing can have removed.
 pub(crate) fn check(key: EntryKey, entry: &Entry, read: &Read, rules: &Rules) -> Option<Violation> {
     let lost = entry.missed_write(read, rules)?;
     Some(Violation::new(NAME, format!("{key:?} is lost: {read:?} must find {lost:?}")))
@@ -30,7 +30,7 @@ pub(super) fn check_acknowledgement(copies: usize, write_quorum: u32, partition:
     })
 }
 
-/// For a topology that lets a partition start empty although the cluster tolerates all faults of the history.
+/// Reports a topology in which a partition starts empty, although the cluster tolerates all faults of the history.
 pub(super) fn partition_emptied(topology: &Topology, partition: usize) -> Violation {
     Violation::new(NAME, format!("topology {} lets partition {partition} start empty", topology.epoch.counter))
 }
@@ -55,7 +55,7 @@ impl CompleteCopies {
         self.written.insert(partition);
     }
 
-    /// A new topology is committed, in which the partitions `emptied` start empty.
+    /// Checks a newly committed topology, in which the partitions `emptied` start empty.
     pub(super) fn check_topology(&mut self, topology: &Topology, emptied: &[usize]) -> Option<Violation> {
         self.members.resize(topology.partitions.len(), BTreeSet::new());
         self.members.iter_mut().for_each(|members| members.retain(|id| topology.is_live(*id)));

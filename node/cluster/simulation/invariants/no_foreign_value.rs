@@ -1,5 +1,5 @@
 //! A read never returns the value of another key or map, nor a value whose write was refused. This holds under any
-//! faults: a client may show the value to a person, who must not see somebody else's data.
+//! faults: an application may show the value to a user, who must not see another user's data.
 
 use crate::{
     workload::{Entry, Found, Outcome, Read},

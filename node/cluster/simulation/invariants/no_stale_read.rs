@@ -1,5 +1,5 @@
-//! Once a write or a removal is acknowledged, the value before it is never read again; nor is a value after its time to
-//! live. Otherwise a session that was logged out comes back.
+//! Once a write or a removal is acknowledged, the previous value is never read again. No value is read after its TTL.
+//! Otherwise a session that was logged out comes back.
 
 use crate::{
     workload::{Entry, Found, Read, Rules, Write},

@@ -1,5 +1,5 @@
 //! A cluster without faults agrees on one topology, in which every running node is an active member, and answers every
-//! command. Otherwise clients are sent in circles, or a member is left out for good.
+//! command. Otherwise commands are forwarded in a loop, or a member is excluded permanently.
 
 use mizuya_cluster::membership::member::MemberState;
 

@@ -1,4 +1,4 @@
-//! Scripts and transactions take effect at one moment between request and reply, on whichever keys (rules X1 to X9,
+//! Scripts and transactions take effect atomically between request and reply, whichever keys they use (rules X1 to X9,
 //! isolation). Locks, rate limiters and counters on two keys rely on it.
 //!
 //! The check builds the graph of which operation must come before which: by the order of each key's appends, by what
@@ -78,7 +78,7 @@ fn edges(logs: &Logs) -> std::result::Result<Vec<(Vertex, Vertex)>, String> {
     Ok(edges)
 }
 
-/// The vertices in or behind a cycle, which Kahn's topological sort leaves.
+/// Returns the vertices that Kahn's topological sort leaves unsorted: those in a cycle or reachable from one.
 fn unsortable(edges: &[(Vertex, Vertex)]) -> Vec<Vertex> {
     let mut graph: BTreeMap<Vertex, (usize, Vec<Vertex>)> = BTreeMap::new();
     for (from, to) in edges {

@@ -1,6 +1,6 @@
 //! A subscriber that is still connected has every message that was published after its subscription was answered
-//! (rule P5, at most once). No subscriber has a message twice, and all see one order of a channel while its partition
-//! stays (rule P1, order of messages).
+//! (rule P5, at most once). No subscriber gets a message twice, and all see a channel's messages in the same order as
+//! long as its partition doesn't move (rule P1, order of messages).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,7 @@ use crate::{
 
 pub(crate) const NAME: &str = "subscribers_miss_nothing";
 
-/// For a cluster at rest. `runs`: whether a subscriber's process still runs.
+/// Checks the invariant on a cluster at rest. `runs` returns whether a subscriber's process is still running.
 pub(crate) fn check(pubsub: &PubSub, runs: impl Fn(&Subscriber) -> bool) -> Option<Violation> {
     let heard: BTreeSet<&Bytes> = pubsub.subscribers.iter().flat_map(|subscriber| &subscriber.received).collect();
     let mut text = None;
@@ -36,8 +36,8 @@ pub(crate) fn check(pubsub: &PubSub, runs: impl Fn(&Subscriber) -> bool) -> Opti
     text.map(|text| Violation::new(NAME, text))
 }
 
-/// Finds two messages that a subscriber has in another order than they were published in, or than another subscriber
-/// has at `places`.
+/// Finds two messages that `subscriber` received in a different order than they were published in, or than another
+/// subscriber received them in. `places` holds each message's position at that other subscriber.
 fn disorder(pubsub: &PubSub, subscriber: &Subscriber, places: &BTreeMap<&Bytes, usize>) -> Option<String> {
     let mut last = BTreeMap::new();
     subscriber.received.iter().find_map(|payload| {

@@ -7,7 +7,7 @@ use crate::invariants::{
 };
 
 pub(crate) struct Mutant {
-    /// Of its point in the code.
+    /// The name in its `mutant!` call.
     pub(crate) name: &'static str,
     /// The invariant that it must violate, or the path of the scenario that must fail.
     pub(crate) caught_by: &'static str,

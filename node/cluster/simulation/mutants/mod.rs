@@ -26,7 +26,7 @@ fn sources() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("..")
 }
 
-/// The names at all points below a folder. Comments don't count.
+/// Returns the names in all `mutant!` calls below a folder, except in comments.
 fn points(folder: &Path) -> Vec<String> {
     let mut names = Vec::new();
     for entry in fs::read_dir(folder).expect("a source folder").flatten() {

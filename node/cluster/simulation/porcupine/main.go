@@ -25,7 +25,7 @@ type operation struct {
 	Command string `json:"command"`
 	Value   int64  `json:"value"`
 	Invoked int64  `json:"invoked"`
-	// Nil, as the answer then is: the client got none.
+	// Nil if the client got no answer. Answer is then nil too.
 	Completed *int64 `json:"completed"`
 	Answer    *int64 `json:"answer"`
 }

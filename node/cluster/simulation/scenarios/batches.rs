@@ -6,7 +6,7 @@ use super::{failures::hosts_of, isolation::cluster_with_keys, request_of_scenari
 use crate::{cluster::Cluster, spec::ClusterSpec, world::PARTITIONS};
 
 impl Cluster {
-    /// Lets a node read these commands at once. Their replies go to [`Cluster::answers`].
+    /// Submits these commands to a node as one batch. Their replies go to [`Cluster::answers`].
     fn begin_batch(&mut self, host: usize, commands: &[String]) {
         let command = |text: &String| {
             let args = words(text);
@@ -43,7 +43,7 @@ fn a_batch_that_meets_a_moving_partition_executes_each_command_once_and_in_order
     }
 }
 
-/// The reads are answered at once and the writes after their replication, so the stream may lose any part of the
+/// The reads are answered immediately and the writes after their replication, so the stream may lose any part of the
 /// replies.
 #[test]
 fn a_batch_whose_stream_breaks_repeats_only_reads_that_no_write_has_followed() {

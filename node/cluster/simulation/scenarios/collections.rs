@@ -17,7 +17,7 @@ impl Cluster {
     }
 }
 
-/// Each kind takes several chunks, and changes every millisecond while a new copy is built.
+/// Each collection needs several chunks, and changes every millisecond while a new copy is built.
 #[test]
 fn large_collections_that_change_are_copied_in_pieces() {
     for seed in 800..804 {

@@ -1,4 +1,4 @@
-//! A full cache keeps its promises (rule W4, expiry and eviction; rule W13, usage follows the primary).
+//! Eviction guarantees of a full cache (rule W4, expiry and eviction; rule W13, usage follows the primary).
 
 use bytes::Bytes;
 use mizuya_store::{entries::mix, partition::partition_of, resp::Reply};
@@ -49,7 +49,7 @@ impl Client {
     }
 }
 
-/// Many partitions have no page at all.
+/// Many partitions contain no `page` key at all.
 #[test]
 fn no_session_is_evicted_while_a_node_has_a_page() {
     let mut client = Client::new(64, 61);

@@ -1,4 +1,4 @@
-//! Nodes crash, and copies that missed something must not take over.
+//! Nodes crash, and replicas that missed writes must not be promoted.
 
 use bytes::Bytes;
 use mizuya_cluster::{message::TopologyChange, topology::LiveSettings};
@@ -169,8 +169,8 @@ fn primary_crashes_and_returns(cluster: &mut Cluster, primary: usize, replica: u
     cluster.check();
 }
 
-/// A replica is removed, emptied and added again. What it confirmed before that arrives only now, when its new copy is
-/// not complete yet.
+/// A replica is removed, emptied and added again. Its confirmations from before the removal arrive late, while its new
+/// copy is still incomplete.
 #[test]
 fn a_late_confirmation_of_a_removed_copy_does_not_count_for_the_new_one() {
     let mut cluster = Cluster::healthy(ClusterSpec { members: 2, ..ClusterSpec::THREE_NODES }, 70);

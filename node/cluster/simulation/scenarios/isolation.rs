@@ -16,7 +16,7 @@ use crate::{
     world::{PARTITIONS, Trace},
 };
 
-/// `ISOLATION_HISTORIES` changes it.
+/// The number of histories, unless `ISOLATION_HISTORIES` is set.
 const HISTORIES: u64 = 150;
 /// Adds 1 to each of its `ARGV`, in their order, by a read and a write.
 const INCREMENT_ALL: &str =
@@ -41,7 +41,7 @@ impl Cluster {
         std::mem::take(&mut self.answers)
     }
 
-    /// Host 0 begins a script, and stands still for `millis` as soon as its first `Run` has left.
+    /// Starts a script on host 0, and pauses that host for `millis` as soon as it has sent its first `Run`.
     fn begin_and_pause(&mut self, script: &str, millis: u64) {
         // From then on the node knows the script, and need not store it.
         self.ask(0, &format!("EVAL if(ARGV[1])then\t{script}\tend 0"));
@@ -120,7 +120,7 @@ fn a_command_that_waits_for_a_lock_holds_up_its_own_connection_only() {
     );
 }
 
-/// Its `ARGV` say which other keys it increments.
+/// Increments `KEYS[1]`, and the keys that `ARGV` names.
 const INCREMENT_KEY: &str =
     "local\tn=redis.call('INCR',KEYS[1])for\t_,k\tin\tipairs(ARGV)do\tredis.call('INCR',k)end\treturn\tn";
 
@@ -155,7 +155,7 @@ fn a_known_script_waits_for_a_locked_key_and_counts_once() {
     assert_eq!(cluster.ask(1, &format!("GET {{{b}}}locked")), Reply::text("11"));
 }
 
-/// As after a pipelined script that needs other partitions for the first time.
+/// This happens to commands that are pipelined after a script that needs other partitions for the first time.
 #[test]
 fn a_commit_passes_the_commands_that_wait_for_it() {
     let (mut cluster, [a, b, _]) = cluster_with_keys(924);
@@ -225,7 +225,7 @@ fn a_client_that_leaves_releases_its_locks_at_once() {
     assert_eq!(cluster.expired_leases(), 0);
 }
 
-/// While the first reply is on its way, its lease ends, and a client changes `b` and then `c`.
+/// While the first reply is in flight, the lease of the script's lock expires, and a client changes `b` and then `c`.
 #[test]
 fn a_script_that_has_lost_a_lock_begins_again() {
     for (seed, reads_b_again) in [(960, false), (961, true)] {
@@ -268,7 +268,7 @@ fn a_handover_neither_splits_a_commit_nor_waits_for_a_lease() {
     }
 }
 
-/// The primary of `c` dies at each moment of the script, one after the other.
+/// Each round crashes the primary of `c` at a later point of the script.
 #[test]
 fn a_script_whose_primary_dies_has_written_all_or_nothing_or_says_that_it_does_not_know() {
     let mut unknown = 0;

@@ -33,7 +33,7 @@ fn time_of(cluster: &mut Cluster, partition: usize, args: &[Bytes], answer: &Rep
     cluster.world.now - began
 }
 
-/// Rule T13, heartbeats first. Each value takes 0.6 s to its copies, and a lease lasts 0.3 s.
+/// Rule T13, heartbeats first. Each value takes 0.6 s to reach the replicas, and a lease lasts 0.3 s.
 #[test]
 fn large_values_on_their_way_delay_no_lease() {
     let mut cluster = Cluster::healthy(ClusterSpec { factor: 3, ..ClusterSpec::THREE_NODES }, 42);
@@ -50,7 +50,7 @@ fn large_values_on_their_way_delay_no_lease() {
     cluster.check_without_errors();
 }
 
-/// One of hundreds gets 4 MiB at once, for which the network needs half a second.
+/// One of 256 partitions gets a burst of 4 MiB, which takes half a second to replicate.
 #[test]
 fn a_busy_partition_delays_no_other() {
     const BUSY: usize = 0;
@@ -103,8 +103,8 @@ fn a_copy_that_is_built_slowly_delays_no_write() {
     cluster.check_without_errors();
 }
 
-/// Rule W12, slow copies. The removal of a small entry takes more memory than the entry, until the copy has confirmed
-/// it.
+/// Rule W12, slow copies. Until the replica confirms it, the removal of a small entry takes more memory than the entry
+/// did.
 #[test]
 fn small_entries_give_way_only_as_fast_as_copies_confirm_it() {
     const ENTRIES: usize = 20_000;
@@ -143,7 +143,7 @@ fn no_value_grows_beyond_its_limit() {
     assert!(cluster.answers.iter().any(Reply::is_error), "{:?}", cluster.answers);
 }
 
-/// Rule M3, short work. A partition is locked while one command looks at its entries.
+/// Rule M3, short work. A partition is locked while a command scans its entries.
 #[test]
 fn no_scan_looks_at_all_entries_of_a_partition_at_once() {
     const MOST: i64 = 10_000;
@@ -161,8 +161,8 @@ fn no_scan_looks_at_all_entries_of_a_partition_at_once() {
     assert!((1..=MOST + 10).contains(&examined), "{examined}");
 }
 
-/// Rule W4, expiry and eviction. All nodes are full of the keys of one hash tag. Others that are read again and again
-/// must find room, whichever node is their primary.
+/// Rule W4, expiry and eviction. All nodes are full of the keys of one hash tag. Other keys that are read repeatedly
+/// must get cached, whichever node is their primary.
 #[test]
 fn a_hash_tag_that_fills_all_nodes_makes_room_for_keys_that_are_used_more() {
     const MAX_BYTES: u64 = 1 << 20;

@@ -1,5 +1,5 @@
-//! A cache comes back after losses that no quorum survived, with the keys that a running node can prove to be current
-//! (rule T4, who may vote; rules V1 to V7, how a cluster comes back).
+//! A cache recovers after losing its quorum, with the keys that a running node can prove to be current (rule T4, who
+//! may vote; rules V1 to V7, how a cluster comes back).
 
 use std::collections::BTreeSet;
 
@@ -181,7 +181,7 @@ fn the_last_node_goes_on_when_the_others_are_forgotten() {
     assert!(forgotten(&cluster), "{}", cluster.trace());
 }
 
-/// Less than half of a cluster must not start without the others: they may have started without it.
+/// A minority must not start a cluster, because the other nodes may have started one already.
 #[test]
 fn a_minority_starts_no_cluster() {
     let mut cluster = Cluster::seeded(ClusterSpec { members: 5, ..ClusterSpec::THREE_NODES }, 950);
@@ -212,7 +212,7 @@ fn half_of_a_cluster_does_not_go_on() {
     cluster.assert_kept();
 }
 
-/// One of three is lost, and has no vote any more. Two voters are left, but the cluster still has three members.
+/// One of three nodes is lost, and loses its vote. Two voters are left, but the cluster still has three members.
 #[test]
 fn two_nodes_that_are_left_of_three_do_not_both_go_on() {
     let mut cluster = Cluster::healthy(ClusterSpec::THREE_NODES, 952);
@@ -233,7 +233,7 @@ fn two_nodes_that_do_not_reach_each_other_start_no_two_clusters_with_a_third() {
     for seed in 0..8 {
         let mut cluster = Cluster::seeded(ClusterSpec::THREE_NODES, 990 + seed);
         cluster.cut_off(0, &[1]);
-        // So that each of them has proposed its cluster before it hears of the other one.
+        // The delay makes each node propose its cluster before it learns of the other's.
         for host in [0, 1] {
             cluster.world.network.extra_delay[2][host] = 600;
         }
@@ -260,7 +260,7 @@ fn a_deleted_key_does_not_return_with_a_node_that_was_cut_off() {
         cluster.begin(0, &[Bytes::from_static(b"DEL"), key.clone()]);
         cluster.wait_until("the key is deleted", |c| c.answers == [Reply::Integer(1)]);
         cluster.faults.no_automatic_restarts = true;
-        // Heartbeats that have waited may still arrive before the streams end.
+        // Stalled heartbeats may still arrive before the streams close.
         let meets_them = seed % 2 == 0;
         if meets_them {
             cluster.reconnect(2, &[0, 1]);
@@ -284,8 +284,8 @@ fn a_deleted_key_does_not_return_with_a_node_that_was_cut_off() {
     }
 }
 
-/// Node 1 restarts, can't reach node 0, and starts a cluster of its own: with two nodes one is enough. Node 0 serves
-/// all the time.
+/// Node 1 restarts, can't reach node 0, and starts a cluster of its own: with two nodes the quorum is one. Node 0
+/// serves all the time.
 #[test]
 fn two_clusters_become_one_with_the_keys_of_the_node_that_ran_on() {
     for seed in 0..8 {
@@ -320,8 +320,8 @@ fn two_clusters_become_one_with_the_keys_of_the_node_that_ran_on() {
     }
 }
 
-/// Both sides of a divided pair continue. Then a third node joins one of them, restarts, and reaches only the other
-/// one, which takes it in as well. Neither side may raise the quorum without the other (rule T3, quorum changes).
+/// Both nodes of a split two-node cluster continue. A third node joins one side, restarts, reaches only the other side,
+/// and joins it too. Neither side may raise the quorum without the other (rule T3, quorum changes).
 #[test]
 fn the_quorum_is_not_raised_without_a_voter_that_may_run() {
     for seed in 0..8 {

@@ -1,5 +1,5 @@
-//! Scenarios: each test tells one story, step by step. Histories at random would rarely meet these cases, or could not
-//! say what must come of them.
+//! Scenarios: each test scripts one history, step by step. Random histories would rarely reach these cases, or could
+//! not assert their expected outcome.
 
 mod batches;
 mod collections;
@@ -38,7 +38,7 @@ use crate::{
 /// How long anything may take in a scenario, in milliseconds.
 const TIMEOUT: u64 = 60_000;
 
-/// Steps that several scenarios have.
+/// Steps that several scenarios share.
 impl Cluster {
     fn healthy(spec: ClusterSpec, seed: u64) -> Self {
         let mut cluster = Self::seeded(spec, seed);
@@ -57,7 +57,7 @@ impl Cluster {
         self.wait_until("the cluster is healthy", Self::is_healthy);
     }
 
-    /// Checks all invariants, with all that clients know.
+    /// Checks all invariants against the clients' complete history.
     #[track_caller]
     fn check(&mut self) {
         self.check_clients();
@@ -82,7 +82,7 @@ impl Cluster {
         self.run_for(1500);
     }
 
-    /// Asks for a node to be emptied, so that it can be removed.
+    /// Requests the drain of a node, so that it can be removed.
     fn drain(&mut self, host: usize) {
         self.request_change(host, TopologyChange::SetState(name_of(host), MemberState::Leaving(Intent::Depart)));
     }
@@ -112,7 +112,7 @@ impl Cluster {
         });
     }
 
-    /// As [`Cluster::execute`]. The answer goes to [`Cluster::answers`].
+    /// Starts a command, as a task if it needs one. The reply goes to [`Cluster::answers`].
     fn begin(&mut self, host: usize, args: &[Bytes]) {
         if !self.start_task(host, request_of_scenario(host), args) {
             let reply = self.execute(host, args);
@@ -120,7 +120,7 @@ impl Cluster {
         }
     }
 
-    /// Lets a node execute a command that no client knows of.
+    /// Submits a command that is not recorded in the clients' history. Returns the reply if it is immediate.
     fn execute(&mut self, host: usize, args: &[Bytes]) -> Option<Reply> {
         self.execute_with(1, host, args)
     }

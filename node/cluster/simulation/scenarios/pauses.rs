@@ -1,5 +1,5 @@
-//! The real failure detector, over datagrams that get lost: a node that stands still for less than the suspicion time
-//! is not declared down (rule T10, failure detection).
+//! The real failure detector, over lossy datagrams: a node that pauses for less than the suspicion time is not declared
+//! down (rule T10, failure detection).
 
 use std::sync::Mutex;
 
@@ -19,8 +19,8 @@ fn suspicion_time() -> u64 {
     Environment::Local.timing().suspicion.as_millis() as u64
 }
 
-/// Nodes pause, also several at once, each for less than `longest` milliseconds. Returns the trace if one was declared
-/// down.
+/// Pauses nodes, sometimes concurrently, each for less than `longest` milliseconds. Returns the trace if a node was
+/// declared down.
 fn pause_nodes(seed: u64, longest: u64, trace: Trace) -> Option<String> {
     let mut rng = StdRng::seed_from_u64(seed);
     let members = rng.random_range(3..=5);

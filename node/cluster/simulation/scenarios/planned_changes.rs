@@ -74,7 +74,7 @@ fn a_node_gets_its_partitions_back_when_its_drain_is_cancelled() {
     cluster.check_without_errors();
 }
 
-/// Copies are built first. Only then do the quorums rise.
+/// The new copies are built before the quorums are raised.
 #[test]
 fn a_higher_factor_and_quorum_refuse_no_command_while_copies_are_built() {
     let mut cluster = Cluster::healthy(ClusterSpec::THREE_NODES, 40);
@@ -121,7 +121,7 @@ fn the_first_node_with_a_slower_environment_makes_no_command_fail() {
     cluster.check_without_errors();
 }
 
-/// Rule T12, protocol versions. Nodes of two releases form one cluster, which uses what all of them speak.
+/// Rule T12, protocol versions. Nodes of two releases form one cluster, which uses the newest version that all support.
 #[test]
 fn a_newer_protocol_is_used_when_the_last_member_speaks_it_and_a_rollback_ends_that() {
     let mut cluster = Cluster::seeded(ClusterSpec::THREE_NODES, 41);
@@ -141,7 +141,7 @@ fn a_newer_protocol_is_used_when_the_last_member_speaks_it_and_a_rollback_ends_t
 pub(super) fn restart(cluster: &mut Cluster, host: usize) {
     cluster.begin_leave(host, Intent::Restart);
     cluster.wait_until_handed_over(host);
-    // Its clients connect to another node before it ends.
+    // The node's clients connect to another node before it stops.
     cluster.clients.stop();
     cluster.run_for(500);
     cluster.leave_topology(host);
@@ -187,11 +187,11 @@ fn a_joining_node_whose_cluster_ended_joins_the_next_one() {
     }
 }
 
-/// Node 2 joins a cluster of two, whose members restart and begin a new one. `early`: how many milliseconds before node
-/// 0 wakes up node 1 is back.
+/// Node 2 joins a cluster of two, whose members restart and begin a new cluster. Node 1 restarts `early` milliseconds
+/// before node 0 resumes.
 fn join_while_the_cluster_is_replaced(early: u64) {
     let mut cluster = Cluster::healthy(ClusterSpec { members: 2, ..ClusterSpec::THREE_NODES }, 9);
-    // Node 0 is taken for dead, and does not know of node 2.
+    // Node 0 is considered dead, and does not know of node 2.
     cluster.crash(0);
     cluster.start(0);
     let awake = cluster.world.now + 5000;

@@ -55,7 +55,7 @@ impl Cluster {
 fn no_history_lets_a_connected_subscriber_miss_a_message() {
     let play = |seed, trace| {
         play_with(seed, trace, |cluster| {
-            // The other models allow two clusters at once.
+            // The `Unlimited` and `SplitBrain` models allow two clusters to exist at the same time.
             if !matches!(cluster.fault_model, FaultModel::Unlimited | FaultModel::SplitBrain) {
                 cluster.start_pubsub();
             }
@@ -93,7 +93,7 @@ fn a_roll_makes_no_gap_for_the_subscribers_of_other_nodes() {
             cluster.begin_leave(host, Intent::Restart);
             cluster.wait_until_handed_over(host);
             cluster.leave_topology(host);
-            // A crash loses frames that are on their way. The kernel still delivers those of a process that exits.
+            // A crash loses frames in flight, whereas the kernel still delivers those of a process that exits.
             cluster.run_for(300);
             cluster.crash(host);
             cluster.wait_until_healthy();

@@ -98,8 +98,8 @@ fn a_new_primary_refuses_a_fill_that_was_overtaken() {
     }
 }
 
-/// Two clients renew their tokens for 20 seconds, during which the primary crashes. A tag of one of them is invalidated
-/// at the start.
+/// Two clients renew their fill leases for 20 seconds, during which the primary crashes. A tag that one of them will
+/// fill with is invalidated at the start.
 #[test]
 fn a_renewed_token_outlives_its_primary_but_not_the_invalidation_of_its_tag() {
     for seed in 700..705 {
@@ -182,8 +182,8 @@ fn it_is_still_known_who_renews_a_value_after_its_partition_has_moved() {
     }
 }
 
-/// The database can answer three queries at once, and twenty keys are missing. Then a member crashes, and others answer
-/// for its keys.
+/// The database allows three concurrent queries, and twenty keys are missing. Then a member crashes, and its partitions
+/// fail over.
 #[test]
 fn only_so_many_readers_renew_values_at_once() {
     for seed in 400..420 {
@@ -198,7 +198,7 @@ fn only_so_many_readers_renew_values_at_once() {
             }
             cluster.wait_until("answers", |c| c.answers.len() == 20);
             for answer in cluster.answers.drain(..) {
-                // The second time, it is the same reader who asks again, and gets the same token.
+                // In the second round the same reader retries, and gets the same token.
                 if let Reply::Array(parts) = answer
                     && let [_, Reply::Bulk(role), Reply::Bulk(token), _] = &parts[..]
                     && role == "refresh"

@@ -25,9 +25,9 @@ const HOST: usize = 0;
 const CONNECTION: u64 = 1 << 40;
 const KEYS: u32 = 14;
 const STEP: u64 = 10;
-/// The suspicion time of the environment `local`, and time for a commit.
+/// The suspicion time of the environment `local`, plus the time to commit a topology.
 const MAX_STALE: u64 = 400 + 400;
-/// A write that is not acknowledged, or is lost, also has to wait until a silent replica is given up.
+/// The limit for a write that is unacknowledged or lost, which also waits for a silent replica to time out.
 const MAX_DIFFERENT: u64 = MAX_STALE + 800;
 
 struct Cached {
@@ -40,7 +40,7 @@ struct Cached {
 /// A read without a reply.
 struct PendingRead {
     key: EntryKey,
-    /// The invalidation is behind the reply, as on a connection.
+    /// An invalidation arrived during the read. It applies after the reply, as on a real connection.
     is_invalidated: bool,
 }
 
@@ -159,7 +159,7 @@ impl CachingClient {
     }
 }
 
-/// Plays a fault with one and with two copies of each key. `fault` gets another node than the client's.
+/// Injects a fault with replication factors 1 and 2. `fault` gets a host other than the client's.
 fn with_caching_client(seeds: std::ops::Range<u64>, fault: impl Fn(&mut Cluster, &mut CachingClient, usize)) {
     let mut survivors = 0;
     for seed in seeds.clone() {

@@ -172,7 +172,7 @@ fn scripts_that_create_large_values_wait_for_eviction() {
     const MAX_BYTES: u64 = 8 << 20;
     let mut cluster = Cluster::healthy(ClusterSpec { max_bytes: MAX_BYTES, ..ClusterSpec::THREE_NODES }, 740);
     let (primary, _) = hosts_of(&cluster, partition_of(b"t", PARTITIONS).index());
-    // Evicting a small entry makes no room for a large value.
+    // Evicting one small entry doesn't free enough memory for a large value.
     for key in 0..2000 {
         cluster.begin(primary, &words(&format!("SET {{t}}small{key} {}", "x".repeat(4000))));
         cluster.run_for(1);

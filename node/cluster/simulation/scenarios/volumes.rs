@@ -160,8 +160,8 @@ fn a_shutdown_of_all_nodes_loses_no_acknowledged_write() {
     }
 }
 
-/// Each partition was on two nodes, so one volume less loses nothing (rule V6, closed clusters). The node without it
-/// may never come back.
+/// Each partition was on two nodes, so losing one volume loses no data (rule V6, closed clusters). The node that lost
+/// its volume may never come back.
 #[test]
 fn a_lost_volume_loses_nothing_after_a_shutdown_of_all_nodes() {
     for seed in 0..12 {
@@ -361,7 +361,7 @@ fn the_snapshot_of_another_cluster_is_not_served() {
     other.shut_down_all();
     let mut cluster = Cluster::with_volumes(FaultModel::Unlimited, spec, 2, Restore::Strict);
     cluster.shut_down_all();
-    // Its topology is its own, only the snapshot is foreign.
+    // The node keeps its own topology, but gets another cluster's snapshot.
     cluster.world.disks.hosts[0].snapshot = other.world.disks.hosts[0].snapshot.clone();
     assert!(cluster.world.disks.hosts[0].snapshot.is_some());
     cluster.start_all(0..1);
@@ -396,7 +396,7 @@ fn a_topology_is_on_disk_before_writes_depend_on_it() {
         let left = seed as usize % 3;
         cluster.begin_leave(left, Intent::Restart);
         cluster.wait_until_handed_over(left);
-        // The others need long to write the topology without it.
+        // The other nodes are slow to write the topology that excludes the leaving node.
         cluster.world.disks.max_write_time = 2500;
         cluster.leave_topology(left);
         cluster.world.disks.max_write_time = 5;
@@ -412,7 +412,7 @@ fn a_topology_is_on_disk_before_writes_depend_on_it() {
     }
 }
 
-/// Only the node that left has a snapshot, and the others need long to write the topologies without it.
+/// Only the node that left has a snapshot, and the others are slow to write the topologies that exclude it.
 #[test]
 fn keys_that_were_deleted_after_a_final_snapshot_stay_deleted() {
     for seed in 0..24 {
@@ -431,7 +431,7 @@ fn a_returning_node_adds_no_field_to_its_older_version_of_a_hash() {
     for seed in 0..6 {
         let spec = ClusterSpec { members: 2, ..ClusterSpec::THREE_NODES };
         let mut cluster = Cluster::with_volumes(FaultModel::PlannedOnly, spec, seed, Restore::Strict);
-        // Each is a range of its own, so most are compared late.
+        // Each hash fills a range of its own, so most hashes are compared late.
         let set_all = |cluster: &mut Cluster, pair: &str| {
             cluster.answers.clear();
             (0..8).for_each(|number| cluster.begin(0, &words(&format!("HSET {{h}}{number} {pair}"))));
@@ -546,7 +546,7 @@ fn a_partition_waits_until_its_only_copy_has_restarted() {
         let spec = ClusterSpec { factor: 1, ..ClusterSpec::THREE_NODES };
         let mut cluster = Cluster::with_volumes(FaultModel::Unlimited, spec, seed, Restore::Strict);
         cluster.run_clients_for(1000);
-        // It has no time to hand anything over.
+        // The node has no time to hand over any partition.
         let left = seed as usize % 3;
         cluster.begin_leave(left, Intent::Restart);
         cluster.leave_and_end(left);

@@ -69,7 +69,7 @@ fn primary_of(cluster: &Cluster, partition: usize) -> usize {
     cluster.nodes.topology().as_deref().and_then(primary).expect("a primary")
 }
 
-/// In both directions.
+/// Returns the links between two sides, in both directions.
 fn links(side: &[usize], others: &[usize]) -> impl Iterator<Item = (usize, usize)> {
     side.iter().flat_map(|one| others.iter().flat_map(move |other| [(*one, *other), (*other, *one)]))
 }

@@ -7,7 +7,7 @@ use crate::{
     world::EntryKey,
 };
 
-/// How long the network may hold back a message in a history, at most. See [`Rules::extra_lifetime`].
+/// The longest time for which the network may delay a message in a history. See [`Rules::extra_lifetime`].
 const MAX_NETWORK_DELAY: u64 = 10_000;
 
 /// How a write ended.
@@ -25,7 +25,7 @@ pub(crate) enum Outcome {
 /// A write or a removal.
 #[derive(Clone, Debug)]
 pub(crate) struct Write {
-    /// The number in the value. None: a removal.
+    /// The number in the value, or `None` for a removal.
     pub(crate) value: Option<u64>,
     pub(crate) via: Via,
     pub(crate) invoked: u64,
@@ -83,7 +83,7 @@ impl Entry {
         self.writes.iter().find(|write| write.value == Some(value))
     }
 
-    /// By when a value was certainly there: its acknowledgement, or the first read that found it.
+    /// Returns when a value was visible at the latest: at its acknowledgement, or at the first read that returned it.
     pub(crate) fn visible_by(&self, value: u64) -> u64 {
         let read = self.reads.iter().filter(|read| read.found == Found::Value(value)).map(|read| read.completed).min();
         let written = self.write(value).map_or(u64::MAX, Write::latest);
@@ -101,8 +101,8 @@ impl Entry {
             || self.writes.iter().filter(after).any(|w| w.value.is_none() || expired(w))
     }
 
-    /// If a read found nothing: the first write that it should have found, as it was acknowledged before and nothing
-    /// can have removed it.
+    /// For a miss, returns the first write that the read should have seen: one that was acknowledged before the read,
+    /// and that nothing can have removed.
     pub(crate) fn missed_write(&self, read: &Read, rules: &Rules) -> Option<&Write> {
         if read.found != Found::Nothing {
             return None;
@@ -160,8 +160,7 @@ pub(crate) struct Rules {
     pub(crate) read_quorum: u32,
     /// Entries may be evicted for lack of memory.
     evicts: bool,
-    /// How much longer than its time to live an entry may stay: as long as the network held its change back (rule W9,
-    /// time left).
+    /// How long an entry may outlive its TTL: as long as the network delayed its replication (rule W9, time left).
     pub(crate) extra_lifetime: u64,
     /// Maximum staleness of a reply from the near cache (rule C4, near cache).
     staleness: u64,
@@ -173,7 +172,7 @@ impl Rules {
             read_quorum: spec.read_quorum,
             evicts: spec.evicts(),
             extra_lifetime: MAX_NETWORK_DELAY,
-            // Clocks leave out parts of a millisecond.
+            // Clocks truncate fractions of a millisecond.
             staleness: if spec.uses_near_cache() { NEAR_CACHE_TTL + 2 } else { 0 },
         }
     }

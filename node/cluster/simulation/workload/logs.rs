@@ -34,7 +34,7 @@ pub(crate) enum Result {
     /// The operation may take effect in some partitions, at any later time.
     Unknown,
     NotExecuted,
-    /// When, and how many appends each key had after each access.
+    /// The completion time, and the key's number of appends after each access.
     Completed(u64, Vec<usize>),
 }
 
@@ -80,7 +80,7 @@ impl Logs {
                 words
             }
             (variant, _) => {
-                // With a key, it is tried in that key's partition first.
+                // A script that declares a key is first tried in that key's partition.
                 let keys =
                     if variant == 1 { vec!["0".to_owned()] } else { vec!["1".to_owned(), name(accesses[0].key)] };
                 let steps = accesses.iter().flat_map(|access| [verb(access), name(access.key)]);

@@ -40,7 +40,7 @@ const FINAL_READ_TIMEOUT: u64 = 12_000;
 /// A command without an answer yet.
 #[derive(Debug)]
 struct Request {
-    /// None: a final read, which no client waits for.
+    /// The client that sent the command, or `None` for a final read.
     client: Option<usize>,
     via: Via,
     key: EntryKey,
@@ -75,11 +75,11 @@ pub(crate) enum Completion {
 
 pub(crate) struct Clients {
     spec: ClusterSpec,
-    /// Whether they use [`Registers`] in place of the [`Ledger`].
+    /// Whether the clients use [`Registers`] instead of the [`Ledger`].
     use_registers: bool,
     pub(crate) ledger: Ledger,
     pub(crate) registers: Registers,
-    /// If they are used, the ledger and the registers are not.
+    /// If set, the clients use the logs instead of the ledger and the registers.
     pub(crate) logs: Option<Logs>,
     requests: BTreeMap<u64, Request>,
     is_active: bool,
@@ -107,7 +107,7 @@ impl Clients {
             requests: BTreeMap::new(),
             is_active: false,
             next_request: 0,
-            // Commands that are sent one by one have the number of their host.
+            // Commands that are not pipelined use their host's number as the connection id.
             next_connection: HOSTS as u64,
             next_value: 0,
             connections: [None; CLIENTS],
@@ -454,7 +454,7 @@ fn write_args(key: EntryKey, value: Option<Bytes>, ttl: Option<u64>, number: u64
     let mut args = match (key.map, value) {
         (0, None) if number.is_multiple_of(4) => vec![word("INVALIDATE"), key.text()],
         (0, None) if has_tag && !number.is_multiple_of(2) => vec![word("INVALIDATETAG"), key.text()],
-        // Other keys begin with the text of this one.
+        // Key 1 is excluded, because its text is a prefix of other keys.
         (0, None) if number.is_multiple_of(2) && key.key != 1 => vec![word("INVALIDATEPREFIX"), key.text()],
         (0, None) => vec![word("DEL"), key.text()],
         (0, Some(value)) => vec![word("SET"), key.text(), value],

@@ -11,13 +11,13 @@ use mizuya_store::{
 };
 
 pub(crate) struct PubSub {
-    /// One for each of the first partitions.
+    /// One channel in each of the first partitions.
     pub(crate) channels: Vec<Bytes>,
     /// Whether each node publishes at each tick.
     pub(crate) is_publishing: bool,
     /// By payload.
     pub(crate) messages: BTreeMap<Bytes, Published>,
-    /// Closed ones, too.
+    /// All subscribers, including closed ones.
     pub(crate) subscribers: Vec<Subscriber>,
     /// Orders what happens within one millisecond.
     steps: u64,
@@ -25,10 +25,10 @@ pub(crate) struct PubSub {
 
 pub(crate) struct Published {
     pub(crate) partition: Partition,
-    /// None: the partition has moved while the message was on its way to the primary.
+    /// The partition's epoch, or `None` if the partition moved while the message was on its way to the primary.
     pub(crate) epoch: Option<PartitionEpoch>,
     pub(crate) sent: u64,
-    /// When the publisher got a count.
+    /// When `PUBLISH` was answered with a count.
     pub(crate) answered: Option<u64>,
 }
 
@@ -38,7 +38,7 @@ pub(crate) struct Subscriber {
     pub(crate) ticket: InterestTicket,
     /// When `SUBSCRIBE` was answered.
     pub(crate) confirmed: Option<u64>,
-    /// By a gap.
+    /// Whether the subscriber was closed because of a gap in its events.
     pub(crate) is_closed: bool,
     pub(crate) received: Vec<Bytes>,
 }

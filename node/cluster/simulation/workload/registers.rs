@@ -1,5 +1,5 @@
-//! The workload of histories that must be linearizable: keys that hold numbers, and commands whose answers say much
-//! about their order.
+//! The workload of histories that must be linearizable: keys that hold numbers, and commands whose replies tightly
+//! constrain their order.
 
 use std::{collections::BTreeMap, ops::Range};
 
@@ -13,7 +13,7 @@ use rand::{RngExt, rngs::StdRng};
 
 use crate::world::PARTITIONS;
 
-/// Few, so that commands for one key overlap.
+/// There are few keys, so that commands for one key overlap.
 const KEYS: u32 = 4;
 /// Keys of pipelining clients. Each pair shares a partition.
 const PAIRS: Range<u32> = KEYS..KEYS + 4;
@@ -80,7 +80,7 @@ pub(crate) struct Operation {
 pub(crate) struct Registers {
     pub(crate) keys: BTreeMap<u32, Vec<Operation>>,
     next_value: i64,
-    /// Some numbers are fields of hashes.
+    /// Whether some registers are fields of hashes.
     has_hashes: bool,
 }
 
@@ -188,7 +188,7 @@ impl Registers {
         }
     }
 
-    /// The answer to a command for these keys.
+    /// Records the reply to a command that contains these operations.
     pub(super) fn complete(&mut self, ids: &[OperationId], now: u64, reply: &Reply) {
         for (at, id) in ids.iter().enumerate() {
             let operation = self.operation(*id);

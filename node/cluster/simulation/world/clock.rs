@@ -5,7 +5,7 @@ use rand::{RngExt, rngs::StdRng};
 
 const WALL_CLOCK_START: u64 = 1_790_000_000_000;
 
-/// How the clocks of one process differ from simulated time. Its monotonic clock starts anywhere.
+/// How the clocks of one process differ from simulated time. Its monotonic clock has an arbitrary origin.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ClockSkew {
     origin: u64,

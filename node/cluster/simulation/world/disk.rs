@@ -18,7 +18,7 @@ pub(crate) struct Disk {
 
 #[derive(Default)]
 pub(crate) struct Disks {
-    /// Which snapshots nodes may restore. None: this cluster has no volumes.
+    /// Which snapshots nodes may restore, or `None` if this cluster has no volumes.
     pub(crate) restore: Option<Restore>,
     pub(crate) hosts: [Disk; HOSTS],
     pub(crate) writes: u64,

@@ -9,13 +9,13 @@ use mizuya_store::partition::Partition;
 
 use super::{disk::PendingWrite, keys::EntryKey, network::Ends};
 
-/// Something that reaches a process. Peers are given by their host.
+/// An input for a process. Peers are identified by their host.
 pub(crate) enum Arrival {
     StreamUp(usize),
     StreamDown(usize),
-    /// A stream that this peer opened to the process began.
+    /// This peer opened a stream to the process.
     IncomingStream(usize),
-    /// It ended. Nobody minds if the peer has opened another one.
+    /// This peer's stream to the process ended. Ignored if the peer has already opened a new stream.
     IncomingStreamEnded(usize),
     Frame {
         from: usize,
@@ -37,11 +37,11 @@ pub(crate) enum Arrival {
     },
 }
 
-/// What happens next. Hosts are given by their number; an event for a generation that has ended is dropped.
+/// A scheduled event. Hosts are identified by their number. An event for a generation that has ended is dropped.
 pub(crate) enum Event {
     Deliver(usize, Generation, Arrival),
     Tick(usize, Generation),
-    /// A node opens the streams that it misses.
+    /// A node opens its missing streams.
     CheckStreams(usize, Generation),
     Connect(usize, usize, Ends),
     Flush(usize, usize),

@@ -30,7 +30,7 @@ impl EntryKey {
         Bytes::from(value)
     }
 
-    /// The number in a value that was written to this key. None: it is no such value.
+    /// Returns the number in a value, or `None` if the value was not written to this key.
     pub(crate) fn number_in(self, value: &[u8]) -> Option<u64> {
         let mut parts = std::str::from_utf8(value).ok()?.split('/');
         let map = parts.next()?;

@@ -1,5 +1,5 @@
-//! The simulated network. Streams keep their order, stall while a link is blocked, and break; what a broken stream had
-//! sent may be lost or arrive late. Datagrams are lost, delayed, duplicated and reordered.
+//! The simulated network. Streams keep their order, stall while a link is blocked, and break; the frames of a broken
+//! stream may be lost or arrive late. Datagrams are lost, delayed, duplicated and reordered.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -12,8 +12,8 @@ use rand::{RngExt, rngs::StdRng};
 
 /// Machines in the simulated world. Each runs at most one process at a time, `node-0` to `node-7`, and has a disk.
 pub(crate) const HOSTS: usize = 8;
-/// Frames that a stream still delivers while only the way back is blocked: TCP's window, until acknowledgements are
-/// missing.
+/// Frames that a stream still delivers while only the reverse direction is blocked. Models TCP's window filling up
+/// without acknowledgements.
 const WINDOW: u8 = 6;
 /// Milliseconds that data may wait in the buffers of a slow stream.
 const BUFFERED: u64 = 20;
@@ -26,10 +26,10 @@ pub(crate) enum Cut {
     Datagrams,
 }
 
-/// The two processes of a stream. Their hosts may run others by the time that a frame arrives.
+/// The two processes of a stream. Either host may run a newer process by the time a frame arrives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Ends {
-    /// That opened it.
+    /// The process that opened the stream.
     pub(crate) from: Generation,
     pub(crate) to: Generation,
 }
@@ -38,7 +38,7 @@ pub(crate) struct Ends {
 pub(crate) struct Stream {
     pub(crate) id: u64,
     pub(crate) ends: Ends,
-    /// Of each lane: a peer has a stream for either, and they open and break together.
+    /// The last arrival time on each lane. A peer has one stream per lane, and both open and break together.
     last_arrival: [u64; 2],
     stalled: VecDeque<Vec<Message>>,
     window: u8,
@@ -58,14 +58,14 @@ type Unsent = (Ends, VecDeque<Vec<Message>>);
 #[derive(Default)]
 pub(crate) struct Network {
     streams: BTreeMap<(usize, usize), Stream>,
-    /// How many faults block streams on each link, by sender and receiver; and how many datagrams.
+    /// How many faults block each link, by sender and receiver: for streams, and for datagrams.
     blocked: [[u16; HOSTS]; HOSTS],
     blocked_datagrams: [[u16; HOSTS]; HOSTS],
-    /// Milliseconds that each link takes longer, by sender and receiver.
+    /// The extra delay of each link in milliseconds, by sender and receiver.
     pub(crate) extra_delay: [[u64; HOSTS]; HOSTS],
-    /// Every frame takes a random time longer, less than this many milliseconds.
+    /// Every frame gets a random extra delay of less than this many milliseconds.
     pub(crate) random_delay: u64,
-    /// How fast streams carry messages, by sender and receiver. 0: at once, however large they are.
+    /// The bandwidth of streams, by sender and receiver. 0 means unlimited.
     pub(crate) bytes_per_ms: [[usize; HOSTS]; HOSTS],
     /// In percent.
     pub(crate) datagram_loss: u32,
@@ -99,7 +99,7 @@ impl Network {
         self.blocked_datagrams[from][to] += u16::from(cut != Cut::Streams);
     }
 
-    /// Ends one fault that blocks a link. Returns what had stalled, by sender and receiver, if the link works again.
+    /// Ends one fault that blocks a link. If the link works again, returns the stalled frames with sender and receiver.
     pub(crate) fn unblock(
         &mut self,
         from: usize,
@@ -175,7 +175,7 @@ impl Network {
         true
     }
 
-    /// Sends a frame on an open stream. None: the stream stalls, or there is none.
+    /// Sends a frame on a stream. Returns `None` if the stream is stalled or not open.
     pub(crate) fn send(
         &mut self,
         from: usize,
@@ -208,7 +208,8 @@ impl Network {
         Some(Frame { at, stream: stream.id, ends: stream.ends, messages })
     }
 
-    /// When a slow stream takes more data, if not now: as with TCP, the sender waits while its buffer is full.
+    /// Returns when a slow stream accepts more data, or `None` if it does now. As with TCP, the sender waits while its
+    /// buffer is full.
     pub(crate) fn takes_data_at(&self, from: usize, to: usize, now: u64) -> Option<u64> {
         let stream = self.streams.get(&(from, to)).filter(|_| self.bytes_per_ms[from][to] > 0)?;
         let at = stream.last_arrival[Lane::Data as usize].saturating_sub(BUFFERED);

@@ -1,4 +1,4 @@
-//! What happened in one history, or in many, in numbers.
+//! Counters for one history, or summed over many.
 
 use std::collections::BTreeMap;
 
@@ -64,7 +64,7 @@ impl Statistics {
         self.faults.values().sum()
     }
 
-    /// What a run of many histories must have seen at least once: otherwise it has not tested these cases.
+    /// Returns the events that a run of many histories must cover at least once, with their counts.
     pub(crate) fn required(&self) -> [(&'static str, u64); 13] {
         [
             ("promotions", self.promotions),

@@ -10,7 +10,8 @@ pub(crate) struct Trace {
     lines: Vec<String>,
     /// The entry whose commands are traced too.
     pub(crate) watched: Option<EntryKey>,
-    /// A hash of when which frames and replies were sent. The same seed must always give the same digest.
+    /// A hash of the frames and replies that were sent, and their times. The same seed must always give the same
+    /// digest.
     pub(crate) digest: u64,
 }
 

@@ -40,7 +40,7 @@ impl MemoryApi<'_> {
     }
 
     /// Replaces `max_bytes` and `total_reply_credit` of the [`Config`](crate::config::Config), and every derived limit.
-    /// A lower value cuts the budget at once. After a higher one, the caller raises it with [`Self::set_budget`].
+    /// A lower value cuts the budget immediately. After a higher one, the caller raises it with [`Self::set_budget`].
     pub fn resize(self, max_bytes: u64, total_reply_credit: u64) {
         self.node.shared.partitions.set_max_bytes(max_bytes);
         self.node.shared.executor.set_max_value(self.node.max_value());
@@ -52,7 +52,7 @@ impl MemoryApi<'_> {
         self.node.requests.drop_buffered_replies(&self.node.shared, effects);
     }
 
-    /// Runs one short step of defragmentation in a partition. Returns none after the partition's last entry.
+    /// Runs one short step of defragmentation in a partition. Returns `None` after the partition's last entry.
     pub fn defragment(self, partition: Partition, cursor: DefragCursor, usage: &mut PageUsage) -> Option<DefragCursor> {
         self.node.shared.partitions.lock(partition).store.defragment(cursor, usage)
     }

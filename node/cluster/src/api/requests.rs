@@ -129,7 +129,8 @@ impl RequestsApi<'_> {
         self.node.requests.fetch_reply(id, bytes, &self.node.shared, effects);
     }
 
-    /// Answers every `FETCH … WAIT` now. Call this before closing the clients' connections.
+    /// Makes the next tick answer every `FETCH … WAIT`, and disables waiting permanently. Call this before closing the
+    /// clients' connections.
     pub fn unblock_fetches(self) {
         self.node.requests.delayed.unblock_fetches();
     }

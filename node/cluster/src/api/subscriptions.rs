@@ -20,7 +20,7 @@ pub struct SubscriptionsApi<'a> {
 }
 
 impl SubscriptionsApi<'_> {
-    /// Counts one more connection for each interest. Events for them arrive once
+    /// Counts one more connection for each interest. Matching events arrive once
     /// [`Events::confirmed`](crate::events::Events::confirmed) has reached the ticket.
     ///
     /// # Errors

@@ -52,14 +52,14 @@ impl Headroom {
         self.limit / STEPS
     }
 
-    /// Whether so much resident memory is not entries that most of it must be free. It is worth returning: other
-    /// processes could use it, and autoscalers count it as used.
+    /// Whether resident memory exceeds the entries' bytes so far that most of the excess must be free. Free memory is
+    /// worth returning to the OS: other processes could use it, and autoscalers count it as used.
     pub fn has_much_spare(resident: u64, entries: u64) -> bool {
         const OTHERS: u64 = 48 << 20;
         resident > entries / 2 * 3 + OTHERS
     }
 
-    /// Whether enough resident memory is not entries to justify scanning for sparse pages.
+    /// Whether resident memory exceeds the entries' bytes by enough to justify scanning for sparse pages.
     pub fn may_be_fragmented(resident: u64, entries: u64) -> bool {
         const OTHERS: u64 = 24 << 20;
         resident > entries + entries / 8 + OTHERS
@@ -79,7 +79,7 @@ impl Headroom {
         resident + FREE_FOR_HUGE_PAGES < self.limit
     }
 
-    /// Whether the process grew enough for another cut.
+    /// Whether a growth of the process by `bytes` is enough for another cut.
     pub fn is_growth(&self, bytes: u64) -> bool {
         bytes >= self.step()
     }

@@ -40,7 +40,8 @@ impl LoadPlan {
         self.protected + self.ordinary <= self.tolerated()
     }
 
-    /// Decides in the second pass whether to load an entry, given that `loaded` bytes are in memory.
+    /// Decides in the second pass whether to load an entry, given that `loaded` bytes are in memory. Call it once per
+    /// entry, because it also removes the entry from the bytes still to come.
     pub(crate) fn admits(&mut self, candidate: &Candidate, loaded: u64) -> bool {
         let free = match candidate.priority {
             LoadPriority::Required => u64::MAX,

@@ -1,4 +1,4 @@
-//! How much memory entries may take.
+//! The memory budget for entries, and the choice of entries to evict.
 
 pub(crate) mod account;
 pub mod headroom;

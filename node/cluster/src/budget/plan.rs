@@ -62,7 +62,7 @@ impl Plan {
         };
         let held = first(&is_held);
         let own = if relief == Relief::Stalled { first(&has_own) } else { held };
-        // An entry may be old here and new on its primary, because each node has a window of its own.
+        // An entry may be old here and new on its primary, because each node has its own window of new entries.
         Self { own, has_own: has_own(own), asked: held.max(own.min(Victims::Unprotected)) }
     }
 }
@@ -105,7 +105,7 @@ impl History {
     }
 }
 
-/// A node's plan, its lotteries, and its counters.
+/// A node's eviction plan, its lotteries, and its eviction counters.
 pub(crate) struct EvictionState {
     plan: RwLock<Plan>,
     policy: RwLock<Policy>,
@@ -169,6 +169,7 @@ impl EvictionState {
         bytes >= self.next_deal.load(Ordering::Relaxed)
     }
 
+    /// Counts evicted entries. Their `bytes` also bring the next deal closer.
     pub(crate) fn count(&self, entries: usize, bytes: u64) {
         let lowered = |next: u64| Some(next.saturating_sub(bytes));
         let _ = self.next_deal.fetch_update(Ordering::Relaxed, Ordering::Relaxed, lowered);

@@ -1,10 +1,10 @@
 //! Recovery from a lost quorum: who may decide when too few voters remember the topology (rule T4, who may vote;
 //! rules V2, V5 and V7, how a cluster comes back).
 //!
-//! Normally a quorum of voters decides. After a larger loss, the survivors continue once they know that nobody else
-//! can:
+//! Normally a quorum of voters decides. After a larger loss, the survivors continue once they know that no other group
+//! of members can:
 //!
-//! 1. A voter has exited if a new generation of it says hello, or if the operator reports its exit.
+//! 1. A voter has exited if a new generation of it sends a hello, or if the operator reports its exit.
 //! 2. Other silent voters are given up after [`SILENCE_LIMIT`], provided that more than half of all members are
 //!    present.
 //! 3. A member whose peers may have committed without it before they exited doesn't continue: it drops its data and

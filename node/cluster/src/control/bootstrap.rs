@@ -30,6 +30,7 @@ pub(crate) struct ReceivedHello {
 }
 
 impl ReceivedHello {
+    /// Whether the hello is recent enough to show that its sender still runs.
     pub(crate) fn is_fresh(&self, now: Millis) -> bool {
         now.since(self.at) <= HELLO_FRESH
     }

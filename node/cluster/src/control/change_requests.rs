@@ -61,7 +61,8 @@ impl OwnRequests {
         self.reports = reports.into_iter().flat_map(changes).collect();
     }
 
-    /// Whether requests are due to be sent. Drops those that have expired or that the topology reflects.
+    /// Whether requests are due to be sent. If so, schedules the next resend. Also drops requests that have expired or
+    /// that the topology reflects.
     pub(super) fn is_due(&mut self, topology: &Topology, now: Millis) -> bool {
         self.changes.retain(|(change, until)| now < *until && !is_committed_in(topology, change));
         let due = now >= self.next && !(self.changes.is_empty() && self.reports.is_empty());
@@ -71,13 +72,14 @@ impl OwnRequests {
         due
     }
 
+    /// Returns the requests to send. Only the reports are removed: the changes stay, to be resent.
     pub(super) fn take(&mut self) -> Vec<TopologyChange> {
         let changes = self.changes.iter().map(|(change, _)| change.clone());
         changes.chain(std::mem::take(&mut self.reports)).collect()
     }
 }
 
-/// Whether the topology already reflects a change.
+/// Whether the topology already reflects a change. Always true for reports about copies, which each tick regenerates.
 pub(crate) fn is_committed_in(topology: &Topology, change: &TopologyChange) -> bool {
     match change {
         TopologyChange::SetState(name, state) => topology.named(name).is_none_or(|member| {

@@ -66,6 +66,7 @@ impl ClusterMerge {
         }
     }
 
+    /// Records whether this member has a lease, and expires `gave_way`. Call it on every tick.
     pub(super) fn note_service(&mut self, cx: &CallContext<'_>) {
         let now = cx.now();
         if cx.shared.view.has_lease(now) {

@@ -108,6 +108,7 @@ pub(super) struct Committed {
 
 pub(crate) struct Coordinator {
     proposer: Proposer,
+    /// When the current proposal was last sent.
     sent: Millis,
     /// The highest counter seen in any answer.
     highest_seen: u64,
@@ -117,6 +118,7 @@ pub(crate) struct Coordinator {
     nothing_to_do: Option<(Epoch, CoordinatorInput)>,
     /// The input of the last proposal, without sync progress, and its time.
     last_proposal: Option<(CoordinatorInput, Millis)>,
+    /// When this coordinator first saw each member in the state `Away`.
     away_since: BTreeMap<MemberId, Millis>,
 }
 
@@ -301,7 +303,8 @@ impl Coordinator {
         let is_repeated = base.epoch.proposer == identity.generation.0 || self.left_out_by == Some(base.epoch);
         if !identity.runs_in(&base) && (!is_repeated || mutant!("left_out_coordinator_never_judges")) {
             // The others have excluded this member, so its view of them is suspect: restart the listening period before
-            // declaring anyone down. Do so only once per topology, or it would never detect other failures.
+            // declaring any member down. Do so only once per topology, or this member would never detect other
+            // failures.
             self.left_out_by = Some(base.epoch);
             local.reachability.restart_listening(cx.now());
         }
@@ -314,7 +317,8 @@ impl Coordinator {
         self.propose_after(&base, known, input, asked, local, cx);
     }
 
-    /// Whether the surviving members may decide although a quorum has lost its state.
+    /// Whether the surviving members may decide although a quorum has lost its state. Requests a restart if this
+    /// member's data may be stale. Raises `highest_seen` if `asked` is too low, so that the next proposal can succeed.
     fn may_go_on_alone(
         &mut self,
         base: &Topology,
@@ -491,6 +495,7 @@ impl Coordinator {
     }
 }
 
+/// Clears the inputs that change during an ordinary rebalancing, so that `can_wait` can compare the rest.
 fn without_progress(input: CoordinatorInput) -> CoordinatorInput {
     CoordinatorInput { in_sync: BTreeSet::new(), votes_may_move: false, quorum_lost: false, ..input }
 }

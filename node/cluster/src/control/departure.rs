@@ -23,13 +23,13 @@ pub(crate) struct Departure {
 /// The progress of a leaving member in handing over its partitions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LeaveProgress {
-    /// Number of partitions whose primary it still is.
+    /// Number of partitions whose primary the member still is.
     pub primaries: u32,
-    /// Number of its replicas.
+    /// Number of replicas that the member still holds.
     pub replicas: u32,
-    /// Everything that its intent requires has been handed over.
+    /// The member has handed over everything that its intent requires.
     pub drained: bool,
-    /// The committed topology no longer lists it as live.
+    /// The committed topology no longer lists the member as live, or no other member is live.
     pub gone: bool,
 }
 

@@ -45,11 +45,11 @@ pub(crate) struct Handshakes {
     next_hello: Millis,
 }
 
-/// A removed node. It is not contacted again until a new process of its name says hello.
+/// A removed node. It is not contacted again until a new process of its name sends a hello.
 struct Removed {
     /// `None` if the node was never a member.
     generation: Option<Generation>,
-    /// When the node was removed, or last said hello after that.
+    /// When the node was removed, or last sent a hello after its removal.
     at: Millis,
 }
 

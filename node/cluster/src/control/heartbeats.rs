@@ -86,6 +86,8 @@ pub(crate) struct Heartbeats {
 }
 
 impl Heartbeats {
+    /// Returns the contact with this generation, and marks it as heard now. The contact with another generation of the
+    /// name moves to `former`.
     fn of(&mut self, name: &MemberName, generation: Generation, now: Millis) -> &mut Contact {
         let fresh = Contact {
             generation,
@@ -113,6 +115,7 @@ impl Heartbeats {
         }
     }
 
+    /// Records a heartbeat that was received from a peer.
     pub(crate) fn heartbeat(&mut self, name: &MemberName, generation: Generation, heartbeat: Heartbeat, now: Millis) {
         self.silent.insert(name.clone(), heartbeat.silent);
         let contact = self.of(name, generation, now);
@@ -169,7 +172,7 @@ impl Heartbeats {
         !self.silent.get(name).is_some_and(|silent| silent.contains(&other))
     }
 
-    /// Returns the committed epoch that a member last reported.
+    /// Returns the committed epoch that a member last reported, or zero if this generation has reported none.
     pub(crate) fn committed(&self, member: &Member) -> Epoch {
         let contact = self.members.get(&member.name).filter(|contact| contact.generation == member.generation);
         contact.map(|contact| contact.committed).unwrap_or_default()

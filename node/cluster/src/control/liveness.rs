@@ -32,8 +32,8 @@ pub(super) struct Liveness<'a> {
 
 impl Liveness<'_> {
     /// Returns the members that can no longer contradict a decision, and whose confirmed leases have expired (rule T4,
-    /// who may vote; rule W7, leases): a new generation has said hello, the operator has asked to forget them, they had
-    /// already exited when their delayed hello admitted them, or they are in [`Absences::ended`].
+    /// who may vote; rule W7, leases): a new generation has sent a hello, the operator has asked to forget them, they
+    /// had already exited when their delayed hello admitted them, or they are in [`Absences::ended`].
     pub(super) fn replaced(&self, topology: &Topology, cx: &CallContext<'_>) -> Replaced {
         let lease = cx.shared.config.timing.longest_lease;
         let now = cx.now();
@@ -74,8 +74,8 @@ impl Liveness<'_> {
         coordinator.map_or_else(|| self.stands_in(topology, cx), |name| name == cx.own_name())
     }
 
-    /// Whether this non-voter acts as coordinator because all voters have exited. The first to have joined does, and
-    /// makes their new generations voters (rule T11, five voters).
+    /// Whether this non-voter acts as coordinator because all voters have exited. The reachable non-voter that joined
+    /// first takes that role, and makes the voters' new generations voters (rule T11, five voters).
     fn stands_in(&self, topology: &Topology, cx: &CallContext<'_>) -> bool {
         let mut others = topology.live().filter(|member| !member.has_vote && member.state != MemberState::Joining);
         let first = others.find(|member| self.reachability.reaches(member, cx.now()));
@@ -103,7 +103,7 @@ impl Liveness<'_> {
         may_have_decided >= topology.quorum as usize && !mutant!("survivor_is_never_outdated")
     }
 
-    /// Whether this member is still joining and all voters have exited, so that nobody can admit it.
+    /// Whether this member is still joining and all voters have exited, so that no member can admit it.
     pub(super) fn has_lost_all_voters(&self, topology: &Topology, cx: &CallContext<'_>) -> bool {
         let own = cx.shared.config.identity.in_topology(topology);
         if own.is_none_or(|own| own.state != MemberState::Joining) || !topology.all_vote() {

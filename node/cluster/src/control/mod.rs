@@ -17,9 +17,9 @@
 //! | [`heartbeat_sender`] | `HeartbeatSender` | members send heartbeats |
 //! | [`heartbeats`] | `Heartbeats` | members confirm each other's leases |
 //! | [`change_requests`] | `OwnRequests`, `ReceivedRequests` | members ask the coordinator for changes |
-//! | [`reachability`] | `Reachability` | heartbeats and the failure detector show who is down |
+//! | [`reachability`] | `Reachability` | heartbeats and the failure detector show which members are down |
 //! | [`absent`] | `Absences` | the survivors of a lost quorum wait for the silent voters |
-//! | [`liveness`] | `Liveness` | members conclude who has exited, and who coordinates |
+//! | [`liveness`] | `Liveness` | members conclude which peers have exited, and which one coordinates |
 //! | [`cluster_merge`] | `ClusterMerge` | two clusters of the same name merge |
 //! | [`volume`] | `Volume` | topologies and snapshots are stored on this member's volume |
 //! | [`departure`] | `Departure` | this member leaves |
@@ -154,6 +154,7 @@ impl Control {
         self.handle_own_messages(cx);
     }
 
+    /// Handles this member's messages to itself. Call it after anything that may have used the loopback.
     pub(crate) fn handle_own_messages(&mut self, cx: &mut CallContext<'_>) {
         while let Some(message) = self.loopback.pop() {
             let identity = &cx.shared.config.identity;
@@ -207,7 +208,7 @@ impl Control {
             }
             Message::TopologyWanted => self.send_topology(from.name, cx),
             Message::Request(change) => self.requested(from.name, change, cx),
-            // Data: see `PeersApi::receive`.
+            // Data-plane messages are handled by `PeersApi::receive`.
             Message::Appends(_)
             | Message::Chunk(_)
             | Message::Digests(_)
@@ -310,7 +311,7 @@ impl Control {
         }
     }
 
-    /// Lets a node that has no cluster, and isn't leaving, consider starting one.
+    /// Starts a cluster if this node has none, isn't leaving, and is the node that must start it.
     fn start_cluster(&mut self, cx: &mut CallContext<'_>) {
         if self.voter.committed().is_some() || self.coordinator.has_proposal() || self.departure.has_begun() {
             return;
@@ -403,6 +404,7 @@ impl Control {
 
     // ---- requests to the coordinator
 
+    /// Queues a change for the coordinator. It is resent until it is committed, for at most 10 s.
     pub(crate) fn request(&mut self, change: TopologyChange, now: Millis) {
         self.own_requests.add(change, now);
     }

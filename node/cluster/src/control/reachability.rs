@@ -1,14 +1,14 @@
 //! Decides which peers are reachable and which are down (rules T5 and T10, the topology).
 //!
 //! It combines two sources: the failure detector (SWIM, over UDP) and the heartbeats on the peer streams. Voters'
-//! heartbeats also list the members that they don't hear, so this member knows who can hold a lease:
+//! heartbeats also list the members that they don't hear, so this member knows which members can hold a lease:
 //!
 //! - A member is down if the detector says so, this member doesn't hear it, and too few other voters may hear it for a
 //!   lease. The detector alone is not enough, because it may have judged while this member was cut off.
 //! - A member is also down if too few voters hear it. It can't serve then, even if it still answers datagrams.
 //!
-//! A member that was cut off itself declares nobody down until it has heard a quorum for the suspicion time. Otherwise
-//! its first topology would remove healthy members.
+//! A member that was cut off itself declares no member down until it has heard a quorum for the suspicion time.
+//! Otherwise its first topology would remove healthy members.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -30,7 +30,7 @@ const NEVER_SEEN: u32 = 5;
 /// Time without a lease after which this member counts as cut off. The others need about as long to fail over.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(1);
 
-/// What the failure detector says of a member.
+/// The failure detector's verdict about a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     Up,
@@ -157,7 +157,7 @@ impl Reachability {
         self.listen(topology, now);
     }
 
-    /// Restarts the period for which this member must hear a quorum before it declares anyone down.
+    /// Restarts the period for which this member must hear a quorum before it declares any member down.
     pub(super) fn restart_listening(&mut self, now: Millis) {
         self.quorum_reachable_since = self.quorum_reachable_since.and(Some(now));
     }
@@ -210,6 +210,7 @@ impl Reachability {
         topology.quorum <= 1 || others.filter(hears).count() + usize::from(member.has_vote) >= topology.quorum as usize
     }
 
+    /// Updates `lease_lost`.
     fn update_leases(&mut self, topology: &Topology, now: Millis) {
         let without = topology.live().filter(|member| !self.may_have_lease(topology, member, now));
         let without: Vec<_> = without.map(|member| (member.name.clone(), member.generation)).collect();

@@ -53,7 +53,7 @@ impl<'a> Recovery<'a> {
         }
     }
 
-    /// Returns why a snapshot does not belong to this member, if it doesn't.
+    /// Returns why a snapshot does not belong to this member, or `None` if it can be loaded.
     pub fn check_header(&self, header: &Header) -> Option<String> {
         let config = &self.shared.config;
         if header.name != config.identity.name {
@@ -83,8 +83,8 @@ impl<'a> Recovery<'a> {
     }
 
     /// Whether a record is a loaded row that must be skipped: a lossy restore may undo an invalidation that the change
-    /// stream will not repeat (rule G9, fresh or loaded). This applies to every snapshot, because which are lossy is
-    /// decided only after loading.
+    /// stream will not repeat (rule G9, fresh or loaded). This applies to every snapshot, because whether a snapshot is
+    /// lossy is decided only after loading.
     fn may_be_outdated_row(&self, record: &Record) -> bool {
         let partitions = &self.shared.partitions;
         let is_row = |(map, key): (&Bytes, &Bytes)| {

@@ -21,7 +21,7 @@ use crate::{
     },
 };
 
-/// Three members, two copies in sync of the one partition; W is 2.
+/// Builds a topology with three members, one partition with two in-sync copies, and a write quorum of 2.
 fn topology() -> Topology {
     let member = |number: u32| Member {
         id: MemberId(number),

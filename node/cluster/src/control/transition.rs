@@ -40,7 +40,7 @@ impl Transition<'_> {
         }
     }
 
-    /// Tells every partition its role.
+    /// Applies this member's new role to every partition.
     pub(super) fn assign_roles(&self, cx: &mut CallContext<'_>) {
         let Self { before, topology, me, .. } = *self;
         let _interrupt = cx.shared.executor.interrupt.request();

@@ -34,6 +34,7 @@ pub(super) enum SavedParts {
 
 #[derive(Default)]
 pub(crate) struct Volume {
+    /// False if the node has no volume, or if the volume has failed.
     works: bool,
     /// Why topologies can't be written. Cleared when the newest topology is on disk.
     pub(crate) failed: Option<String>,
@@ -69,7 +70,8 @@ impl Volume {
         effects.persist = Some(Persist { number: self.asked, topology: topology.clone() });
     }
 
-    /// Records a completed write. Returns whether it ends a failure.
+    /// Records a completed write, unless a later write is pending. Returns whether the write ends a failure of the
+    /// volume.
     pub(crate) fn written(&mut self, number: u64) -> bool {
         if !self.works || number < self.asked {
             return false;
@@ -159,6 +161,7 @@ impl Volume {
 
     // ---- what an earlier generation left
 
+    /// Stores the topology and the snapshot index that the previous generation left on the volume.
     pub(crate) fn recover(&mut self, topology: Option<Topology>, snapshot: SnapshotIndex) {
         self.saved = SavedState { topology: topology.map(Arc::new), snapshot: Arc::new(snapshot) };
     }
@@ -192,8 +195,8 @@ pub(crate) struct Restored {
 }
 
 impl Restored {
-    /// Counts one partition. `recovered` describes its entries from the snapshot, and `former` is its previous
-    /// assignment.
+    /// Counts one partition, unless `recovered` is `None`. `recovered` describes its entries from the snapshot, and
+    /// `former` is its previous assignment.
     pub(crate) fn count(&mut self, recovered: Option<Recovered>, former: Option<&Assignment>) {
         let Some(recovered) = recovered else { return };
         let held =

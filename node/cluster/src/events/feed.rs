@@ -60,7 +60,7 @@ struct EventQueue {
     end: u64,
     /// The member has delivered the events before this position to its connections.
     delivered: u64,
-    /// Events were dropped, and the member was not told yet.
+    /// Events were dropped, and the member has not been notified of the gap yet.
     has_dropped: bool,
     /// Upper bound of the undelivered bytes of [`Event::Changed`].
     changed_bytes: u64,
@@ -72,6 +72,7 @@ struct EventQueue {
 pub(super) struct Taken {
     pub(super) position: u64,
     pub(super) events: Vec<Event>,
+    /// Events were dropped before these.
     pub(super) follows_loss: bool,
 }
 
@@ -129,12 +130,13 @@ impl Feed {
         self.queue.lock().delivered
     }
 
+    /// Whether events are queued, or a gap has yet to be reported.
     pub(super) fn has_news(&self) -> bool {
         let queue = self.queue.lock();
         queue.has_dropped || !queue.events.is_empty()
     }
 
-    /// Whether no event waits, here or in a partition.
+    /// Whether no event is queued here, or is waiting in a partition for its change to be acknowledged.
     pub(super) fn is_drained(&self) -> bool {
         self.reserved.load(Ordering::Acquire) == 0 && !self.has_news()
     }
@@ -146,6 +148,8 @@ impl Feed {
         }
     }
 
+    /// Removes the next events, until their weight reaches `max_bytes`. In this member's own feed they immediately
+    /// count as delivered.
     pub(super) fn take(&self, max_bytes: u64) -> Taken {
         let mut queue = self.queue.lock();
         queue.summaries.clear();
@@ -206,8 +210,8 @@ impl CatchUp {
     }
 }
 
-/// An event with its recipients, in whose backlogs it already counts. Dropping it causes no gap: the event never
-/// happened.
+/// An event with its recipients, in whose backlogs it already counts. Dropping it causes no gap, because the event is
+/// treated as rolled back.
 pub(crate) struct AddressedEvent {
     event: Event,
     pub(crate) recipients: Recipients,
@@ -233,7 +237,8 @@ impl AddressedEvent {
         }
     }
 
-    /// Gives the recipients a gap, because the event's change may or may not have survived. The next tick wakes them.
+    /// Reports a gap to the recipients and drops their queued events, because the event's change may or may not have
+    /// survived. The next tick wakes the recipients.
     pub(crate) fn lose(self) {
         for feed in &self.recipients.0 {
             feed.queue.lock().drop_all();

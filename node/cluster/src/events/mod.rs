@@ -1,5 +1,5 @@
-//! Brings events to the members whose clients wait for them: pub/sub messages, keyspace events, invalidations (rules E1
-//! to E6, events).
+//! Delivers events to the members whose clients have subscribed to them: pub/sub messages, keyspace events,
+//! invalidations (rules E1 to E6, events).
 //!
 //! ```text
 //! subscriber's member                         primary of the partition
@@ -46,11 +46,13 @@ use crate::{
 pub(crate) const PACED_BACKLOG: usize = 256 << 10;
 /// While a recipient has a longer backlog, `PUBLISH` is refused.
 pub(crate) const MAX_PUBLISH_BACKLOG: usize = 4 << 20;
+/// Maximum delay of a reply to `PUBLISH`.
 const MAX_PACING: Duration = Duration::from_secs(1);
 /// Maximum number of patterns of one member, and of its prefixes. Each event is compared with all of them.
 const MAX_PATTERNS: usize = 1024;
 /// The interests of all members together may take `max_memory` divided by this.
 const INTERESTS_SHARE: u64 = 64;
+/// Lower and upper bound of the byte limit for one member's interests.
 const INTEREST_BYTES: (u64, u64) = (2 << 20, 16 << 20);
 
 // Bits of `Events::wanted`.
@@ -146,12 +148,12 @@ impl Events {
         InterestTicket(self.state.read().promised)
     }
 
-    /// Gaps since the start, while this member had interests.
+    /// Returns the number of gaps since the start. Gaps count only while this member has interests.
     pub fn gaps(&self) -> u64 {
         self.gaps.load(Ordering::Relaxed)
     }
 
-    /// The connections in the whole cluster that have this interest.
+    /// Returns the number of connections in the whole cluster that have this interest.
     pub fn count(&self, kind: InterestKind, name: &[u8]) -> u64 {
         self.state.read().members().map(|(table, _)| u64::from(table.count(kind, name))).sum()
     }
@@ -189,7 +191,8 @@ impl Events {
 
     // ---- this member's interests
 
-    /// Adds all of the interests, or none. `max_bytes`: this member's `max_memory`, divided by the number of members.
+    /// Adds all of the interests, or none if a limit would be exceeded. `max_bytes` is this member's `max_memory`,
+    /// divided by the number of members.
     pub(crate) fn add(
         &self,
         interests: &[Interest],
@@ -265,11 +268,13 @@ impl Events {
 
     // ---- making events
 
-    /// Must be called before this member serves a partition.
+    /// Records that this member has been a primary. Must be called before it serves a partition.
     pub(crate) fn becomes_primary(&self) {
         self.has_been_primary.store(true, Ordering::SeqCst);
     }
 
+    /// Finds the members that are interested in an event, and reserves its weight in their backlogs. Queues nothing
+    /// yet.
     pub(crate) fn address(&self, event: Event) -> Addressing {
         let mut recipients = Recipients::default();
         let mut receivers = 0;
@@ -290,6 +295,7 @@ impl Events {
         self.paced.lock().push(PacedReply { origin, reply, catch_up, until: now + MAX_PACING });
     }
 
+    /// Removes and returns the delayed `PUBLISH` replies whose recipients have caught up, or whose delay has timed out.
     pub(crate) fn due_replies(&self, now: Millis) -> Vec<(Origin, Reply)> {
         let is_due = |paced: &mut PacedReply| now >= paced.until || paced.catch_up.is_done();
         self.paced.lock().extract_if(.., is_due).map(|paced| (paced.origin, paced.reply)).collect()
@@ -345,7 +351,7 @@ impl Events {
         self.state.write().streams.remove(name);
     }
 
-    /// The peer's stream to this member has ended.
+    /// Handles the end of a peer's stream to this member, which is a gap if the peer was still sending events.
     pub(crate) fn incoming_stream_ended(&self, name: &MemberName, effects: &mut Effects) {
         let mut state = self.state.write();
         let endings: Vec<_> = state.processes_of(name).map(|(_, peer)| peer.stream_ended()).collect();

@@ -46,8 +46,9 @@ impl Continuity {
 
 pub(super) struct Peer {
     pub(super) interests: InterestTable,
+    /// The version of `interests`. 0 until the peer has sent any.
     version: u64,
-    /// As [`EventBatch::serving_from`].
+    /// The value to send as [`EventBatch::serving_from`].
     serving_from: Option<u64>,
     pub(super) feed: Arc<Feed>,
     /// A batch is due, even without events.
@@ -172,6 +173,7 @@ impl Peer {
         Continuity::gap_if(has_lost || was_uninformed)
     }
 
+    /// Moves the received events to `events`, and marks them as delivered.
     pub(super) fn deliver(&mut self, events: &mut Vec<Event>) {
         events.append(&mut std::mem::take(&mut self.received));
         self.delivered = self.expected;
@@ -231,7 +233,8 @@ impl Peer {
         Continuity::gap_if(is_gap)
     }
 
-    /// Returns whether the state of a process that is no live member in the topology of `epoch` can be dropped.
+    /// Returns whether the state of a process can be dropped. Call it only if the process is not live in the topology
+    /// of `epoch`.
     pub(super) fn is_gone(
         &mut self,
         state: Option<MemberState>,

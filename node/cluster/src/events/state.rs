@@ -91,6 +91,8 @@ impl EventsState {
         }
     }
 
+    /// Records a gap for this member's clients. Does nothing if no events were lost, or if this member has no
+    /// interests.
     pub(super) fn note(&mut self, continuity: Continuity, effects: &mut Effects) {
         if continuity == Continuity::Gap && !self.interests.is_empty() {
             self.has_gap = true;
@@ -152,7 +154,8 @@ impl EventsState {
         }
     }
 
-    /// Sends the table again to members that don't confirm it, and finds primaries that lack it.
+    /// Sends the table again to members that don't confirm it, and reports a gap for primaries that lack it. Also
+    /// schedules keepalives and delivery reports.
     pub(super) fn check_members(
         &mut self,
         routing: &Routing,

@@ -9,12 +9,13 @@ use crate::event::{Event, Interest, InterestKind};
 
 /// Accounted bytes of an interest in addition to its name.
 const OVERHEAD: usize = 64;
-/// After so many steps for one event, further patterns are left to the members that have them.
+/// After this many matching steps for one event, the remaining patterns are matched by the members that subscribed to
+/// them.
 pub(super) const MAX_MATCHING_WORK: usize = 500_000;
 
 #[derive(Default)]
 pub(super) struct InterestTable {
-    /// For each kind, the connections by name.
+    /// For each kind, the number of connections by channel, pattern or prefix.
     counts: [BTreeMap<Bytes, u32>; InterestKind::ALL.len()],
     bytes: usize,
     pattern_bytes: usize,
@@ -43,6 +44,7 @@ impl InterestTable {
         self.bytes
     }
 
+    /// Sets the number of connections with an interest. 0 removes the interest.
     pub(super) fn set(&mut self, interest: &Interest, count: u32) {
         let counts = &mut self.counts[interest.kind as usize];
         let change: fn(usize, usize) -> usize = match count {
@@ -73,6 +75,8 @@ impl InterestTable {
     }
 
     /// Returns the number of subscriptions that match a message, or `None` if the member doesn't need the event.
+    /// `Some(0)` means that the member needs the event although no subscription was counted. Adds the matching steps to
+    /// `work`.
     pub(super) fn receivers(&self, event: &Event, work: &mut usize) -> Option<u64> {
         let prefixes = self.of(InterestKind::Prefix);
         let message = match event {

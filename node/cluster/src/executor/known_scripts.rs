@@ -1,7 +1,7 @@
 //! The scripts that this node's clients have used, by their SHA-1.
 //!
-//! This is a cache. Scripts are entries of a hidden map, where every node finds them: behind one address, a client's
-//! next command may reach another node.
+//! This is only a local cache. Scripts are stored as entries of a hidden map, where every node finds them, because
+//! behind a load balancer a client's next command may reach another node.
 
 use std::{
     collections::BTreeMap,
@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 
 /// Beyond this many bytes, all scripts are forgotten.
 const MAX_BYTES: usize = 8 << 20;
-/// Bytes of each beside its source.
+/// Accounted bytes per script, in addition to its source.
 const OVERHEAD: usize = 200;
 
 /// The partitions that one run of a script needed.
@@ -37,8 +37,8 @@ pub(crate) struct KnownScript {
 }
 
 impl KnownScript {
-    /// Whether it has always stayed in the partition of its `KEYS`. Then later commands of a pipeline need not wait for
-    /// it.
+    /// Whether the script has run, and has only ever needed the partition of its `KEYS`. Later commands of a pipeline
+    /// then need not wait for it.
     pub(crate) fn stays_in_its_partition(&self) -> bool {
         self.ran_in_one_partition.load(Ordering::Relaxed) && !self.needed_other_partitions.load(Ordering::Relaxed)
     }
@@ -82,7 +82,7 @@ impl KnownScripts {
         by_sha.entry(sha.clone()).or_insert_with(new).clone()
     }
 
-    /// Finds the script of `EVAL` or a relative.
+    /// Looks up the script that `EVAL`, `EVALSHA` or their `_RO` variants call.
     pub(crate) fn called_by(&self, command: &Command, args: &Args<'_>) -> Option<Arc<KnownScript>> {
         let find = |sha: &[u8]| self.0.lock().by_sha.get(sha).cloned();
         if command.names_script() {

@@ -1,14 +1,14 @@
 //! One limit for the values that all tasks of a node hold (rule M5, memory of tasks).
 //!
-//! Tasks share as many bytes as the longest value has. A task learns only step by step how much it needs, so two of
-//! them could each wait for the other's share. Therefore one task at a time may overdraw the pool: it never waits,
-//! ends, and frees its share.
+//! The pool's capacity is the maximum value size. A task learns only step by step how much it needs, so two tasks could
+//! deadlock, each waiting for the other's reservation. Therefore one task at a time may overdraw the pool: it never
+//! waits, so it finishes and frees its reservation.
 
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-/// Bytes that a task may hold without a share, like a client's own small commands.
+/// Bytes that a task may hold without reserving them, like a client's own small commands.
 const FREE_BYTES: usize = 64 << 10;
 
 pub(crate) struct MemoryPool {
@@ -20,7 +20,7 @@ struct PoolState {
     capacity: usize,
     used: usize,
     is_overdrawn: bool,
-    /// The process is near its memory limit: only the overdraft is left.
+    /// The process is near its memory limit: reservations can grow only through the overdraft.
     is_short: bool,
 }
 

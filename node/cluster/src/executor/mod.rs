@@ -44,6 +44,7 @@ pub struct Executor {
     max_value: AtomicUsize,
     pub(crate) default_map: Bytes,
     pub(crate) isolation: Isolation,
+    /// The cache runs in mode `disabled`, and stores nothing.
     pub(crate) is_disabled: bool,
     /// Misses in mode `disabled`, in which no partition counts them.
     pub(crate) misses_without_store: AtomicU64,
@@ -99,8 +100,8 @@ impl Executor {
         self.memory.set_capacity(bytes);
     }
 
-    /// Without a host, scripts of users with restricted permissions may do nothing, and `TIME` counts from the caller's
-    /// clock.
+    /// Sets the callbacks. Only the first call has an effect. Without a host, scripts of users with restricted
+    /// permissions may run no commands, and `TIME` is based on the caller's clock.
     pub fn set_script_host(&self, host: ScriptHost) {
         self.host.get_or_init(|| host);
     }
@@ -114,7 +115,8 @@ impl Executor {
         self.host.get().map(|host| host.authorize)
     }
 
-    /// Unix time for `TIME`. No two calls return the same, because rate limiters use it as the member of a sorted set.
+    /// Returns the Unix time for `TIME`. No two calls return the same value, because rate limiters use it as the member
+    /// of a sorted set.
     pub fn time_in_micros(&self, clock: Clock) -> u64 {
         /// If the clock is set back by more than this many microseconds, `TIME` follows it.
         const MAX_AHEAD: u64 = 1_000_000;

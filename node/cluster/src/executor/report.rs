@@ -56,11 +56,11 @@ pub struct Report {
     problems: Mutex<RecentProblems>,
 }
 
-/// By code and command: the message, and until when it is shown.
+/// Maps a problem's code and command to its message, and the time until which it is reported.
 type RecentProblems = BTreeMap<(Reason, String), (String, Millis)>;
 
 impl Report {
-    /// The labels `kind` and `result`, with the number of such commands.
+    /// Returns the metric labels `kind` and `result`, each pair with its number of commands.
     pub fn endings(&self) -> impl Iterator<Item = (&'static str, &'static str, u64)> {
         Kind::ALL.into_iter().flat_map(move |(kind, kind_label)| {
             Ending::ALL.map(|(ending, label)| (kind_label, label, self.count_of(kind, ending)))
@@ -81,7 +81,7 @@ impl Report {
         Duration::from_millis(self.waited_millis.load(Ordering::Relaxed))
     }
 
-    /// Locks on this node that ended because their owner didn't release them.
+    /// Returns the number of locks on this node that expired because their owner didn't release them.
     pub fn expired_leases(&self) -> u64 {
         self.expired_leases.load(Ordering::Relaxed)
     }
@@ -99,7 +99,7 @@ impl Report {
         self.expired_leases.fetch_add(count as u64, Ordering::Relaxed);
     }
 
-    /// `command` has run without isolation, because of `limit`.
+    /// Reports the problem that `command` ran without isolation. `limit` completes the sentence "because it …".
     pub(crate) fn not_isolated(&self, command: &str, limit: &str, now: Millis) {
         let message = format!(
             "{command} ran without isolation, because it {limit}: other clients may have seen partial writes; split \

@@ -9,10 +9,10 @@ use async_lock::Semaphore;
 use mizuya_store::resp::Reply;
 use parking_lot::Mutex;
 
-/// Isolated scripts that run at a time. Each has an interpreter and a stack.
+/// Maximum number of concurrent isolated scripts. Each has an interpreter and a stack.
 const MAX_ISOLATED: usize = 64;
-/// Scripts without isolation that run at a time. They have separate slots, because they take seconds and wait for
-/// locks.
+/// Maximum number of concurrent scripts without isolation. They have separate slots, because they take seconds and wait
+/// for locks.
 const MAX_UNISOLATED: usize = 16;
 
 const KILLABLE: u8 = 0;
@@ -25,7 +25,7 @@ pub(crate) struct RunningScripts {
     slow: Mutex<Vec<Weak<SlowScript>>>,
 }
 
-/// A script that runs without isolation. Others end within 100 ms by themselves.
+/// A script that runs without isolation. All other scripts time out after 100 ms, so they need no `SCRIPT KILL`.
 pub(crate) struct SlowScript(AtomicU8);
 
 impl SlowScript {
@@ -33,12 +33,12 @@ impl SlowScript {
         self.0.load(Ordering::Relaxed) == KILLED
     }
 
-    /// As in Redis, a script that has written can't be killed.
+    /// Marks the script as having written. As in Redis, it can then no longer be killed.
     pub(crate) fn will_write(&self) {
         self.leave_killable(HAS_WRITTEN);
     }
 
-    /// Returns the state afterwards.
+    /// Moves from `KILLABLE` to `state`, if the script is still killable. Returns the resulting state.
     fn leave_killable(&self, state: u8) -> u8 {
         self.0.compare_exchange(KILLABLE, state, Ordering::Relaxed, Ordering::Relaxed).err().unwrap_or(state)
     }
@@ -55,7 +55,7 @@ impl Default for RunningScripts {
 }
 
 impl RunningScripts {
-    /// Lists a script until the result is dropped.
+    /// Registers a script for `SCRIPT KILL`, until the result is dropped.
     pub(crate) fn add_slow(&self) -> Arc<SlowScript> {
         let script = Arc::new(SlowScript(AtomicU8::new(KILLABLE)));
         let mut slow = self.slow.lock();

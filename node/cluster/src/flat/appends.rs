@@ -58,7 +58,7 @@ impl Appends {
         AppendsReader { records, epoch: 0 }
     }
 
-    /// Decodes the whole message at once, with an allocation for each append. For tests and traces.
+    /// Decodes the whole message, with an allocation for each append. For tests and traces.
     pub fn decode(&self, now: Millis) -> Result<Vec<(Append, Vec<VersionedChange<'_>>)>, Malformed> {
         let mut reader = self.reader(now);
         let mut appends = Vec::new();

@@ -15,7 +15,7 @@
 //!   epoch, version's sequence, read barrier, needed piece, (needed position).
 //!
 //! A record has no sequence, because the log has no gaps. Data of [`LONG_DATA`] bytes or more is not part of the
-//! record: it travels beside the flat bytes, so that log and message share it instead of copying it.
+//! record: it is sent separately from the flat bytes, so that log and message share it instead of copying it.
 //!
 //! A decoder cannot skip unknown fields, so any change to the encoding needs a new protocol version (rule T12, protocol
 //! versions).

@@ -18,7 +18,7 @@ const NOW: Millis = Millis(1_000_000);
 /// An append, and the epoch and change of each record.
 type Sent = (Append, Vec<(PartitionEpoch, Op)>);
 
-/// Of every length as a varint.
+/// Generates numbers of every varint length.
 fn number() -> impl Strategy<Value = u64> {
     (any::<u64>(), 0..u64::BITS).prop_map(|(number, shift)| number >> shift)
 }

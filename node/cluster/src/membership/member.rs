@@ -47,11 +47,11 @@ pub struct ProtocolRange {
 }
 
 impl ProtocolRange {
-    /// Of this program. A release that changes a message raises `newest`, and sends the new form only once
-    /// [`Topology::protocols`](crate::topology::Topology::protocols) has it.
+    /// The versions that this program supports. A release that changes a message raises `newest`, and sends the new
+    /// form only once [`Topology::protocols`](crate::topology::Topology::protocols) includes the new version.
     pub const SUPPORTED: Self = Self { oldest: 2, newest: 2 };
 
-    /// The versions that both have.
+    /// Returns the versions that are in both ranges. The result may be empty.
     #[must_use]
     pub fn intersection(self, other: Self) -> Self {
         let newest = |one: u32, other| mutant!("newest_protocol_of_any_member_is_used", one.min(other), one.max(other));

@@ -1,4 +1,4 @@
-//! Members, and the failure detector that finds out who is alive.
+//! Members, and the failure detector that finds out which of them are alive.
 
 pub mod failure_detector;
 pub mod member;

@@ -46,7 +46,7 @@ impl Limit {
 pub(super) enum Failure {
     /// These keys were refused. The next attempt waits for them first (rule X3, retries).
     Conflict(Vec<(Partition, KeySet)>),
-    /// A partition can't take part at present, or a lease has ended.
+    /// A partition is temporarily unavailable, or a lease has expired. The command is retried after a pause.
     NotNow,
     /// The next attempt reserves this many bytes before it locks (rule X5, no waiting with locks).
     NeedsMemory(usize),
@@ -88,7 +88,8 @@ impl Attempt {
         }
     }
 
-    /// Returns one round of `Run`s, each with its keys. None: the attempt has failed.
+    /// Builds one round of `Run`s, each with its keys, and counts them against the limits. Returns `None` if the
+    /// attempt has failed.
     pub(super) fn prepare(&mut self, runs: Vec<(Partition, Transaction)>) -> Option<Vec<(Outgoing, KeySet)>> {
         let mut calls = Vec::with_capacity(runs.len());
         for (partition, commands) in runs {
@@ -104,7 +105,8 @@ impl Attempt {
         self.failure.is_none().then_some(calls)
     }
 
-    /// Takes in the reply to a `Run` that was sent at `sent`. Returns the reply to its commands.
+    /// Records the reply to a `Run` that was sent at `sent`. Returns the reply to its commands, or `Declined::Aborted`
+    /// if the `Run` has failed the attempt.
     pub(super) fn on_reply(&mut self, partition: Partition, keys: KeySet, sent: Millis, reply: Reply) -> Reply {
         self.bytes += reply.size_hint();
         self.check_limits();

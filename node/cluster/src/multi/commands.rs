@@ -25,7 +25,7 @@ use super::{
 };
 use crate::executor::known_scripts::{KnownScript, Locality};
 
-/// `RENAME`, `SUNIONSTORE`, `MSETNX` and their relatives, with keys in several partitions.
+/// Runs a command such as `RENAME`, `SUNIONSTORE` or `MSETNX` whose keys are in several partitions.
 pub(super) async fn cross_slot(
     router: &mut Router,
     database: Database,
@@ -47,8 +47,8 @@ async fn isolate_if_possible(router: &mut Router, body: Body<'_>, fallback: Fall
     body.run(router).await.map_err(|error| if router.has_written { error.after_writes() } else { error })
 }
 
-/// `EVAL` and its relatives. A script runs in the partition of its `KEYS` if that is all it needs, and on this node
-/// otherwise.
+/// Runs `EVAL`, `EVALSHA` and their `_RO` variants. A script runs in the partition of its `KEYS` if it needs no other,
+/// and on this node otherwise.
 pub(super) async fn eval(
     router: &mut Router,
     caller: &Caller,
@@ -130,7 +130,7 @@ pub(super) async fn control_scripts(router: &mut Router, args: &Args<'_>) -> Com
     }
 }
 
-/// `WATCH`: gives the connection the version of each key.
+/// Runs `WATCH`: reads the version of each key, and passes the versions to the connection.
 pub(super) async fn watch(
     router: &mut Router,
     database: Database,

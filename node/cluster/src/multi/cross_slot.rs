@@ -1,6 +1,6 @@
 //! Commands whose keys are in several partitions, and that can't be split by key (rule C3, several keys).
 //!
-//! Each becomes a few commands about one key:
+//! Each such command becomes a few single-key commands:
 //!
 //! | command | steps |
 //! |---|---|
@@ -10,8 +10,8 @@
 //! | `LMPOP 2 a b` | `LMPOP 1 a`, `LMPOP 1 b` |
 //! | `MSETNX a 1 b 2` | `EXISTS a`, `EXISTS b`, `SET a 1`, `SET b 2` |
 //!
-//! The first two bring whole values to this node. So they ask for their sizes first, and reserve memory. With values
-//! that are too large for isolation they run without it, in an order that loses no value.
+//! The first two copy whole values to this node, so they read the values' sizes first, and reserve memory. If the
+//! values are too large for isolation, the steps run without it, in an order that loses no value.
 
 use std::collections::BTreeSet;
 
@@ -34,11 +34,11 @@ use super::{
     router::{CommandResult, Router},
 };
 
-/// A value is in memory about this often: as it was read, unpacked, combined, and as it is written.
+/// Approximate number of copies of a value in memory: as read, unpacked, combined, and as written.
 const COPIES: usize = 4;
 /// Values up to this size are combined on the client's thread.
 const SMALL_BYTES: usize = 16 << 10;
-/// How often a `RENAME` without isolation begins again because its key has changed.
+/// Maximum number of attempts of a `RENAME` without isolation, which retries if its source key has changed.
 const MAX_RENAME_ATTEMPTS: u32 = 100;
 
 pub(super) async fn execute(
@@ -60,7 +60,7 @@ pub(super) async fn execute(
     }
 }
 
-/// One command on its way.
+/// The context in which the steps of one cross-slot command run.
 struct Steps<'a> {
     router: &'a mut Router,
     database: Database,
@@ -71,12 +71,12 @@ struct Steps<'a> {
 /// A key's value, as `DUMP` returns it.
 struct Dump {
     payload: Bytes,
-    /// In milliseconds, as `RESTORE` takes it: 0 is no TTL.
+    /// The TTL in milliseconds, or 0 for no TTL, as `RESTORE` takes it.
     ttl: i64,
 }
 
 impl Dump {
-    /// From the replies to `DUMP` and `PTTL`. None: the key doesn't exist.
+    /// Combines the replies to `DUMP` and `PTTL`. Returns `None` if the key doesn't exist.
     fn new(payload: Reply, ttl: &Reply) -> Option<Self> {
         let Reply::Bulk(payload) = payload else { return None };
         let ttl = match ttl {
@@ -127,7 +127,7 @@ impl Steps<'_> {
         Ok(reply)
     }
 
-    /// Without isolation, both keys have the value for a moment.
+    /// Runs `RENAME` or `RENAMENX`. Without isolation, both keys briefly have the value.
     async fn rename(&mut self) -> CommandResult {
         let [_, source, target] = *self.args else { return Err(unexpected_reply()) };
         let replaces = self.command.name == "rename";
@@ -135,7 +135,7 @@ impl Steps<'_> {
         self.reserve_for(&[source]).await?;
         for attempt in 0..MAX_RENAME_ATTEMPTS {
             let Some((dump, watched)) = self.dump(source).await? else {
-                // If somebody has deleted it since the last attempt, the target has its value all the same.
+                // If another client has deleted the source since the last attempt, the target already has its value.
                 return if attempt == 0 { Err(Reply::error("ERR no such key")) } else { Ok(done) };
             };
             // From the second attempt on, the target has an older value of the source.
@@ -203,8 +203,8 @@ impl Steps<'_> {
         Ok(Reply::NilArray)
     }
 
-    /// Whether `source` has elements. Then fails if `target` is of another type. `length`: the command that counts
-    /// them.
+    /// Whether `source` has elements. If it has, fails if `target` is of another type. `length` is the command that
+    /// counts elements, such as `LLEN`.
     async fn has_elements(&mut self, length: &[u8], source: &[u8], target: &[u8]) -> Result<bool, Reply> {
         let parts = vec![
             self.router.part(self.database, &[length, source])?,
@@ -222,7 +222,7 @@ impl Steps<'_> {
         added
     }
 
-    /// Where no key exists, a command can only fail because of its arguments.
+    /// Validates the arguments by running the command on an empty store, where nothing else can make it fail.
     fn check_syntax(&mut self) -> Result<(), Reply> {
         self.combination(Vec::new(), None).run().map(drop)
     }
@@ -237,7 +237,8 @@ impl Steps<'_> {
         }
     }
 
-    /// Reserves memory for the values of these keys, and returns their size.
+    /// Reserves memory for the values of these keys, and returns their total size. Fails if the values are too large to
+    /// combine, or too large for the current attempt.
     async fn reserve_for(&mut self, keys: &[&[u8]]) -> Result<usize, Reply> {
         let sizes = self.call_all(keys.iter().map(|key| vec![&b"memory"[..], b"usage", key]).collect()).await?;
         let bytes = sizes.iter().map(|size| if let Reply::Integer(bytes) = size { *bytes as usize } else { 0 }).sum();
@@ -255,7 +256,7 @@ impl Steps<'_> {
         Ok(bytes)
     }
 
-    /// Reads a key's value with the TTL and version that belong to it. None: it doesn't exist.
+    /// Reads a key's value with the TTL and version that belong to it. Returns `None` if the key doesn't exist.
     async fn dump(&mut self, key: &[u8]) -> Result<Option<(Dump, WatchedKey)>, Reply> {
         let reads = [&b"watch"[..], b"pttl", b"dump"].map(|name| vec![name, key]).to_vec();
         let replies = if self.router.attempt.is_some() {
@@ -271,6 +272,8 @@ impl Steps<'_> {
         Ok(Dump::new(payload.into_result()?, &ttl).map(|dump| (dump, watched)))
     }
 
+    /// Deletes a key. Returns false, and keeps the key, if it has changed since it was read. That can't happen under
+    /// isolation.
     async fn delete_unchanged(&mut self, watched: WatchedKey) -> Result<bool, Reply> {
         let key = watched.key.clone();
         let deletion = [vec![b"delex", &key[..]], self.step_option()].concat();
@@ -286,7 +289,7 @@ impl Steps<'_> {
         if self.router.has_keyspace_events { vec![STEP_OF, self.command.name.as_bytes()] } else { Vec::new() }
     }
 
-    /// False: the key exists, and stays as it is.
+    /// Writes a dumped value to `key`. Returns false if the key exists and may not be replaced.
     async fn write_copy(&mut self, key: &[u8], dump: &Dump, options: CopyOptions) -> Result<bool, Reply> {
         match self.restore(options.database, key, dump, options.replaces).await {
             Err(error) if error.starts_with("BUSYKEY") => Ok(false),
@@ -304,8 +307,8 @@ impl Steps<'_> {
         self.router.scatter(vec![part]).await.pop().ok_or_else(unexpected_reply)?.into_result()
     }
 
-    /// Without isolation: runs commands as one transaction in the partition of `key`. No replies: the watched key has
-    /// changed.
+    /// Runs commands as one transaction in the partition of `key`. Use it only outside an isolated attempt. Returns no
+    /// replies if the watched key has changed.
     async fn together(
         &mut self,
         key: &[u8],
@@ -323,9 +326,9 @@ impl Steps<'_> {
         self.router.call(self.database, args).await
     }
 
-    /// Executes commands about one key each at the same time. Fails with the first error.
+    /// Executes single-key commands concurrently. Fails with the first error.
     async fn call_all(&mut self, commands: Vec<Vec<&[u8]>>) -> Result<Vec<Reply>, Reply> {
-        /// Without isolation each is a request of its own.
+        /// Commands per round. Without isolation, each command is a separate request.
         const AT_ONCE: usize = 2048;
         let mut replies = Vec::with_capacity(commands.len());
         for commands in commands.chunks(AT_ONCE) {
@@ -338,7 +341,7 @@ impl Steps<'_> {
     }
 }
 
-/// A command with copies of its sources. It owns all of it, so that another thread can run it.
+/// A command with copies of its source values. It borrows nothing, so that another thread can run it.
 struct Combination {
     scratch: Scratch,
     sources: Vec<(Bytes, Dump)>,
@@ -347,7 +350,7 @@ struct Combination {
 }
 
 impl Combination {
-    /// Returns the reply, and what the destination has afterwards.
+    /// Runs the command. Returns its reply, and the destination's new value if there is one.
     fn run(self) -> Result<(Reply, Option<Dump>), Reply> {
         let Self { mut scratch, sources, args, destination } = self;
         for (key, Dump { payload, ttl }) in sources {

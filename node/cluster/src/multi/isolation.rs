@@ -2,8 +2,8 @@
 //! isolation).
 //!
 //! This is two-phase locking with the "no wait" policy, and private copies instead of an undo log. A command that was
-//! refused waits for the refused keys in partition order before its next attempt, so nobody starves and nobody
-//! deadlocks.
+//! refused waits for the refused keys in partition order before its next attempt, which prevents both starvation and
+//! deadlock.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -69,8 +69,8 @@ impl Body<'_> {
         }
     }
 
-    /// Counts a command that is too large for isolation. Fails if it must not run without (rule X10, limits of
-    /// isolation).
+    /// Counts a command that is too large for isolation. Fails if it must not run without isolation (rule X10, limits
+    /// of isolation).
     pub(super) fn allow_unisolated(self, router: &Router, limit: Limit, fallback: Fallback) -> Result<(), Reply> {
         let report = &router.executor.report;
         report.count(self.kind(), Ending::TooLarge);
@@ -196,7 +196,7 @@ async fn finish(router: &mut Router, reply: Reply) -> Result<(Reply, Ending), Fa
     let commits: Vec<_> =
         written.map(|(partition, _)| Outgoing::call(*partition, attempt.id, CallAction::Commit)).collect();
     {
-        // Nothing more is read, so the other partitions are free at once.
+        // Nothing more is read, so the locks in partitions without writes are released immediately.
         let mut mailbox = router.mailbox.lock();
         mailbox.locked.retain(|(partition, _)| commits.iter().all(|commit| commit.partition != *partition));
         mailbox.release_locks();
@@ -218,7 +218,7 @@ async fn finish(router: &mut Router, reply: Reply) -> Result<(Reply, Ending), Fa
     }
 }
 
-/// The partitions in which half of the attempt's lease is over.
+/// Returns the partitions in which half of the attempt's lease has elapsed.
 fn stale_partitions(router: &Router) -> Vec<Partition> {
     let now = router.clock().now;
     let participants = router.attempt.iter().flat_map(|attempt| &attempt.participants);

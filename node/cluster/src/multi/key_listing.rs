@@ -21,7 +21,7 @@ pub(super) async fn scan(
 ) -> CommandResult {
     let expression = if command.names_map() { KeyExpression::of_scan(args) } else { Ok(None) };
     if !matches!(expression, Ok(None)) {
-        // Compiling may have taken milliseconds, even if it has failed.
+        // Yield, because compiling the regular expression may have taken milliseconds, even if it failed.
         router.pause().await;
     }
     let expression = expression?;
@@ -34,7 +34,8 @@ pub(super) async fn scan(
     Ok(run(router, database, scan, is_committed_in).await)
 }
 
-/// `RANDOMKEY` of a user who may not read all keys: one of the first readable keys behind a random place.
+/// Runs `RANDOMKEY` for a user who may not read all keys: picks one of the first readable keys after a random cursor
+/// position.
 pub(super) async fn random_key(router: &mut Router, database: Database, readable: &ReadableKeys) -> CommandResult {
     for scan in ClusterScan::from_random_place(router.random(), router.executor.partitions) {
         match run(router, database, scan, |key| readable.contains(None, key)).await {

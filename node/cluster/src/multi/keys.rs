@@ -19,7 +19,7 @@ use super::{
 /// A single-round command: its parts, and how to merge their replies.
 pub(super) struct Scatter {
     pub(super) parts: Vec<Part>,
-    /// None: there is one part.
+    /// `None` if there is only one part, whose reply is the command's reply.
     pub(super) merge: Option<ReplyMerge>,
 }
 

@@ -26,7 +26,7 @@ pub enum Output {
     /// A command to be executed and answered as if the client had sent it now: a command of a transaction, or a
     /// pipelined command that had to wait for earlier ones (rule F2, order of commands).
     Command(Vec<Bytes>),
-    /// An `MGET` of the next keys of a long one. The first has the length of the whole list.
+    /// An `MGET` for the next keys of a long `MGET`. Only the first has `length`, the total number of keys.
     Items { args: Vec<Bytes>, length: Option<usize> },
     /// The result of `WATCH`.
     Watched(Vec<WatchedKey>),
@@ -38,7 +38,7 @@ pub type Job = Box<dyn FnOnce() + Send>;
 /// Why the future is pending, apart from its requests.
 pub(super) enum Intent {
     Emit(Output),
-    /// With the part whose reply says that the job is done.
+    /// Run a job on another thread. A reply to `part` signals that the job is done.
     Compute {
         part: u32,
         job: Job,
@@ -69,7 +69,7 @@ pub(super) enum Slot {
         id: u64,
         bytes: usize,
     },
-    /// The reply is complete with `bytes`.
+    /// A remote reply is being fetched. It is complete when `received` has `bytes` bytes.
     Fetching {
         id: u64,
         bytes: usize,
@@ -81,14 +81,14 @@ pub(super) enum Slot {
 pub(super) struct Mailbox {
     /// The time of the current poll.
     pub(super) clock: Clock,
-    /// With the numbers of their parts.
+    /// Requests that have not been submitted yet, each with its part number.
     pub(super) unsent: VecDeque<(u32, Outgoing)>,
-    /// Remote replies by id, with the bytes to ask for. 0: the reply is not needed.
+    /// Pending fetches of remote replies: the ID, and the bytes to fetch. 0 bytes discards the reply.
     pub(super) fetches: Vec<(u64, u64)>,
     pub(super) intent: Option<Intent>,
-    /// As [`Effects::work`](crate::effects::Effects::work).
+    /// Estimated CPU time in nanoseconds, to be added to [`Effects::work`](crate::effects::Effects::work).
     pub(super) work: usize,
-    /// Where the task may hold locks. They are released if it is abandoned.
+    /// The partitions in which the task may hold locks. The locks are released if the task is abandoned.
     pub(super) locked: Vec<(Partition, AttemptId)>,
     pub(super) round: Vec<Slot>,
     /// Number of the round's slots that are still waiting.
@@ -99,7 +99,7 @@ pub(super) struct Mailbox {
 }
 
 impl Mailbox {
-    /// Ends the present round, and returns the first part of the next one.
+    /// Ends the current round, and begins one with `requests` unanswered slots. Returns its first part number.
     pub(super) fn begin_round(&mut self, requests: usize) -> u32 {
         self.first_part = self.first_part.wrapping_add(self.round.len() as u32);
         self.round.clear();
@@ -115,7 +115,7 @@ impl Mailbox {
             .extend(requests.into_iter().enumerate().map(|(at, request)| (first.wrapping_add(at as u32), request)));
     }
 
-    /// Sends `Release` wherever the task may hold locks. Nobody waits for the replies.
+    /// Sends `Release` wherever the task may hold locks. The task doesn't wait for the replies.
     pub(super) fn release_locks(&mut self) {
         if self.locked.is_empty() {
             return;
@@ -130,8 +130,8 @@ impl Mailbox {
         self.round.get_mut(part.wrapping_sub(self.first_part) as usize)
     }
 
-    /// Replaces a slot that has no reply yet. The node sends a read again if its primary is lost, so this may happen
-    /// twice.
+    /// Replaces a slot that has no reply yet, and returns whether it did. This may happen twice for one slot, because
+    /// the node resends a read if its primary is lost.
     fn fill(&mut self, part: u32, new: Slot) -> bool {
         let Some(slot) = self.slot(part).filter(|slot| !matches!(slot, Slot::Here(_))) else { return false };
         let was_pending = slot.is_pending();

@@ -8,10 +8,10 @@
 //! |---|---|
 //! | [`mailbox`] | what a command's future and its driver exchange |
 //! | [`router`], [`attempt`] | send commands to partitions: directly, or as the calls of an isolated attempt |
-//! | [`cross_slot`] | `RENAME`, `SUNIONSTORE`, `MSETNX` and their relatives |
+//! | [`cross_slot`] | `RENAME`, `SUNIONSTORE`, `MSETNX` and similar commands |
 //! | [`key_listing`] | `SCAN`, `KEYS` and `RANDOMKEY`, without the keys that the user may not read |
 //! | [`olric_lock`] | waits for a lock of `DM.LOCK` |
-//! | [`keys`] | any command about keys, wherever they are |
+//! | [`keys`] | any key command, in whichever partitions it needs |
 //! | [`script`] | `EVAL`, and the hidden map of scripts |
 //! | [`steps`] | the commands of a transaction |
 //! | [`isolation`] | locks, retries and commits (rules X1 to X10, isolation) |

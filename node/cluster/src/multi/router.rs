@@ -34,21 +34,21 @@ use crate::{
 /// Poll interval and timeout of a task that waits for memory held by other tasks.
 const MEMORY_POLL: Duration = Duration::from_millis(5);
 const MAX_MEMORY_WAIT: Duration = Duration::from_secs(30);
-/// The replies of one round may be as long as two values, and this many bytes more.
+/// The replies of one round are limited to twice the maximum value size, plus this many bytes.
 const MAX_ROUND_BYTES: usize = 16 << 20;
-/// For the commands of an attempt that has failed.
+/// The reply to every command of an attempt that has failed.
 pub(super) const ABORTED: Reply = Reply::Declined(Declined::Aborted);
 
 /// The reply, or an error reply.
 pub(super) type CommandResult = Result<Reply, Reply>;
 
-/// From [`RequestsApi::task_context`](crate::api::RequestsApi::task_context).
+/// The node's state that a task needs. Created by [`RequestsApi::task_context`](crate::api::RequestsApi::task_context).
 pub struct TaskContext {
     pub(crate) executor: Arc<Executor>,
     pub(crate) rules: Arc<Rules>,
     pub(crate) id: RequestId,
     pub(crate) random: u64,
-    /// The user's ACL rules. None: everything is allowed.
+    /// The user's ACL rules. `None` if everything is allowed.
     pub(crate) permissions: Option<Bytes>,
     pub(crate) has_keyspace_events: bool,
 }
@@ -99,7 +99,7 @@ impl Router {
         self.random
     }
 
-    /// None: the user may read all keys.
+    /// Returns the keys that the user's ACL allows reading, or `None` if it allows all keys.
     pub(super) fn readable_keys(&self) -> Option<ReadableKeys> {
         ReadableKeys::of(self.permissions.as_ref()?)
     }
@@ -120,19 +120,19 @@ impl Router {
 
     // ---- commands
 
-    /// A command about one key, for the partition of that key.
+    /// Builds the `Part` that sends a single-key command to its key's partition.
     pub(super) fn part(&self, database: Database, args: &Args<'_>) -> Result<Part, Reply> {
         let key = command_table::lookup(args)?.keys_in(args).next().ok_or_else(unexpected_reply)?;
         Ok(Part { partition: partition(key, self.executor.partitions)?, database, args: copy_args(args) })
     }
 
-    /// Executes a command about one key.
+    /// Executes a single-key command. An error reply becomes `Err`.
     pub(super) async fn call(&mut self, database: Database, args: &Args<'_>) -> CommandResult {
         let part = self.part(database, args)?;
         self.scatter(vec![part]).await.pop().ok_or_else(unexpected_reply)?.into_result()
     }
 
-    /// Executes commands at the same time, those of one partition in their order. Returns a reply for each.
+    /// Executes commands concurrently, keeping their order within each partition. Returns a reply for each.
     pub(super) async fn scatter(&mut self, parts: Vec<Part>) -> Vec<Reply> {
         if self.attempt.is_some() {
             return self.scatter_in_attempt(parts, Vec::new()).await;
@@ -174,7 +174,8 @@ impl Router {
         replies
     }
 
-    /// Sends these `Run`s of the attempt, and returns the replies to their commands. Empty if it has failed before.
+    /// Sends these `Run`s of the attempt, and returns the replies to their commands. Sends nothing and returns no
+    /// replies if the attempt has already failed.
     pub(super) async fn run(&mut self, runs: Vec<(Partition, Transaction)>) -> Vec<Reply> {
         let Some(calls) = self.attempt.as_mut().and_then(|attempt| attempt.prepare(runs)) else { return Vec::new() };
         let (calls, keys): (Vec<_>, Vec<_>) = calls.into_iter().unzip();
@@ -209,7 +210,8 @@ impl Router {
         self.attempt.as_ref().is_some_and(|attempt| attempt.failure.is_some())
     }
 
-    /// Reports that the next step exceeds a limit of isolation. Fails during an attempt.
+    /// Reports that the next step exceeds a limit of isolation. Fails the current attempt, and does nothing outside of
+    /// one.
     pub(super) fn exceed(&mut self, limit: Limit) -> Result<(), Reply> {
         self.fail(Failure::TooLarge(limit));
         if self.has_failed() { Err(ABORTED) } else { Ok(()) }
@@ -224,7 +226,7 @@ impl Router {
         reply
     }
 
-    /// As [`Router::exchange`], for one request.
+    /// Sends one request through [`Router::exchange`], and returns its reply.
     pub(super) async fn request(&mut self, partition: Partition, database: Database, request: Request) -> Reply {
         self.exchange(vec![Outgoing { partition, database, request }]).await.pop().unwrap_or_else(unexpected_reply)
     }
@@ -281,7 +283,7 @@ impl Router {
         bytes
     }
 
-    /// Returns whether there is anything to wait for.
+    /// Starts fetching the replies that primaries hold. Returns whether any reply is still pending.
     fn fetch_remote_replies(&self) -> bool {
         let mut mailbox = self.mailbox.lock();
         let Mailbox { round, fetches, pending, .. } = &mut *mailbox;
@@ -297,7 +299,7 @@ impl Router {
 
     // ---- memory and time
 
-    /// Waits until the task may hold this many bytes in all. An attempt fails instead of waiting (rule X5, no waiting
+    /// Waits until the task may hold this many bytes in total. An attempt fails instead of waiting (rule X5, no waiting
     /// with locks).
     pub(super) async fn reserve(&mut self, bytes: usize) -> Result<(), Reply> {
         let mut deadline = None;
@@ -365,7 +367,7 @@ impl Router {
         self.suspend(Intent::Emit(output)).await;
     }
 
-    /// Forgets the writes and the memory of a command's earlier steps.
+    /// Resets `has_written` and releases the reserved memory, before a command runs again without isolation.
     pub(super) fn start_over(&mut self) {
         self.has_written = false;
         self.memory.release();

@@ -25,14 +25,14 @@ use crate::{
     executor::{MAX_ATOMIC_SCRIPT_TIME, known_scripts::KnownScript, running_scripts::SlowScript},
 };
 
-/// CPU time of a script that is too large for isolation.
+/// CPU time limit of a script that is too large for isolation.
 const MAX_TIME: Duration = Duration::from_secs(5);
-/// The same together with its commands. A script that deletes a site's keys one by one waits for other nodes most of
-/// the time.
+/// Limit on a script's elapsed time, including its commands. A script that deletes a site's keys one by one waits for
+/// other nodes most of the time.
 const MAX_TOTAL_TIME: Duration = Duration::from_mins(1);
-/// How long a script with locks waits for its slot.
+/// How long an isolated script, whose attempt may hold locks, waits for a concurrency slot.
 const MAX_SLOT_WAIT: Duration = Duration::from_millis(400);
-/// For how many seconds the hidden map has a script that came with `EVAL`. Some applications make a new one for each
+/// TTL in seconds of a script that `EVAL` stores in the hidden map. Some applications generate a new script for each
 /// call.
 const EVAL_TTL: &[u8] = b"3600";
 
@@ -40,12 +40,12 @@ const EVAL_TTL: &[u8] = b"3600";
 #[derive(Clone, Debug, Default)]
 pub struct Caller {
     pub database: Database,
-    /// The user's ACL rules. None: everything is allowed.
+    /// The user's ACL rules. `None` if everything is allowed.
     pub permissions: Option<Bytes>,
 }
 
-/// Finds the script of `EVAL` or a relative, on this node or in the hidden map. A new script is stored there, so that
-/// `EVALSHA` works through every node.
+/// Finds the script of `EVAL`, `EVALSHA` or their `_RO` variants, on this node or in the hidden map. A new script is
+/// stored there, so that `EVALSHA` works through every node.
 pub(super) async fn find(router: &mut Router, command: &Command, args: &Args<'_>) -> Result<Arc<KnownScript>, Reply> {
     if let Some(script) = router.executor.known_scripts.called_by(command, args) {
         return Ok(script);
@@ -58,12 +58,12 @@ pub(super) async fn find(router: &mut Router, command: &Command, args: &Args<'_>
     }
     declared_access(args[1])?;
     let script = router.executor.known_scripts.remember(args[1]);
-    // If this fails, a client sends the source again when it needs to.
+    // If storing fails, a later `EVALSHA` may get `NOSCRIPT`, and the client sends the source again.
     let _ = router.call(Database::SCRIPTS, &[b"set", &script.sha, &script.source, b"nx", b"ex", EVAL_TTL]).await;
     Ok(script)
 }
 
-/// The call of a script by `EVAL` or a relative.
+/// Builds the script request for `EVAL`, `EVALSHA` or their `_RO` variants.
 pub(super) fn call_of(
     known: &KnownScript,
     command: &Command,
@@ -80,8 +80,8 @@ pub(super) fn call_of(
     })
 }
 
-/// Runs a script, in the router's attempt if there is one. The script never sees why a command of the cluster has
-/// failed: it is stopped.
+/// Runs a script, in the router's attempt if there is one. A cluster error in one of its commands aborts the script,
+/// which can't catch that error.
 pub(super) async fn run(router: &mut Router, database: Database, script: &Script) -> CommandResult {
     let executor = router.executor.clone();
     let scripts = &executor.running_scripts;
@@ -112,7 +112,7 @@ pub(super) async fn run(router: &mut Router, database: Database, script: &Script
                 if ran.result.is_err() && ran.work >= MAX_ATOMIC_SCRIPT_TIME.as_nanos() as usize {
                     router.exceed(Limit::Time)?;
                 }
-                // As in one partition, a script that is stopped leaves nothing.
+                // As in a single partition, an aborted script leaves no writes behind.
                 return ran.result.inspect_err(|reason| router.fail(Failure::Final(reason.clone())));
             }
             ScriptProgress::Paused => None,
@@ -150,7 +150,7 @@ fn check_killed(slow: Option<&SlowScript>) -> Result<(), Reply> {
     }
 }
 
-/// Returns the reply for the script, or why it must stop.
+/// Executes one `redis.call`. `Ok` is the reply that the script sees, which may be an error. `Err` aborts the script.
 async fn execute(
     router: &mut Router,
     database: Database,

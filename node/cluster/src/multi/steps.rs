@@ -45,7 +45,7 @@ impl TransactionCommand {
     }
 }
 
-/// Finds the scripts, and the database of each command.
+/// Plans the queued commands: resolves their scripts, and determines the database and partition of each.
 pub(super) async fn plan(
     router: &mut Router,
     mut queue: CommandQueue,
@@ -65,7 +65,8 @@ pub(super) async fn plan(
                 }
                 Work::Connection
             }
-            // After all other commands, whose writes its subscribers may want to read (rule P2, order after writes).
+            // `PUBLISH` runs after all other commands, because subscribers may want to read their writes (rule P2,
+            // order after writes).
             Ok(_) if command.is_publish() => Work::Connection,
             Ok(Route::Script) => match script::find(router, command, args).await {
                 Err(error) if error.promises_no_effect() => return Err(error),

@@ -33,23 +33,23 @@ use super::{
 };
 use crate::{call::CallContext, effects::LongReply, executor::Executor, origin::RequestId, requests::Requests};
 
-/// About the nanoseconds that a request takes, and each of its arguments.
+/// Estimated CPU time in nanoseconds per request, and per argument.
 const REQUEST_WORK: usize = 2000;
 const ARG_WORK: usize = 300;
-/// The part whose reply only wakes a task.
+/// A reserved part number. A reply to it only wakes the task.
 const WAKE_UP: u32 = u32::MAX;
 
-/// Where a task has stopped.
+/// Why a task has returned control to its driver.
 pub enum TaskProgress {
-    /// It waits for replies, or until this time.
+    /// The task waits for replies, and at most until this time if there is one.
     Wait(Option<Millis>),
-    /// It continues after other clients of this thread.
+    /// The task can continue after the thread's other clients have had their turn.
     Yield,
-    /// It continues once its connection has dealt with this.
+    /// The task continues once its connection has handled this output.
     Emit(Output),
     /// The caller runs the job on another thread, and then gives the task any reply with this id.
     Compute(RequestId, Job),
-    /// With the client's reply. [`Reply::Written`]: all of it was emitted.
+    /// The task has finished with this reply, which is [`Reply::Written`] if the whole reply was already emitted.
     Done(Reply),
 }
 
@@ -61,15 +61,16 @@ pub struct Task {
     waker: Waker,
     id: RequestId,
     random: u64,
-    /// Its partition, if it is expected to send one request there at once. Then later commands need not wait for it.
+    /// The task's partition, if the task is expected to send just one request there, immediately. Later commands of the
+    /// pipeline then need not wait for the task.
     pub pipelined_to: Option<Partition>,
-    /// Bytes of the client's request that it keeps.
+    /// Bytes of the client's request that the task keeps in memory.
     pub request_bytes: usize,
     /// The task may wait for other clients, until its own timeout or [`Task::interrupt`].
     pub is_interruptible: bool,
 }
 
-/// Wakes a task by a reply, which the next call of any task passes on.
+/// Wakes a task through a dummy reply, which is delivered when any task is next advanced or abandoned.
 struct WakeByReply(Arc<Executor>, RequestId);
 
 impl Wake for WakeByReply {
@@ -90,7 +91,7 @@ impl Task {
         Self { future, mailbox, waker, id, random, pipelined_to: None, request_bytes, is_interruptible: false }
     }
 
-    /// Any command that is not about its connection. `route` must be the route of `args`.
+    /// Creates the task for any command that its connection doesn't answer itself. `route` must be the route of `args`.
     pub fn command(
         context: TaskContext,
         caller: Caller,
@@ -138,10 +139,10 @@ impl Task {
         }
     }
 
-    /// An `MGET` whose values go to the client in parts.
+    /// Creates the task for an `MGET` whose values are streamed to the client in parts.
     pub fn long_list(context: TaskContext, args: &Args<'_>) -> Self {
-        // Packed, because a slow client keeps them here: short keys would take several times their bytes as separate
-        // arguments.
+        // Pack the keys, because a slow client keeps them in memory for long: as separate arguments, short keys would
+        // take several times their size.
         let mut steps = CommandQueue::default();
         for keys in args[1..].chunks(MAX_KEYS_AT_ONCE) {
             steps.push(&[&args[..1], keys].concat());
@@ -150,7 +151,7 @@ impl Task {
         Self::new(context, steps.bytes(), async move |mut router| commands::long_list(&mut router, steps, length).await)
     }
 
-    /// `EXEC`.
+    /// Creates the task for `EXEC`.
     pub fn transaction(context: TaskContext, caller: Caller, queue: CommandQueue, watched: Watched) -> Self {
         let context = TaskContext { permissions: caller.permissions.clone(), ..context };
         Self::new(context, queue.bytes(), async move |mut router| {
@@ -158,7 +159,8 @@ impl Task {
         })
     }
 
-    /// `EXEC` without `WATCH`, for [short writes](CommandQueue::partition_of_short_writes) to this partition.
+    /// Creates the task for an `EXEC` without `WATCH` that has only [short
+    /// writes](CommandQueue::partition_of_short_writes) to this partition.
     pub fn short_transaction(context: TaskContext, caller: &Caller, queue: CommandQueue, partition: Partition) -> Self {
         let bytes = queue.bytes();
         let database = caller.database;
@@ -168,7 +170,7 @@ impl Task {
         Self { pipelined_to: Some(partition), ..task }
     }
 
-    /// The `request` of its [`RequestId`]s.
+    /// Returns the field `request` that all of the task's [`RequestId`]s share.
     pub fn number(&self) -> u64 {
         self.id.request
     }
@@ -178,7 +180,7 @@ impl Task {
         self.mailbox.lock().is_interrupted = true;
     }
 
-    /// A reply to one of its requests has arrived.
+    /// Stores the reply to one of the task's requests. The task continues only when it is advanced again.
     pub fn receive(&mut self, part: u32, reply: Reply) {
         if part != WAKE_UP {
             self.mailbox.lock().receive(part, reply);
@@ -213,7 +215,8 @@ impl Task {
         progress
     }
 
-    /// Submits requests until that has taken long. Returns whether any were, and the whole round is answered now.
+    /// Submits requests until the time slice is used up. Returns true if it submitted any, and the whole round is
+    /// already answered.
     fn submit(&mut self, requests: &Requests, cx: &mut CallContext<'_>) -> bool {
         let mut mailbox = self.mailbox.lock();
         for (id, bytes) in mailbox.fetches.drain(..) {
@@ -221,7 +224,8 @@ impl Task {
         }
         let mut has_sent = false;
         while let Some((part, next)) = mailbox.unsent.pop_front() {
-            // The commits of an attempt all leave at once, whatever becomes of the task (rule X4, commits).
+            // The commits of an attempt are all sent in one call, even if the task is abandoned afterwards (rule X4,
+            // commits).
             if has_sent && cx.effects.exceeds_time_slice() && !matches!(next.request, Request::Call(_)) {
                 mailbox.unsent.push_front((part, next));
                 break;

@@ -4,8 +4,8 @@
 //! |---|---|
 //! | all keys in one partition | as one request, under that partition's lock |
 //! | no `WATCH`, and each command stays in one partition | as one batch per partition, concurrently and without locks |
-//! | any other; with `isolation: strict` also the former | isolated |
-//! | too large for that | command by command; refused with `WATCH` or `strict` |
+//! | any other; with `isolation: strict` also the previous row | isolated |
+//! | too large for isolation | command by command; refused with `WATCH` or `strict` |
 
 use std::collections::BTreeMap;
 
@@ -35,7 +35,7 @@ pub type Watched = Vec<WatchedKey>;
 
 const TOO_LARGE: Reply = Reply::Declined(Declined::TooLarge);
 
-/// Returns [`Reply::Written`] if the reply was emitted in parts.
+/// Runs `EXEC`. Returns [`Reply::Written`] if the reply was emitted in parts.
 pub(super) async fn exec(
     router: &mut Router,
     caller: &Caller,
@@ -87,8 +87,8 @@ fn for_partition(step: &TransactionCommand) -> request::Step {
     }
 }
 
-/// Each partition runs its commands with nothing in between. Those beyond its limits are [`TOO_LARGE`], and not
-/// executed.
+/// Sends one batch to each partition, which runs it atomically. Commands beyond a partition's limits are not executed,
+/// and get [`TOO_LARGE`].
 async fn batches(router: &mut Router, steps: &[TransactionCommand]) -> Reply {
     let keyed = || steps.iter().filter(|step| step.uses_keys()).filter_map(|step| Some((step.partition?, step)));
     let mut batches: BTreeMap<Partition, Vec<request::Step>> = BTreeMap::new();

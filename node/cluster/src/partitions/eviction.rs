@@ -1,15 +1,15 @@
-//! Makes room for new entries (rule W4, expiry and eviction).
+//! Evicts entries to free memory (rule W4, expiry and eviction).
 //!
-//! The budget is one for all partitions, and so is the search for entries to evict. Otherwise a partition that was
-//! small when memory filled up would stay small, however much its keys are used. The node's [`Plan`] says which kind of
-//! entries may go.
+//! All partitions share one budget, so eviction searches all of them. Otherwise a partition that was small when memory
+//! filled up would stay small, however hot its keys are. The node's [`Plan`] says which class of entries may be
+//! evicted.
 //!
-//! | who is short of room | what it does |
+//! | what needs memory | action |
 //! |---|---|
 //! | a write | evicts in partitions that a [`Lottery`] draws, before it locks its own; so writes never deadlock |
 //! | a write for which that was not enough | evicts from its own partition |
 //! | a member that is over its budget | evicts wherever it is primary, in each tick |
-//! | both, if copies that are here take the room | ask the primaries of copies that the lottery draws |
+//! | both, if replicas on this member use the memory | ask the primaries of replicas that the lottery draws |
 //! | a group of keys that is over its limit | evicts from this group, in each tick |
 //!
 //! [`Lottery`]: crate::budget::lottery::Lottery
@@ -31,7 +31,7 @@ use crate::{
 
 /// Bytes that an argument needs beyond its length if it becomes an entry.
 const ARG_OVERHEAD: u64 = 32;
-/// The allocator's size classes are up to a quarter apart.
+/// A write's estimate grows by its size divided by this, because the allocator's size classes are up to 25% apart.
 const ROUNDING: u64 = 4;
 /// Writes leave 1/1024 of the budget free, for commands that add more than their arguments have.
 const SPARE: u64 = 1024;
@@ -57,7 +57,7 @@ const MAX_UNCONFIRMED: u64 = 192;
 const EVICTED_FOR_REPLICA: u64 = 16 << 10;
 /// Maximum number of primaries that are asked to free memory at a time.
 const MAX_ASKED: u64 = 64;
-/// The golden ratio as a part of 2^64. Steps of this length reach all tickets of a lottery evenly.
+/// The golden ratio as a fraction of 2^64. Steps of this length cover all tickets of a lottery evenly.
 const GOLDEN_STEP: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// The context of an eviction, such as the current time and where to report effects.
@@ -72,7 +72,7 @@ pub(crate) struct EvictionContext<'a> {
 #[derive(Default)]
 struct Freed {
     bytes: u64,
-    /// A partition was drawn that has lost all its victims since the tickets were dealt.
+    /// The lottery is out of date: it drew a partition that has no evictable entries left.
     has_stale_tickets: bool,
 }
 
@@ -101,7 +101,7 @@ impl Partitions {
         let missing = self.account.missing(needed).min(needed + WRITE_FREES);
         // Unprotected entries may have been written since the last tick.
         let would_evict_protected = self.far_over_budget() && self.eviction.plan().own == Victims::Any;
-        // Under heavy load a small cache fills or turns over between two ticks, and all of it would count as new.
+        // Under heavy load a small cache fills or turns over between two ticks, and all its entries would count as new.
         if self.eviction.is_deal_due(self.account.bytes()) || would_evict_protected {
             self.deal_tickets(cx);
         }
@@ -110,12 +110,12 @@ impl Partitions {
     }
 
     /// Applies a command's changes and returns the last change's sequence number. The added bytes are charged only once
-    /// they fit beside other threads' charges; until then this partition evicts. Usually they fit, because
-    /// [`Partitions::evict_for_write`] has freed memory. If the plan allows no victim in this partition, the budget is
-    /// exceeded until the next write or tick.
+    /// they fit into the budget together with other threads' charges; until then this partition evicts. Usually they
+    /// fit, because [`Partitions::evict_for_write`] has freed memory. If the plan allows no victim in this partition,
+    /// the budget is exceeded until the next write or tick.
     pub(crate) fn apply_within_budget(&self, replica: &mut Replica, changes: Changes<'_>, random: u64) -> u64 {
         if replica.is_undoable() {
-            // An eviction could not be undone. The next write makes room.
+            // An eviction could not be undone. The next write frees the memory.
             return self.accounted(replica, |replica| replica.apply_and_log(changes));
         }
         self.protection.charged(replica, |replica| self.apply_and_evict(replica, changes, random))
@@ -144,7 +144,8 @@ impl Partitions {
         (victims != Victims::Any || self.far_over_budget()).then_some(victims)
     }
 
-    /// Evicts about this many bytes wherever this member is primary, with a new plan each time one is used up.
+    /// Evicts about this many bytes from this member's primaries, and makes a new plan whenever the current one runs
+    /// out of victims.
     fn free(&self, mut bytes: u64, max_empty_draws: usize, cx: &mut EvictionContext<'_>) {
         for _ in Victims::ALL {
             let freed = self.evict_anywhere(bytes, max_empty_draws, cx);
@@ -156,7 +157,7 @@ impl Partitions {
         }
     }
 
-    /// Evicts by the present plan. Gives up after `max_empty_draws` draws in a row without a victim.
+    /// Evicts according to the current plan. Gives up after `max_empty_draws` consecutive draws without a victim.
     fn evict_anywhere(&self, bytes: u64, max_empty_draws: usize, cx: &mut EvictionContext<'_>) -> Freed {
         let mut freed = Freed::default();
         let plan = self.eviction.plan();
@@ -179,7 +180,8 @@ impl Partitions {
         freed
     }
 
-    /// Evicts entries if this member is the partition's primary and the copies keep up. Returns how many.
+    /// Evicts entries if this member is the partition's primary and the replicas keep up. Returns the number of
+    /// entries.
     fn evict_from(
         &self,
         replica: &mut Replica,
@@ -200,11 +202,10 @@ impl Partitions {
         evicted.entries
     }
 
-    /// Removes entries of a primary so that `bytes` become free, or fewer if its copies are behind. The caller charges
-    /// them.
+    /// Evicts entries of a primary to free `bytes`, or less if its replicas lag. The caller updates the memory account.
     fn evict(&self, replica: &mut Replica, bytes: u64, victims: Victims, mut random: u64) -> Evicted {
         let mut evicted = Evicted::default();
-        // Until a tick has applied new rules to the partition, it doesn't know which of its entries they protect.
+        // Until a tick has applied new rules to the partition, the store doesn't know which entries are protected.
         if !self.protection.quotas().are_counted_by(&replica.store) || mutant!("nothing_is_evicted") {
             return evicted;
         }
@@ -221,7 +222,7 @@ impl Partitions {
             evicted.entries += step.entries;
             evicted.protected += step.protected;
         }
-        // The build of a new replica may restart, but must not retain a long log.
+        // Trim the log, even if that restarts the full sync of a new replica.
         replica.has_log_capacity(self.log_limit());
         self.eviction.count(evicted.entries, before - replica.store.bytes());
         evicted
@@ -277,7 +278,8 @@ impl Partitions {
         }
     }
 
-    /// Moves the window of new entries on, and makes a new plan. To be called while no partition is locked.
+    /// Advances the window of new entries, makes a new plan, and redistributes the lottery tickets. Call this without
+    /// holding a partition lock.
     fn deal_tickets(&self, cx: &EvictionContext<'_>) {
         let mut history = self.eviction.history.lock();
         let generation = self.account.budget() / WINDOW_SHARE / WINDOW_GENERATIONS;
@@ -321,7 +323,7 @@ impl Partitions {
     }
 }
 
-/// Whether the copies keep up with removals that no write waits for.
+/// Whether the replicas lag little enough for background expiry and eviction to continue.
 pub(super) fn may_remove_more(replica: &Replica) -> bool {
     replica.unconfirmed() <= MAX_UNCONFIRMED || mutant!("entries_are_evicted_faster_than_copies_confirm_it")
 }

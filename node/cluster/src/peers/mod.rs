@@ -43,6 +43,7 @@ impl Outboxes {
         Self { partitions, by_peer: RwLock::default() }
     }
 
+    /// Returns a peer's outbox, and creates a closed one on first use.
     pub(crate) fn outbox(&self, peer: &MemberName) -> Arc<Outbox> {
         if let Some(outbox) = self.by_peer.read().get(peer) {
             return outbox.clone();
@@ -50,7 +51,7 @@ impl Outboxes {
         self.by_peer.write().entry(peer.clone()).or_insert_with(|| Arc::new(Outbox::new(self.partitions))).clone()
     }
 
-    /// Returns all peers that ever had a stream.
+    /// Returns all peers that have an outbox, whether or not their stream is open.
     pub(crate) fn names(&self) -> Vec<MemberName> {
         self.by_peer.read().keys().cloned().collect()
     }
@@ -120,7 +121,8 @@ impl Outboxes {
         }
     }
 
-    /// `near_cache_ms`: for how many milliseconds the requesting peer may cache the value (rule C4, near cache).
+    /// Sends a reply to a client or peer. The peer may keep the value in its near cache for `near_cache_ms`
+    /// milliseconds (rule C4, near cache).
     pub(crate) fn reply(&self, origin: Origin, reply: Reply, near_cache_ms: u64, effects: &mut Effects) {
         match origin {
             Origin::Client(request_id) => effects.replies.push((request_id, reply)),
@@ -154,7 +156,7 @@ impl Outboxes {
         }
     }
 
-    /// A peer requests more of a buffered reply.
+    /// Handles a peer's request for the next `bytes` of a buffered reply.
     pub(crate) fn fetch(&self, by: &MemberName, id: u64, bytes: u64, effects: &mut Effects) {
         if self.outbox(by).fetch(id, bytes) {
             effects.wake_peer(by);

@@ -30,13 +30,14 @@ pub(crate) struct Outbox {
 
 struct BufferedReply {
     reply: OutputBuffer,
+    /// The peer has fetched a part of the reply.
     is_begun: bool,
 }
 
 #[derive(Default)]
 struct Inner {
     open: bool,
-    /// The peer has a stream to this member too: it has sent something since this member's own stream last broke.
+    /// The peer's stream to this member works: a message has arrived on it since either stream last broke.
     has_return_stream: bool,
     messages: VecDeque<Message>,
     /// Short replies, which share one message until it is full or taken. They need no order with other messages.
@@ -44,7 +45,7 @@ struct Inner {
     control_messages: VecDeque<Message>,
     /// Replies that exceed the peer's reply credit, by the id of its forward.
     buffered: BTreeMap<u64, BufferedReply>,
-    /// Changes go first into the next frame, because they did not fit into this one.
+    /// Changes go first into the next frame, because the last frame was full.
     changes_first: bool,
     /// Partitions whose entries the peer still needs.
     building: BTreeSet<Partition>,
@@ -71,6 +72,7 @@ impl Outbox {
         Self { inner: Mutex::default(), send_queue: Arc::new(SendQueue::new(partitions)) }
     }
 
+    /// Starts accepting messages for a new stream, and drops any that are still queued.
     pub(crate) fn open(&self) {
         let mut inner = self.inner.lock();
         inner.drop_messages();
@@ -78,6 +80,7 @@ impl Outbox {
         self.send_queue.open();
     }
 
+    /// Stops accepting messages, drops all queued messages and buffered replies, and resets the rate limit.
     pub(crate) fn close(&self) {
         let mut inner = self.inner.lock();
         inner.open = false;
@@ -92,7 +95,7 @@ impl Outbox {
         self.inner.lock().has_return_stream = true;
     }
 
-    /// Nothing was received on the peer's newest stream yet.
+    /// Records that the peer's stream to this member is down, or has not delivered a message yet.
     pub(crate) fn return_stream_down(&self) {
         self.inner.lock().has_return_stream = false;
     }
@@ -142,7 +145,7 @@ impl Outbox {
         fits
     }
 
-    /// Keeps a reply until the peer fetches it, and tells the peer how long it is.
+    /// Buffers a reply until the peer fetches it, and sends the peer its length. Returns false if no stream is open.
     pub(crate) fn buffer_reply(&self, id: u64, reply: OutputBuffer) -> bool {
         let mut inner = self.inner.lock();
         if inner.open {
@@ -153,7 +156,8 @@ impl Outbox {
         inner.open
     }
 
-    /// The peer requests this many bytes of a buffered reply. With 0 it doesn't need the rest.
+    /// Queues the next `bytes` of a buffered reply, or discards the reply for 0. Returns whether the sender must be
+    /// woken.
     pub(crate) fn fetch(&self, id: u64, mut bytes: u64) -> bool {
         let mut inner = self.inner.lock();
         let Inner { buffered, messages, .. } = &mut *inner;
@@ -172,7 +176,7 @@ impl Outbox {
     }
 
     /// If the buffered replies exceed `most` bytes in total, replaces them with `instead`, except those of which the
-    /// peer already has a part.
+    /// peer already has a part. Returns whether any reply was replaced.
     pub(crate) fn drop_buffered_replies(&self, most: u64, instead: &Bytes) -> bool {
         let mut inner = self.inner.lock();
         let Inner { buffered, messages, .. } = &mut *inner;
@@ -195,18 +199,18 @@ impl Outbox {
         self.inner.lock().changes_first
     }
 
-    /// Messages and changes take turns in going first while frames are full.
+    /// Records whether the last frame was full. While frames are full, messages and changes alternate in going first.
     pub(crate) fn frame_taken(&self, frame: Frame) {
         let mut inner = self.inner.lock();
         inner.changes_first = frame == Frame::Full && !inner.changes_first;
     }
 
-    /// The peer needs entries of this partition.
+    /// Records that the peer needs a full-sync chunk of this partition.
     pub(crate) fn build(&self, partition: Partition) {
         self.inner.lock().building.insert(partition);
     }
 
-    /// The next partition of which a chunk may be sent now.
+    /// Removes and returns the next partition for which the rate limit allows a chunk.
     pub(crate) fn next_building(&self, frame: Frame, now: Millis) -> Option<Partition> {
         let mut inner = self.inner.lock();
         let Inner { building, pace, .. } = &mut *inner;

@@ -17,17 +17,16 @@ use crate::replica::CHUNK_TIMEOUT;
 const SLOWEST: i64 = 1 << 20;
 /// Lowest and highest rate for urgent copies.
 const URGENT: (i64, i64) = (4 << 20, 32 << 20);
-/// For how many milliseconds an urgent chunk makes its stream urgent.
+/// Milliseconds for which a stream keeps the urgent rate limits after an urgent chunk.
 const STAYS_URGENT: u64 = 1000;
 /// Rate increase per tick without congestion.
 const STEP: i64 = 64 << 10;
 /// Interval of the checks whether chunks may be sent. Short, because commands wait while a core reads or applies a
 /// chunk.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// Milliseconds of the rate that may be sent at once: the time between two checks, and one more because timers are
-/// late.
+/// The token bucket's capacity, in milliseconds of the rate: one poll interval, plus one because timers are late.
 const BURST: i64 = POLL_INTERVAL.as_millis() as i64 + 1;
-/// Bytes in flight on a stream without delay. The product of rate and delay is added to this.
+/// The window, in bytes, at zero round-trip time. The bandwidth-delay product is added to it.
 const WINDOW: usize = 128 << 10;
 /// Largest window.
 const WIDEST: usize = 4 << 20;
@@ -65,13 +64,17 @@ pub(crate) enum BuildReason {
     Move,
 }
 
+/// The rate limiter for full-sync chunks to one peer: a token bucket, and a window of bytes in flight.
 pub(crate) struct Pace {
+    /// Bytes per second.
     rate: i64,
     /// Bytes that may be sent, as of `filled`. Below 0 after a large chunk.
     left: i64,
     filled: Millis,
     ticked: Millis,
+    /// When the last chunk was sent.
     sent: Millis,
+    /// When a chunk was last confirmed.
     arrived: Option<Millis>,
     urgent_until: Millis,
     /// Congestion was seen since the last tick.
@@ -108,6 +111,7 @@ impl Pace {
             && (frame == Frame::HasSpace || now.since(self.sent) >= STARVED)
     }
 
+    /// Records a chunk as in flight, and takes its bytes from the token bucket.
     pub(crate) fn sent(&mut self, partition: Partition, bytes: usize, purpose: BuildReason, now: Millis) {
         if purpose == BuildReason::Urgent {
             self.urgent_until = Millis(now.0 + STAYS_URGENT);
@@ -121,6 +125,7 @@ impl Pace {
         !self.under_way.is_empty()
     }
 
+    /// Records the confirmation of a partition's chunk. A slow round trip counts as congestion.
     pub(crate) fn answered(&mut self, partition: Partition, now: Millis) {
         let Some((_, sent)) = self.under_way.remove(&partition) else { return };
         self.arrived = Some(now);
@@ -167,6 +172,7 @@ impl Pace {
         self.left = (self.left + self.rate * passed / 1000).min(self.rate * BURST / 1000);
     }
 
+    /// Returns the bytes in flight.
     fn bytes(&self) -> usize {
         self.under_way.values().map(|(bytes, _)| bytes).sum()
     }

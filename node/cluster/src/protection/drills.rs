@@ -54,7 +54,8 @@ impl Drills {
         ending
     }
 
-    /// Returns which drills of the reloaded settings have already ended.
+    /// Returns the prefixes of the reloaded drills that have already ended. Forgets ended drills that were changed or
+    /// removed.
     pub(super) fn over(&mut self, wanted: &Running) -> Vec<String> {
         self.ended.retain(|prefix, (drill, _)| wanted.get(prefix) == Some(drill));
         self.ended.keys().cloned().collect()

@@ -1,17 +1,18 @@
-//! Enforces the rules of maps (`spec.maps`) that protect the database behind the cache. The user guide is
+//! Enforces the rules (`spec.rules` and `spec.maps`) that protect the database behind the cache. The user guide is
 //! `docs/protection.md`.
 //!
-//! Commands know of it in two places, and pay one branch in each on a node without rules:
+//! The command path has two hooks. On a node without rules, each costs one branch:
 //!
 //! | when | hook | what it does |
 //! |---|---|---|
-//! | before a command runs | [`Protection::rules`] | passes it the rules: TTLs, stale values, hidden keys |
-//! | after it | [`Protection::count`] | counts what readers got because of the rules |
+//! | before a command runs | [`Protection::rules`] | passes the rules to the command: TTLs, stale values, hidden keys |
+//! | after a command | [`Protection::count`] | counts the reads whose result a rule changed |
 //!
-//! The commands themselves apply the rules: see `commands/refill.rs` in the store. The rest happens beside them:
+//! The commands themselves apply the rules: see `commands/refill.rs` in the store. The rest happens outside of
+//! commands:
 //!
-//! - [`quotas`]: whatever changes entries also charges the bytes of keys whose memory has a limit.
-//! - [`drills`]: each tick looks whether one is over.
+//! - [`quotas`]: every change of entries is charged to the memory quota of their keys, if they have one.
+//! - [`drills`]: each tick checks whether a drill must end.
 //! - [`Samples`]: each tick counts the cached values that differ from the database's.
 
 mod drills;
@@ -48,7 +49,7 @@ use crate::{
 
 /// The rules, and this member's state for enforcing them.
 pub struct Protection {
-    /// Map of the commands that name none, such as `GET`.
+    /// The map used by commands without a map argument, such as `GET`.
     default_map: Bytes,
     eviction: Eviction,
     rules: ArcSwap<Rules>,
@@ -136,7 +137,7 @@ impl Protection {
         }
     }
 
-    /// For a command that runs outside of the partitions.
+    /// Returns an owned handle to the rules, for a command that runs outside of the partitions.
     pub fn shared_rules(&self) -> Arc<Rules> {
         self.rules.load_full()
     }
@@ -159,7 +160,7 @@ impl Protection {
 
     // ---- when entries change
 
-    /// Makes a change, and charges what it adds to keys whose memory has a limit, or frees.
+    /// Runs `change`, and charges the bytes that it adds or frees to the memory quotas.
     #[inline]
     pub(crate) fn charged<T>(&self, replica: &mut Replica, change: impl FnOnce(&mut Replica) -> T) -> T {
         let quotas = self.has_rules.load(Ordering::Relaxed).then(|| self.quotas());
@@ -175,18 +176,18 @@ impl Protection {
 
     // ---- new rules, and rules that end
 
-    /// Replaces the rules.
+    /// Replaces the rules, leaving out drills that have already ended.
     pub fn set_rules(&self, rules: Rules) {
         let mut drills = self.drills.lock();
         let over = drills.over(&rules.drills());
         self.replace_rules(rules.without_drills(&over));
     }
 
-    /// The caller must hold the lock of `drills`.
+    /// Installs the rules and their quotas. The caller must hold the lock of `drills`.
     fn replace_rules(&self, rules: Rules) {
         let has_rules = rules != rules::NONE;
-        // Set before there are quotas and until there are none, so that no change of an entry that they count is
-        // missed.
+        // Set the flag before quotas are installed and clear it only after they are removed, so that they miss no
+        // change of an entry.
         self.has_rules.store(true, Ordering::Relaxed);
         if let Some(quotas) = self.quotas.load().changed(rules.eviction_rules(self.eviction)) {
             self.quotas.store(Arc::new(quotas));
@@ -195,7 +196,8 @@ impl Protection {
         self.has_rules.store(has_rules, Ordering::Relaxed);
     }
 
-    /// `members` is the number of members that share the drills' limits.
+    /// Logs the samples that differed, and ends drills that are over. `members` is the number of members that share the
+    /// drills' limits.
     pub(crate) fn tick(&self, members: usize, clock: Clock, effects: &mut Effects) {
         for key in self.samples.settle(clock.now) {
             let key = key.escape_ascii();
@@ -232,7 +234,6 @@ impl Protection {
         self.drills.lock().stopped()
     }
 
-    /// For `/metrics`.
     pub fn metrics(&self) -> Metrics {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         let (compared_values, differing_values) = self.samples.counts();

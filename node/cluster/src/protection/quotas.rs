@@ -1,6 +1,6 @@
-//! Limits for the memory of some keys (`max_memory` of a rule), so that no application takes more than its share.
+//! Memory quotas for key prefixes (`max_memory` of a rule), so that no application takes more than its share.
 //!
-//! Each store counts the bytes of its groups of keys. Here are the sums over all partitions.
+//! Each store counts the bytes of its groups of keys. This module keeps the sums over all partitions.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -17,7 +17,7 @@ pub(crate) type GroupBytes = SmallVec<[u64; 4]>;
 
 pub(crate) struct Quotas {
     groups: Arc<Groups>,
-    /// One for each group.
+    /// One account per group.
     accounts: Vec<Account>,
 }
 
@@ -26,7 +26,7 @@ impl Quotas {
         Self { groups: Arc::new(groups), accounts: limits.into_iter().map(Account::new).collect() }
     }
 
-    /// None: the groups stay the same, and only their limits were changed.
+    /// Returns new quotas if the groups have changed. Otherwise updates the limits in place, and returns `None`.
     pub(super) fn changed(&self, rules: EvictionRules) -> Option<Self> {
         if rules.groups == *self.groups {
             self.accounts.iter().zip(rules.limits).for_each(|(account, limit)| account.set_budget(limit));
@@ -35,7 +35,7 @@ impl Quotas {
         Some(Self::new(rules))
     }
 
-    /// A bit for each rule that has matched a key on this node.
+    /// Returns a bitmap of the rules that have matched a key on this node.
     pub(crate) fn matched_rules(&self) -> MatchedRules {
         let mut bits = MatchedRules::default();
         for (number, _) in self.groups.matches().enumerate().filter(|(_, (_, has_matched))| *has_matched) {
@@ -46,7 +46,7 @@ impl Quotas {
         bits
     }
 
-    /// The prefixes of the rules whose bits no member has set.
+    /// Returns the prefixes of the rules that have matched no key on any member.
     pub(crate) fn unmatched_prefixes(&self, members: &[MatchedRules]) -> Vec<String> {
         let has = |bits: &MatchedRules, number: usize| {
             bits.get(number / 64).is_none_or(|word| word >> (number % 64) & 1 == 1)
@@ -79,7 +79,7 @@ impl Quotas {
         !self.accounts.is_empty() && self.are_counted_by(store)
     }
 
-    /// Makes a change and charges what it adds to each group or frees.
+    /// Runs `change`, and charges the bytes that it adds or frees to each group.
     pub(super) fn charged<T>(&self, replica: &mut Replica, change: impl FnOnce(&mut Replica) -> T) -> T {
         let before = GroupBytes::from_slice(replica.store.group_bytes());
         let result = change(replica);

@@ -1,9 +1,9 @@
 //! When a write is acknowledged and when a read is answered (rule W2, acknowledged writes; rule Q1, confirmed reads).
 //!
-//! A write is acknowledged when at least `write_quorum` in-sync copies have it, this one included, and so has every
-//! copy that may be promoted: see [`Replica::answer_write`], and [`Primary::can_acknowledge`] for the condition. Until
-//! then its reply waits here. A read is answered at once, or with a read quorum above 1 when enough copies have
-//! confirmed that this member is still the primary.
+//! A write is acknowledged when at least `write_quorum` in-sync copies, including the primary, have it, and so does
+//! every copy that may be promoted: see [`Replica::answer_write`], and [`Primary::can_acknowledge`] for the condition.
+//! Until then its reply waits here. A read is answered immediately or, with a read quorum above 1, when enough copies
+//! have confirmed that this member is still the primary.
 //!
 //! [`Primary::can_acknowledge`]: super::primary::Primary::can_acknowledge
 
@@ -89,8 +89,9 @@ impl Replica {
         primary.writes.front().map_or(0, |write| (now + WRITE_TIMEOUT).since(write.deadline))
     }
 
-    /// Whether the log can take another change. Replicas that are being built never fill it: their build restarts
-    /// instead. If a replica that writes wait for is behind, the next write waits until it has confirmed more.
+    /// Whether the log is within `limit` bytes, after trimming it if necessary. Replicas that are being built never
+    /// fill the log: trimming restarts their build. If a replica that writes wait for is behind, the next write waits
+    /// until that replica has confirmed more.
     pub fn has_log_capacity(&mut self, limit: usize) -> bool {
         if self.log.bytes() > limit {
             self.trim(limit);
@@ -254,7 +255,7 @@ impl Replica {
         None
     }
 
-    /// Adds the replies that no longer have to wait.
+    /// Moves the replies whose quorum is reached to `due`.
     pub fn release_replies(&mut self, due: &mut Vec<ReadyReply>) {
         let Role::Primary(primary) = &mut self.role else { return };
         // A confirmation usually covers all waiting writes, and then one check is enough.

@@ -20,7 +20,7 @@ use crate::{
 
 pub(super) struct CopyProgress {
     pub(super) name: MemberName,
-    /// Names this copy in reports to the coordinator.
+    /// Identifies this copy in reports to the coordinator.
     pub(super) copy_id: CopyId,
     pub(super) state: CopyState,
     pub(super) flow: Flow,
@@ -146,7 +146,7 @@ impl CopyProgress {
 
     /// Starts a full sync at the sequence `last`, for a replica that can't catch up from the log.
     pub(super) fn rebuild(&mut self, last: u64) {
-        // Until the build begins, every change gets here.
+        // Log only once: until the build begins, this is called again for every change.
         if !self.waits_to_begin() {
             log(&self.copy_id, &self.name, "a replica can't catch up from the log; starting a full sync");
         }

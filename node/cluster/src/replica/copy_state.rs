@@ -1,5 +1,5 @@
-//! The states of a copy, as its primary sees them (rule W2, acknowledged writes). `docs/internals/protocol.md` says
-//! when each becomes another.
+//! The states of a copy, as its primary sees them (rule W2, acknowledged writes). `docs/internals/protocol.md`
+//! specifies the transitions.
 //!
 //! | state | has every acknowledged write | writes wait for it |
 //! |---|---|---|
@@ -8,10 +8,10 @@
 //! | either of them, and caught up | yes: the primary has asked for its in-sync mark | yes |
 //! | in sync | yes | yes |
 //!
-//! A topology moves a copy from one variant of [`CopyState`] to another. In between the primary lets it catch up, which
-//! is [`CatchUp`]. The way to in sync: `CopyProgress::finish_catch_up` finds that nothing is missing, `Replica::tick`
-//! reports that to the coordinator, `apply_copy_reports` puts it into the next topology, and [`CopyState::mark`]
-//! applies that once it is committed.
+//! Only a topology moves a copy from one variant of [`CopyState`] to another. Within a variant, [`CatchUp`] tracks the
+//! copy's progress. A copy becomes in sync in four steps: `CopyProgress::finish_catch_up` finds that nothing is
+//! missing, `Replica::tick` reports that to the coordinator, `apply_copy_reports` puts it into the next topology, and
+//! [`CopyState::mark`] applies that topology once it is committed.
 
 use mizuya_store::clock::Millis;
 
@@ -84,7 +84,7 @@ impl CopyState {
         )
     }
 
-    /// Whether it may be promoted if this primary is lost.
+    /// Whether the copy may be promoted if this primary is lost.
     pub(super) fn may_be_promoted(&self) -> bool {
         self.holds_high_watermark() || matches!(self, Self::Eligible { .. })
     }
@@ -123,7 +123,7 @@ impl CopyState {
         }
     }
 
-    /// The mark that the last topology gave it.
+    /// Returns the state that the last topology gave the copy.
     pub(super) fn sync_state(&self) -> SyncState {
         match self {
             Self::Building(_) => SyncState::Building,
@@ -150,7 +150,7 @@ pub(super) struct Build {
 /// The next message for a replica that is being built.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum BuildStep {
-    /// Digests.
+    /// Digests of the next ranges.
     Compare,
     /// The entries of one range that differs.
     Range,
@@ -203,7 +203,7 @@ impl Build {
         matches!(self.chunk, ChunkState::Sent(_))
     }
 
-    /// Whether the next chunk starts the copy at the present version.
+    /// Whether the next chunk restarts the full sync at the primary's current version.
     pub(super) fn restarts(&self) -> bool {
         self.next == 0 && !self.awaits_answer() && self.step != BuildStep::Range
     }

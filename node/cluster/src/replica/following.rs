@@ -20,7 +20,7 @@ use crate::{
     topology::SyncState,
 };
 
-/// Buckets in one message of usage: about 16 KiB.
+/// Buckets per `Usage` message: about 16 KiB.
 const USAGE_BUCKETS: usize = 128;
 
 /// The result of applying an append.
@@ -58,16 +58,16 @@ pub(super) struct IncompleteEntry {
 /// This replica's state in the topology (rule W2, acknowledged writes).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FollowerState {
-    /// The primary never restarts its sync, so a message that says otherwise is outdated.
+    /// The primary never restarts the sync of an in-sync replica, so a message that would restart it is outdated.
     InSync,
-    /// No longer in sync, but it has every acknowledged write and may be promoted.
+    /// The replica is no longer in sync, but has every acknowledged write and may be promoted.
     Eligible {
         /// The replica was added or demoted since it was last complete, so the primary may restart its sync.
         may_start_over: bool,
     },
     /// Still syncing: it may lack acknowledged writes.
     Building {
-        /// As for the variant above.
+        /// As in `Eligible`.
         may_start_over: bool,
     },
 }
@@ -75,9 +75,9 @@ pub(super) enum FollowerState {
 /// Existing entries that this copy lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Missing {
-    /// Position in hash order. Everything before it equals the primary's.
+    /// Position in hash order. All entries before it equal the primary's.
     pub(super) from: u64,
-    /// The entries here are known to differ from there on.
+    /// The local range that starts at `from` is known to differ from the primary's.
     pub(super) differs: bool,
 }
 
@@ -197,7 +197,7 @@ impl Replica {
         matches!(&self.role, Role::Follower(following) if following.epoch == epoch) && epoch >= self.min_epoch
     }
 
-    /// Applies the changes of one append. They are mutable so that log and store can share a long value.
+    /// Applies the changes of one append. `changes` is mutable so that log and store can share a long value.
     pub fn append(&mut self, append: &Append, changes: &mut [VersionedChange<'_>]) -> AppendOutcome {
         if !self.accepts(append.epoch) {
             return AppendOutcome::default();
@@ -319,7 +319,8 @@ impl Replica {
         true
     }
 
-    /// Returns whether the store has the whole collection now (rule W10, changes of elements).
+    /// Adds a piece of a large collection. Returns whether the store now has the whole collection (rule W10, changes of
+    /// elements).
     fn add_piece(&mut self, piece: Piece, record: &Record) -> bool {
         let Role::Follower(following) = &mut self.role else { return false };
         if self.store.has_all_of(record) {
@@ -333,7 +334,7 @@ impl Replica {
             Some(mut incomplete) => incomplete.entry.apply(record).then_some(incomplete.entry),
             None => self.store.begin_large_entry(record),
         };
-        // Otherwise the next confirmation asks for the first piece again.
+        // If the piece could not be applied, the next confirmation asks for the first piece again.
         let Some(entry) = entry else { return false };
         let next = entry.needs_after(piece);
         match next {
@@ -353,7 +354,7 @@ impl Replica {
         }
     }
 
-    /// Removes entries that the primary doesn't have.
+    /// Removes the local entries in the chunk's range that the primary doesn't have.
     fn drop_others(&mut self, chunk: &Chunk) {
         let kept: BTreeSet<(&[u8], &[u8])> = chunk
             .entries

@@ -17,7 +17,7 @@ use super::Replica;
 use crate::event::{Event, KeyChange, Publication};
 
 impl Replica {
-    /// Queues the events that need no more than the change itself.
+    /// Queues the events that follow from the change alone: client-side cache invalidations and `evicted` events.
     pub(super) fn announce_change(&mut self, change: &Change<'_>) {
         let Some((map, key)) = change.entry() else { return };
         let cause = if let Change::Remove { cause, .. } = change { Some(*cause) } else { None };
@@ -78,7 +78,8 @@ impl Replica {
         self.pending_events.of_command = messages;
     }
 
-    /// Must be called after the changes of [`Replica::announce_command`] are applied.
+    /// Queues the keyspace events that [`Replica::announce_command`] has derived. Call it after the changes are
+    /// applied.
     #[cold]
     pub(crate) fn queue_command_messages(&mut self) {
         let messages = std::mem::take(&mut self.pending_events.of_command);

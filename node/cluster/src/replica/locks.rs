@@ -1,8 +1,8 @@
 //! Key locks and private copies of commands that are isolated across partitions (rules X1, X2, X7 and X8, isolation).
 //!
-//! Only the primary knows them, and they are dropped with its role. An attempt's writes are invisible until it commits:
-//! each `Run` puts the attempt's private copies into the store, executes, saves them again, and rolls everything back
-//! under one lock of the partition.
+//! They exist only on the primary, and are dropped when it steps down. An attempt's writes are invisible until it
+//! commits: each `Run` puts the attempt's private copies into the store, executes, saves them again, and rolls
+//! everything back under one lock of the partition.
 
 use std::{
     collections::BTreeMap,
@@ -25,9 +25,9 @@ use crate::events::AddressedEvent;
 
 /// How long locks outlive an owner that has died.
 pub(crate) const LOCK_LEASE: Duration = Duration::from_secs(1);
-/// Attempts that may hold locks in one partition. Each command that finds a lock compares its keys with all of them.
+/// Maximum number of attempts with locks in one partition. A command compares its keys with those of every attempt.
 const MAX_ATTEMPTS: usize = 512;
-/// Bytes of an attempt's changes that are not counted, like a client's own small commands.
+/// This many bytes of each attempt's changes don't count as uncommitted, just as small commands are not accounted.
 const UNCOUNTED_BYTES: usize = 16 << 10;
 
 /// The attempts that hold locks in one partition.
@@ -43,7 +43,7 @@ pub(crate) struct Attempt {
     pub(crate) keys: KeySet,
     /// When the attempt's lease expires.
     pub(crate) until: Millis,
-    /// The time of the attempt's first `Run`. All its commands use this time, so no key expires halfway. `None`: the
+    /// The time of the attempt's first `Run`. All its commands use this time, so no key expires halfway. `None` if the
     /// attempt has only locked keys.
     pub(crate) clock: Option<Clock>,
     /// The attempt has executed a write, even if the write changed nothing.
@@ -142,8 +142,8 @@ impl Attempt {
         self.uncommitted.load(Ordering::Relaxed) - self.counted
     }
 
-    /// Keeps an entry as it is now. If it expires or is evicted, the attempt's later commands still find it: otherwise
-    /// `if EXISTS then INCR` would create a counter without a TTL.
+    /// Takes a private copy of an entry, unless the attempt has one. If the entry expires or is evicted, the attempt's
+    /// later commands still find it: otherwise `if EXISTS then INCR` would create a counter without a TTL.
     pub(crate) fn keep(&mut self, map: &[u8], key: &[u8], store: &Store) {
         self.copies.entry((Bytes::copy_from_slice(map), Bytes::copy_from_slice(key))).or_insert_with(|| {
             let entry = store.save(map, key);
@@ -158,7 +158,8 @@ impl Attempt {
         own.map(|((map, key), copy)| (map.clone(), key.clone(), copy.entry.clone())).collect()
     }
 
-    /// Adds changes that `store` has now. `base` returns an entry's version before them.
+    /// Records changes that were just applied to `store`, and updates the private copies. `base` returns an entry's
+    /// version before the changes.
     pub(super) fn record(
         &mut self,
         changes: Vec<Op>,

@@ -7,7 +7,7 @@ use mizuya_store::{entries::Change, version::Version};
 
 use crate::flat::{Append, AppendsWriter, LONG_DATA, write_record};
 
-/// Accounted bytes of a record beside its encoded bytes and its long data.
+/// Accounted bytes of a record in addition to its encoded bytes and its long data.
 pub(super) const RECORD_OVERHEAD: usize = 64;
 /// Maximum bytes of an atomic range.
 const MAX_ATOMIC_BYTES: usize = 8 << 20;
@@ -86,7 +86,7 @@ impl Log {
         version == slot.map_or(self.base, |slot| slot.version)
     }
 
-    /// Forgets all records. The next one follows `base`.
+    /// Drops all records. The next record follows `base`.
     #[inline]
     pub(super) fn restart(&mut self, base: Version) {
         self.base = base;
@@ -143,7 +143,7 @@ impl Log {
         }
     }
 
-    /// Forgets the records up to this sequence.
+    /// Drops the records up to and including this sequence.
     #[inline]
     pub(super) fn trim_to(&mut self, sequence: u64) {
         while let Some(slot) = self.slots.front().filter(|slot| slot.version.sequence <= sequence) {

@@ -7,7 +7,7 @@
 //! primary   log: 41 42 43 44 45     last = 45, acknowledged = 43
 //! copy b    confirmed 45            in sync: every write waits for it
 //! copy c    confirmed 43            in sync: so 44 and 45 are not acknowledged yet
-//! copy d    building, at position 7/16 of the hash order: gets entries in chunks, and live changes beside them
+//! copy d    building, at position 7/16 of the hash order: gets entries in chunks, interleaved with live changes
 //! ```
 //!
 //! | file | what it does |
@@ -87,7 +87,7 @@ pub const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
 pub const MAX_WAIT_FOR_NEW_COPY: Duration = Duration::from_secs(1);
 /// How long a primary waits for an answer before it sends again.
 pub const RESEND_TIMEOUT: Duration = Duration::from_millis(200);
-/// How long a primary that hands over waits until its last writes are confirmed (rule T2, commits).
+/// How long, at most, a primary that hands over waits for its last writes to be confirmed (rule T2, commits).
 pub const FREEZE: Duration = Duration::from_millis(500);
 /// As [`RESEND_TIMEOUT`], for a chunk, which takes a replica longer to apply.
 pub const CHUNK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -165,7 +165,7 @@ enum Role {
 }
 
 impl Replica {
-    /// A partition that this member doesn't hold yet.
+    /// Creates an empty copy without a role.
     pub fn new(partition: Partition, seed: u64) -> Self {
         Self {
             partition,
@@ -206,12 +206,12 @@ impl Replica {
         matches!(self.role, Role::Primary(_))
     }
 
-    /// Whether any request is waiting in this partition.
+    /// Whether any write or quorum read is waiting for confirmations from replicas.
     pub fn is_waiting(&self) -> bool {
         matches!(&self.role, Role::Primary(primary) if !primary.writes.is_empty() || !primary.reads.is_empty())
     }
 
-    /// Whether a command has to look at [`Replica::is_locked`].
+    /// Whether any key may be locked. If not, a command can skip [`Replica::is_locked`].
     #[inline]
     pub(crate) fn has_locks(&self) -> bool {
         matches!(&self.role, Role::Primary(primary) if !primary.locks.is_empty())
@@ -232,7 +232,7 @@ impl Replica {
         self.log.bytes()
     }
 
-    /// Returns the memory that the log no longer needs.
+    /// Frees the log's unused capacity.
     pub fn shrink_log(&mut self) {
         self.log.shrink();
     }
@@ -245,6 +245,7 @@ impl Replica {
         }
     }
 
+    /// Whether this member is primary or follower in this epoch.
     fn knows(&self, epoch: PartitionEpoch) -> bool {
         match &self.role {
             Role::None => false,
@@ -253,6 +254,7 @@ impl Replica {
         }
     }
 
+    /// Removes all entries, and restarts the log at `version`.
     fn start_from(&mut self, version: Version) {
         self.store.clear_all();
         self.restart_log(version);

@@ -48,7 +48,7 @@ impl NearCacheGrants {
         self.grants.push(Grant { hash, to: to.clone(), until, quiet: Millis::default() });
     }
 
-    /// None stands for all keys.
+    /// Records a change of a key, or of all keys for `None`, if a member may have cached it.
     pub(super) fn note_change(&mut self, key: Option<&[u8]>) {
         let hash = key.map(hash_key);
         let has_grant = self.grants.iter().any(|grant| hash.is_none_or(|hash| grant.hash == hash));
@@ -57,7 +57,7 @@ impl NearCacheGrants {
         }
     }
 
-    /// Returns each member to tell, with the changed key.
+    /// Takes the due invalidations, each as the member to notify and the changed key. Also drops expired grants.
     pub(crate) fn take_due(&mut self, now: Millis) -> Vec<(MemberName, Option<Bytes>)> {
         self.grants.retain(|grant| now < grant.until.max(grant.quiet));
         let mut due = Vec::new();

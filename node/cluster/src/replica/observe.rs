@@ -1,5 +1,5 @@
 //! The one place where changes become events and invalidate near caches: commands, commits, expiry and eviction all
-//! pass it (rules E3 and E4, events).
+//! pass through it (rules E3 and E4, events).
 
 use std::collections::VecDeque;
 
@@ -17,7 +17,7 @@ use crate::{
 pub(super) struct PendingEvents {
     /// Each with the sequence of the last change before it.
     queue: VecDeque<(u64, AddressedEvent)>,
-    /// Steps of pattern matching that no call has reported yet.
+    /// The work of pattern matching that has not been added to `Effects::work` yet.
     work: usize,
     /// The keyspace events of the running command. A local variable would also slow down commands without events.
     pub(super) of_command: Vec<Publication>,
@@ -52,7 +52,8 @@ impl Replica {
     }
 
     /// Records the near-cache invalidations of a change, and queues its events for client-side caching and evictions.
-    /// Called when the change has its version, and before the store changes. An evicted entry is gone already.
+    /// Called when the change has its version, and before the store changes. For an eviction, the entry is already
+    /// removed.
     #[cold]
     pub(super) fn observe(&mut self, change: &Change<'_>) {
         if !self.is_private() {
@@ -72,7 +73,8 @@ impl Replica {
         }
     }
 
-    /// Keeps an event for the members that are interested in it now.
+    /// Queues an event for the members that are interested in it now. It is sent once all earlier changes are
+    /// acknowledged.
     pub(crate) fn queue_event(&mut self, event: Event) {
         let addressing = self.events.address(event);
         self.pending_events.work += addressing.work;

@@ -24,7 +24,7 @@ pub struct Outgoing {
 }
 
 impl Outgoing {
-    /// Sizes the message of appends for this many partitions, so that it is rarely copied to grow.
+    /// Sizes the message of appends for this many partitions, so that it is rarely reallocated.
     pub fn for_partitions(partitions: usize, max_bytes: usize) -> Self {
         Self { appends: AppendsWriter::expecting(max_bytes.min(partitions * BYTES_PER_PARTITION)), ..Self::default() }
     }
@@ -34,7 +34,7 @@ impl Outgoing {
         self.weight
     }
 
-    /// Appends come first, because a chunk continues at their last version.
+    /// Yields the messages. Appends come first, because a chunk requires the replica to be at their last version.
     pub fn into_messages(self, now: Millis) -> impl Iterator<Item = Message> {
         let appends = self.appends.finish(now).map(Message::Appends);
         appends.into_iter().chain(self.confirms.finish().map(Message::Confirms)).chain(self.others)

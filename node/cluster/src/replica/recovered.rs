@@ -15,9 +15,10 @@ use crate::membership::member::MemberId;
 /// Metadata of restored entries that no topology has assigned a role yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Recovered {
-    /// The last change that they contain.
+    /// The version of the last change that the entries contain.
     pub last: Version,
-    /// The member that wrote them as its final state: it had every acknowledged write. None for a periodic snapshot.
+    /// The member that saved the entries as its final state, with every acknowledged write. `None` for a periodic
+    /// snapshot.
     pub final_of: Option<MemberId>,
     /// Whether the entries are exactly those at `last`. False if some were left out, because they may have
     /// expired meanwhile or did not fit, or if the partition changed while it was read.
@@ -48,7 +49,7 @@ impl PartitionSnapshot {
 }
 
 impl Replica {
-    /// Adds entries of a snapshot. [`Replica::finish_recovery`] follows the last ones.
+    /// Adds entries of a snapshot. Call [`Replica::finish_recovery`] after the last ones.
     pub fn recover_entries(&mut self, records: &[Record]) {
         for record in records {
             self.store.apply(&record.op, record.version);
@@ -96,8 +97,8 @@ impl Replica {
         }
     }
 
-    /// Reads about `max_bytes` of a snapshot, after the pages that were read before. None if this member has no
-    /// complete copy.
+    /// Reads about `max_bytes` of a snapshot, after the pages that were read before. Returns `None` if this member has
+    /// no complete copy.
     pub fn snapshot_page(&self, before: Option<PartitionSnapshot>, max_bytes: usize) -> Option<PartitionSnapshot> {
         let state = match (self.recovered, &self.role) {
             (Some(recovered), _) => recovered,

@@ -2,8 +2,8 @@
 //!
 //! | before | after | entries |
 //! |---|---|---|
-//! | copy in sync | primary | stay; it serves once it has the version that the former primary reported |
-//! | primary | copy, or none | as a copy: stay, and are compared with the new primary's |
+//! | copy in sync | primary | kept; the new primary serves once it has the version that the former primary reported |
+//! | primary | copy, or none | as a copy: kept, and compared with the new primary's |
 //! | nothing | copy | received from the primary |
 //! | any | none | dropped |
 
@@ -90,6 +90,7 @@ impl Replica {
         }
     }
 
+    /// Gives up any role, and drops the entries.
     fn resign(&mut self, due: &mut Vec<ReadyReply>) {
         self.step_down(due);
         self.recovered = None;
@@ -99,6 +100,7 @@ impl Replica {
         self.role = Role::None;
     }
 
+    /// Ends any role, and keeps the entries. A primary fails its pending requests with `OUTCOMEUNKNOWN`.
     pub(super) fn step_down(&mut self, due: &mut Vec<ReadyReply>) {
         let Role::Primary(primary) = std::mem::replace(&mut self.role, Role::None) else { return };
         self.pending_events.lose();
@@ -136,7 +138,7 @@ impl Replica {
             self.restart_log(Version::default());
         }
         let is_complete = match &self.role {
-            // A build by another primary starts over.
+            // A full sync that the former primary left unfinished starts over.
             Role::Follower(following) => following.missing.is_none(),
             _ => mine.in_sync() || self.last != Version::default(),
         };
@@ -199,7 +201,7 @@ impl Replica {
         let Role::Primary(primary) = &mut self.role else { return };
         let hands_over = change.hands_over && !mutant!("late_topology_ends_a_handover");
         primary.locks.is_closing = hands_over;
-        // With locks, the handover isn't confirmed yet. Its confirmation freezes the partition.
+        // While locks are held, this member has not confirmed the handover yet. The partition is frozen when it does.
         primary.frozen_since =
             primary.frozen_since.or((!primary.locks.are_held(now)).then_some(now)).filter(|_| hands_over);
         primary.write_quorum = change.write_quorum as usize;
@@ -242,7 +244,7 @@ impl Replica {
     }
 
     /// Starts a handover by executing no new commands. Returns the last version once it is confirmed, or after a
-    /// timeout.
+    /// timeout. Call it again while it returns `None`.
     pub fn freeze(&mut self, now: Millis) -> Option<Version> {
         let last = self.last;
         let Role::Primary(primary) = &mut self.role else { return Some(last) };

@@ -27,7 +27,7 @@ use crate::{
     topology::copy_report::{CopyId, Demotion},
 };
 
-/// The findings of a primary's tick about its replicas.
+/// The state of a primary's replicas, as found by one tick.
 #[derive(Debug, Default)]
 pub struct CopyReports {
     /// Replicas that have caught up, to be reported to the coordinator.
@@ -50,7 +50,7 @@ pub struct FrameLimit {
 /// The kinds of data that a partition has not yet sent to a peer.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Unsent {
-    /// More changes or usage are waiting.
+    /// More changes or access statistics are waiting.
     pub changes: bool,
     /// The replica needs existing entries. Some of them were added if a chunk was allowed.
     pub entries: bool,
@@ -97,7 +97,8 @@ impl Replica {
         let last = self.last;
         let Role::Primary(primary) = &mut self.role else { return None };
         let epoch = primary.epoch;
-        // A replica keeps a log for the other replicas, which it serves if it is promoted. The only replica needs none.
+        // A replica keeps a log so that it can catch the other replicas up if it is promoted. A sole replica needs no
+        // log.
         let high_watermark =
             if primary.copies.len() == 1 { last.sequence } else { primary.high_watermark(last.sequence) };
         let read_barrier = primary.read_barrier;
@@ -118,7 +119,7 @@ impl Replica {
             return None;
         };
         if copy.state.build().is_some_and(Build::restarts) {
-            // The first chunk takes the copy to the present version.
+            // The first chunk moves the replica to the current version.
             position.sent = last.sequence;
         }
         let has_new_barrier = flow.read_barrier_sent < read_barrier;
@@ -168,7 +169,7 @@ impl Replica {
         Some(unsent)
     }
 
-    /// Whether a chunk to this copy has no answer yet.
+    /// Whether a chunk for this replica is still unconfirmed.
     pub fn awaits_chunk(&self, copy: MemberId) -> bool {
         let Role::Primary(primary) = &self.role else { return false };
         primary

@@ -184,7 +184,7 @@ fn messages_for(replica: &mut Replica, to: MemberId, chunk: Option<usize>, now: 
     outgoing.into_messages(now).collect()
 }
 
-/// Returns whether the primary is to be answered.
+/// Applies the messages, and returns whether the primary needs a confirmation.
 fn receive(copy: &mut Replica, messages: &[Message], now: Millis) -> bool {
     let mut needs_confirm = false;
     for message in messages {
@@ -233,7 +233,7 @@ fn while_a_copy_takes_long_to_be_built_only_the_first_writes_wait_for_it() {
     assert_eq!(primary.write_quorum_error(Millis(late.0 - 1)), None);
     let Some(Reply::Error(text)) = primary.write_quorum_error(late) else { panic!("it waits for the copy") };
     assert!(text.starts_with("WRITEQUORUM not executed: ") && text.contains("1 of the 2 copies"), "{text}");
-    // Also when nothing waits any more.
+    // The error persists after the waiting write has timed out.
     let later = CLOCK.now + WRITE_TIMEOUT;
     let mut due = Vec::new();
     primary.time_out_requests(later, &mut due);
@@ -519,7 +519,7 @@ fn a_copy_that_is_being_built_does_not_hold_up_writes() {
     }
 }
 
-/// The copy restarts with an older version of a hash, and hears of a new field before that hash is compared (rule W10,
+/// The copy restarts with an older version of a hash, and receives a new field before that hash is compared (rule W10,
 /// changes of elements).
 #[test]
 fn a_field_is_not_added_to_an_older_version_of_its_hash() {
@@ -584,7 +584,7 @@ fn a_list_that_grows_faster_than_its_pieces_travel_is_copied() {
     assert!(primary.moved_bytes < primary.store.bytes() / 4, "the pieces went on as long as the list grew");
 }
 
-/// The three clocks have nothing in common (rule W9, time left).
+/// The three members' clocks are unrelated (rule W9, time left).
 #[test]
 fn a_promoted_replica_sends_its_log_to_a_slower_one_with_the_right_time_left() {
     let assignment = |epoch, members: &[MemberId]| Assignment {
@@ -610,7 +610,7 @@ fn a_promoted_replica_sends_its_log_to_a_slower_one_with_the_right_time_left() {
 
     change_role(&mut promoted, B, &assignment(2, &[B, C]), 2);
     change_role(&mut slow, C, &assignment(2, &[B, C]), 2);
-    // The first round asks for its position.
+    // The first round requests the replica's position.
     for _ in 0..2 {
         receive(&mut slow, &messages_for(&mut promoted, C, None, Millis(51_000)), Millis(7));
         promoted.on_confirm(C, &confirms_of(&mut slow, B)[0], Millis(51_000), &mut Vec::new());

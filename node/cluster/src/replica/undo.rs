@@ -62,6 +62,7 @@ impl Replica {
         if is_shared && !patch.bytes.is_empty() { self.store.string_len(map, key) } else { 0 }
     }
 
+    /// Stops recording the undo log, and keeps the changes. Does nothing without an undo log.
     pub fn keep_changes(&mut self) {
         if let Some(undo) = self.undo.take() {
             // The changes are atomic, so no event is sent before all of them are acknowledged.
@@ -69,6 +70,7 @@ impl Replica {
         }
     }
 
+    /// Rolls back the recorded changes, with their log records and events. Does nothing without an undo log.
     pub fn undo_changes(&mut self) {
         let Some(undo) = self.undo.take() else { return };
         for ((map, key), saved) in undo.entries {
@@ -117,7 +119,7 @@ impl Replica {
             }
             self.apply_and_log([change.shared_change()]);
         }
-        // The attempt has the events of these changes already, in order with its messages.
+        // Drop the duplicates: the attempt already has the events of these changes, in order with its pub/sub messages.
         self.pending_events.split_off(pending).for_each(drop);
         for event in events {
             self.queue_addressed(event);

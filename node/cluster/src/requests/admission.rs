@@ -85,7 +85,7 @@ pub(super) fn too_large(args: &Args<'_>, budget: u64) -> Option<Reply> {
     (bytes as u64 > budget).then(|| Reply::Error("OOM command not allowed when used memory > 'maxmemory'.".to_owned()))
 }
 
-/// True only in a mutant.
+/// Always false, except in a mutation test.
 pub(super) fn reads_ignore_locks() -> bool {
     mutant!("reads_ignore_locks")
 }

@@ -1,6 +1,6 @@
-//! What transactions, scripts and the steps of isolated commands share: they run several commands under one partition's
-//! lock, within a budget, and their changes are replicated together or undone (rule C3, several keys; rule C6,
-//! scripts).
+//! Atomic execution for transactions, scripts and the steps of isolated commands. Each runs several commands under one
+//! partition's lock, within a budget, and its changes are replicated together or undone (rule C3, several keys; rule
+//! C6, scripts).
 
 use mizuya_store::{
     clock::Millis,
@@ -17,11 +17,11 @@ use mizuya_store::{
 use super::{Execution, RoutedCommand, admission::Requirements, execute::CommandRunner, publish::publish};
 use crate::{call::CallContext, origin::Origin, replica::Replica};
 
-/// Why a transaction or script has not run to its end.
+/// Why a transaction or script stopped early.
 pub(super) enum Halt {
-    /// It has to wait for these keys (rule X6, waiters).
+    /// The request has to wait for locks on these keys (rule X6, waiters).
     Locked(KeySet),
-    /// It failed or was declined, with this reply.
+    /// The request failed or was declined, with this reply.
     Failed(Reply),
 }
 
@@ -29,7 +29,7 @@ impl Halt {
     pub(super) const TOO_LARGE: Self = Self::Failed(Reply::Declined(Declined::TooLarge));
 }
 
-/// Where the commands of a transaction or script run, and for whom.
+/// The partition, database and origin for the commands of a transaction or script.
 #[derive(Clone, Copy)]
 pub(super) struct Scope<'a> {
     pub(super) runner: CommandRunner<'a>,
@@ -38,7 +38,8 @@ pub(super) struct Scope<'a> {
 }
 
 impl Scope<'_> {
-    /// Calls `run` under the partition's lock. Its changes are replicated together, or undone if it halts.
+    /// Calls `run` under the partition's lock, and replicates its changes atomically. If `run` halts, they are undone,
+    /// provided that it has called `Replica::begin_undoable`.
     pub(super) fn execute_atomically(
         self,
         requirements: Requirements<'_>,

@@ -9,7 +9,7 @@ use mizuya_store::partition::Partition;
 
 #[derive(Default)]
 pub struct AwaitedPartitions {
-    /// Unanswered requests, and the topology's epoch when the last of them was sent.
+    /// The number of unanswered requests, and the topology's epoch when the last of them was sent.
     partitions: HashMap<Partition, (u32, u64)>,
 }
 
@@ -41,7 +41,7 @@ impl AwaitedPartitions {
         self.partitions.capacity()
     }
 
-    /// Makes space for this many more partitions.
+    /// Reserves capacity for this many more partitions.
     pub fn reserve(&mut self, additional: usize) {
         self.partitions.reserve(additional);
     }

@@ -1,8 +1,8 @@
 //! The primary's side of commands that are isolated across partitions: `Run`, `Lock`, `Commit` and `Release` (rules X1
 //! to X9, isolation).
 //!
-//! Only `Lock` ever waits. Every other call is executed or declined at once, because its attempt may hold locks that
-//! others wait for.
+//! Only `Lock` ever waits. Every other call is executed or declined immediately, because its attempt may hold locks
+//! that others wait for.
 
 use mizuya_store::{
     commands::{
@@ -108,7 +108,8 @@ impl RoutedCall<'_> {
         }
         attempt.keys.extend(&keys);
         attempt.has_written |= commands.access() == Access::Write;
-        // A longer lease blocks no other request, so slow attempts get one.
+        // Extend the lease on the first `Run`, and later if no request waits for these keys, so that slow attempts can
+        // finish.
         let is_closing = replica.locks_mut().is_some_and(|locks| locks.is_closing);
         if !is_closing && (attempt.clock.is_none() || !wanted.conflicts_with(&attempt.keys)) {
             attempt.until = now + LOCK_LEASE;
@@ -157,7 +158,7 @@ fn commit(replica: &mut Replica, origin: &Origin, attempt: Attempt, cx: &mut Cal
     Execution::of(answer_together(replica, origin, Reply::OK, before, cx))
 }
 
-/// Evicts what the commands of a `Run` will need. To be called while no partition is locked.
+/// Frees the memory that the commands of a `Run` will need. Call this without holding a partition lock.
 fn free_memory_for_call(call: &Call, cx: &mut CallContext<'_>) {
     let Some(commands) = call.commands() else { return };
     for step in commands.steps.iter().filter(|step| step.access() == Access::Write) {
@@ -167,6 +168,7 @@ fn free_memory_for_call(call: &Call, cx: &mut CallContext<'_>) {
     }
 }
 
+/// Puts an attempt back into the lock table, so that it keeps its locks.
 fn keep(replica: &mut Replica, id: AttemptId, attempt: Attempt) {
     if let Some(locks) = replica.locks_mut() {
         locks.insert(id, attempt);

@@ -89,6 +89,7 @@ impl Delayed {
         due.into_values()
     }
 
+    /// Makes the next tick retry all requests for the last time, and disables waiting permanently.
     pub(crate) fn unblock_fetches(&self) {
         self.is_unblocked.store(true, Ordering::Relaxed);
     }
@@ -106,6 +107,7 @@ impl Delayed {
             && !self.is_unblocked.load(Ordering::Relaxed)
     }
 
+    /// Schedules the request's next attempt, with exponential backoff up to its deadline.
     pub(super) fn try_later(&self, mut request: Envelope, now: Millis) {
         let FetchDeadline { until, pause } = &mut request.fetch_deadline;
         let at = (now + Duration::from_millis(u64::from(*pause))).min(*until);

@@ -32,11 +32,11 @@ use crate::{call::CallContext, origin::Origin, replica::Replica};
 /// A command whose changes are applied, but possibly not replicated yet.
 pub(super) struct Executed {
     pub(super) reply: Reply,
-    /// Sequence of its last change, if it made any.
+    /// The sequence of the command's last change, if it made any.
     pub(super) last_change: Option<u64>,
-    /// Number of changes that it made.
+    /// The number of changes that the command made.
     changes: usize,
-    /// Bytes of the values that it stored.
+    /// Bytes of the values that the command stored.
     pub(super) written: usize,
 }
 
@@ -54,7 +54,7 @@ pub(super) struct CommandRunner<'a> {
 }
 
 impl CommandRunner<'_> {
-    /// Executes a command if this member is its primary and may answer.
+    /// Executes a command if this member is the partition's primary and may serve it.
     pub(super) fn execute(
         self,
         routed: RoutedCommand<'_>,

@@ -1,8 +1,8 @@
 //! Executes a batch of forwarded commands on their primary (rule F4, batches).
 //!
 //! Commands run as a local pipeline does: their arguments stay in the message, their keys are prefetched in groups, and
-//! values are written straight from the store. A command that can't run at once becomes a single [`Forward`], and so do
-//! all later commands of the batch.
+//! values are written straight from the store. A command that can't run immediately becomes a single [`Forward`], and
+//! so do all later commands of the batch.
 
 use mizuya_store::{
     commands::{Access, command_table, copy_args, request::Request},
@@ -93,7 +93,7 @@ impl<'a> BatchRun<'a> {
         }
     }
 
-    /// Returns false if the command was not executed.
+    /// Executes a command of the batch. Returns false if it was not executed, and must be unbatched.
     #[inline]
     pub(super) fn execute(&mut self, id: u64, received: &Received<'_>) -> bool {
         let BatchedCommand { partition, request, ref args } = received.batched;
@@ -147,7 +147,8 @@ impl<'a> BatchRun<'a> {
         true
     }
 
-    /// Copies the arguments, because the forward may wait for long and must not keep the whole frame in memory.
+    /// Converts a batched command into a single forward. Copies the arguments, because the forward may wait for a long
+    /// time and must not keep the whole frame in memory.
     pub(super) fn unbatch(&self, id: u64, received: &Received<'_>) -> Forward {
         let BatchedCommand { partition, request, ref args } = received.batched;
         let ForwardBatch { epoch, database, reply_credit, connection, no_touch, .. } = *self.batch;

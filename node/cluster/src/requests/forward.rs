@@ -37,11 +37,11 @@ pub(super) struct Owner {
     pub(super) primary: MemberName,
     /// The partition's epoch.
     pub(super) since: PartitionEpoch,
-    /// Counter of the topology that says so.
+    /// Counter of the topology that names this primary.
     pub(super) epoch: u64,
 }
 
-/// Sends requests to other members, and records what keeps later requests in order.
+/// Sends requests to other members, and tracks them so that later requests stay in order.
 pub(super) struct Forwarder<'a> {
     pub(super) forwards: &'a Mutex<Forwards>,
     pub(super) queues: &'a Queues,
@@ -50,7 +50,8 @@ pub(super) struct Forwarder<'a> {
 }
 
 impl Forwarder<'_> {
-    /// Forwards a request. Gives it back if it can't be sent now, or if there is no return stream for the reply.
+    /// Forwards a request, or rejects it if it has too many hops or too many forwards are in flight. Returns it as
+    /// `Err` if it can't be sent now, or if there is no return stream for the reply.
     #[expect(clippy::result_large_err, reason = "the request is given back, which a box would make slower")]
     pub(super) fn forward(&self, mut queued: Queued, owner: Owner, cx: &mut CallContext<'_>) -> Result<(), Queued> {
         let Owner { primary, since, epoch } = owner;
@@ -71,7 +72,7 @@ impl Forwarder<'_> {
         }
         let Some((via, outbox)) = self.next_hop(&queued.request, &primary, hops, cx) else {
             drop(forwards);
-            // The sender may reach the primary itself. Otherwise it learns that this member can't either.
+            // Return the request, because its sender may be able to reach the primary directly, and this member can't.
             if hops == MAX_HOPS && !cx.shared.outboxes.outbox(&primary).is_connected() {
                 self.not_executed(queued.request, epoch, cx);
                 return Ok(());

@@ -67,6 +67,7 @@ impl OutcomeHandler<'_> {
         partition
     }
 
+    /// Handles the notice that the peer buffers a long reply of this many bytes, which the server then fetches.
     pub(super) fn receive_buffered(&self, id: u64, bytes: u64, cx: &mut CallContext<'_>) -> Option<Partition> {
         let mut forwards = self.forwards.lock();
         let Open { request, via, since, read, .. } = forwards.remove(id)?;
@@ -82,6 +83,7 @@ impl OutcomeHandler<'_> {
         partition
     }
 
+    /// Requeues a request that the peer did not execute. It is retried once this member's topology has reached `epoch`.
     pub(super) fn queue_again(&self, id: u64, epoch: u64, cx: &mut CallContext<'_>) -> Option<Partition> {
         let Open { request, may_wait_until, .. } = self.forwards.lock().remove(id)?;
         let partition = request.keeps_order().then_some(request.partition);
@@ -123,7 +125,7 @@ impl OutcomeHandler<'_> {
                 let deadline = cx.clock + MAX_QUEUE_WAIT;
                 self.queues.enqueue(Queued { request, deadline, epoch: 0 }, cx);
             } else {
-                // Nothing of an attempt is written before its commit.
+                // An attempt writes nothing before its commit, so its earlier steps have certainly had no effect.
                 let is_private = request.call().is_some() && request.access() == Access::Read;
                 cx.reply(request.origin, if is_private { stream_broke } else { outcome_unknown }(request.partition));
             }

@@ -35,20 +35,21 @@ pub(super) struct Forwards {
     batches: BTreeMap<u64, OpenBatch>,
     /// Unanswered commands in `batches`.
     batched: usize,
-    /// Replies that other members hold for this one.
+    /// Long replies that other members buffer for this member.
     pub(super) remote: RemoteReplies,
     pub(super) later_writes: LaterWrites,
     pub(super) credits: ReplyCredits,
 }
 
+/// A single forward that is in flight.
 pub(super) struct Open {
     pub(super) request: Envelope,
-    /// The primary, or a third member.
+    /// The member that the request was sent to: the primary, or a relay.
     pub(super) via: MemberName,
-    /// The partition's epoch when it was sent.
+    /// The partition's epoch when the request was sent.
     pub(super) since: PartitionEpoch,
     pub(super) deadline: Millis,
-    /// How long the request may wait here if a relay returns it.
+    /// The request's queue deadline if a relay returns it.
     pub(super) may_wait_until: Millis,
     /// Set for a read whose reply may enter the near cache.
     pub(super) read: Option<ForwardedRead>,
@@ -87,7 +88,7 @@ pub(super) struct OpenBatch {
     pub(super) first_number: Option<u64>,
     pub(super) sent: Millis,
     pub(super) deadline: Millis,
-    /// Bytes that are reserved for each reply that can be taken in pieces.
+    /// Bytes that are reserved for each reply that can be fetched in pieces.
     pub(super) reply_credit: u32,
     /// Commands that are still in the batch.
     pub(super) unanswered: usize,
@@ -115,7 +116,7 @@ impl Commands {
 }
 
 impl OpenBatch {
-    /// Describes a command for the near cache, if that is on.
+    /// Returns a command's metadata for the near cache, or `None` if the near cache is off.
     pub(super) fn for_near_cache(&self, index: usize) -> Option<ForwardedRead> {
         let number = self.first_number? + index as u64;
         Some(ForwardedRead { number, at: self.sent, epoch: self.commands.entries[index].since })
@@ -129,7 +130,8 @@ impl OpenBatch {
         }
     }
 
-    /// Returns false if the command has left before, or if the batch has no such command.
+    /// Marks a command as no longer batched. Returns false if it was already removed, or if the batch has no such
+    /// command.
     fn remove_from_batch(&mut self, index: usize) -> bool {
         let Some(entry) = self.commands.entries.get_mut(index).filter(|entry| !entry.has_left_batch) else {
             return false;
@@ -148,14 +150,15 @@ impl OpenBatch {
             request: self.commands.envelope(index),
             via: self.commands.primary.clone(),
             deadline: self.deadline,
-            // Only a relayed request needs it.
+            // Unused, because a batch is never relayed.
             may_wait_until: self.deadline,
         })
     }
 }
 
 impl Forwards {
-    /// Ids of different generations must differ: an answer to a former one may still be on its way.
+    /// Starts the ids at `generation`, because replies to an earlier generation may still be in flight and must match
+    /// no id.
     pub(super) fn new(generation: u64, total_credit: u64) -> Self {
         Self {
             id_base: generation,
@@ -169,6 +172,7 @@ impl Forwards {
         }
     }
 
+    /// Returns the id for the next forward without reserving it. The caller updates `last_id` once the forward is sent.
     pub(super) fn next_id(&self) -> u64 {
         let id = self.last_id.wrapping_add(1);
         mutant!("numbers_of_forwards_are_reused", id, id % 4)
@@ -184,7 +188,7 @@ impl Forwards {
         self.open.len() + self.batched
     }
 
-    /// Includes the commands whose replies other members hold.
+    /// Returns the number of unanswered commands, plus those whose replies other members buffer.
     pub(super) fn count(&self) -> usize {
         self.unanswered() + self.remote.len()
     }
@@ -245,7 +249,7 @@ impl Forwards {
         }
     }
 
-    /// Unbatches the unanswered commands that were sent to this member.
+    /// Unbatches the unanswered commands that were sent to `peer`.
     pub(super) fn unbatch_sent_to(&mut self, peer: &MemberName) {
         let batches: Vec<_> = self.batches.extract_if(.., |_, batch| batch.commands.primary == *peer).collect();
         for (first_id, batch) in batches {

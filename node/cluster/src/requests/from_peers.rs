@@ -116,7 +116,7 @@ impl Requests {
             Forwarded::Reply { bytes, near_cache_ms } => self.outcomes().receive_reply(id, &bytes, near_cache_ms, cx),
             Forwarded::NotExecuted(epoch) => self.outcomes().queue_again(id, epoch, cx),
         };
-        // Last, so that no later request overtakes one that was queued again.
+        // End the forward last, so that no later request overtakes one that was requeued.
         if let Some(partition) = answered {
             self.forward_ended(partition, cx);
         }
@@ -124,7 +124,7 @@ impl Requests {
 
     /// Passes short replies on to their clients.
     pub(crate) fn receive_replies(&self, replies: &ReplyBatch, cx: &mut CallContext<'_>) {
-        // Replies are decoded later, because every thread needs this lock.
+        // Decode the replies after the forward table is unlocked, because every thread needs that lock.
         let mut batched: SmallVec<[Option<(RequestId, Partition)>; 32]> = SmallVec::new();
         self.outcomes().remove_batched(replies, |found| batched.push(found));
         cx.effects.replies.reserve(batched.len());
@@ -143,7 +143,7 @@ impl Requests {
         }
     }
 
-    /// Serves the requests that have waited for the partition's last forward.
+    /// Records the end of a forward. If it was the partition's last, serves the requests that have waited for it.
     fn forward_ended(&self, partition: Partition, cx: &mut CallContext<'_>) {
         if self.queues.forward_ended(partition) && !self.queues.is_empty(partition) {
             self.serve_queue(partition, cx);

@@ -16,7 +16,7 @@ const MAX_WRITES: usize = 16_384;
 #[derive(Default)]
 pub(super) struct LaterWrites {
     last: HashMap<(Sender, Partition), u64>,
-    /// The newest write that was forgotten too early.
+    /// The forward id at which the table last overflowed. No forward up to this id is retried.
     forgotten: u64,
 }
 

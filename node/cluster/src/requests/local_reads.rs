@@ -1,5 +1,5 @@
-//! The fast paths of `GET` and `MGET`. Most commands only read a value, which takes one step on the primary where no
-//! rule and no quorum is in the way.
+//! The fast paths of `GET` and `MGET`. Most commands only read a value, which takes a single lookup on the primary
+//! unless a rule or a read quorum applies.
 
 use mizuya_store::{
     clock::Millis,

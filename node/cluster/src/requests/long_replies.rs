@@ -1,11 +1,12 @@
 //! Replies of other members that are longer than their reply credit (rule M1, long replies).
 //!
 //! A member that forwards a command reserves memory for the reply and sends the amount as *reply credit*. If the reply
-//! is longer, the primary holds it and only tells its length. The server then fetches it piece by piece, as fast as its
-//! client reads. So a client that asks for much and reads little costs no memory, and holds up nobody else.
+//! is longer, the primary buffers it and sends only its length. The server then fetches it piece by piece, as fast as
+//! its client reads. So a client that requests large values and reads slowly costs its own member no memory, and blocks
+//! no other client.
 //!
-//! A primary that is short of memory drops what it holds and sends an error instead, except where a client has a part
-//! already.
+//! A primary under memory pressure drops its buffered replies and sends an error instead, except for replies that a
+//! client has partly received.
 //!
 //! ```text
 //! client ── GET ──▶ member ── Forward, credit 16 KiB ▶ primary   executes, and buffers 1 MiB
@@ -69,7 +70,7 @@ impl ReplyCredits {
     }
 }
 
-/// A reply to a client's request that another member holds.
+/// A long reply that another member buffers for a client of this member.
 pub(super) struct RemoteReply {
     pub(super) request: Envelope,
     pub(super) request_id: RequestId,
@@ -78,7 +79,7 @@ pub(super) struct RemoteReply {
     pub(super) since: PartitionEpoch,
     /// Bytes that have not arrived.
     pub(super) rest: u64,
-    /// The client may have received a part of it.
+    /// The client may have received a part of the reply.
     pub(super) is_begun: bool,
 }
 

@@ -108,7 +108,7 @@ pub(crate) struct Requests {
     next: AtomicU64,
 }
 
-/// A request for one partition, with where it comes from.
+/// A request for one partition, with its origin and routing state.
 struct Envelope {
     origin: Origin,
     partition: Partition,
@@ -118,7 +118,7 @@ struct Envelope {
     body: Request,
     /// The client's node can fetch a long reply in pieces (rule M1, long replies).
     accepts_long_reply: bool,
-    /// Its place among all requests that came to this member.
+    /// The request's sequence number, in the order of arrival at this member.
     order: u64,
     /// The request was sent to a relay (rule F3, relays).
     relayed: bool,
@@ -173,14 +173,16 @@ impl Envelope {
 pub struct RoutedCommand<'a> {
     /// The table's entry, found once when the command was read.
     pub command: &'static Command,
-    /// Partition of its key.
+    /// The partition of the command's key.
     pub partition: Partition,
     pub database: Database,
-    /// Its name and arguments.
+    /// The command's name and arguments.
     pub args: &'a Args<'a>,
-    /// Where its key is, if that is known: see [`RequestsApi::lookup_hint`](crate::api::RequestsApi::lookup_hint).
+    /// The key's position in the hash table, if known: see
+    /// [`RequestsApi::lookup_hint`](crate::api::RequestsApi::lookup_hint).
     pub hint: Option<LookupHint>,
-    /// The connection has no other request in flight for this partition, so the near cache may answer.
+    /// The near cache may answer. Set this only for database 0, and only if the connection has no other request in
+    /// flight for this partition.
     pub may_use_near_cache: bool,
 }
 
@@ -203,12 +205,12 @@ impl Execution {
     }
 }
 
-/// How much of a list of values is written.
+/// Which part of an array reply is written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ListPart {
-    /// Its length, and then all of its items.
+    /// The array header, and then all items.
     Whole,
-    /// Further items of a list that has begun.
+    /// Only items, for an array whose header is already written.
     Items,
 }
 
@@ -267,7 +269,7 @@ impl Requests {
         }
     }
 
-    /// Requests that wait for a reply of another member, or for their turn.
+    /// Returns the number of forwarded and queued requests.
     pub(crate) fn count(&self) -> usize {
         self.forwards.lock().count() + self.queues.count()
     }
@@ -407,7 +409,7 @@ impl Requests {
         local_reads::try_local_mget(&self.queues, batch, keys, part, writer, shared)
     }
 
-    /// Runs `EVAL` or a relative if this member is the primary of its keys, and the script has never needed another
+    /// Runs `EVAL` or a variant if this member is the primary of its keys, and the script has never needed another
     /// partition.
     pub(crate) fn try_local_script(
         &self,

@@ -13,11 +13,11 @@
 //! - A cached value belongs to one epoch of its partition. A read quorum above 1 disables the near cache.
 //!
 //! The primary briefly remembers which member caches which key, and sends at most one invalidation per TTL. That makes
-//! changes of rarely written keys visible at once, but correctness doesn't depend on it.
+//! changes of rarely written keys visible immediately, but correctness doesn't depend on it.
 //!
-//! Keys are watched in small sets, each key with its reads of the last two windows; the coldest key of a set is
-//! replaced. A cache library would read a clock of its own; here time is an argument, so that the simulation can drive
-//! it.
+//! The cache is set-associative. Each tracked key counts its reads in the last two windows, and the coldest key of a
+//! set is replaced. A cache library would read its own clock; here time is an argument, so that the simulation can
+//! drive it.
 
 #[cfg(test)]
 mod tests;
@@ -47,11 +47,11 @@ use crate::{
     topology::Routing,
 };
 
-/// Sets of watched keys.
+/// The number of sets of tracked keys.
 const SETS: usize = 128;
-/// Keys that one set watches.
+/// The number of keys that one set tracks.
 const WAYS: usize = 8;
-/// Milliseconds in which reads are counted together. No cached value lives longer.
+/// The window for counting reads, in milliseconds. No cached value lives longer.
 const WINDOW: u64 = 100;
 /// Longer values are not cached.
 const MAX_VALUE: usize = 64 << 10;
@@ -73,7 +73,7 @@ pub(super) enum NearCacheLookup {
 
 /// A `GET` that was forwarded.
 pub(crate) struct ForwardedRead {
-    /// Its place among all forwards of this member.
+    /// The read's sequence number among all forwards of this member.
     pub(super) number: u64,
     pub(super) at: Millis,
     pub(super) epoch: PartitionEpoch,
@@ -90,18 +90,18 @@ pub(crate) struct NearCache {
 #[derive(Default)]
 struct Set {
     keys: Vec<Watched>,
-    /// Highest number of a forward for keys that are not watched.
+    /// The highest forward number of any key that belongs to this set and is not tracked.
     last: u64,
 }
 
-/// A key, by its hash: keys with the same hash invalidate each other.
+/// A tracked key, identified by its hash. Keys with the same hash invalidate each other.
 struct Watched {
     hash: u64,
     window: u64,
     reads: u32,
     /// Reads in the previous window.
     before: u32,
-    /// Highest number that was forwarded or answered.
+    /// The highest number of a forward that has invalidated this key, or whose reply has arrived.
     last: u64,
     cached: Option<CachedValue>,
 }
@@ -121,6 +121,7 @@ impl CachedValue {
 }
 
 impl Watched {
+    /// Returns the key's reads in `window` and the window before it.
     fn heat(&self, window: u64) -> u32 {
         match window.saturating_sub(self.window) {
             0 => self.reads.saturating_add(self.before),
@@ -144,7 +145,8 @@ impl Set {
         self.keys.iter_mut().find(|watched| watched.hash == hash)
     }
 
-    /// Watches a key from now on, in place of the coldest one.
+    /// Starts tracking a key, replacing the coldest key if the set is full. Also returns the replaced key's cached
+    /// value.
     fn watch(&mut self, hash: u64, window: u64) -> (&mut Watched, Option<CachedValue>) {
         if let Some(at) = self.keys.iter().position(|watched| watched.hash == hash) {
             return (&mut self.keys[at], None);
@@ -223,7 +225,8 @@ impl NearCache {
         if watched.heat(window) >= self.config.hot_reads { NearCacheLookup::Hot } else { NearCacheLookup::Cold }
     }
 
-    /// Records a forwarded request. Unless it is a `GET`, its keys are invalidated.
+    /// Records a forwarded request. For a `GET`, returns the metadata that its reply needs. Any other request
+    /// invalidates its keys.
     pub(super) fn forwarded(
         &self,
         request: &Envelope,
@@ -294,7 +297,7 @@ impl NearCache {
     pub(super) fn answered(&self, key: &[u8], sent: &ForwardedRead, allowed: Option<(&Bytes, u64)>) {
         let cached = allowed.filter(|(value, _)| value.len() <= MAX_VALUE).map(|(value, millis)| CachedValue {
             key: Bytes::copy_from_slice(key),
-            // A copy, so that it doesn't keep the whole frame that it came in.
+            // Copy the value, so that it doesn't keep the whole received frame alive.
             value: Bytes::copy_from_slice(value),
             epoch: sent.epoch,
             number: sent.number,
@@ -326,6 +329,7 @@ impl NearCache {
         }
     }
 
+    /// Drops a value that was removed from the cache, and releases its accounted bytes.
     fn freed(&self, cached: Option<CachedValue>) {
         if let Some(cached) = cached {
             self.bytes.fetch_sub(cached.bytes(), Ordering::Relaxed);
@@ -348,7 +352,7 @@ impl NearCache {
 /// The primary's side.
 impl NearCache {
     /// Returns the milliseconds for which the requesting member may cache the value, possibly 0, and records the grant.
-    /// To be called before the partition changes.
+    /// Call this before the partition changes.
     pub(super) fn allow(
         &self,
         replica: &mut Replica,

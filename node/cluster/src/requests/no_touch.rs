@@ -1,5 +1,5 @@
-//! `CLIENT NO-TOUCH`: connections whose reads don't count as uses, so that a tool which reads all keys doesn't decide
-//! what is evicted.
+//! `CLIENT NO-TOUCH`: connections whose reads don't count as accesses, so that a tool which reads all keys doesn't
+//! distort the eviction order.
 
 use std::{
     collections::BTreeSet,

@@ -20,10 +20,10 @@ use crate::{
 const MESSAGE_WORK: usize = 1000;
 /// Estimated nanoseconds per delivery to one subscriber.
 const SUBSCRIBER_WORK: usize = 100;
-/// A publisher may be ahead of the delivery by about so many nanoseconds of work (rule P4, limits of pub/sub).
+/// A publisher may be ahead of the delivery by about this many nanoseconds of work (rule P4, limits of pub/sub).
 const PACED_WORK: usize = 20_000_000;
 
-/// A message that waits in its partition.
+/// The result of queuing a message in its partition.
 pub(super) struct Published {
     /// The number of subscribers.
     pub(super) reply: Reply,

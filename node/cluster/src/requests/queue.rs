@@ -97,7 +97,7 @@ struct Queue {
 enum OpenForwards {
     #[default]
     None,
-    /// At its primary.
+    /// The forwards went directly to this primary.
     To(MemberName),
     /// One forward is at a relay (rule F3, relays).
     Relay,
@@ -116,7 +116,7 @@ impl Lanes {
         self.from_peers.len() + self.from_clients.len() + self.for_locks.requests.len()
     }
 
-    /// In the order in which they are served, after those that wait for locks.
+    /// Returns the two ordinary lanes in serving order. Requests that wait for locks are served before both.
     fn in_order(&mut self) -> [&mut VecDeque<Queued>; 2] {
         [&mut self.from_peers, &mut self.from_clients]
     }
@@ -127,12 +127,12 @@ impl Lanes {
         if queued.request.keeps_order() { self.insert(queued) } else { cx.reply(queued.request.origin, NOT_NOW) }
     }
 
-    /// Whether nothing is served before this request.
+    /// Whether no request in the two ordinary lanes would be served before this one.
     pub(super) fn is_next(&self, queued: &Queued) -> bool {
         self.from_peers.is_empty() && (self.from_clients.is_empty() || is_from_peer(queued))
     }
 
-    /// Inserts a request by its order, so that one which another member has returned regains its place.
+    /// Inserts a request by its order, so that a request which another member has returned regains its position.
     fn insert(&mut self, queued: Queued) {
         let lane = if is_from_peer(&queued) { &mut self.from_peers } else { &mut self.from_clients };
         let place = lane.partition_point(|other| other.request.order <= queued.request.order);
@@ -169,7 +169,7 @@ impl Queues {
         self.by_partition[partition.index()].length.load(Ordering::Acquire) == 0
     }
 
-    /// Whether forwards of this partition are without an answer.
+    /// Whether any forward of this partition is in flight.
     pub(super) fn has_forwards(&self, partition: Partition) -> bool {
         self.by_partition[partition.index()].forwards.load(Ordering::Acquire) > 0
     }
@@ -188,13 +188,14 @@ impl Queues {
         }
     }
 
-    /// Whether a request can be sent directly to `primary` without overtaking another. The forwards must be locked.
+    /// Whether a request can be sent directly to `primary` without overtaking another. The caller must hold the forward
+    /// table's lock.
     pub(super) fn is_clear_for(&self, partition: Partition, primary: &MemberName) -> bool {
-        // In this order: a returned request is queued before its forward ends.
+        // Check the queue last, because a returned request is queued before its forward ends.
         (!self.has_forwards(partition) || self.forwards_go_to(partition, primary)) && self.is_empty(partition)
     }
 
-    /// Counts a forward to `primary`, or to a relay for `None`. The forwards must be locked.
+    /// Counts a forward to `primary`, or to a relay for `None`. The caller must hold the forward table's lock.
     pub(super) fn forwarded(&self, partition: Partition, primary: Option<&MemberName>) {
         let queue = &self.by_partition[partition.index()];
         let mut open = queue.open_forwards.lock();
@@ -244,6 +245,8 @@ impl Queues {
         self.total.load(Ordering::Relaxed) >= MAX_QUEUED
     }
 
+    /// Queues a request, or rejects it with `OVERLOADED` if the queues are full. Calls other than `Release` are
+    /// declined.
     pub(super) fn enqueue(&self, queued: Queued, cx: &mut CallContext<'_>) {
         if self.is_full() {
             return cx.reply(queued.request.origin, overloaded());

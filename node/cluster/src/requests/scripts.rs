@@ -97,7 +97,7 @@ impl Invocation<'_> {
     }
 }
 
-/// Runs `EVAL` or a relative from the client's buffer, unless the script has ever needed another partition.
+/// Runs `EVAL` or a variant from the client's buffer, unless the script has ever needed another partition.
 pub(super) fn run_local_script(
     runner: CommandRunner<'_>,
     batch: &mut BatchContext,

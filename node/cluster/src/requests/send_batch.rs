@@ -22,9 +22,9 @@ use crate::{
     topology::Routing,
 };
 
-/// Maximum number of commands in a batch. The forwards stay locked while they are registered.
+/// Maximum number of commands in a batch. The forward table stays locked while they are registered.
 const MAX_COMMANDS: usize = 256;
-/// The initial capacity: the share of one node in a typical pipeline.
+/// The initial capacity of a batch: one node's share of a typical pipeline.
 const TYPICAL_COMMANDS: usize = 6;
 
 /// The commands that are collected and not sent yet.
@@ -115,7 +115,7 @@ impl UnsentBatch {
         self.entries.len()
     }
 
-    /// Sends the batch. Gives its commands back if any of them can't go directly to the primary now.
+    /// Sends the batch. Returns its commands as `Err` if any of them can't go directly to the primary now.
     pub(super) fn send(
         self,
         first_order: u64,

@@ -26,16 +26,17 @@ use crate::{
 /// heartbeats.
 const MAX_WORK_PER_CALL: usize = 20_000_000;
 
-/// Why a request comes back from [`Requests::serve`].
+/// Why [`Requests::serve`] has returned a request unserved.
 enum NotServed {
     /// No request of its partition can be served now.
     Later(Queued),
-    /// The request waits for these keys, or with an empty set behind an earlier request of its connection.
+    /// The request waits for locks on these keys. With an empty set, it waits behind an earlier request of its
+    /// connection.
     Locked(Queued, KeySet),
 }
 
 impl Requests {
-    /// Serves a request after those that wait for its partition.
+    /// Serves a request, or queues it if it can't be served now or earlier requests are queued for its partition.
     pub(super) fn serve_in_order(&self, queued: Queued, cx: &mut CallContext<'_>) {
         if !self.queues.is_empty(queued.request.partition) || !queued.request.keeps_order() {
             return self.serve_behind_queue(queued, cx);
@@ -58,7 +59,7 @@ impl Requests {
             if let Some(lock) = last_call.and_then(|call| lanes.for_locks.remove(call.attempt)) {
                 cx.reply(lock.request.origin, Reply::Declined(Declined::Aborted));
             }
-            // The requests before it may have been served meanwhile.
+            // The earlier requests may have been served meanwhile.
             let is_next = lanes.is_next(&queued) || !queued.request.keeps_order();
             let result = if is_next { self.serve(queued, &lanes.for_locks, cx) } else { Err(NotServed::Later(queued)) };
             match result {
@@ -125,7 +126,8 @@ impl Requests {
     fn serve_waiters(&self, lanes: &mut Lanes, cx: &mut CallContext<'_>) {
         let mut former = std::mem::take(&mut lanes.for_locks).into_requests();
         for (queued, keys) in former.by_ref() {
-            // A script would run up to its locked key once more. A `Lock` has to learn of a handover.
+            // Check the locks first, or a script would run again only to stop at the same key. A `Lock` is always
+            // retried, so that it notices a handover.
             let is_locked = || cx.shared.partitions.lock(queued.request.partition).is_locked(&keys, cx.now());
             let result =
                 if keys.conflicts_with(lanes.for_locks.keys()) || queued.request.call().is_none() && is_locked() {
@@ -167,7 +169,7 @@ impl Requests {
         }
     }
 
-    /// A copy has confirmed changes, so the log may have capacity for the next write.
+    /// Retries a partition's queued requests after a replica has confirmed changes, which may have freed log capacity.
     pub(crate) fn on_log_capacity(&self, partition: Partition, cx: &mut CallContext<'_>) {
         if !self.queues.is_empty(partition) {
             self.serve_queue(partition, cx);

@@ -49,7 +49,7 @@ pub(super) fn execute_together(runner: CommandRunner<'_>, queued: &Queued, cx: &
     })
 }
 
-/// Returns a transaction's reply. After an error the caller undoes its changes.
+/// Executes a transaction's steps, and returns its reply. After an `Err` the caller undoes the changes.
 pub(super) fn execute_steps(
     replica: &mut Replica,
     runner: CommandRunner<'_>,

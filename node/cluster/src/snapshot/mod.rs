@@ -74,6 +74,7 @@ pub enum Section {
     },
 }
 
+/// Appends the magic bytes and the format number, which precede the first section.
 pub fn write_start(out: &mut BytesMut) {
     out.put_slice(MAGIC);
     out.put_u16_le(FORMAT);

@@ -36,7 +36,7 @@ fn put(key: &[u8], value: &[u8], expires: Option<Millis>, sequence: u64) -> Reco
     Record { version: version(sequence), op }
 }
 
-/// A whole file of these partitions' entries, in pieces of three.
+/// Builds the sections of a whole file with these partitions' entries, three entries per section.
 fn sections(partitions: &[Vec<Record>]) -> Vec<Section> {
     let mut sections = vec![Section::Header(header())];
     for (number, records) in partitions.iter().enumerate() {

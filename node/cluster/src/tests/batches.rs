@@ -10,7 +10,7 @@ use crate::{
 };
 
 impl Net {
-    /// The first node reads these commands at once. Their requests are numbered from 0.
+    /// Submits these commands to the first node as one socket read. Their requests are numbered from 0.
     fn submit_together(&self, commands: &[(Partition, &str)], effects: &mut Effects) {
         let node = &self.nodes[0].0;
         let mut batch = node.requests().begin_batch(self.clock, 1);
@@ -30,7 +30,7 @@ impl Net {
         node.requests().send_forwards(&mut batch, effects);
     }
 
-    /// Takes the messages of the first node for another one, and returns the number of commands in each.
+    /// Takes the first node's messages for the node `to`, and returns the number of commands in each.
     fn commands_by_message(&self, to: usize) -> Vec<usize> {
         let count = |message| match message {
             Message::ForwardBatch(batch) => {
@@ -43,7 +43,7 @@ impl Net {
         take_all(&self.nodes[0].0, &self.nodes[to].1, 1 << 20, self.clock).into_iter().filter_map(count).collect()
     }
 
-    /// Carries all messages, and returns the replies in the order of their requests.
+    /// Delivers all messages, and returns the replies in the order of their requests.
     fn replies_in_order(&self, mut effects: Effects) -> Vec<Reply> {
         while self.carry(&mut effects) > 0 {}
         effects.replies.sort_by_key(|(request_id, _)| request_id.request);

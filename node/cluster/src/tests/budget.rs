@@ -63,7 +63,7 @@ fn a_copy_whose_budget_was_cut_has_its_primary_make_room() {
     fill(&mut net, partition, 300);
     let budget = 100 * VALUE as u64;
     net.nodes[1].0.memory().set_budget(budget);
-    // Every confirmation asks for room.
+    // Every confirmation asks the primary to evict.
     for _ in 0..10 {
         fill(&mut net, partition, 1);
         net.step();
@@ -72,7 +72,7 @@ fn a_copy_whose_budget_was_cut_has_its_primary_make_room() {
     assert!(net.nodes[0].0.memory().bytes() > 0);
 }
 
-/// No further write comes that would make the copy ask again.
+/// No further write follows that would make the replica repeat its eviction request.
 #[test]
 fn a_copy_gets_its_room_also_if_another_one_was_behind_when_it_asked() {
     let live = LiveSettings { member_quorum: MemberQuorum::Fixed(1), factor: 3, ..LiveSettings::default() };
@@ -81,7 +81,7 @@ fn a_copy_gets_its_room_also_if_another_one_was_behind_when_it_asked() {
     fill(&mut net, partition, 300);
     let budget = net.nodes[1].0.memory().bytes() - (32 << 10);
     net.nodes[1].0.memory().set_budget(budget);
-    // The third node hears nothing for a moment.
+    // The third node is cut off briefly.
     net.cut.extend([(0, 2), (2, 0)]);
     for request in 0..300 {
         let request_id = RequestId { connection: 1, request, part: 0 };
@@ -97,7 +97,7 @@ fn a_copy_gets_its_room_also_if_another_one_was_behind_when_it_asked() {
     assert!(net.nodes[1].0.memory().bytes() <= budget, "{} of {budget}", net.nodes[1].0.memory().bytes());
 }
 
-/// A removal takes more memory than a small entry, on both sides, until the copy has confirmed it.
+/// A removal takes more memory than a small entry, on both sides, until the replica has confirmed it.
 #[test]
 fn entries_are_evicted_only_as_fast_as_copies_confirm_it() {
     const ENTRIES: usize = 15_000;
@@ -127,7 +127,7 @@ fn the_logs_of_all_partitions_share_a_limit() {
     let value = "v".repeat(50_000);
     let here = |partition: &Partition| net.nodes[0].0.requests().serves(*partition, net.clock.now);
     let served: Vec<Partition> = (0..PARTITIONS).map(Partition).filter(here).collect();
-    // The copies hear nothing, and writes wait for them.
+    // The replicas are cut off, so writes wait for them.
     net.cut.extend([(0, 1), (1, 0)]);
     for (request, partition) in (0..2000).zip(served.iter().cycle()) {
         let args = ["SET", "key", &value].map(|word| Bytes::copy_from_slice(word.as_bytes()));
@@ -151,7 +151,7 @@ fn keys_with_a_limit_make_room_for_each_other_only() {
     let rule = KeyRule { prefix: "noisy:".to_owned(), max_memory: limit, ..KeyRule::default() };
     let rules =
         |rule: &KeyRule| Rules::new(&[MapSettings { rules: vec![rule.clone()], ..MapSettings::default() }], "map");
-    // Each partition has the map's name.
+    // Each partition stores the map's name, which must be part of the baseline.
     (0..PARTITIONS).for_each(|partition| fill(&mut net, Partition(partition), 5));
     let others = net.nodes[0].0.memory().bytes();
     let value = "v".repeat(VALUE);
@@ -202,12 +202,12 @@ fn entries_that_are_to_go_last_go_when_nothing_else_is_left() {
             net.step();
         }
         let bytes = net.nodes[member].0.memory().bytes();
-        // A copy that is over its budget has 64 KiB evicted at a time.
+        // The primary evicts 64 KiB at a time for a replica that is over its budget.
         assert!((budget / 3..=budget + budget / 64 + 2 * VALUE as u64).contains(&bytes), "{member}: {bytes}");
     }
 }
 
-/// One command of many, each with its own random number. Time passes between them.
+/// Sends the `number`th command of a series, with its own random number. Time advances every 100 commands.
 fn send(net: &mut Net, through: usize, number: u64, partition: Partition, args: &[&str]) -> Reply {
     let args: Vec<Bytes> = args.iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
     let request_id = RequestId { connection: 1, request: number, part: 0 };
@@ -268,7 +268,7 @@ fn expired_keys_of_one_hash_tag_are_removed_about_as_fast_as_others() {
     assert_eq!(bytes(&net, Partition(3)), 0);
 }
 
-/// Each of them evicts in all partitions, also in those that the others are writing to.
+/// Each writer evicts from all partitions, including those that the other threads are writing to.
 #[test]
 fn writes_in_a_full_cache_do_not_wait_for_each_other_and_stay_within_the_budget() {
     const THREADS: u64 = 4;

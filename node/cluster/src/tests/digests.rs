@@ -92,7 +92,7 @@ fn a_copy_that_differs_does_not_count_for_a_read() {
     let mut effects = Effects::default();
     assert_eq!(net.nodes[0].0.requests().submit(request_id, partition, &args, net.clock, 1, &mut effects), None);
     while net.carry(&mut effects) > 0 {}
-    // The copy has answered, and said that it is not whole.
+    // The replica has answered, and reported that it has diverged.
     assert_eq!((net.diverged(1), &effects.replies[..]), (1, &[][..]));
     while effects.replies.is_empty() {
         effects = net.step();

@@ -1,4 +1,4 @@
-//! Whatever waits for a peer is sent soon, however much else there is to send.
+//! Everything that is queued for a peer is sent soon, regardless of other traffic to that peer.
 
 use super::*;
 use crate::message::Message;
@@ -34,7 +34,7 @@ fn frames_until_sent(net: &Net, busy: Partition, other: Partition) -> usize {
     panic!("the change is never sent");
 }
 
-/// Partitions of which this node is the primary, and the other one holds the copy.
+/// Returns the partitions whose primary is `node`. The other node has their replicas.
 fn led_by(net: &Net, node: usize) -> Vec<Partition> {
     let held = |partition: &Partition| net.serving(*partition) == [&net.nodes[node].1];
     (0..PARTITIONS).map(Partition).filter(held).collect()

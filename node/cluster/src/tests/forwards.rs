@@ -1,4 +1,4 @@
-//! Commands that cannot go to their primary the direct way (rules F2 and F3, forwarding).
+//! Forwarding when the primary can't be reached directly (rules F2 and F3, forwarding).
 
 use mizuya_store::{
     commands::Database,
@@ -18,7 +18,7 @@ use crate::{
 };
 
 impl Net {
-    /// What is said from one to the other no longer arrives.
+    /// Drops all messages from `from` to `to`, but not in the other direction.
     fn cut_one_way(&mut self, from: usize, to: usize) -> Effects {
         let mut effects = Effects::default();
         self.cut.insert((from, to));
@@ -31,7 +31,7 @@ impl Net {
         self.nodes[from].0.peers().stream_up(&self.nodes[to].1, self.clock, &mut Effects::default());
     }
 
-    /// A client's command through a node, without waiting for its answer.
+    /// Submits a client's command to a node, without waiting for the reply.
     fn submit(&self, through: usize, partition: Partition, request: u64, args: &[&str], effects: &mut Effects) {
         let args: Vec<Bytes> = args.iter().map(|word| Bytes::copy_from_slice(word.as_bytes())).collect();
         let request_id = RequestId { connection: 1, request, part: 0 };
@@ -39,8 +39,8 @@ impl Net {
         effects.replies.extend(reply.map(|reply| (request_id, reply)));
     }
 
-    /// Waits for the answers to `count` commands, the first ones of which are there, and returns all in the order of
-    /// the commands.
+    /// Waits until there are `count` replies, including the given `replies`, and returns them in the order of the
+    /// commands.
     fn answers(&mut self, mut replies: Vec<(RequestId, Reply)>, count: u64, within: Duration) -> Vec<Reply> {
         let limit = self.clock.now + within;
         while replies.len() < count as usize {
@@ -52,7 +52,7 @@ impl Net {
     }
 }
 
-/// Repeatable choices.
+/// A seeded pseudorandom generator.
 struct Chance(u64);
 
 impl Chance {
@@ -141,7 +141,8 @@ fn no_request_overtakes_another_of_its_connection_when_the_way_to_the_primary_ch
                 cut = !cut;
             }
             net.submit(0, partition, request, &["INCR", "key"], &mut effects);
-            // Frames take their time, so that requests are under way on both ways at once.
+            // Delay frames at random, so that requests are in flight on the direct and the relayed path at the same
+            // time.
             for (from, to) in net.pairs() {
                 if random.one_in(3) {
                     net.carry_from(from, to, &mut effects);
@@ -158,7 +159,7 @@ fn no_request_overtakes_another_of_its_connection_when_the_way_to_the_primary_ch
     }
 }
 
-/// What `a` sends to `b`, which can't pass it on at first. `a` has an older topology.
+/// `a` has an older topology, and forwards commands to `b`, which can't relay them at first.
 #[test]
 fn a_command_does_not_overtake_an_earlier_one_that_is_on_its_way_back() {
     let mut net = Net::new(3, MemberQuorum::Auto);
@@ -209,7 +210,7 @@ fn a_primary_that_moves_while_commands_are_on_their_way_is_not_felt() {
             if request == 10 {
                 net.nodes[2].0.admin().begin_leave(Intent::Restart, net.clock);
             }
-            // The new primary's own clients ask while what it had sent to the former one comes back to it.
+            // The new primary's own clients send commands while its earlier forwards return from the former primary.
             net.submit(1, partition, request, &["INCR", "key"], &mut effects);
             net.clock.now = net.clock.now + Duration::from_millis(5);
             for (node, ..) in &net.nodes {

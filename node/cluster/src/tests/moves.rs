@@ -1,4 +1,4 @@
-//! Copies that are built hinder nobody.
+//! Building replicas doesn't delay clients' commands or live replication.
 
 use super::*;
 use crate::{
@@ -6,8 +6,8 @@ use crate::{
     origin::RequestId,
 };
 
-/// A cluster of two whose second member has just restarted and holds nothing, and the bytes of each of the first
-/// one's partitions.
+/// Builds a cluster of two with about `bytes` bytes in each partition. The second member has just restarted, and is
+/// empty.
 fn with_an_empty_copy(bytes: usize) -> Net {
     let mut net = Net::new(2, MemberQuorum::Fixed(1));
     let value = "v".repeat(1000);
@@ -74,7 +74,7 @@ fn a_peer_that_answers_nothing_is_sent_a_bounded_number_of_bytes() {
         loop {
             let mut frame = take_all(&net.nodes[0].0, &b, 1 << 20, net.clock);
             let generation = net.nodes[0].2;
-            // From the first chunk on nothing reaches the new member, so it answers none.
+            // From the first chunk on, no replication message reaches the new member, so it confirms no chunk.
             sent += frame.iter().filter(|message| is_chunk(message)).map(Message::weight).sum::<usize>();
             ticks += usize::from(sent > 0 && frame.is_empty());
             frame.retain(|message| sent == 0 || !matches!(message, Message::Appends(_) | Message::Chunk(Chunk { .. })));
@@ -88,7 +88,7 @@ fn a_peer_that_answers_nothing_is_sent_a_bounded_number_of_bytes() {
         }
         assert!(net.clock.now < Millis(120_000), "chunks are sent");
     }
-    // The window, and the chunk that fills it.
+    // At most the flow-control window is sent, plus the chunk that fills it.
     assert!((64 << 10..(128 << 10) + (64 << 10)).contains(&sent), "{sent}");
 }
 

@@ -198,7 +198,7 @@ fn a_read_through_a_node_finds_nothing_older_than_one_before_it() {
     net.send(0, partition, &["GET", "key"]);
     net.send(0, partition, &["GET", "key"]);
     net.carry_from(0, 2, &mut Effects::default());
-    // Sent before the answer to the other that is cached, executed after the write.
+    // This read is sent before the cached reply to the previous read arrives, and is executed after the write.
     net.send(0, partition, &["GET", "key"]);
     assert!(net.carry_from(2, 0, &mut Effects::default()) > 0);
     assert_eq!(net.near_cache_reply(0, partition), Some(value("old")));
@@ -258,7 +258,7 @@ fn a_value_from_another_epoch_of_its_partition_is_not_used() {
     topology.partitions[partition.index()].epoch.0 += 1;
     node.shared.view.publish(&Arc::new(topology), routing.me);
     assert_eq!(net.near_cache_reply(0, partition), None);
-    // Nor does the answer to a forward of another epoch make one.
+    // The reply to a forward of another epoch isn't cached either.
     node.shared.view.publish(routing.topology.as_ref().expect("a topology"), routing.me);
     net.deliver();
     assert_eq!(net.near_cache_reply(0, partition), None);

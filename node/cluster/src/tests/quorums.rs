@@ -1,5 +1,5 @@
 //! When a write is acknowledged, waits, fails or is refused (rule W2, acknowledged writes; rules Q1 and Q2, reads and
-//! quorums), and where buffers end.
+//! quorums), and the limits of buffers.
 
 use mizuya_store::resp::{Protocol, ReplyWriter};
 
@@ -40,7 +40,7 @@ impl Net {
         }
     }
 
-    /// A command's answer, and after how many milliseconds it came.
+    /// Returns a command's reply, and its latency in milliseconds.
     fn timed(&mut self, through: usize, partition: Partition, args: &[&str]) -> (String, u64) {
         let began = self.clock.now;
         let text = match self.call(through, partition, args) {
@@ -63,7 +63,7 @@ const SET: [&str; 3] = ["SET", "key", "value"];
 #[test]
 fn a_copy_that_cannot_be_reached_delays_a_write_until_a_topology_removes_it_and_does_not_fail_it() {
     let timeout = Environment::Local.timing().replica_timeout.as_millis() as u64;
-    // With three copies and W = 2 the other one is enough; with two and W = 1 the primary alone is.
+    // With three copies and W = 2, the other replica is enough. With two copies and W = 1, the primary alone is enough.
     for (factor, write_quorum) in [(2, 1), (3, 2)] {
         let mut net = Net::with(3, live(factor, write_quorum, 1, MemberQuorum::Auto));
         let partition = net.held_by(0, 1);
@@ -93,7 +93,7 @@ fn a_write_whose_copies_become_too_few_is_not_acknowledged_and_later_ones_are_re
     let (answer, took) = net.timed(0, partition, &SET);
     assert!(answer.starts_with("WRITEQUORUM not executed: "), "{answer}");
     assert!(took <= SOON, "{took} ms");
-    // Reads with R = 1 continue, and so does what changes nothing on W copies.
+    // Reads with R = 1 continue, because they don't need the write quorum.
     assert_eq!(net.call(0, partition, &["GET", "key"]), Reply::Bulk(Bytes::from_static(b"other")));
 }
 
@@ -123,13 +123,13 @@ fn a_read_that_asks_copies_is_not_answered_with_what_a_copy_lacks_that_may_be_pr
     assert_eq!(net.call(0, partition, &get), found(b"value"));
     net.pass(timeout * 2);
     assert_eq!(net.in_sync(0, partition), 2);
-    // It is known to have that.
+    // The unreachable replica is known to have this value.
     assert_eq!(net.call(0, partition, &get), found(b"value"));
     let (answer, _) = net.timed(0, partition, &["SET", "key", "other"]);
     assert!(answer.starts_with("OUTCOMEUNKNOWN "), "{answer}");
     let (answer, _) = net.timed(0, partition, &get);
     assert!(answer.starts_with("READQUORUM "), "{answer}");
-    // Once the silent one has ended nothing but what was read is left.
+    // Once the unreachable replica is down, it can't be promoted, so the new value may be read.
     net.kill(1);
     assert_eq!(net.call(0, partition, &get), found(b"other"));
 }
@@ -166,7 +166,7 @@ fn changes_that_a_copy_does_not_confirm_are_kept_within_a_bound_and_then_writes_
     }
     let kept = net.nodes[0].0.reports().backlog().changes * value.len();
     assert!((1..MAX_LOG_BYTES + 2 * value.len()).contains(&kept), "{kept} bytes");
-    // They are executed once the copy is removed.
+    // The waiting writes are executed once the replica is removed.
     while effects.replies.len() < count {
         assert!(net.clock.now < Millis(60_000), "{:?}", effects.replies.len());
         effects.replies.extend(net.step().replies);
@@ -219,7 +219,7 @@ fn a_value_goes_straight_to_the_client_only_where_this_member_may_answer_alone()
     net.cut(0, 2);
     net.pass(Environment::Local.timing().lease * 2);
     assert_eq!(writer(&net, own), (false, Bytes::new()));
-    // With R > 1 copies are asked first (rule Q1, confirmed reads).
+    // With R > 1, replicas must confirm the read first (rule Q1, confirmed reads).
     let mut net = Net::with(3, live(3, 2, 2, MemberQuorum::Auto));
     let own = net.held_by(0, 1);
     assert_eq!(net.set(0, own), Reply::OK);

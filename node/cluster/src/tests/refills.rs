@@ -18,7 +18,7 @@ fn of_many_readers_that_come_together_one_renews_the_value() {
     for _ in 0..3 {
         net.step();
     }
-    // At the same moment, as after a failover, when all that waited are served.
+    // All readers arrive at the same moment, as after a failover, when all queued commands are served.
     let mut effects = Effects::default();
     let mut replies = Vec::new();
     for reader in 0..10 {
@@ -61,7 +61,7 @@ fn a_reader_can_wait_for_the_value_that_another_one_fills_in() {
     let partition = net.held_by(0, 1);
     let first = words(&net.call(0, partition, &["FETCH", "key"]));
     assert_eq!(first[..2], ["absent", "refresh"]);
-    // Through the primary and through the other one.
+    // One client waits on the primary, and one on the other node.
     for through in [0, 1] {
         assert_eq!(submit(&net, through, 7 + through as u64, partition, "FETCH key WAIT 5000"), None);
     }

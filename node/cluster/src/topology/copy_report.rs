@@ -12,7 +12,7 @@ pub struct CopyId {
     pub epoch: PartitionEpoch,
     /// The member that holds the copy.
     pub member: MemberId,
-    /// Epoch of the topology that added or demoted this copy.
+    /// Counter of the topology that added or demoted this copy.
     pub since: u64,
 }
 

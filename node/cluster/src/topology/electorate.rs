@@ -14,7 +14,7 @@ use crate::membership::member::{Intent, Member, MemberId, MemberName, MemberStat
 pub struct MaxVoters(pub usize);
 
 impl Default for MaxVoters {
-    /// Enough to survive two failures at once. A voter that is down is soon replaced.
+    /// Enough to survive two simultaneous failures. A voter that is down is soon replaced.
     fn default() -> Self {
         Self(5)
     }
@@ -101,7 +101,7 @@ impl Topology {
         self.members.iter_mut().filter(|member| Some(member.id) == loser).for_each(|member| member.has_vote = false);
     }
 
-    /// Transfers all votes at once from exited members to running ones. Only safe once no other quorum can decide
+    /// Transfers all votes in one step from exited members to running ones. Only safe once no other quorum can decide
     /// (rule V2, silent voters).
     pub(crate) fn move_all_votes(&mut self, max_voters: MaxVoters) {
         let elected = electorate(&self.members, max_voters);

@@ -1,4 +1,4 @@
-//! The topology: who is a member, and who holds which partition (rules T1 to T9, the topology).
+//! The topology: the members, and the assignment of partitions to them (rules T1 to T9, the topology).
 //!
 //! One topology is committed at a time. Each is complete and replaces the one before it, like a configuration in Raft;
 //! there is no log. An example with three members and two copies of each partition:
@@ -11,8 +11,8 @@
 //!                                                partition 1: c, a (building) ...
 //! ```
 //!
-//! [`next_topology`] plans, [`placement`] says who should hold what, [`proposer`] and [`voter`] agree, and [`view`] is
-//! what every command reads.
+//! [`next_topology`] plans each topology, [`placement`] computes the target assignment, [`proposer`] and [`voter`]
+//! commit it, and every command reads it from [`view`].
 
 pub mod copy_report;
 pub mod difference;
@@ -92,7 +92,7 @@ impl Copy {
         self.sync_state == SyncState::InSync
     }
 
-    /// Whether it certainly has every acknowledged write.
+    /// Whether the copy certainly has every acknowledged write.
     pub fn has_all(&self) -> bool {
         matches!(self.sync_state, SyncState::InSync | SyncState::Eligible)
     }
@@ -155,14 +155,15 @@ pub struct Topology {
     pub epoch: Epoch,
     /// Decides the hash order of entries on all members (rule T8, fixed settings; rule C2, cursors).
     pub hash_seed: u64,
+    /// The settings that can change while the cluster runs. Unrelated to the method `live`, which lists members.
     pub live: LiveSettings,
     /// Voters that must accept a topology, and renew a lease (rule T3, quorum changes).
     pub quorum: u32,
     /// The ID for the next member that joins.
     pub next_member: u32,
-    /// In the order in which they joined (rule T5, the coordinator).
+    /// The members, in the order in which they joined (rule T5, the coordinator).
     pub members: Vec<Member>,
-    /// By partition number.
+    /// Indexed by partition number.
     pub partitions: Vec<Assignment>,
     /// Set when all members are leaving: no primary executes writes any more. Members that have left stay marked as in
     /// sync, so the final snapshot of any of them has every acknowledged write (rule V6, closed clusters).

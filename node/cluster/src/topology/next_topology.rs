@@ -3,17 +3,17 @@
 //!
 //! [`next_topology`] goes through these steps, each a method of `Next`:
 //!
-//! 1. members that are down, and states that people asked for
-//! 2. joining and leaving: at most one voter in one topology, unless nobody else can decide
-//! 3. a new primary for each partition that lost its own
-//! 4. what primaries report about their copies
+//! 1. members that are down, and requested state changes
+//! 2. joining and leaving: at most one voter per topology, unless no other quorum can decide
+//! 3. a new primary for each partition that lost its primary
+//! 4. primaries' reports about their replicas
 //! 5. votes move to other members
 //! 6. new settings
 //! 7. moves towards the target of [`place`]: build missing copies, hand over primaries, drop surplus copies
 //! 8. eligible copies are rebuilt where enough others are in sync for a write
 //!
-//! Moves are spread over many topologies, so that they disturb no client: a copy is only dropped when its successor is
-//! in sync.
+//! Moves are spread over many topologies, so that they disturb no client: a copy is only dropped when its replacement
+//! is in sync.
 
 use std::{
     cmp::Reverse,
@@ -89,6 +89,7 @@ pub struct CoordinatorInput {
     pub states: BTreeMap<MemberId, MemberState>,
     /// Members that will not return.
     pub forget: BTreeSet<MemberName>,
+    /// The newest settings that were requested, if any.
     pub live: Option<LiveSettings>,
     /// Copies that their primaries report as in sync.
     pub in_sync: BTreeSet<CopyId>,
@@ -269,7 +270,7 @@ impl Next<'_> {
         self.topology.members.iter_mut().filter(departs).for_each(|member| member.state = MemberState::Active);
     }
 
-    /// A new generation takes the place of the former one. New members join without a vote.
+    /// Admits the joiners. A new generation replaces the former one, and new members join without a vote.
     fn admit_joiners(&mut self, input: &CoordinatorInput, voters_may_change: bool) {
         for (name, joiner) in &input.joiners {
             if input.down.contains(&(name.clone(), joiner.generation)) {
@@ -288,7 +289,8 @@ impl Next<'_> {
         }
     }
 
-    /// At most one voter is added or removed (rule T3, quorum changes).
+    /// Activates one joining member that has caught up, or else removes one member that is to be forgotten. So at most
+    /// one voter is added or removed (rule T3, quorum changes).
     fn change_voters(&mut self, input: &CoordinatorInput) {
         let all_vote = !self.topology.some_vote_for_all(input.max_voters);
         let gets_vote = all_vote && !self.topology.is_full(input.max_voters);
@@ -383,8 +385,8 @@ impl Next<'_> {
                 .min_by_key(|at| place(&assignment.copies[*at]));
             let Some(at) = successor else {
                 // No copy with every acknowledged write is left, and the others must not be served (rule W2,
-                // acknowledged writes). The topology keeps naming the last ones: their snapshots may have the entries
-                // (rule S1, restored snapshots).
+                // acknowledged writes). The topology keeps naming the last complete copies: their snapshots may have
+                // the entries (rule S1, restored snapshots).
                 assignment.copies = last;
                 continue;
             };
@@ -620,6 +622,8 @@ impl Next<'_> {
         assignment.empty_since = counter;
     }
 
+    /// Starts building the wanted copies that are missing. `builds` counts each member's running builds. While a member
+    /// is `away`, only partitions with too few copies for a write get new ones.
     fn add_copies(
         &mut self,
         partition: usize,
@@ -645,7 +649,8 @@ impl Next<'_> {
         }
     }
 
-    /// Hands the primary role to the wanted member, if its copy is in sync and enough others are.
+    /// Hands the primary role to the wanted member, if its copy is in sync and enough others are. Returns whether the
+    /// primary has changed.
     fn hand_over(&mut self, partition: usize, wanted: &[MemberId]) -> bool {
         let counter = self.counter;
         let needed = copies_to_stay(&self.topology);

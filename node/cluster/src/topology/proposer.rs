@@ -46,7 +46,7 @@ pub enum Proposer {
     },
 }
 
-/// Members that have certainly exited, such as those whose new generation has said hello without a topology, or that
+/// Members that have certainly exited, such as those whose new generation has sent a hello without a topology, or that
 /// were waited for long enough. A topology that only they accepted can no longer be committed.
 pub type Replaced = BTreeSet<MemberId>;
 
@@ -127,8 +127,8 @@ impl Proposer {
             // Every member must accept the first topology, so that no competing first topology can be committed.
             None => topology.live().all(|member| answers.contains(&member.id)),
         };
-        // The new primary must have accepted too: with a quorum of 1, nobody else might know of the handover once the
-        // former primary has left.
+        // The new primary must have accepted too: with a quorum of 1, no other member might know of the handover once
+        // the former primary has left.
         let moved = topology.partitions.iter().filter(|assignment| assignment.former_primary.is_some());
         let mut sides = moved.flat_map(|assignment| assignment.former_primary.into_iter().chain(assignment.primary()));
         // A member that has exited can't accept, but executes nothing either.

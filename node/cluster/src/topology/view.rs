@@ -11,12 +11,12 @@ use mizuya_store::{clock::Millis, partition::Partition};
 use super::Topology;
 use crate::membership::member::{MemberId, MemberName};
 
-/// The committed topology and this member's place in it.
+/// The committed topology and this member's ID in it.
 #[derive(Clone, Debug, Default)]
 pub struct Routing {
-    /// None before this node joins a cluster.
+    /// `None` before this node joins a cluster.
     pub topology: Option<Arc<Topology>>,
-    /// None while the topology doesn't name this generation as a running member.
+    /// `None` while the topology doesn't name this generation as a running member.
     pub me: Option<MemberId>,
     /// The topology's counter; 0 without one.
     pub epoch: u64,
@@ -28,7 +28,7 @@ impl Routing {
         self.topology.as_ref().is_some_and(|topology| topology.assignment(partition).primary() == self.me)
     }
 
-    /// The member that answers for a partition.
+    /// Returns the name of a partition's primary, or `None` if it has none or there is no topology yet.
     pub fn primary(&self, partition: Partition) -> Option<&MemberName> {
         let topology = self.topology.as_ref()?;
         Some(&topology.member(topology.assignment(partition).primary()?)?.name)
@@ -40,7 +40,7 @@ impl Routing {
 #[derive(Default)]
 pub(crate) struct View {
     routing: ArcSwap<Routing>,
-    /// In [`Millis`].
+    /// When the lease expires, in [`Millis`]. 0 if there is no lease.
     lease_until: AtomicU64,
 }
 
@@ -68,7 +68,7 @@ impl View {
         Millis(self.lease_until.load(Ordering::Acquire))
     }
 
-    /// None ends the lease at once.
+    /// Sets the lease's expiry. `None` ends the lease immediately.
     pub(crate) fn set_lease(&self, until: Option<Millis>) {
         self.lease_until.store(until.map_or(0, |until| until.0), Ordering::Release);
     }

@@ -13,9 +13,9 @@ pub struct Voter {
     promised: Epoch,
     accepted: Option<Arc<Topology>>,
     committed: Option<Arc<Topology>>,
-    /// Until when a new member stays loyal to the proposer of its first topology. A competing proposer that collected
-    /// promises earlier can't know of that topology; after this time it must have asked again (rule V3, a start without
-    /// all).
+    /// Until when a new member ignores competitors of its first topology's proposer. A competitor that collected
+    /// promises earlier can't know of that topology; after this time it must have asked for promises again (rule V3, a
+    /// start without all).
     holds_to_first: Option<Millis>,
 }
 
@@ -97,7 +97,8 @@ impl Voter {
             && self.accepted.as_ref().is_some_and(other)
     }
 
-    /// Records a committed topology. Returns false if this member already knows it, or a higher one.
+    /// Records a committed topology. Returns false if this member already knows it, or a higher one, or if it belongs
+    /// to another cluster.
     pub fn commit(&mut self, topology: &Arc<Topology>) -> bool {
         if self.cluster().is_some_and(|cluster| cluster != topology.cluster) {
             return false;

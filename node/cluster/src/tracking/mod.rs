@@ -32,7 +32,8 @@ pub const MAX_PREFIX_BYTES: usize = 256;
 /// The table may take `max_memory` divided by this, up to [`MAX_TABLE_BYTES`], because it is cleared in one step.
 const MEMORY_SHARE: u64 = 64;
 const MAX_TABLE_BYTES: u64 = 64 << 20;
-/// Beyond this many bytes of key names at once, a connection gets an invalidation of all keys.
+/// If one batch of invalidations has more bytes of key names than this, the connection gets an invalidation of all keys
+/// instead.
 const MAX_INVALIDATED_BYTES: usize = 32 << 10;
 
 /// The tracking mode of a connection.
@@ -40,7 +41,7 @@ const MAX_INVALIDATED_BYTES: usize = 32 << 10;
 pub struct Listener {
     /// The `BCAST` prefixes. If empty, the connection is notified only of keys that it has read.
     pub prefixes: Vec<Bytes>,
-    /// `NOLOOP`
+    /// Set by `NOLOOP`.
     pub ignores_own_writes: bool,
 }
 
@@ -58,7 +59,7 @@ pub struct InvalidatedKey {
     pub broadcast_in: Option<Database>,
 }
 
-/// By connection.
+/// The pending invalidations, by connection ID.
 #[derive(Debug, Default)]
 pub struct Invalidations(pub BTreeMap<u64, Invalidation>);
 
@@ -100,7 +101,7 @@ fn unusable_templates(node: &Node, now: Millis) -> usize {
 /// The tracking connections of one member, and the keys that they have read.
 #[derive(Default)]
 pub struct Tracking {
-    /// By connection.
+    /// The tracking mode, by connection ID.
     listeners: BTreeMap<u64, Listener>,
     /// The connections with `BCAST`, by prefix.
     broadcasts: BTreeMap<Bytes, Vec<u64>>,
@@ -109,7 +110,7 @@ pub struct Tracking {
     first_ticket: InterestTicket,
     /// The partitions that were followed at the last check.
     followed: FollowedPartitions,
-    /// The templates of `loads` whose rows could not be used at the last check.
+    /// The number of templates in `loads` whose rows could not be used at the last check.
     unusable_templates: usize,
 }
 
@@ -157,7 +158,8 @@ impl Tracking {
         }
     }
 
-    /// Invalidates a key for the connection that is about to write it (rule I3, own writes). None stands for all keys.
+    /// Invalidates a key for the connection that is about to write it (rule I3, own writes). `None` stands for all
+    /// keys.
     pub fn write(&mut self, connection: u64, key: Option<&[u8]>, node: &Node, out: &mut Invalidations) {
         let Some(listener) = self.listeners.get(&connection).filter(|listener| !listener.ignores_own_writes) else {
             return;

@@ -6,17 +6,17 @@ use bytes::Bytes;
 use mizuya_store::partition::Partition;
 use smallvec::SmallVec;
 
-/// Accounted bytes of a key beside its name, and of each of its readers.
+/// Accounted bytes per key in addition to its name, and per reader.
 const KEY_OVERHEAD: usize = 256;
 const READER_BYTES: usize = 16;
 
-/// Connections, in ascending order. Closed ones stay until their key is removed.
+/// Connection IDs, in ascending order. Closed connections stay until their key is removed.
 pub(super) type Readers = SmallVec<[u64; 2]>;
 
 #[derive(Default)]
 pub(super) struct TrackingTable {
     partitions: BTreeMap<Partition, BTreeMap<Bytes, TrackedKey>>,
-    /// By the number of the key's first read.
+    /// The keys in the order of their first read, for evicting the oldest.
     by_age: BTreeMap<u64, (Partition, Bytes)>,
     reads: u64,
     bytes: usize,

@@ -1,8 +1,8 @@
-//! What the commands of a comparison with Redis are made of.
+//! Command templates and arguments for the comparison with Redis.
 
-/// `K` is a key, `T` one of those that are in one partition, `Z` a sorted set whose scores are equal, `F` a field or
-/// member, `V` a value, `I` an integer, `S` a score, `B` a bound of scores, `L` one of names, `U` a Unix time, `M` many
-/// pairs of a number and a field. `|` separates alternatives, of which one may be nothing.
+/// Placeholders: `K` is a key, `T` a key from a set that shares one partition, `Z` a sorted set whose scores are equal,
+/// `F` a field or member, `V` a value, `I` an integer, `S` a score, `B` a score bound, `L` a lexicographic bound, `U` a
+/// Unix time, `M` many pairs of a number and a field. `|` separates alternatives, which may be empty.
 pub(super) const FORMS: &[&str] = &[
     "SET K V",
     "SET K V NX|XX GET|",
@@ -158,7 +158,7 @@ pub(super) const FORMS: &[&str] = &[
     "ZMPOP 2 K K MIN|MAX",
     "ZMPOP 3 K K K MIN|MAX COUNT 0|2",
 ];
-/// With these, collections get pages.
+/// Commands that make collections large enough to be stored in pages.
 pub(super) const LARGE_FORMS: &[&str] =
     &["HSET K M", "SADD K M", "ZADD K M", "RPUSH K M", "HDEL K M", "SREM K M", "ZREM K M"];
 pub(super) const FIELD_EXPIRY_FORMS: &[&str] = &[
@@ -220,7 +220,7 @@ pub(super) const SCRIPTS: &[&str] = &[
     "return {('2026-12-22T21:30:05'):match('(%d+)-(%d+)-(%d+)T(%d+):(%d+):(%d+)')}",
     "return (ARGV[1] .. ' ' .. ARGV[2]):gsub('(%w+)', '<%1>')",
 ];
-/// These use keys everywhere.
+/// Scripts whose keys may be in any partition.
 pub(super) const WIDE_SCRIPTS: &[&str] = &[
     "redis.call('SET', KEYS[1], ARGV[1]) redis.call('SADD', KEYS[2], ARGV[2]) return redis.call('GET', KEYS[1])",
     "redis.call('DEL', KEYS[1]) return redis.call('EXISTS', KEYS[1], KEYS[2], 'b', 'c')",
@@ -231,7 +231,7 @@ pub(super) const WIDE_SCRIPTS: &[&str] = &[
     "for _, key in ipairs({'b', 'c', 'd'}) do redis.call('SET', key, ARGV[1]) end return redis.call('MGET', 'b', 'c', 'd')",
 ];
 pub(super) const KEYS: [&str; 8] = ["{a}1", "{a}2", "{a}3", "b", "c", "d", "e", "f"];
-/// In one partition.
+/// Keys that share one partition.
 pub(super) const TOGETHER: [&str; 3] = ["{a}1", "{a}2", "{a}3"];
 pub(super) const FIELDS: [&str; 7] = ["f1", "f2", "f3", "g", "h", "", "a long name of a field"];
 pub(super) const VALUES: [&str; 7] =
@@ -241,7 +241,7 @@ pub(super) const SCORES: [&str; 9] = ["1", "2", "2.5", "-1", "0", "1e3", "-0.25"
 pub(super) const BOUNDS: [&str; 8] = ["-inf", "+inf", "1", "(1", "2", "(2.5", "0", "(inf"];
 pub(super) const NAMES: [&str; 7] = ["-", "+", "[f1", "(f1", "[g", "(h", "["];
 pub(super) const NONSENSE: [&str; 6] = ["", "x", "-1", "99999999999999999999", "1.0", "nan"];
-/// Replies without an order.
+/// Commands whose replies have no defined order.
 pub(super) const UNORDERED: [&str; 7] = ["HKEYS", "HVALS", "KEYS", "SMEMBERS", "SUNION", "SINTER", "SDIFF"];
 
 pub(super) const CONDITION_FORMS: &[&str] = &[

@@ -1,9 +1,9 @@
 //! Sends the same commands to Mizuya and to a real Redis, and compares the replies byte by byte.
 //!
-//! Each command is drawn from a list of forms, with arguments of few different values, so that commands meet each
-//! other's keys and kinds. Now and then one is damaged: an argument is missing, doubled or nonsense. They go out in
-//! pipelines and transactions. The test `same_as_redis` chooses at random, and the fuzz target of that name by its
-//! input.
+//! Each command is drawn from a list of templates, with few distinct argument values, so that commands collide on keys
+//! and types. Some commands are malformed on purpose: an argument is missing, duplicated or invalid. Commands are sent
+//! in pipelines and transactions. The test `same_as_redis` chooses at random, and the fuzz target of that name chooses
+//! by its input.
 
 mod forms;
 
@@ -39,7 +39,7 @@ pub fn parse(lines: &str) -> Vec<Words> {
 pub enum Suite {
     /// All of Redis 7.0.
     Small,
-    /// The same with large collections, but without those that show the order of a hash.
+    /// Adds large collections, and omits the `SCAN` commands, which would expose the order of a hash.
     Large,
     /// Needs Redis 8.
     FieldExpiry,
@@ -51,7 +51,7 @@ pub struct Generator<C> {
     suite: Suite,
     /// Returns a number below its argument.
     choose: C,
-    /// No two deadlines are equal: `GT` and `LT` would depend on a millisecond of the clock.
+    /// A counter that makes all deadlines differ. Otherwise `GT` and `LT` would depend on a millisecond of the clock.
     deadlines: u64,
 }
 
@@ -87,8 +87,8 @@ impl<C: FnMut(usize) -> usize> Generator<C> {
             return vec!["PING".to_owned()];
         }
         let mut words: Words = form.split(' ').flat_map(|word| self.words_for(word)).collect();
-        // Other cursors mean something else here, and the errors for wrong arguments of the others differ between
-        // versions of Redis.
+        // These forms are never malformed: Mizuya's cursors differ from Redis', and the other commands' errors for
+        // wrong arguments differ between versions of Redis.
         let differing = [" T", "RANK K", "SCAN", " Z ", "FIELDS", "DELEX", "BITCOUNT", "BITPOS"];
         let is_different = differing.iter().any(|word| form.contains(word));
         if !is_different && words.len() > 1 && (self.choose)(25) == 0 {
@@ -151,7 +151,7 @@ impl Received {
         self.text.split_once(r"\r\n").map_or("", |(_, string)| string)
     }
 
-    /// Takes out what may differ: orders that mean nothing, and the time that has passed.
+    /// Removes what may legitimately differ: undefined orders, and elapsed time.
     fn normalize(&mut self, command: &str) {
         if matches!(command, "HSCAN" | "SSCAN")
             && let [_, page] = &mut self.items[..]
@@ -256,7 +256,7 @@ pub struct Redis {
 impl Redis {
     pub fn start(program: impl AsRef<Path>) -> Self {
         let port = TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a port").port();
-        // It ends with this thread, also if the fuzzer aborts.
+        // Redis is killed when this thread ends, even if the fuzzer aborts.
         let mut command = Command::new("setpriv");
         command.args(["--pdeathsig", "KILL"]).arg(program.as_ref());
         command.args(["--port", &port.to_string(), "--save", "", "--bind", "127.0.0.1"]).stdout(Stdio::null());

@@ -32,6 +32,7 @@ impl Exchange {
             && self.upstream.has_spare_capacity()
     }
 
+    /// Compares a hit with the origin's response, and deletes the cached response if the difference persists.
     pub(super) async fn compare(self, found: Found) {
         let Some(cached) = found.response else { return };
         // The other headers of this client must not change the origin's response.

@@ -87,7 +87,7 @@ impl Exchange {
             if let Some(response) = self.store_revalidated(found, lease, &headers, response.headers().clone()).await {
                 return response;
             }
-            // The 304 was about another response, or the body has been evicted.
+            // The 304 refers to another response, or the body has been evicted.
             result = self.send(request.headers.clone()).await;
         }
         let result = match result {
@@ -164,6 +164,7 @@ impl Exchange {
         Ok(with_status(response, if is_stored { "fwd=miss; stored" } else { "fwd=miss" }))
     }
 
+    /// Streams an uncacheable response. With a lease, also stores a hit-for-pass marker and releases the lease.
     async fn stream_uncached(&self, found: &Found, lease: Option<&Lease>, response: Response<Body>) -> Response<Body> {
         let entry = NewEntry { stored: Stored::NotCacheable, body: None, ttl: NOT_CACHEABLE_TTL };
         self.commit(found, lease, &HeaderMap::new(), entry).await;
@@ -305,6 +306,7 @@ impl Exchange {
         self.storage.fill(lease.key.clone(), lease.token.clone(), Bytes::new(), Duration::ZERO).await.unwrap_or(false)
     }
 
+    /// Releases the lease without a result, so that a waiting request takes over.
     async fn abandon(&self, lease: Option<&Lease>) {
         self.end_fill(lease, Bytes::new(), Duration::ZERO).await;
     }
@@ -316,6 +318,7 @@ impl Exchange {
         }
     }
 
+    /// Sets the TTL of an obsolete body to `REPLACED_BODY_TTL`.
     pub(super) async fn expire_body(&self, id: u64) {
         let _ = self.storage.expire(request_key::of_body(&self.request.key, id), REPLACED_BODY_TTL).await;
     }

@@ -126,6 +126,7 @@ impl Exchange {
         response
     }
 
+    /// Sends `FETCH` for the fill key. With `Role::Fill` the caller holds the lease, and must end it.
     async fn role(&self, found: &Found) -> Result<Role, Unavailable> {
         let key = request_key::of_fill(&found.key);
         Ok(match self.storage.fetch(key.clone(), LEASE).await? {

@@ -32,7 +32,7 @@ pub(in crate::client) struct ConnectionEnds<'a> {
 /// One address for the whole cache.
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::client) struct Endpoint {
-    /// Empty tells the client to keep the host that it has connected to. An IPv6 address has no brackets.
+    /// An empty host tells the client to keep the host that it has connected to. An IPv6 address has no brackets.
     pub(in crate::client) host: String,
     pub(in crate::client) port: u16,
 }
@@ -58,7 +58,8 @@ impl Addresses {
         self.announce.as_ref().or(self.service.as_ref()).cloned().unwrap_or_else(|| local.to_string())
     }
 
-    /// Returns the one address for a cluster-aware client, or none if the client can reach every node by its name.
+    /// Returns the single address to announce to a cluster-aware client, or `None` if the client can reach every node
+    /// by its name.
     pub(in crate::client) fn single_endpoint(&self, ends: ConnectionEnds<'_>) -> Option<Endpoint> {
         if self.reaches_every_node(ends) {
             return None;

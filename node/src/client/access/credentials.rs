@@ -13,13 +13,14 @@ fn hash(password: &[u8]) -> Hash {
     Sha256::digest(password).into()
 }
 
-/// The hash of the password on this line, which may be the hash itself, as Redis' `ACL LIST` shows it.
+/// Returns the password hash for one line of a password file. The line is either the password, or `#` and its hash, as
+/// in Redis' `ACL LIST`.
 fn hash_of_line(line: &[u8]) -> Hash {
     hash_in_acl(line).unwrap_or_else(|| hash(line))
 }
 
 impl Passwords {
-    /// One password on each line, or `#` and its SHA-256 hash. Spaces are part of it.
+    /// Parses a password file: each line is a password, or `#` and its SHA-256 hash. Spaces are part of the password.
     pub(super) fn read(text: &[u8]) -> Self {
         let lines = text.split(|byte| *byte == b'\n').map(|line| line.strip_suffix(b"\r").unwrap_or(line));
         Self(lines.filter(|line| !line.is_empty()).map(hash_of_line).collect())

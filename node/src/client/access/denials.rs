@@ -22,7 +22,7 @@ const LOG_EVERY: Duration = Duration::from_secs(10);
 #[derive(Debug)]
 struct Denial {
     id: u64,
-    /// `auth`, `command` or `key`.
+    /// `auth`, `command`, `key`, `channel` or `database`.
     reason: &'static str,
     object: String,
     user: String,
@@ -40,6 +40,7 @@ pub(in crate::client) struct Denials {
 }
 
 impl Denials {
+    /// Returns the number of denials since the process started. `ACL LOG RESET` doesn't reset it.
     pub(super) fn count(&self) -> u64 {
         self.count.load(Ordering::Relaxed)
     }
@@ -50,7 +51,7 @@ impl Denials {
         let object = text(object);
         let user = text(user);
         if self.log_limit.allows(now, LOG_EVERY) {
-            // Without the object, which may be a key.
+            // The object is not logged, because it may be a key.
             tracing::warn!(reason, user, "a client's request was refused; see ACL LOG for recent denials");
         }
         let mut latest = self.latest.lock();
@@ -69,7 +70,7 @@ impl Denials {
         self.latest.lock().clear();
     }
 
-    /// Lists the denials, newest first. `wall` is the current Unix time.
+    /// Lists the denials, newest first. `wall` is the current Unix time in milliseconds.
     pub(in crate::client) fn list(&self, count: usize, now: Millis, wall: u64) -> Reply {
         let text = |text: &str| Reply::text(text);
         let at = |time: Millis| Reply::Integer(wall.saturating_sub(now.since(time)) as i64);

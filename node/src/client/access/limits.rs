@@ -19,8 +19,9 @@ use crate::open_files;
 
 /// Limits for all connections, updated when the settings are reloaded.
 pub(in crate::client) struct ConnectionLimits {
+    /// The maximum number of connections.
     most: AtomicUsize,
-    /// In milliseconds; 0: none.
+    /// In milliseconds; 0 disables the timeout.
     idle_timeout: AtomicU64,
     addresses: Mutex<Arc<Addresses>>,
 }
@@ -88,7 +89,7 @@ impl CommandRate {
         Self { per_second: u64::from(per_second.max(1)), used_until: AtomicU64::new(0) }
     }
 
-    /// Counts commands. Returns whether the next ones have to wait.
+    /// Charges commands to the rate limit. Returns whether the next commands have to wait.
     pub(in crate::client) fn count(&self, commands: u64, now: Millis) -> bool {
         let cost = commands * SECOND / self.per_second;
         let add = |until: u64| Some(until.max(now.0 * 1_000_000) + cost);

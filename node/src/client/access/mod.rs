@@ -48,7 +48,7 @@ pub(super) struct User {
     pub(super) name: String,
     /// `None`: any password is accepted.
     passwords: Option<Passwords>,
-    /// None: everything is allowed.
+    /// `None`: everything is allowed.
     pub(super) permissions: Option<Permissions>,
     /// `None`: no rate limit.
     rate: Option<Arc<CommandRate>>,
@@ -58,7 +58,7 @@ pub(super) struct User {
 #[derive(Debug)]
 pub(super) struct Users {
     by_name: BTreeMap<String, Arc<User>>,
-    /// The user of a client that has not authenticated.
+    /// The user of a client that has not authenticated. `None` if clients must authenticate.
     anonymous: Option<Arc<User>>,
     /// Whether there are passwords at all.
     are_configured: bool,
@@ -81,7 +81,7 @@ impl Users {
     }
 }
 
-/// The rules of the client port. All its connections share them.
+/// The users, TLS configuration and limits of the client port, shared by all its connections.
 pub(crate) struct Access {
     users: ArcSwap<Users>,
     tls: ArcSwap<Option<tls::Tls>>,
@@ -115,7 +115,7 @@ impl Default for Access {
 }
 
 impl Access {
-    /// Whether clients may or must use TLS, or can't connect at all.
+    /// Whether a new connection must go through `accept`: TLS is configured, or the port refuses all clients.
     pub(super) fn needs_accept(&self) -> bool {
         self.tls.load().is_some() || self.closed.load().is_some()
     }
@@ -133,12 +133,12 @@ impl Access {
         self.users.load_full()
     }
 
-    /// As in [`mizuya_wire::credentials`].
+    /// Returns the fingerprint of the loaded password and TLS files, as defined in [`mizuya_wire::credentials`].
     pub(crate) fn fingerprint(&self) -> Vec<u8> {
         self.fingerprint.load().as_ref().clone()
     }
 
-    /// Whether clients can connect, or why not.
+    /// Returns `Ok` if clients can connect, or else the reason why they can't.
     pub(crate) fn ready(&self) -> Result<(), String> {
         match &*self.closed.load() {
             Some(reason) => Err(format!("clients can't connect: {reason}")),
@@ -157,7 +157,7 @@ impl Access {
         status
     }
 
-    /// When the certificate of the client port expires, in seconds since 1970. None without TLS.
+    /// Returns the expiry of the client port's certificate in Unix seconds, or `None` without TLS.
     pub(crate) fn certificate_expiry(&self) -> Option<i64> {
         self.tls.load().as_ref().as_ref().map(|tls| tls.expires_at)
     }
@@ -180,6 +180,7 @@ impl Access {
 
 /// The authentication state of a connection.
 pub(super) struct Login {
+    /// The `Access::version` at which `user` was looked up.
     version: u64,
     /// `None`: the client must authenticate.
     user: Option<Arc<User>>,
@@ -223,7 +224,7 @@ impl Login {
         Some(Bytes::copy_from_slice(permissions.text.as_bytes()))
     }
 
-    /// None: the user has no limit.
+    /// Returns the user's rate limiter, or `None` if there is no limit.
     #[inline]
     pub(super) fn rate(&self) -> Option<&Arc<CommandRate>> {
         self.user.as_ref()?.rate.as_ref()
@@ -279,7 +280,7 @@ impl Login {
         Ok(())
     }
 
-    /// `AUTH password` without a name.
+    /// Handles `AUTH password`, which logs in as the default user.
     pub(super) fn authenticate_default(&mut self, access: &Access, password: &[u8]) -> Result<(), Reply> {
         if !access.users().are_configured {
             return Err(Reply::error(

@@ -25,7 +25,7 @@ pub(in crate::client) struct Permissions {
     keys: Vec<KeyPattern>,
     /// Patterns of the channels that are allowed.
     channels: Vec<String>,
-    /// Numbers of the databases that are allowed. None: all.
+    /// Numbers of the allowed databases. `None` allows all.
     databases: Option<Vec<u8>>,
 }
 
@@ -40,7 +40,7 @@ struct KeyPattern {
 #[derive(Debug, PartialEq, Eq)]
 pub(in crate::client) enum Refusal {
     NotAuthenticated,
-    /// With the name of the subcommand, as `client|list`.
+    /// Holds the command's name, including its subcommand, such as `client|list`.
     Command(String),
     Key(Vec<u8>),
     Channel(Vec<u8>),
@@ -166,7 +166,8 @@ impl Permissions {
         self.channels.iter().any(|allowed| glob::matches(allowed.as_bytes(), channel))
     }
 
-    /// As in Redis, a pattern must be written as in the rules.
+    /// Whether the user may subscribe to this pattern. As in Redis, it must equal an ACL pattern literally, unless the
+    /// ACL has `&*`.
     pub(super) fn allows_channel_pattern(&self, pattern: &[u8]) -> bool {
         self.channels.iter().any(|allowed| allowed == "*" || allowed.as_bytes() == pattern)
     }
@@ -189,7 +190,7 @@ impl Permissions {
     }
 }
 
-/// Whether the reply may have names and values of any keys.
+/// Whether the reply may contain the names or values of arbitrary keys.
 fn reveals_keys(command: &Command, args: &Args<'_>) -> bool {
     let has_subcommand = |name: &[u8]| args.get(1).is_some_and(|given| given.eq_ignore_ascii_case(name));
     match command.name {
@@ -201,8 +202,8 @@ fn reveals_keys(command: &Command, args: &Args<'_>) -> bool {
     }
 }
 
-/// The databases that a command reads, changes or selects. An invalid number counts as none: the command fails because
-/// of it.
+/// Returns the databases that a command reads, changes or selects. An invalid database number is skipped, because the
+/// command fails anyway.
 fn databases_of(command: &Command, args: &Args<'_>, selected: Database) -> Vec<Database> {
     let and_selected = |other: Option<Database>| other.into_iter().chain([selected]).collect();
     match command.name {
@@ -223,7 +224,7 @@ thread_local! {
     static LAST: RefCell<Option<(Vec<u8>, Permissions)>> = const { RefCell::new(None) };
 }
 
-/// Authorizes a `redis.call` against the permissions of the script's user.
+/// Authorizes a `redis.call` against the ACL rules of the script's user. Returns the error reply if it is denied.
 pub(in crate::client) fn authorize_script(
     permissions: &[u8],
     command: &Command,
@@ -245,7 +246,7 @@ pub(in crate::client) fn authorize_script(
     })
 }
 
-/// The last rule about a command decides.
+/// Whether the rules allow a command. The last matching rule wins, and the default is to deny.
 fn allows(rules: &[Rule], command: &Command, subcommand: &str) -> bool {
     let is_about = |which: &Commands| match which {
         Commands::All => true,

@@ -74,14 +74,14 @@ pub enum AccessError {
 #[derive(PartialEq, Eq)]
 struct Sources {
     auth: Auth,
-    /// One for each user.
+    /// The files of `auth.dir`, one for each user.
     users: Option<Files>,
     tls: Tls,
     tls_files: Option<Files>,
     limits: ClientLimits,
 }
 
-/// All files of a folder.
+/// Reads all files of a folder, except hidden ones.
 fn read(folder: &String) -> Result<Files, AccessError> {
     let mut files = Files::new();
     let error = |path: &Path| {
@@ -199,7 +199,7 @@ pub(crate) async fn run(access: Arc<Access>, settings: Settings, file: Option<Pa
         if let Some(loaded) = text.and_then(|text| Settings::load(&text).ok()) {
             revision.clone_from(&loaded.settings.revision);
             on_load(&loaded.settings);
-            // Folders are mounted when the node starts.
+            // Keep the original folders: mounts can't change while the node runs.
             auth = Auth { dir: auth.dir, ..loaded.settings.auth };
             tls = Tls { dir: tls.dir, ..loaded.settings.tls };
             limits = loaded.settings.clients;

@@ -1,5 +1,5 @@
-//! TLS of the client port and the ports of `origins`. Clients with and without it may share a port, because a TLS
-//! handshake begins with a byte that no command or HTTP request begins with.
+//! TLS for the client port and the ports of `origins`. TLS and plaintext clients can share a port, because no command
+//! or HTTP request begins with the first byte of a TLS handshake.
 
 use std::{io, sync::Arc, task::Poll, time::Duration};
 
@@ -43,7 +43,8 @@ impl Tls {
         Ok(Self { config: Arc::new(config), is_optional: settings.optional, expires_at })
     }
 
-    /// Waits for the client's first byte, and starts TLS if it begins a handshake.
+    /// Waits for the client's first byte, and starts TLS if it begins a handshake. If TLS is required, a plaintext
+    /// client is sent `refusal`, and the call fails.
     pub(in crate::client) async fn accept(&self, mut stream: TcpStream, refusal: &[u8]) -> io::Result<Stream> {
         let mut first = [0];
         let is_silent = match timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut first)).await {
@@ -63,8 +64,8 @@ impl Tls {
     }
 }
 
-/// Computing the keys takes as long as a hundred commands. So each thread does it for one client at a time, and serves
-/// other clients before the next one.
+/// Performs the TLS handshake. The key exchange costs as much CPU time as a hundred commands, so each thread computes
+/// one at a time, and serves other clients in between.
 async fn handshake(stream: TcpStream, config: Arc<ServerConfig>) -> io::Result<TlsStream<TcpStream>> {
     let hello = LazyConfigAcceptor::new(Acceptor::default(), stream).await?;
     let turn = TURN.with(Arc::clone).acquire_owned().await;

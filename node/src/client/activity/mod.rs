@@ -1,7 +1,7 @@
 //! The activity of the whole cache, for `INFO`, `SLOWLOG`, `HOTKEYS`, `LATENCY`, `CLIENT LIST|KILL` and `ACTIVITY`.
 //!
-//! A client behind a Service reaches a random node, so these commands are about all nodes. Each node keeps its own
-//! share. The client's node asks the others for theirs, and merges the replies.
+//! A client behind a Service reaches a random node, so these commands cover all nodes. Each node records its own
+//! statistics. The client's node queries the other nodes, and merges their replies.
 
 pub(super) mod peers;
 pub(super) mod slow_log;

@@ -23,7 +23,7 @@ use crate::{engine::Engine, security::Security};
 /// Timeout for other members' counters. Many clients send `INFO` on connect, and wait this long if a member hangs.
 const COUNTERS_TIMEOUT: Duration = Duration::from_secs(1);
 const DETAILS_TIMEOUT: Duration = Duration::from_secs(5);
-/// The least time from one round of requests to the next. It bounds the load that clients can cause on all nodes.
+/// Minimum interval between two rounds of requests. It bounds the load that clients can cause on all nodes.
 const COUNTERS_INTERVAL: Duration = Duration::from_millis(10);
 const DETAILS_INTERVAL: Duration = Duration::from_millis(50);
 /// About 40,000 lines of `CLIENT LIST`.
@@ -55,8 +55,8 @@ impl Peers {
         }
     }
 
-    /// Sends a request to all members that are believed to run, and merges their replies, which are newer than this
-    /// call. `own` carries out the request on this node.
+    /// Sends a request to all live members, and merges their replies. The result is never older than this call. `own`
+    /// executes the request on this node.
     pub(in crate::client) async fn ask(
         &self,
         request: &ActivityRequest,
@@ -112,7 +112,8 @@ impl Peers {
         (activity.member == member.name.as_str()).then_some(activity)
     }
 
-    /// None while there is no stream to the member. Uses the stream's address, so that DNS is not needed.
+    /// Returns the gRPC channel to a member, or `None` while the peer stream to it is down. Uses the stream's address,
+    /// so that DNS is not needed.
     fn channel(&self, member: &Member) -> Option<Channel> {
         let links = self.engine.links();
         links.get(&member.name).filter(|link| link.is_up())?;
@@ -124,7 +125,7 @@ impl Peers {
         let name = member.name.clone();
         let security = self.security.clone();
         let connector = tower::service_fn(move |_| connect(address, name.clone(), security.clone()));
-        // The connector decides where the channel leads, and adds TLS with the certificates of that moment.
+        // The URI is a placeholder: the connector chooses the address, and adds TLS with the current certificates.
         let channel = Endpoint::from_static("http://member").connect_with_connector_lazy(connector);
         channels.insert(member.name.clone(), (address, channel.clone()));
         Some(channel)

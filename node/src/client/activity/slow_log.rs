@@ -20,10 +20,11 @@ const MAX_ARG_BYTES: usize = 64;
 
 /// A truncated copy of a command's arguments.
 pub(in crate::client) struct ShortArgs {
-    /// The kept bytes of all arguments, one after the other.
+    /// The truncated arguments, concatenated.
     bytes: SmallVec<[u8; 128]>,
-    /// The whole lengths of the kept arguments.
+    /// The original length of each kept argument.
     lengths: SmallVec<[u32; MAX_ARGS]>,
+    /// The number of arguments that were dropped.
     left_out: usize,
 }
 

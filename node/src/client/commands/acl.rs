@@ -80,7 +80,7 @@ fn line(user: &User) -> String {
     format!("user {} on {}", user.name, rules(user))
 }
 
-/// Passwords are not shown, not even as hashes.
+/// Builds the reply to `ACL GETUSER`. Passwords are not shown, not even as hashes.
 fn details(user: &User) -> Reply {
     let (channels, others): (Vec<_>, Vec<_>) =
         rules(user).split(' ').partition(|word| word.starts_with('&') || *word == "resetchannels");

@@ -102,7 +102,7 @@ pub(super) fn hot_keys(args: &[Bytes], unix_time_ms: u64) -> Answer {
     })
 }
 
-/// Names and amounts in one flat list, the highest first. Keys outside of database 0 are named as `db1/key`.
+/// Returns a flat list of key names and totals, highest first. A key outside database 0 is named like `db1/key`.
 fn ranking(keys: &[HotKey], rate: fn(&HotKey) -> f64) -> Reply {
     let mut keys: Vec<&HotKey> = keys.iter().collect();
     keys.sort_by(|one, other| rate(other).total_cmp(&rate(one)));
@@ -138,7 +138,8 @@ pub(super) fn latency(args: &[Bytes]) -> Answer {
     }
 }
 
-/// The sample is scaled so that the last bucket has all calls, as in Redis. None if no call was timed.
+/// Builds a command's entry of `LATENCY HISTOGRAM`, or `None` if no call was timed. The samples are scaled so that the
+/// last cumulative bucket counts all calls, as in Redis.
 fn histogram(command: &CommandStatistics) -> Option<(Reply, Reply)> {
     let latency = command.latency();
     let timed = u128::from(Some(latency.count()).filter(|count| *count > 0)?);

@@ -1,4 +1,4 @@
-//! `CLIENT`: names a connection, and lists and closes those of all nodes.
+//! `CLIENT`: names a connection, and lists and closes the connections of all nodes.
 
 use std::sync::atomic::Ordering;
 
@@ -14,7 +14,7 @@ use super::{Answer, CommandContext, help, subcommand};
 pub(super) const BAD_NAME: &str = "ERR Client names cannot contain spaces, newlines or special characters.";
 /// Longest name of a client or of its library.
 const MAX_LABEL: usize = 1 << 10;
-/// Most ids of one `CLIENT LIST`. Each connection is compared with all of them.
+/// Maximum number of ids in one `CLIENT LIST`. Each connection is compared with all of them.
 const MAX_IDS: usize = 1024;
 
 const HELP: &[&str] = &[
@@ -84,7 +84,7 @@ pub(super) fn answer(args: &[Bytes], context: &CommandContext<'_>) -> Reply {
     }
 }
 
-/// The text, or `error` if it has spaces or special characters.
+/// Validates a client's or library's name. Fails with `error` if it has spaces or special characters.
 pub(super) fn label(text: &[u8], error: &str) -> Result<String, Reply> {
     if text.len() > MAX_LABEL {
         return Err(Reply::error(format!("ERR client and library names can have at most {MAX_LABEL} bytes")));
@@ -114,7 +114,8 @@ fn syntax_error() -> Reply {
     Reply::error("ERR syntax error")
 }
 
-/// Whether connections of this type are subscribers. None: no such connections exist here.
+/// Returns whether connections of this `TYPE` are subscribers, or `None` for the replication types, which match no
+/// connection.
 fn is_subscriber_type(name: &[u8]) -> Result<Option<bool>, Reply> {
     match &name.to_ascii_lowercase()[..] {
         b"normal" => Ok(Some(false)),
@@ -169,7 +170,7 @@ pub(super) fn kill(options: &[Bytes], context: &mut CommandContext<'_>) -> Resul
     }))
 }
 
-/// None if no connection can match.
+/// Parses the filters of `CLIENT KILL`. Returns `None` if no connection can match.
 fn kill_filter(options: &[Bytes], context: &CommandContext<'_>) -> Result<Option<ClientFilter>, Reply> {
     let (pairs, []) = options.as_chunks() else { return Err(syntax_error()) };
     let own_id = context.client.public_id;

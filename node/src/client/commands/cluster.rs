@@ -37,7 +37,7 @@ const HELP: &[&str] = &[
     "    start, end, master and replicas IP addresses, ports and ids",
 ];
 
-/// The mode in the terms of Redis.
+/// Returns the value of `redis_mode` in `INFO` and `HELLO`.
 pub(super) fn redis_mode(engine: &Engine) -> &'static str {
     if engine.settings().mode == Mode::Ha { "cluster" } else { "standalone" }
 }
@@ -91,8 +91,8 @@ fn single_node(topology: &Topology, endpoint: &Endpoint) -> Option<Topology> {
     Some(Topology { members: vec![member], partitions: vec![all_slots], ..*topology })
 }
 
-/// 40 hexadecimal digits for a member: the cluster's id, then the 32-bit FNV-1a hash of the name. A pod keeps its id
-/// over restarts, and two clusters share none.
+/// Returns a member's Redis node ID of 40 hex digits: the cluster's id, then the 32-bit FNV-1a hash of the name. A pod
+/// keeps its ID across restarts, and IDs differ between clusters.
 fn node_id(cluster: ClusterId, name: &MemberName) -> String {
     let hash =
         name.as_str().bytes().fold(0x811c_9dc5_u32, |hash, byte| (hash ^ u32::from(byte)).wrapping_mul(0x0100_0193));
@@ -178,7 +178,7 @@ fn shard_node(topology: &Topology, member: &Member, place: usize) -> Reply {
     ])
 }
 
-/// Every member is a master of the slots that it is primary of.
+/// Builds the reply to `CLUSTER NODES`. Every member is listed as the master of the slots for which it is primary.
 fn nodes(topology: &Topology, own: &MemberName) -> String {
     let is_live = |id: &MemberId| topology.is_live(*id);
     let primaries =

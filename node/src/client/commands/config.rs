@@ -73,7 +73,7 @@ pub(in crate::client) fn parse_set(pairs: &Args<'_>, events: &Events) -> Result<
     Ok(flags)
 }
 
-/// The name in Redis, which has none for [`Eviction::Auto`].
+/// Returns Redis' name for the eviction policy. Redis has no [`Eviction::Auto`], so that is reported as `allkeys-lru`.
 pub(super) fn policy(eviction: Eviction) -> &'static str {
     match eviction {
         Eviction::Auto | Eviction::Lru => "allkeys-lru",

@@ -7,7 +7,7 @@ use super::{CommandContext, REDIS_VERSION, client, cluster::redis_mode};
 use crate::client::access::{DEFAULT_USER, Refusal};
 
 impl CommandContext<'_> {
-    /// `name` is none for `AUTH password`.
+    /// Logs in, and records a failure in `ACL LOG`. `name` is `None` for `AUTH password`.
     fn authenticate(&mut self, name: Option<&[u8]>, password: &[u8]) -> Result<(), Reply> {
         let result = match name {
             Some(name) => self.login.authenticate(self.access, name, password),

@@ -230,7 +230,7 @@ fn latency_line(command: &CommandStatistics) -> Option<(String, String)> {
     Some((format!("latency_percentiles_usec_{}", command.name), values))
 }
 
-/// With the units and the rounding of Redis.
+/// Formats bytes with Redis' units and rounding, as in `used_memory_human`.
 fn human(bytes: u64) -> String {
     let units = [(40, "T"), (30, "G"), (20, "M"), (10, "K")];
     match units.into_iter().find(|(shift, _)| bytes >> shift > 0) {

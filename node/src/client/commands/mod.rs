@@ -33,7 +33,7 @@ use crate::engine::Engine;
 /// and Jedis enable client-side caching from 7.4 on (rule I7, version).
 const REDIS_VERSION: &str = "7.4.0";
 
-/// Bytes of the patterns in one `CONFIG GET` or `COMMAND LIST`. Each is matched against every name.
+/// Limit on the total bytes of patterns in one `CONFIG GET` or `COMMAND LIST`. Each is matched against every name.
 const MAX_PATTERN_BYTES: usize = 16 << 10;
 
 /// The server and connection state that a connection command can read or change.
@@ -69,7 +69,7 @@ impl CommandContext<'_> {
     }
 }
 
-/// A reply, or how to get it.
+/// A reply, or a query to all nodes that produces the reply.
 pub(super) enum Answer {
     Ready(Reply),
     OfNodes(Box<Query>),
@@ -179,8 +179,8 @@ fn ping(args: &[Bytes]) -> Reply {
 /// WAIT replicas timeout
 ///
 /// A write is acknowledged only when its replicas have it (rule W2, acknowledged writes), and the session has waited
-/// for the connection's earlier writes. So this returns at once, with the number of in-sync replicas that every
-/// partition has.
+/// for the connection's earlier writes. So this returns immediately, with the lowest number of in-sync replicas of any
+/// partition.
 fn wait(args: &[Bytes], engine: &Engine) -> Reply {
     match (integer::parse(&args[1]), integer::parse(&args[2])) {
         (None, _) => Reply::error("ERR value is not an integer or out of range"),

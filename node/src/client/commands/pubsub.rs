@@ -52,7 +52,7 @@ pub(super) fn answer(args: &[Bytes], context: &CommandContext<'_>) -> Reply {
     }
 }
 
-/// Leaves out the channels that the user may not use, as `SCAN` does with keys.
+/// Lists the channels that match `pattern`. Omits those that the user's ACL denies, as `SCAN` does with keys.
 fn channels(kind: InterestKind, pattern: &[u8], context: &CommandContext<'_>) -> Result<Reply, Reply> {
     check_name(pattern)?;
     let mut matcher = Matcher::new(pattern);

@@ -45,7 +45,7 @@ pub(in crate::client) struct Push {
     pub(in crate::client) interest: Option<Interest>,
     /// The key of a keyspace event.
     pub(in crate::client) key: Option<(Database, Bytes)>,
-    /// By protocol, made by the first connection that needs it.
+    /// The encoding for RESP2 and for RESP3, each computed by the first connection that needs it.
     encoded: [OnceLock<BytesMut>; 2],
     bytes: usize,
     memory: Arc<ClientMemory>,
@@ -93,7 +93,7 @@ pub(in crate::client) struct Mailbox {
     queue: Mutex<PushQueue>,
     engine: Arc<Engine>,
     memory: Arc<ClientMemory>,
-    /// Counts the connections of the node that were too slow.
+    /// The node-wide count of connections that were closed as too slow.
     closed_slow: Arc<AtomicU64>,
 }
 
@@ -114,7 +114,7 @@ impl Mailbox {
         Self { connection, queue: Mutex::default(), engine, memory, closed_slow }
     }
 
-    /// As [`Mailbox::push_shared`], for a push that only this connection gets.
+    /// Queues a push that only this connection gets; see [`Mailbox::push_shared`].
     pub(in crate::client) fn push(self: &Arc<Self>, reply: Reply, kind: PushKind, wakeups: &mut Wakeups) {
         let mut push = Push::new(reply, &self.memory);
         push.kind = kind;
@@ -122,7 +122,7 @@ impl Mailbox {
         self.push_shared(&Arc::new(push), wakeups);
     }
 
-    /// Never waits. A connection whose client is too far behind is closed instead.
+    /// Queues a push without waiting. If the client is too far behind, closes its connection instead.
     pub(in crate::client) fn push_shared(self: &Arc<Self>, push: &Arc<Push>, wakeups: &mut Wakeups) {
         let mut queue = self.queue.lock();
         if queue.is_closed {
@@ -184,12 +184,12 @@ pub(in crate::client) struct Wakeups {
 }
 
 impl Wakeups {
-    /// The memory of the pushes for single connections since the last wakeup.
+    /// Returns the bytes of single-connection pushes that were queued since the last wakeup.
     pub(in crate::client) fn unshared_bytes(&self) -> usize {
         self.unshared_bytes
     }
 
-    /// Returns false if no connection is left.
+    /// Wakes the next connection. Returns false if none was left.
     pub(in crate::client) fn wake_next(&mut self) -> bool {
         self.unshared_bytes = 0;
         self.mailboxes.pop_front().inspect(|mailbox| mailbox.engine.replies().wake(mailbox.connection)).is_some()

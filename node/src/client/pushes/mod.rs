@@ -27,13 +27,14 @@ use self::{monitors::Monitors, trackers::Trackers};
 const SUBSCRIPTION_OVERHEAD: usize = 192;
 /// All subscriptions of a node may take `max_memory` divided by this.
 const SUBSCRIPTIONS_SHARE: u64 = 32;
+/// Lower and upper bound of the memory limit for a node's subscriptions.
 const SUBSCRIPTION_BYTES: (u64, u64) = (4 << 20, 64 << 20);
 
 /// The connections of this node that wait for events or for a confirmation.
 #[derive(Default)]
 pub(super) struct Pushes {
     subscriptions: Mutex<Subscriptions>,
-    /// By connection.
+    /// The ticket that each waiting connection needs confirmed, by connection id.
     unconfirmed: Mutex<BTreeMap<u64, InterestTicket>>,
     /// Connections with at least one subscription.
     pub(super) subscribers: AtomicU64,
@@ -81,7 +82,7 @@ impl Pushes {
         Ok(())
     }
 
-    /// The reverse of [`Pushes::subscribe`].
+    /// Removes interests that [`Pushes::subscribe`] has added for this connection.
     pub(super) fn unsubscribe(&self, connection: u64, interests: &[Interest]) {
         let mut subscriptions = self.subscriptions.lock();
         subscriptions.bytes -= bytes_of(interests);
@@ -114,7 +115,7 @@ impl Pushes {
         selected.map(|(_, mailbox)| mailbox.clone()).collect()
     }
 
-    /// The connection is woken when the ticket is confirmed.
+    /// Registers the connection to be woken when the ticket is confirmed.
     pub(super) fn await_confirmation(&self, connection: u64, ticket: InterestTicket) {
         self.unconfirmed.lock().insert(connection, ticket);
     }
@@ -126,6 +127,7 @@ impl Pushes {
         }
     }
 
+    /// Removes and returns the connections whose tickets are at most `confirmed`.
     pub(super) fn take_confirmed(&self, confirmed: InterestTicket) -> Vec<u64> {
         let mut unconfirmed = self.unconfirmed.lock();
         unconfirmed.extract_if(.., |_, ticket| *ticket <= confirmed).map(|(connection, _)| connection).collect()

@@ -67,7 +67,7 @@ impl Monitors {
         Some(format!("{time} [{} {}]{text}", monitored.database.number(), monitored.peer).into())
     }
 
-    /// Gives a line of any node to this node's monitors.
+    /// Delivers a line from any node to this node's monitors.
     pub(in crate::client) fn deliver(&self, line: &Bytes, wakeups: &mut Wakeups) {
         let line = String::from_utf8_lossy(line).into_owned();
         let reply = if line.starts_with(OVERLOADED) { Reply::Error(line) } else { Reply::Status(line) };

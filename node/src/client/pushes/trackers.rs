@@ -80,7 +80,8 @@ impl Trackers {
         }
     }
 
-    /// Returns the push that a connection needs before the reply to its write of these keys. None stands for all keys.
+    /// Returns the invalidation that a connection must get before the reply to its own write of `keys`, if any. A key
+    /// of `None` stands for all keys.
     pub(in crate::client) fn own_write<'a>(
         &self,
         connection: u64,
@@ -105,11 +106,12 @@ fn push(mailbox: &Arc<Mailbox>, invalidation: Invalidation, wakeups: &mut Wakeup
     }
 }
 
-/// Copies the names, which would otherwise keep the whole frame that they came in.
+/// Copies the key names, which would otherwise keep their whole peer frame in memory.
 fn names(keys: &[InvalidatedKey]) -> Reply {
     Reply::Array(keys.iter().map(|invalidated| Reply::Bulk(Bytes::copy_from_slice(&invalidated.key))).collect())
 }
 
+/// Builds an `invalidate` push. `keys` is an array of names, or `Reply::Nil` to invalidate everything.
 pub(in crate::client) fn invalidate(keys: Reply) -> Reply {
     Reply::Push(vec![Reply::Bulk(Bytes::from_static(b"invalidate")), keys])
 }

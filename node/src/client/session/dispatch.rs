@@ -1,4 +1,4 @@
-//! Executes a command where it belongs: on the connection, on one partition, on several at once, or as a task.
+//! Routes and executes a command: on the connection, on one partition, on several in parallel, or as a task.
 
 use std::sync::atomic::Ordering;
 
@@ -160,7 +160,8 @@ impl Session {
         tracking::check_command(self.pushes.tracking(), &self.transaction, command, args)
     }
 
-    /// A command was answered with an error, so a transaction that it belongs to cannot be executed.
+    /// Makes the open transaction fail at `EXEC`, and ends the effect of `CLIENT CACHING`. Call this when a command is
+    /// rejected.
     fn refuse_transaction(&mut self) {
         self.pushes.end_caching_exception();
         self.transaction.refuse();
@@ -304,7 +305,7 @@ impl Session {
         self.waits.wait_for_nodes(task);
     }
 
-    /// A command about the connection or the whole server.
+    /// Executes a command about the connection or the whole server.
     fn execute_on_connection(&mut self, command: &Command, args: &[Bytes]) -> Answer {
         let mut context = CommandContext {
             engine: &self.port.engine,
@@ -333,7 +334,8 @@ impl Session {
         reply
     }
 
-    /// Writes the values of an `MGET` directly from the store to the output. False: nothing was done.
+    /// Writes the values of an `MGET` directly from the store to the output. Returns false, without any effect, if this
+    /// fast path doesn't apply.
     pub(super) fn try_local_mget<'a>(&mut self, batch: &mut Batch, args: &Args<'a>, part: ListPart) -> bool {
         if !self.outbox.queue().is_empty()
             || !self.database.is_default()
@@ -351,8 +353,8 @@ impl Session {
         is_written
     }
 
-    /// Executes `EVAL` or a relative on this node, if it is the primary of the keys (rule C6, scripts). False: nothing
-    /// was done, and the script needs a task.
+    /// Executes `EVAL` or one of its variants on this node, if it is the primary of the keys (rule C6, scripts).
+    /// Returns false, without any effect, if the script needs a task.
     fn try_local_script(&mut self, batch: &mut Batch, command: &'static Command, args: &Args<'_>) -> bool {
         let partition = only_partition(command, args, self.port.engine.partitions());
         let Some(partition) = partition.filter(|partition| self.may_send(&[*partition])) else { return false };
@@ -420,7 +422,7 @@ impl Session {
         Dispatch::Accepted
     }
 
-    /// Reserves the place of the newest command in the reply queue.
+    /// Reserves the newest command's slot in the reply queue.
     fn reserve_reply_slot(&mut self, command: &Command, partition: Partition, args: &Args<'_>, epoch: u64) {
         let values = command.values_in_reply(args.len());
         let weight = if command.is_publish() {
@@ -457,7 +459,7 @@ impl Session {
         Ok(self.execute_in_parts(batch, command, &partitions, merge(positions), |part| &requests[part]))
     }
 
-    /// Sends one part of a command to each of the partitions. `args`: those of a part, by its number.
+    /// Sends one part of a command to each of the partitions. `args` returns a part's arguments by its index.
     fn execute_in_parts<'a>(
         &mut self,
         batch: &mut Batch,

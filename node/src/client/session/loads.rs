@@ -30,7 +30,7 @@ pub(super) struct PendingLoads(Option<Box<ReadsInFlight>>);
 
 #[derive(Default)]
 struct ReadsInFlight {
-    /// By their number on the connection.
+    /// By request number.
     reads: HashMap<u64, Read>,
     /// The running loads. Aborted when the connection closes.
     tasks: JoinSet<()>,
@@ -50,7 +50,7 @@ struct MissedPart {
 }
 
 impl PendingLoads {
-    /// Remembers an unanswered part of the newest command, if a miss of it has to be loaded.
+    /// Records an unanswered part of the newest command, if a miss of that part must be loaded from the database.
     #[inline]
     pub(super) fn expect_miss(
         &mut self,
@@ -105,6 +105,7 @@ impl PendingLoads {
     }
 }
 
+/// Whether the key matches a template of `spec.loads`. Says nothing about whether its row is cached.
 pub(super) fn is_loaded(engine: &Engine, database: Database, key: &[u8]) -> bool {
     database.is_default() && engine.node().protection().rules().loads().contains(key)
 }

@@ -25,7 +25,7 @@ pub(super) fn interest() -> [Interest; 1] {
     [Interest::new(InterestKind::Monitor, b"")]
 }
 
-/// Writes a report to a monitor. An error, such as a lost permission, ends the connection.
+/// Writes a line to a monitor. An error, such as a lost permission, closes the connection.
 pub(super) fn write_line(line: &Reply, login: &Login, database: Database, outbox: &mut Outbox) {
     // Permissions may have changed since `MONITOR`.
     let command: &Command = &command_table::all()[MONITOR];

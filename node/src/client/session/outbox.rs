@@ -36,11 +36,11 @@ const MAX_UNREAD_BEFORE_LOGIN: usize = 16 << 10;
 pub(super) enum CloseState {
     #[default]
     Open,
-    /// After the replies to what was accepted, because of `QUIT`.
+    /// Close after the replies to all accepted commands, for example because of `QUIT`.
     AfterReplies,
-    /// After those replies too, but because the client's input was refused. The client may keep sending for a while.
+    /// Close after those replies because of a protocol error. The client may keep sending for a while.
     Refused,
-    /// At once: the rest of a reply is lost, or the client doesn't read while memory is short.
+    /// Close immediately: part of a reply or a push is lost, or the client doesn't read while memory is short.
     Broken,
 }
 
@@ -67,7 +67,7 @@ pub(super) struct Outbox {
     output: OutputBuffer,
     /// Boxed, because an idle connection should take little memory.
     write_delay: Option<Box<WriteDelay>>,
-    /// A long reply continues when the client has read what is written of it.
+    /// A long reply is paused until the client has read the output.
     waits_for_reader: bool,
     close_state: CloseState,
     charged: Charged,
@@ -131,25 +131,25 @@ impl Outbox {
         self.queue.push_answered(parts, self.protocol, &mut self.output, stats);
     }
 
-    /// Reserves the place of the newest command, which one partition answers later.
+    /// Reserves the reply slot of the newest command, which one partition answers later.
     #[inline]
     pub(super) fn push_single(&mut self, request: SingleRequest, epoch: u64) {
         self.queue.push_single(request, self.protocol, epoch);
     }
 
-    /// Reserves the place of the newest command, whose parts are answered later.
+    /// Reserves the reply slot of the newest command, whose parts are answered later.
     #[inline]
     pub(super) fn push_pending(&mut self, parts: Parts, epoch: u64) {
         self.queue.push_pending(parts, self.protocol, epoch);
     }
 
-    /// Puts a reply that was not ready immediately into its reserved place.
+    /// Puts a reply that was not ready immediately into its reserved slot.
     #[inline]
     pub(super) fn receive(&mut self, port: &PortContext, request_id: RequestId, reply: LateReply) {
         match self.queue.receive(request_id, reply, &mut self.output, &port.command_stats) {
             Received::Forget(remote) => remote.into_iter().for_each(|id| port.engine.fetch_reply(id, 0)),
             Received::Close if self.output.remaining() > MAX_UNREAD_WHEN_FULL => self.close_state = CloseState::Broken,
-            // A client that was to lose its connection may have read its replies meanwhile.
+            // A client that was chosen for disconnection may have caught up meanwhile, and then stays connected.
             Received::Close | Received::Nothing => {}
         }
     }
@@ -165,7 +165,8 @@ impl Outbox {
         self.queue.push_shared(push, self.protocol, &mut self.output);
     }
 
-    /// Writes more of a long reply if the client has read what was written, and asks for more of it.
+    /// Writes more of a long reply if the client has read the output, and fetches the next piece from the member that
+    /// buffers it.
     #[inline]
     pub(super) fn continue_long_reply(&mut self, port: &PortContext) {
         self.waits_for_reader = false;
@@ -229,7 +230,8 @@ impl Outbox {
         }
     }
 
-    /// Bytes of replies that are here and that the client has not read.
+    /// Returns the bytes of replies on this node that the client has not read, excluding those that other members
+    /// buffer.
     #[inline]
     pub(super) fn unread_bytes(&self) -> usize {
         self.queue.waiting_bytes() + self.output.remaining()
@@ -254,7 +256,7 @@ impl Outbox {
         memory.requests.charge(&mut self.charged.requests, self.queue.request_bytes());
     }
 
-    /// Takes back the charges of a connection that ends.
+    /// Releases the memory charges of a closing connection.
     pub(super) fn release_memory(&mut self, memory: &ClientMemory) {
         memory.replies.charge(&mut self.charged.replies, 0);
         memory.requests.charge(&mut self.charged.requests, 0);

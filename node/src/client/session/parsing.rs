@@ -23,11 +23,12 @@ use crate::{
 /// Maximum number of commands in a group. The next constant is its approximate limit in bytes.
 const GROUP: usize = 16;
 const GROUP_BYTES: usize = 64 << 10;
-/// A request of a client that has not authenticated has to be short.
+/// The parser's limits for unauthenticated clients.
 const BEFORE_LOGIN: Limits = Limits { arg: 16 << 10, args: 10, request: 16 << 10, inline: 16 << 10 };
-/// Any client may send a command of this size.
+/// Lower bound of the request size limit for authenticated clients.
 const MIN_MAX_REQUEST: usize = 16 << 20;
-/// A command may have one argument per this many bytes, and a limited number in all: each takes memory of its own.
+/// The argument limit is the request size limit divided by this, and at most `MAX_ARGS`, because each argument has a
+/// memory overhead.
 const BYTES_PER_ARG: usize = 12;
 const MAX_ARGS: usize = 2 << 20;
 
@@ -46,18 +47,18 @@ pub(super) struct CommandGroup<'a> {
     pub(super) commands: SmallVec<[ParsedCommand; GROUP]>,
     /// The arguments of all commands, one after the other.
     pub(super) args: SmallVec<[&'a [u8]; 3 * GROUP]>,
-    /// Arguments of the last command, if it was sent as a plain line.
+    /// Arguments of the last command, if it is an inline command.
     pub(super) inline: Vec<Bytes>,
 }
 
 pub(super) struct ParsedCommand {
     pub(super) kind: ParsedKind,
-    /// Bytes of input that it takes.
+    /// Length of the command in the input, in bytes.
     pub(super) length: usize,
 }
 
 impl ParsedCommand {
-    /// None if its name is unknown, or was not looked up yet.
+    /// Returns the command's table entry, or `None` if its name is unknown or was not looked up yet.
     #[inline]
     pub(super) fn command(&self) -> Option<&'static Command> {
         match self.kind {
@@ -73,9 +74,9 @@ pub(super) enum ParsedKind {
     OneKey(KeyCommand, Range<usize>),
     /// Any other command.
     Other(&'static Command, Range<usize>),
-    /// Its name is unknown or its arguments do not fit: the error, and the command if the name is known.
+    /// An unknown command or a wrong number of arguments. Holds the error, and the command if its name is known.
     Invalid(Box<Reply>, Option<&'static Command>),
-    /// A command on a plain line, as people type it. It is looked up when it is executed.
+    /// An inline command, as typed into telnet. It is looked up when it is executed.
     Inline,
     Empty,
     /// The rest of the input cannot be parsed.

@@ -187,7 +187,7 @@ impl PushState {
         }
     }
 
-    /// Writes a push from the mailbox, as far as the connection still wants it and its user may see it.
+    /// Writes a push from the mailbox, if the connection still wants it and its user's ACL allows it.
     pub(super) fn write(&self, push: &Push, login: &Login, database: Database, outbox: &mut Outbox) {
         match push.kind {
             PushKind::Message if self.accepts_message(push, login, outbox) => outbox.write_message(push),
@@ -199,8 +199,8 @@ impl PushState {
         }
     }
 
-    /// Ends the connection if its user has lost the permission for the subscription (rule P7, permissions for
-    /// channels).
+    /// Whether the connection should get this message. Closes the connection if its user has lost the permission for
+    /// the subscription (rule P7, permissions for channels).
     fn accepts_message(&self, push: &Push, login: &Login, outbox: &mut Outbox) -> bool {
         let Some(interest) = &push.interest else { return true };
         if !self.subscriptions().is_some_and(|subscriptions| subscriptions.contains(interest)) {

@@ -18,13 +18,13 @@ use crate::{
     engine::{Batch, Engine},
 };
 
-/// Each name gets a reply of its own.
+/// Limit on channels or patterns per command, because each gets its own reply.
 const MAX_NAMES: usize = 1 << 16;
 /// A `PUBLISH` counts as one more request in flight for this many steps of pattern matching.
 const STEPS_PER_REQUEST: usize = 500;
 const KINDS: [InterestKind; 3] = [InterestKind::Channel, InterestKind::Pattern, InterestKind::ShardChannel];
 
-/// One connection's names of each of [`KINDS`].
+/// One connection's subscribed names: a set for each of [`KINDS`].
 #[derive(Default)]
 pub(super) struct Subscriptions([BTreeSet<Bytes>; KINDS.len()]);
 

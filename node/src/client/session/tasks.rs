@@ -39,7 +39,7 @@ impl Session {
         (self.port.engine.node().requests().task_context(id, rand::random()), caller)
     }
 
-    /// Starts the task of the newest command as soon as it may.
+    /// Starts the newest command's task, or queues it behind the connection's earlier commands.
     pub(super) fn start(&mut self, batch: &mut Batch, task: Task) {
         let Some(partition) = task.pipelined_to.filter(|partition| self.may_send(&[*partition])) else {
             return self.waits.push(Wait::Begin(task));
@@ -71,7 +71,7 @@ impl Session {
         self.start(batch, task);
     }
 
-    /// Keeps a place in the reply queue for the newest command: a script or transaction of one partition.
+    /// Reserves a slot in the reply queue for the newest command, a script or transaction on one partition.
     pub(super) fn await_slow_reply(&mut self, batch: &Batch, partition: Partition, request_bytes: usize) {
         let request = SingleRequest { partition, weight: SLOW_COMMAND_WEIGHT, bytes: request_bytes as u32 };
         self.outbox.push_single(request, batch.context.epoch());
@@ -117,7 +117,7 @@ impl Session {
         self.waits.release_if_done();
     }
 
-    /// Continues what was on top of the stack. Returns whether the stack can be continued at once.
+    /// Resumes `wait`, which was popped from the stack. Returns whether the next wait can be resumed immediately.
     fn continue_stack(&mut self, batch: &mut Batch, wait: Wait) -> bool {
         let (wait, output) = match wait.into_ready_task(self.outbox.queue(), batch.context.clock().now) {
             Ok(task) => match advance(&self.port.engine, batch, task) {
@@ -147,10 +147,10 @@ impl Session {
         true
     }
 
-    /// Gives the output back if it has to wait.
+    /// Handles a task's output or a deferred command. Returns it as `Err` if it still has to wait.
     fn take_output(&mut self, batch: &mut Batch, output: Output) -> Result<(), Output> {
         if !self.outbox.is_open() && self.waits.is_blocked() {
-            // The user is gone, and the client may have a part of the reply.
+            // The connection's user was removed, and the client may already have part of the reply.
             self.outbox.close(CloseState::Broken);
             return Ok(());
         }
@@ -208,7 +208,7 @@ impl Session {
             if self.execute_list(batch, args, ReplyMerge::NextItems).is_err() {
                 self.outbox.close(CloseState::Broken);
             }
-            // The reply is complete already if a part has failed. Then the connection ends.
+            // If a part has already failed, no late reply will arrive, so continue here. That closes the connection.
             self.outbox.continue_long_reply(&self.port);
         }
         Dispatch::Accepted

@@ -33,7 +33,7 @@ struct Timed {
     request: u64,
     started: Instant,
     command: &'static Command,
-    /// None for a command that asks all nodes: a monitor would fill the slow log with its own commands.
+    /// `None` for a command that queries all nodes, or a monitoring tool would fill the slow log with its own commands.
     args: Option<ShortArgs>,
     route: Route,
     /// The number of calls that this sample represents.

@@ -70,7 +70,8 @@ impl ClientTracking {
         self.options.has_exception = false;
     }
 
-    /// Call it right before a command is executed or deferred, so that no push comes between this and its reply.
+    /// Tracks a command's reads and invalidates its writes. Call this right before the command is executed or deferred,
+    /// so that no push comes between this call and the reply.
     pub(super) fn track(
         &mut self,
         port: &PortContext,
@@ -159,7 +160,7 @@ fn invalidate_writes(port: &PortContext, connection: u64, command: &Command, arg
     }
 }
 
-/// Leaves out the keys of a broadcast that the user may not read.
+/// Writes an invalidation push. With `BCAST`, omits the keys that the user may not read.
 pub(super) fn write_invalidation(push: &Reply, broadcast_in: Option<Database>, login: &Login, outbox: &mut Outbox) {
     if let Some(database) = broadcast_in.filter(|_| !login.is_unrestricted())
         && let Reply::Push(items) = push

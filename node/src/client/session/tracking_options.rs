@@ -30,7 +30,7 @@ pub(super) struct TrackingOptions {
 }
 
 impl TrackingOptions {
-    /// Parses the words after `ON`. The prefixes of `before` stay, as in Redis.
+    /// Parses the arguments after `ON`. The prefixes of `before`, the current options, are kept, as in Redis.
     pub(super) fn parse(mut words: &Args<'_>, before: Option<&Self>) -> Result<Self, Reply> {
         let mut modes = Vec::new();
         let mut prefixes = Vec::new();

@@ -62,7 +62,7 @@ impl TransactionState {
         self.open.is_some()
     }
 
-    /// Whether a new connection would lose nothing: no transaction is open, and no key is watched.
+    /// Whether the client could reconnect without losing state: no transaction is open, and no key is watched.
     pub(super) fn is_empty(&self) -> bool {
         !self.is_open() && self.watched.is_none()
     }
@@ -113,7 +113,7 @@ impl TransactionState {
         Ok(())
     }
 
-    /// A key that is watched already keeps its first version.
+    /// Adds watched keys. A key that is already watched keeps its first version.
     pub(super) fn add_watched(&mut self, keys: Watched) {
         let watched = &mut self.watched.get_or_insert_default().keys;
         for new in keys {

@@ -55,7 +55,7 @@ impl Wait {
         }
     }
 
-    /// Returns the task if it can continue now, or else gives the wait back.
+    /// Returns the task if it can continue now, or else the unchanged wait as `Err`.
     pub(super) fn into_ready_task(self, queue: &ReplyQueue, now: Millis) -> Result<Task, Self> {
         match self {
             Self::Begin(task) if queue.awaited().is_empty() => Ok(task),
@@ -81,14 +81,14 @@ pub(super) struct Waits(Option<Box<WaitLists>>);
 struct WaitLists {
     /// These block later commands. The top entry goes first, because it may be a command of the transaction below it.
     stack: Vec<Wait>,
-    /// Tasks whose replies have their place in the reply queue.
+    /// Tasks that don't block later commands, because their replies have slots in the reply queue.
     pipelined: Vec<Wait>,
     /// A command of the transaction on the stack has killed its own connection.
     ends_connection: bool,
 }
 
 impl Waits {
-    /// Whether nothing has had to wait since [`Waits::release_if_done`] freed the lists.
+    /// Whether no command or task is waiting. Becomes true again only with [`Waits::release_if_done`].
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_none()
@@ -100,7 +100,7 @@ impl Waits {
         self.0.as_ref().is_some_and(|waits| !waits.stack.is_empty())
     }
 
-    /// Returns the task that waits for other clients, such as for their lock.
+    /// Returns the blocking task if it waits for another client, for example for a lock, and so can be interrupted.
     #[inline]
     pub(super) fn interruptible_task(&mut self) -> Option<&mut Task> {
         self.0.as_mut()?.stack.last_mut()?.task().filter(|task| task.is_interruptible)
@@ -142,12 +142,12 @@ impl Waits {
         self.lists().stack.push(wait);
     }
 
-    /// Removes the blocking wait that goes first.
+    /// Removes the top blocking wait, which is the next to resume.
     pub(super) fn pop(&mut self) -> Option<Wait> {
         self.lists().stack.pop()
     }
 
-    /// Adds a task that doesn't block later commands, because its reply has a place in the reply queue.
+    /// Adds a task that doesn't block later commands, because its reply has a slot in the reply queue.
     pub(super) fn push_pipelined(&mut self, wait: Wait) {
         self.lists().pipelined.push(wait);
     }
@@ -156,13 +156,13 @@ impl Waits {
         std::mem::take(&mut self.lists().pipelined)
     }
 
-    /// Keeps a command until it may be sent.
+    /// Defers a command or reply, and blocks later commands until it is handled.
     #[cold]
     pub(super) fn defer(&mut self, output: Output) {
         self.push(Wait::Output(output));
     }
 
-    /// Holds back later commands until `asking` has answered the newest one.
+    /// Blocks later commands until the task `asking`, which queries all nodes, has answered the newest command.
     pub(super) fn wait_for_nodes(&mut self, asking: JoinHandle<()>) {
         self.push(Wait::Nodes { _asking: AbortOnDropHandle::new(asking) });
     }
@@ -182,7 +182,7 @@ impl Waits {
         self.0.take_if(|waits| waits.stack.is_empty() && waits.pipelined.is_empty());
     }
 
-    /// Passes a reply on to its task. Gives it back if it isn't for one.
+    /// Passes a reply to the task that requested it. Returns the reply if it is not addressed to a task.
     #[inline]
     pub(super) fn receive_for_task(&mut self, request_id: RequestId, reply: LateReply) -> Option<LateReply> {
         if request_id.request & OF_TASK == 0 {

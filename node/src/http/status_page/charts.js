@@ -27,7 +27,7 @@ function area(color) {
   return { stroke: () => cssColor(color), fill: () => `${cssColor(color)}1f`, width: 2, points: { show: false } };
 }
 
-/** The next number from `value` on whose half is a round number too. */
+/** Rounds up to a round number whose half is also round, for the axis ticks. */
 function roundUp(value) {
   const magnitude = 10 ** Math.floor(Math.log10(value));
   return magnitude * [1, 2, 3, 4, 6, 8, 10].find((factor) => factor * magnitude >= value);

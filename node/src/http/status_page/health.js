@@ -1,4 +1,4 @@
-// Answers "is the cache well?". A verdict has a `level` for its colour, a `title` and a `detail`.
+// Computes the cache's health verdict, which has a `level` for its colour, a `title` and a `detail`.
 
 import { count, counted, nameShortener, sentence } from "./format.js";
 import { isReporting, sum } from "./rates.js";

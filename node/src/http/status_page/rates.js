@@ -9,7 +9,7 @@ export const isReporting = (member) => member.reachable && member.maxBytes > 0;
 
 export class RateWindow {
   #previous = null;
-  /** What the counters gained between two readings, the oldest first. */
+  /** The counters' increases between consecutive readings, oldest first. */
   #steps = [];
 
   /** Call it when readings were missed: no rate may span the gap. */

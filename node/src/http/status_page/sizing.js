@@ -67,7 +67,7 @@ export class Curve {
   }
 }
 
-/** What entries may take now: less than `maxBytes` while the process is near its memory limit. */
+/** The current memory budget for entries: less than `maxBytes` while the process is near its memory limit. */
 export const budget = (member) => member.budgetBytes || member.maxBytes;
 
 export function sizeVerdict(stats) {

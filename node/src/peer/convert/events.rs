@@ -20,7 +20,7 @@ pub(super) fn interests_out(update: InterestUpdate) -> wire::Interests {
     }
 }
 
-/// Leaves out the kinds that only newer versions know.
+/// Skips interest kinds that only newer versions know.
 pub(super) fn interests_in(update: wire::Interests) -> InterestUpdate {
     let count = |wire::InterestCount { kind, name, connections }| {
         Some((Interest::new(*InterestKind::ALL.get(kind as usize)?, &name), connections))

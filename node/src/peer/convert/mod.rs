@@ -270,7 +270,7 @@ fn report_out(report: &MemberReport) -> wire::MemberReport {
     }
 }
 
-/// None if the sender simulates another number of sizes.
+/// Returns `None` if the sender simulates a different number of cache sizes.
 fn counts_in(counts: wire::MiniatureCounts) -> Option<Counts> {
     Some(Counts {
         scale: Scale { nodes: counts.nodes, max_nodes: counts.max_nodes },

@@ -90,7 +90,7 @@ fn op_in(op: wire::Op, now: Millis) -> Result<Op, Malformed> {
     })
 }
 
-/// Milliseconds until a deadline, and since it.
+/// Converts a deadline to the milliseconds left until it, and the milliseconds since it passed.
 fn deadline_out(expires: Option<Millis>, now: Millis) -> (Option<u64>, u64) {
     (expires.map(|deadline| deadline.since(now)), expires.map_or(0, |deadline| now.since(deadline)))
 }
@@ -192,7 +192,7 @@ pub(super) fn forwarded_out(id: u64, outcome: Forwarded) -> wire::Forwarded {
     wire::Forwarded { id, outcome: Some(outcome), near_cache_ms }
 }
 
-/// None: an outcome that only newer versions know.
+/// Returns `None` for an outcome that only newer versions know.
 pub(super) fn forwarded_in(forwarded: wire::Forwarded) -> Option<(u64, Forwarded)> {
     use wire::forwarded::Outcome;
     let outcome = match forwarded.outcome? {

@@ -239,7 +239,7 @@ pub(super) fn change_out(change: TopologyChange) -> wire::Change {
     wire::Change { kind: Some(kind) }
 }
 
-/// None: a kind that only newer versions know.
+/// Returns `None` for a kind that only newer versions know.
 pub(super) fn change_in(change: wire::Change) -> Result<Option<TopologyChange>, Malformed> {
     use wire::change::Kind;
     let Some(kind) = change.kind else { return Ok(None) };

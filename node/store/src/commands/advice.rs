@@ -1,7 +1,7 @@
 //! Suggests alternatives to the commands of Redis 8 that this cache lacks.
 
-/// Names separated by spaces, subcommands as `client|pause`, and the advice for them. A name that ends with `*` stands
-/// for all that begin so.
+/// Names separated by spaces, subcommands as `client|pause`, and the advice for them. A name that ends with `*` matches
+/// all names with that prefix.
 const ADVICE: &[(&str, &str)] = &[
     (
         "blmove blmpop blpop brpop brpoplpush bzmpop bzpopmax bzpopmin client|unblock xack xackdel xadd xautoclaim \

@@ -152,7 +152,7 @@ fn run(call: &mut CommandCall<'_, '_>, access: Access) -> CommandResult {
         let after = match operation {
             Operation::Get => Some(before),
             Operation::Set(number, overflow) if field.is_signed => field.fit(number.into(), overflow),
-            // As in Redis, a negative number is a very large one here.
+            // As in Redis, a negative number wraps around to a very large unsigned one.
             Operation::Set(number, overflow) => field.fit((number as u64).into(), overflow),
             Operation::IncrBy(number, overflow) => field.fit(before + i128::from(number), overflow),
         };

@@ -142,7 +142,7 @@ pub(super) fn bitpos(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let behind = bits.end;
     Ok(Reply::Integer(match find(value, bits.clone(), wanted) {
         Some(position) => position as i64,
-        // Without an end, zeros follow the value.
+        // If no end is given, the value counts as padded with zeros.
         None if !wanted && !has_end && !bits.is_empty() => behind as i64,
         None => -1,
     }))

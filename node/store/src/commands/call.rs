@@ -26,8 +26,7 @@ use crate::{
     version::Version,
 };
 
-/// An option of `RESTORE` and `DELEX` that names the command of which they are a step, when its keys are in several
-/// partitions.
+/// An internal option of `RESTORE` and `DELEX`. It names the cross-partition command of which they are a step.
 pub const STEP_OF: &[u8] = b"stepof";
 
 /// [`CommandOutcome::work`] to read one element.
@@ -65,7 +64,7 @@ pub(super) struct StoredValue {
 #[derive(Clone, Debug)]
 pub(super) enum StoredData {
     String(Bytes),
-    /// Its elements aren't copied: see [`CommandCall::read_collection`].
+    /// The elements aren't copied: see [`CommandCall::read_collection`].
     Collection {
         kind: Kind,
     },
@@ -206,7 +205,7 @@ impl<'a> CommandCall<'a, '_> {
         Some(StoredValue::of(entry))
     }
 
-    /// Looks up a key for a question about it, such as `TTL`.
+    /// Looks up a key's metadata, as `TTL` does. Counts a hit or a miss, but not a use for eviction.
     pub(super) fn lookup_no_touch(&mut self, key: &'a [u8]) -> Option<StoredValue> {
         let entry = self.store.peek(self.map, self.key(key), self.context.clock.now);
         let found = entry.map(StoredValue::of);
@@ -216,8 +215,7 @@ impl<'a> CommandCall<'a, '_> {
         found
     }
 
-    /// Counts a command that may write for the statistics of the key in argument `index`, whether or not it changed
-    /// anything.
+    /// Samples a write command for the key statistics, whether or not it changed anything. The key is argument `index`.
     #[inline]
     pub(super) fn sample_write(&mut self, index: usize) {
         if let Some(key) = self.args.get(index) {
@@ -228,7 +226,7 @@ impl<'a> CommandCall<'a, '_> {
         }
     }
 
-    /// Replies with a key's value, without a copy of it where there is a [`ReplyWriter`].
+    /// Replies with a key's value. With a [`ReplyWriter`], writes the value directly, which saves a copy.
     pub(super) fn reply_value(&mut self, key: &'a [u8]) -> Reply {
         let Some(mut writer) = self.writer.take() else {
             return match self.lookup_served(key) {
@@ -306,7 +304,7 @@ impl<'a> CommandCall<'a, '_> {
         }
     }
 
-    /// The collections of several keys, each of one of these kinds.
+    /// Reads the collections of several keys. Fails with `WRONGTYPE` if a value has none of these `kinds`.
     pub(super) fn read_collections(
         &mut self,
         keys: &[&'a [u8]],
@@ -343,7 +341,8 @@ impl<'a> CommandCall<'a, '_> {
         FoundCollection::of(self.store.get(self.map, self.key(key), now), kind, now)
     }
 
-    /// Changes elements of a collection, or begins a new one. `edits` are packed. At least one element must be left.
+    /// Requests an edit of a collection, or a new collection if `old` is `None`. `edits` are packed, and must leave at
+    /// least one element. Fails if they exceed a size limit.
     pub(super) fn edit(
         &mut self,
         key: &'a [u8],
@@ -376,6 +375,7 @@ impl<'a> CommandCall<'a, '_> {
         Ok(())
     }
 
+    /// Requests an edit with this deadline, bypassing the size limits and the rules' TTLs.
     pub(super) fn edit_until(&mut self, key: &'a [u8], edit: CollectionEdit, expires: Option<Millis>) {
         if let Some(Admitted { expires }) = self.admit(key, &Tags::default(), expires) {
             let key = self.key(key);
@@ -407,7 +407,7 @@ impl<'a> CommandCall<'a, '_> {
         Ok(())
     }
 
-    /// Gives a key that exists another deadline.
+    /// Changes the deadline of an existing key.
     pub(super) fn set_deadline(&mut self, key: &'a [u8], found: StoredValue, expires: Option<Millis>) {
         match found.data {
             StoredData::String(value) if value.len() < MIN_SHARED_VALUE => self.put(key, found.tags, value, expires),
@@ -419,7 +419,7 @@ impl<'a> CommandCall<'a, '_> {
         }
     }
 
-    /// Adds the hint to the key that it belongs to: the first argument.
+    /// Attaches the lookup hint if `key` is the first argument, for which the hint was computed.
     pub(super) fn key(&self, key: &'a [u8]) -> Key<'a> {
         match self.hint {
             Some(hint) if self.args.get(1).is_some_and(|arg| std::ptr::eq(*arg, key)) => Key::at(key, hint),
@@ -427,6 +427,7 @@ impl<'a> CommandCall<'a, '_> {
         }
     }
 
+    /// Counts a keyspace hit or miss.
     pub(super) fn count(&mut self, hit: bool) {
         if hit {
             self.outcome.hits += 1;
@@ -435,7 +436,7 @@ impl<'a> CommandCall<'a, '_> {
         }
     }
 
-    /// Sets a key's value and deadline, as far as the map's rules allow it.
+    /// Sets a key's value and deadline, subject to the rules: the deadline may change, or the key may not be stored.
     pub(super) fn set(&mut self, key: &'a [u8], value: impl Into<NewValue<'a>>, expires: Option<Millis>) {
         let value = value.into();
         let Context { rules, clock, .. } = self.context;
@@ -443,7 +444,7 @@ impl<'a> CommandCall<'a, '_> {
         self.put(key, self.tags.clone(), value, expires);
     }
 
-    /// Changes the value of a key, which keeps its deadline if there is one already.
+    /// Changes a key's value. An existing key keeps its tags and deadline.
     pub(super) fn update(&mut self, key: &'a [u8], value: impl Into<NewValue<'a>>, old: Option<&StoredValue>) {
         match old {
             Some(old) => self.put(key, old.tags.clone(), value, old.expires),
@@ -455,7 +456,7 @@ impl<'a> CommandCall<'a, '_> {
     /// length of a long one.
     pub(super) fn overwrite(&mut self, key: &'a [u8], old: Option<&StoredValue>, offset: usize, bytes: &[u8]) {
         let value = old.and_then(|old| old.string().ok()).map_or(&[][..], |value| value);
-        // Much padding is stored whole, so that limits on growth count it.
+        // A write with long padding is stored as a whole value, so that limits on growth count the padding.
         if let Some(old) = old.filter(|_| value.len() >= MIN_SHARED_VALUE && offset <= value.len() + MIN_SHARED_VALUE) {
             return self.patch(key, old, offset, bytes, old.expires);
         }
@@ -476,8 +477,9 @@ impl<'a> CommandCall<'a, '_> {
         self.outcome.changes.push(Change::Put { map: self.map, key, value: value.into(), expires, tags });
     }
 
-    /// Applies the rules to a key that is about to change. Returns the new value's deadline, which is shortened if the
-    /// value may already be outdated, or `None` if the key must not be stored.
+    /// Applies the rules to a key that is about to change, and revokes its fill lease. Returns the new value's
+    /// deadline, which is shortened if the value may already be outdated. If the key must not be stored, deletes it and
+    /// returns `None`.
     fn admit(&mut self, key: &'a [u8], tags: &Tags, expires: Option<Millis>) -> Option<Admitted> {
         if self.context.rules.visibility(self.map, key) == Visibility::Off {
             if self.store.get_including_expired(self.map, self.key(key)).is_some() {
@@ -497,7 +499,7 @@ impl<'a> CommandCall<'a, '_> {
         Some(Admitted { expires: expires.into_iter().chain(window.filter(|end| *end >= self.now())).min() })
     }
 
-    /// Differs between the keys of one command.
+    /// Returns a random number that differs between the keys of one command.
     fn random(&self) -> u64 {
         self.context.random.wrapping_add(self.outcome.changes.len() as u64)
     }
@@ -541,8 +543,8 @@ impl<'a> CommandCall<'a, '_> {
         self.outcome.changes.push(Change::Clear { map });
     }
 
-    /// Converts a key's new deadline from Unix time in milliseconds to this machine's clock. None if it has passed
-    /// (rule W9, time left).
+    /// Converts a key's new deadline from Unix time in milliseconds to this machine's clock, and applies the rule's
+    /// jitter. Returns `None` if the deadline has passed (rule W9, time left).
     pub(super) fn deadline(&self, key: &[u8], unix: i64) -> Option<Millis> {
         let left = unix.checked_sub_unsigned(self.context.clock.wall).filter(|left| *left > 0)?;
         let left = self.context.rules.jittered(self.map, key, left as u64, self.random());

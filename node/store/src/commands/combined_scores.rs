@@ -1,5 +1,5 @@
-//! `ZUNION`, `ZINTER` and `ZDIFF`: members of several sorted sets, with scores made of theirs. A set counts as one
-//! whose scores are 1.
+//! `ZUNION`, `ZINTER` and `ZDIFF`: combine several sorted sets, and aggregate their scores. The members of a plain set
+//! have the score 1.
 
 use std::collections::BTreeMap;
 
@@ -53,7 +53,7 @@ enum ResultUse {
     Count,
 }
 
-/// The score of a member that several sets have.
+/// How the scores of a member that is in several sets are combined.
 #[derive(Clone, Copy, Default)]
 enum Aggregate {
     #[default]
@@ -82,7 +82,7 @@ struct Options {
     weights: Vec<f64>,
     aggregate: Aggregate,
     with_scores: bool,
-    /// Counting may stop here.
+    /// The `LIMIT` of `ZINTERCARD`. `None`: unlimited.
     limit: Option<usize>,
 }
 
@@ -167,7 +167,7 @@ pub(super) fn zintercard(call: &mut CommandCall<'_, '_>) -> CommandResult {
 fn reply(call: &mut CommandCall<'_, '_>, how: Combination) -> CommandResult {
     let (scores, options) = combined(call, &call.args[1..], how, ResultUse::Reply)?;
     let mut members: Vec<(&[u8], f64)> = scores.into_iter().collect();
-    // Those with the same score stay in the order of their names.
+    // The sort is stable, so members with the same score stay ordered by name.
     members.sort_by_key(|(_, score)| Element::rank_of(*score));
     let bulk = |name: &[u8]| Reply::Bulk(Bytes::copy_from_slice(name));
     Ok(if options.with_scores {

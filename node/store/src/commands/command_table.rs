@@ -26,7 +26,7 @@ pub struct Command {
     pub access: Access,
     /// Which arguments are keys.
     pub keys: Keys,
-    /// ACL category of what it works on, without the `@`. [`Command::categories`] has all.
+    /// The ACL category of the data that the command works on, without the `@`. [`Command::categories`] returns all.
     category: &'static str,
     /// The valid subcommands. Empty if the command has no subcommands.
     pub subcommands: &'static [Subcommand],
@@ -36,7 +36,7 @@ pub struct Command {
     dialect: Dialect,
 }
 
-/// Whose clients a command is for.
+/// The server whose clients a command is meant for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Dialect {
     Redis,
@@ -66,8 +66,9 @@ impl PartialEq for Command {
 pub struct Keys {
     /// Index of the first key; 0 if there is none.
     pub first: usize,
-    /// Index of the last key; -1 is the last argument. [`BY_COUNT`]: the argument before the first key says how many
-    /// there are. [`ONE_AND_BY_COUNT`]: as if the first key were not there, which is the destination of the others.
+    /// Index of the last key; -1 is the last argument. [`BY_COUNT`]: the argument before the first key is the number of
+    /// keys. [`ONE_AND_BY_COUNT`]: the first key is a destination, followed by the number of source keys and those
+    /// keys.
     pub last: i8,
     /// Distance between keys.
     pub step: usize,
@@ -77,7 +78,7 @@ pub const BY_COUNT: i8 = i8::MIN;
 pub const ONE_AND_BY_COUNT: i8 = i8::MIN + 1;
 
 impl Keys {
-    /// First, last and step, as `COMMAND` says them in Redis. It leaves out those that are counted.
+    /// Returns first key, last key and step as Redis' `COMMAND` reports them: without the keys that follow a count.
     fn in_redis(self) -> [i64; 3] {
         match self.last {
             BY_COUNT => [0, 0, 0],
@@ -134,7 +135,7 @@ pub(super) enum RequestPolicy {
     AllPartitions(Handler, ResponsePolicy),
     /// Each partition in turn, as [`scan`] explains.
     Scan(Handler),
-    /// The partition of its keys, if it has any. It runs other commands there.
+    /// The partition of the script's keys, if it has any. The script runs other commands there.
     Script,
     /// The partition of its channel, which puts the channel's messages in one order (rule P1, order of messages).
     Channel,
@@ -143,7 +144,7 @@ pub(super) enum RequestPolicy {
 /// How a command that can't be split by key runs when its keys span partitions (rule C3, several keys).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CrossSlot {
-    /// `MSETNX` and `MSETEX`, which are of no use unless they are atomic.
+    /// `MSETNX` and `MSETEX`, which must be atomic.
     SetAll,
     /// `SUNION`, `ZINTERSTORE` and the like run on copies of their sources.
     Combine,
@@ -165,7 +166,8 @@ impl Command {
         ptr::eq(self, &raw const ALL[MGET])
     }
 
-    /// How many items the reply has, if it is a list of values. `args`: how many arguments, with the name.
+    /// Returns the number of items in the reply of `MGET` or `FETCH`, and `None` for other commands. `args` counts the
+    /// arguments, including the name.
     pub fn values_in_reply(&self, args: usize) -> Option<usize> {
         let is_fetch = self.is_fetch();
         if self.is_mget() { Some(args - 1) } else { is_fetch.then_some(4) }
@@ -208,7 +210,7 @@ impl Command {
         ptr::eq(self, &raw const ALL[WATCH])
     }
 
-    /// Whether it becomes several commands if its keys are in several partitions: see [`CrossSlot`].
+    /// Whether the command is split into several steps if its keys span partitions: see [`CrossSlot`].
     pub fn spans_slots_in_steps(&self) -> bool {
         matches!(self.request_policy, RequestPolicy::OnePartition(..)) && self.keys != SECOND_IS_KEY
     }
@@ -249,7 +251,7 @@ impl Command {
         self.name.starts_with("evalsha")
     }
 
-    /// Whether a script can call it: it works on entries.
+    /// Whether a script can run the command on a partition's entries.
     pub fn is_for_scripts(&self) -> bool {
         !matches!(self.request_policy, RequestPolicy::Connection | RequestPolicy::Script)
             && !self.is_fetch()
@@ -278,7 +280,7 @@ impl Command {
         self.dialect == Dialect::Olric && !matches!(self.request_policy, RequestPolicy::Connection)
     }
 
-    /// The map that a request names. None: it works on the selected database.
+    /// Returns the map that a request names, or `None` if it works on the selected database.
     pub fn map_in<'a, A: AsRef<[u8]>>(&self, args: &'a [A]) -> Option<&'a [u8]> {
         // `DM.SCAN` has a partition number first.
         let index = if matches!(self.request_policy, RequestPolicy::Scan(_)) { 2 } else { 1 };
@@ -346,7 +348,7 @@ impl Command {
         .filter_map(|(is_in, category)| is_in.then_some(category))
     }
 
-    /// Whether a request needs no login.
+    /// Whether the command is allowed before authentication.
     pub fn is_for_login(&self) -> bool {
         self.flags.contains(&"no_auth")
     }
@@ -371,7 +373,7 @@ impl Command {
         let (alone, first) = if last == ONE_AND_BY_COUNT { (args.get(first), first + 2) } else { (None, first) };
         let end = match last {
             BY_COUNT | ONE_AND_BY_COUNT => {
-                // The command refuses a wrong number. Until then any argument could be a key.
+                // The handler rejects an invalid count. Until then, any argument could be a key.
                 let count = args.get(first - 1).and_then(|count| integer::parse(count.as_ref()));
                 let count = count.and_then(|count| usize::try_from(count).ok()).unwrap_or(args.len());
                 first.saturating_add(count.saturating_mul(step)).min(args.len())
@@ -453,8 +455,7 @@ pub fn find(name: &[u8]) -> Option<&'static Command> {
     NAMES.find(name).and_then(|index| ALL.get(index))
 }
 
-/// Where a command is in [`all`], for names that are known at compile time: in a `const`, an unknown one does not
-/// compile.
+/// Returns a command's index in [`all`]. Panics on an unknown name, which is a compile error in a `const`.
 pub const fn position(name: &str) -> usize {
     match INDEX.find(name.as_bytes()) {
         Some(index) => index,
@@ -764,7 +765,7 @@ const COMMANDS: &[Command] = &[
     script("eval_ro", Access::Read, READING_SCRIPTS),
     script("evalsha", Access::Write, SCRIPTS),
     script("evalsha_ro", Access::Read, READING_SCRIPTS),
-    // Redis has 1. The session checks the number, because a wrong one also discards the transaction.
+    // Redis has the arity 1. The session checks the arity, because a wrong one also discards the transaction.
     connection("exec", -1, EXECUTION, "transaction"),
     key("exists", -2, READ_FAST, ALL_KEYS, RequestPolicy::EachKey(keys::exists, ResponsePolicy::Sum)).uses(METADATA),
     key("expire", -3, WRITE_FAST, ONE_KEY, RequestPolicy::SingleKey(expiry::expire)).uses(WRITES),

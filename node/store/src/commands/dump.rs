@@ -1,10 +1,10 @@
-//! `DUMP` and `RESTORE`: a value on its own, of whatever kind. The form is not that of Redis.
+//! `DUMP` and `RESTORE`: serialize a value of any type. The format differs from that of Redis.
 //!
 //! ```text
 //! "MZ" format 1 | kind 1 | length of the tags 2 | tags | the string, or packed elements | CRC-32 of all of it 4
 //! ```
 //!
-//! Fields of a hash have the time that is left in place of their deadlines.
+//! Fields of a hash have their remaining TTLs instead of their deadlines.
 
 use bytes::{BufMut, BytesMut};
 
@@ -24,7 +24,7 @@ use crate::{
 const MAGIC: &[u8] = b"MZ\x01";
 /// Bytes of a payload besides its tags and data.
 const FRAMING_BYTES: usize = MAGIC.len() + 1 + 2 + 4;
-/// In place of a collection's kind.
+/// The kind byte of a string.
 const STRING: u8 = 0;
 
 /// `DUMP key`
@@ -40,7 +40,7 @@ pub(super) fn dump(call: &mut CommandCall<'_, '_>) -> CommandResult {
         }
     };
     let tags = found.tags.as_bytes();
-    // With room for all of it: to grow for the checksum would copy a long value once more.
+    // Reserves the full size: growing the buffer for the checksum would copy a long value again.
     let mut payload = BytesMut::with_capacity(FRAMING_BYTES + tags.len() + data.len());
     payload.put_slice(MAGIC);
     payload.put_u8(kind);

@@ -20,7 +20,7 @@ use crate::{
 
 /// Redis' default for `COUNT`.
 const DEFAULT_COUNT: usize = 10;
-/// Most elements that one command examines or picks, whatever it asks for: the partition is locked meanwhile.
+/// Maximum elements that one command examines or picks, whatever its count: the partition is locked meanwhile.
 const MAX_COUNT: usize = 10_000;
 
 impl<'a> CommandCall<'a, '_> {
@@ -72,7 +72,7 @@ pub(super) struct ScanOptions<'a> {
 }
 
 impl<'a> ScanOptions<'a> {
-    /// `names_only` is the option for that, if there is one.
+    /// `names_only` is the name of the command's option that omits values, if it has one.
     fn parse(cursor: u64, args: &Args<'a>, names_only: Option<&[u8]>) -> Result<Self, Reply> {
         let mut options = Self { cursor, count: DEFAULT_COUNT, pattern: None, names_only: false };
         let mut rest = args.iter();
@@ -96,7 +96,7 @@ impl<'a> ScanOptions<'a> {
     }
 }
 
-/// Scans inside the value of a key, a collection of this kind. `shown` adds what the client sees of an element.
+/// Scans a key's collection of this kind. `shown` appends the reply items for one element.
 pub(super) fn scan(
     call: &mut CommandCall<'_, '_>,
     kind: Kind,
@@ -134,7 +134,7 @@ pub(super) struct MultiPop<'a, E> {
 }
 
 impl<'a, E> MultiPop<'a, E> {
-    /// `end_of` gets a word in lower case.
+    /// `end_of` parses the `end` argument, which it receives in lower case.
     pub(super) fn parse(args: &'a Args<'a>, end_of: impl Fn(&[u8]) -> Option<E>) -> Result<Self, Reply> {
         let positive = |arg: &[u8], name| {
             let number = integer::parse(arg).and_then(|number| usize::try_from(number).ok());
@@ -168,7 +168,7 @@ pub(super) fn random_elements<'s>(
         random = mix(random);
         (random % end as u64) as usize
     };
-    // Hidden fields have places, too.
+    // Indexes also count expired fields, so those must be filtered out first.
     let live: Option<Vec<_>> = elements.hides_fields().then(|| elements.elements().collect());
     let at = |place: usize| {
         live.as_ref().map_or_else(|| elements.elements_from(place).next(), |live| live.get(place).copied())
@@ -182,7 +182,7 @@ pub(super) fn random_elements<'s>(
         return if is_long { Err(errors::reply_too_long(context.max_value)) } else { Ok(chosen) };
     }
     check_elements_at_once(wanted.min(length))?;
-    // Floyd's algorithm: each place has the same chance.
+    // Floyd's algorithm: each index has the same probability.
     let mut places = BTreeSet::new();
     for last in length - wanted.min(length)..length {
         if !places.insert(below(last + 1)) {

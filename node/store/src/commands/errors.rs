@@ -4,7 +4,7 @@
 use super::{Args, advice};
 use crate::resp::Reply;
 
-/// How many bytes of a request an error repeats.
+/// Maximum bytes of a request that an error quotes.
 pub(super) const MAX_REPEATED: usize = 128;
 
 const COLLECTION_TOO_LARGE: &str = "ERR a hash, set or list can have at most";
@@ -61,7 +61,7 @@ pub(super) fn unknown_command(args: &Args<'_>) -> Reply {
         arguments.extend(["'", &printable(shown), "' "]);
     }
     let name = args.first().map(|name| printable(&name[..name.len().min(MAX_REPEATED)])).unwrap_or_default();
-    // Clients recognise the first words, and then do without the command.
+    // Clients recognise the start of this error, and fall back to other commands.
     if let Some(advice) = advice::for_command(&name.to_ascii_lowercase()) {
         return Reply::error(format!("ERR unknown command '{name}': {advice}"));
     }

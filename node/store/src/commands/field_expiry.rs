@@ -104,7 +104,8 @@ pub(super) fn hpersist(call: &mut CommandCall<'_, '_>) -> CommandResult {
     })
 }
 
-/// Lets `change` decide on each of these fields that exists, and replies with what it returns.
+/// Calls `change` with the lifetime of each named field that exists, and applies the results. Replies with the codes
+/// that `change` returns.
 fn change_lives(call: &mut CommandCall<'_, '_>, names: &Args<'_>, change: impl Fn(&mut Life) -> i64) -> CommandResult {
     let key = call.arg(1);
     let Some(FoundCollection { elements, state }) = call.collection_to_change(key, Kind::Hash)? else {
@@ -229,7 +230,7 @@ pub(super) fn hsetex(call: &mut CommandCall<'_, '_>) -> CommandResult {
 /// The arguments of `HSETEX`.
 struct SetFields<'a> {
     condition: Option<Condition<'static>>,
-    /// None: fields keep their deadlines.
+    /// `None` for `KEEPTTL`: fields keep their deadlines.
     life: Option<Life>,
     pairs: &'a [[&'a [u8]; 2]],
 }
@@ -274,7 +275,7 @@ fn check_kind(call: &mut CommandCall<'_, '_>) -> Result<(), Reply> {
     call.collection_to_change(call.arg(1), Kind::Hash).map(drop)
 }
 
-/// As Unix time in milliseconds.
+/// Parses a deadline, and returns it as Unix time in milliseconds.
 fn parse_time(arg: &[u8], form: TimeForm, call: &CommandCall<'_, '_>) -> Result<i64, Reply> {
     let amount = integer::parse(arg).ok_or_else(errors::not_an_integer)?;
     if amount < 0 {

@@ -32,14 +32,15 @@ pub struct Fill {
 }
 
 impl FillBudget {
-    /// Members that are down still count, because the fills that they granted may still be running.
+    /// Sets the number of members that share the limit. Members that are down still count, because the fills that they
+    /// granted may still be running.
     pub fn share_among(&self, members: usize) {
         self.members.store(members as u32, Ordering::Relaxed);
     }
 
-    /// Takes one of `limit` permits until the fill [ends](Self::end) or times out. Returns false if too many fills are
-    /// running. Fills of keys with a stale value leave a quarter of the permits, and at least one, for keys without a
-    /// value.
+    /// Takes one of this member's share of `limit` permits until the fill [ends](Self::end) or times out. A `limit` of
+    /// 0 is unlimited. Returns false if too many fills are running. Fills of keys with a stale value leave a quarter of
+    /// the permits, and at least one, for keys without a value.
     pub fn begin(&self, fill: Fill, limit: u32) -> bool {
         let may_begin = limit == 0 || self.take_place(fill, limit);
         self.begun.fetch_add(may_begin.into(), Ordering::Relaxed);

@@ -65,7 +65,7 @@ impl<'a> Matcher<'a> {
         false
     }
 
-    /// Whether a scan has done enough for one request.
+    /// Whether a scan has used up the matching steps of one request, and should return its cursor.
     pub fn has_done_enough(&self) -> bool {
         self.steps > STEPS_PER_SCAN
     }
@@ -73,7 +73,7 @@ impl<'a> Matcher<'a> {
     /// About how many nanoseconds all matches took.
     ///
     /// # Errors
-    /// The reply for the client, if matching was given up.
+    /// The reply for the client, if matching exceeded the step limit.
     pub fn work(&self) -> Result<usize, Reply> {
         if self.steps > self.max_steps {
             return Err(Reply::error(

@@ -87,7 +87,7 @@ pub(super) fn values_of(call: &mut CommandCall<'_, '_>, names: &[&[u8]]) -> Resu
         if let Reply::Bulk(value) = &value {
             bytes += value.len();
         }
-        // Only by naming a field many times.
+        // Only a request that names a field many times can exceed the limit.
         if bytes > limit {
             return Err(errors::reply_too_long(limit));
         }

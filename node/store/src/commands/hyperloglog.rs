@@ -28,7 +28,7 @@ const MAX_SPARSE_BYTES: usize = 3000;
 const MAX_SPARSE_RANK: u8 = 32;
 /// [`CommandOutcome::work`](super::CommandOutcome::work) to go through all registers.
 const WORK_OF_REGISTERS: usize = 20_000;
-/// Most keys of one command, which take about 100 ms.
+/// Maximum keys of one command. Merging this many takes about 100 ms.
 const MAX_KEYS: usize = 5000;
 
 /// `PFADD key [element ...]`
@@ -36,7 +36,7 @@ pub(super) fn pfadd(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.arg(1);
     let found = call.lookup_write(key);
     let mut updates = call.args[2..].iter().map(|element| index_and_rank(element));
-    // Most elements change nothing once there are many.
+    // Once the set is large, most elements change no register.
     if let Some((DENSE, body)) = found.as_ref().map(body_of).transpose()?
         && updates.clone().all(|(index, rank)| dense_register(body, index) >= rank)
     {
@@ -147,7 +147,8 @@ impl Registers {
         Ok(())
     }
 
-    /// None: the runs don't cover each register exactly once. Any client can store such a value (CVE-2025-32023).
+    /// Merges a sparse encoding. Returns `None` if the runs don't cover each register exactly once. Any client can
+    /// store such a value (CVE-2025-32023).
     fn merge_runs(&mut self, body: &[u8]) -> Option<()> {
         let mut rest = &mut self.0[..];
         let mut bytes = body.iter().map(|byte| usize::from(*byte));

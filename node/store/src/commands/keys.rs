@@ -82,7 +82,7 @@ pub fn parse_database(arg: &[u8]) -> Result<Database, Reply> {
 /// The options of `COPY`.
 #[derive(Clone, Copy, Debug)]
 pub struct CopyOptions {
-    /// Of the destination.
+    /// The destination's database.
     pub database: Database,
     pub replaces: bool,
 }
@@ -119,7 +119,8 @@ pub(super) fn r#move(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(Reply::Integer(is_copied.into()))
 }
 
-/// Copies the first argument's value. False: there is none, or the target exists.
+/// Copies the first argument's value. Returns false if the source is missing, or if the target exists and must not be
+/// replaced.
 fn copy_to<'a>(call: &mut CommandCall<'a, '_>, target: &'a [u8], options: CopyOptions) -> Result<bool, Reply> {
     let source = call.arg(1);
     if source == target && options.database == call.database {
@@ -179,7 +180,7 @@ pub(super) fn object(call: &mut CommandCall<'_, '_>) -> CommandResult {
     }
 }
 
-/// `WATCH key [key ...]`: the version of each. The connection keeps them until `EXEC`.
+/// `WATCH key [key ...]`: replies with each key's version. The connection keeps the versions until `EXEC`.
 pub(super) fn watch(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let version = |key: &&[u8]| {
         let entry = call.store.peek(call.map, *key, call.now());
@@ -198,7 +199,7 @@ pub(super) fn dbsize(call: &mut CommandCall<'_, '_>) -> CommandResult {
 /// The draw is exponentially distributed, with the number of keys as its rate. So a partition's chance of the lowest
 /// draw is proportional to its key count (Efraimidis and Spirakis, "Weighted random sampling with a reservoir", 2006).
 pub(super) fn randomkey(call: &mut CommandCall<'_, '_>) -> CommandResult {
-    /// Keys are drawn from so many neighbours, because the gaps between single ones differ.
+    /// The key is picked from this many neighbours in hash order, because uneven gaps would bias a single pick.
     const CANDIDATES: usize = 8;
     let keys = call.store.map_len(call.map);
     let random = mix(call.context.random);
@@ -226,11 +227,11 @@ pub(super) fn flushdb(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(Reply::OK)
 }
 
-/// Deletes all keys of the selected database, and ends its fills.
+/// Deletes all keys of the selected database, and revokes its fill leases.
 pub(super) fn clear_database(call: &mut CommandCall<'_, '_>) {
     let map = call.map;
     if map != SCRIPTS && call.store.map_len(map) == call.store.visible_len() && !call.store.has_deletions() {
-        // There is nothing else to keep, and to clear everything takes no time.
+        // No other map has entries to keep, and clearing the whole store takes constant time.
         if !call.store.is_empty() {
             call.clear(None);
         }

@@ -51,7 +51,7 @@ pub fn of_command(
     let is_removal = matches!(change, Change::Remove { cause: Cause::Deleted, .. });
     let name = step_of(command, args).unwrap_or(command.name);
     if store.peek(map, key, now).is_none() {
-        // The command is faster than the sweep, which will not find the old value any more.
+        // The command replaces an expired value before active expiry finds it, so the `expired` event is emitted here.
         events.extend(store.stored_version(map, key).map(|_| EXPIRED));
         if is_removal {
             return events;

@@ -20,7 +20,7 @@ use crate::{
     resp::{Reply, Shape, integer},
 };
 
-/// The place of a new list's first item.
+/// The position of a new list's first item.
 const MIDDLE: u64 = 1 << 63;
 /// Most items that `LINSERT` moves. Each is a change that is replicated, and rewrites a page.
 const MAX_MOVED: usize = 50_000;
@@ -40,7 +40,7 @@ impl ListEnd {
         }
     }
 
-    /// The place beside the last item at this end.
+    /// Returns the position for an item that is pushed at this end.
     fn next_place(self, items: Option<CollectionView<'_>>) -> u64 {
         let Some(items) = items else { return MIDDLE };
         let length = items.len();
@@ -144,7 +144,7 @@ pub(super) fn lmpop(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(Reply::NilArray)
 }
 
-/// Removes items from an end. None: there is no list.
+/// Removes up to `count` items from an end, and returns them. `None` if the key doesn't exist.
 fn take<'a>(
     call: &mut CommandCall<'a, '_>,
     key: &'a [u8],
@@ -193,7 +193,7 @@ pub(super) fn llen(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(Reply::Integer(found.map_or(0, |found| found.elements.len() as i64)))
 }
 
-/// An index as Redis counts: -1 is the last item. None: before the first or behind the last.
+/// Resolves an index as Redis does: -1 is the last item. Returns `None` if it is out of range.
 fn index_in(length: usize, index: i64) -> Option<usize> {
     let index = if index < 0 { index.checked_add(length as i64)? } else { index };
     usize::try_from(index).ok().filter(|index| *index < length)
@@ -264,8 +264,8 @@ pub(super) fn linsert(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(Reply::Integer(length as i64))
 }
 
-/// The changes that insert an item before the one at this index. On the shorter side, others make room: up to the next
-/// free place, each moves by one.
+/// Returns the edits that insert an item before this index. Items on the shorter side shift by one, up to the next free
+/// position.
 fn inserted(items: CollectionView<'_>, index: usize, new: &[u8]) -> Result<Vec<u8>, Reply> {
     let length = items.len();
     let place = |item: &Element<'_>| item.rank.unwrap_or(MIDDLE);

@@ -63,8 +63,8 @@ pub fn loads_rows(command: &Command) -> bool {
     command.is_get() || command.is_mget() || command.is_fetch() || command.is_prefetch() || command.is_olric_get()
 }
 
-/// Checks a client's command before any part of it runs. [`execute`] refuses all writes too, but only partition by
-/// partition.
+/// Returns the error for a client's command that must be refused, before any part of it runs. [`execute`] refuses all
+/// writes too, but only partition by partition.
 pub fn check_client_command(
     command: &Command,
     args: &Args<'_>,
@@ -85,14 +85,15 @@ pub fn check_client_command(
     is_refused.then(not_writable)
 }
 
-/// Whether a key of the default map is loaded, and a read must not return its entry as it is.
+/// Whether a key of the default map matches a template of `loads`, and its row is not cached or may be too old.
 #[inline]
 pub fn is_unusable_row(store: &Store, map: &[u8], key: &[u8], now: Millis, loads: &LoadedKeys) -> bool {
     let is_cached = || store.peek(map, key, now).is_some_and(|entry| entry.string().is_some());
     loads.find(key).is_some_and(|template| template.usable_until() <= now || !is_cached())
 }
 
-/// Runs any command on a node that has loaded keys.
+/// Runs a command on a node that has `loads` configured. Fails if a row must be loaded first, or if the command would
+/// write a loaded key.
 pub(super) fn execute(command: &Command, handler: Handler, call: &mut CommandCall<'_, '_>) -> CommandResult {
     let args = call.args;
     let loads = call.context.rules.loads();

@@ -43,9 +43,10 @@ pub enum ReplyMerge {
     SumOfChanges,
     /// `OK` if no part failed.
     AllOk,
-    /// Of pairs of a number and a value, the value with the lowest number. Nil if all parts are nil.
+    /// Each part is a pair of a number and a value. Selects the value with the lowest number, or nil if all parts are
+    /// nil.
     Lowest,
-    /// Sorts the items of lists. For each part, the positions of its items in the merged list.
+    /// Restores the request's order of items. Holds, for each part, the positions of its items in the merged list.
     InOrder(Vec<Vec<usize>>),
     /// As [`ReplyMerge::InOrder`], for the next items of a list that the client is reading already.
     NextItems(Vec<Vec<usize>>),

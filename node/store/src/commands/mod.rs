@@ -82,14 +82,15 @@ use crate::{
     rules::Rules,
 };
 
-/// Most [`work`](CommandOutcome::work) of a transaction, or of one command that repeats a step: about 50 ms.
+/// Maximum [`work`](CommandOutcome::work) of a transaction, or of one command that repeats a step: about 50 ms.
 pub const MAX_WORK: usize = 50_000_000;
 
 /// Longest value that any node accepts, and longest argument of a request.
 pub const MAX_VALUE_BYTES: usize = 64 << 20;
 const MIN_MAX_VALUE_BYTES: u64 = 1 << 20;
 
-/// Longest value where entries may take this many bytes: an eighth of them (rule M2, longest value).
+/// Returns the maximum value size for a memory limit of `max_bytes`: an eighth of it, but between 1 MiB and 64 MiB
+/// (rule M2, longest value).
 pub fn max_value_bytes(max_bytes: u64) -> usize {
     (max_bytes / 8).clamp(MIN_MAX_VALUE_BYTES, MAX_VALUE_BYTES as u64) as usize
 }
@@ -131,7 +132,7 @@ pub enum Access {
 /// A command's arguments, starting with its name, as slices of the buffer that they were read into.
 pub type Args<'a> = [&'a [u8]];
 
-/// The changes that one command wants. Most want one, which needs no allocation.
+/// The changes that one command requests. Most commands request one, which needs no allocation.
 pub type Changes<'a> = SmallVec<[Change<'a>; 1]>;
 
 /// Slices of owned arguments, as [`execute`] takes them.

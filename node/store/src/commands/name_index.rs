@@ -13,7 +13,7 @@ const EMPTY: u8 = u8::MAX;
 /// An index of `N` names.
 pub(super) struct NameIndex<const N: usize> {
     multiplier: u64,
-    /// For each hash, the name that has it.
+    /// For each hash, the index of its name, or `EMPTY`.
     slots: [u8; 1 << SLOT_BITS],
     names: [PackedName; N],
     texts: [&'static str; N],
@@ -105,7 +105,7 @@ const fn pack(name: &[u8]) -> [u64; 2] {
     [to_lowercase(u32::from_le_bytes([first, middle, last, 0]) as u64), 0]
 }
 
-/// Converts eight ASCII bytes at once.
+/// Converts eight ASCII bytes in parallel.
 #[inline]
 const fn to_lowercase(bytes: u64) -> u64 {
     const EACH: u64 = u64::MAX / 0xff;

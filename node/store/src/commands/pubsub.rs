@@ -1,4 +1,4 @@
-//! The limits of pub/sub, and how its patterns are matched. Messages pass no store: see `mizuya_cluster::events`.
+//! The limits of pub/sub, and how its patterns are matched. Messages bypass the store: see `mizuya_cluster::events`.
 
 use super::{
     Args,
@@ -42,7 +42,7 @@ pub(super) fn publish(call: &mut CommandCall<'_, '_>) -> CommandResult {
 pub enum PatternMatch {
     Yes,
     No,
-    /// Matching was given up, because every publisher would pay for it (rule P4, limits of pub/sub).
+    /// Matching hit the step limit, which exists because every publisher pays for it (rule P4, limits of pub/sub).
     TooCostly,
 }
 

@@ -1,5 +1,5 @@
-//! Decides which keys `SCAN`, `KEYS`, `RANDOMKEY` and `DM.SCAN` may show to a user. Redis shows all keys to everybody
-//! who may use these commands, which tells one tenant the key names of the others.
+//! Decides which keys `SCAN`, `KEYS`, `RANDOMKEY` and `DM.SCAN` may show to a user. Redis shows all keys to every user
+//! who may run these commands, which leaks key names between tenants.
 
 use mizuya_wire::permissions::{self, Rule};
 
@@ -11,7 +11,7 @@ pub struct ReadableKeys {
 }
 
 impl ReadableKeys {
-    /// Parses a user's ACL rules. None: the user may read every key. Invalid rules allow nothing.
+    /// Parses a user's ACL rules. Returns `None` if the user may read every key. Invalid rules allow nothing.
     pub fn of(rules: &[u8]) -> Option<Self> {
         let mut patterns = Vec::new();
         for rule in permissions::parse("", &String::from_utf8_lossy(rules)).unwrap_or_default() {
@@ -24,7 +24,7 @@ impl ReadableKeys {
         patterns.iter().all(|pattern| pattern != "*").then_some(Self { patterns })
     }
 
-    /// `named_map`: the key's map, unless that is a numbered database.
+    /// Whether the user may read a key. `named_map` is the key's map, or `None` for a numbered database.
     pub fn contains(&self, named_map: Option<&[u8]>, key: &[u8]) -> bool {
         let name = acl_name(named_map, key);
         self.patterns.iter().any(|pattern| glob::matches(pattern.as_bytes(), &name))

@@ -1,8 +1,8 @@
 //! Single-flight fills (rule R1, refills): `FETCH` and `FILL`, and the stale values that `GET` and `MGET` return.
 //!
-//! When a value expires, every client would miss at once and query the database. Instead, one client gets the fill
-//! lease. The others get the stale value, if a rule allows it, or are told to wait. For every other command the key is
-//! gone.
+//! When a value expires, all clients would miss simultaneously and query the database. Instead, one client gets the
+//! fill lease. The others get the stale value, if a rule allows it, or are told to wait. For every other command the
+//! key is gone.
 //!
 //! `INVALIDATE` expires values early, with the same protection.
 //!
@@ -41,9 +41,9 @@ use crate::{
 
 /// TTL of a negative entry if neither `FILL` nor a rule sets one.
 const ABSENT_TTL: Duration = Duration::from_secs(5);
-/// Deletions that a partition remembers one by one. More count as a deletion of all keys.
+/// Deletions that a partition tracks individually. Further deletions count as a deletion of all keys.
 const MAX_DELETIONS: usize = 1000;
-/// Copies of a deadline on different members differ by less.
+/// Upper bound on the difference between the copies of one deadline on different members.
 const DEADLINES_DIFFER: Duration = Duration::from_secs(1);
 /// How long one `FETCH` or `FILLRENEW` holds a `maxConcurrentFills` permit, unless the rule's `fillTimeout` is longer.
 /// Only this timeout frees the permit of a dead client once its key is flushed or its partition has moved.
@@ -54,7 +54,7 @@ const MAX_INVALIDATIONS: usize = 64 << 10;
 /// The period after a key's deletion or invalidation in which written values may be outdated.
 pub(super) struct FillWindow {
     pub(super) end: Millis,
-    /// The change that deleted the key. The old value must no longer be served.
+    /// The change that deleted the key, whose old value must no longer be served. `None` after an invalidation.
     deleted: Option<Version>,
 }
 
@@ -79,11 +79,11 @@ impl Marker {
 
 #[derive(Clone, Copy)]
 struct Refill {
-    /// [`Context::reader`](super::Context::reader).
+    /// The request that holds the lease: [`Context::reader`](super::Context::reader).
     by: u64,
     /// The token that `FILL` must present.
     token: u64,
-    /// The change that issued the token. None until the first renewal, because it is the marker's own version.
+    /// The change that issued the token. `None` until the first renewal, because it equals the marker's own version.
     begun: Option<Version>,
 }
 
@@ -110,7 +110,7 @@ enum OldValue {
 enum Role {
     /// This reader fills the key, with this token. `None`: the value can't be stored now.
     Refresh(Option<u64>),
-    /// Another reader is filling the key.
+    /// Another reader is filling the key, or `maxConcurrentFills` is reached.
     Wait,
 }
 
@@ -154,13 +154,13 @@ fn parse_token(text: &[u8]) -> Option<u64> {
     u64::from_str_radix(str::from_utf8(text).ok()?, 16).ok()
 }
 
-/// How long a `FETCH` wants to wait for a value.
+/// Returns the `WAIT` option of a `FETCH`. `None` if it is missing, or if the options are invalid.
 pub fn fetch_wait_time(args: &Args<'_>) -> Option<Duration> {
     FetchOptions::parse(args).ok()?.wait
 }
 
-/// Whether a `FETCH` asks for more than the default lease. Its client could block the key for an hour, so it has to be
-/// allowed to `FILL`.
+/// Whether a `FETCH` requests more than the default lease. Its client could block the key for an hour, so the client
+/// needs the permission for `FILL`.
 pub fn asks_for_long_lease(args: &Args<'_>) -> bool {
     FetchOptions::parse(args).is_ok_and(|options| options.lease.is_some_and(|lease| lease > DEFAULT_LEASE))
 }
@@ -192,7 +192,8 @@ pub fn is_wait_reply(reply: &Reply) -> bool {
     matches!(reply, Reply::Array(parts) if matches!(&parts[..], [_, Reply::Bulk(role), ..] if **role == *b"wait"))
 }
 
-/// `FETCH key [WAIT milliseconds] [LEASE milliseconds]`: state, role, token and value. The cluster does the waiting.
+/// `FETCH key [WAIT milliseconds] [LEASE milliseconds]`: replies with state, role, token and value. The cluster crate
+/// implements `WAIT`.
 pub(super) fn fetch(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let lease = FetchOptions::parse(call.args)?.lease;
     let key = call.arg(1);
@@ -250,7 +251,7 @@ pub(super) fn fill(call: &mut CommandCall<'_, '_>) -> CommandResult {
         return Ok(Reply::Nil);
     }
     if call.was_overtaken(key, &options.tags) {
-        // The next reader asks the backing database again.
+        // The next reader queries the backing database again.
         call.end_refill(key);
         return Ok(Reply::Nil);
     }
@@ -269,7 +270,7 @@ pub(super) fn fill(call: &mut CommandCall<'_, '_>) -> CommandResult {
         let ttl = call.context.rules.negative_ttl(call.map, key).unwrap_or(ABSENT_TTL);
         match unix.map_or(Some(call.now() + ttl), |unix| call.deadline(key, unix)) {
             Some(deadline) => call.mark(key, options.tags, Bytes::new(), deadline),
-            // The client has given up, and another one may try.
+            // The deadline has passed: the client has given up, so another client may fill the key.
             None => call.end_refill(key),
         }
     } else {
@@ -281,7 +282,8 @@ pub(super) fn fill(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(Reply::OK)
 }
 
-/// `FILLRENEW key token milliseconds`: the token is valid for this time from now on. Replies 0 if the token has ended.
+/// `FILLRENEW key token milliseconds`: extends the fill lease to this time from now. Replies 0 if the lease has expired
+/// or was revoked.
 pub(super) fn fillrenew(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.arg(1);
     let token = parse_token(call.arg(2));
@@ -324,7 +326,7 @@ fn invalidate_in_database(call: &mut CommandCall<'_, '_>) -> usize {
         let is_served = call.context.rules.stale_until(call.map, key, a_moment_ago) > call.now();
         match found {
             Some(_) if !ended.insert(key) => {}
-            // The value may be the one that was deleted.
+            // Within a deletion's fill window this may be the deleted value, which must not be served stale.
             Some(_)
                 if !is_served
                     || call.fill_windows(key).any(|window| window.deleted.is_some() && window.end > call.now()) =>
@@ -351,8 +353,8 @@ pub(super) fn invalidatetag(call: &mut CommandCall<'_, '_>) -> CommandResult {
 }
 
 fn invalidate_all(call: &mut CommandCall<'_, '_>, kind: &'static [u8]) -> CommandResult {
-    // A `FILL` may come with tags that nobody has named before. For fills that take longer, see
-    // `entries/retired_tags.rs`.
+    // A `FILL` in progress may bring any tag, so tag invalidations are kept for at least the default lease. For fills
+    // that take longer, see `entries/retired_tags.rs`.
     let least = if kind == INVALIDATED_TAGS { DEFAULT_LEASE } else { Duration::ZERO };
     let name = call.arg(1);
     let lasts = call.context.rules.invalidation_retention().max(least);
@@ -389,7 +391,8 @@ impl<'a> CommandCall<'a, '_> {
         self.store.map_len(self.database.refills()) > 0 && self.tracks_refills()
     }
 
-    /// The value that `GET` returns.
+    /// Looks up the value that `GET` returns, and counts the hit or miss. An expired value may be served stale, or
+    /// grant this reader the fill lease.
     pub(super) fn lookup_served(&mut self, key: &'a [u8]) -> Served {
         if self.visibility(key) != Visibility::Visible {
             return Served::Nothing;
@@ -480,6 +483,7 @@ impl<'a> CommandCall<'a, '_> {
         }
     }
 
+    /// Returns when a fill's `maxConcurrentFills` permit times out.
     fn place_ends(&self, key: &[u8], lease_ends: Millis) -> Millis {
         lease_ends.min(self.now() + self.context.rules.fill_timeout(self.map, key).max(MAX_PLACE_TIME))
     }
@@ -516,6 +520,7 @@ impl<'a> CommandCall<'a, '_> {
         Some(Marker::decode(self.store.peek(self.database.refills(), key, self.now())?.string()?))
     }
 
+    /// Requests a write of the key's marker: a fill lease, or a negative entry if `marker` is empty.
     fn mark(&mut self, key: &'a [u8], tags: Tags, marker: Bytes, expires: Millis) {
         let value = marker.into();
         let expires = Some(expires);
@@ -582,7 +587,7 @@ impl<'a> CommandCall<'a, '_> {
         (!lasts.is_zero()).then_some(at + lasts)
     }
 
-    /// Revokes the fill lease of a key that is changing.
+    /// Revokes the fill lease or negative entry of a key that is changing.
     pub(super) fn end_refill(&mut self, key: &'a [u8]) {
         if !self.is_up_to_date {
             self.context.samples.invalidated(key);

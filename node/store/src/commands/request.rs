@@ -15,7 +15,7 @@ use crate::resp::Reply;
 pub enum Request {
     /// A command's name and arguments.
     Command(Vec<Bytes>),
-    /// Runs under the partition's lock, and is undone if it needs another partition (rule C6, scripts).
+    /// Runs under the partition's lock, and is rolled back if it needs another partition (rule C6, scripts).
     Script(Box<Script>),
     /// Runs under the partition's lock (rule C3, several keys).
     Transaction(Box<Transaction>),
@@ -37,8 +37,8 @@ pub struct Script {
     pub permissions: Option<Bytes>,
 }
 
-/// Commands that run with nothing in between. The reply is an array with a reply for each step, or a nil array if a
-/// watched key has changed.
+/// Commands that run atomically. The reply is an array with a reply for each step, or a nil array if a watched key has
+/// changed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Transaction {
     pub watched: Vec<WatchedKey>,
@@ -52,7 +52,7 @@ pub enum AtLimit {
     /// The whole transaction is rolled back and declined.
     #[default]
     Undo,
-    /// The steps so far stay, and each further step is declined.
+    /// The executed steps keep their effects, and each further step is declined.
     Stop,
 }
 
@@ -88,10 +88,10 @@ pub struct Call {
 pub enum CallAction {
     /// The attempt's first [`CallAction::Run`] in this partition, which starts its lease.
     Begin(Transaction),
-    /// Locks the keys of these commands and executes them on private copies, or is declined at once. The reply is a
-    /// [`RunReply`].
+    /// Locks the keys of these commands and executes them on private copies, or is declined without waiting. The reply
+    /// is a [`RunReply`].
     Run(Transaction),
-    /// Waits until it has locked these keys.
+    /// Locks these keys, and waits for them if necessary.
     Lock(KeySet),
     /// Applies the attempt's changes, and unlocks.
     Commit,
@@ -102,7 +102,7 @@ pub enum CallAction {
 /// The reply to a [`CallAction::Run`] that was executed.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RunReply {
-    /// Milliseconds for which the attempt's locks certainly last (rule X8, leases).
+    /// Milliseconds for which the attempt's locks are guaranteed to last (rule X8, leases).
     pub lease: u64,
     /// The attempt has executed a write in this partition, or has changed something.
     pub needs_commit: bool,
@@ -169,7 +169,7 @@ impl KeySet {
         }
     }
 
-    /// Adds the other keys. Of two modes for one key the stronger one stays.
+    /// Adds the keys of `other`. A key that is in both sets gets the stronger mode.
     pub fn extend(&mut self, other: &Self) {
         self.is_everything |= other.is_everything;
         other.keys.iter().for_each(|(key, mode)| self.add(key, *mode));
@@ -203,7 +203,7 @@ impl Script {
 }
 
 impl Step {
-    /// None for a script, and for a command that this program doesn't know.
+    /// Returns `None` for a script, and for a command that this node doesn't know.
     fn command(&self) -> Option<&'static Command> {
         if let Self::Command(_, args) = self { command_of(args) } else { None }
     }
@@ -217,7 +217,8 @@ impl Step {
 }
 
 impl Transaction {
-    /// The keys of its commands and those that it watches. Scripts say only while they run which keys they use.
+    /// Returns the keys of the commands and the watched keys. The keys of scripts are known only at run time, and are
+    /// not included.
     pub fn keys(&self) -> KeySet {
         let mut set = KeySet::default();
         self.watched.iter().for_each(|watched| set.add(&watched.key, LockMode::Shared));

@@ -20,9 +20,9 @@ use crate::{
 
 /// Longest key. Redis allows 512 MB.
 pub const MAX_KEY_BYTES: usize = 65_535;
-/// Most keys of one part of a request. It is executed in one go, and other clients wait for it.
+/// Maximum keys in one part of a request. A part runs without interruption, so other clients wait for it.
 pub const MAX_KEYS_AT_ONCE: usize = 1024;
-/// Most bytes of a part with several keys. Other members take no longer message.
+/// Maximum bytes of a part with several keys. Other members reject longer messages.
 const MAX_BYTES_AT_ONCE: usize = MAX_VALUE_BYTES;
 /// Most bytes of the arguments that each part of a request repeats.
 const MAX_REPEATED_BYTES: usize = 2 << 10;
@@ -30,7 +30,7 @@ const MAX_REPEATED_BYTES: usize = 2 << 10;
 /// Where a request is executed.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Route<'a> {
-    /// It concerns the connection or the server, which executes it itself.
+    /// On the client's node, because the command concerns the connection or the server.
     Connection,
     /// In one partition, unchanged.
     Partition(Partition),
@@ -79,7 +79,7 @@ fn together<'a>(
         let of_key = partition(key, partitions)?;
         is_one_partition &= *first.get_or_insert(of_key) == of_key;
     }
-    // Any partition can say what is wrong with a command without keys.
+    // A command without keys is malformed, and any partition can return its error.
     Ok(if is_one_partition { Route::Partition(first.unwrap_or(Partition(0))) } else { Route::CrossSlot(cross_slot) })
 }
 

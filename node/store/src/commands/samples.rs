@@ -13,7 +13,7 @@ use crate::{clock::Millis, entries::Tags};
 /// Grace period in milliseconds. A key whose row has just changed differs until its invalidation arrives, so only
 /// longer mismatches count.
 const LATE: u64 = 2000;
-/// Maximum mismatches in their grace period. Further mismatches, and those of longer keys, count at once.
+/// Maximum mismatches in their grace period. Further mismatches, and those of longer keys, count immediately.
 const MAX_WAITING: usize = 1000;
 const MAX_KEY: usize = 1024;
 
@@ -24,7 +24,7 @@ pub struct Samples {
     differed: AtomicU64,
     /// For each mismatched key, the time of the mismatch and the value's tags.
     waiting: Mutex<BTreeMap<Bytes, (Millis, Tags)>>,
-    /// Most writes need no lock.
+    /// Whether `waiting` may have entries, so that most writes skip the lock.
     is_waiting: AtomicBool,
 }
 

@@ -34,7 +34,8 @@ use crate::{
 
 /// Redis' default for `COUNT`.
 pub(super) const DEFAULT_COUNT: usize = 10;
-/// Most entries that a partition examines for one request, whatever `COUNT` says: it is locked meanwhile.
+/// Maximum entries that a partition examines for one request, whatever `COUNT` says, because the partition is locked
+/// meanwhile.
 const MAX_COUNT: usize = 10_000;
 /// Longest pattern, in bytes. Each partition gets a copy.
 pub(super) const MAX_PATTERN: usize = 1 << 10;
@@ -46,7 +47,8 @@ const MAX_OPTIONS: usize = 12;
 const MAX_EXAMINED: usize = MAX_COUNT;
 /// Most bytes of a reply to `KEYS`.
 const MAX_BYTES_OF_KEYS: usize = 32 << 20;
-/// Partitions that are asked at the same time, if those before had no keys: each answer may come from another node.
+/// Maximum partitions that are queried concurrently after earlier ones had no keys. Each query may be a round trip to
+/// another node.
 const MAX_WIDTH: u16 = 32;
 /// While too few keys match, each request examines this many times as many entries as the one before, up to a limit.
 const STEP_GROWTH: usize = 4;
@@ -141,7 +143,7 @@ pub struct ClusterScan {
     requests: usize,
     examined: usize,
     purpose: ScanMode,
-    /// How many partitions are asked next.
+    /// The number of partitions to query concurrently in the next step.
     width: u16,
 }
 
@@ -149,13 +151,13 @@ pub struct ClusterScan {
 enum ScanMode {
     /// The reply has some keys, and a cursor for more.
     Page,
-    /// `KEYS`: the reply has all keys. These are their bytes so far.
+    /// `KEYS`: the reply has all keys. `bytes` is their size so far.
     AllKeys { bytes: usize },
     /// The reply has the first keys that are found, however long that takes.
     FirstKeys,
 }
 
-/// After this many entries, other clients of the thread get their turn.
+/// A scan yields to the thread's other clients after examining this many entries.
 const PAUSE_AFTER: usize = MAX_COUNT;
 
 impl ClusterScan {
@@ -166,8 +168,8 @@ impl ClusterScan {
         Ok(Self { purpose: ScanMode::AllKeys { bytes: 0 }, width: MAX_WIDTH, ..Self::begin(&args, partitions)? })
     }
 
-    /// Returns two scans that together cover all keys, and each end at their first keys: one from a random place to the
-    /// end, and one for the keys before that place.
+    /// Returns two scans that together cover all keys, and each end at their first keys: one from a random cursor to
+    /// the end, and one for the keys before that cursor.
     pub fn from_random_place(random: u64, partitions: u16) -> [Self; 2] {
         let partition = (mix(random) % u64::from(partitions.max(1))) as u16;
         let scan = |cursor, partitions| Self {
@@ -187,7 +189,8 @@ impl ClusterScan {
         Ok(Self { options, ..Self::new(vec![Bytes::from_static(b"SCAN")], cursor, count, partitions) })
     }
 
-    /// Begins one page of another command than `SCAN`. Partitions get `request`, followed by the position and `COUNT`.
+    /// Begins one page of a scan command other than `SCAN`. Partitions get `request`, followed by the position and
+    /// `COUNT`.
     pub(super) fn page(request: Vec<Bytes>, cursor: &[u8], count: usize, partitions: u16) -> Result<Self, Reply> {
         Ok(Self::new(request, Cursor::parse(cursor)?, count.min(MAX_COUNT), partitions))
     }
@@ -209,8 +212,8 @@ impl ClusterScan {
         }
     }
 
-    /// The next partitions, each with its request. They may be asked at the same time. None: the client's cursor is
-    /// beyond the last partition. Then [`ClusterScan::reply`] has the reply.
+    /// Returns the next partitions with their requests, which may be sent concurrently. Empty if the client's cursor is
+    /// beyond the last partition; then call [`ClusterScan::reply`].
     pub fn next_requests(&self) -> Vec<(Partition, Vec<Bytes>)> {
         let end = self.partition.saturating_add(self.width).min(self.partitions);
         let request = |partition: u16| {
@@ -276,7 +279,7 @@ impl ClusterScan {
         (end || is_enough).then(|| self.reply())
     }
 
-    /// Whether other clients should have their turn before the next step.
+    /// Whether the caller should yield to other clients before the next step. Returning true resets the count.
     pub fn pauses(&mut self) -> bool {
         let is_due = self.purpose != ScanMode::Page && self.examined >= PAUSE_AFTER;
         if is_due {
@@ -289,7 +292,7 @@ impl ClusterScan {
         self.keys.len() >= self.count || self.examined >= MAX_EXAMINED || self.requests >= MAX_REQUESTS
     }
 
-    /// The client's reply: the keys found so far, and the cursor to continue with.
+    /// Returns the client's reply: takes the keys found so far, and adds the cursor to continue with.
     pub fn reply(&mut self) -> Reply {
         let end = self.partition >= self.partitions;
         let next = Cursor { partition: self.partition, position: self.position };
@@ -304,7 +307,7 @@ impl ClusterScan {
 
 /// One partition's reply.
 struct Page {
-    /// The position to continue at. None: the partition's end.
+    /// The position to continue at. `None` at the end of the partition.
     next: Option<u64>,
     keys: Vec<Reply>,
     examined: usize,

@@ -19,7 +19,7 @@ use crate::{
     version::Version,
 };
 
-/// The node's settings that commands can read: see [`Context`].
+/// A temporary store, with the node's settings that commands can read: see [`Context`].
 pub struct Scratch {
     pub clock: Clock,
     pub random: u64,
@@ -61,7 +61,7 @@ impl Scratch {
         reply
     }
 
-    /// Runs a command and makes its changes.
+    /// Runs a command, and applies its changes to the temporary store. `Err` holds an error reply.
     pub fn run(&mut self, args: &Args<'_>) -> Result<Reply, Reply> {
         let command = command_table::lookup(args)?;
         let context = Context {

@@ -29,10 +29,10 @@ impl<'a> Arguments<'a> {
     }
 }
 
-/// Parses a first line such as `#!lua flags=no-writes`. Returns whether the script declares that it writes, or none
+/// Parses a first line such as `#!lua flags=no-writes`. Returns whether the script declares that it writes, or `None`
 /// without such a line.
 pub fn declared_access(source: &[u8]) -> Result<Option<Access>, Reply> {
-    /// Bytes of a word that an error repeats.
+    /// Maximum bytes of a word that an error quotes.
     const SHOWN: usize = 128;
     if !source.starts_with(b"#!") {
         return Ok(None);
@@ -51,7 +51,8 @@ pub fn declared_access(source: &[u8]) -> Result<Option<Access>, Reply> {
         for flag in flags.split(|byte| *byte == b',').filter(|_| !flags.is_empty()) {
             match flag {
                 b"no-writes" => access = Access::Read,
-                // Each holds anyway: a cache evicts instead of refusing, and acts as one server with all keys.
+                // These flags change nothing: a cache evicts instead of refusing writes, and acts as one server with
+                // all keys.
                 b"allow-oom" | b"allow-stale" | b"no-cluster" | b"allow-cross-slot-keys" => {}
                 _ => return Err(error("Unexpected flag in script shebang", flag)),
             }
@@ -94,14 +95,14 @@ pub fn no_script() -> Reply {
 /// Resolves and authorizes each `redis.call` of one run of a script.
 pub struct Calls<'a, C> {
     rights: Rights<'a>,
-    /// None: a script with restricted permissions may do nothing.
+    /// The ACL check. If `None`, every call of a script with restricted permissions is refused.
     authorize: Option<Authorize>,
     default_map: &'a [u8],
     /// Reads the Unix time in microseconds.
     clock: C,
-    /// As in Redis, `TIME` stands still within a script.
+    /// As in Redis, `TIME` is frozen within a script.
     time: Option<u64>,
-    /// `SELECT` changes it until the script ends.
+    /// The selected database. A script's `SELECT` changes it until the script ends.
     pub database: Database,
 }
 
@@ -116,10 +117,10 @@ impl<'a, C: Fn() -> u64> Calls<'a, C> {
         Self { rights, authorize, default_map, clock, time: None, database }
     }
 
-    /// Returns the command that has to be executed on entries.
+    /// Resolves and authorizes one call. Returns the command for the caller to execute on entries.
     ///
     /// # Errors
-    /// The reply for the script, if the call is refused or needs no entries.
+    /// The reply for the script: an error if the call is refused, or the result of `ECHO`, `PING`, `SELECT` or `TIME`.
     pub fn resolve(&mut self, args: &Args<'_>) -> Result<&'static Command, Reply> {
         let command =
             command_table::lookup(args).map_err(|_| match args.first().map(|name| command_table::find(name)) {

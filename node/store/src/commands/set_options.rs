@@ -35,7 +35,7 @@ pub(super) enum Condition<'a> {
 }
 
 impl Condition<'_> {
-    /// Fails if it compares a value that is no string.
+    /// Evaluates the condition. Fails with `WRONGTYPE` if it compares a value that is not a string.
     pub(super) fn holds(self, found: Option<&StoredValue>) -> Result<bool, Reply> {
         let is_equal =
             |value: &[u8]| Ok::<_, Reply>(found.map(StoredValue::string).transpose()?.is_some_and(|own| own == value));
@@ -114,7 +114,7 @@ pub(super) struct Options<'a> {
 }
 
 impl<'a> Options<'a> {
-    /// Parses the arguments after key and value. As in Redis, an option may be repeated, and the last time counts.
+    /// Parses the arguments after key and value. As in Redis, an option may be repeated, and the last occurrence wins.
     pub(super) fn parse(mut args: &'a Args<'a>, taker: OptionsOf) -> Result<Self, Reply> {
         let mut options = Self::default();
         while let Some((arg, rest)) = args.split_first() {

@@ -121,7 +121,7 @@ pub(super) enum Combination {
 }
 
 impl Combination {
-    /// Fails if it takes too many steps to combine these.
+    /// Fails if combining these sets would exceed the limit on elements or bytes.
     pub(super) fn check_sizes(self, sets: &[Option<CollectionView<'_>>]) -> Result<(), Reply> {
         let length = |set: &Option<CollectionView<'_>>| set.map_or(0, CollectionView::len);
         let size = |set: &Option<CollectionView<'_>>| set.map_or(0, CollectionView::size);

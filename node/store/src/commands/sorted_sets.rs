@@ -41,14 +41,14 @@ struct AddOptions {
     only_existing: bool,
     only_greater: bool,
     only_less: bool,
-    /// The reply counts members whose score changes, too.
+    /// `CH`: the reply also counts members whose score changes.
     counts_changes: bool,
-    /// It adds to the score of one member, and replies with the sum.
+    /// `INCR`: adds to the score of one member, and replies with the sum.
     increments: bool,
 }
 
 impl AddOptions {
-    /// The options at the start of these arguments, and how many they are.
+    /// Parses the options at the start of `args`. Also returns how many arguments they take.
     fn parse(args: &[&[u8]]) -> Result<(Self, usize), Reply> {
         let mut options = Self::default();
         let mut count = 0;
@@ -266,7 +266,7 @@ impl<'a> Selection<'a> {
         Ok(Self::Bounds { min: Bound::of_name(min)?, max: Bound::of_name(max)? })
     }
 
-    /// From the first place on.
+    /// Returns the selected indexes, which count from the lowest score whatever the `order`.
     fn range(&self, members: CollectionView<'_>, order: Order) -> Range<usize> {
         let length = members.len();
         match *self {
@@ -481,7 +481,7 @@ pub(super) fn zremrangebylex(call: &mut CommandCall<'_, '_>) -> CommandResult {
     remove_range(call, call.arg(1), |members| selection.range(members, Order::Ascending)).map(Reply::Integer)
 }
 
-/// Removes the members at these places, and the key if none is left. Returns how many.
+/// Removes the members at these indexes, and the key if none is left. Returns the number of removed members.
 fn remove_range<'a>(
     call: &mut CommandCall<'a, '_>,
     key: &'a [u8],

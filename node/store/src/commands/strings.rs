@@ -26,7 +26,8 @@ pub(super) fn get(call: &mut CommandCall<'_, '_>) -> CommandResult {
     Ok(call.reply_value(call.arg(1)))
 }
 
-/// `SET key value [NX | XX] [GET] [EX s | PX ms | EXAT unix-s | PXAT unix-ms | KEEPTTL]`
+/// `SET key value [NX | XX | IFEQ value | IFNE value] [GET] [EX s | PX ms | EXAT unix-s | PXAT unix-ms | KEEPTTL]`,
+/// optionally followed by `TAGS tag ...`
 pub(super) fn set(call: &mut CommandCall<'_, '_>) -> CommandResult {
     let key = call.arg(1);
     let value = call.arg(2);
@@ -191,14 +192,14 @@ pub(super) fn mset(call: &mut CommandCall<'_, '_>) -> CommandResult {
 /// `MSETEX count key value [key value ...] [NX | XX] [TTL option]`.
 pub struct MultiSet<'a> {
     pub pairs: &'a [[&'a [u8]; 2]],
-    /// Whether all keys must exist, or none.
+    /// `Some(true)`: all keys must exist. `Some(false)`: no key may exist. `None`: no condition.
     pub must_exist: Option<bool>,
     /// The TTL option, as `SET` takes it.
     pub expiry: Vec<&'a [u8]>,
 }
 
 impl<'a> MultiSet<'a> {
-    /// `name`: of the command, in lower case.
+    /// `name` is the command's name in lower case.
     pub fn parse(name: &str, args: &'a Args<'a>) -> Result<Self, Reply> {
         if name == "msetnx" {
             let (pairs, []) = args[1..].as_chunks() else { return Err(errors::arity(name)) };

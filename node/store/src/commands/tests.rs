@@ -23,7 +23,7 @@ fn checked<'a>(args: &'a Args<'a>, store: &mut Store, context: &'a Context<'a>) 
     (reply, outcome)
 }
 
-/// Of all stores.
+/// The hash seed of all stores.
 const SEED: u64 = 11;
 
 /// Some partitions, as a client sees them.
@@ -477,7 +477,7 @@ fn values_that_are_written_directly_equal_the_reply() {
     }
 }
 
-/// Values of `user:` are served for 30 s after their end.
+/// Values of `user:` are served stale for 30 s after they expire.
 fn stale_rules(max_concurrent_fills: u32) -> Rules {
     let rule = KeyRule { prefix: "user:".to_owned(), serve_stale: Duration::from_secs(30), ..KeyRule::default() };
     let map = MapSettings { rules: vec![rule], max_concurrent_fills, ..MapSettings::default() };
@@ -500,7 +500,7 @@ fn one_reader_misses_a_value_that_has_ended_and_the_others_get_it() {
     world.line("SET other old PX 100");
     assert_eq!([world.read(1, "GET user:1"), world.read(1, "GET other")], [OLD, OLD]);
     world.pass(101);
-    // The first reader may ask again, because its answer was lost.
+    // The first reader may retry, because its reply was lost.
     let found = [1, 2, 1, 3].map(|reader| world.read(reader, "GET user:1"));
     assert_eq!(found, [NIL, OLD, NIL, OLD]);
     assert_eq!(world.read(4, "MGET user:1 other"), format!("*2\\r\\n{OLD}{NIL}"));
@@ -542,7 +542,7 @@ fn an_invalidated_value_is_renewed_by_one_reader() {
     }
 }
 
-/// The tag of a busy category ends every 20 seconds, and each time one reader renews the value.
+/// The tag of a busy category is invalidated every 20 seconds, and each time one reader refills the value.
 #[test]
 fn old_values_are_served_however_often_their_tag_is_invalidated() {
     let mut world = serving_stale();
@@ -582,7 +582,7 @@ fn tags_end_all_keys_that_have_them() {
     assert_eq!(fetched(&mut world, 8, "none").0, "negative serve -");
     world.line("INVALIDATETAG user:9");
     assert_eq!(fetched(&mut world, 8, "none").0, "absent refresh -");
-    // Whatever tags there are. A key without any stays.
+    // The empty tag invalidates all keys with tags. A key without tags stays.
     world.line("SET e new");
     world.line("INVALIDATETAG \"\"");
     assert_eq!(
@@ -612,7 +612,7 @@ fn a_value_keeps_its_tags_until_another_one_is_set() {
     }
 }
 
-/// Nothing else has to remember the invalidation.
+/// No rule extends the invalidation's retention here.
 #[test]
 fn a_fill_that_the_invalidation_of_a_tag_overtook_is_refused_without_any_rule() {
     let mut world = World::new(1);
@@ -634,7 +634,7 @@ fn while_the_database_is_down_everybody_gets_the_old_value() {
     world.line("SET a old EX 1");
     world.pass(1001);
     for reader in 0..600 {
-        // Now and then a reader is told to ask the database. It gets the value too, and can't write another one.
+        // Occasionally a reader is told to query the database. It gets the stale value too, and stores no new value.
         let found = fetched(&mut world, reader, "a").0;
         assert!(found.starts_with("stale ") && found.ends_with(" old"), "{reader}: {found}");
         world.pass(400);
@@ -662,7 +662,7 @@ fn a_cache_can_be_introduced_without_being_used() {
     assert_eq!(["GET off:1", "MGET off:1"].map(|line| world.line(line)), [NIL.to_owned(), format!("*1\\r\\n{NIL}")]);
     assert!(fetched(&mut world, 1, "off:1").0.starts_with("absent refresh"));
 
-    // Everybody asks the database, and one of them writes the value.
+    // All readers query the database, and one of them writes the value.
     let (found, token) = fetched(&mut world, 1, "new:1");
     assert_eq!((&found[..], token.len()), ("absent refresh -", 16));
     assert_eq!(fetched(&mut world, 2, "new:1"), (found.clone(), Bytes::from_static(b"-")));
@@ -692,7 +692,7 @@ fn some_readers_compare_the_cache_with_the_database() {
     world.line("SET a old");
     let mut compare = |value: &str, options: &str| {
         let (found, token) = fetched(&mut world, 1, "a");
-        // Meanwhile everybody else has the value.
+        // Meanwhile all other readers get the cached value.
         assert_eq!((&found[..6], &fetched(&mut world, 2, "a").0[..12]), ("fresh ", "fresh serve "));
         assert_eq!(world.line(&format!("FILL a {} {value} {options}", token.escape_ascii())), OK);
         world.samples.settle(world.clock.now + Duration::from_secs(2));
@@ -714,10 +714,10 @@ fn only_so_many_readers_renew_values_at_once() {
     }
     world.pass(101);
     assert_eq!([0, 1, 2, 3].map(|id| world.read(id, &format!("GET user:{id}"))), [NIL, NIL, NIL, OLD]);
-    // A place is left for a key without an old value.
+    // One permit is reserved for a key without a stale value.
     let roles = [5, 6].map(|id| fetched(&mut world, id, &format!("user:{id}")).0);
     assert_eq!(roles, ["absent refresh -", "absent wait -"]);
-    // A written, a deleted and an invalidated key free a place each.
+    // Writing, deleting or invalidating a key releases its permit.
     for (id, end) in [(10, "SET user:0 new"), (20, "DEL user:1"), (30, "INVALIDATE user:2")] {
         world.line(end);
         let roles = [id, id + 1].map(|id| fetched(&mut world, id, &format!("user:{id}")).0);
@@ -875,7 +875,7 @@ fn lease(world: &mut World, fetch: &str) -> String {
     token.escape_ascii().to_string()
 }
 
-/// Lets time pass, and removes the invalidations that are over.
+/// Advances the clock, and sweeps the invalidations whose retention has ended.
 fn pass_and_sweep(world: &mut World, ms: u64) {
     world.pass(ms);
     loop {
@@ -992,7 +992,7 @@ fn one_client_fills_an_absent_key_and_the_others_wait() {
     let mut world = World::new(4);
     let (found, token) = fetched(&mut world, 1, "a");
     assert_eq!(found, "absent refresh -");
-    // The same client may ask again, because its answer was lost.
+    // The same client may retry, because its reply was lost.
     assert_eq!(fetched(&mut world, 1, "a"), (found, token.clone()));
     assert_eq!(fetched(&mut world, 2, "a").0, "absent wait -");
     let token = token.escape_ascii().to_string();
@@ -1015,7 +1015,7 @@ fn a_fill_that_was_overtaken_is_refused() {
                 world.line("DM.PUT other a 1");
             }
             let token = fetched(&mut world, 1, "a").1.escape_ascii().to_string();
-            // Another map's key ends nothing.
+            // A write to the same key in another map doesn't revoke the lease.
             world.line("DM.DEL other a");
             world.line("DM.PUT other b 1");
             world.line(change);
@@ -1181,7 +1181,7 @@ fn a_short_request_cannot_make_a_node_work_for_seconds() {
     assert!(world.line(&format!("BITOP OR c{}", " b".repeat(501))).contains("split the command"));
 }
 
-/// As `WordPress` looks for the keys of a group. Each request may be a round trip to another node.
+/// `WordPress` scans like this for the keys of a group. Each request may be a round trip to another node.
 #[test]
 fn a_scan_that_matches_little_takes_few_requests() {
     let mut world = World::new(16);

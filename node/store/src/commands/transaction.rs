@@ -24,7 +24,7 @@ pub const MAX_ATOMIC_ARGS: usize = 20_000;
 /// Commands that wait for `EXEC`, in one buffer, because many of them are short.
 #[derive(Clone, Debug, Default)]
 pub struct CommandQueue {
-    /// For each command the number of its arguments, and before each of those its length.
+    /// For each command: the number of arguments, then each argument prefixed by its length.
     text: BytesMut,
     commands: usize,
     /// Total arguments of all commands, including their names.
@@ -42,7 +42,7 @@ impl CommandQueue {
         self.args += args.len();
     }
 
-    /// The oldest command. Its arguments share the buffer.
+    /// Removes and returns the oldest command. Its arguments share the buffer.
     pub fn pop(&mut self) -> Option<(&'static Command, Vec<Bytes>)> {
         let count = self.text.try_get_u32().ok()?;
         let mut arg = || {
@@ -64,7 +64,7 @@ impl CommandQueue {
         self.commands == 0
     }
 
-    /// Whether it has too many arguments to run atomically.
+    /// Whether the queue has too many arguments to run atomically.
     pub fn is_too_long(&self) -> bool {
         self.args > MAX_ATOMIC_ARGS
     }
@@ -88,8 +88,8 @@ impl CommandQueue {
         })
     }
 
-    /// The partition of all commands, if they write and each is fast. Such a transaction needs no task, and holds up no
-    /// later command of a pipeline.
+    /// Returns the partition of all commands, if they share one, at least one writes, and all are fast. Such a
+    /// transaction needs no task, and doesn't delay later commands of a pipeline.
     pub fn partition_of_short_writes(&self, partitions: u16) -> Option<Partition> {
         let mut common = None;
         let mut writes = false;
@@ -103,7 +103,7 @@ impl CommandQueue {
         common.filter(|_| writes)
     }
 
-    /// The request for commands of one partition. Those beyond a limit are declined.
+    /// Builds the request for commands that all belong to one partition. Commands beyond a limit will be declined.
     pub fn into_transaction(mut self, database: Database) -> Transaction {
         let steps = std::iter::from_fn(|| self.pop()).map(|(_, args)| Step::Command(database, args)).collect();
         Transaction { watched: Vec::new(), steps, at_limit: AtLimit::Stop }

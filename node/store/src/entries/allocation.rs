@@ -11,7 +11,7 @@ pub(super) fn allocated_size(size: usize) -> u64 {
     size.max(1).next_multiple_of(unit) as u64
 }
 
-/// The size of the pages in which mimalloc keeps blocks of this size. None: each such block is a page of its own.
+/// Returns the size of the pages in which mimalloc keeps blocks of this size, or `None` if each block has its own page.
 pub(super) fn page_size(block_size: u64) -> Option<u64> {
     const PAGES_BY_LARGEST_BLOCK: [(u64, u64); 3] = [(10 << 10, 64 << 10), (80 << 10, 512 << 10), (512 << 10, 4 << 20)];
     PAGES_BY_LARGEST_BLOCK.into_iter().find(|(largest, _)| block_size <= *largest).map(|(_, page)| page)

@@ -31,15 +31,15 @@ pub enum Cause {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CollectionEdit {
     pub kind: Kind,
-    /// The version that the collection has before this change. Without it another copy's collection is not the same,
-    /// and must not get the change. None: this is a new collection, whatever the key had.
+    /// The version that the collection had before this change. A copy with any other version must not apply the change.
+    /// `None` creates a new collection, which replaces any value of the key.
     pub base: Option<Version>,
     /// Packed: see [`collection`](super::collection).
     pub elements: Bytes,
 }
 
 impl CollectionEdit {
-    /// Whether it gives fields of a hash a deadline.
+    /// Whether the edit gives any field of a hash a deadline.
     pub fn has_deadlines(&self) -> bool {
         self.kind == Kind::Hash && Elements::new(&self.elements).any(|field| field.rank.is_some())
     }
@@ -57,7 +57,8 @@ impl CollectionEdit {
         Self { elements: pack(converted).into(), ..self }
     }
 
-    /// For another node: deadlines of fields become milliseconds left, plus one. 0: the field has expired.
+    /// Prepares the edit for another node: each field deadline becomes the remaining milliseconds plus one, or 0 if the
+    /// field has expired.
     pub fn with_times_left(self, now: Millis) -> Self {
         self.map_deadlines(|deadline| deadline.saturating_add(1).saturating_sub(now.0))
     }
@@ -81,7 +82,7 @@ pub enum Op {
         value: Bytes,
         /// Deadline by this node's monotonic clock. None: the entry never expires.
         expires: Option<Millis>,
-        /// What the value depends on.
+        /// Labels for invalidation by tag.
         tags: Tags,
     },
     /// Changes elements of a collection (rule W10, changes of elements).
@@ -120,10 +121,10 @@ pub enum Op {
     },
 }
 
-/// Bytes for a string that is padded with zeros up to their offset.
+/// A write of `bytes` at `offset` of a string. A shorter string is padded with zeros up to the offset.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StringPatch {
-    /// As [`CollectionEdit::base`].
+    /// The version that the string had before this change. A copy with any other version must not apply the change.
     pub base: Version,
     pub offset: usize,
     pub bytes: Bytes,
@@ -153,7 +154,7 @@ pub enum Change<'a> {
         value: NewValue<'a>,
         /// Deadline by this node's monotonic clock. None: the entry never expires.
         expires: Option<Millis>,
-        /// What the value depends on.
+        /// Labels for invalidation by tag.
         tags: Tags,
     },
     /// Changes elements of a collection (rule W10, changes of elements).
@@ -205,7 +206,7 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// Map and key of the entry that it changes. None: it concerns many.
+    /// Returns the map and key of the changed entry, or `None` for `Clear`.
     #[inline]
     pub fn entry(&self) -> Option<(&[u8], &[u8])> {
         match self {
@@ -217,7 +218,7 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// Bytes that it stores.
+    /// Returns the length of the value, elements or patch. 0 for a removal.
     #[inline]
     pub fn value_len(&self) -> usize {
         match self {
@@ -228,8 +229,8 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// Copies key and value, so that the read buffer can be freed. If the map has the name in `last`, that one is
-    /// shared; otherwise `last` is updated.
+    /// Copies key and value, so that the read buffer can be freed. `last` caches the previous call's map name, so that
+    /// consecutive changes of one map share an allocation.
     pub fn to_op(&self, last: &mut Bytes) -> Op {
         let mut shared = |map: &[u8]| {
             if *last != *map {
@@ -258,7 +259,7 @@ impl<'a> Change<'a> {
 }
 
 impl Op {
-    /// The bytes of its names, key and data.
+    /// Returns the total length of the map name, key, data and tags.
     pub fn size(&self) -> usize {
         match self {
             Self::Put { map, key, value, tags, .. } => map.len() + key.len() + value.len() + tags.as_bytes().len(),
@@ -269,7 +270,7 @@ impl Op {
         }
     }
 
-    /// Map and key of the entry that it changes. None: it concerns many.
+    /// Returns the map and key of the changed entry, or `None` for `Clear`.
     pub fn entry(&self) -> Option<(&Bytes, &Bytes)> {
         match self {
             Self::Put { map, key, .. }
@@ -280,7 +281,7 @@ impl Op {
         }
     }
 
-    /// The deadline that it gives its entry.
+    /// Returns the entry's new deadline. `None` for a removal, or if the entry never expires.
     pub fn expires_mut(&mut self) -> Option<&mut Millis> {
         match self {
             Self::Put { expires, .. } | Self::Edit { expires, .. } | Self::Patch { expires, .. } => expires.as_mut(),
@@ -366,11 +367,11 @@ impl From<Bytes> for NewValue<'_> {
     }
 }
 
-/// A change with its place in the partition's sequence of changes.
+/// A change with its version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
     /// Replicas apply changes in the order of their versions.
     pub version: Version,
-    /// Deadlines are by this node's clock. On the wire they are times left (rule W9, time left).
+    /// Deadlines use this node's clock. They are sent to other nodes as remaining TTLs (rule W9, time left).
     pub op: Op,
 }

@@ -1,8 +1,8 @@
 //! The deadlines of a partition's entries, soonest first, so that expired entries are found without a search.
 //!
-//! Redis samples keys to find expired ones; here an ordered set has them. To keep it small, it doesn't hold keys but
-//! pairs of a tick of 64 ms and an entry's hash, in ten bytes. Entries that share both also share the pair. The exact
-//! deadline is in the entry.
+//! Redis samples keys to find expired ones; this store uses an ordered set. To stay small, the set doesn't hold keys
+//! but pairs of a tick of 64 ms and an entry's hash, in ten bytes. Entries with the same tick and hash share a pair.
+//! The exact deadline is in the entry.
 
 use std::collections::BTreeSet;
 
@@ -45,8 +45,8 @@ impl Deadlines {
         self.entries
     }
 
-    /// Ticks and hashes of all expired entries from one on, the longest expired first, and of some that expire within
-    /// the present tick.
+    /// Iterates over the ticks and hashes of expired entries, starting at `from`, the longest expired first. Includes
+    /// entries that expire later within the current tick.
     pub(super) fn due(&self, from: Option<TickAndHash>, now: Millis) -> impl Iterator<Item = (u32, u64)> {
         let number = |parts: &[u16]| parts.iter().fold(0, |number, part| number << 16 | u64::from(*part));
         let last = tick_and_hash(now.0, (1 << HASH_BITS) - 1);
@@ -55,7 +55,7 @@ impl Deadlines {
     }
 }
 
-/// The tick of a deadline. The last one has all deadlines from about 8 years after the clock's start on.
+/// Returns the tick of a deadline. Saturates about 8 years after the clock's start.
 pub(super) fn tick(expires: u64) -> u32 {
     u32::try_from(expires >> TICK_BITS).unwrap_or(u32::MAX)
 }

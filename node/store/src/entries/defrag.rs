@@ -12,12 +12,12 @@ use super::{Store, entry::EntryBox, page_usage::PageUsage};
 pub struct DefragCursor {
     bucket: usize,
     index: usize,
-    /// In the large collection of that entry.
+    /// The next page, if that entry is a large collection.
     page: u32,
 }
 
 impl Store {
-    /// Visits about a thousand blocks, or copies about 256 KiB. Returns none after the last block.
+    /// Visits about a thousand blocks, or copies about 256 KiB. Returns `None` after the last block.
     pub fn defragment(&mut self, mut cursor: DefragCursor, usage: &mut PageUsage) -> Option<DefragCursor> {
         usage.begin_step();
         loop {

@@ -1,5 +1,5 @@
-//! Digests of ranges of entries, by which a replica that was away finds what differs without receiving everything
-//! (rule W3, replication streams).
+//! Digests of ranges of entries, by which a reconnecting replica finds the differences without a full sync (rule W3,
+//! replication streams).
 //!
 //! An entry's digest is a hash of its map, key and version, and of whether it expires; the digest of a range is their
 //! sum, as [`Store::digest`] is the sum of all. The version stands for the value and the deadline, because each change

@@ -40,8 +40,8 @@
 //! number:
 //! 1. An `EntryBox` made by [`EntryBox::new`] owns a block of `block_size` bytes, aligned to [`ALIGN`], all of them
 //!    written.
-//! 2. Its address needs 48 bits, as all addresses do that the supported systems give to a process that doesn't ask
-//!    for others.
+//! 2. Its address fits into 48 bits, as all addresses do on the supported systems unless a process explicitly requests
+//!    higher ones.
 //! 3. The lengths in the header are those that were written, because nothing else writes to the block.
 //! 4. There is a handle at [`HANDLE_OFFSET`] exactly if the flag [`SHARED_VALUE`] is set: an `Arc<Collection>` if the
 //!    flags also have [`COLLECTION`], otherwise a `Bytes`.
@@ -89,13 +89,13 @@ const ADDRESS: usize = ((1 << TAG_SHIFT) - 1) & !USES;
 const TAG_SHIFT: u32 = 48;
 
 const SHARED_VALUE: u8 = 1;
-/// All bits of the deadline's size, which no number needs.
+/// Both bits of the deadline's size. No deadline needs this fourth size, so it marks a collection.
 const COLLECTION: u8 = 3 << DEADLINE.shift;
 const TAGGED: u8 = 1 << 7;
-/// The place of a shared value's handle. The header follows it.
+/// The offset of a shared value's handle. The header follows the handle.
 const HANDLE_OFFSET: usize = 8;
 const HANDLE_END: usize = HANDLE_OFFSET + size_of::<Bytes>();
-/// Bytes of a header that are read at once: the flags and three varints of at most five bytes.
+/// Bytes of a header that are read together: the flags and three varints of at most five bytes.
 const HEADER_READ: usize = 16;
 /// A `Bytes` allocates a reference count of this size when it is shared for the first time.
 const SHARED_COUNT_BYTES: u64 = 32;
@@ -140,7 +140,7 @@ impl<'a> Entry<'a> {
         self.entry.value_at(&self.header)
     }
 
-    /// The value on its own, if it is a string. Only a short one is copied.
+    /// Returns an owned value, or `None` for a collection. A short string is copied, and a long one is shared.
     pub fn to_bytes(&self) -> Option<Bytes> {
         match self.value() {
             Value::Embedded(value) => Some(Bytes::copy_from_slice(value)),
@@ -170,7 +170,7 @@ impl<'a> Entry<'a> {
         self.entry.version_at(&self.header)
     }
 
-    /// The memory that it is accounted with.
+    /// Returns the entry's accounted bytes.
     pub(crate) fn bytes(&self) -> u64 {
         self.entry.bytes()
     }
@@ -203,7 +203,7 @@ pub enum Value<'a> {
 }
 
 const CACHE_LINE: usize = 64;
-/// Most entries are no longer.
+/// Most entries fit into this many cache lines.
 const PREFETCHED_LINES: usize = 3;
 
 /// Starts to load these items into the processor's cache.
@@ -216,7 +216,7 @@ pub(super) fn prefetch_all<T>(items: &[T]) {
 #[inline]
 fn prefetch(address: *const u8) {
     #[cfg(all(target_arch = "x86_64", not(miri)))]
-    // SAFETY: this reads nothing, and any address is allowed; every processor of this kind has it.
+    // SAFETY: a prefetch reads nothing, so any address is allowed, and every x86-64 processor has the instruction.
     unsafe {
         use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
         _mm_prefetch::<_MM_HINT_T0>(address.cast());
@@ -366,7 +366,7 @@ impl EntryBox {
         both.split_at(both.len() - tags)
     }
 
-    /// Whether it is the entry of this key in this map.
+    /// Whether this entry has this map and key.
     #[inline]
     pub(super) fn is(&self, map: MapId, key: &[u8]) -> bool {
         let header = self.header();
@@ -438,7 +438,8 @@ impl EntryBox {
         block.addr()
     }
 
-    /// Changes the elements of a collection, and returns it for [`EntryBox::replace`].
+    /// Applies edits to the collection, and returns the result for [`EntryBox::replace`]. A large collection is changed
+    /// in place.
     pub(super) fn edited(&mut self, kind: Kind, edits: &[u8], order: HashOrder) -> Edited {
         let header = self.header();
         if is_large_collection(header.flags) {
@@ -459,7 +460,7 @@ impl EntryBox {
         })
     }
 
-    /// The value on its own. Only a short one is copied.
+    /// Returns an owned value. An embedded value is copied, and any other is shared.
     pub(super) fn clone_value(&self) -> EntryValue<'static> {
         match (self.value(), self.large_collection()) {
             (Value::Embedded(value), _) => EntryValue::String(Bytes::copy_from_slice(value).into()),
@@ -529,7 +530,7 @@ impl EntryBox {
         is_live.then_some(Entry { entry: self, header })
     }
 
-    /// A hash ends with its last field (rule C11, field expiry).
+    /// A hash expires with its last field (rule C11, field expiry).
     #[inline(never)]
     fn all_fields_have_expired(&self, now: Millis) -> bool {
         self.fields().is_some_and(|fields| fields.at(now).is_empty())
@@ -555,7 +556,7 @@ impl EntryBox {
         prefetch(self.block());
     }
 
-    /// Prefetches what a lookup reads: most blocks as a whole.
+    /// Prefetches the start of the block, which covers most entries completely.
     #[inline]
     pub(super) fn prefetch(&self) {
         let block = self.block();
@@ -569,8 +570,8 @@ impl EntryBox {
 
     #[inline]
     fn slice(&self, start: usize, length: usize) -> &[u8] {
-        // SAFETY: callers name parts of the block as its header has them (1, 3); it lives as long as `self` and is
-        // written through `&mut self` only.
+        // SAFETY: callers pass ranges from the block's header (1, 3); the block lives as long as `self` and is written
+        // through `&mut self` only.
         unsafe { std::slice::from_raw_parts(self.block().add(start), length) }
     }
 
@@ -613,8 +614,8 @@ impl EntryBox {
 impl Drop for EntryBox {
     fn drop(&mut self) {
         let header = self.header();
-        // SAFETY: the block is this entry's own and is freed with it (1), and so does the handle in it (4); the layout
-        // is the one that it was made with, because it follows from the header (3).
+        // SAFETY: this entry owns the block (1) and the handle in it (4); the layout is the one that the block was
+        // allocated with, because it follows from the header (3).
         unsafe {
             if header.flags & SHARED_VALUE != 0 {
                 if is_collection(header.flags) {
@@ -817,7 +818,7 @@ fn accounted_bytes(flags: u8, key_end: usize, value_length: usize, has_deadline:
     allocated_size(block_size(flags, key_end, value_length)) + SLOT_BYTES + deadline + shared
 }
 
-/// The size of a block whose key ends at `key_end`: at least as much as is read at once.
+/// Returns the size of a block whose key ends at `key_end`. At least `HEADER_READ` bytes follow the header's start.
 fn block_size(flags: u8, key_end: usize, value_length: usize) -> usize {
     let end = if flags & SHARED_VALUE == 0 { key_end + value_length } else { key_end };
     end.max(header_start(flags) + HEADER_READ).next_multiple_of(ALIGN)
@@ -882,7 +883,7 @@ mod tests {
 
     type Contents = (u32, Vec<u8>, Vec<u8>, u64, u64, u64);
 
-    /// Depends on the contents: some entries have none.
+    /// Derives tags from the value, so that some entries have none.
     fn tags_of(value: &[u8]) -> Tags {
         Tags::new(&value.chunks(7).take(value.len() % 3).collect::<Vec<_>>())
     }

@@ -2,15 +2,16 @@
 //!
 //! # LFU and LRU
 //!
-//! As in Redis, a few entries are sampled and the best victim among them goes; there is no global list. Here the
+//! As in Redis, a few entries are sampled and the best victim among them is evicted; there is no global list. Here the
 //! samples are whole buckets of the hash table, which keep their entries sorted by last use:
 //!
 //! - `lru` evicts the least recently used entry of a bucket: its first one.
 //! - `lfu` evicts the entry with the fewest [`Uses`], of equal ones the least recently used. Now and then the counts of
 //!   a bucket are halved, so that former favourites leave.
 //!
-//! Buckets are picked at random and not in turn, because a clock hand favours keys behind a gap, and whoever knows
-//! where it is could aim at certain keys. Only if the samples have no entry that may go are buckets searched in turn.
+//! Buckets are picked at random and not sequentially, because a clock hand favours keys behind a gap, and a client that
+//! knows the hand's position could target certain keys. Buckets are searched sequentially only if the samples have no
+//! evictable entry.
 //!
 //! # Ghosts
 //!
@@ -20,8 +21,8 @@
 //!
 //! # Batches
 //!
-//! An eviction mostly waits for memory. So several victims are chosen at a time, and what they need is prefetched
-//! together.
+//! An eviction spends most of its time on CPU cache misses. So several victims are chosen at a time, and their memory
+//! is prefetched together.
 
 use mizuya_wire::settings::Eviction;
 use smallvec::{SmallVec, smallvec};
@@ -33,24 +34,25 @@ use super::{
     uses::Uses,
 };
 
-/// Buckets that one search in turn looks at, and unprotected entries whose blocks it reads: about 0.1 ms each.
+/// Limits of one sequential search: buckets examined, and unprotected entries whose blocks are read. Each limit stands
+/// for about 0.1 ms.
 const MAX_SEARCHED_BUCKETS: usize = 4096;
 const MAX_SEARCHED_ENTRIES: usize = 1024;
 /// How many buckets are sampled for a victim, unless one has an entry that was never used again. About one sample in
 /// five is rejected.
 const SAMPLES: usize = 5;
-/// The use counts of a bucket are halved with one in this many of its evictions.
+/// One in this many evictions from a bucket halves the bucket's use counts.
 const HALVE_INTERVAL: u64 = 1024;
-/// Returning counts as a use only up to this count. Otherwise all keys of a long loop would reach the highest count and
-/// evict each other.
+/// Re-adding an evicted key raises its use count only up to this value. Otherwise all keys of a long loop would reach
+/// the highest count and evict each other.
 const MAX_USES_BY_RETURN: u8 = 6;
-/// The use counts in a set of ghosts drop by one with one in so many ghosts that are added.
+/// One in this many added ghosts decrements the use counts in its set.
 const GHOST_DECAY_INTERVAL: usize = 8;
-/// Most victims of a batch.
+/// Maximum number of victims in a batch.
 const MAX_BATCH: usize = 8;
-/// Buckets that there must be for each victim of a batch, so that a small partition doesn't lose many entries at once.
+/// Minimum number of buckets per victim of a batch, so that a small partition doesn't lose many entries in one step.
 const BUCKETS_PER_VICTIM: usize = 8;
-/// The highest [`Evictions::regret`], and how many evictions or returns it remembers.
+/// The maximum of [`Evictions::regret`], and the number of evictions or returns over which it is averaged.
 const REGRET: u32 = 1 << 16;
 const REGRET_MEMORY: u32 = 64;
 /// A partition's eviction weight is at least 1/16 of its weight without regret, so that it keeps evicting and notices
@@ -62,7 +64,7 @@ pub(super) const BUCKET_BYTES: usize = size_of::<Ghosts>() + size_of::<Ghosts>()
 /// Bits for an index in a bucket.
 const INDEX_BITS: u32 = 32;
 
-/// Entries to evict, each of another bucket.
+/// Entries to evict, each from a different bucket.
 pub(super) type Batch = SmallVec<[Location; MAX_BATCH]>;
 
 /// An item of a table from which [`Evictions`] chooses.
@@ -71,7 +73,7 @@ pub(super) trait Evictable: Tagged {
     fn set_uses(&mut self, uses: Uses);
 }
 
-/// Which entries may be evicted. Each variant includes the former ones, which go first.
+/// Which entries may be evicted. Each variant includes the preceding ones, whose entries are evicted first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Victims {
     /// Unprotected entries that have left the window of new entries.
@@ -111,7 +113,7 @@ pub(super) struct Evictions {
     /// Share of the latest evictions that were a mistake, because the entry returned soon: a moving average, up to
     /// [`REGRET`].
     regret: u32,
-    /// The bucket at which the next search in turn begins.
+    /// The bucket at which the sequential search continues.
     cursor: usize,
 }
 
@@ -133,7 +135,7 @@ impl Ghosts {
                 *ghost -= u16::from(*ghost & !HASH_MASK > 1);
             }
         }
-        // Of equal ones the oldest is replaced.
+        // Among ghosts with equal counts, the oldest is replaced.
         let replaced = (0..set.len()).rev().min_by_key(|at| set[*at] & !HASH_MASK).unwrap_or(0);
         set[..=replaced].rotate_right(1);
         set[0] = tag & HASH_MASK | u16::from(uses.max(MAX_USES_BY_RETURN.min(uses + 1)));
@@ -174,7 +176,7 @@ impl Evictions {
         self.regret -= self.regret / REGRET_MEMORY;
     }
 
-    /// None before the first eviction.
+    /// Returns a bucket's ghosts, or `None` before the first eviction.
     pub(super) fn ghosts(&self, bucket: usize) -> Option<&Ghosts> {
         self.ghosts.get(bucket)
     }
@@ -195,12 +197,12 @@ impl Evictions {
     /// Returns the relative share of evictions for a partition of `bytes`. Among partitions of equal size, those whose
     /// evicted keys return more often evict less.
     pub(super) fn weight(&self, bytes: u64) -> u64 {
-        // If all return, half of all evictions and returns are returns.
+        // If every evicted key returns, returns make up half of all events, so the regret peaks at `REGRET / 2`.
         let kept = REGRET.saturating_sub(2 * self.regret).max(REGRET / LEAST_WEIGHT);
         (u128::from(bytes) * u128::from(kept)).div_ceil(u128::from(REGRET)) as u64
     }
 
-    /// Follows the hash table's size. Both halves of a bucket that was split get its ghosts.
+    /// Resizes the ghosts to match the hash table. Both halves of a split bucket inherit its ghosts.
     fn resize(&mut self, buckets: usize) {
         self.ghosts.truncate(buckets);
         if self.ghosts.capacity() > buckets * 2 {
@@ -215,8 +217,9 @@ impl Evictions {
         }
     }
 
-    /// Chooses entries that `victims` allows. `may_go` says what the use counts don't: whether an entry is old, or may
-    /// be evicted at all. The batch is empty if a bounded search found no such entry; the next search continues there.
+    /// Chooses entries that `victims` allows. `may_go` checks what the use counts don't show: whether an entry is old,
+    /// or may be evicted at all. The batch is empty if a bounded search found no such entry; the next search continues
+    /// there.
     pub(super) fn choose_victims<T: Evictable>(
         &mut self,
         table: &mut HashTable<T>,
@@ -225,7 +228,8 @@ impl Evictions {
         mut random: u64,
         may_go: impl Fn(&T) -> bool,
     ) -> Batch {
-        // New and protected entries go in LRU order, so that the newest lock and the active session go last.
+        // New and protected entries are evicted in LRU order, so that the newest lock and the active session stay
+        // longest.
         let policy = if victims == Victims::Old { policy } else { Policy::Lru };
         let highest = if victims == Victims::Any { Uses::from_bits(Uses::MASK) } else { Uses::MAX };
         let filter = Filter { policy, highest, may_go };
@@ -313,7 +317,7 @@ impl<F> Filter<F> {
         least.checked_add(distance).filter(|rank| rank >> INDEX_BITS <= usize::from(self.highest.bits()))
     }
 
-    /// The lowest rank in `first..end` whose entry may go. `first` must be an entry's rank.
+    /// Returns the lowest rank in `first..end` whose entry may be evicted. `first` must be an entry's rank.
     fn first_that_may_go<T: Evictable>(&self, entries: &[T], first: usize, end: usize) -> Option<usize>
     where
         F: Fn(&T) -> bool,
@@ -334,7 +338,7 @@ impl<F> Filter<F> {
 struct Search {
     /// The best victim so far.
     victim: Option<Location>,
-    /// Its use count; 0 under LRU.
+    /// The victim's use count; 0 under LRU.
     uses: usize,
     /// The latest random number, the bucket that it picked, and the lowest rank there.
     random: u64,

@@ -1,6 +1,6 @@
 //! Hashes whose fields expire, by the next of their deadlines (rule C11, field expiry).
 //!
-//! Commands hide an expired field at once. This index lets the primary find it, to free its memory.
+//! Commands hide an expired field immediately. This index lets the primary find the field, to free its memory.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use crate::clock::Millis;
 /// Accounted bytes of a hash in both indexes.
 const HASH_BYTES: u64 = 56;
 
-/// A hash is known by its entry's position in hash order.
+/// Identifies each hash by its entry's position in hash order.
 #[derive(Default)]
 pub(super) struct FieldDeadlines {
     by_position: BTreeMap<u64, Millis>,

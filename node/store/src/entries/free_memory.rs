@@ -1,4 +1,4 @@
-//! Evicts entries from a [`Store`], and keeps the byte counts by which a node decides which kind of entries may go.
+//! Evicts entries from a [`Store`], and keeps the byte counts by which a node decides which kind of entries to evict.
 
 use bytes::Bytes;
 
@@ -140,19 +140,20 @@ impl Store {
         self.window.take_written()
     }
 
-    /// Lets entries leave the window of new entries. `written` is the sum of [`Store::take_written`] over all
+    /// Moves older entries out of the window of new entries. `written` is the sum of [`Store::take_written`] over all
     /// partitions and all time, and `size` the window's size in bytes.
     pub fn advance_window(&mut self, written: u64, size: u64) {
         self.window.advance(written, size);
     }
 
-    /// Entries with higher versions are new.
+    /// Returns the start of the window of new entries: entries with higher versions are new.
     pub fn window_start(&self) -> Version {
         self.window.start()
     }
 
-    /// Begins a window for entries that will be copied from a primary or a snapshot: `last` is the last change there,
-    /// and entries up to `start` are old. Call it while the store is empty, or it looks at all entries.
+    /// Begins a window for entries that will be copied from a primary or a snapshot: `last` is the source's last
+    /// change, and entries up to `start` are old. Call this while the store is empty, because it iterates over all
+    /// entries.
     pub fn restart_window(&mut self, start: Version, last: Version) {
         self.window = Window::new(start, last);
         self.recount();

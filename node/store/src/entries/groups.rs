@@ -35,9 +35,9 @@ pub struct Groups {
 #[derive(Debug)]
 struct Group {
     rule: GroupRule,
-    /// Its number among the groups whose bytes are counted.
+    /// The group's index among those with a memory limit. `None` if it has no limit.
     number: Option<usize>,
-    /// A key was stored for which the rule holds.
+    /// A key that matches the rule was stored.
     has_matched: AtomicBool,
 }
 
@@ -56,7 +56,7 @@ impl PartialEq for Groups {
 }
 
 impl Groups {
-    /// Longer prefixes come first.
+    /// `rules` must have longer prefixes first, because the first match applies.
     pub fn new(rules: impl IntoIterator<Item = GroupRule>, eviction: Eviction) -> Self {
         let mut numbers = 0..;
         let group = |rule: GroupRule| {
@@ -78,16 +78,17 @@ impl Groups {
         self.rules().filter(|rule| rule.is_limited).map(|rule| &rule.prefix)
     }
 
-    /// The prefix of each rule, and whether this node has stored a key for which the rule holds.
+    /// Returns the prefix of each rule, and whether this node has stored a matching key.
     pub fn matches(&self) -> impl Iterator<Item = (&Bytes, bool)> {
         self.all.iter().map(|group| (&group.rule.prefix, group.has_matched.load(Ordering::Relaxed)))
     }
 
+    /// Returns the number of a key's group, or `None` if no rule with a memory limit applies.
     pub(super) fn of(&self, map: &[u8], key: &[u8]) -> Option<usize> {
         self.find(map, key)?.number
     }
 
-    /// The prefix of the rule that holds for a key.
+    /// Returns the prefix of the rule that applies to a key.
     pub(super) fn prefix_of(&self, map: &[u8], key: &[u8]) -> Option<&Bytes> {
         self.find(map, key).map(|group| &group.rule.prefix)
     }

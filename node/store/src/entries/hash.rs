@@ -10,7 +10,7 @@
 /// Bits of a hash. A `SCAN` cursor has these and 16 for the partition.
 pub const HASH_BITS: u32 = 48;
 
-/// Computes positions for the keys of one map. It is the hash function's state after the map's name.
+/// Computes positions for the keys of one map. Holds the hash function's state after the map's name.
 #[derive(Clone, Copy, Debug)]
 pub struct HashOrder(Sip<1, 3>);
 

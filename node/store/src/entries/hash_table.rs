@@ -95,7 +95,7 @@ impl<T: Tagged> HashTable<T> {
         self.bits + u32::from(bucket < self.split || bucket >= 1 << self.bits)
     }
 
-    /// Finds the item with this hash that `same` accepts. `seen` is the index in its bucket where it was last, and is
+    /// Finds the item with this hash that `same` accepts. `seen` is the item's last known index in its bucket, which is
     /// tried first.
     pub(super) fn find(&self, hash: u64, seen: Option<usize>, same: impl Fn(&T) -> bool) -> Option<Location> {
         let bucket = self.bucket_of(hash);
@@ -151,7 +151,8 @@ impl<T: Tagged> HashTable<T> {
         prefetch_all(self.bucket(bucket));
     }
 
-    /// Adds an item as the most recently used of its bucket. It replaces none. `hash_of` computes any item's hash.
+    /// Adds an item as the most recently used of its bucket, without checking for duplicates. `hash_of` computes any
+    /// item's hash.
     pub(super) fn insert(&mut self, hash: u64, item: T, hash_of: impl Fn(&T) -> u64) {
         let bucket = self.bucket_of(hash);
         push(&mut self.buckets[bucket], item);
@@ -177,8 +178,7 @@ impl<T: Tagged> HashTable<T> {
         Some(removed)
     }
 
-    /// Joins buckets while they are less than half full. The gap to the limit for splits avoids splitting and joining
-    /// in turn.
+    /// Joins buckets while they are less than half full. The gap to the threshold for splits is a hysteresis.
     pub(super) fn shrink(&mut self) {
         while self.len * 2 < MEAN_BUCKET_LEN * self.buckets.len() && self.buckets.len() > 1 {
             self.join();
@@ -289,7 +289,7 @@ fn shrink_to_fit<T>(bucket: &mut Vec<T>) {
     }
 }
 
-/// The capacity of the allocator's smallest block (see `allocated_size` in `entry`) for this many items of eight bytes.
+/// The capacity of the allocator's smallest block (see `allocated_size`) for this many items of eight bytes.
 fn capacity(length: usize) -> usize {
     let unit = if length <= 8 { 2 } else { 1 << ((length - 1).ilog2() - 2) };
     length.next_multiple_of(unit)

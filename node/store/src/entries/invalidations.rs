@@ -30,6 +30,7 @@ const MAX_ENDS: usize = 8;
 pub(super) struct Invalidation {
     /// The expiry times of entries below each version, oldest first. Entries above the last version are valid.
     ends: SmallVec<[(Version, Millis); 1]>,
+    /// The time of the latest invalidation.
     last: Millis,
     /// How long the invalidation is retained after those times.
     lasts: Duration,
@@ -49,7 +50,7 @@ impl Invalidation {
         self.ends.first().map_or(self.last, |(_, at)| *at)
     }
 
-    /// When entries of this version ended, if they did.
+    /// Returns when entries of this version were invalidated, or `None` if they are valid.
     fn ended(&self, version: Version) -> Option<Millis> {
         let is_older = |than: Version| version < than || mutant!("invalidation_ends_later_values_too");
         self.ends.iter().find(|(below, _)| is_older(*below)).map(|(_, at)| *at)
@@ -91,7 +92,7 @@ impl Invalidated {
         self.prefixes.is_empty() && self.tags.is_empty()
     }
 
-    /// `kind` is the hidden map that has them.
+    /// Selects tag or prefix invalidations by the name of their hidden map.
     pub(super) fn of_kind(&self, kind: &[u8]) -> &Invalidations {
         if kind == INVALIDATED_TAGS { &self.tags } else { &self.prefixes }
     }
@@ -100,7 +101,7 @@ impl Invalidated {
         if kind == INVALIDATED_TAGS { &mut self.tags } else { &mut self.prefixes }
     }
 
-    /// When an entry was invalidated with a prefix or tag, if it was.
+    /// Returns when an entry was first invalidated by a prefix or tag, or `None` if it is valid.
     #[inline]
     pub(super) fn ended(&self, map: &[u8], key: &[u8], entry: Entry<'_>) -> Option<Millis> {
         if self.is_empty() {
@@ -123,8 +124,8 @@ pub(super) struct Invalidations {
     sweep: Option<Sweep>,
 }
 
-/// Invalidates the keys of a map that begin with a prefix or have a tag, as `kind` says: the hidden map for it.
-/// `first`: [`Invalidations::began`].
+/// Returns the change that invalidates a map's keys with the prefix or tag `name`. `kind` is the hidden map for
+/// prefixes or for tags, `first` comes from [`Invalidations::began`], and `lasts` is the retention.
 pub(crate) fn invalidation<'a>(
     kind: &'static [u8],
     name: &'a [u8],
@@ -152,8 +153,8 @@ impl Invalidations {
         self.by_name.is_empty()
     }
 
-    /// Whether another invalidation fits. A refused client can use a shorter prefix, which gets twice the space, or the
-    /// empty prefix, which is always accepted.
+    /// Whether another invalidation fits into `most` bytes. A refused client can use a shorter prefix: prefixes shorter
+    /// than the average get twice the space, and the empty prefix is always accepted.
     pub(super) fn has_capacity(&self, prefix: &[u8], most: usize) -> bool {
         let is_shorter_than_most = (OVERHEAD + prefix.len()) * self.by_name.len() < self.bytes;
         prefix.is_empty() || self.bytes < if is_shorter_than_most { 2 * most } else { most }
@@ -231,7 +232,7 @@ impl Invalidations {
         lengths.filter_map(|(length, _)| self.by_name.get(&key[..*length]))
     }
 
-    /// The sweep that is under way, or a new one if there is something to remove.
+    /// Returns the sweep in progress, or a new sweep if there is something to remove.
     pub(super) fn sweep(&self, now: Millis) -> Option<Sweep> {
         self.sweep.or_else(|| {
             let is_due = self.by_name.values().any(|known| known.first() + known.lasts < now);
@@ -252,7 +253,7 @@ impl Invalidations {
                 over.push(prefix.clone());
                 continue;
             }
-            // None of the entries that ended before is left.
+            // The sweep has removed all entries whose retention ended before it began.
             let version = known.version();
             let lasts = known.lasts;
             known.ends.retain(|(_, at)| *at + lasts >= sweep.begun);

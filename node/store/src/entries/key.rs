@@ -1,7 +1,7 @@
 //! Keys for lookups, with a hint if the key was hashed before.
 //!
 //! Commands of a batch are prefetched before they run (see [`Store::prefetch_bucket`](super::Store::prefetch_bucket)).
-//! That already hashes the key and finds its entry, and a [`LookupHint`] saves the command from doing it again.
+//! Prefetching hashes the key and finds its entry, and a [`LookupHint`] saves the command from repeating that.
 
 use std::ops::Deref;
 
@@ -53,7 +53,7 @@ impl<'a> Key<'a> {
         Self { bytes, hint: hint.into() }
     }
 
-    /// For prefetching. As in [`Key::at`], a hint must be for this key in its map.
+    /// Lets prefetching set the hint. As in [`Key::at`], a hint must be for this key in its map.
     #[inline]
     pub fn hint_mut(&mut self) -> &mut Option<LookupHint> {
         &mut self.hint

@@ -1,9 +1,10 @@
 //! Records a sample of what happens to a partition's keys, with their names, for the node's
 //! [`KeyStatistics`](super::activity::KeyStatistics).
 //!
-//! There are two samples. *Accesses* are drawn one by one, so a hot key counts as often as it is used. The *lives* of
-//! values, from a write to the next write or the removal, are followed for the keys that the
-//! [`Sampler`](super::sampler::Sampler) selects by hash. Events wait under the partition's lock until the next tick.
+//! There are two samples. *Accesses* are sampled individually, so a hot key counts as often as it is used. The *lives*
+//! of values, from a write to the next write or the removal, are tracked for the keys that the
+//! [`Sampler`](super::sampler::Sampler) selects by hash. Events are buffered under the partition's lock until the next
+//! tick.
 
 use std::sync::Arc;
 
@@ -17,20 +18,21 @@ use super::{
     sampler::KEPT_CAPACITY,
 };
 
-/// Longer keys are cut.
+/// Longer keys are truncated.
 pub(super) const MAX_NAME_BYTES: usize = 128;
-/// Each time so many accesses wait, half as many are drawn until the next tick. So a burst takes little memory.
+/// The sampling rate halves after every this many sampled accesses, until the next tick. So a burst takes little
+/// memory.
 const HALVE_AFTER: usize = 32;
-/// Further events of lives are dropped until the next tick.
+/// With this many buffered events, further life events are dropped until the next tick.
 const MAX_WAITING: usize = 1024;
-/// 2³² divided by the golden ratio. Its multiples have no period, so every position in a repeated sequence of
-/// commands is drawn alike.
+/// 2³² divided by the golden ratio. Its multiples have no short period, so every position in a repeated sequence of
+/// commands is sampled equally often.
 pub const GOLDEN_STEP: u32 = 0x9E37_79B9;
 
 #[derive(Default)]
 pub(super) struct KeyEvents {
     pub(super) phase: u32,
-    /// An access is drawn if `phase` is lower. 0 on a replica.
+    /// An access is sampled if `phase` is lower. 0 on a replica.
     pub(super) threshold: u32,
     pub(super) waiting: Vec<KeyEvent>,
     drawn: usize,
@@ -49,10 +51,10 @@ pub(super) struct KeyEvent {
 
 #[derive(Clone, Default)]
 pub(super) struct KeyName {
-    /// The position in hash order, which also tells apart long keys that begin alike.
+    /// The position in hash order, which also distinguishes truncated keys with the same prefix.
     pub(super) hash: u64,
     pub(super) map: Bytes,
-    /// At most one byte more than [`MAX_NAME_BYTES`], to show that the key was cut.
+    /// At most one byte more than [`MAX_NAME_BYTES`], to show that the key was truncated.
     pub(super) key: SmallVec<[u8; 40]>,
 }
 
@@ -79,7 +81,7 @@ pub(crate) enum KeyUse {
     Miss,
     /// A command that may change the key.
     Write {
-        /// The length of its arguments.
+        /// The total length of the command's arguments.
         bytes: usize,
     },
 }
@@ -100,14 +102,14 @@ pub(super) enum LifeEvent {
 }
 
 impl KeyEvents {
-    /// Whether the present access is in the sample.
+    /// Advances the phase, and returns whether the current access is sampled. Call it once per access.
     #[inline]
     pub(super) fn draws(&mut self) -> bool {
         self.phase = self.phase.wrapping_add(GOLDEN_STEP);
         self.phase < self.threshold
     }
 
-    /// Moves the waiting events to `events`, and draws one in `period` accesses from now on.
+    /// Moves the buffered events to `events`, and samples one in `period` accesses from now on.
     pub(super) fn drain_into(&mut self, events: &mut Vec<KeyEvent>, period: u32) {
         self.threshold = u32::MAX / period;
         self.drawn = 0;
@@ -131,13 +133,13 @@ impl Store {
         self.record_event(hash, map, key, EventKind::Access(access), weight);
         self.key_events.drawn += 1;
         if self.key_events.drawn.is_multiple_of(HALVE_AFTER) {
-            // The next tick restores the threshold, even if the map is hidden and no event waits.
+            // The next tick restores the threshold, even if the map is hidden and no event is buffered.
             self.key_events.revision = u64::MAX;
             self.key_events.threshold = (self.key_events.threshold / 2).max(1);
         }
     }
 
-    /// Only for a key that the sampler selects.
+    /// Records an event in a value's life. Call it only for a key that the sampler selects.
     #[cold]
     pub(super) fn record_life(&mut self, hash: u64, map: &[u8], key: &[u8], event: LifeEvent) {
         if self.key_events.waiting.len() >= MAX_WAITING {
@@ -148,7 +150,7 @@ impl Store {
             let name = KeyName { hash, ..KeyName::default() };
             self.key_events.waiting.push(KeyEvent { name, kind: EventKind::Life(event), weight: 0 });
         } else {
-            // Rounding at random keeps the mean of a weight such as 1.14.
+            // Stochastic rounding preserves the mean of a fractional weight such as 1.14.
             let weight = ((1 << HASH_BITS) + mix(hash) % self.sampler.threshold) / self.sampler.threshold;
             self.record_event(hash, map, key, EventKind::Life(event), weight);
         }

@@ -1,6 +1,6 @@
 //! Remembers the largest entries of a partition, which a sample would miss.
 
-/// Entries remembered in each partition. When one is removed, the next large entry that is written takes its place.
+/// Entries remembered in each partition. When one is removed, the next large entry that is written takes its slot.
 const PLACES: usize = 4;
 /// Smaller entries are ignored, so that most writes pay one comparison.
 const MIN_BYTES: u64 = 1 << 10;
@@ -8,7 +8,7 @@ const MIN_BYTES: u64 = 1 << 10;
 #[derive(Default)]
 pub(super) struct Largest([Place; PLACES]);
 
-/// Free if `bytes` is 0.
+/// A slot for one entry. The slot is free if `bytes` is 0.
 #[derive(Clone, Copy, Default)]
 struct Place {
     hash: u64,

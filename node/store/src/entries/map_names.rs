@@ -1,17 +1,17 @@
 //! Reserved map names: Redis' numbered databases, and the hidden maps that hold metadata about entries.
 
-/// A hidden map: keys that were deleted a moment ago, in whichever database (rule R2, writes after deletions).
+/// A hidden map: recently deleted keys of all databases (rule R2, writes after deletions).
 pub const DELETIONS: &[u8] = b"\0deletions";
 /// The value in [`DELETIONS`] says whether the key was deleted or invalidated.
 pub const DELETED: &[u8] = b"";
 pub const INVALIDATED: &[u8] = b"i";
-/// A hidden map: databases that were emptied a moment ago, by their maps' names. The empty name stands for all.
+/// A hidden map: recently flushed databases, by their maps' names. The empty name stands for all.
 pub const FLUSHES: &[u8] = b"\0flushes";
 /// A hidden map: prefixes whose keys were invalidated (rule R3, groups of keys).
 pub const INVALIDATIONS: &[u8] = b"\0invalidations";
 /// A hidden map: tags whose keys were invalidated (rule R3, groups of keys).
 pub const INVALIDATED_TAGS: &[u8] = b"\0invalidated-tags";
-/// A hidden map: the texts of scripts.
+/// A hidden map: the sources of scripts.
 pub const SCRIPTS: &[u8] = b"\0scripts";
 /// Hidden maps, one per database: the fill leases by key (rule R1, refills).
 const REFILLS: [&str; COUNT] = [
@@ -59,7 +59,7 @@ impl Database {
         (0..Self::COUNT).map(Self)
     }
 
-    /// As [`Database::new`], but also accepts the hidden database.
+    /// As [`Database::new`], for a number sent by another member: also accepts the hidden database of scripts.
     pub fn of_member(number: u8) -> Option<Self> {
         if number == Self::SCRIPTS.0 { Some(Self::SCRIPTS) } else { Self::new(number) }
     }
@@ -68,13 +68,13 @@ impl Database {
         self.0
     }
 
-    /// Whether it is the one that every connection begins with.
+    /// Whether this is database 0, which every connection starts with.
     #[inline]
     pub fn is_default(self) -> bool {
         self.0 == 0
     }
 
-    /// The map that has its keys.
+    /// Returns the name of the map that holds this database's keys.
     #[inline]
     pub fn map(self, default_map: &[u8]) -> &[u8] {
         let numbered = |index: u8| NUMBERED.get(usize::from(index)).map_or(SCRIPTS, |name| name.as_bytes());
@@ -107,12 +107,12 @@ pub fn is_refills(map: &[u8]) -> bool {
     map.starts_with(REFILLS[0].as_bytes())
 }
 
-/// Whether it is the map of another database than 0.
+/// Whether this is the map of one of the databases 1 to 15.
 pub(super) fn is_numbered(map: &[u8]) -> bool {
     NUMBERED.iter().any(|name| name.as_bytes() == map)
 }
 
-/// Whether a hidden map has invalidations.
+/// Whether this is the hidden map of prefix invalidations or of tag invalidations.
 pub fn is_invalidation(map: &[u8]) -> bool {
     map == INVALIDATIONS || map == INVALIDATED_TAGS
 }

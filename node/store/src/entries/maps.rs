@@ -1,7 +1,7 @@
 //! Names of the maps that have entries in a partition.
 //!
 //! A map is a named set of keys, like a numbered database of Redis. Entries refer to their map by a small number, so
-//! each name is kept once. A map exists as long as it has entries; then its number is used for another one.
+//! each name is kept once. A map exists as long as it has entries; then its number is reused.
 
 use std::collections::BTreeMap;
 
@@ -153,7 +153,7 @@ impl Maps {
     }
 
     pub(super) fn hidden_entries(&self) -> usize {
-        // Their names sort first.
+        // The names of hidden maps sort first.
         self.ids
             .keys()
             .skip_while(|name| name.is_empty())

@@ -93,21 +93,21 @@ use self::{
 };
 use crate::{clock::Millis, version::Version};
 
-/// A scan can continue at positions whose lower bits, this many, are zero. Entries between two of them are found
-/// together: more than one are there only in a partition with millions.
+/// A scan resumes only at positions in which this many low bits are zero. All entries between two such positions are
+/// visited in one step; there are several only in a partition with millions of entries.
 pub const SCAN_STEP_BITS: u32 = 24;
 
-/// Entries that a search for invalidated ones looks at.
+/// Entries that one step of a sweep for invalidated entries examines.
 const SWEPT_AT_ONCE: usize = 2000;
-/// Expired entries that a search looks at and leaves, for each that it may remove.
+/// Expired entries that a search may skip and keep, per entry that it may remove.
 const KEPT_FOR_EACH: usize = 2;
-/// The names of all collections' elements are in the order of this map's keys.
+/// The map name that seeds the hash order of the elements in all collections.
 const ELEMENTS: &[u8] = b"\0elements";
 /// A collection of more bytes is freed in steps.
 const MAX_FREED_AT_ONCE: usize = 256 << 10;
 
 /// The entries of a store that was cleared, or a large collection, to be freed in steps (Redis' lazy freeing). Freeing
-/// a million at once would block other commands.
+/// a million in one step would block other commands.
 pub struct Discarded {
     entries: HashTable<EntryBox>,
     pages: DiscardedPages,
@@ -261,7 +261,7 @@ impl Store {
         }
     }
 
-    /// Removes all entries of all maps at once. Their memory stays allocated until the caller frees what
+    /// Removes all entries of all maps in constant time. Their memory stays allocated until the caller frees what
     /// [`Store::take_discarded`] returns.
     pub fn clear_all(&mut self) {
         let former = std::mem::replace(self, Self::new(self.seed));
@@ -326,13 +326,13 @@ impl Store {
         let found = stored.filter(|stored| stored.view(now).is_some_and(is_valid)).map(Contents::of);
         self.sampler.record(hash, Access::Read(found));
         if is_stored && found.is_none() {
-            // Its removal follows with a later tick.
+            // A later tick removes the expired entry.
             self.record_life(hash, map, key, LifeEvent::Removed(Cause::Expired));
         }
         self.record_life(hash, map, key, if found.is_some() { LifeEvent::Read } else { LifeEvent::Missed });
     }
 
-    /// The entry at a location, with one more use.
+    /// Returns the entry at a location, and counts a use unless `no_touch` is set.
     #[inline]
     fn used(table: &mut HashTable<EntryBox>, no_touch: bool, location: Location) -> Option<&EntryBox> {
         if no_touch {
@@ -352,7 +352,7 @@ impl Store {
     ) -> Option<(Entry<'_>, Option<Millis>)> {
         let key = key.into();
         let location = self.find(map, key)?.1?;
-        // Every deadline is later.
+        // No entry has expired at time 0.
         let entry = Self::used(&mut self.table, self.no_touch, location)?.view(Millis(0))?;
         let invalidated = self.invalidated.ended(map, &key, entry);
         Some((entry, entry.expires().into_iter().chain(invalidated).min()))
@@ -366,7 +366,8 @@ impl Store {
         entry.view(now).filter(|entry| self.invalidated.ended(map, &key, *entry).is_none())
     }
 
-    /// When a prefix or tag was first invalidated, if values that ended then may still be here. `kind`: its hidden map.
+    /// Returns when a prefix or tag was first invalidated, if values that expired then may still be stored. `kind` is
+    /// the hidden map for prefixes or for tags.
     pub fn invalidation_began(&self, kind: &[u8], name: &[u8]) -> Option<Millis> {
         self.invalidated.of_kind(kind).began(name)
     }
@@ -384,7 +385,7 @@ impl Store {
         tags.iter().filter_map(|tag| self.invalidated.tags.last_of_tag(tag)).max_by_key(|(_, version)| *version)
     }
 
-    /// Whether one of these tags may have been invalidated since a fill began with this change.
+    /// Whether one of these tags may have been invalidated after the version `begun`, at which a fill began.
     pub fn has_tag_overtaken_fill(&self, tags: &Tags, begun: Version) -> bool {
         self.last_invalidation_of(tags).is_some_and(|(_, version)| version > begun)
             || self.invalidated.retired_tags.may_be_newer_than(tags, begun)
@@ -396,7 +397,7 @@ impl Store {
         self.invalidated.prefixes.times(map, key)
     }
 
-    /// Whether one more prefix or tag can be invalidated, if all may take about `most` bytes.
+    /// Whether one more prefix or tag can be invalidated, with a limit of about `most` bytes for each of the two kinds.
     pub fn has_invalidation_capacity(&self, kind: &[u8], name: &[u8], most: usize) -> bool {
         self.invalidated.of_kind(kind).has_capacity(name, most)
     }
@@ -408,7 +409,7 @@ impl Store {
         self.table.prefetch_items(self.table.bucket_of(hint.position()));
     }
 
-    /// The second step: the entry itself. Returns a better hint for the lookup.
+    /// The second prefetch step: loads the entry itself. Returns a better hint for the lookup.
     #[inline]
     pub fn prefetch_entry(&self, hint: LookupHint) -> LookupHint {
         let Some((index, entry)) = self.table.candidate(hint.position()) else { return hint };
@@ -421,7 +422,7 @@ impl Store {
         self.change(&op.change(), version)
     }
 
-    /// Makes a change. Keys and values are copied, so that they don't keep a read buffer alive, except for a long
+    /// Applies a change. Keys and values are copied, so that they don't keep a read buffer alive, except for a long
     /// [`NewValue::Owned`], which is shared.
     pub fn change(&mut self, change: &Change<'_>, version: Version) -> Applied {
         match change {
@@ -446,7 +447,8 @@ impl Store {
     /// the next page, or none after the last one. The first position is 0.
     ///
     /// A page has about `max_bytes`, and at least one entry if there is any. It includes expired entries that weren't
-    /// removed yet. It ends before a larger collection, even if it is empty then: see [`Store::large_entry_at`].
+    /// removed yet. A page ends before a collection of more than `max_bytes`, even if that leaves the page empty: see
+    /// [`Store::large_entry_at`].
     pub fn read_from(&self, position: u64, max_bytes: usize) -> (Vec<Record>, Option<u64>) {
         let mut records = Vec::new();
         let mut bytes = 0;
@@ -464,14 +466,14 @@ impl Store {
         (records, None)
     }
 
-    /// An entry as it is now, even if it has ended. This takes no longer for a large value.
+    /// Saves an entry's current state, even if it has expired or was invalidated. A large value is shared, not copied.
     pub fn save(&self, map: &[u8], key: &[u8]) -> Option<SavedEntry> {
         let entry = self.stored(map, key)?;
         let tags = Tags::from_bytes(entry.tags());
         Some(SavedEntry { value: entry.clone_value(), tags, expires: entry.expires(), version: entry.version() })
     }
 
-    /// Restores a key to the state that [`Store::save`] returned.
+    /// Restores a key to the state that [`Store::save`] returned. `None` removes the key.
     pub fn restore(&mut self, map: &[u8], key: &[u8], saved: Option<SavedEntry>) {
         let Some(SavedEntry { value, tags, expires, version }) = saved else {
             return self.remove(map, key.into(), Cause::Deleted);
@@ -506,12 +508,12 @@ impl Store {
         Applied::Whole
     }
 
-    /// The length of a string, even if it has ended. 0 for anything else.
+    /// Returns the length of a string, even if it has expired or was invalidated. 0 for a collection or a missing key.
     pub fn string_len(&self, map: &[u8], key: &[u8]) -> usize {
         self.stored(map, key).and_then(|entry| entry.view(Millis(0))?.string()).map_or(0, <[u8]>::len)
     }
 
-    /// The version of an entry, even if it has ended.
+    /// Returns the version of an entry, even if it has expired or was invalidated.
     pub fn stored_version(&self, map: &[u8], key: &[u8]) -> Option<Version> {
         self.stored(map, key).map(EntryBox::version)
     }
@@ -575,9 +577,9 @@ impl Store {
         (None, seen)
     }
 
-    /// Up to `limit` expired entries to remove, as (map, key). Cheap if there are none. `is_kept` tells by map, key and
-    /// deadline whether an entry stays for now. A call looks at a limited number of those, and the next one continues
-    /// behind them.
+    /// Returns up to `limit` expired entries for the caller to remove, as (map, key). Cheap if there are none.
+    /// `is_kept` decides by map, key and deadline whether an entry stays for now. A call skips a limited number of kept
+    /// entries, and the next call continues after them.
     pub fn expired(
         &mut self,
         now: Millis,
@@ -610,8 +612,8 @@ impl Store {
         removed
     }
 
-    /// The changes that remove expired fields of hashes: at most `limit` of them, with about `max_bytes` (rule C11,
-    /// field expiry).
+    /// Returns the changes that remove expired fields of hashes: at most `limit` changes, with about `max_bytes` in
+    /// total (rule C11, field expiry).
     pub fn expired_fields(&self, now: Millis, limit: usize, mut max_bytes: usize) -> Vec<Op> {
         let mut changes = Vec::new();
         for entry in self.field_deadlines.due(now).flat_map(|position| self.with_hash(position)).take(limit) {
@@ -636,8 +638,8 @@ impl Store {
         changes
     }
 
-    /// As [`Store::expired`], for entries that were invalidated with their prefix or tag, and at last for the
-    /// invalidation itself.
+    /// As [`Store::expired`], for entries that were invalidated by prefix or tag. Advances the sweep, and at its end
+    /// also returns the invalidations that are no longer needed.
     pub fn swept(&mut self, now: Millis, limit: usize) -> Vec<(Bytes, Bytes)> {
         let mut removed = self.swept_by(INVALIDATIONS, now, limit);
         removed.append(&mut self.swept_by(INVALIDATED_TAGS, now, limit));
@@ -669,13 +671,13 @@ impl Store {
         removed
     }
 
-    /// Whether [`Store::group_bytes`] is about these groups.
+    /// Whether the store already uses these groups. Compares pointers, not rules.
     #[inline]
     pub fn counts(&self, groups: &Arc<Groups>) -> bool {
         Arc::ptr_eq(&self.groups, groups)
     }
 
-    /// Applies these rules from now on. Looks at all entries.
+    /// Applies these eviction rules from now on. Iterates over all entries.
     pub fn count_groups(&mut self, groups: &Arc<Groups>) {
         self.groups = groups.clone();
         self.recount();
@@ -777,7 +779,7 @@ impl Store {
         self.digest
     }
 
-    /// The entry's hash and its location if it exists. None if the map has no entries.
+    /// Returns the key's hash, and its entry's location if it exists. `None` if the map has no entries.
     #[inline]
     fn find(&self, map: &[u8], key: Key<'_>) -> Option<(u64, Option<Location>)> {
         let map = self.maps.find(map)?;
@@ -801,7 +803,7 @@ impl Store {
         self.table.find(hash, key.hint.and_then(LookupHint::index), |entry| entry.is(map, &key))
     }
 
-    /// Changes a collection, unless this store has another one than the change is for.
+    /// Applies an edit to a collection, unless the stored version differs from the edit's base.
     fn edit(
         &mut self,
         map: &[u8],
@@ -842,7 +844,8 @@ impl Store {
         }
     }
 
-    /// Cleans up after the entry at this position has lost its collection.
+    /// Drops the field deadlines of a removed or replaced collection, and queues it for lazy freeing if it is very
+    /// large.
     fn collection_removed(&mut self, hash: u64, large: Option<Collection>) {
         self.field_deadlines.remove(hash);
         if let Some(large) = large.filter(|large| large.bytes() > MAX_FREED_AT_ONCE) {
@@ -867,7 +870,7 @@ impl Store {
             entry.set_uses(entry.uses().with_protection(class.protection).incremented());
             self.bytes = self.bytes - before.bytes + after.bytes;
             if before.is_collection {
-                // After a change of some elements, the entry still has it.
+                // After a partial edit the entry still shares the `Arc`, so nothing is discarded.
                 self.collection_removed(hash, former.and_then(Arc::into_inner));
             }
             self.account(Class { protection, ..class }, before.version, -(before.bytes as i64));
@@ -924,6 +927,7 @@ impl Store {
         self.entry_removed(hash, &entry, cause);
     }
 
+    /// Records a swept tag invalidation if any fill is in progress. Otherwise clears that history.
     fn retire_tag(&mut self, tag: &[u8], invalidated: Version) {
         if Database::all().any(|database| self.map_len(database.refills()) > 0) {
             self.invalidated.retired_tags.add(tag, invalidated);
@@ -951,7 +955,7 @@ impl Store {
         self.maps.entry_removed(entry.map());
     }
 
-    /// Removes the deadline of an entry that was removed or has another one by now.
+    /// Removes the former deadline of an entry from the index. Call it after the entry was removed or replaced.
     fn remove_deadline(&mut self, expires: u64, hash: u64) {
         if expires != entry::NEVER {
             let tick = deadlines::tick(expires);
@@ -963,7 +967,7 @@ impl Store {
 
     fn clear_map(&mut self, map: &[u8]) {
         if self.map_len(map) == self.table.len() {
-            // The usual case, which takes no time.
+            // The usual case, which takes constant time.
             return self.clear_all();
         }
         let Some(map) = self.maps.find(map) else { return };

@@ -15,12 +15,12 @@ use super::{
 };
 use crate::{clock::Millis, version::Version};
 
-/// Which elements of a collection a record has, by their positions.
+/// The range of a collection's elements that one record contains, by position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Piece {
     /// 0 in the first piece.
     pub from: u64,
-    /// None in the last one.
+    /// The position of the next piece. `None` in the last piece.
     pub next: Option<u64>,
     /// How many elements the whole collection has.
     pub length: u64,
@@ -46,13 +46,14 @@ impl LargeEntry {
         (Record { version: self.version, op }, Piece { from, next, length: self.collection.len() as u64 })
     }
 
-    /// Where the piece after this one starts. None: all elements are here, maybe by changes. A list can grow faster
-    /// than its pieces travel.
+    /// Returns the start of the next piece to request, or `None` if the collection is complete. Replicated changes may
+    /// complete it before the last piece, which matters because a list can grow faster than its pieces are transferred.
     pub fn needs_after(&self, piece: Piece) -> Option<u64> {
         piece.next.filter(|_| (self.collection.len() as u64) < piece.length)
     }
 
-    /// Applies a further piece, or a change. False: it is for another entry or version.
+    /// Applies a further piece, or a change. Returns false, and changes nothing, if the record is for another entry or
+    /// version.
     pub fn apply(&mut self, record: &Record) -> bool {
         let Op::Edit { map, key, edit, expires } = &record.op else { return false };
         let is_next = edit.base == Some(self.version) && *key == self.key && *map == self.map;
@@ -68,9 +69,10 @@ impl LargeEntry {
 }
 
 impl Store {
-    /// The entry at a position where [`Store::read_from`] has stopped, if it is too large to be read at once.
+    /// Returns the entry at a position where [`Store::read_from`] has stopped, if it is a collection that must be read
+    /// in pieces.
     pub fn large_entry_at(&self, position: u64, max_bytes: usize) -> Option<LargeEntry> {
-        // Position 0 stands for the start of a partition, and no position is between two entries with one hash.
+        // Position 0 stands for the start of a partition, and no position separates two entries with the same hash.
         let mut entries = self.with_hash(position);
         let entry = entries.next().filter(|_| position > 0 && entries.next().is_none())?;
         let collection = Collection::clone(entry.large_collection().filter(|large| large.bytes() > max_bytes)?);
@@ -78,7 +80,7 @@ impl Store {
         Some(LargeEntry { map, key, version: entry.version(), expires: entry.deadline(), collection })
     }
 
-    /// Begins to receive a collection. None: this record is no first piece.
+    /// Begins to receive a collection. Returns `None` if the record is not a first piece.
     pub fn begin_large_entry(&self, first: &Record) -> Option<LargeEntry> {
         let Op::Edit { map, key, edit: edit @ CollectionEdit { base: None, .. }, expires } = &first.op else {
             return None;

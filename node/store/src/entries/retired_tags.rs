@@ -5,8 +5,8 @@
 //! invalidations. So a swept invalidation leaves only a checksum of its tag here. Each copy derives this history from
 //! the changes that it applies; nothing is replicated.
 //!
-//! Where the history is incomplete, because it overflowed or the copy was rebuilt, every older token counts as
-//! overtaken if its `FILL` has tags. That costs a miss, and never stores an outdated value.
+//! Where the history is incomplete, because it overflowed or the copy was rebuilt, every `FILL` with tags and an older
+//! token is refused. That costs a miss, and never stores an outdated value.
 
 use std::collections::VecDeque;
 

@@ -1,15 +1,15 @@
 //! Records the accesses to a sample of a partition's keys, for the node's [miniatures](super::miniatures).
 //!
 //! The sample is the keys whose hash is below a threshold (Waldspurger and others: "Efficient MRC construction with
-//! SHARDS"). A command on another key pays one comparison. Accesses wait here under the partition's lock until the next
-//! tick, so commands share no lock for them.
+//! SHARDS"). A command on another key pays one comparison. Accesses are buffered here under the partition's lock until
+//! the next tick, so commands share no lock for them.
 
 use super::{Key, Store, entry::EntryBox, uses::Protection};
 use crate::clock::Millis;
 
-/// Accesses that wait at most. Further ones are dropped; at such a rate the threshold is about to fall.
+/// Maximum buffered accesses. Further ones are dropped; at such a rate the threshold is about to fall.
 const MAX_WAITING: usize = 4096;
-/// Room that a partition keeps for the next tick's samples, so that most of them need no allocation.
+/// Buffer capacity that a partition keeps for the next tick's samples, so that most of them need no allocation.
 pub(super) const KEPT_CAPACITY: usize = 4;
 
 #[derive(Default)]
@@ -28,7 +28,7 @@ pub(super) struct Sample {
 
 #[derive(Clone, Copy)]
 pub(super) enum Access {
-    /// With what the store found.
+    /// A read, with the value's metadata. `None` for a miss.
     Read(Option<Contents>),
     Write(Contents),
     Delete,
@@ -42,7 +42,7 @@ pub(super) struct Contents {
     pub(super) protection: Protection,
 }
 
-/// [`Millis`] in steps of 32, which last for four years. Later deadlines never come.
+/// [`Millis`] in steps of 32 ms, which cover four years. Later deadlines count as never.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct CoarseTime(u32);
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use mizuya_wire::invalidation::EVERY_TAG;
 
-/// Most tags of a key, and most bytes of each.
+/// Maximum number of tags per key, and maximum length of a tag.
 pub const MAX_TAGS: usize = 64;
 pub const MAX_TAG_BYTES: usize = 512;
 const LENGTH: usize = size_of::<u16>();
@@ -14,7 +14,7 @@ const LENGTH: usize = size_of::<u16>();
 pub struct Tags(Option<Arc<[u8]>>);
 
 impl Tags {
-    /// At most [`MAX_TAGS`].
+    /// Encodes tags. The caller must check [`MAX_TAGS`] and `MAX_TAG_BYTES`.
     pub fn new(tags: &[&[u8]]) -> Self {
         if tags.is_empty() {
             return Self::default();
@@ -38,6 +38,7 @@ impl Tags {
         self.0.as_deref().unwrap_or_default()
     }
 
+    /// Iterates over `EVERY_TAG` and then the tags. Yields nothing if there are no tags.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &[u8]> {
         iter(self.as_bytes())
     }

@@ -35,7 +35,7 @@ fn remove(map: &str, key: &str) -> Op {
     Op::Remove { map: bytes(map), key: bytes(key), cause: Cause::Deleted }
 }
 
-/// Keys and maps that run together differently (`a` + `bc`, `ab` + `c`) and repeat often.
+/// Keys and maps that repeat often, and whose concatenations collide (`a` + `bc`, `ab` + `c`).
 fn ops() -> impl Strategy<Value = Op> {
     let name = || prop::sample::select(vec!["", "a", "ab", "b"]);
     let key = || prop_oneof![prop::sample::select(vec!["", "c", "bc", "b"]).prop_map(str::to_owned), "[a-d]{1,2}"];
@@ -102,7 +102,7 @@ fn a_change_for_another_version_of_a_collection_changes_nothing() {
     assert_eq!(store.apply(&edit(Some(3)), version(4)), Applied::Whole);
     assert_eq!(store.apply(&edit(Some(3)), version(5)), Applied::NotForThisCopy);
     assert_eq!(store.peek(b"m", b"k", Millis(0)).map(|entry| entry.version()), Some(version(4)));
-    // A string isn't what the change is for, either.
+    // The edit doesn't apply to a string, either.
     store.apply(&put("m", "k", "text", None), version(6));
     assert_eq!(store.apply(&edit(Some(5)), version(7)), Applied::NotForThisCopy);
     assert_eq!(store.peek(b"m", b"k", Millis(0)).map(|entry| entry.version()), Some(version(6)));
@@ -121,7 +121,7 @@ proptest! {
         let mut store = Store::new(3);
         let mut model = Model::new();
         let mut plain = Store::new(3);
-        // For the next change, found before this one, which may move the entry.
+        // Each hint is computed before the preceding change, which may move the entry.
         let mut hint = None;
         for (sequence, op) in ops.iter().enumerate() {
             let next = ops.get(sequence + 1).and_then(|op| seen(&store, op));
@@ -175,7 +175,7 @@ proptest! {
         prop_assert_eq!(all_records(&copy, usize::MAX), all_records(&store, usize::MAX));
         prop_assert_eq!(copy.bytes(), store.bytes());
         prop_assert_eq!(copy.digest(), store.digest());
-        // One entry more, less, or of another version shows, and so does one that expires.
+        // The digest changes if an entry is added, is removed, has another version, or gains or loses a TTL.
         for record in &records {
             let Op::Put { map, key, value, expires, .. } = &record.op else { panic!("{record:?}") };
             let changed = Op::Put { map: map.clone(), key: key.clone(), value: value.clone(), expires: expires.xor(Some(Millis(9))), tags: Tags::default() };
@@ -573,7 +573,7 @@ fn invalidate_by(store: &mut Store, (kind, name): (&'static [u8], &str), now: u6
     store.change(&change, version(sequence));
 }
 
-/// One visit of a primary. Returns how many entries it removes.
+/// Runs a primary's periodic expiry and sweep once. Returns the number of removed entries.
 fn sweep(store: &mut Store, now: u64) -> usize {
     let mut removed = store.expired(Millis(now), 100, |_, _, _| false);
     removed.append(&mut store.swept(Millis(now), 100));
@@ -630,7 +630,7 @@ fn a_second_invalidation_does_not_make_values_last_longer() {
     assert!(store.is_empty());
 }
 
-/// Twice each time, before anybody renews the value.
+/// Each prefix is invalidated twice before a client refills the value.
 #[test]
 fn entries_end_when_they_are_invalidated_although_that_happens_more_often_than_sweeps_end() {
     let mut store = Store::new(1);

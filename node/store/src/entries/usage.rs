@@ -1,7 +1,7 @@
-//! Copies what eviction knows of a partition to its next primary (rule W13, usage follows the primary).
+//! Copies a partition's eviction metadata to its next primary (rule W13, usage follows the primary).
 //!
-//! Only a primary sees reads, so a replica has neither use counts nor an order of use. Entries are named by their
-//! tags: that takes three bytes each, and neither side has to read an entry's block.
+//! Only a primary sees reads, so a replica has neither use counts nor an order of use. Entries are identified by their
+//! 16-bit hash tags in the table: that takes three bytes per entry, and neither side has to read an entry's block.
 
 use std::ops::Range;
 
@@ -9,7 +9,8 @@ use super::{Store, eviction::Ghosts, hash_table::Location, uses::Uses};
 
 /// Bytes of an entry in [`BucketUsage::entries`].
 const ENTRY_BYTES: usize = 3;
-/// A bucket is applied to at most this many of the receiver's. Tables of the same entries differ by a factor of two.
+/// One sent bucket is applied to at most this many buckets of the receiver. Tables with the same entries differ in size
+/// by up to a factor of two.
 const MAX_BUCKETS: usize = 4;
 
 /// The usage of the entries in one bucket.

@@ -9,9 +9,10 @@ use std::collections::VecDeque;
 
 use crate::version::Version;
 
-/// The window's size is this part of a node's memory.
+/// A node's memory divided by this number is the window's size.
 pub const WINDOW_SHARE: u64 = 20;
-/// A generation is closed after this part of the window was written, so entries stay at most a quarter longer.
+/// A generation is closed after `1 / WINDOW_GENERATIONS` of the window's size was written, so entries stay in the
+/// window at most a quarter longer than intended.
 pub const WINDOW_GENERATIONS: u64 = 4;
 
 /// A partition's part of the window.
@@ -29,9 +30,9 @@ pub(super) struct Window {
 }
 
 struct Generation {
-    /// Its entries have higher versions than this.
+    /// The generation's entries have higher versions than this.
     after: Version,
-    /// Of its unprotected entries that still exist.
+    /// Accounted bytes of the generation's unprotected entries that still exist.
     bytes: u64,
     /// The node's count of written bytes when the generation was closed; `u64::MAX` while it is open.
     closed_at: u64,

@@ -10,19 +10,19 @@ use super::{Declined, Reply, integer};
 
 /// Deepest nesting that is accepted. Replies of commands have up to three levels.
 pub const MAX_DEPTH: usize = 16;
-/// The most items for which space is reserved because of an announced length.
+/// Maximum capacity that is preallocated for an announced length, in items.
 const RESERVED_ITEMS: usize = 64;
 
 /// Why bytes from another node aren't exactly one reply.
 #[derive(Clone, Copy, Debug, thiserror::Error, PartialEq, Eq)]
 pub enum DecodeError {
-    /// They end within the reply.
+    /// The input ends within the reply.
     #[error("the reply from another node is truncated")]
     CutOff,
-    /// They aren't RESP3, or more than one reply.
+    /// The input isn't RESP3, or has more than one reply.
     #[error("the reply from another node is malformed")]
     Malformed,
-    /// They have arrays in arrays beyond [`MAX_DEPTH`].
+    /// The input nests aggregates deeper than [`MAX_DEPTH`].
     #[error("the reply from another node is nested deeper than {MAX_DEPTH} levels")]
     TooDeep,
 }
@@ -36,7 +36,7 @@ impl Reply {
     /// As [`Reply::from_resp3`], for a slice of `buffer`.
     ///
     /// # Panics
-    /// If `bytes` is no part of `buffer`.
+    /// If `bytes` is not a part of `buffer`.
     #[inline]
     pub fn from_resp3_in(buffer: &Bytes, bytes: &[u8]) -> Result<Self, DecodeError> {
         if let Some(value) = single_value(bytes) {

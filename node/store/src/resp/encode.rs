@@ -91,14 +91,14 @@ impl ItemEncoder {
         self.listing.size_hint
     }
 
-    /// The exact number of bytes that it will write.
+    /// Returns the exact encoded size. Iterates over all remaining items.
     pub(super) fn size(&self) -> usize {
         let mut counter = ByteCounter(0);
         counter.put_items(self.clone());
         counter.0
     }
 
-    /// Writes the next few. Returns false once all are written.
+    /// Writes the items of the next page. Returns whether more pages remain.
     pub(super) fn write_page(&mut self, out: &mut (impl Sink + ?Sized)) -> bool {
         let Listing { elements, shape, .. } = &mut self.listing;
         elements.read_page(|element| match shape {
@@ -134,7 +134,7 @@ impl Sink for ByteCounter {
     }
 }
 
-/// A type of reply that has others in it.
+/// A reply type that contains other replies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Aggregate {
     Array,
@@ -144,7 +144,7 @@ pub(super) enum Aggregate {
 }
 
 impl Aggregate {
-    /// `length`: of its items, or of their pairs.
+    /// Writes the aggregate's header. `length` counts pairs for `Map` and `Pairs`, and otherwise items.
     pub(super) fn begin(self, length: usize, dialect: Dialect, out: &mut (impl Sink + ?Sized)) {
         let length = length as i64;
         match (self, dialect) {
@@ -152,7 +152,7 @@ impl Aggregate {
             (Self::Map | Self::Pairs, Dialect::Resp2) => header(b'*', length * 2, out),
             (Self::Set, _) => header(b'~', length, out),
             (Self::Map, _) => header(b'%', length, out),
-            // No push is sent between nodes, so its type can stand for these.
+            // Nodes never send each other pushes, so the push type marks `Pairs`.
             (Self::Pairs, Dialect::Peer) => header(b'>', length, out),
         }
     }
@@ -281,7 +281,7 @@ fn write(reply: &Reply, dialect: Dialect, out: &mut (impl Sink + ?Sized)) {
         Reply::Map(items) => pairs(Aggregate::Map, items, dialect, out),
         Reply::Pairs(items) => pairs(Aggregate::Pairs, items, dialect, out),
         Reply::Listing(listing) => write_listing(listing, dialect, out),
-        // No command replies with a bulk error, so its type can stand for this.
+        // No command replies with a bulk error, so that type marks `Declined`.
         Reply::Declined(reason) if dialect == Dialect::Peer => header(b'!', *reason as i64, out),
         Reply::Declined(reason) => line(b'-', reason.text(), out),
     }

@@ -3,7 +3,7 @@
 
 use crate::entries::collection::Excerpt;
 
-/// Most bytes that RESP puts around a short string, and most that a score takes.
+/// Maximum RESP framing of a short string, and maximum encoded size of a score, in bytes.
 const STRING_OVERHEAD: usize = 8;
 const SCORE_BYTES: usize = 32;
 

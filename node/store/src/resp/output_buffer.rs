@@ -1,8 +1,8 @@
-//! The bytes of replies that wait until a client or another node takes them.
+//! Buffers encoded replies until a client or another node reads them.
 //!
 //! Short values are copied into one buffer, so that most replies need a single write. Long values are shared with the
-//! store, and so are all that the store can share while much waits. The elements of a large collection are encoded when
-//! their turn comes.
+//! store. While the backlog is large, every value that the store can share is shared. The elements of a large
+//! collection are encoded only when they reach the front of the buffer.
 
 use std::{collections::VecDeque, io::IoSlice, ops::RangeInclusive};
 
@@ -13,7 +13,7 @@ use crate::entries::MIN_SHARED_VALUE;
 
 /// Values of this size and above are not copied.
 const MIN_SHARED_BYTES: usize = 16 << 10;
-/// No value that the store can share is copied while this many bytes wait.
+/// From this backlog on, in bytes, no value that the store can share is copied.
 const MUCH: usize = 64 << 10;
 /// A larger buffer is freed when it is empty, so that an idle connection takes little memory.
 const KEPT_BYTES: usize = 128;
@@ -23,7 +23,7 @@ const CAPACITY: RangeInclusive<usize> = KEPT_BYTES..=(64 << 10);
 /// Replies in the order in which they go out.
 #[derive(Debug, Default)]
 pub struct OutputBuffer {
-    /// What goes out before `tail`. The first segment is always encoded, and no encoded one is empty.
+    /// The segments that are sent before `tail`. The first segment is always encoded, and no encoded segment is empty.
     queue: VecDeque<Segment>,
     queued: usize,
     tail: BytesMut,
@@ -45,8 +45,8 @@ impl Segment {
 }
 
 impl OutputBuffer {
-    /// For a reply that another node may leave here for a while. It has space for this many bytes beside what it
-    /// shares.
+    /// Creates a buffer for a reply that another node may be slow to fetch, so every value that the store can share is
+    /// shared. `bytes` is the initial capacity for copied data.
     pub fn for_peer(bytes: usize) -> Self {
         Self { tail: BytesMut::with_capacity(bytes), is_for_peer: true, ..Self::default() }
     }
@@ -63,7 +63,7 @@ impl OutputBuffer {
         self.chunk().len() == self.remaining()
     }
 
-    /// Removes up to `max` bytes from the front, without copying them. Fewer if the next ones are elsewhere in memory.
+    /// Removes up to `max` bytes from the front, without copying them. Stops at the end of a contiguous segment.
     pub fn take_chunk(&mut self, max: usize) -> Bytes {
         let Some(Segment::Encoded(first)) = self.queue.front_mut() else {
             return self.tail.split_to(max.min(self.tail.len())).freeze();
@@ -93,7 +93,7 @@ impl OutputBuffer {
         }
     }
 
-    /// Whether this many bytes are too many to copy.
+    /// Whether a value of this size is shared instead of copied.
     fn shares(&self, bytes: usize) -> bool {
         let shares_all = self.is_for_peer || self.remaining() >= MUCH;
         bytes >= if shares_all { MIN_SHARED_VALUE } else { MIN_SHARED_BYTES }

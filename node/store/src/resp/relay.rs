@@ -9,17 +9,17 @@ use super::{
     integer,
 };
 
-/// Where in a reply the next byte belongs.
+/// The parser state of a reply that is being relayed.
 #[derive(Debug, Default)]
 pub struct Relay {
     /// The aggregates that have begun, the innermost last, each with the number of items to come.
     open: Vec<(Aggregate, usize)>,
-    /// Bytes of the present string that were not written, its line's end included.
+    /// Bytes of the current string that were not written yet, including its CRLF.
     string_left: usize,
 }
 
 impl Relay {
-    /// Takes as much of one reply from `received` as is there. Returns whether that was its end.
+    /// Moves the received part of one reply to `out`. Returns whether the reply is complete.
     pub fn pass_on(&mut self, received: &mut BytesMut, protocol: Protocol, out: &mut impl Sink) -> bool {
         loop {
             if self.string_left == 0 {

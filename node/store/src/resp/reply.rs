@@ -17,7 +17,7 @@ pub enum Reply {
     Integer(i64),
     /// A bulk string, such as a value.
     Bulk(Bytes),
-    /// A text for people, such as `INFO`: `=` with the format `txt` in RESP3, a bulk string in RESP2.
+    /// Human-readable text, such as `INFO`: `=` with the format `txt` in RESP3, a bulk string in RESP2.
     Verbatim(String),
     /// No value: `$-1` in RESP2, `_` in RESP3.
     Nil,
@@ -46,7 +46,7 @@ pub enum Reply {
     Pairs(Vec<(Reply, Reply)>),
     /// Elements of a collection: clients see an array, set, map or pairs.
     Listing(Box<Listing>),
-    /// A request was not executed, and the node that sent it may try in another way.
+    /// A request was not executed. The node that sent it may retry, or use another execution path.
     Declined(Declined),
 }
 
@@ -55,17 +55,17 @@ pub enum Reply {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Declined {
-    /// A script has used a key of another partition, and was undone.
+    /// A script has used a key of another partition, and was rolled back.
     NeedsOtherPartitions = 1,
-    /// It is beyond the limits for atomic work.
+    /// The request exceeds the limits for atomic work.
     TooLarge = 2,
-    /// Another command has locked one of its keys, or waits for it (rule X1, locks).
+    /// Another command has locked one of the request's keys, or waits for that lock (rule X1, locks).
     Conflict = 3,
     /// The partition is being handed over, has no primary, or is short of memory (rule X9, handovers).
     NotNow = 4,
     /// The primary doesn't know the attempt any more (rule X8, leases).
     LeaseExpired = 5,
-    /// The attempt that it belongs to has failed already.
+    /// The attempt that the request belongs to has already failed.
     Aborted = 6,
 }
 
@@ -76,7 +76,7 @@ impl Declined {
         all.into_iter().find(|reason| *reason as i64 == number)
     }
 
-    /// The error for a client, if its node has no other way.
+    /// Returns the error that a client gets if its node can't retry the request.
     pub(super) fn text(self) -> &'static str {
         match self {
             Self::TooLarge => {
@@ -122,15 +122,15 @@ impl Reply {
         matches!(self, Self::Error(text) if text.starts_with(prefix))
     }
 
-    /// Whether this is an error of the cluster that promises that nothing was executed.
+    /// Whether this is a cluster error that guarantees that nothing was executed.
     pub fn promises_no_effect(&self) -> bool {
         const PREFIXES: [&str; 6] =
             ["LOADING ", "CLUSTERQUORUM ", "UNAVAILABLE ", "WRITEQUORUM ", "READQUORUM ", "OVERLOADED "];
         PREFIXES.iter().any(|prefix| self.starts_with(prefix))
     }
 
-    /// For a command of which other parts have written: an error that promises no effect becomes `OUTCOMEUNKNOWN`.
-    /// Otherwise clients would repeat the command.
+    /// Adapts an error of a command whose other parts have written: an error that guarantees no effect becomes
+    /// `OUTCOMEUNKNOWN`. Otherwise clients would retry the command.
     #[must_use]
     pub fn after_writes(self) -> Self {
         match &self {

@@ -17,7 +17,7 @@ use super::{inline, integer};
 /// Longest line with a count or a length. Redis reads up to 64 KiB before it gives up on one.
 const MAX_HEADER: usize = 64;
 
-/// Redis' own limit for an argument. Above it the error is the one of Redis.
+/// Redis' own limit for an argument. A longer argument gets Redis' error text.
 const NOBODY_ACCEPTS: i64 = 512 << 20;
 
 /// Limits of one request.
@@ -52,7 +52,7 @@ pub enum ProtocolError {
     /// The line with an argument's length is too long.
     #[error("too big bulk count string")]
     LongLength,
-    /// This byte is in the place of the `$` before an argument's length.
+    /// This byte was found instead of the `$` before an argument's length.
     #[error("expected '$', got '{}'", .0.escape_ascii())]
     NoLength(u8),
     /// An argument's length isn't a number.
@@ -106,7 +106,7 @@ struct Partial {
 /// How far a multibulk request was parsed.
 #[derive(Clone, Copy, Debug)]
 struct ParseProgress {
-    /// Arguments that aren't complete.
+    /// The number of arguments that are not parsed yet.
     missing: usize,
     /// Where to continue in the buffer.
     position: usize,
@@ -120,7 +120,7 @@ impl RequestParser {
         Self { limits, ..Self::default() }
     }
 
-    /// Applies to the next request.
+    /// Sets the limits for the following requests.
     pub fn set_limits(&mut self, limits: Limits) {
         self.limits = limits;
     }
@@ -172,13 +172,13 @@ impl RequestParser {
         }
     }
 
-    /// Forgets an incomplete request. The next buffer starts with another one.
+    /// Discards an incomplete request. The next buffer must start with a new request.
     pub fn reset(&mut self) {
         self.partial = None;
         self.searched = 0;
     }
 
-    /// How many more bytes the present argument of an incomplete request needs, so that the caller can make space for
+    /// Returns how many more bytes the current argument of an incomplete request needs, so that the caller can reserve
     /// them. `buffered` is the length of the buffer.
     pub fn missing_bytes(&self, buffered: usize) -> usize {
         let end = |Partial { progress, .. }: &Partial| progress.length.map(|length| progress.position + length + 2);

@@ -63,7 +63,7 @@ impl Caller {
         self.hear().await.unwrap().opening.unwrap()
     }
 
-    /// None: the connection has ended.
+    /// Reads the next frame. Returns `None` if the connection has ended.
     async fn hear(&mut self) -> Option<Frame> {
         let frame = async {
             let length = self.0.read_u32().await.ok()?;

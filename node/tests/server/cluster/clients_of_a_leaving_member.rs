@@ -28,11 +28,11 @@ const WARM: usize = 20;
 enum Manner {
     /// Checks first whether the connection is still open, as libraries do that take it from a pool.
     Looks,
-    /// Sends at once.
+    /// Sends without checking the connection.
     Blind,
-    /// As `Looks`, after a pause, with some commands at a time.
+    /// Like `Looks`, but pauses first and then pipelines several commands.
     Bursts,
-    /// As `Bursts`, but other programs use the processor while it sends them.
+    /// Like `Bursts`, but stalls in the middle of each burst, as if it were descheduled.
     SlowBursts,
 }
 
@@ -53,7 +53,7 @@ struct Seen {
     errors: Vec<String>,
 }
 
-/// Counts until the connection ends.
+/// Sends `INCR` until the connection ends.
 fn count(address: SocketAddr, number: usize, warm: &AtomicUsize) -> Seen {
     let manner = Manner::ALL[number % Manner::ALL.len()];
     let mut seen = Seen { key: format!("counter-{number}"), manner, answered: 0, unanswered: 0, errors: Vec::new() };
@@ -104,7 +104,7 @@ fn has_ended(stream: &TcpStream) -> bool {
     ended
 }
 
-/// Lets clients count on `leaver` while it leaves, and asks `asked` what was executed.
+/// Lets clients increment counters on `leaver` while it leaves, then reads the counters through `asked` or `leaver`.
 async fn counted_while_leaving(mut leaver: Member, asked: Option<&Member>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();

@@ -38,7 +38,7 @@ fn read_everything(address: SocketAddr) {
     for key in KEYS {
         assert!(client.answer() == Answer::Value(&value(key)), "MGET: {}", key.escape_ascii());
     }
-    // Lists whose keys are all on one other node.
+    // The replies to `MGET`s whose keys are all on one other node.
     assert_eq!(client.answer(), Answer::Line("*1"));
     assert!(client.answer() == Answer::Value(&value(KEYS[0])));
     assert_eq!(client.answer(), Answer::Line("*2"));
@@ -67,7 +67,7 @@ fn read_a_long_list(address: SocketAddr) {
     client.add(&[b"STRLEN", b"a"]);
     client.send();
     assert_eq!(client.answer(), Answer::Line("*100000"));
-    // The node holds only a part of the reply while nobody reads it.
+    // The node buffers only a part of the reply while the client doesn't read.
     let mut other = Client::open(address);
     thread::sleep(Duration::from_millis(50));
     let Answer::Value(list) = other.call(&[b"CLIENT", b"LIST"]) else { panic!("no list") };
@@ -93,7 +93,7 @@ async fn a_list_of_many_values_is_sent_as_fast_as_its_client_reads() {
     tokio::task::spawn_blocking(read).await.unwrap();
 }
 
-/// Together they are longer than what members send each other at once.
+/// Together, the two values are longer than one message between members.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_values_of_40_mib_are_written_through_any_node_in_one_command() {
     let place = Place::new();
@@ -107,7 +107,7 @@ async fn two_values_of_40_mib_are_written_through_any_node_in_one_command() {
                 Answer::Line(line) => line.to_owned(),
                 Answer::Value(value) => panic!("a value of {} bytes", value.len()),
             };
-            // The copy may need longer than a command waits.
+            // Replication may take longer than a command waits.
             let answer = (0..20).map(|_| set()).find(|answer| !answer.starts_with("-OVERLOADED"));
             assert_eq!(answer.as_deref(), Some("+OK"));
             assert!(client.call(&[b"GET", b"{a}2"]) == Answer::Value(&long));

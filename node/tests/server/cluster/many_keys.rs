@@ -16,7 +16,7 @@ fn number(answer: Answer<'_>) -> usize {
     line.strip_prefix(':').and_then(|number| number.parse().ok()).unwrap_or_else(|| panic!("{line}"))
 }
 
-/// The name, and each key with `others` behind it.
+/// Queues the command `name`, with each key followed by `others`.
 fn add(client: &mut Client, name: &[u8], keys: &[String], others: &[&[u8]]) {
     let keys = keys.iter().flat_map(|key| std::iter::once(key.as_bytes()).chain(others.iter().copied()));
     client.add(&std::iter::once(name).chain(keys).collect::<Vec<_>>());
@@ -43,7 +43,7 @@ fn use_keys(address: SocketAddr, keys: &[String]) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_keys_in_one_command_are_counted_once_and_keep_its_place_among_others() {
     let place = Place::new();
-    // Its commands keep a busy machine from heartbeats for longer than the environment `local` allows.
+    // On a busy machine, these commands delay heartbeats for longer than the environment `local` allows.
     let _members = place.cluster_with(3, |settings| Settings { environment: Environment::Wan, ..settings }).await;
     let addresses: Vec<SocketAddr> = (1..=3).map(|member| place.address(member, 3320)).collect();
     let used = move || {

@@ -9,7 +9,7 @@ use mizuya_wire::{admin::MemberState, quorum::MemberQuorum, settings::Settings};
 use super::{KEYS, fill, in_sync, lost};
 use crate::support::{self, Member, Place};
 
-/// Well below the 5 s of `leave_timeout`: the member did not wait in vain.
+/// Well below the tests' `leave_timeout` of one minute, so a member that leaves this fast did not wait for the timeout.
 const AT_ONCE: Duration = Duration::from_secs(30);
 
 async fn leave(members: Vec<Member>) -> Vec<u64> {
@@ -36,7 +36,7 @@ async fn filled(place: &Place, count: u8, factor: u32, quorum: MemberQuorum) -> 
 async fn two_members_that_leave_at_once_lose_no_key() {
     support::log();
     let place = Place::new();
-    // Of five, so that those who stay are a quorum.
+    // Five members, so that the three that stay are a quorum.
     let mut members = filled(&place, 5, 2, MemberQuorum::Auto).await;
     let leaving = members.split_off(3);
     assert_eq!(leave(leaving).await, [0, 0]);

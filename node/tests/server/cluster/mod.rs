@@ -1,5 +1,5 @@
-//! Whole clusters in one process: writes are seen by all members, no data is lost when one leaves or dies, strangers
-//! are refused, and the admin service changes members and settings.
+//! Whole clusters in one process: writes are seen by all members, no data is lost when a member leaves or dies,
+//! unauthenticated peers are refused, and the admin service changes members and settings.
 
 mod callers_without_certificate;
 mod clients_of_a_leaving_member;
@@ -89,7 +89,7 @@ async fn no_data_is_lost_when_a_member_dies_and_replicas_exist() {
         .await;
     assert_eq!(lost(&members[0]).await, 0);
     assert_eq!(lost(&members[1]).await, 0);
-    // It returns with the same name and another generation.
+    // The member returns with the same name and a new generation.
     let _back = Process::start(&settings(3));
     place.until(3, "back", |status| status.ready && generation(status) != before).await;
     in_sync(&members[0]).await;
@@ -156,7 +156,7 @@ async fn a_member_is_reached_after_a_former_process_of_its_name_has_ended() {
     former.write_all(&[&(frame.len() as u32).to_be_bytes(), &frame[..]].concat()).await.unwrap();
     assert!(former.read(&mut [0; 100]).await.unwrap() > 0);
     former.shutdown().await.unwrap();
-    // Member 1 ends its side when it has seen that.
+    // Member 1 closes its side once it has seen the shutdown.
     let _ = former.read_to_end(&mut Vec::new()).await;
     assert_eq!(lost(&members[0]).await, 0);
 }

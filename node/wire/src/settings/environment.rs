@@ -66,6 +66,7 @@ impl Environment {
 /// The presets that a node is compatible with: one normally, two during a transition. Displays as `lan` or `lan+wan`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Environments {
+    /// The preset with the shorter timeouts. Equal to `farthest` outside a transition.
     pub nearest: Environment,
     pub farthest: Environment,
 }

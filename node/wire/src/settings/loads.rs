@@ -22,8 +22,7 @@ const MAX_TTL: Duration = Duration::from_hours(24 * 366);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Loads {
-    /// Folder with the database's address in the file `uri`, and optionally its CA in `ca.crt`. Read for each new
-    /// connection.
+    /// Folder with the database's address in the file `uri`, and optionally its CA in `ca.crt`. Reread every second.
     pub database_dir: String,
     /// Maximum number of connections of all nodes together. Each node may open at least one (rule G2, connections).
     pub max_connections: u32,

@@ -122,6 +122,7 @@ pub struct RequestBodies {
     pub ignore_fields: Vec<String>,
 }
 
+/// Validates the origins. `taken` lists the ports that the node itself listens on.
 pub(super) fn check(origins: &[Origin], taken: &[u16]) -> Result<(), SettingsError> {
     let invalid = |text: String| Err(SettingsError::Invalid(text));
     if origins.len() > MAX_ORIGINS {

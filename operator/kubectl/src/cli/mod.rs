@@ -52,7 +52,7 @@ pub(crate) struct Arguments {
 
 struct Session {
     cache: Cache,
-    /// None after a failure. The next command reconnects.
+    /// `None` after a connection failure. The next command reconnects.
     connection: Option<MultiplexedConnection>,
     database: u32,
     format: Option<Format>,
@@ -104,7 +104,7 @@ impl Session {
         }
     }
 
-    /// Sends a command once, and prints its reply.
+    /// Sends a command without retries, and prints its reply. An error reply is returned as `Err`.
     async fn execute(&mut self, words: &[Vec<u8>]) -> Result<()> {
         let Some(name) = words.first() else { return Ok(()) };
         let mut connection = match self.connection.take() {

@@ -94,7 +94,7 @@ pub(super) fn problems(snapshot: &Snapshot) -> Vec<Finding> {
     findings.collect()
 }
 
-/// Returns the command that fixes a problem, unless the message already has it.
+/// Returns the command or advice that fixes a problem. Empty if none is known, or the message already includes it.
 fn fix(snapshot: &Snapshot, reason: &str, message: &str) -> String {
     let name = snapshot.name();
     let scope = &snapshot.scope;

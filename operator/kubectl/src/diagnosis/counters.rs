@@ -49,6 +49,8 @@ struct Count {
 }
 
 impl Readings<'_> {
+    /// Sums a counter over all pods. Returns `None` if it is 0. The severity is a warning only if it has risen since
+    /// the earlier snapshot.
     fn count(&self, counter: impl Fn(&Stats) -> u64) -> Option<Count> {
         let total = Some(self.now.sum(&counter)).filter(|total| *total > 0)?;
         let Some(earlier) = self.earlier else {
@@ -113,7 +115,7 @@ fn error_replies(readings: &Readings<'_>) -> Vec<Finding> {
     ERROR_REPLIES.into_iter().filter_map(finding).collect()
 }
 
-/// A full cache always evicts. That is a warning only while too many reads miss.
+/// Reports evictions. A full cache always evicts, so they are a warning only while too many reads miss.
 fn evictions(readings: &Readings<'_>) -> Option<Finding> {
     let count = readings.count(|stats| stats.totals.evictions)?;
     let severity = if low_hit_ratio(readings.now).is_some() { count.severity } else { Severity::Note };
@@ -142,7 +144,7 @@ fn sizing(snapshot: &Snapshot) -> Option<Finding> {
     Some(Finding::new(Severity::Warning, "TooFewNodes", &sizing.message).fix(fix))
 }
 
-/// Only a note, because the ratio lags five minutes behind a repair.
+/// Reports a hit ratio below the target. Only a note, because the ratio lags five minutes behind a repair.
 fn low_hit_ratio(snapshot: &Snapshot) -> Option<Finding> {
     let hits = snapshot.sum(|stats| stats.totals.recent_hits);
     let misses = snapshot.sum(|stats| stats.totals.recent_misses);

@@ -35,6 +35,7 @@ impl Finding {
         Self { severity, code: code.to_owned(), subjects: Vec::new(), cause: cause.into(), fix: String::new() }
     }
 
+    /// Adds a subject, unless it is empty.
     pub(crate) fn about(mut self, subject: &str) -> Self {
         self.subjects.extend((!subject.is_empty()).then(|| subject.to_owned()));
         self

@@ -32,6 +32,7 @@ pub(crate) enum Waste {
 }
 
 impl Waste {
+    /// Returns the first kind of waste that the prefix shows, based on at least `min_count` events.
     pub(crate) fn of(prefix: &PrefixStatistics, min_count: u64) -> Option<Self> {
         [Self::TtlTooShort, Self::KeysNeverRepeat, Self::NeverRead]
             .into_iter()

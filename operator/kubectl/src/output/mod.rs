@@ -63,7 +63,8 @@ pub(crate) fn print<T: Serialize>(format: Option<Format>, value: &T, text: impl 
     }
 }
 
-/// Keeps colours only on a terminal, and without `NO_COLOR`. A closed pipe, as behind `head`, is no error.
+/// Writes to standard output. Keeps colours only on a terminal, and only if `NO_COLOR` is unset. Ignores a broken pipe,
+/// such as from `head`.
 pub(crate) fn write(text: &str) -> Result<()> {
     match anstream::stdout().write_all(text.as_bytes()) {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => Err(error.into()),

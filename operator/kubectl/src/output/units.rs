@@ -26,6 +26,7 @@ pub(crate) fn rate(rate: f64) -> String {
     }
 }
 
+/// Formats a fraction as a percentage: 0.5 becomes `50%`.
 pub(crate) fn percent(share: f64) -> String {
     format!("{:.0}%", share * 100.0)
 }

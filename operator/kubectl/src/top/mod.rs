@@ -123,7 +123,8 @@ impl Sampler {
     }
 }
 
-/// Falls back to the pods' `/_stats`, which has rates and latencies but no keys.
+/// Takes a reading with `ACTIVITY`. If that fails, falls back to the pods' `/_stats`, which has rates and latencies but
+/// no keys.
 async fn read(cache: &Cache, reader: &mut ActivityReader) -> Result<Reading> {
     let error = match reader.read(cache).await {
         Ok(activity) => {

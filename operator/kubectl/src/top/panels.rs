@@ -78,7 +78,7 @@ pub(super) fn summary(view: &View) -> String {
     )
 }
 
-/// Prints the panels that have rows, one below the other.
+/// Renders the panels that have rows, one below the other.
 pub(super) fn text(view: &View) -> String {
     let notice = view.notice.iter().map(|notice| Tone::Warning.paint(notice) + "\n");
     let panels = Panel::ALL.into_iter().filter_map(|panel| {

@@ -35,7 +35,7 @@ pub(super) struct Screen {
     view: View,
     /// Why `view` is out of date.
     error: Option<String>,
-    /// None: the overview.
+    /// The panel that fills the screen, or `None` for the overview.
     enlarged: Option<Panel>,
     /// Number of rows scrolled off the top of the enlarged panel.
     scroll: usize,
@@ -46,6 +46,7 @@ impl Screen {
         Self { title, view, error: None, enlarged: None, scroll: 0 }
     }
 
+    /// Shows a new view. After an error the previous view stays, with the error in the footer.
     pub(super) fn update(&mut self, view: Result<View, String>) {
         self.error = view.map(|view| self.view = view).err();
     }

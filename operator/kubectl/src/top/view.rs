@@ -80,7 +80,7 @@ pub(super) struct PrefixRow {
     #[serde(flatten)]
     pub(super) statistics: PrefixStatistics,
     pub(super) reads_per_second: f64,
-    /// The share of retired values that nobody had read.
+    /// The share of retired (replaced, evicted or expired) values that were never read.
     pub(super) unread_ratio: Option<f64>,
     pub(super) waste: Option<Waste>,
 }
@@ -90,7 +90,7 @@ pub(super) struct PrefixRow {
 pub(super) struct ClientRow {
     #[serde(flatten)]
     pub(super) group: ClientGroup,
-    /// Known for clients in the cache's namespace.
+    /// The client's pod name. Only known for clients in the cache's namespace.
     pub(super) pod: Option<String>,
     pub(super) commands_per_second: f64,
 }
@@ -143,7 +143,7 @@ impl View {
         let mut pods: Vec<PodRow> = nodes.iter().map(|node| PodRow::new(*node, elapsed)).collect();
         pods.sort_by_key(|pod| (pod.name.len(), pod.name.clone()));
         let keys = activity.keys.clone().unwrap_or_default();
-        // After a reading without keys there is nothing to subtract.
+        // If the earlier reading has no key statistics, use this reading as its own baseline, which gives rates of 0.
         let baseline = if earlier.activity.keys.is_some() { &earlier.activity } else { activity };
         let min_count = min_count(&keys.prefixes, MIN_TOTAL_SHARE);
         let mut prefixes: Vec<PrefixRow> =

@@ -53,6 +53,7 @@ pub(super) struct Collection<'a> {
 }
 
 impl Collection<'_> {
+    /// Returns the number of elements. A field with its value, or a member with its score, counts as one.
     pub(super) fn len(&self) -> usize {
         match self.kind {
             Kind::Hash | Kind::SortedSet => self.items.len() / 2,
@@ -103,6 +104,7 @@ impl Collection<'_> {
         self.field_ttls.iter().map(of_field).chain([of_key]).collect()
     }
 
+    /// Returns the command that renames the staging key to the real key, unless the real key exists.
     pub(super) fn publish(&self, run: u64) -> Cmd {
         cmd("RENAMENX").arg(staging_key(self.key, run)).arg(self.key).clone()
     }

@@ -46,7 +46,7 @@ impl Server {
 
 pub(super) struct Connection {
     server: Server,
-    /// None after a failure.
+    /// `None` after a connection failure. The next call reconnects.
     socket: Option<MultiplexedConnection>,
     /// Selected again after each reconnect.
     database: u32,
@@ -116,6 +116,7 @@ impl Connection {
         Ok(connection.send_packed_commands(pipeline, 0, pipeline.len()).await?)
     }
 
+    /// Sends one command, with the retries of `call`. An error reply is returned as `Err`.
     pub(super) async fn call_one<T: FromRedisValue>(&mut self, command: Cmd) -> Result<T> {
         let reply = self.call(&[command]).await?.pop().context("there is no reply")?;
         Ok(from_redis_value(reply.extract_error()?)?)

@@ -19,8 +19,8 @@ const BYTES_AT_ONCE: u64 = 4 << 20;
 const KEYS_AT_ONCE: usize = 200;
 /// Assumed for each key if the source refuses `MEMORY USAGE`.
 const UNKNOWN_BYTES: u64 = 64 << 10;
-/// A key that uses more than this multiple of the target's maximum value size in the source is skipped without reading
-/// it.
+/// A key is skipped without being read if its `MEMORY USAGE` in the source exceeds this multiple of the target's
+/// maximum value size.
 const MAX_SOURCE_OVERHEAD: u64 = 8;
 
 pub(super) struct Options<'a> {
@@ -31,7 +31,7 @@ pub(super) struct Options<'a> {
     pub(super) max_ttl: Option<Duration>,
     /// The target's default TTL. The target applies it to strings, but not to renamed collections.
     pub(super) default_ttl: Option<Duration>,
-    /// A larger value would make the target close the connection.
+    /// The target's maximum value size. A larger value would make the target close the connection.
     pub(super) max_value_bytes: u64,
 }
 
@@ -83,7 +83,7 @@ pub(super) struct Copier<'a> {
     pub(super) target: Connection,
     pub(super) options: Options<'a>,
     pub(super) result: CopyOutcome,
-    /// Keeps the staging keys of concurrent runs apart.
+    /// A random ID that keeps the staging keys of concurrent runs apart.
     pub(super) run: u64,
 }
 
@@ -112,7 +112,8 @@ impl Copier<'_> {
         }
     }
 
-    /// Leaves out keys that have expired or can't be copied.
+    /// Reads the type, TTL and size of each key. Omits keys that have expired, and counts and omits keys that can't be
+    /// copied.
     async fn inspect<'k>(&mut self, keys: &'k [Vec<u8>]) -> Result<Vec<SourceKey<'k>>> {
         let ask = |key| {
             [cmd("TYPE").arg(key).clone(), cmd("PTTL").arg(key).clone(), cmd("MEMORY").arg("USAGE").arg(key).clone()]
@@ -203,7 +204,7 @@ impl Copier<'_> {
             }
             let ttls = from_redis_value::<Vec<Vec<i64>>>(Value::Array(replies))?.concat();
             let expiring = collection.field_chunks().flatten().zip(ttls).filter(|(_, ttl)| *ttl != -1);
-            // A field that has expired since it was read has -2.
+            // `HPTTL` returns -2 for a field that has expired since it was read. Such a field gets a TTL of 1 ms.
             collection.field_ttls = expiring.map(|(field, ttl)| (field.clone(), ttl.max(1) as u64)).collect();
         }
         Ok(())

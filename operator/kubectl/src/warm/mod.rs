@@ -1,8 +1,8 @@
 //! `kubectl mizuya warm`.
 //!
 //! - [`entries`] and [`collections`] copy keys from another cache, or from a Redis server;
-//! - [`responses`] lets the cache request responses from an HTTP service;
-//! - [`rows`] lets the cache load rows from its database.
+//! - [`responses`] makes the cache request responses from an HTTP service;
+//! - [`rows`] makes the cache load rows from its database.
 
 mod collections;
 mod connection;

@@ -22,7 +22,8 @@ impl WarmProgress {
         Self { next: now, shown: now, rate, done: 0, of }
     }
 
-    /// Records finished keys, and returns when the rate limit allows the next batch.
+    /// Records finished keys, prints the progress every `INTERVAL`, and returns the time from which the rate limit
+    /// allows the next batch.
     pub(super) fn add(&mut self, keys: usize) -> Instant {
         self.done += keys as u64;
         if self.shown.elapsed() >= INTERVAL {

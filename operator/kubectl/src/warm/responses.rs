@@ -57,7 +57,7 @@ impl fmt::Display for Requested {
     }
 }
 
-/// The paths of all `GET` requests whose responses this cache has.
+/// Returns the paths of all `GET` responses of `origin` that the cache has stored.
 pub(super) async fn paths_in(cache: &mut Connection, origin: &str) -> Result<Vec<String>> {
     let mut paths = BTreeSet::new();
     let mut cursor = "0".to_owned();
@@ -117,6 +117,8 @@ fn count_of<'a>(requested: &'a mut Requested, response: &Response<Incoming>) -> 
 
 type Connected = Option<SendRequest<Empty<Bytes>>>;
 
+/// Requests `path`, and retries after a 503, a timeout or a connection error. The last attempt's result is returned,
+/// even if it is a 503.
 async fn ask(cache: &Cache, origin: &Origin, connection: &mut Connected, path: &str) -> Result<Response<Incoming>> {
     let origin_timeout = origin.timeout.as_deref().and_then(settings::parse_duration);
     let limit = origin_timeout.unwrap_or(settings::Origin::DEFAULT_TIMEOUT) + TIMEOUT_MARGIN;
@@ -151,7 +153,7 @@ async fn try_ask(cache: &Cache, port: i32, connection: &mut Connected, path: &st
         .method(Method::HEAD)
         .uri(path)
         .header(header::HOST, "cache")
-        // Gives real clients priority.
+        // Marks the request as a prefetch, so that the cache gives real clients priority.
         .header("sec-purpose", "prefetch");
     Ok(sender.send_request(request.body(Empty::new())?).await?)
 }

@@ -46,7 +46,6 @@ enum Target {
     Existing,
 }
 
-/// Writes children and pods.
 pub struct KubernetesWriter {
     /// All writes have [`MANAGER`] as their field manager.
     pub client: Client,
@@ -196,6 +195,7 @@ impl KubernetesWriter {
         Ok(adopted.map(drop).map_err(adopting)?)
     }
 
+    /// Deletes a child. The pods of a `StatefulSet` are orphaned and keep running.
     async fn delete(&self, id: &Identity, child: Child, uid: &str) -> Result<(), StepError> {
         let params = with_uid_precondition(
             uid,

@@ -73,7 +73,6 @@ impl StepError {
     }
 }
 
-/// Applies plans.
 pub struct Applier {
     pub kubernetes: KubernetesWriter,
     pub nodes: NodeCaller,

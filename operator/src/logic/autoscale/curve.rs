@@ -14,10 +14,12 @@ impl Curve {
         SizingWindow::merged(windows).filter(|sum| sum.reads > 0 && sum.at(sum.nodes).is_some()).map(Self)
     }
 
+    /// Returns the number of nodes that the cache had during the windows.
     pub fn nodes(&self) -> u32 {
         self.0.nodes
     }
 
+    /// Returns the largest simulated number of nodes.
     pub fn largest_size(&self) -> u32 {
         self.0.curve.last().map_or(self.nodes(), |point| point.nodes)
     }

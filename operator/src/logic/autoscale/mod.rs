@@ -15,8 +15,8 @@ use mizuya_wire::{admin::SizingWindow, sizing::KEPT_WINDOWS, wording::counted};
 use self::curve::{Curve, percent};
 use crate::crd::{SizingReason, SizingStatus};
 
-/// Memory utilization thresholds: a cache counts as full from `FULL`, removed nodes return from `FILLING`, and
-/// `COMFORTABLE` is the target after scaling.
+/// Memory utilization thresholds. A cache counts as full from `FULL`. From `FILLING`, nodes are added for protected
+/// entries, and nodes that were removed as underused are added back. `COMFORTABLE` is the target after scaling.
 const FULL: f64 = 0.9;
 const FILLING: f64 = 0.8;
 const COMFORTABLE: f64 = 0.65;
@@ -63,7 +63,7 @@ pub struct Usage<'a> {
     pub full_nodes: u32,
     /// Oldest first.
     pub windows: &'a [SizingWindow],
-    /// None unless the user has set a CPU request or limit.
+    /// `None` unless the user has set a CPU request or limit.
     pub cpu: Option<CpuUsage>,
 }
 
@@ -84,6 +84,7 @@ impl CpuUsage {
 }
 
 impl Usage<'_> {
+    /// Returns the fraction of the capacity of `nodes` nodes that `bytes` would take.
     fn fill(&self, bytes: u64, nodes: u32) -> f64 {
         bytes as f64 / (self.node_capacity as f64 * f64::from(nodes)).max(1.0)
     }
@@ -143,14 +144,15 @@ pub fn decide(previous: Option<&SizingStatus>, goal: SizingGoal, usage: &Usage<'
 }
 
 impl Decider<'_> {
+    /// Whether `shrinkAfter` divided by `parts_of_shrink_after` has elapsed since `since`.
     fn has_passed(&self, since: &Time, parts_of_shrink_after: u32) -> bool {
         let elapsed = Duration::try_from(self.now.duration_since(since.0)).unwrap_or_default();
         elapsed >= self.goal.shrink_after / parts_of_shrink_after
     }
 
     fn recommendation(&mut self) -> Recommendation {
-        // On a tie the last reason wins. Memory comes first, because it also asks for sizes that another reason chose
-        // earlier.
+        // On a tie `max_by_key` picks the last entry. Memory comes first and so loses ties, because it also recommends
+        // sizes that were originally chosen for another reason.
         let growth = [self.grow_for_memory(), self.grow_for_cpu(), self.grow_for_misses()];
         if let Some(recommendation) = growth.into_iter().flatten().max_by_key(|recommendation| recommendation.replicas)
         {
@@ -173,7 +175,8 @@ impl Decider<'_> {
         self.next.shrunk_at.as_ref().is_some_and(is_recent)
     }
 
-    /// Rule Z4, growth.
+    /// Recommends more nodes if the cache is full and the last `GROWTH_WINDOWS` windows each had too many misses. Grows
+    /// by at most half, rounded up (rule Z4, growth).
     fn grow_for_misses(&self) -> Option<Recommendation> {
         let Usage { nodes, windows, bytes, .. } = *self.usage;
         let last = windows.last_chunk::<GROWTH_WINDOWS>().filter(|_| self.usage.fill(bytes, nodes) >= FULL)?;
@@ -219,7 +222,8 @@ impl Decider<'_> {
         (replicas > nodes).then_some(Recommendation { replicas, reason: SizingReason::MemoryFilling, message })
     }
 
-    /// Rule Z9, CPU. The mean decides, because more nodes don't help a hot key.
+    /// Recommends more nodes if the mean CPU utilization exceeds `BUSY`, at most twice as many (rule Z9, CPU). Uses the
+    /// mean, because more nodes don't help a hot key.
     fn grow_for_cpu(&self) -> Option<Recommendation> {
         let nodes = self.usage.nodes;
         let cpu = self.usage.cpu?;
@@ -244,7 +248,8 @@ impl Decider<'_> {
             .filter(|size| *size < self.usage.nodes)
     }
 
-    /// Rule Z5, shrinking.
+    /// Recommends fewer nodes once a smaller size has been sufficient for `shrinkAfter`, and updates that timer
+    /// (rule Z5, shrinking).
     fn shrink_for_misses(&mut self) -> Option<Recommendation> {
         let sufficient = self.sufficient_size();
         let next = &mut self.next;
@@ -280,6 +285,7 @@ impl Decider<'_> {
         })
     }
 
+    /// Recommends the current size, with the reason for keeping it.
     fn stay(&self) -> Recommendation {
         let Usage { nodes, bytes, full_nodes, .. } = *self.usage;
         let recommendation = |reason, message| Recommendation { replicas: nodes, reason, message };
@@ -325,7 +331,8 @@ impl Decider<'_> {
         }
     }
 
-    /// Rule Z7, scale-down of a full cache. Ignores small changes, to avoid status writes.
+    /// Updates `acceptableCapacity`, the smallest capacity at which misses rise by at most `scaleDown.extraMisses`
+    /// (rule Z7, scale-down of a full cache). Ignores small changes, to avoid status writes.
     fn update_acceptable_capacity(&mut self) {
         let Some(hour) = &self.hour else {
             self.next.acceptable_capacity = None;
@@ -374,7 +381,7 @@ fn advice(curve: &Curve) -> String {
     }
 }
 
-/// A clause such as `with 3 nodes 29 % of reads would miss instead of 13 %`.
+/// Returns a clause such as `with 3 nodes 29 % of reads would miss instead of 13 %`.
 pub fn compare(curve: &Curve, nodes: u32) -> String {
     format!(
         "with {} {} of reads would miss instead of {}",

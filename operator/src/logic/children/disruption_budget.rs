@@ -13,7 +13,7 @@ use k8s_openapi::{
 use super::DesiredState;
 use crate::logic::names::{Child, HANDED_OVER_LABEL, Identity};
 
-/// Explains to anyone whose `kubectl drain` is blocked how to proceed.
+/// Annotation that tells a user whose `kubectl drain` is blocked how to proceed.
 const HELP_ANNOTATION: &str = "cache.mizuya.dev/if-the-operator-is-down";
 
 /// The variable part of the disruption budget.

@@ -142,8 +142,8 @@ pub fn deployment(desired: &DesiredState<'_>, invalidation: &Invalidation) -> Va
     if !additions.metadata.annotations.is_empty() {
         metadata["annotations"] = json!(additions.metadata.annotations);
     }
-    // Nodes serve no cached row until the pod commits marks. The annotation restarts the pod, which takes seconds;
-    // updating a mounted file takes a minute.
+    // With `loads.maxAge`, nodes serve no cached row until the pod sends watermarks of the change stream. The
+    // annotation restarts the pod, which takes seconds; updating a mounted file takes a minute.
     if spec.loads.as_ref().is_some_and(|loads| loads.max_age.is_some()) {
         metadata["annotations"][MARKS_ANNOTATION] = json!("true");
     }

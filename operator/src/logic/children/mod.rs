@@ -80,7 +80,8 @@ pub fn duration(field: &str, text: &str) -> Result<Duration, RenderError> {
 }
 
 impl DesiredState<'_> {
-    /// The child's manifest, with a hash of its rendered fields. None for Secrets, and for a child that must not exist.
+    /// Renders the child's manifest, with a hash of its rendered fields. Returns `None` for Secrets, and for a child
+    /// that must not exist.
     pub fn render(&self, child: Child) -> Result<Option<Value>, RenderError> {
         let json = match child {
             _ if !child.is_part_of(&self.cluster.spec) => return Ok(None),

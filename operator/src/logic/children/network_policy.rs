@@ -39,7 +39,8 @@ pub fn render(desired: &DesiredState<'_>) -> Value {
     policy(desired, Child::NetworkPolicy, &nodes, &ingress, &egress.into())
 }
 
-/// The operator knows neither the database's address nor that of the API server, so this pod may connect anywhere.
+/// Renders the invalidation pod's policy. Egress is unrestricted, because the operator knows neither the database's
+/// address nor the API server's.
 pub fn of_invalidation(desired: &DesiredState<'_>) -> Value {
     let pod = json!({ "podSelector": { "matchLabels": desired.id.labels_of(INVALIDATION) } });
     let ingress = json!([{ "ports": [tcp(desired.cluster.spec.ports.http)] }]);

@@ -18,7 +18,7 @@ pub struct Install {
     pub image: String,
     /// Default node image. If `None`, the operator derives it from its own image.
     pub node_image: Option<String>,
-    /// The only namespace that the operator manages. None: all namespaces.
+    /// The only namespace that the operator manages, or `None` for all namespaces.
     pub watch_namespace: Option<String>,
 }
 

@@ -34,7 +34,7 @@ fn rules_for_clusters() -> Vec<Value> {
         rule(&["apps"], &["controllerrevisions"], &["get"]),
         rule(&[""], &["pods/resize"], &["patch"]),
         rule(&[""], &["persistentvolumeclaims"], &["list", "watch", "patch", "delete"]),
-        // Some events are the only place that says why a pod can't be created.
+        // Events are sometimes the only source for why a pod can't be created.
         rule(&["events.k8s.io"], &["events"], &["list", "watch", "create", "patch"]),
     ]
 }
@@ -73,7 +73,7 @@ pub(super) fn of_operator(install: &Install) -> Vec<Value> {
     let mut rules = rules_for_clusters();
     let (kind, watched) = match &install.watch_namespace {
         None => {
-            // To read their zones and sizes (rules O13 and O31). Only a ClusterRole can grant this.
+            // To read the zones and sizes of Kubernetes nodes (rules O13 and O31). Only a ClusterRole can grant this.
             rules.push(rule(&[""], &["nodes"], &["get", "list", "watch"]));
             ("ClusterRole", None)
         }

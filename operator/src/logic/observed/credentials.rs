@@ -14,7 +14,7 @@ use crate::{
     logic::children::config_map::DATA_KEY,
 };
 
-/// Condition that tells whether all nodes use the newest version.
+/// Type of the condition that reports whether all nodes use the newest version of the Secrets.
 pub const CONDITION: &str = "CredentialsInSync";
 
 /// A user-provided Secret.

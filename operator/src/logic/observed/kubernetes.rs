@@ -9,8 +9,8 @@
 //! # Who sets the number of pods (rule O4, number of nodes)
 //!
 //! The CRD defaults `spec.replicas` to 3, because autoscalers need a value. So a 3 in the spec can mean "the user wants
-//! 3" or "nobody set it". Example: a user applied `replicas: 5`, and now applies the manifest without this line, so
-//! that an autoscaler can take over. The 3 that appears is only the default, and the cluster must stay at 5. See
+//! 3" or "the field is unset". Example: a user applied `replicas: 5`, and now applies the manifest without this line,
+//! so that an autoscaler can take over. The 3 that appears is only the default, and the cluster must stay at 5. See
 //! [`KubernetesState::replicas_from`]. The operator then writes the 5 back, because autoscalers read that field.
 
 use std::{
@@ -68,17 +68,17 @@ const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 pub struct KubernetesState {
     /// The CacheCluster itself, with the status that the last reconcile wrote.
     pub cluster: CacheCluster,
-    /// The objects that have the names of our children, whoever owns them. Secrets have no content here.
+    /// The objects that have the names of our children, regardless of their owner. Secrets have only metadata here.
     pub children: BTreeMap<Child, Value>,
     /// What the API server stored when this process last applied a child. Webhooks may have changed the manifest.
     pub stored: BTreeMap<Child, Arc<Value>>,
-    /// None if it does not exist or another owner controls it.
+    /// `None` if the `StatefulSet` does not exist or another owner controls it.
     pub stateful_set: Option<StatefulSet>,
-    /// None if it does not exist or another owner controls it.
+    /// `None` if the budget does not exist or another owner controls it.
     pub disruption_budget: Option<PodDisruptionBudget>,
-    /// With `placement.perNode`, instead of the `StatefulSet`. Its pods get ordinals in the order of their names.
+    /// Replaces the `StatefulSet` with `placement.perNode`. Its pods get ordinals in the order of their names.
     pub daemon_set: Option<DaemonSet>,
-    /// The cluster's own Secrets, as far as they exist.
+    /// Those of the cluster's own Secrets that exist.
     pub secrets: BTreeMap<Child, OwnSecret>,
     /// The pods of the `StatefulSet`, by ordinal. If it was deleted with `--cascade=orphan`, the pods that its
     /// successor will adopt.
@@ -169,8 +169,8 @@ impl KubernetesState {
         self.cluster.spec.is_clustered()
     }
 
-    /// Returns `spec.replicas` of the `StatefulSet`. If there is none, the smallest number that keeps all existing
-    /// pods.
+    /// Returns `spec.replicas` of the `StatefulSet`. If there is none, returns the smallest number that keeps all
+    /// existing pods. For a `DaemonSet`, returns its `desiredNumberScheduled`.
     pub fn current_replicas(&self) -> u32 {
         if let Some(set) = &self.daemon_set {
             return set.status.as_ref().map_or(0, |status| status.desired_number_scheduled.max(0) as u32);
@@ -232,7 +232,7 @@ impl KubernetesState {
         }
     }
 
-    /// Whether this owner applies on the client side, and its manifest has no `spec.replicas`.
+    /// Whether this owner uses client-side apply, and its manifest has no `spec.replicas`.
     fn applied_without_replicas(&self, owner: &ManagedFieldsEntry) -> bool {
         let is_client_side = owner.manager.as_deref().is_some_and(|manager| CLIENT_SIDE_APPLY.contains(&manager))
             || owner.fields_v1.as_ref().is_some_and(|fields| fields.0.pointer("/f:metadata/f:annotations").is_some());
@@ -240,7 +240,8 @@ impl KubernetesState {
         is_client_side && applied.is_some_and(|manifest| manifest.pointer("/spec/replicas").is_none())
     }
 
-    /// Whether this owner sent a whole object from a file. A copy of the live object would have the annotation.
+    /// Whether this owner ran `kubectl replace` with a manifest file. A copy of the live object would have kept the
+    /// last-applied annotation.
     fn replaced(&self, owner: &ManagedFieldsEntry) -> bool {
         owner.manager.as_deref() == Some(REPLACE) && self.last_applied().is_none()
     }
@@ -262,8 +263,8 @@ impl KubernetesState {
             .then_some(replicas)
     }
 
-    /// Returns the desired number of pods. If nobody set `replicas`, an existing cluster keeps its size (rule O4,
-    /// number of nodes).
+    /// Returns the desired number of pods. If `replicas` is unset, an existing cluster keeps its size (rule O4, number
+    /// of nodes).
     pub fn desired_replicas(&self) -> u32 {
         if let Some(replicas) = self.autoscaled_replicas() {
             return replicas;
@@ -274,7 +275,7 @@ impl KubernetesState {
             current if self.cluster.spec.placement.per_node && in_spec > 0 => current.max(1),
             _ if self.cluster.spec.mode == Mode::Single => in_spec.min(1),
             _ if self.replicas_from() != ReplicasFrom::Default || was_single => in_spec,
-            // The operator wrote this 1, and the second pod is only a surge pod.
+            // The operator wrote `replicas: 1` itself, and the second pod is only a surge pod.
             2 if in_spec == 1 => 1,
             0 => self.stopped_replicas().unwrap_or(in_spec),
             current => current,
@@ -309,7 +310,7 @@ impl KubernetesState {
         claims.filter_map(|claim| claim.ordinal(&id)).max().map(|last| last + 1)
     }
 
-    /// Size of the volume claims in the `StatefulSet`. None if it has none.
+    /// Size of the volume claims in the `StatefulSet`. `None` if it has no claim template.
     pub fn current_volume_size(&self) -> Option<&Quantity> {
         let claims = self.stateful_set.as_ref()?.spec.as_ref()?.volume_claim_templates.as_ref()?;
         claims.first()?.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?.get("storage")
@@ -327,7 +328,7 @@ impl KubernetesState {
         self.volume_claims.iter().any(|claim| claim.name == name && claim.capacity.is_none())
     }
 
-    /// The cache node's container in the template of the `StatefulSet`.
+    /// The cache node's container in the template of the `StatefulSet` or `DaemonSet`.
     pub fn current_container(&self) -> Option<&Container> {
         let template = match &self.daemon_set {
             Some(set) => &set.spec.as_ref()?.template,
@@ -336,7 +337,7 @@ impl KubernetesState {
         template.spec.as_ref()?.containers.iter().find(|container| container.name == CONTAINER)
     }
 
-    /// Image in the template of the `StatefulSet`.
+    /// Image in the template of the `StatefulSet` or `DaemonSet`.
     pub fn current_image(&self) -> Option<String> {
         self.current_container()?.image.clone()
     }
@@ -352,7 +353,7 @@ impl KubernetesState {
         parse_bytes(self.current_setting("memory_limit")?)
     }
 
-    /// `hash_seed` in the nodes' settings file, unless that was copied from another cache.
+    /// `hash_seed` in the nodes' settings file. `None` if the file is missing, or was copied from another cache.
     pub fn current_hash_seed(&self) -> Option<u64> {
         self.current_setting("cluster_name").filter(|name| *name == self.id().cluster_name())?;
         self.current_setting("hash_seed")?.parse().ok()
@@ -376,7 +377,8 @@ impl KubernetesState {
         file.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(": "))
     }
 
-    /// The spec with the `resources` and `memory.maxMemory` that are in effect. None without a `StatefulSet`.
+    /// The spec with the `resources` and `memory.maxMemory` that are in effect. `None` without a `StatefulSet` or
+    /// `DaemonSet`.
     pub fn spec_with_current_resources(&self) -> Option<CacheClusterSpec> {
         let current = self.current_container()?.resources.clone()?;
         let mut requests = current.requests.unwrap_or_default();
@@ -461,12 +463,12 @@ impl KubernetesState {
         Some(outdated.map(|(ordinal, _)| *ordinal).collect())
     }
 
-    /// Name of the newest template's revision. None until Kubernetes has processed that template.
+    /// Name of the newest template's revision. `None` until Kubernetes has processed that template.
     pub fn newest_revision(&self) -> Option<&String> {
         self.up_to_date_status()?.update_revision.as_ref()
     }
 
-    /// Names of the revisions that tell whether outdated pods can be resized in place (rule O12).
+    /// Returns the revisions needed to decide whether outdated pods can be resized in place (rule O12).
     pub fn revisions_to_read(&self) -> BTreeSet<String> {
         let outdated = self.outdated_pods().into_iter().flatten().filter_map(|ordinal| self.pods.get(&ordinal));
         let of_pods = outdated.filter(|pod| pod.is_serving() && !pod.revision.is_empty()).map(|pod| &pod.revision);
@@ -483,7 +485,8 @@ impl KubernetesState {
         self.pods.range(self.current_replicas()..).map(|(ordinal, pod)| (*ordinal, pod))
     }
 
-    /// Since when the cluster differs from its spec, or from the size that the autoscaler has chosen.
+    /// Returns when `Ready` became false, or else the time of the autoscaling decision in progress. `None` if neither
+    /// applies.
     pub fn not_ready_since(&self) -> Option<Timestamp> {
         let mut conditions = self.cluster.status.as_ref()?.conditions.iter();
         let ready = conditions.find(|condition| condition.type_ == "Ready" && condition.status == "False");
@@ -515,7 +518,7 @@ impl KubernetesState {
             && status.problems.is_empty()
     }
 
-    /// Nodes that can reply: their process runs and has an address.
+    /// Returns the ordinals of the nodes that can be polled: their process runs, and their pod has an IP address.
     pub fn running_nodes(&self) -> BTreeSet<u32> {
         let running = self.pods.iter().filter(|(_, pod)| pod.running && pod.address.is_some());
         running.map(|(ordinal, _)| *ordinal).collect()

@@ -58,7 +58,7 @@ impl Observed {
         pod.kubernetes_node.as_ref().is_some_and(|node| self.diagnosis.lost_nodes.contains_key(node))
     }
 
-    /// Returns a pod that was removed from the `StatefulSet` but has not stopped yet.
+    /// Returns the ordinal of a pod that was removed from the `StatefulSet` but has not stopped yet.
     pub fn stopping_pod(&self) -> Option<u32> {
         let mut removed = self.kubernetes.removed_pods();
         removed.find(|(ordinal, pod)| !self.is_left_behind(*ordinal, pod)).map(|(ordinal, _)| ordinal)

@@ -94,7 +94,7 @@ impl NodeReplies {
         self.replies.values().find_map(|reply| reply.as_ref().err()).map(String::as_str)
     }
 
-    /// The reply with the newest topology. None if no node that replied has one.
+    /// Returns the reply with the highest topology epoch, or `None` if no node that replied has a topology.
     pub fn newest_reply(&self) -> Option<&StatusReply> {
         let replies = self.successful().map(|(_, reply)| reply).filter(|reply| reply.epoch > 0);
         replies.max_by_key(|reply| reply.epoch)
@@ -112,7 +112,7 @@ impl NodeReplies {
         self.newest_ready_reply().is_some_and(|(_, reply)| reply.partitions_unavailable == 0)
     }
 
-    /// Returns a member's summary, as the first other node that knows it reports it.
+    /// Returns a member's summary from the first other node whose reply lists it. The member's own reply is ignored.
     pub fn member(&self, ordinal: u32) -> Option<&MemberSummary> {
         let mut others = self.successful().filter(|(replying, _)| *replying != ordinal);
         others.find_map(|(_, reply)| self.member_in(reply, ordinal))

@@ -54,7 +54,7 @@ pub struct PodState {
     pub sidecar: Option<Sidecar>,
     /// The Kubernetes node that the pod is scheduled on.
     pub kubernetes_node: Option<String>,
-    /// Name of its volume claim. None if it has no volume for snapshots.
+    /// Name of the pod's volume claim. `None` if the pod has no volume for snapshots.
     pub claim: Option<String>,
     /// The zone in the pod's annotation, written by the operator.
     pub zone: Option<String>,

@@ -34,12 +34,13 @@ impl ContainerResources {
         Self { limits, requests }
     }
 
-    /// In bytes.
+    /// Returns the memory limit in bytes.
     pub fn memory_limit(&self) -> Option<u64> {
         quantity::bytes(&Quantity(self.limits.get("memory")?.clone()))
     }
 
-    /// Whether these include every amount of `wanted`. A `LimitRange` may have added more to a pod.
+    /// Whether every limit and request of `wanted` has the same value here. A `LimitRange` may have added more to a
+    /// pod.
     pub fn include(&self, wanted: &Self) -> bool {
         let value = |amount: &String| quantity::thousandths(&json!(amount));
         let include = |own: &BTreeMap<String, String>, wanted: &BTreeMap<String, String>| {
@@ -93,7 +94,7 @@ pub struct Resize {
 }
 
 impl Resize {
-    /// None if the pod has no [`RESIZING_ANNOTATION`].
+    /// Returns `None` if the pod has no [`RESIZING_ANNOTATION`].
     pub fn of(pod: &Pod) -> Option<Self> {
         let (revision, started_at) = pod.metadata.annotations.as_ref()?.get(RESIZING_ANNOTATION)?.split_once('/')?;
         let container = pod.spec.as_ref()?.containers.iter().find(|container| container.name == CONTAINER)?;

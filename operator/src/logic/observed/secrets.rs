@@ -17,8 +17,8 @@ pub struct OwnSecret {
     pub fingerprint: Vec<u8>,
     /// Fingerprint of the CAs and gossip keys, on which both Secrets must agree.
     pub trust: Vec<u8>,
-    /// Expiry of the first CA. `None` if the CAs or gossip keys are unusable, or belong to a cache in another
-    /// namespace.
+    /// Expiry of the first CA, as Unix time in seconds. `None` if the CAs or gossip keys are unusable, or belong to a
+    /// cache in another namespace.
     pub authority_expires_at: Option<i64>,
     /// Validity of the leaf certificate. `None` if it is unusable, or was not issued by the first CA.
     pub validity: Option<Validity>,

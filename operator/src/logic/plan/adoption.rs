@@ -68,7 +68,7 @@ pub fn adoption(kubernetes: &KubernetesState) -> Option<Adoption> {
     (!steps.is_empty()).then_some(Adoption { steps, progress })
 }
 
-/// Whether nobody owns this object, and a CacheCluster of this name made it.
+/// Whether the object has no owner, is not being deleted, and has the labels of a CacheCluster of this name.
 pub fn is_orphan(id: &Identity, live: &Value) -> bool {
     let metadata = live.get("metadata").cloned().unwrap_or_default();
     let metadata: ObjectMeta = serde_json::from_value(metadata).unwrap_or_default();

@@ -1,12 +1,12 @@
 //! Cleans up after an operation that is no longer wanted.
 //!
 //! Example: `replicas` goes from 3 to 2, pod 2 is being drained, and the user sets `replicas` to 3 again. No operation
-//! names pod 2 any more, but its member is still leaving. So its drain is cancelled, and it takes its partitions back.
-//! If its pod already had the label that excludes it from the disruption budget, the label is removed.
+//! targets pod 2 any more, but its member is still leaving. So its drain is cancelled, and it takes its partitions
+//! back. If its pod already had the label that excludes it from the disruption budget, the label is removed.
 //!
-//! Nodes also leave on their own: at SIGTERM a node drains itself for a restart, and Kubernetes may show a moment later
-//! that its pod is stopping. Cancelling that would be wrong. So a drain for a restart is first written to the status,
-//! and is only cancelled if the pod still serves `SELF_DRAIN_SECONDS` later.
+//! Nodes also leave on their own: at SIGTERM a node drains itself for a restart, and Kubernetes may show its pod as
+//! terminating only a moment later. That drain must not be cancelled. So a drain for a restart is first written to the
+//! status, and is only cancelled if the pod still serves `SELF_DRAIN_SECONDS` later.
 
 use mizuya_wire::admin::{MemberState, MemberSummary};
 
@@ -32,7 +32,7 @@ pub struct CancelledDrain {
 /// Returns the cordons and drains to cancel. `current_pod` is exempt, because the running operation needs its drain.
 pub fn cancelled_drains(observed: &Observed, current_pod: Option<u32>) -> Vec<CancelledDrain> {
     if observed.kubernetes.outdated_pods().is_none() {
-        // Until Kubernetes has processed the newest template, nobody can tell whether a restart is still needed.
+        // Until Kubernetes has processed the newest template, it is unknown whether a restart is still needed.
         return Vec::new();
     }
     let cancelled = serving_members(observed, current_pod).filter_map(|(ordinal, member)| {

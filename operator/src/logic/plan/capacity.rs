@@ -42,7 +42,7 @@ impl ClusterSize {
         copies(observed, self.nodes)
     }
 
-    /// Whether these nodes would have to evict.
+    /// Whether the entries would fill at least `FULL_PERCENT` of the capacity, so that some nodes would evict.
     pub fn is_full(self, observed: &Observed) -> bool {
         entry_bytes(observed) >= self.capacity(observed) / 100 * FULL_PERCENT
     }

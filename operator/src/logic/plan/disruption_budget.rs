@@ -35,7 +35,7 @@ fn max_unavailable(observed: &Observed, operation: &Operation) -> i32 {
     if operation.blocks_evictions() || observed.nodes.copies_are_missing() || is_someone_leaving {
         return 0;
     }
-    // If no node replies, nobody knows whether copies are missing. The budget stays as it is.
+    // If no node replies, it is unknown whether copies are missing, so the budget keeps its current value.
     let is_unknown = observed.kubernetes.is_clustered() && observed.nodes.none_replied();
     match observed.kubernetes.current_max_unavailable() {
         Some(current) if is_unknown => current,

@@ -25,12 +25,12 @@ const SHRUNK_PERCENT: u64 = 90;
 /// The next stage in the resize of one pod.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ResizeStage {
-    /// The node must first reduce its memory to fit this limit.
+    /// The node must first reduce its memory to fit this limit, in bytes.
     Shrink(u64),
     Start(KubernetesWrite),
     Wait,
     Finish(KubernetesWrite),
-    /// The pod's Kubernetes node is too small, and the operator knows of no larger one. Holds the kubelet's message.
+    /// The pod's Kubernetes node is too small, and the operator knows of no larger one. Contains the kubelet's message.
     Infeasible(String),
 }
 
@@ -71,7 +71,8 @@ pub fn stage(observed: &Observed, ordinal: u32, pod: &PodState) -> Option<Resize
         return Some(ResizeStage::Finish(finish));
     }
     if let Some(message) = &resize.infeasible {
-        // An operator that reads Kubernetes nodes has found a larger one before it changed the template (rule O31).
+        // An operator that can read Kubernetes nodes checked for a larger one before it changed the template
+        // (rule O31).
         let may_fit_elsewhere = observed.operator.reads_nodes || kubernetes.cluster.spec.placement.skip_node_size_check;
         return (!may_fit_elsewhere).then(|| ResizeStage::Infeasible(message.clone()));
     }

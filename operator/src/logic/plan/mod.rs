@@ -75,7 +75,7 @@ use crate::crd::CacheCluster;
 /// The steps of one reconcile, and the progress to report.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Plan {
-    /// Executed in order. A step may fail, because the next reconcile observes everything again.
+    /// Executed in order. A failed step is harmless, because the next reconcile observes everything again.
     pub steps: Vec<Step>,
     /// The desired number of pods.
     pub replicas: u32,
@@ -133,7 +133,7 @@ pub fn plan(observed: &Observed) -> Plan {
         let budget =
             kubernetes.stateful_set.as_ref().map(|_| child_write(kubernetes, &desired, Child::DisruptionBudget));
         plan.steps = budget.and_then(Result::ok).flatten().map(Step::from).into_iter().collect();
-        // A pod that restarts meanwhile waits for its zone.
+        // A pod that restarts meanwhile still needs its zone annotation to start.
         plan.steps.extend(zone_annotations(kubernetes));
     } else if let Some(refusal) = refusal {
         plan.progress = match (refusal.progress, plan.progress) {
@@ -323,7 +323,8 @@ impl Plan {
         self.steps.splice(0..0, reports);
     }
 
-    /// During a scale-down the `StatefulSet` keeps its current size: only [`KubernetesWrite::LowerReplicas`] lowers it.
+    /// Builds the input for rendering the children. During a scale-down the `StatefulSet` keeps its current size: only
+    /// [`KubernetesWrite::LowerReplicas`] lowers it.
     fn desired_state<'a>(
         &self,
         observed: &'a Observed,

@@ -2,7 +2,8 @@
 //!
 //! Nodes reload their mounted files when those change. A kubelet refreshes the files only about once a minute, but
 //! immediately when the pod changes. So the operator updates an annotation on the pods of outdated nodes. The kubelet
-//! may just miss the newest version, so this is repeated once; after that its periodic refresh has to do.
+//! may just miss the newest version, so this is repeated once; after that the operator relies on the kubelet's periodic
+//! refresh.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +26,7 @@ pub fn nodes_behind(observed: &Observed, revision: &str) -> BTreeSet<u32> {
 }
 
 /// Annotates each pod whose node may still use old settings, credentials or certificates, so that the kubelet updates
-/// the mounted `ConfigMap` and Secrets at once. `revision` is that of the newest settings file.
+/// the mounted `ConfigMap` and Secrets immediately. `revision` is the revision of the newest settings file.
 pub fn refreshes(observed: &Observed, revision: &str) -> Vec<Step> {
     let credentials = &observed.credentials;
     let has_old_secret =

@@ -15,18 +15,18 @@ pub enum Operation {
     /// No operation runs: none is needed, or the next one may not start yet.
     #[default]
     Idle,
-    /// Stop all pods at once, for `replicas: 0`.
+    /// Stop all pods together, without drains, for `replicas: 0`.
     StopAll,
     /// Remove the pod with the highest ordinal.
     Remove { ordinal: u32, stage: RemovalStage },
-    /// Cancel the cordon or drain of the pod that is to be removed, because another node is down and the replicas need
-    /// this pod. The removal starts over later.
+    /// Cancel the cordon or drain of the pod that is to be removed, because another node is down and this pod is needed
+    /// to hold replicas. The removal starts over later.
     SuspendRemoval,
     /// Wait for a pod that was removed from the `StatefulSet` to stop.
     AwaitRemovedPod,
     /// Replace an outdated pod.
     Restart { ordinal: u32, stage: RestartStage },
-    /// Evict all outdated pods that hold no data at once.
+    /// Evict all outdated pods that hold no data, in the same reconcile.
     EvictPodsWithoutData(Vec<KubernetesWrite>),
     /// Wait until the nodes fit into a lower memory limit, in bytes, before their pods are resized.
     ReduceMemory { ordinal: u32, limit: u64 },
@@ -68,7 +68,7 @@ pub enum RestartStage {
     EvictDrained(DrainProgress, KubernetesWrite),
     /// Evict the only pod, or a pod that stays unready.
     EvictWithoutDrain(KubernetesWrite),
-    /// Evict an independent node. `None` until all other pods serve.
+    /// Evict an unclustered node. The eviction is `None` until all other pods serve.
     EvictUnclustered(Option<KubernetesWrite>),
 }
 
@@ -104,7 +104,8 @@ impl Operation {
         }
     }
 
-    /// Whether the disruption budget must be 0, so that nobody else evicts a pod (rule O9, disruption budget).
+    /// Whether the disruption budget must be 0, so that no other eviction, such as by `kubectl drain`, can succeed
+    /// (rule O9, disruption budget).
     pub(super) fn blocks_evictions(&self) -> bool {
         match self {
             Self::Remove { stage, .. } => {
@@ -121,7 +122,8 @@ impl Operation {
         }
     }
 
-    /// Returns the steps that are safe to take now, except for the one that [`Self::lowers_replicas_to`] asks for.
+    /// Returns the steps that are safe to take now, except for lowering the `StatefulSet`: see
+    /// [`Self::lowers_replicas_to`].
     pub(super) fn steps(&self) -> Vec<Step> {
         match self {
             Self::Remove { ordinal, stage } => stage.node_call(*ordinal).map(Step::from).into_iter().collect(),
@@ -221,7 +223,7 @@ impl DrainProgress {
         Self { member: ordinal, intent, partitions_left: intent.partitions_left(member) }
     }
 
-    /// Text for the status, such as `drain of quickstart-2: 61 of 170 partitions left`. When none are left,
+    /// Returns the text for the status, such as `drain of quickstart-2: 61 of 170 partitions left`. When none are left,
     /// `waiting_for` is why the drain is not complete.
     pub(super) fn describe(&self, observed: &Observed, waiting_for: &str) -> String {
         let pod = observed.id().pod(self.member);

@@ -11,10 +11,10 @@ use crate::logic::{
     observed::Observed,
 };
 
-/// Reason of the conditions while a change waits.
+/// Reason of the conditions while `spec.paused` holds back a change.
 pub const REASON: Reason = Reason::Paused;
 
-/// The progress of a cluster that differs from its spec, and stays so.
+/// Returns the progress of a paused cluster that differs from its spec.
 pub fn waiting() -> ClusterProgress {
     ClusterProgress::in_progress(
         REASON,

@@ -201,8 +201,8 @@ fn sidecar_is_not_ready(observed: &Observed, pod: &PodState) -> Option<PodProble
     })
 }
 
-/// Suggests giving up the pod, if possible: only the highest ordinal can be removed, and only if the others don't need
-/// it (rule O5, scale-down).
+/// Returns a clause that suggests removing the pod, or an empty string: only the highest ordinal can be removed, and
+/// only if the other nodes serve every key without it (rule O5, scale-down).
 fn removal_hint(observed: &Observed, ordinal: u32) -> String {
     if surge::is_surge_pod(observed, ordinal) {
         return format!("; or skip the handover and lose the keys: kubectl delete pod {}", observed.id().pod(0));

@@ -3,13 +3,13 @@
 
 use mizuya_wire::Reason;
 
-/// Exactly one of the three conditions is true.
+/// The state of the cluster relative to its spec. Each variant makes exactly one of the three conditions true.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum ClusterProgress {
     /// The cluster matches its spec (`Ready`).
     #[default]
     Complete,
-    /// The operator or Kubernetes is still working on it (`Reconciling`).
+    /// The operator or Kubernetes is still working toward the spec (`Reconciling`).
     InProgress {
         reason: Reason,
         /// The current activity, or what it waits for.

@@ -8,9 +8,9 @@ use mizuya_wire::{admin::StatusReply, quorum::MemberQuorum};
 
 use crate::logic::observed::Observed;
 
-/// If enough nodes run, they wait at most this long for the silent ones.
+/// How long the running nodes wait for unreachable members, provided that they are enough for a quorum.
 const SILENCE_LIMIT_SECONDS: i64 = 30;
-/// Slack for the limit above: nodes only start that timer once they have found each other.
+/// Slack for `SILENCE_LIMIT_SECONDS`: nodes only start that timer once they have found each other.
 const TOLERANCE_SECONDS: i64 = 15;
 
 /// Returns the explanation, or `None` if the nodes are not waiting for others. `since` is the start of the outage.

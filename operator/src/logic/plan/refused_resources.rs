@@ -79,7 +79,8 @@ fn too_little_memory(observed: &Observed) -> Option<ClusterProgress> {
         );
         return Some(ClusterProgress::blocked(Reason::ScaleInBlocked, message));
     }
-    // A rolling restart already waits for added nodes. But in these two cases all nodes get the lower budget at once.
+    // A rolling restart already waits for added nodes. But on a start from volumes, and with a lower `maxMemory`, all
+    // nodes get the lower budget at the same time.
     let waits = match stop::restoring_replicas(observed) {
         Some(nodes) => capacity::check(observed, ClusterSize { nodes, budget }).is_err(),
         None if max_memory.is_some_and(|bytes| bytes < current_budget) && kubernetes.desired_replicas() > 0 => {

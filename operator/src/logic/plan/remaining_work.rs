@@ -10,7 +10,8 @@ use mizuya_wire::{
 use super::{paused, pod_problems::pod_problem, progress::ClusterProgress};
 use crate::logic::observed::Observed;
 
-/// Returns `Complete` if nothing is left. `template_changes` is true if this plan writes the `StatefulSet`.
+/// Returns `Complete` if nothing is left. `template_changes` is true if this plan writes the `StatefulSet` or
+/// `DaemonSet`.
 pub fn remaining_work(observed: &Observed, replicas: u32, template_changes: bool) -> ClusterProgress {
     let kubernetes = &observed.kubernetes;
     let current = kubernetes.current_replicas();

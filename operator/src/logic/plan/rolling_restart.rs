@@ -3,13 +3,14 @@
 //!
 //! A pod has to be restarted when its image or a setting changes, or after `kubectl rollout restart`. Then:
 //!
-//! 1. A pod whose process does not run holds no data: it is evicted at once. So a corrected image reaches the pods that
-//!    a wrong image kept from starting.
+//! 1. A pod whose process does not run holds no data: it is evicted immediately. So a corrected image reaches the pods
+//!    that a wrong image kept from starting.
 //! 2. All other pods must be healthy ([`safety_checks`]), and the pod that was replaced before must be back.
-//! 3. The disruption budget is set to 0, so that nobody else can evict a pod.
+//! 3. The disruption budget is set to 0, so that no other eviction can succeed.
 //! 4. The node is drained: it hands its primaries over to other nodes that have a copy.
 //! 5. The pod gets the label `cache.mizuya.dev/handed-over`, which excludes it from the budget, and is evicted.
-//! 6. When the new pod is ready and all copies are complete, the next one follows. After the last one the budget is 1.
+//! 6. When the new pod is ready and all copies are complete, the next pod follows. After the last pod the budget
+//!    returns to 1.
 //!
 //! A pod that differs only in its resources is first tried [in place](super::in_place).
 //!
@@ -20,7 +21,7 @@
 //! pod can be evicted, and the budget of 0 keeps protecting the others. The API server refuses evictions while the
 //! status of a budget is older than its spec, so nothing can happen between the write of the 0 and its effect either.
 //!
-//! If the operator dies after step 5, anyone can still evict the drained pod, and the next operator raises the budget
+//! If the operator dies after step 5, the drained pod can still be evicted, and the next operator raises the budget
 //! again. Meanwhile `kubectl drain` waits and retries.
 
 use std::cmp::Ordering;
@@ -49,7 +50,7 @@ const UNREADY_LIMIT_SECONDS: i64 = 60;
 /// signal. Such a pod would block the rolling restart for its whole grace period (rule O3, grace period).
 const GRACE_PERIOD_IF_NOT_RUNNING_SECONDS: u32 = 15;
 
-/// The outdated pod that is being restarted: its node is drained, or it is stopping.
+/// Returns the ordinal of the outdated pod that is being restarted: its node is draining, or the pod is terminating.
 pub fn current_pod(observed: &Observed) -> Option<u32> {
     let is_leaving =
         |ordinal: u32| observed.nodes.member(ordinal).is_some_and(|member| is_leaving(member, Intent::Restart));
@@ -82,7 +83,8 @@ pub fn adds_memory(observed: &Observed, except: u32) -> bool {
     others.filter(may_be_outdated).any(|ordinal| memory_change(observed, ordinal).is_gt())
 }
 
-/// Compares the budget that the newest template gives a node with the budget that the node has.
+/// Compares the memory budget that the newest template gives a node with its current budget. `Greater` means that the
+/// node grows. `Equal` if either budget is unknown.
 fn memory_change(observed: &Observed, ordinal: u32) -> Ordering {
     match (observed.kubernetes.template_memory_budget(), observed.nodes.budget(ordinal)) {
         (Some(new), Some(old)) if !is_same_budget(new, old) => new.cmp(&old),
@@ -90,7 +92,7 @@ fn memory_change(observed: &Observed, ordinal: u32) -> Ordering {
     }
 }
 
-/// The next step towards a cluster without outdated pods.
+/// Plans the next step of the rolling restart. Idle if no pod is outdated.
 pub fn next(observed: &Observed) -> PlannedOperation {
     let Some(outdated) = outdated_pods(observed) else { return PlannedOperation::default() };
     let without_data =
@@ -114,9 +116,9 @@ pub fn next(observed: &Observed) -> PlannedOperation {
     Restart { observed, ordinal: *ordinal, pod, outdated: outdated.len() }.next()
 }
 
-/// Returns the pods to replace, highest ordinal first, unless Kubernetes would not recreate that pod. Omits pods that a
-/// scale-down has removed, and terminating pods on lost Kubernetes nodes. `None` until Kubernetes has processed the
-/// newest template.
+/// Returns the pods to replace, highest ordinal first. While pods lack volumes the lowest comes first, because
+/// Kubernetes would not recreate a higher one. Omits pods that a scale-down has removed, and terminating pods on lost
+/// Kubernetes nodes. `None` until Kubernetes has processed the newest template.
 fn outdated_pods(observed: &Observed) -> Option<Vec<(u32, &PodState)>> {
     let replicas = observed.kubernetes.current_replicas();
     let outdated = observed.kubernetes.outdated_pods()?;

@@ -123,10 +123,12 @@ pub fn nodes_with_old_files(observed: &Observed) -> impl Iterator<Item = u32> {
     behind.map(|(ordinal, _)| *ordinal)
 }
 
+/// Returns the Secret if it exists and has usable CAs and gossip keys. Its leaf certificate may still be unusable.
 fn usable(observed: &Observed, secret: Child) -> Option<&OwnSecret> {
     observed.kubernetes.secrets.get(&secret).filter(|secret| secret.authority_expires_at.is_some())
 }
 
+/// Whether the leaf certificate expires within `seconds`. Also true if it is unusable.
 fn expires_within(observed: &Observed, secret: &OwnSecret, seconds: i64) -> bool {
     secret.validity.is_none_or(|validity| validity.expires_at - observed.now.as_second() < seconds)
 }

@@ -70,7 +70,7 @@ pub fn newest_template_can_run(observed: &Observed) -> Result<(), WaitReason> {
     }
 }
 
-/// While a pod is lost, the entries must fit even if `except` does not come back from its restart either.
+/// While a pod is lost, checks that the entries fit even if `except` does not come back from its restart either.
 pub fn enough_memory_is_left(observed: &Observed, except: u32) -> Result<(), WaitReason> {
     let others = (0..observed.kubernetes.current_replicas()).filter(|ordinal| *ordinal != except);
     let (lost, left): (Vec<u32>, Vec<u32>) = others.partition(|ordinal| is_lost(observed, *ordinal));
@@ -87,7 +87,8 @@ pub fn enough_memory_is_left(observed: &Observed, except: u32) -> Result<(), Wai
     })
 }
 
-/// Fails while the scheduler finds no memory for a pod, because a larger replacement of another pod would find none.
+/// Fails while a pod is unschedulable for lack of memory, because the larger replacement of another pod would be
+/// unschedulable too.
 pub fn no_pod_lacks_memory(observed: &Observed) -> Result<(), WaitReason> {
     match observed.kubernetes.pods.values().find(|pod| pod.lacks_memory()) {
         Some(pod) => Err(format!(
@@ -98,7 +99,8 @@ pub fn no_pod_lacks_memory(observed: &Observed) -> Result<(), WaitReason> {
     }
 }
 
-/// Fails while partitions move, for example to nodes that were just added. Until then their memory does not help.
+/// Fails while partitions move, for example to nodes that were just added. The memory of those nodes is unused until
+/// the moves finish.
 pub fn no_partition_moves(observed: &Observed) -> Result<(), WaitReason> {
     match observed.nodes.newest_reply().map_or(0, |reply| reply.partitions_moving) {
         0 => Ok(()),

@@ -16,8 +16,8 @@
 //!
 //! # When a node is lost
 //!
-//! If pod 2 is lost, there is nothing to drain: it is removed at once, whatever the state of the others. If pod 1 is
-//! lost, pod 2 is needed until pod 1 is back, because Kubernetes can only remove the pod with the highest ordinal. A
+//! If pod 2 is lost, there is nothing to drain: it is removed immediately, whatever the state of the others. If pod 1
+//! is lost, pod 2 is needed until pod 1 is back, because Kubernetes can only remove the pod with the highest ordinal. A
 //! drain that has begun is cancelled, so that pod 2 gets copies of the keys that were on pod 1. With enough other nodes
 //! for all copies, the removal goes on.
 
@@ -49,7 +49,7 @@ use crate::{
 
 const REASON: Reason = Reason::ScalingDown;
 
-/// The next step towards `replicas` pods, which are fewer than there are now.
+/// Plans the next step of a scale-down. `replicas` must be lower than the current number of pods.
 pub fn next(observed: &Observed, replicas: u32) -> PlannedOperation {
     let ordinal = observed.kubernetes.current_replicas() - 1;
     let removal = Removal { observed, ordinal, pod: observed.id().pod(ordinal) };
@@ -157,7 +157,8 @@ impl Removal<'_> {
         !is_ready && nodes.serve_every_key() && others.all(|(_, reply)| has_stopped(reply))
     }
 
-    /// Returns the remedy for the case that another pod is down and too few nodes are left without it.
+    /// Returns the remedy to append to a message if another pod is down and too few nodes are left without it.
+    /// Otherwise returns an empty string.
     fn remedy(&self) -> String {
         let pods = &self.observed.kubernetes.pods;
         let away = (0..self.ordinal).find(|ordinal| !pods.get(ordinal).is_some_and(PodState::is_serving));
@@ -267,7 +268,7 @@ impl Removal<'_> {
         status.drain.as_ref().filter(|drain| drain.pod == self.pod)
     }
 
-    /// `scaleDown.drainTimeout`, if the drain has taken longer.
+    /// Returns `scaleDown.drainTimeout` if the drain has exceeded it.
     fn exceeded_timeout(&self) -> Option<&String> {
         let limit = self.observed.kubernetes.cluster.spec.scale_down.drain_timeout.as_ref()?;
         let seconds = parse_duration(limit)?.as_secs() as i64;
@@ -287,7 +288,7 @@ impl Removal<'_> {
         is_stopped && is_unknown && (nodes.newest_reply().is_some() || nothing_ever_ran)
     }
 
-    /// Returns the end of the cooldown after a cancelled removal.
+    /// Returns the end of the cooldown after a cancelled removal, or `None` if no cooldown is running.
     fn cooldown_end(&self) -> Option<Timestamp> {
         let cluster = &self.observed.kubernetes.cluster;
         let cancelled_at = cluster.status.as_ref()?.scale_down_cancelled_at.as_ref()?;
@@ -311,7 +312,8 @@ impl Removal<'_> {
         }
     }
 
-    /// Whether the other nodes have enough memory for all entries (rule O6, preflight).
+    /// Checks that the other nodes have enough memory for all entries (rule O6, preflight). Passes if their budgets are
+    /// unknown. The error is a message for the status.
     fn check_remaining_memory(&self) -> Result<(), String> {
         let Some(cluster_size) = ClusterSize::of(self.observed, &self.remaining_nodes()) else { return Ok(()) };
         capacity::check(self.observed, cluster_size).map_err(|shortfall| {

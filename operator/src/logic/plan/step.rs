@@ -108,7 +108,7 @@ pub enum KubernetesWrite {
         child: Child,
         /// All rendered fields.
         manifest: Value,
-        /// Path of the first field that differs. None if the child does not exist.
+        /// Path of the first field that differs. `None` if the child does not exist.
         changed_field: Option<String>,
     },
     /// Become the owner of an object that a deleted CacheCluster of the same name left (rule O15, other owners).
@@ -126,7 +126,8 @@ pub enum KubernetesWrite {
     /// Set the `CacheCluster`'s `spec.replicas`, which no field manager owns, to the actual size, through `/scale`
     /// (rule O4, number of nodes).
     CorrectScale { replicas: u32 },
-    /// Exclude a pod from the disruption budget, then evict it. Its node must have been drained.
+    /// Exclude a pod from the disruption budget, then evict it. The planner drains its node first where that is
+    /// possible and needed.
     EvictPod {
         pod: String,
         uid: String,
@@ -134,7 +135,7 @@ pub enum KubernetesWrite {
         /// Overrides the pod's `terminationGracePeriodSeconds`.
         grace_period_seconds: Option<u32>,
     },
-    /// Ask for new resources in place (rule O12). The attempt is recorded on the pod even if it is refused.
+    /// Request an in-place resize (rule O12). The attempt is recorded on the pod even if it is refused.
     ResizePod {
         pod: String,
         uid: String,
@@ -151,7 +152,7 @@ pub enum KubernetesWrite {
     },
     /// Write the zone of a pod's Kubernetes node to the pod, where the cache node reads it (rule O13, zones).
     AnnotateZone { pod: String, uid: String, zone: String },
-    /// Change an annotation of a pod, so that the kubelet updates its mounted files at once.
+    /// Change an annotation of a pod, so that the kubelet updates its mounted files immediately.
     RefreshFiles {
         pod: String,
         uid: String,

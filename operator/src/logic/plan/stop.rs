@@ -1,8 +1,9 @@
 //! Stops a cache for `replicas: 0`, and starts it again (rule O32, stopping).
 //!
-//! A stop is no scale-down: nothing is drained. All pods end together, and each node writes a final snapshot to its
-//! volume. The keys are then spread over all of these volumes, so the cache starts with the number of pods that it had.
-//! Example for 3 → 0 → 2: three pods start, and when they serve every key, an ordinary scale-down removes the third.
+//! Unlike a scale-down, a stop drains nothing. All pods terminate together, and each node writes a final snapshot to
+//! its volume. The keys are then spread over all of these volumes, so the cache starts with the number of pods that it
+//! had. Example for 3 → 0 → 2: three pods start, and when they serve every key, an ordinary scale-down removes the
+//! third.
 
 use mizuya_wire::{Reason, wording::counted};
 

@@ -26,7 +26,7 @@ use crate::{
 /// How long a pod may be unschedulable because of its volume's node affinity before it gets a new volume.
 const LOST_VOLUME_SECONDS: i64 = 60;
 
-/// Whether the `StatefulSet` has to be replaced for this spec.
+/// Whether the `StatefulSet` has to be recreated, because this spec adds, removes or enlarges its volumes.
 pub fn claim_templates_differ(kubernetes: &KubernetesState, spec: &CacheClusterSpec) -> bool {
     match (kubernetes.current_volume_size(), &spec.storage) {
         // Don't replace a stopped `StatefulSet`: its annotation records the former number of pods.
@@ -44,8 +44,8 @@ pub fn adds_volumes(kubernetes: &KubernetesState) -> bool {
     kubernetes.current_volume_size().is_none() && claim_templates_differ(kubernetes, &kubernetes.cluster.spec)
 }
 
-/// Whether the `StatefulSet` has claims that some pod does not use. Kubernetes then fails on that pod, and neither
-/// creates nor removes one with a higher ordinal.
+/// Whether the `StatefulSet` has claims that some pod does not use. The `StatefulSet` controller then fails on that
+/// pod, and neither creates nor removes a pod with a higher ordinal.
 pub fn pods_lack_volumes(kubernetes: &KubernetesState) -> bool {
     kubernetes.current_volume_size().is_some() && kubernetes.pods.values().any(|pod| pod.claim.is_none())
 }

@@ -9,8 +9,8 @@ use crate::{
     logic::observed::{KubernetesState, PodState},
 };
 
-/// One write for each pod that was scheduled and has no annotation yet. A later change of the zone is ignored: the
-/// cache node would not read it.
+/// Returns one write for each pod that was scheduled and has no annotation yet. A later change of the zone is ignored:
+/// the cache node would not read it.
 pub fn zone_annotations(kubernetes: &KubernetesState) -> impl Iterator<Item = Step> {
     let placement = &kubernetes.cluster.spec.placement;
     let is_needed =

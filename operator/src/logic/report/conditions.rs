@@ -4,13 +4,13 @@
 //! |---|---|
 //! | `Available` | every key is served |
 //! | `Ready` | the cluster matches its spec |
-//! | `Reconciling` | the operator is still working on that |
+//! | `Reconciling` | the operator is still working toward the spec |
 //! | `Stalled` | a user has to fix something first |
 //! | `ConfigAccepted` | the spec is valid |
 //! | `Degraded` | nodes report problems, or their certificate for clients has expired |
 //! | `Paused` | `spec.paused` is set |
 //! | `UpdateAvailable` | the operator has a newer image than the nodes |
-//! | `ReplicasUnmanaged` | nobody set `spec.replicas` |
+//! | `ReplicasUnmanaged` | `spec.replicas` is unset |
 //! | `Resilient` | the cluster survives the loss of a node |
 //! | `CredentialsInSync` | every node uses the newest passwords and certificates; only with `auth` or `tls` |
 //! | `UsersKnown` | the users in the spec and in the Secret match; only with ACL rules or per-user limits |
@@ -108,7 +108,7 @@ pub(super) fn conditions(reconciled: &Reconciled<'_>, problems: &[ProblemStatus]
     values.into_iter().map(|value| value.into_condition(reconciled)).collect()
 }
 
-/// None if the spec names no users, or their Secret can't be used.
+/// Computes `UsersKnown`. Returns `None` if the spec names no users, or a user-provided Secret is unusable.
 fn users_known(observed: &Observed) -> Option<ConditionValue> {
     const KIND: &str = "UsersKnown";
     let credentials = Some(&observed.credentials).filter(|credentials| credentials.problem.is_none())?;
@@ -146,7 +146,7 @@ fn invalidation_is_ready(observed: &Observed) -> Option<ConditionValue> {
     Some(ConditionValue::no(KIND, Reason::NotReading, message))
 }
 
-/// None without `spec.loads`, and while the cache is stopped.
+/// Computes `LoadsReady`. Returns `None` without `spec.loads`, and while the cache is stopped.
 fn loads_ready(reconciled: &Reconciled<'_>, problems: &[ProblemStatus]) -> Option<ConditionValue> {
     const KIND: &str = "LoadsReady";
     let observed = reconciled.observed;
@@ -180,7 +180,7 @@ fn loads_ready(reconciled: &Reconciled<'_>, problems: &[ProblemStatus]) -> Optio
     Some(failure.unwrap_or_else(|| ConditionValue::yes(KIND, Reason::LoadingRows, message)))
 }
 
-/// None if there are no volumes yet.
+/// Computes `VolumesLargeEnough`. Returns `None` without `spec.storage`, or while no volume claim exists.
 fn volumes_large_enough(observed: &Observed) -> Option<ConditionValue> {
     const KIND: &str = "VolumesLargeEnough";
     let spec = &observed.kubernetes.cluster.spec;
@@ -201,7 +201,7 @@ fn volumes_large_enough(observed: &Observed) -> Option<ConditionValue> {
     Some(ConditionValue::no(KIND, Reason::TooSmall, message))
 }
 
-/// None if there are no credentials.
+/// Computes `CredentialsInSync`. Returns `None` if the cache has no credentials.
 fn credentials_in_sync(observed: &Observed) -> Option<ConditionValue> {
     let credentials = &observed.credentials;
     if credentials.fingerprint.is_empty() {
@@ -319,7 +319,7 @@ fn ready_reconciling_stalled(reconciled: &Reconciled<'_>) -> [ConditionValue; 3]
     ]
 }
 
-/// Whether only a decision of the autoscaler is left to carry out. The cache stays `Ready` then, or every sync of a
+/// Whether the only remaining work is an autoscaling decision. The cache then stays `Ready`; otherwise every sync of a
 /// GitOps tool would wait for it (rule Z8, who sets the size).
 fn is_autoscaling(reconciled: &Reconciled<'_>) -> bool {
     let observed = reconciled.observed;

@@ -15,7 +15,7 @@ use crate::{
 /// An event about the CacheCluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// Of type `Warning`, else `Normal`.
+    /// Whether the event's type is `Warning` rather than `Normal`.
     pub is_warning: bool,
     /// One word in `CamelCase`.
     pub reason: String,

@@ -6,8 +6,9 @@ use mizuya_wire::{admin::MemberSummary, wording::counted};
 
 use crate::logic::observed::Observed;
 
-/// Names the zones or machines that have all copies of some partitions, such as `85 of 256 partitions would not survive
-/// the loss of a`. None if there are none. `domain_of` returns the name of a member's zone or machine, if it is known.
+/// Names the zones or machines that have all copies of some partitions, such as
+/// `85 of 256 partitions would not survive the loss of a`. Returns `None` if no partition is at risk. `domain_of`
+/// returns the name of a member's zone or machine, if it is known.
 pub(super) fn partitions_at_risk<'a>(
     observed: &'a Observed,
     domain_of: impl Fn(&'a MemberSummary) -> Option<&'a str>,
@@ -25,7 +26,7 @@ pub(super) fn partitions_at_risk<'a>(
     (!at_risk.is_empty()).then(|| at_risk.into_iter().map(describe).collect::<Vec<_>>().join("; "))
 }
 
-/// The zone without which too few voters would be left for a quorum.
+/// Returns a zone whose loss would leave too few voters for a quorum, if there is one.
 pub(super) fn zone_with_quorum(observed: &Observed) -> Option<&str> {
     let reply = observed.nodes.newest_reply()?;
     let voters = || reply.members.iter().filter(|member| member.has_vote);

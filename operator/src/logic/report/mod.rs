@@ -26,7 +26,7 @@ use crate::crd::CacheClusterStatus;
 pub struct ApplyOutcome {
     /// Steps that succeeded.
     pub done: Vec<Step>,
-    /// The first step that failed. After it only children are written.
+    /// The first step that failed. Of the later steps, only child writes are executed.
     pub failure: Option<Failure>,
 }
 

@@ -17,7 +17,8 @@ pub(super) fn problems(reconciled: &Reconciled<'_>) -> Vec<ProblemStatus> {
     expired_certificate(reconciled.observed).into_iter().chain(of_nodes).take(MAX_PROBLEMS).collect()
 }
 
-/// Reports an expired client certificate. It affects only clients, so it is a problem but does not block reconciles.
+/// Reports an expired certificate of the client port. It affects only clients, so it is a problem but does not block
+/// reconciles.
 fn expired_certificate(observed: &Observed) -> Option<ProblemStatus> {
     let expiry = observed.credentials.certificate_expiry.filter(|expiry| *expiry < observed.now)?;
     let secret = &observed.kubernetes.cluster.spec.tls.as_ref()?.secret_name;
@@ -28,8 +29,8 @@ fn expired_certificate(observed: &Observed) -> Option<ProblemStatus> {
     })
 }
 
-/// One entry for each code and subject, although several nodes may report it. A known problem keeps its first message:
-/// some messages contain a counter, and the status must not be written for each change of it.
+/// Returns the nodes' problems, deduplicated by code and subject. A known problem keeps its first message: some
+/// messages contain a counter, and the status must not be written for each change of it.
 fn of_nodes(reconciled: &Reconciled<'_>) -> Vec<ProblemStatus> {
     let previous = &reconciled.previous.problems;
     if reconciled.observed.nodes.none_replied() && !reconciled.plan.is_stopped() {

@@ -1,7 +1,7 @@
 //! Keys, memory and hit ratio of the whole cluster, for `kubectl get`.
 //!
-//! These numbers change all the time, and each write of the status wakes everyone who watches it. So they are written
-//! only after a change of 5 %, and at most once a minute (rule O22, status numbers).
+//! These numbers change all the time, and each write of the status notifies all its watchers. So they are written only
+//! after a change of 5 %, and at most once a minute (rule O22, status numbers).
 
 use std::collections::BTreeMap;
 
@@ -28,8 +28,8 @@ enum Occasion {
     Routine,
 }
 
-/// Returns the new statistics if they justify a write, otherwise the previous ones. The first are reported once the
-/// cluster is complete.
+/// Returns the new statistics if they justify a write, otherwise the previous ones. The first statistics are reported
+/// once the cluster matches its spec.
 pub(super) fn statistics(reconciled: &Reconciled<'_>) -> Option<Statistics> {
     let previous = reconciled.previous.statistics.as_ref();
     let kubernetes = &reconciled.observed.kubernetes;
@@ -53,8 +53,8 @@ pub(super) fn rejected_callers(observed: &Observed) -> Option<i64> {
     Some(totals(observed)?.values().map(|totals| totals.rejected_callers as i64).sum())
 }
 
-/// Totals of each running member: its own reply if it was asked, else what another member knows from its last
-/// heartbeat. None if a member is missing, because the sum would be too low.
+/// Returns the totals of each running member: from its own reply if it was polled, otherwise from its last heartbeat to
+/// another member. `None` if any member's totals are missing, because the sum would be too low.
 fn totals(observed: &Observed) -> Option<BTreeMap<String, Totals>> {
     if !observed.kubernetes.is_clustered() {
         let all = observed.nodes.successful().map(|(_, reply)| Some((reply.member.clone(), reply.totals?)));

@@ -30,7 +30,7 @@ pub(super) fn status(reconciled: &Reconciled<'_>) -> CacheClusterStatus {
     let pods = kubernetes.pods.len();
     let ready = kubernetes.pods.values().filter(|pod| pod.is_serving()).count();
     let outdated = kubernetes.outdated_pods().map_or(pods, |outdated| outdated.len());
-    // Independent nodes each have an ID of their own.
+    // Unclustered nodes each have their own cluster ID, so keep the first one that was recorded.
     let has_one_id = |id: &String| !id.is_empty() && (kubernetes.is_clustered() || previous.cluster_id.is_none());
     let cluster_id = observed.nodes.newest_reply().map(|reply| reply.cluster_id.clone()).filter(has_one_id);
     let is_applied = plan.invalid_spec.is_none() && !kubernetes.cluster.spec.paused;
@@ -120,7 +120,7 @@ fn loads(reconciled: &Reconciled<'_>) -> Option<LoadsStatus> {
     })
 }
 
-/// Returns the size that the operator last wrote to `spec.replicas`, as long as nobody else sets that field.
+/// Returns the size that the operator last wrote to `spec.replicas`, as long as no user or autoscaler sets that field.
 fn corrected_replicas(reconciled: &Reconciled<'_>) -> Option<i32> {
     let written = reconciled.corrected_spec_replicas().map(|replicas| replicas as i32);
     let is_unmanaged = reconciled.observed.kubernetes.replicas_from() == ReplicasFrom::Default;

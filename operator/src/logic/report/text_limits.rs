@@ -1,6 +1,6 @@
 //! Kubernetes limits what the reason and the message of a condition or event may contain.
 
-/// Kubernetes would accept 32,768 characters in a condition, but nobody reads that much.
+/// Maximum length of a message. Kubernetes would accept 32,768 characters in a condition, which is too long to read.
 const MAX_MESSAGE: usize = 1_000;
 const MAX_REASON: usize = 100;
 
@@ -10,7 +10,7 @@ pub(super) fn reason(code: &str) -> String {
     if reason.starts_with(|c: char| c.is_ascii_alphabetic()) { reason } else { format!("Problem{reason}") }
 }
 
-/// Cuts a message that is too long.
+/// Truncates a message to `MAX_MESSAGE` characters.
 pub(super) fn message(text: &str) -> String {
     if text.chars().count() <= MAX_MESSAGE {
         return text.to_owned();

@@ -73,7 +73,7 @@ fn a_cache_that_fills_its_new_memory_at_once_still_finishes_the_change() {
         spec.resources = Some(memory("256Mi"));
     });
     finish_without_stalling(&mut world);
-    // From now on the new capacity counts.
+    // The new capacity is now the baseline for further scale-downs.
     world.edit(|spec| spec.replicas = 2);
     world.run(30);
     assert_eq!(reason(&world.decide().1.progress), "ScaleInBlocked");

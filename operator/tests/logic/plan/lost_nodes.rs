@@ -229,7 +229,7 @@ fn a_cache_without_a_quorum_says_whom_it_waits_for_and_since_when() {
          quickstart-2; a quorum needs 2"
     );
     assert_eq!(available.message, expected);
-    // Half a minute later a second one runs, and they still wait.
+    // Half a minute later a second node runs, and both still wait.
     let mut second = observed.nodes.get(0).unwrap().clone().unwrap();
     second.generation = 7;
     let replies = BTreeMap::from([(0, observed.nodes.get(0).unwrap().clone()), (1, Ok(second))]);

@@ -1,4 +1,4 @@
-//! The planner's decisions as stories: what a user does, and what the operator then does step by step.
+//! Scenario tests of the planner: what a user does, and what the operator then does step by step.
 
 mod autoscaling;
 mod certificates;

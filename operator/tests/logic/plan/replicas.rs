@@ -32,9 +32,9 @@ fn replicas_that_nobody_set_are_ignored() {
 
 #[derive(Clone, Copy, Debug)]
 enum Apply {
-    /// Leaves the field without an owner.
+    /// Server-side apply leaves the field without an owner.
     ServerSide,
-    /// Owns the default.
+    /// A client-side applier becomes the owner of the default value.
     ClientSide,
 }
 
@@ -103,7 +103,7 @@ fn a_client_side_apply_of_the_true_size_counts_although_the_operator_still_owns_
     assert_eq!(world.cluster.status.unwrap().replicas_from, ReplicasFrom::Spec);
 }
 
-/// The API server gives the default to whoever applied without the field.
+/// The API server records the manager that applied the manifest without the field as the owner of the default.
 #[test]
 fn replicas_that_a_client_side_apply_left_out_are_ignored() {
     let mut world = World::settled(4);

@@ -97,7 +97,7 @@ impl Pod {
     }
 }
 
-/// In bytes.
+/// Returns the memory limit in bytes.
 pub fn memory_limit(resources: &Value) -> u64 {
     (quantity::thousandths(&resources["limits"]["memory"]).unwrap() / 1000) as u64
 }
@@ -164,7 +164,8 @@ impl Kubernetes {
         Some(format!("delete volume {ordinal}"))
     }
 
-    /// The name of the claim for this pod, which is created if it is missing. None if the `StatefulSet` has no claims.
+    /// The name of the claim for this pod, which is created if it is missing. `None` if the `StatefulSet` has no
+    /// claims.
     fn claim_for(&mut self, ordinal: u32) -> Option<String> {
         let template = self.children[&Child::StatefulSet].pointer("/spec/volumeClaimTemplates/0")?;
         let size = template["spec"]["resources"]["requests"]["storage"].as_str().map(|size| Quantity(size.to_owned()));
@@ -388,7 +389,7 @@ impl Kubernetes {
         }
     }
 
-    /// `kubectl delete node`, or the taint `out-of-service`: Kubernetes believes that the pod has ended.
+    /// `kubectl delete node`, or the taint `out-of-service`: Kubernetes removes the pod's object.
     pub fn give_up_node(&mut self, ordinal: u32) {
         self.pods.remove(&ordinal);
     }
@@ -442,7 +443,7 @@ impl Kubernetes {
         true
     }
 
-    /// Evictions take away at most one pod at a time. A pod that never started does not count.
+    /// Asserts that evictions take down at most one pod at a time. A pod that never started does not count.
     pub fn assert_nobody_else_is_down(&self, ordinal: u32, nodes: &Nodes) {
         for (other, pod) in &self.pods {
             let gone =

@@ -118,12 +118,12 @@ impl World {
         world
     }
 
-    /// A cluster of this size that is ready and at rest.
+    /// A cluster of this size that is ready and in steady state.
     pub fn settled(replicas: i32) -> Self {
         Self::settled_with(CacheClusterSpec { replicas, ..CacheClusterSpec::default() })
     }
 
-    /// A cluster with this spec that is ready and at rest.
+    /// A cluster with this spec that is ready and in steady state.
     pub fn settled_with(spec: CacheClusterSpec) -> Self {
         let mut world = Self::new(spec);
         world.run_until_rest(120);
@@ -131,7 +131,7 @@ impl World {
         world
     }
 
-    /// A cluster at rest whose entries take this share of its memory.
+    /// A cluster in steady state whose entries take this share of its memory.
     pub fn filled(replicas: i32, memory_limit: &str, percent: u64) -> Self {
         let resources = Some(memory(memory_limit));
         let mut world = Self::settled_with(CacheClusterSpec { replicas, resources, ..CacheClusterSpec::default() });

@@ -58,7 +58,7 @@ pub struct Nodes {
     pub credentials: Vec<u8>,
     /// The settings revision that all nodes report.
     pub settings_revision: String,
-    /// The share of reads that miss, by the number of nodes. None: nobody reads.
+    /// The share of reads that miss, by the number of nodes. `None` if there are no reads.
     pub miss_ratio: Option<fn(u32) -> f64>,
     /// The share of the entries that have `evictLast`.
     pub protected_percent: u64,
@@ -92,7 +92,7 @@ impl Nodes {
         self.epoch += 1;
     }
 
-    /// SIGTERM: primaries are handed over at once. The other copies are lost when the process ends.
+    /// Simulates SIGTERM: primaries are handed over immediately. The other copies are lost when the process ends.
     pub fn stop(&mut self, ordinal: u32) {
         for holders in self.copies.values_mut() {
             if holders.first() == Some(&ordinal) && holders.len() > 1 {
@@ -108,7 +108,7 @@ impl Nodes {
         }
     }
 
-    /// The process has ended without a chance to hand over anything, and the others have noticed.
+    /// Simulates a crash that the other nodes have detected. Nothing is handed over.
     pub fn crash(&mut self, ordinal: u32) {
         self.ended(ordinal);
         if let Some(member) = self.members.get_mut(&ordinal) {
@@ -124,7 +124,7 @@ impl Nodes {
         format!("report that {} has ended", run.member)
     }
 
-    /// The process has ended.
+    /// Simulates the exit of the process, which loses its copies.
     pub fn ended(&mut self, ordinal: u32) {
         for (partition, holders) in &mut self.copies {
             holders.retain(|holder| *holder != ordinal);
@@ -210,7 +210,8 @@ impl Nodes {
             .collect()
     }
 
-    /// Members that may have a copy of a partition which `holders` have: a cordoned or leaving member gets no new copy.
+    /// Counts the members that may hold a copy of the partition that `holders` have. A cordoned or leaving member gets
+    /// no new copy.
     fn able_to_hold(&self, holders: &[u32]) -> usize {
         let may = self.members.iter().filter(|(ordinal, m)| match m.state {
             MemberState::Cordoned => holders.contains(ordinal),
@@ -268,7 +269,8 @@ impl Nodes {
         self.weigh();
     }
 
-    /// Partitions are spread evenly over the members that stay, so the smallest of them limits the cache.
+    /// Evicts entries that don't fit. Partitions are spread evenly over the members that stay, so the smallest of them
+    /// limits the cache.
     fn fit_entries(&mut self, factor: usize) {
         let stays = |member: &&Member| member.state != MemberState::Down && member.leaving != Some(Intent::Depart);
         let budgets: Vec<u64> = self.members.values().filter(stays).map(|member| member.max_bytes).collect();
@@ -343,7 +345,7 @@ impl Nodes {
         window.map_or_else(Vec::new, |window| vec![window; mizuya_wire::sizing::KEPT_WINDOWS])
     }
 
-    /// A member that is down has no vote.
+    /// Returns the member quorum. A member that is down has no vote.
     fn quorum(&self) -> u32 {
         let voters = self.members.values().filter(|member| member.state != MemberState::Down).count() as u32;
         if self.members.len() <= 2 { 1 } else { voters.max(2) / 2 + 1 }

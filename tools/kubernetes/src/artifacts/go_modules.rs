@@ -79,7 +79,7 @@ const FOR_TESTS: [Module; 7] = [
 
 /// The path of a program for tests, such as `helm`. The first call downloads or builds it.
 pub fn test_program(name: &str) -> Result<PathBuf> {
-    // Of two tests that build the same module at once, the second would find its folder taken.
+    // If two tests built the same module concurrently, the second rename to the cache folder would fail.
     static BUILDING: Mutex<()> = Mutex::new(());
     let _building = BUILDING.lock().unwrap_or_else(PoisonError::into_inner);
     let has_it = |module: &&Module| module.programs.iter().any(|(program, _)| *program == name);
@@ -164,7 +164,7 @@ impl Module {
     fn cached(self) -> Result<PathBuf> {
         let mut hash = Sha256::new();
         for file in ["go.mod", "go.sum", "main.go"] {
-            // Some modules lack one of them.
+            // Some modules lack one of these files.
             hash.update(fs::read(self.sources().join(file)).unwrap_or_default());
             hash.update([0]);
         }

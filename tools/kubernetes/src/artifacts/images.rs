@@ -15,7 +15,7 @@ pub(crate) const PAUSE_IMAGE: &str = "localhost/mizuya/pause:1";
 pub(crate) const COREDNS_IMAGE: &str = "localhost/mizuya/coredns:1";
 /// Size limit of a Mizuya image. Images must stay small, because users' Kubernetes nodes have to pull them.
 const LARGEST: u64 = 40_000_000;
-/// Folders that buildah creates, whatever folders it is told to use.
+/// Folders that buildah creates regardless of its `--root` and `--runroot`.
 const BUILDAH_FOLDERS: [&str; 4] = ["/etc/cni", "/etc/containers/networks", "/run/containers", "/var/lib/containers"];
 /// Mizuya's own images: the folder of each Containerfile, and the binary that it expects.
 const MIZUYA: [(&str, &str); 2] = [("node", "mizuya-node"), ("operator", "mizuya-operator")];
@@ -103,7 +103,7 @@ fn buildah(scratch: &Path) -> Command {
     buildah
 }
 
-/// Removes archives of earlier versions of the same image, which nobody needs again.
+/// Removes the cached archives of earlier versions of the same image.
 fn remove_older(folder: &Path, name: &str) -> Result<()> {
     for entry in fs::read_dir(folder)?.flatten() {
         let file = entry.file_name();

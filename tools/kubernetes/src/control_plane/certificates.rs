@@ -78,7 +78,7 @@ impl<'a> Authority<'a> {
     }
 }
 
-/// Creates the key that signs service account tokens. The public key takes the certificate's place.
+/// Creates the key pair that signs service account tokens. The result's `certificate` is the public key.
 pub(crate) fn service_account_key(state: &StateFolder) -> Result<Pair> {
     let key = KeyPair::generate()?;
     write(state, "service-account", &key.public_key_pem(), &key.serialize_pem())

@@ -66,7 +66,7 @@ impl<'a> ControlPlane<'a> {
             "--authorization-mode=Node,RBAC",
             "--enable-admission-plugins=NodeRestriction,PodSecurity,ValidatingAdmissionPolicy",
             "--allow-privileged=true",
-            // Policies that change objects, as webhooks do: in beta, and off by default.
+            // Mutating admission policies are in beta, and off by default.
             "--feature-gates=MutatingAdmissionPolicy=true",
             "--runtime-config=admissionregistration.k8s.io/v1beta1=true",
             // By default `kubectl logs` and `exec` would look up node names in DNS, which has none.
@@ -133,7 +133,7 @@ impl<'a> ControlPlane<'a> {
         Daemon::new(self.state, SCHEDULER).start(&scheduler)
     }
 
-    /// Writes a kubeconfig with which a daemon is the Kubernetes user `user`.
+    /// Writes a kubeconfig that authenticates a daemon as the Kubernetes user `user`.
     fn kubeconfig_for(&self, daemon: &str, user: &str) -> Result<PathBuf> {
         let identity = self.authority.client(daemon, User { name: user, group: None })?;
         kubeconfig::write(self.state, &format!("kubeconfigs/{daemon}"), &self.authority.files.certificate, &identity)
@@ -152,7 +152,8 @@ fn common_flags(config: &Path) -> Vec<String> {
     flags
 }
 
-/// Extension API servers must tell the API server from its clients, so its certificate for them has another authority.
+/// Configures the aggregation layer. Extension API servers must distinguish the API server from its clients, so its
+/// front-proxy certificate has a separate CA.
 fn aggregation_flags(state: &StateFolder) -> Result<Vec<String>> {
     let authority = Authority::new(state, "front-proxy-ca")?;
     let client = authority.client("front-proxy", User { name: "front-proxy", group: None })?;

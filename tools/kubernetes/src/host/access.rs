@@ -12,7 +12,8 @@ pub(crate) fn require_root() -> Result<()> {
     Ok(())
 }
 
-/// Waits until no other command creates or removes a cluster, and keeps others out until the file is dropped.
+/// Takes the exclusive lock for creating or removing a cluster, blocking until it is free. Dropping the file releases
+/// the lock.
 pub(crate) fn lock() -> Result<File> {
     let folder = cache_folder()?.join("kubernetes");
     fs::create_dir_all(&folder).with_context(|| format!("can't create {}", folder.display()))?;

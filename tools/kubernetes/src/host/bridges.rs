@@ -11,9 +11,8 @@ const LINKS: &str = "/sys/class/net";
 
 /// Creates the bridges and makes the machine route between them.
 pub(crate) fn prepare() -> Result<()> {
-    // Two pods of one node talk through their bridge. Only with this setting does the firewall see those packets, which
-    // it must to translate replies from a Service's pod back to the Service's address. The setting needs a kernel
-    // module.
+    // Traffic between two pods of one node only crosses their bridge. This setting passes it through iptables, which
+    // has to translate replies from a Service's pod back to the Service's address. The setting needs a kernel module.
     if !std::path::Path::new("/proc/sys/net/bridge").exists() {
         command::run(Command::new("modprobe").arg("br_netfilter"))?;
     }
@@ -56,7 +55,7 @@ fn add_bridge(name: &str, address: &str) -> Result<()> {
     command::run(Command::new("ip").args(["link", "set", name, "up"]))
 }
 
-/// A locally administered hardware address that ends in the given one.
+/// Returns a locally administered MAC address that ends in the octets of this IPv4 address.
 fn hardware_address(address: &str) -> String {
     let octets = address.split('.').filter_map(|octet| octet.parse::<u8>().ok());
     octets.fold("0a:58".to_owned(), |text, octet| format!("{text}:{octet:02x}"))

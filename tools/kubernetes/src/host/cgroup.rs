@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 const MOUNT: &str = "/sys/fs/cgroup";
 /// The parent of all our cgroups.
 pub(crate) const ROOT: &str = "mizuya";
-/// Containers may start new processes while theirs are being killed, so the kill is repeated this many times.
+/// Containers may fork while their processes are being killed, so the kill is repeated up to this many times.
 const KILL_ROUNDS: usize = 20;
 
 /// The cgroup of a node's containers.
@@ -87,7 +87,7 @@ fn is_cgroup(folder: &Path) -> bool {
 fn enable_controllers(folder: &Path) {
     let controllers = fs::read_to_string(folder.join("cgroup.controllers")).unwrap_or_default();
     for controller in controllers.split_whitespace() {
-        // If one can't be enabled and kubelet needs it, kubelet reports that.
+        // If kubelet needs a controller that can't be enabled, kubelet reports it.
         let _ = fs::write(folder.join("cgroup.subtree_control"), format!("+{controller}"));
     }
 }

@@ -168,7 +168,7 @@ fn environment_has(pid: i32, mark: &[u8]) -> bool {
     environment.split(|byte| *byte == 0).any(|one| one == mark)
 }
 
-/// When a process started, in clock ticks after boot. `None` if it has ended, even if its parent has not noticed yet.
+/// Returns when a process started, in clock ticks after boot. `None` if it has exited, even if it is still a zombie.
 fn start_time(pid: i32) -> Option<u64> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The second field is the program's name in parentheses, which may itself hold spaces and parentheses.

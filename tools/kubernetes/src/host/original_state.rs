@@ -47,7 +47,7 @@ const CONTAINER_LOGS: &str = "/var/log/containers";
 /// The machine's state before the cluster started.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct OriginalState {
-    /// The state folder of the cluster that was started then.
+    /// The state folder of the cluster for which this state was saved.
     root: PathBuf,
     boot_id: String,
     settings: BTreeMap<String, String>,
@@ -57,7 +57,7 @@ pub(crate) struct OriginalState {
 }
 
 impl OriginalState {
-    /// Writes down the machine's present state, before a cluster in `state` changes it.
+    /// Saves the machine's current state, before a cluster in `state` changes it.
     pub(crate) fn save(state: &StateFolder) -> Result<()> {
         let original = Self {
             root: state.root().to_owned(),
@@ -83,7 +83,8 @@ impl OriginalState {
         }
     }
 
-    /// In the cache folder, because it is still needed when the state folder is lost.
+    /// Returns the path of the saved state. It is in the cache folder, because it is still needed if the state folder
+    /// is lost.
     fn file() -> Result<PathBuf> {
         Ok(cache_folder()?.join("kubernetes/before.json"))
     }

@@ -21,7 +21,7 @@ pub(crate) fn set(name: &str, value: &str) -> Result<()> {
     fs::write(Path::new(FOLDER).join(name), value).with_context(|| format!("can't set {name} to {value}"))
 }
 
-/// The id of this boot. Processes and settings that were noted under another id did not survive the reboot.
+/// Returns the id of this boot. Processes and settings that were recorded under another id did not survive the reboot.
 pub(crate) fn boot_id() -> Result<String> {
     get("kernel/random/boot_id").context("can't read the kernel's boot id")
 }

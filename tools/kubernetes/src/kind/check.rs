@@ -57,7 +57,7 @@ pub(crate) fn run() -> Result<()> {
     })?;
     step("programs", || KUBERNETES.build().and_then(|_| KIND.build()))?;
     let folder = cache_folder()?.join("kind-check");
-    // A run that was killed may have left it.
+    // A killed run may have left the folder behind.
     remove(&folder)?;
     let settings = sysctl::get_all(&SETTINGS);
     let absent: Vec<_> = FOLDERS.iter().map(Path::new).filter(|folder| !folder.exists()).collect();
@@ -78,7 +78,7 @@ fn check(folder: &Path) -> Result<()> {
     let mut check = Command::new("unshare");
     check.args(["--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]);
     check.arg(KIND.sources().join("check")).arg(folder);
-    // With another cache folder than usual, because the user may have a cluster of kind already.
+    // Uses a separate cache folder, because the user may already have a kind cluster.
     check.env("PATH", path).env("XDG_CACHE_HOME", folder.join("cache"));
     let status = check.status().context("can't start unshare")?;
     if !status.success() {

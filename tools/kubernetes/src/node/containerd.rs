@@ -58,7 +58,7 @@ impl<'a> Containerd<'a> {
         command::run(self.ctr().args(["images", "import"]).arg(archive))
     }
 
-    /// The sockets of its shims, as each one noted it in its bundle.
+    /// Returns the sockets of this containerd's shims, from the `address` file in each bundle.
     pub(crate) fn shim_sockets(&self) -> Vec<PathBuf> {
         let bundles = self.state.path(&format!("{}/running/io.containerd.runtime.v2.task/k8s.io", self.node.name()));
         let bundles = std::fs::read_dir(bundles).into_iter().flatten().flatten();

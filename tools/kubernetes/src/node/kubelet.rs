@@ -89,7 +89,7 @@ impl<'a> Kubelet<'a> {
             "podLogsDir": self.state.node_folder(self.node, "pod-logs")?,
             "volumePluginDir": self.state.node_folder(self.node, "volume-plugins")?,
             "cgroupDriver": "cgroupfs",
-            // Without its own root a kubelet would remove the other kubelets' pods as orphans.
+            // Without its own cgroup root, a kubelet would remove the other kubelets' pods as orphans.
             "cgroupRoot": cgroup::of_node(self.node),
             // The nodes share one machine, so none may reserve it or evict pods because of what the others use.
             "enforceNodeAllocatable": [],

@@ -1,4 +1,4 @@
-//! Processes crash, restart and stand still.
+//! Process faults: crashes, restarts and pauses.
 
 use std::ops::Range;
 
@@ -10,7 +10,7 @@ use crate::world::{Cut, HOSTS};
 
 type IsMessage = fn(&Message) -> bool;
 
-/// The messages at which a process may crash. Each is a step at which others may or may not know something already.
+/// The messages after which a process may crash. Each is a protocol step that may have reached only some peers.
 const CRASH_MESSAGES: [(&str, IsMessage); 9] = [
     ("prepare", |message| matches!(message, Message::Prepare(_))),
     ("promise", |message| matches!(message, Message::Promise { .. })),
@@ -72,7 +72,7 @@ impl Cluster {
         true
     }
 
-    /// For longer than the others wait for it.
+    /// Crashes a process, and keeps it down for longer than the other members wait for it.
     pub(super) fn long_absence(&mut self) -> bool {
         let Some(victim) = self.random_victim() else { return false };
         self.crash_and_restart(victim, 10_000..45_000);
@@ -93,7 +93,7 @@ impl Cluster {
     pub(super) fn crash_behind_slow_links(&mut self) -> bool {
         let Some(victim) = self.random_victim() else { return false };
         let rng = &mut self.world.rng;
-        // Also longer than a primary waits for its copies: it may continue without all of them before it crashes.
+        // The delay may exceed the replica timeout, so the primary may drop all its replicas before it crashes.
         let delay = rng.random_range(50..1500);
         let life = if rng.random_bool(0.5) { delay + 100 } else { 3000 };
         let life = rng.random_range(20..life);
@@ -111,7 +111,7 @@ impl Cluster {
         let Some(victim) = (!self.spec.gossip).then(|| self.random_victim()).flatten() else { return false };
         let mut others = self.nodes.running();
         others.retain(|other| *other != victim);
-        // Most can still reach it, so it keeps its lease.
+        // A majority can still reach the primary, so it keeps its lease.
         let most = others.len() / 2;
         let first = self.world.rng.random_range(0..others.len().max(1));
         let isolated = others.iter().cycle().skip(first).take(self.world.rng.random_range(1..=most.max(1)));
@@ -129,7 +129,8 @@ impl Cluster {
         true
     }
 
-    /// Mostly the coordinator crashes, often while it changes the topology.
+    /// Crashes a process right after it sends a certain message: usually the coordinator, often during a topology
+    /// change.
     pub(super) fn crash_at_message(&mut self) -> bool {
         let coordinator = self.nodes.coordinator();
         let victim = if self.world.rng.random_bool(0.7) { coordinator } else { self.random_node() };

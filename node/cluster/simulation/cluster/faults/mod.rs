@@ -68,11 +68,11 @@ enum ActiveFault {
     /// Links take this many milliseconds longer until then.
     Slow(u64, Vec<(usize, usize)>, u64),
     LostDatagrams(u64),
-    /// Every frame takes a random time longer until then, less than this many milliseconds.
+    /// Until then, every frame gets a random extra delay of less than this many milliseconds.
     RandomDelays(u64, u64),
     Restart(Restart),
     Departure(Departure),
-    /// A process crashes at a message, if it sends that one before this time.
+    /// A process crashes at its crash point, if it sends that message before this time.
     CrashPoint(u64),
     Crash(u64, usize),
     /// A member drops the replies that it buffers, until then.
@@ -84,7 +84,7 @@ enum ActiveFault {
 pub(crate) struct Faults {
     active: Vec<ActiveFault>,
     crash_point: Option<CrashPoint>,
-    /// Hosts whose node should run; for one that crashed, when it starts again.
+    /// The hosts whose node should run, each with its restart time if the node has crashed.
     expected: BTreeMap<usize, Option<u64>>,
     /// Members that failed since the cluster was last healthy, so that their copies may be lost.
     failed: BTreeSet<usize>,
@@ -94,7 +94,7 @@ pub(crate) struct Faults {
     next_host: usize,
     /// Hosts on which nothing can start.
     pub(crate) absent: BTreeSet<usize>,
-    /// Scenarios start crashed nodes themselves.
+    /// Set by scenarios that restart crashed nodes themselves.
     pub(crate) no_automatic_restarts: bool,
 }
 
@@ -132,7 +132,7 @@ impl Faults {
         crashes
     }
 
-    /// Whether all faults are over and all nodes run that should.
+    /// Whether all faults are over and all expected nodes are running.
     pub(crate) fn are_over(&self) -> bool {
         self.active.is_empty() && self.expected.values().all(Option::is_none)
     }
@@ -176,7 +176,7 @@ impl Cluster {
         is_injected
     }
 
-    /// How many members may fail at once.
+    /// Returns how many members may fail concurrently.
     fn max_failed(&self) -> usize {
         let voters = self.spec.members.min(self.spec.max_voters().0) as u32;
         match self.fault_model {
@@ -189,7 +189,7 @@ impl Cluster {
         }
     }
 
-    /// Counts these members as failed, if this history allows this many at once. Returns whether it does.
+    /// Counts these members as failed, if the history allows this many concurrent failures. Returns whether it does.
     fn may_fail(&mut self, hosts: &[usize]) -> bool {
         let mut failed = self.faults.failed.clone();
         failed.extend(hosts);

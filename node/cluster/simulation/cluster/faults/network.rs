@@ -11,7 +11,7 @@ use crate::{
 };
 
 impl Cluster {
-    /// The simulated failure detector reports members that are out of reach as down; and to them, all others.
+    /// Makes the simulated failure detector report the `silent` members as down to all others, and vice versa.
     pub(super) fn detector_suspects(&mut self, silent: &[usize]) {
         for host in silent {
             let Some(generation) = self.nodes.generation_of(*host) else { continue };
@@ -116,7 +116,7 @@ impl Cluster {
         true
     }
 
-    /// Breaks one stream, or all of them at once.
+    /// Breaks one stream, or all streams at the same time.
     pub(super) fn broken_streams(&mut self) -> bool {
         let streams = self.world.network.open_streams();
         if streams.is_empty() {

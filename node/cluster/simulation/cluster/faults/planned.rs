@@ -90,14 +90,15 @@ impl Cluster {
         true
     }
 
-    /// In half of the cases partitions move at the same time as another fault. Returns false if they should but cannot.
+    /// With probability 1/2, starts moving partitions during another fault. Returns false if it tried and could not.
     pub(super) fn maybe_change_topology(&mut self) -> bool {
         !self.world.rng.random_bool(0.5) || self.cancelled_drain() || self.join() || self.departure()
     }
 
     pub(super) fn join(&mut self) -> bool {
         let host = self.faults.next_host;
-        // A single member that restarts begins a new cluster: with M = 1 nobody can tell it that there is another one.
+        // A single member that restarts begins a new cluster: with M = 1 it has no peer to learn of the old cluster
+        // from.
         let is_single = self.spec.members == 1;
         let is_fixed = self.spec.member_quorum != MemberQuorum::Auto;
         if host >= HOSTS || is_fixed || is_single || self.nodes.running().len() >= 5 {
@@ -146,7 +147,7 @@ impl Cluster {
         }
     }
 
-    /// Returns the restart if it is not done.
+    /// Advances a restart. Returns `None` when it is done.
     pub(super) fn step_restart(&mut self, mut restart: Restart) -> Option<Restart> {
         let host = restart.host;
         let now = self.world.now;
@@ -169,11 +170,11 @@ impl Cluster {
         Some(restart)
     }
 
-    /// Returns the departure if it is not done. The operator repeats its requests once a second.
+    /// Advances a departure. Returns `None` when it is done. The operator repeats its requests once a second.
     pub(super) fn step_departure(&mut self, mut departure: Departure) -> Option<Departure> {
         let host = departure.host;
         let now = self.world.now;
-        // If it crashed, it comes back as an ordinary member.
+        // A node that crashed during its departure comes back as an ordinary member.
         let progress = self.nodes.node(host)?.admin().leave_progress();
         let state = self.nodes.state(host);
         let repeats = (now - departure.since) % 1000 < 20;

@@ -28,7 +28,7 @@ pub(super) enum Verdict {
 /// The search gives up after this many states.
 const MAX_STATES: usize = 4_000_000;
 
-/// The set of operations that were tried so far, one bit each.
+/// The set of operations that are linearized so far, one bit each.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Done(Vec<u64>);
 
@@ -44,7 +44,7 @@ impl Done {
     }
 }
 
-/// The key holds nothing at first.
+/// Searches for a linearization. The key is absent at the start.
 pub(super) fn search(operations: &[Operation]) -> Verdict {
     let mut order: Vec<usize> = (0..operations.len()).collect();
     // A read without an answer changes nothing and proves nothing.
@@ -59,7 +59,7 @@ pub(super) fn search(operations: &[Operation]) -> Verdict {
     let mut states = vec![start];
     while let Some((done, value)) = states.pop() {
         let left = || (0..operations.len()).filter(|at| !done.has(*at));
-        // They are sorted by their ends, so the first one that is left completes first.
+        // Operations are sorted by completion time, so the first remaining operation completes first.
         let Some(first_end) = left().next().map(|at| end(&operations[at])).filter(|end| *end < u64::MAX) else {
             return Verdict::Linearizable;
         };
@@ -83,8 +83,8 @@ pub(super) fn search(operations: &[Operation]) -> Verdict {
     Verdict::Refuted
 }
 
-/// The place in `order` of the answered operation that the same connection sent before this one. One without an answer
-/// may take effect late, also after those that were sent later.
+/// Returns the index in `order` of the previous answered operation on the same connection. An unanswered operation may
+/// take effect late, even after operations that were sent later.
 fn earlier(operations: &[Operation], at: usize, order: &[usize]) -> Option<usize> {
     let connection = operations[at].connection?;
     let is_earlier =

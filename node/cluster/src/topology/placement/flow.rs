@@ -311,7 +311,7 @@ impl<'a> Flow<'a> {
         })
     }
 
-    /// Finds a negative cycle with Bellman-Ford, starting from all nodes at once. The pool is the last node.
+    /// Finds a negative cycle with Bellman-Ford, starting from all nodes simultaneously. The pool is the last node.
     fn negative_cycle(&self) -> Option<Vec<Hop>> {
         let pool = self.seats;
         let mut distance: Vec<Cost> = vec![0; self.seats + 1];

@@ -28,7 +28,7 @@ use crate::membership::member::MemberId;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Target {
-    /// By partition: distinct members, the primary first. Empty if there is no seat at all.
+    /// The members for each partition, without duplicates and with the primary first. Empty if there is no seat at all.
     pub copies: Vec<Vec<MemberId>>,
 }
 
@@ -42,7 +42,7 @@ pub struct Seat<'a> {
 
 /// Plans `factor` copies of each partition, or one on every seat if there are fewer.
 ///
-/// `current` has today's assignments by partition. Copies on members without a seat are replaced; all others stay
+/// `current` has the existing assignments by partition. Copies on members without a seat are replaced; all others stay
 /// wherever the rules allow it. The result depends on nothing else, not even on the order of `seats`.
 pub fn place(seats: &[Seat<'_>], current: &[Assignment], factor: u32, hash_seed: u64) -> Target {
     let mut seats = seats.to_vec();

@@ -59,7 +59,7 @@ impl Cluster {
         (self.factor as usize).min(self.members.len())
     }
 
-    /// The most copies that one member may hold, as rule T9 (placement) says it.
+    /// The most copies that one member may hold, according to rule T9 (placement).
     fn cap(&self, units_a_partition: usize) -> usize {
         let units = self.topology.len() * units_a_partition;
         let members = self.members.len();
@@ -349,7 +349,7 @@ proptest! {
     }
 }
 
-/// Where the two copies of each partition should be, if three members hold these now.
+/// Returns the target of each partition's two copies, for three members with this current assignment.
 fn copies_of_three_members(topology: Vec<Assignment>) -> Vec<Vec<u32>> {
     let mut cluster = Cluster::new(0, 2);
     for _ in 0..3 {

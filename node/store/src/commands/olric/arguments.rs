@@ -32,7 +32,7 @@ pub(super) fn check_map_name(map: &[u8]) -> Result<(), Reply> {
             "INVALIDARGUMENT the name of a map can have at most {MAX_MAP_NAME_BYTES} bytes"
         )));
     }
-    // Permissions for databases would not hold otherwise.
+    // Otherwise `DM.*` commands could bypass the permissions for databases.
     if Database::reserves(map) {
         return Err(Reply::error(
             "INVALIDARGUMENT the names db1 to db15 are reserved for databases; use SELECT, or another name",

@@ -1,4 +1,4 @@
-//! Olric's counters. Unlike those of Redis, integers wrap around, and a value that is no integer counts as 0.
+//! Olric's counters. Unlike in Redis, integers wrap around, and a value that is not an integer counts as 0.
 
 use bytes::Bytes;
 

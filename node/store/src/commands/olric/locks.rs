@@ -1,7 +1,7 @@
 //! Olric's locks. A lock is an ordinary entry with 16 random bytes as its value, and its token is that value in
 //! hexadecimal.
 //!
-//! A partition tries to take a lock once. The client's node repeats the request until [`lock_timeout`] is over.
+//! A partition tries to take a lock once. The client's node retries the request until [`lock_timeout`] has passed.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ use crate::{
 
 const NOT_ACQUIRED: &str = "LOCKNOTACQUIRED lock not acquired";
 
-/// Returns how long a `DM.LOCK` waits for a lock that another client holds. None: it tries once.
+/// Returns how long a `DM.LOCK` waits for a lock that another client holds, or `None` if it tries only once.
 pub fn lock_timeout(args: &Args<'_>) -> Option<Duration> {
     let milliseconds = TimeUnit::Seconds.parse(args.get(3)?).ok()?;
     u64::try_from(milliseconds).ok().filter(|milliseconds| *milliseconds > 0).map(Duration::from_millis)

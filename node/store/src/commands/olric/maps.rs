@@ -29,7 +29,7 @@ const MAX_AUTOMATON_BYTES: usize = 128 << 10;
 struct ScanOptions<'a> {
     expression: Option<&'a [u8]>,
     count: usize,
-    /// `RC`: the client asks for the keys of replicas.
+    /// `RC`: the client requests the keys of replicas.
     is_for_replicas: bool,
 }
 

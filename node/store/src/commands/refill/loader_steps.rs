@@ -1,4 +1,4 @@
-//! The primary's side of loading a row: `FETCH key LOADER step …`, which uses the tokens of every other refill
+//! The primary's side of loading a row: `FETCH key LOADER step …`, which uses the same fill leases as clients do
 //! (rules G8 to G11, loads).
 
 use std::time::Duration;
@@ -34,7 +34,7 @@ pub enum LoaderStep {
     /// Returns the fresh or stale row, and never a token.
     Peek,
     PeekLarge,
-    /// Ends a token and keeps the stale row.
+    /// Releases a fill lease, and keeps the stale row.
     Release(Bytes),
 }
 
@@ -80,7 +80,7 @@ pub enum LoaderReply {
 }
 
 impl LoaderReply {
-    /// Returns an error reply unchanged.
+    /// Decodes the reply to a step. `Err` holds any reply that is not an array, such as an error.
     pub fn decode(reply: Reply) -> Result<Self, Reply> {
         let Reply::Array(parts) = &reply else { return Err(reply) };
         let part = |at: usize| if let Some(Reply::Bulk(part)) = parts.get(at) { Some(part.clone()) } else { None };
@@ -195,7 +195,7 @@ impl<'a> CommandCall<'a, '_> {
         if let Some(reply) = self.fresh_reply(key, max_bytes) {
             return reply;
         }
-        // A stale row may be older than any promise.
+        // A stale row has no bound on its age, so it is not served if a maximum age is configured.
         let Some(row) = self.stale_value(key).filter(|_| !template.promises_age()) else { return nothing_reply() };
         let row = Some(row).filter(|row| row.len() <= max_bytes);
         self.outcome.stale += u32::from(row.is_some());

@@ -7,7 +7,7 @@
 use crate::entries::{hash::mix, key_events::KeyName};
 
 const BUCKETS: usize = 256;
-/// A key with fewer samples may be any key that was drawn by chance.
+/// Keys with fewer samples are not reported, because they may have been sampled by chance.
 const MIN_SAMPLES: u64 = 4;
 
 #[derive(Default)]
@@ -24,7 +24,7 @@ struct Slot {
     previous: Usage,
 }
 
-/// The estimated use of a key in some span of time.
+/// The estimated use of a key during one or two windows.
 #[derive(Clone, Copy, Default)]
 pub(super) struct Usage {
     samples: u64,
@@ -52,7 +52,7 @@ impl HotKeys {
         slot.present.bytes += weight * bytes as u64;
     }
 
-    /// Begins a new window, and forgets the one before the last.
+    /// Begins a new window. The current window becomes the previous one, whose counts are dropped.
     pub(super) fn next_window(&mut self) {
         for slot in self.buckets.as_flattened_mut() {
             slot.previous = std::mem::take(&mut slot.present);

@@ -1,4 +1,4 @@
-//! Follows a sample of values from their write to their removal: whether anybody read them, and how long they stayed.
+//! Tracks a sample of values from their write to their removal: whether they were read, and how long they were stored.
 
 use std::collections::BTreeMap;
 
@@ -7,10 +7,10 @@ use crate::{
     entries::{Cause, key_events::LifeEvent},
 };
 
-/// About twice the keys that the sampler selects. The rest of the room is for keys that have expired.
+/// About twice the keys that the sampler selects. The remaining capacity is for keys that have expired.
 const MAX_LIVES: usize = 8192;
 
-/// By the keys' positions in hash order.
+/// The tracked values, by their keys' positions in hash order.
 #[derive(Default)]
 pub(super) struct Lives(BTreeMap<u64, Life>);
 
@@ -70,6 +70,7 @@ impl Lives {
         }
     }
 
+    /// If the table is full, drops the expired keys, or all keys if that doesn't free a quarter of the table.
     fn free_slots(&mut self) {
         if self.0.len() < MAX_LIVES {
             return;

@@ -1,7 +1,7 @@
 //! Statistics about the keys of a node's primaries: the hottest, the largest, and counters for each prefix.
 //!
-//! Rates and counters come from the sampled [events](super::key_events) of each tick. Sizes come from a census of
-//! a sample of entries, which is taken only when somebody asks.
+//! Rates and counters come from the sampled [events](super::key_events) of each tick. Sizes come from a census of a
+//! sample of entries, which is taken only when a report is requested.
 
 mod hot_keys;
 mod lives;
@@ -31,7 +31,7 @@ use super::{
 };
 use crate::clock::Millis;
 
-/// Accesses that a node samples in a second. A key with a tenth of them is measured within about 5 %.
+/// Accesses that a node samples per second. The rate of a key with a tenth of the accesses is accurate to about 5 %.
 const SAMPLES_PER_SECOND: u64 = 400;
 /// The sampling period is adapted after this time, or earlier after a second's worth of samples.
 const ADAPT_EVERY: Duration = Duration::from_millis(250);
@@ -40,7 +40,7 @@ const MAX_PERIOD: u64 = 1 << 14;
 const WINDOW: Duration = Duration::from_secs(5);
 /// Entries that a census looks at, in all partitions together.
 const CENSUS_ENTRIES: usize = 16_384;
-/// A census takes one in at most so many entries of a bucket, so that it skips few.
+/// Maximum stride of a census, so that it iterates over few entries that it doesn't count.
 const MAX_CENSUS_STEP: usize = 16;
 
 /// In each tick call [`Self::collect`] or [`Self::exclude`] for each partition, and then [`Self::update`].
@@ -52,7 +52,7 @@ pub struct KeyStatistics {
     /// The number of stores that have begun to sample.
     phases: u64,
     hot_keys: HotKeys,
-    /// When the previous and the present window of `hot_keys` began. None before the first tick.
+    /// When the previous and the current window of `hot_keys` began. `None` before the first tick.
     windows: Option<[Millis; 2]>,
     frequencies: Arc<[(u64, u8)]>,
     lives: Lives,
@@ -74,7 +74,7 @@ impl Revision {
 /// Chooses the sampling period from the recent rate of accesses.
 #[derive(Default)]
 struct Pace {
-    /// One in so many accesses is drawn. 0 counts as 1.
+    /// One in this many accesses is sampled. 0 counts as 1.
     period: u32,
     since: Millis,
     samples: u64,
@@ -118,7 +118,7 @@ fn sample_entries<'a>(store: &'a Store, all_entries: usize, mut visit: impl FnMu
 #[derive(Clone, Copy)]
 pub struct ReportScope<'a> {
     pub rules: &'a Groups,
-    /// Its keys are listed as those of `db0`.
+    /// Keys of this map are listed under `db0`.
     pub default_map: &'a [u8],
     /// The number of entries in all primaries.
     pub entries: usize,
@@ -144,7 +144,7 @@ impl KeyStatistics {
         self.lives.limit_to(store.sampler.threshold);
         let key_events = &mut store.key_events;
         if key_events.revision == 0 {
-            // With equal phases, all partitions would draw their nth access, or none of them.
+            // With equal phases, either all partitions or none would sample their nth access.
             self.phases += 1;
             key_events.phase = mix(self.phases) as u32;
         }
@@ -165,7 +165,7 @@ impl KeyStatistics {
         self.events.push(KeyEvent { name, kind: EventKind::Access(KeyUse::Hit { bytes }), weight });
     }
 
-    /// Counts the collected events.
+    /// Counts the collected events, rotates the hot-key window, and adapts the sampling period.
     pub fn update(&mut self, rules: &Groups, now: Millis) {
         for KeyEvent { name, kind, weight } in std::mem::take(&mut self.events) {
             let counts = match kind {
@@ -285,7 +285,8 @@ impl KeyStatistics {
     }
 }
 
-/// A key that was cut gets a suffix from its hash, so that it isn't merged with others that begin alike.
+/// Returns a printable name. A truncated key gets a suffix from its hash, so that it isn't merged with other keys that
+/// have the same prefix.
 fn hot_key_name(name: &KeyName) -> String {
     let text = printable(&name.key, MAX_NAME_BYTES);
     if name.key.len() > MAX_NAME_BYTES { format!("{text}#{:04x}", mix(name.hash) as u16) } else { text }
@@ -297,7 +298,7 @@ fn take_row(prefix: &[u8], counts: &mut PrefixStatistics) -> PrefixStatistics {
         prefix: printable(prefix, MAX_NAME_BYTES),
         keys: std::mem::take(&mut counts.keys),
         bytes: std::mem::take(&mut counts.bytes),
-        // The two come from different samples.
+        // Expired misses and misses come from different samples.
         expired_misses: counts.expired_misses.min(counts.misses),
         ..*counts
     }

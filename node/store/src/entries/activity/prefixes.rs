@@ -2,13 +2,14 @@
 //!
 //! A prefix ends with the first `:`, or with the second if the segment before it is a word: `user:42:cart` has the
 //! prefix `user:`, and `views:product:42` has `views:product:`. Segments that look like words may still be identifiers,
-//! as in `user:alice:cart`. So a prefix with too many longer ones takes their place.
+//! as in `user:alice:cart`. So if too many two-segment prefixes share their first segment, they are collapsed into it.
 
 use std::collections::BTreeMap;
 
 use mizuya_wire::admin::PrefixStatistics;
 
-/// Keys with further prefixes count for the empty one.
+/// Maximum number of prefixes. Keys with further prefixes are counted under their first segment if that has a row,
+/// otherwise under the empty prefix.
 const MAX_PREFIXES: usize = 256;
 /// The most prefixes of two segments that begin with the same segment.
 const MAX_CHILDREN: usize = 16;
@@ -22,7 +23,7 @@ pub(super) struct Prefixes {
 
 #[derive(Default)]
 struct Row {
-    /// Without `prefix`, which is the key of the row.
+    /// The field `prefix` stays empty, because the prefix is the row's key in the table.
     counts: PrefixStatistics,
     /// Keys with longer prefixes count here.
     is_collapsed: bool,
@@ -42,7 +43,7 @@ fn candidates(key: &[u8]) -> [&[u8]; 2] {
 }
 
 impl Prefixes {
-    /// The counters that a key counts for.
+    /// Returns the counters of a key's prefix. Creates the row if necessary, and marks it as used.
     pub(super) fn of(&mut self, key: &[u8]) -> &mut PrefixStatistics {
         let [short, long] = candidates(key);
         let prefix = if self.rows.contains_key(long) { long } else { self.add(short, long) };
@@ -52,7 +53,7 @@ impl Prefixes {
         &mut row.counts
     }
 
-    /// Returns the prefix of the row for a key whose prefix `long` has none yet.
+    /// Finds or creates the row for a key whose prefix `long` has no row yet, and returns that row's prefix.
     fn add<'a>(&mut self, short: &'a [u8], long: &'a [u8]) -> &'a [u8] {
         if self.rows.get(short).is_some_and(|row| row.is_collapsed) {
             return short;

@@ -1,18 +1,18 @@
-//! Builds the pages of a collection from many changes at once, as `RENAME` and `ZUNIONSTORE` need it. To sort the
-//! elements is several times faster than to put each into its page.
+//! Builds the pages of a collection in bulk, for commands such as `RENAME` and `ZUNIONSTORE`. Sorting the elements is
+//! several times faster than inserting each into its page.
 
 use super::{
     elements::{Edit, Element, Elements, push},
     pages::{MAX_PAGE, Page, PageTree},
 };
 
-/// New pages have room for a few more elements.
+/// New pages are filled up to this size, which leaves space for a few more elements.
 const FILLED_BYTES: usize = MAX_PAGE * 7 / 8;
 
-/// Packed elements in the order of a key.
+/// Packed elements, ordered by a sort key.
 pub(super) struct Sorted<'a> {
     packed: &'a [u8],
-    /// The key of each, and where it starts.
+    /// Each element's sort key, and its offset in `packed`.
     index: Vec<(u64, usize)>,
 }
 
@@ -43,18 +43,18 @@ impl<'a> Sorted<'a> {
         self
     }
 
-    /// By key and name, and the last change of an element first.
+    /// Sorts by key and name. Of several edits of one element, the last comes first.
     fn sort(&mut self) {
         let name = |start| name_at(self.packed, start);
         self.index.sort_unstable_by(|a, b| a.0.cmp(&b.0).then_with(|| name(a.1).cmp(name(b.1)).then(b.1.cmp(&a.1))));
     }
 
-    /// For the order of names: a page has all elements of its hashes.
+    /// Builds the pages of the index by name. Elements with the same hash stay in one page.
     pub(super) fn to_table(&self) -> PageTree {
         self.to_pages(|element| element, |last, next| last != next)
     }
 
-    /// For the order of ranks. `stored` is what the pages keep of an element.
+    /// Builds the pages of the index by rank. `stored` selects the parts of an element that the pages keep.
     pub(super) fn to_ranking(&self, stored: impl Fn(Element<'a>) -> Element<'a>) -> PageTree {
         self.to_pages(stored, |_, _| true)
     }

@@ -42,14 +42,14 @@ impl Element<'_> {
         f64::from_bits(if rank & SIGN == 0 { !rank } else { rank & !SIGN })
     }
 
-    /// Bytes that it takes when it is packed.
+    /// Returns the element's packed size in bytes.
     pub fn size(&self) -> usize {
         let varint = |number: usize| (number | 1).ilog2() as usize / 7 + 1;
         let rank = if self.rank.is_some() { size_of::<u64>() } else { 0 };
         varint(self.name.len() << FLAG_BITS) + rank + self.name.len() + varint(self.data.len()) + self.data.len()
     }
 
-    /// Names of one collection mostly differ at their ends, which rules them out without a call of `memcmp`.
+    /// Compares the last byte first: names in one collection mostly differ at their ends, which saves a `memcmp`.
     #[inline]
     pub(super) fn is_named(&self, name: &[u8]) -> bool {
         self.name.last() == name.last() && self.name == name
@@ -65,13 +65,13 @@ impl Element<'_> {
 /// A change of one element.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Edit<'a> {
-    /// Adds or replaces it.
+    /// Adds or replaces the element.
     Put(Element<'a>),
-    /// Removes the one with this name or, in a list, with this rank.
+    /// Removes the element with this name or, in a list, with this rank.
     Remove(Element<'a>),
 }
 
-/// Appends packed elements and removals to a buffer.
+/// Packs one edit, and appends it to `out`.
 pub fn push(edit: Edit<'_>, out: &mut Vec<u8>) {
     let (element, removed) = match edit {
         Edit::Put(element) => (element, 0),
@@ -111,7 +111,7 @@ impl<'a> Elements<'a> {
         Self { bytes, at: 0 }
     }
 
-    /// The next change.
+    /// Returns the next edit. Unlike `next`, it doesn't skip removals.
     #[allow(clippy::inline_always)] // each lookup loops over it, and needs only a part of what it returns
     #[inline(always)]
     pub fn next_edit(&mut self) -> Option<Edit<'a>> {
@@ -138,13 +138,13 @@ impl<'a> Elements<'a> {
         std::iter::from_fn(|| self.next_edit()).count()
     }
 
-    /// The next change, and how it is packed.
+    /// Returns the next edit and its packed bytes.
     pub(super) fn next_with_bytes(&mut self) -> Option<(Edit<'a>, &'a [u8])> {
         let start = self.at;
         self.next_edit().map(|edit| (edit, &self.bytes[start..self.at]))
     }
 
-    /// The first element that `is_it` accepts, and where it is.
+    /// Returns the byte range and the contents of the first element that `is_it` accepts.
     #[inline]
     pub(super) fn locate(mut self, is_it: impl Fn(&Element<'a>) -> bool) -> Option<(Range<usize>, Element<'a>)> {
         loop {
@@ -156,7 +156,7 @@ impl<'a> Elements<'a> {
         }
     }
 
-    /// Where the first element is that `is_it` accepts, or the end.
+    /// Returns the byte offset of the first element that `is_it` accepts, or the total length if there is none.
     pub(super) fn place(self, is_it: impl Fn(&Element<'a>) -> bool) -> usize {
         let end = self.bytes.len();
         self.locate(is_it).map_or(end, |(range, _)| range.start)
@@ -196,7 +196,7 @@ fn push_varint(mut number: u32, out: &mut Vec<u8>) {
     out.push(number as u8);
 }
 
-/// A number of seven bits in each byte, the lowest first, and where it ends.
+/// Decodes a varint (seven bits per byte, the lowest first). Returns its value and the offset after it.
 #[inline]
 fn varint(bytes: &[u8], mut at: usize) -> Option<(u32, usize)> {
     if let Some(byte @ ..0x80) = bytes.get(at) {

@@ -1,15 +1,16 @@
-//! Some elements of a collection as they were at one moment, for a reply that is written later.
+//! A point-in-time view of some elements of a collection, for a reply that is written later.
 
 use std::ops::Range;
 
 use super::{Order, elements::Element, pages::PageTree};
 use crate::clock::Millis;
 
-/// It shares the pages of a large collection, so a million elements take no more time or memory than ten.
+/// Elements for a reply. An excerpt shares the pages of a large collection, so a million elements take no more time or
+/// memory than ten.
 #[derive(Clone, Debug, Default)]
 pub struct Excerpt {
     pages: PageTree,
-    /// Numbers of pages.
+    /// The numbers of the pages that were not read yet.
     unread: Range<u32>,
     order: Order,
     /// Fields of a hash that have expired by then are left out. 0 for other kinds.
@@ -22,22 +23,22 @@ impl Excerpt {
         Self { unread: 0..pages.counts().pages, length: pages.len(), pages, order, now: Millis(0) }
     }
 
-    /// `length` fields are left.
+    /// Hides the fields that have expired at `now`. `length` is the number of remaining fields.
     pub(super) fn without_expired(self, now: Millis, length: usize) -> Self {
         Self { now, length, ..self }
     }
 
-    /// How many elements it has, with those that were read.
+    /// Returns the number of elements, including those that were already read.
     pub fn length(&self) -> usize {
         self.length
     }
 
-    /// Bytes of its elements, as they are packed.
+    /// Returns the packed size of the elements in bytes.
     pub fn size(&self) -> usize {
         self.pages.counts().size as usize
     }
 
-    /// Visits the next elements, those of one page. Returns false once all are read.
+    /// Visits the elements of the next page. Returns whether more pages remain.
     pub fn read_page(&mut self, visit: impl FnMut(Element<'_>)) -> bool {
         let next = if self.order == Order::Ascending { self.unread.next() } else { self.unread.next_back() };
         let Some(next) = next else { return false };

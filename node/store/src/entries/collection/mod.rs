@@ -5,15 +5,15 @@
 //!
 //! | kind | name | rank | data |
 //! |---|---|---|---|
-//! | hash | field | when the field ends, if it does | its value |
+//! | hash | field | its deadline, if any | its value |
 //! | set | member | | |
 //! | sorted set | member | its score | |
-//! | list | | its place | the item |
+//! | list | | its position | the item |
 //!
-//! A small collection is one piece of packed elements in the entry's own block, as Redis' listpacks are: it needs less
-//! memory than anything with pointers, and to search it is faster. A larger one is a [`Collection`] of pages, so that a
-//! change copies one page of about 1 KiB, whatever the size of the whole. It is copied to another node, saved, sent to
-//! a client and freed a few pages at a time (rule M3, short work).
+//! A small collection is packed into the entry's own block, like a Redis listpack: that needs less memory than a
+//! structure with pointers, and is faster to search. A larger one is a [`Collection`] of pages, so that a change copies
+//! one page of about 1 KiB, whatever the collection's size. It is copied to another node, saved, sent to a client and
+//! freed a few pages at a time (rule M3, short work).
 
 mod bulk;
 mod elements;
@@ -43,7 +43,7 @@ use super::{HashOrder, page_usage::PageUsage};
 
 /// A collection of more bytes gets pages.
 const MAX_PACKED: usize = 2 << 10;
-/// A change of more than one in this many elements, and of at least this many, rebuilds all pages.
+/// A change rebuilds all pages if it has more than `length / REBUILT_FROM` edits, and more than `MIN_REBUILT`.
 const REBUILT_FROM: usize = 6;
 const MIN_REBUILT: usize = 100;
 /// Accounted bytes of a [`Collection`] without its pages.
@@ -80,7 +80,7 @@ impl Kind {
             Self::Hash => true,
             Self::Set => element.rank.is_none() && element.data.is_empty(),
             Self::SortedSet => element.rank.is_some() && !element.score().is_nan() && element.data.is_empty(),
-            // Far from both ends, so that new items find a place.
+            // Far from both ends of `u64`, so that later pushes find free positions.
             Self::List => {
                 element.name.is_empty() && element.rank.is_some_and(|place| (1 << 62..3 << 62).contains(&place))
             }
@@ -107,7 +107,7 @@ pub(super) struct Collection {
     kind: Kind,
     /// Empty in a list.
     by_name: ElementTable,
-    /// The elements that have a rank. Only those of a list have their data here.
+    /// The elements that have a rank. Only list items store their data here.
     by_rank: Ranking,
 }
 
@@ -139,7 +139,7 @@ impl Collection {
             .or_else(|| self.by_rank.pages.defragment(first.saturating_sub(by_name), usage).map(|next| by_name + next))
     }
 
-    /// Makes packed changes.
+    /// Applies packed edits.
     pub(super) fn apply(&mut self, edits: &[u8]) {
         // Don't rebuild if that would copy a few long values.
         if edits.len() > MAX_PACKED.max(self.bytes() / 64)
@@ -188,8 +188,8 @@ impl Collection {
         }
     }
 
-    /// Packs about `max_bytes` of elements from a position on, and returns the next position. An element keeps its
-    /// position, and has the same one on every node: the hash of its name, or its rank in a list.
+    /// Packs about `max_bytes` of elements from a position on. Also returns the next position, or `None` at the end. An
+    /// element's position is stable, and the same on every node: the hash of its name, or its rank in a list.
     pub(super) fn read_from(&self, position: u64, max_bytes: usize) -> (Vec<u8>, Option<u64>) {
         let mut packed = Vec::new();
         let mut add = |element| {
@@ -206,6 +206,7 @@ impl Collection {
         (packed, next)
     }
 
+    /// Moves the pages to `discarded`, which frees them in steps.
     pub(super) fn discard(self, discarded: &mut DiscardedPages) {
         discarded.add(self.by_name.pages);
         discarded.add(self.by_rank.pages);
@@ -224,7 +225,8 @@ pub(super) enum Edited {
     Large(Arc<Collection>),
 }
 
-/// Changes a collection that was packed until now. `old` is empty for a new one.
+/// Applies edits to a packed collection, and converts it to pages if it gets too large. `old` is empty for a new
+/// collection.
 pub(super) fn edit_packed(kind: Kind, old: &[u8], edits: &[u8], order: HashOrder) -> Edited {
     let old = old.get(1..).unwrap_or_default();
     if old.len() + edits.len() > MAX_PACKED {
@@ -243,7 +245,7 @@ pub(super) fn edit_packed(kind: Kind, old: &[u8], edits: &[u8], order: HashOrder
     Edited::Packed(packed)
 }
 
-/// `packed` has the kind before its elements. `bytes` are those of the change.
+/// Applies one edit to `packed`, which starts with the kind. `bytes` is the packed form of `edit`.
 fn edit_elements(kind: Kind, packed: &mut Vec<u8>, edit: Edit<'_>, bytes: &[u8]) {
     let (Edit::Put(element) | Edit::Remove(element)) = edit;
     let is_it = |other: &Element<'_>| match kind {
@@ -263,7 +265,7 @@ fn edit_elements(kind: Kind, packed: &mut Vec<u8>, edit: Edit<'_>, bytes: &[u8])
     }
 }
 
-/// As `Vec::splice`, which would copy byte by byte.
+/// Replaces a range of bytes. `Vec::splice` would copy byte by byte.
 fn replace(bytes: &mut Vec<u8>, old: Range<usize>, new: &[u8]) {
     let end = bytes.len();
     if old.len() != new.len() {

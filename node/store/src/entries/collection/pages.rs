@@ -1,7 +1,7 @@
 //! The pages of a large collection, in a B-tree that counts their elements.
 //!
-//! Finding a page by its contents or by the place of an element takes logarithmic time. Branches are shared and copied
-//! on write, so a clone takes no time at all: replies, snapshots and the undo log of a script keep one while the
+//! Finding a page by its contents or by the index of an element takes logarithmic time. Branches are shared and copied
+//! on write, so a clone takes constant time: replies, snapshots and the undo log of a script keep a clone while the
 //! collection continues changing.
 
 use std::{ops::Range, sync::Arc};
@@ -15,14 +15,14 @@ use crate::entries::{allocation::allocated_size, page_usage::PageUsage};
 pub(super) const MAX_PAGE: usize = 1 << 10;
 /// A page with fewer bytes is merged with a neighbour.
 const MIN_PAGE: usize = MAX_PAGE / 4;
-/// A branch with this many is split. Few in tests, so that their trees are deep.
+/// A branch with this many children is split. The limit is low in tests, so that their trees are deep.
 const MAX_CHILDREN: usize = if cfg!(test) { 4 } else { 32 };
-/// Accounted bytes of a page besides its elements: its node, with a share of the branch's spare room.
+/// Accounted bytes of a page besides its elements: its node, with a share of the branch's spare capacity.
 const PAGE_OVERHEAD: usize = 2 * size_of::<Node>();
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Page {
-    /// In the order of names, the lowest hash that belongs here.
+    /// The lowest hash that belongs in this page. Used only in the index by name.
     pub(super) first_hash: u64,
     pub(super) length: u32,
     pub(super) elements: Bytes,
@@ -89,7 +89,7 @@ impl Node {
         }
     }
 
-    /// Only the elements at these places, of which there is at least one.
+    /// Returns a subtree with only the elements at these indexes. The range must not be empty.
     fn slice(&self, places: Range<usize>) -> Self {
         let children = match self {
             _ if places.len() == self.counts().elements as usize => return self.clone(),
@@ -163,6 +163,8 @@ impl Node {
     }
 }
 
+/// The effect of a change on a node, which its parent must apply: keep it, remove it, or insert a sibling after a
+/// split.
 enum Fate {
     Stays,
     IsRemoved,
@@ -176,7 +178,7 @@ pub(super) struct Found<'a> {
     pub(super) before: Counts,
 }
 
-/// At least one page. Only a single one can be empty.
+/// A sequence of at least one page. A page can be empty only if it is the only one.
 #[derive(Clone, Debug)]
 pub(super) struct PageTree {
     root: Node,
@@ -225,7 +227,7 @@ impl PageTree {
         self.counts().elements as usize
     }
 
-    /// The elements at these places, to be read. It shares their pages, and keeps no others in memory.
+    /// Returns a read-only tree of the elements at these indexes. It shares their pages, and keeps no others in memory.
     pub(super) fn slice(&self, places: Range<usize>) -> Self {
         if places.is_empty() { Self::default() } else { Self { root: self.root.slice(places), bytes: 0 } }
     }
@@ -236,7 +238,7 @@ impl PageTree {
         self.descend(|children, _| children[1..].partition_point(|child| starts_before(child.first_page())))
     }
 
-    /// The page with the element at this place, or the last one.
+    /// Returns the page with the element at this index, or the last page if the index is beyond the end.
     fn with_place(&self, place: usize) -> Found<'_> {
         self.skip_while(|skipped| skipped.elements as usize <= place)
     }
@@ -246,7 +248,7 @@ impl PageTree {
         (number..self.counts().pages).map(|number| self.page(number))
     }
 
-    /// The elements from this place on.
+    /// Iterates over the elements from this index on.
     pub(super) fn elements_from(&self, place: usize) -> impl Iterator<Item = Element<'_>> {
         let Found { page, before } = self.with_place(place);
         page.iter().skip(place - before.elements as usize).chain(self.from(before.pages + 1).flat_map(Page::iter))
@@ -291,7 +293,7 @@ impl PageTree {
         self.put(number, first, Fate::IsFollowedBy(Node::Leaf(second)));
     }
 
-    /// Replaces a page by a shorter one, and joins that with a neighbour if both are short.
+    /// Replaces a page by a shorter one, and merges the result with a neighbour if both are short.
     pub(super) fn shrink(&mut self, number: u32, new: Page) {
         let size = new.elements.len();
         self.replace(number, new);
@@ -336,7 +338,7 @@ impl PageTree {
     }
 }
 
-/// Pages that nobody needs any more, to be freed in steps.
+/// Unused pages, to be freed in steps.
 #[derive(Default)]
 pub(in crate::entries) struct DiscardedPages(Vec<Node>);
 
@@ -345,7 +347,7 @@ impl DiscardedPages {
         self.0.push(tree.root);
     }
 
-    /// Frees about this many. Returns false once all are freed.
+    /// Frees about this many pages. Returns false once all are freed.
     pub(in crate::entries) fn free(&mut self, pages: usize) -> bool {
         for _ in 0..pages {
             match self.0.pop() {

@@ -12,7 +12,7 @@ pub(super) struct Ranking {
     pub(super) pages: PageTree,
 }
 
-/// Compares two elements by their places in the order.
+/// Orders elements by rank, then by name.
 pub(super) fn compare(a: &Element<'_>, b: &Element<'_>) -> Ordering {
     a.rank.cmp(&b.rank).then_with(|| a.name.cmp(b.name))
 }

@@ -1,8 +1,8 @@
 //! The elements of a large collection by name.
 //!
-//! They are in pages of packed elements, in the order of the names' hashes, which is the same on all nodes. A page has
-//! the hashes from its first one up to the next page's, and its elements are in any order. A change copies one page,
-//! never the whole.
+//! The elements are packed in pages, which are ordered by the hashes of the names. This order is the same on all nodes.
+//! A page covers the hashes from its `first_hash` up to that of the next page, and is unsorted inside. A change copies
+//! only one page.
 
 use super::{
     elements::{Element, spliced},
@@ -27,7 +27,7 @@ impl ElementTable {
         self.pages.search(|page| page.first_hash <= hash)
     }
 
-    /// Adds or replaces an element. Returns the rank of the former one.
+    /// Adds or replaces an element. Returns the replaced element's rank, if it had one.
     pub(super) fn put(&mut self, element: Element<'_>) -> Option<u64> {
         let Found { page, before } = self.page_of(element.name);
         let found = page.iter().locate(|other| other.is_named(element.name));
@@ -52,7 +52,7 @@ impl ElementTable {
         rank
     }
 
-    /// Divides a page that is too long, unless its elements have one hash.
+    /// Splits a page that is too long at its median hash. Returns `None` if the page fits, or if no hash is lower.
     fn halves(&self, page: &Page) -> Option<(Page, Page)> {
         if page.elements.len() <= MAX_PAGE {
             return None;
@@ -67,7 +67,7 @@ impl ElementTable {
     }
 
     /// Visits the elements from a hash on, up to the end of the page in which `visit` returns false. Returns the hash
-    /// to continue with. None: these were the last.
+    /// to continue with, or `None` after the last element.
     pub(super) fn scan<'a>(&'a self, from: u64, mut visit: impl FnMut(Element<'a>) -> bool) -> Option<u64> {
         let first = self.pages.search(|page| page.first_hash <= from).before.pages;
         let mut wants_more = true;

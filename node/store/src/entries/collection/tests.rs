@@ -7,7 +7,7 @@ use crate::clock::Millis;
 
 const KINDS: [Kind; 4] = [Kind::Hash, Kind::Set, Kind::SortedSet, Kind::List];
 
-/// A collection as an entry has it.
+/// A collection in the form in which an entry stores it.
 enum Stored {
     Packed(Vec<u8>),
     Large(Arc<Collection>),
@@ -45,7 +45,7 @@ impl Tested {
         }
     }
 
-    /// Makes a change in what is expected, and returns it.
+    /// Applies a change to the expected elements, and returns the packed edit.
     fn change(&mut self, name: u16, rank: u64, length: usize, is_put: bool) -> Vec<u8> {
         let name = format!("name {name}").into_bytes();
         let is_list = self.kind == Kind::List;
@@ -153,7 +153,7 @@ proptest! {
             tested.edit(&edits);
         }
         tested.check();
-        // Rebuilt from its pieces it is the same.
+        // A copy that is rebuilt from pieces has the same elements.
         let mut copy = Tested::new(kind);
         let mut position = Some(0);
         while let Some(from) = position {

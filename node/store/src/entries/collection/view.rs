@@ -18,8 +18,8 @@ use crate::clock::Millis;
 pub struct CollectionView<'a> {
     kind: Kind,
     stored: Stored<'a>,
-    /// Fields of a hash that have expired by then are hidden (rule C11, field expiry). 0 for other kinds, whose ranks
-    /// are no deadlines.
+    /// Fields of a hash that have expired at this time are hidden (rule C11, field expiry). 0 for other kinds, whose
+    /// ranks are not deadlines.
     now: Millis,
 }
 
@@ -40,7 +40,7 @@ impl<'a> CollectionView<'a> {
         Self { kind: collection.kind, stored: Stored::Large(collection), now: Millis(0) }
     }
 
-    /// Without the fields that have expired.
+    /// Returns a view that hides the fields that have expired at `now`.
     pub fn at(self, now: Millis) -> Self {
         if self.kind == Kind::Hash { Self { now, ..self } } else { self }
     }
@@ -66,12 +66,12 @@ impl<'a> CollectionView<'a> {
         }
     }
 
-    /// Whether it has fields that have expired and are not removed yet.
+    /// Whether the hash has expired fields that are not removed yet.
     pub fn hides_fields(self) -> bool {
         self.len() != Self { now: Millis(0), ..self }.len()
     }
 
-    /// About how many bytes it takes.
+    /// Returns the approximate size in bytes.
     pub fn size(self) -> usize {
         match self.stored {
             Stored::Packed(bytes) => bytes.len(),
@@ -88,7 +88,7 @@ impl<'a> CollectionView<'a> {
         candidates.find(|element| element.is_named(name)).filter(|element| element.is_live(self.now))
     }
 
-    /// The value of a field or item that was found here. A long one is shared.
+    /// Returns the value of a field or item, which must come from this view. A long value is shared instead of copied.
     pub fn value_of(self, element: &Element<'a>) -> Bytes {
         match self.stored {
             Stored::Large(collection) if element.data.len() > MAX_PAGE => {
@@ -108,7 +108,7 @@ impl<'a> CollectionView<'a> {
         self.elements_from(0)
     }
 
-    /// As [`Self::elements`], after skipping `place` of them. Hidden fields count among those.
+    /// As [`Self::elements`], but skips the first `place` elements. Expired fields count towards `place`.
     pub fn elements_from(self, place: usize) -> impl Iterator<Item = Element<'a>> {
         let stored = match self.stored {
             Stored::Packed(bytes) => Either::Left(Elements::new(bytes).skip(place)),
@@ -117,7 +117,7 @@ impl<'a> CollectionView<'a> {
         stored.filter(move |element| element.is_live(self.now))
     }
 
-    /// The elements of a sorted set or list at these places.
+    /// Iterates over the elements of a sorted set or list at these indexes.
     pub fn range(self, places: Range<usize>) -> impl Iterator<Item = Element<'a>> {
         let from_start = match self.stored {
             Stored::Packed(bytes) => Either::Left(Elements::new(bytes).skip(places.start)),
@@ -135,7 +135,7 @@ impl<'a> CollectionView<'a> {
     }
 
     /// Visits the elements of a hash or set from a position in hash order on, until soon after `visit` has returned
-    /// false. Returns where to continue. A small collection comes as a whole.
+    /// false. Returns the next position, or `None` at the end. A small collection is always visited completely.
     pub fn scan(self, from: u64, mut visit: impl FnMut(Element<'a>) -> bool) -> Option<u64> {
         if let Stored::Large(collection) = self.stored {
             return collection.by_name.scan(from, |element| !element.is_live(self.now) || visit(element));
@@ -161,7 +161,7 @@ impl<'a> CollectionView<'a> {
         Excerpt::new(PageTree::new(Page::new(0, names())), Order::Ascending)
     }
 
-    /// As [`Self::range`].
+    /// Returns an excerpt of the elements that [`Self::range`] selects.
     pub fn excerpt(self, places: Range<usize>, order: Order) -> Excerpt {
         Excerpt::new(self.share(|collection| &collection.by_rank.pages).slice(places), order)
     }
@@ -176,7 +176,7 @@ impl<'a> CollectionView<'a> {
         }
     }
 
-    /// A copy of all elements, packed. Hidden fields are among them.
+    /// Returns a packed copy of all elements, including expired fields.
     pub fn to_packed(self) -> Bytes {
         match self.stored {
             Stored::Packed(bytes) => Bytes::copy_from_slice(bytes),

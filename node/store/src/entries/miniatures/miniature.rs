@@ -19,7 +19,7 @@ const WRITTEN_UNIT: u64 = 16;
 pub(super) struct Miniature {
     table: HashTable<Item>,
     evictions: Evictions,
-    /// Bytes that the entries may have.
+    /// The memory limit for the entries, in bytes.
     pub(super) budget: u64,
     pub(super) policy: Policy,
     bytes: u64,
@@ -126,7 +126,7 @@ impl Miniature {
         matches!(access, Access::Read(_))
     }
 
-    /// Adds an entry that the store has had for some time.
+    /// Adds an entry that is already in the store, as an old entry. Doesn't evict.
     pub(super) fn seed(&mut self, partition: Partition, hash: u64, contents: Contents, uses: Uses) {
         let Contents { bytes, expires, .. } = contents;
         // Half a wrap-around ago, so that the entry is not new.

@@ -35,7 +35,7 @@ pub const SIZES: usize = 6;
 pub const PRESENT: usize = 2;
 /// Entries of all miniatures together. They take less than 1 MiB.
 const MAX_ENTRIES: usize = 28_000;
-/// Accesses a second that are replayed at most.
+/// Maximum accesses that are replayed per second.
 const MAX_RATE: usize = 20_000;
 /// The threshold that samples all keys, and the lowest one.
 const ALL_KEYS: u64 = 1 << HASH_BITS;
@@ -44,11 +44,11 @@ const MIN_THRESHOLD: u64 = ALL_KEYS >> 24;
 const GROWTH_INTERVAL: Duration = Duration::from_secs(10);
 /// Each miniature drops its expired entries this often.
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
-/// `auto` switches when the other policy has had this many misses fewer. The lead of the present one is capped here,
-/// too.
+/// `auto` switches when the other policy has had this many fewer misses. The current policy's lead is capped at the
+/// same value.
 const SWITCH_LEAD: i32 = 128;
 
-/// Decides which cluster sizes are simulated.
+/// Determines which cluster sizes are simulated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Scale {
     /// Nodes of the cluster.
@@ -63,7 +63,7 @@ impl Scale {
         Self { nodes, max_nodes: 0 }
     }
 
-    /// The simulated sizes, in rising order. Small clusters have some of them twice. The autoscaler compares with
+    /// Returns the simulated sizes in ascending order, with duplicates in small clusters. The autoscaler compares with
     /// `max_nodes`, so that size replaces the next larger one instead of being interpolated.
     pub fn sizes(self) -> [u32; SIZES] {
         let nodes = self.nodes.max(1);
@@ -247,7 +247,7 @@ impl Miniatures {
         store.sampler.samples.shrink_to(KEPT_CAPACITY);
     }
 
-    /// This node is not the partition's primary.
+    /// Stops sampling a partition of which this node is not the primary. The next replay drops its entries.
     pub fn exclude(&mut self, partition: Partition, store: &mut Store) {
         store.sampler = Sampler::default();
         if self.partitions.remove(&partition) {
@@ -273,12 +273,13 @@ impl Miniatures {
         let mut samples = std::mem::take(&mut self.samples);
         samples.retain(|(_, sample)| sample.hash < self.threshold);
         self.rate.present += samples.len();
-        // One tick may bring far more than a second's worth. Its accesses are not counted then.
+        // One tick may bring far more than a second's worth of accesses. The excess is not replayed.
         for (partition, sample) in samples.iter().take(MAX_RATE / 4) {
             self.replay_sample(*partition, *sample, time);
         }
         if self.rate.present > MAX_RATE && !samples.is_empty() {
-            // The median halves the rate. If one hot key causes the rate, exactly that key leaves the sample.
+            // The median hash as the threshold halves the rate. If one hot key causes the rate, that key leaves the
+            // sample.
             let middle = samples.len() / 2;
             let (_, (_, median), _) = samples.select_nth_unstable_by_key(middle, |(_, sample)| sample.hash);
             self.set_threshold(median.hash, now);
@@ -294,7 +295,7 @@ impl Miniatures {
         }
         let counts = &mut self.counts;
         counts.sampled_reads += 1;
-        // Rounding at random keeps the mean of a weight such as 1.14.
+        // Stochastic rounding preserves the mean of a fractional weight such as 1.14.
         let weight = (ALL_KEYS + mix(counts.sampled_reads) % self.threshold) / self.threshold;
         for size in 0..SIZES {
             counts.misses[size] = counts.misses[size].wrapping_add(u64::from(missed[size]) * weight);

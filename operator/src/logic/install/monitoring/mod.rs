@@ -51,7 +51,7 @@ fn metadata(name: &str, namespace: &str) -> Value {
     json!({ "name": name, "namespace": namespace, "labels": { "app.kubernetes.io/part-of": "mizuya" } })
 }
 
-/// Scrapes the nodes of all caches, and the pods that read changes from a database.
+/// Scrapes the nodes of all caches, and their invalidation pods.
 fn cache_monitor(namespace: &str) -> Value {
     let mut monitor = pod_monitor("mizuya", namespace);
     monitor["spec"]["namespaceSelector"] = json!({ "any": true });
@@ -63,7 +63,8 @@ fn cache_monitor(namespace: &str) -> Value {
     monitor
 }
 
-/// The operator's metrics about a cache get that cache's namespace, so that Alertmanager routes them to its owners.
+/// Scrapes the operator. Its metrics about a cache are relabeled with that cache's namespace, so that Alertmanager
+/// routes their alerts to the cache's owners.
 fn operator_monitor(namespace: &str) -> Value {
     let mut monitor = pod_monitor(MANAGER, namespace);
     monitor["spec"]["podMetricsEndpoints"][0]["metricRelabelings"] = json!([{
