@@ -12,7 +12,9 @@ use kube::{Api, api::PostParams};
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-use crate::logic::leader_election::{DURATION, Decision, READ_EVERY, RENEW_EVERY, Record, STOP_AFTER, decide};
+use crate::logic::leader_election::{
+    DURATION, Decision, READ_EVERY, RENEW_EVERY, Record, STOP_AFTER, STOP_AT_THE_LATEST, decide,
+};
 
 /// Timeout of one call. It is short, so that a leader notices in time that it cannot renew.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -51,8 +53,12 @@ impl Election {
         let mut last = Instant::now();
         loop {
             sleep(RENEW_EVERY.min(READ_EVERY.max(STOP_AFTER.saturating_sub(last.elapsed())))).await;
-            match self.read_and_renew().await {
-                Ok(true) => last = Instant::now(),
+            // Other processes count from the write, which may be seconds before its reply.
+            let started = Instant::now();
+            // An attempt makes two calls, and their timeouts together could outlast the Lease.
+            let renewal = timeout(STOP_AT_THE_LATEST.saturating_sub(last.elapsed()), self.read_and_renew()).await;
+            match renewal.unwrap_or_else(|_| Err("timed out".to_owned())) {
+                Ok(true) => last = started,
                 Ok(false) => {
                     warn!("another process has taken over the lease");
                     return;

@@ -3,7 +3,7 @@
 //! The leader renews a Lease every few seconds. Another process takes over when it has seen no renewal for the Lease's
 //! whole duration, by its own clock: clocks of different machines are never compared. Example with 15 s: the leader
 //! dies at 12:00:00, right after a renewal. Another process sees that renewal at 12:00:02, and takes over at 12:00:17.
-//! A leader that cannot renew for 10 s has stopped by then.
+//! A leader that cannot renew has stopped by then.
 
 use std::time::Duration;
 
@@ -11,8 +11,10 @@ use std::time::Duration;
 pub const DURATION: Duration = Duration::from_secs(15);
 /// Time between two renewals.
 pub const RENEW_EVERY: Duration = Duration::from_secs(4);
-/// A leader that could not renew for this long stops, well before another process may take over.
+/// A leader that could not renew for this long makes no further attempt, and stops.
 pub const STOP_AFTER: Duration = Duration::from_secs(10);
+/// A leader abandons its last attempt this long after its last renewal, before another process may take over.
+pub const STOP_AT_THE_LATEST: Duration = Duration::from_secs(13);
 /// Time between two reads by a process that is not the leader.
 pub const READ_EVERY: Duration = Duration::from_secs(2);
 
@@ -70,5 +72,6 @@ mod tests {
     #[test]
     fn a_leader_stops_before_another_may_take_over() {
         assert!(STOP_AFTER + RENEW_EVERY < DURATION);
+        assert!(STOP_AFTER < STOP_AT_THE_LATEST && STOP_AT_THE_LATEST < DURATION);
     }
 }
