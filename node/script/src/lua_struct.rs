@@ -37,6 +37,10 @@ fn items(format: &[u8], mut each: impl FnMut(Item, bool, usize) -> mlua::Result<
         let digits = format[at..].iter().take_while(|byte| byte.is_ascii_digit()).count();
         let number = std::str::from_utf8(&format[at..at + digits]).ok().and_then(|digits| digits.parse::<usize>().ok());
         at += digits;
+        // Redis has the same limit (CVE-2020-14147). It keeps sums of sizes from overflowing.
+        if digits > 0 && number.is_none_or(|number| i32::try_from(number).is_err()) {
+            return Err(mlua::Error::runtime("integral size overflow"));
+        }
         let integer = |bytes: usize, is_signed| Item::Integer { bytes, is_signed };
         let item = match kind {
             b'b' | b'B' => integer(1, *kind == b'b'),
