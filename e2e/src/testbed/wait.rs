@@ -40,7 +40,6 @@ impl<'a> Wait<'a> {
         let watch_objects = async {
             let mut events = std::pin::pin!(watch(api, selection).default_backoff());
             let mut objects = Objects::new();
-            let mut complete = false;
             while let Some(event) = events.next().await {
                 let event = match event {
                     Ok(event) => event,
@@ -49,7 +48,8 @@ impl<'a> Wait<'a> {
                         continue;
                     }
                 };
-                complete |= matches!(event, Event::InitDone | Event::Apply(_) | Event::Delete(_));
+                // A watch that begins again lists the objects anew, and has only some of them meanwhile.
+                let complete = !matches!(event, Event::Init | Event::InitApply(_));
                 update(&mut objects, event);
                 if complete && let Some(found) = check(&objects)? {
                     return Ok(found);
