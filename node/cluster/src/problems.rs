@@ -87,7 +87,7 @@ pub(crate) fn of_this_member(shared: &Shared, control: &Control, now: Millis) ->
         problems.push(Problem::new(Reason::ProtectedEntriesEvicted, name, message.to_owned()));
     }
     let lost = shared.counters.lost_partitions.load(Ordering::Relaxed);
-    if lost > 0 && shared.config.live.factor == 1 {
+    if lost > 0 && control.voter.committed().map_or(shared.config.live, |topology| topology.live).factor == 1 {
         problems.push(Problem::new(
             Reason::SingleCopyLost,
             name,
