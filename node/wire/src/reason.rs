@@ -126,7 +126,7 @@ pub enum Reason {
     Autoscaled,
     /// `spec.replicas` is set, but `spec.autoscaling` overrides it.
     ReplicasIgnored,
-    /// Nobody has set `spec.replicas`, so the cache keeps its size.
+    /// `spec.replicas` is not set, so the cache keeps its size.
     ReplicasNotSet,
     /// `spec.replicas` sets the size.
     SetInSpec,

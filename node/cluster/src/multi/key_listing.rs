@@ -27,11 +27,11 @@ pub(super) async fn scan(
     let expression = expression?;
     let readable = router.readable_keys();
     let named_map = command.map_in(args).filter(|map| *map != router.executor.default_map);
-    let is_committed_in = |key: &[u8]| {
+    let is_visible = |key: &[u8]| {
         readable.as_ref().is_none_or(|readable| readable.contains(named_map, key))
             && expression.as_ref().is_none_or(|expression| expression.matches(key))
     };
-    Ok(run(router, database, scan, is_committed_in).await)
+    Ok(run(router, database, scan, is_visible).await)
 }
 
 /// Runs `RANDOMKEY` for a user who may not read all keys: picks one of the first readable keys after a random cursor
@@ -52,7 +52,7 @@ async fn run(
     router: &mut Router,
     database: Database,
     mut scan: ClusterScan,
-    is_committed_in: impl Fn(&[u8]) -> bool,
+    is_visible: impl Fn(&[u8]) -> bool,
 ) -> Reply {
     loop {
         let parts: Vec<_> =
@@ -60,7 +60,7 @@ async fn run(
         if parts.is_empty() {
             return scan.reply();
         }
-        if let Some(reply) = scan.on_replies(router.scatter(parts).await, &is_committed_in) {
+        if let Some(reply) = scan.on_replies(router.scatter(parts).await, &is_visible) {
             return reply;
         }
         if scan.pauses() {
