@@ -300,6 +300,8 @@ impl PeerStreams {
         }
     }
 
+    /// Waits until there may be something to send: the engine has signalled messages and no more are being added, or
+    /// the poll interval has passed while full-sync chunks wait for the rate limit.
     async fn until_woken(&self) {
         let asleep = Instant::now();
         let node = self.port.engine.node();

@@ -58,7 +58,8 @@ pub enum ReconcileError {
     /// Observation failed, so no step ran.
     #[error(transparent)]
     Observe(#[from] ObserveError),
-    /// A step failed, and the remaining steps were skipped.
+    /// An error of `Applier::apply` that is neither a conflict nor a terminating namespace. It returns no such error at
+    /// present: an ordinary failed step is reported in the status.
     #[error(transparent)]
     Step(#[from] StepError),
     /// The steps ran, but the status write failed.

@@ -164,6 +164,8 @@ impl EvictionState {
         self.next_deal.store(bytes, Ordering::Relaxed);
     }
 
+    /// Whether a node with `bytes` of entries has grown enough to need a new eviction plan, which redistributes the
+    /// partitions' tickets in the eviction lottery.
     #[inline]
     pub(crate) fn is_deal_due(&self, bytes: u64) -> bool {
         bytes >= self.next_deal.load(Ordering::Relaxed)

@@ -24,7 +24,8 @@ pub struct Confirm {
     pub partition: Partition,
     /// The epoch of the message that it answers.
     pub epoch: PartitionEpoch,
-    /// The topology that added or demoted this replica, as in [`CopyId`](crate::topology::copy_report::CopyId).
+    /// The epoch of the topology that added or demoted this replica, as in `CopyId::since`. The primary ignores a
+    /// confirmation with a lower value than it knows, other than 0: it is from an earlier copy on the same member.
     pub since: u64,
     /// The replica's last change.
     pub version: Version,

@@ -60,6 +60,7 @@ impl Inner {
         self.buffered.clear();
     }
 
+    /// Moves the collected short replies into `messages`, as one message. Later replies begin a new one.
     fn seal_replies(&mut self) {
         if !self.replies.is_empty() {
             self.messages.push_back(Message::Replies(std::mem::take(&mut self.replies).finish()));

@@ -49,7 +49,9 @@ pub(super) struct Flow {
 /// A replica's position in the partition's log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Position {
+    /// The sequence of the last change that the replica has confirmed.
     pub(super) confirmed: u64,
+    /// The sequence of the last change that was sent. Moves back when changes must be sent again.
     pub(super) sent: u64,
 }
 
@@ -114,6 +116,8 @@ impl CopyProgress {
             || self.state.build().is_some_and(|build| !build.awaits_answer())
     }
 
+    /// Whether the primary still expects a confirmation from this replica: of its position, of sent changes, of a read
+    /// barrier or of a chunk.
     pub(super) fn awaits_answer(&self) -> bool {
         self.flow.position.is_none_or(|position| position.confirmed < position.sent)
             || self.flow.read_barrier_confirmed < self.flow.read_barrier_sent

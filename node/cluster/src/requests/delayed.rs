@@ -40,6 +40,7 @@ impl FetchDeadline {
         wait.map_or_else(Self::default, |time| Self { until: now + time.min(LONGEST_WAIT), pause: PAUSES.0 })
     }
 
+    /// Whether the command is a `FETCH` with `WAIT`. Stays true after the deadline has passed.
     pub(super) fn waits(self) -> bool {
         self.pause > 0
     }

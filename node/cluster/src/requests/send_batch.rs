@@ -91,6 +91,7 @@ impl UnsentBatches {
 
 /// Commands that are collected for one primary.
 pub(super) struct UnsentBatch {
+    /// The id of the member that `primary` names, by which a command finds its batch.
     member: MemberId,
     primary: MemberName,
     session: SessionOptions,

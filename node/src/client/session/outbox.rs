@@ -212,8 +212,9 @@ impl Outbox {
         self.write_delay.as_ref().map(|delay| delay.until)
     }
 
-    /// Sends the replies to all commands so far in one write, as Redis answers one read with one write. They come from
-    /// several nodes, and a write per node would cost more than the commands.
+    /// Holds the output back until all commands so far are answered, at most for `MAX_PIPELINE_DELAY`. Writes nothing
+    /// itself. The replies then leave in one write, as Redis answers one read with one write. They come from several
+    /// nodes, and a write per node would cost more than the commands.
     pub(super) fn write_replies_together(&mut self) {
         let awaited_requests = Some(self.queue.next_request());
         let delay = || Box::new(WriteDelay { until: Instant::now() + MAX_PIPELINE_DELAY, awaited_requests });

@@ -142,6 +142,8 @@ fn is_lost(observed: &Observed, ordinal: u32) -> bool {
         && observed.nodes.successful().all(|(_, reply)| is_down(reply))
 }
 
+/// Checks that `reply`, from the node in `pod`, has a topology in which no partition of the whole cluster is
+/// unavailable or has too few copies.
 fn no_copy_is_missing(pod: &str, reply: &StatusReply) -> Result<(), WaitReason> {
     if reply.epoch == 0 {
         return Err(format!("{pod} has no topology yet"));
