@@ -87,7 +87,7 @@ pub struct Batch {
     /// The topology and the clock reading that the commands share.
     pub context: BatchContext,
     pub effects: Effects,
-    /// Whether `spec.loads` has a template.
+    /// Whether read-through is configured (`spec.loads`), so that a miss may have to be loaded from the database.
     pub has_loads: bool,
 }
 

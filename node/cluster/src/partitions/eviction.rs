@@ -121,6 +121,8 @@ impl Partitions {
         self.protection.charged(replica, |replica| self.apply_and_evict(replica, changes, random))
     }
 
+    /// Applies and logs the changes, then evicts from this partition while their bytes don't fit into the budget.
+    /// Returns the sequence of the last of `changes`, not counting the evictions.
     fn apply_and_evict(&self, replica: &mut Replica, changes: Changes<'_>, mut random: u64) -> u64 {
         let before = replica.store.bytes();
         let sequence = replica.apply_and_log(changes);

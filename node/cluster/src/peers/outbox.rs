@@ -123,7 +123,8 @@ impl Outbox {
         fits
     }
 
-    /// Queues a request like [`Outbox::push`], but also returns false if there is no return stream for the reply.
+    /// Queues a request like `push`, but also returns false if the reply could not come back. Streams are one-way, so
+    /// the reply needs the return stream: the peer's own data stream to this member.
     pub(crate) fn push_request(&self, message: Message) -> bool {
         let mut inner = self.inner.lock();
         let fits = inner.open && inner.has_return_stream && inner.messages.len() < MAX_WAITING;

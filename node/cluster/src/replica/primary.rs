@@ -34,6 +34,8 @@ pub(super) struct Primary {
 }
 
 pub(super) struct PendingWrite {
+    /// The sequence that the replicas must confirm: that of the write's last change, or of the partition's last change
+    /// if the write changed nothing.
     pub(super) sequence: u64,
     /// The client or forwarding member that gets the reply.
     pub(super) origin: Origin,

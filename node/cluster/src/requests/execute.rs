@@ -54,7 +54,8 @@ pub(super) struct CommandRunner<'a> {
 }
 
 impl CommandRunner<'_> {
-    /// Executes a command if this member is the partition's primary and may serve it.
+    /// Executes a command if this member is the partition's primary and may serve it. `deadline` is the time until
+    /// which the command may be retried if it can't run now. It doesn't limit the execution or the wait for replicas.
     pub(super) fn execute(
         self,
         routed: RoutedCommand<'_>,

@@ -193,6 +193,7 @@ impl Forwards {
         self.unanswered() + self.remote.len()
     }
 
+    /// Records a batch that was sent, and advances `last_id` to the id of its last command.
     pub(super) fn add_batch(&mut self, first_id: u64, batch: OpenBatch) {
         self.last_id = first_id.wrapping_add(batch.unanswered as u64 - 1);
         self.batched += batch.unanswered;

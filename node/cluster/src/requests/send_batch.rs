@@ -116,7 +116,9 @@ impl UnsentBatch {
         self.entries.len()
     }
 
-    /// Sends the batch. Returns its commands as `Err` if any of them can't go directly to the primary now.
+    /// Queues the batch in the primary's outbox, and records its commands as in flight. Returns them as `Err` if any of
+    /// them can't go directly to the primary now. `first_order` is the `Envelope::order` of the first command, by which
+    /// it regains its position if it has to be queued.
     pub(super) fn send(
         self,
         first_order: u64,

@@ -388,6 +388,8 @@ impl Session {
         partitions.iter().all(|partition| awaited.may_send(*partition, epoch))
     }
 
+    /// Submits a command for one partition to the engine, which executes, forwards or queues it. Answers the command if
+    /// its reply is ready, and otherwise reserves its slot in the reply queue.
     #[inline]
     fn execute_on_partition(&mut self, batch: &mut Batch, command: KeyCommand, args: &Args<'_>) -> Dispatch {
         let KeyCommand { command, partition, hint } = command;

@@ -158,6 +158,8 @@ impl<'a> CommandGroup<'a> {
     }
 }
 
+/// Finds a command in the command table, and its partition if it has exactly one key. Reads no entry. `range` is the
+/// position of `args` in `CommandGroup::args`.
 #[inline]
 fn look_up(args: &Args<'_>, range: Range<usize>, engine: &Engine, batch: &BatchContext) -> ParsedKind {
     let command = match command_table::lookup(args) {

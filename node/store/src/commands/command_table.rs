@@ -191,7 +191,8 @@ impl Command {
         ptr::eq(self, &raw const ALL[FETCH])
     }
 
-    /// Whether the client's node relays the partition's reply unparsed, so that a long reply can be streamed.
+    /// Whether the client's node can pass a long reply on to the client in pieces, without decoding it. If so, a
+    /// forward of the command reserves reply credit. Otherwise the primary sends the reply whole.
     pub fn has_plain_reply(&self) -> bool {
         match self.request_policy {
             RequestPolicy::SingleKey(_) | RequestPolicy::OnePartition(..) => true,

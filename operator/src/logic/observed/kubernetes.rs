@@ -510,6 +510,8 @@ impl KubernetesState {
             && self.outdated_pods().is_some_and(|outdated| outdated.is_empty())
     }
 
+    /// Whether the stored status is for the current generation, and shows `Ready` with no progress message and no
+    /// problems. So any change of the spec makes this false.
     fn was_ready(&self) -> bool {
         let Some(status) = &self.cluster.status else { return false };
         status.observed_generation == self.cluster.metadata.generation

@@ -124,8 +124,8 @@ impl NodeReplies {
         reply.members.iter().find(|member| member.name == name)
     }
 
-    /// Returns a running node's memory for entries, in bytes: from its own reply, or from a peer's if it was not
-    /// polled.
+    /// Returns a running node's configured memory limit for entries, in bytes: from its own reply, or from a peer's if
+    /// it was not polled. This is `Totals::max_bytes`, not `Totals::budget_bytes`, which drops under memory pressure.
     pub fn budget(&self, ordinal: u32) -> Option<u64> {
         let totals = match self.get(ordinal) {
             Some(reply) => reply.as_ref().ok()?.totals,

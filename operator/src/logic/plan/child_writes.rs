@@ -51,7 +51,8 @@ pub fn child_write(
     })
 }
 
-/// Lowers the `StatefulSet` to `to` pods (rule O7, leader and live reads).
+/// Returns the write that lowers the `StatefulSet` to `to` pods (rule O7, leader and live reads). `None` if the
+/// `StatefulSet` does not exist or can't be rendered.
 pub fn lower_replicas(kubernetes: &KubernetesState, desired: &DesiredState<'_>, to: u32) -> Option<KubernetesWrite> {
     let stopped_replicas = (to == 0).then(|| kubernetes.current_replicas());
     let lowered = DesiredState { replicas: to as i32, stopped_replicas, ..desired.clone() };

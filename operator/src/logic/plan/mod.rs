@@ -237,6 +237,9 @@ impl Plan {
     /// Adds child writes, then cancellations of earlier operations, then the operation's own steps. If the pod template
     /// changes, the operation waits for the next reconcile, because only then does Kubernetes know which pods are
     /// outdated.
+    ///
+    /// `cluster` is the CacheCluster to render the children from: the observed one, without the changes of resources or
+    /// storage that can't be applied now.
     fn add_steps(
         &mut self,
         observed: &Observed,

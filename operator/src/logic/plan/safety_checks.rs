@@ -125,7 +125,8 @@ fn needed_pods(observed: &Observed, except: u32) -> Vec<u32> {
     if hold_all_copies && keep_the_quorum { left } else { others().collect() }
 }
 
-/// Whether a pod is not expected back soon, and the nodes have declared its member down and rebuilt its copies.
+/// Whether a pod is missing or not expected back soon, its node has not replied, and every node that replied lists its
+/// member as down or not at all. Does not check that its copies are rebuilt.
 ///
 /// An unschedulable pod counts regardless of its age, which a rolling restart resets by replacing it first.
 fn is_lost(observed: &Observed, ordinal: u32) -> bool {

@@ -63,7 +63,8 @@ pub fn last_pod_needs_no_drain(observed: &Observed) -> bool {
 }
 
 /// Returns the members that are down and will not get a pod again. The last step of a scale-down removes them from the
-/// topology. A pod on a lost Kubernetes node may never be deleted, so it counts as gone.
+/// topology. A pod on a lost Kubernetes node may never be deleted, so it counts as gone. `replicas` is the number of
+/// members to keep: only ordinals at or above both it and the `StatefulSet`'s size are returned.
 pub fn members_without_pod(observed: &Observed, replicas: u32) -> BTreeSet<u32> {
     let replicas = observed.kubernetes.current_replicas().max(replicas);
     let stopped = observed.nodes.all_members().filter(|member| is_stopped(member));
@@ -81,6 +82,8 @@ struct Removal<'a> {
 }
 
 impl Removal<'_> {
+    /// Plans the next stage of the removal, or reports why it waits. `replicas` is the final size of the scale-down,
+    /// and is only used in a progress message.
     fn next(&self, replicas: u32) -> PlannedOperation {
         let observed = self.observed;
         let pod = &self.pod;
@@ -181,7 +184,8 @@ impl Removal<'_> {
         Operation::Remove { ordinal: self.ordinal, stage }.with_progress(in_progress(text))
     }
 
-    /// Cordons the member, then drains it.
+    /// Plans the next stage before the drain: waits for the disruption budget of 0, cordons the member, then starts its
+    /// drain. A drain for a restart is cancelled first. A pod that is not in the topology is removed immediately.
     fn start(&self) -> PlannedOperation {
         let ordinal = self.ordinal;
         let pod = &self.pod;
