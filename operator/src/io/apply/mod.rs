@@ -80,9 +80,9 @@ pub struct Applier {
 }
 
 impl Applier {
-    /// Executes a plan. After a failed step, only child writes continue: they are independent, and one invalid child
-    /// must not block the others. The first failure is returned in the `Ok` outcome. Only a conflict or a terminating
-    /// namespace is an `Err`, which ends the plan immediately.
+    /// Executes a plan. After a failed step, only the child writes that directly follow it continue: they are
+    /// independent, and one invalid child must not block the others. The first failure is returned in the `Ok` outcome.
+    /// Only a conflict or a terminating namespace is an `Err`, which ends the plan immediately.
     pub async fn apply(&self, observed: &Observed, plan: &Plan) -> Result<ApplyOutcome, StepError> {
         let id = observed.id();
         let cluster = &id.name;
