@@ -59,9 +59,10 @@ const MAX_SLICES: usize = 64;
 /// A closed connection still reads for this long, and this many bytes; see [`Connection::close`].
 const LINGER: Duration = Duration::from_millis(250);
 const LINGER_BYTES: u64 = 1 << 20;
-/// As [`LINGER`], for a client whose request is too large. It reads the error only after it has sent the whole request.
-const LINGER_REFUSED: Duration = Duration::from_secs(10);
-const LINGER_REFUSED_BYTES: u64 = 1 << 30;
+/// As [`LINGER`], for a client that is still sending a request that is too large, or a pipeline after `QUIT`. Such a
+/// client reads its replies only after it has sent everything.
+const LONG_LINGER: Duration = Duration::from_secs(10);
+const LONG_LINGER_BYTES: u64 = 1 << 30;
 /// How long a client may stop reading its final replies before it is disconnected.
 const LAST_REPLIES: Duration = Duration::from_secs(30);
 /// Poll interval of a paused connection, which checks whether it may continue, and of a connection with a memory
@@ -640,35 +641,37 @@ impl Connection {
         if self.input_end == InputEnd::ByNode {
             self.session.invalidate_before_close();
         }
+        let mut discarded_bytes = 0;
         if self.session.has_output() && !withholds_pong {
             #[cfg(target_os = "linux")]
             self.writer.cork()?;
-            self.write_last_replies().await?;
+            discarded_bytes = self.write_last_replies().await?;
         }
         self.writer.shutdown().await?;
         if self.input_end == InputEnd::ByClient {
             // Thousands of clients may disconnect simultaneously, so skip the lingering read.
             return Ok(());
         }
-        let is_refused = self.session.is_refused();
-        let (linger, bytes) = if is_refused { (LINGER_REFUSED, LINGER_REFUSED_BYTES) } else { (LINGER, LINGER_BYTES) };
+        // After `QUIT`, the socket's buffer may still hold megabytes of a pipeline.
+        let keeps_sending = self.session.is_refused() || self.session.is_closing() && discarded_bytes > 0;
+        let (linger, bytes) = if keeps_sending { (LONG_LINGER, LONG_LINGER_BYTES) } else { (LINGER, LINGER_BYTES) };
         let _ = timeout(linger, discard((&mut self.reader).take(bytes))).await;
         Ok(())
     }
 
     /// Writes the remaining replies. Input is discarded meanwhile, because the client may send everything before it
-    /// reads.
-    async fn write_last_replies(&mut self) -> io::Result<()> {
+    /// reads. Returns the number of discarded bytes.
+    async fn write_last_replies(&mut self) -> io::Result<u64> {
         let mut deadline = Instant::now() + LAST_REPLIES;
         let Self { reader, writer, session, late_replies, input_end, .. } = self;
-        let mut dropped = pin!(discard(reader.take(LINGER_REFUSED_BYTES)));
+        let mut input = reader.take(LONG_LINGER_BYTES);
         while session.has_output() {
             tokio::select! {
                 written = writer.write_buf(session.output()) => {
                     session.count_written(written?)?;
                     deadline = Instant::now() + LAST_REPLIES;
                 }
-                ended = &mut dropped, if *input_end != InputEnd::ByClient => {
+                ended = discard(&mut input), if *input_end != InputEnd::ByClient => {
                     ended?;
                     *input_end = InputEnd::ByClient;
                 }
@@ -680,7 +683,7 @@ impl Connection {
                 () = sleep_until(deadline) => return Err(io::ErrorKind::TimedOut.into()),
             }
         }
-        Ok(())
+        Ok(LONG_LINGER_BYTES - input.limit())
     }
 }
 
