@@ -8,6 +8,7 @@ use mizuya_store::{partition::partition_of, resp::Reply};
 use super::failures::hosts_of;
 use crate::{
     cluster::Cluster,
+    nodes::host_of,
     spec::ClusterSpec,
     world::{Cut, PARTITIONS},
 };
@@ -69,15 +70,19 @@ fn a_replica_that_takes_over_has_all_of_a_transaction_or_nothing() {
     assert!(found.is_subset(&[0, 2].into()) && found.contains(&2), "{found:?}");
 }
 
-/// Only the first of two replicas receives the transaction. After its promotion it replays its log to the second, and
+/// Only one of two replicas receives the transaction. If that replica is promoted, it replays its log to the other, and
 /// crashes after one frame, which the first value alone would fill.
 #[test]
 fn a_promoted_replica_passes_on_all_of_a_transaction_or_nothing() {
     let mut found = BTreeSet::new();
-    for seed in 660..680 {
+    // Either replica may be promoted.
+    for (seed, position) in (660..670).flat_map(|seed| [(seed, 1), (seed, 2)]) {
         let mut cluster = Cluster::healthy(ClusterSpec { members: 5, factor: 3, ..ClusterSpec::THREE_NODES }, seed);
-        let (primary, first) = hosts_of(&cluster, partition_of(b"t", PARTITIONS).index());
-        let others: Vec<usize> = (0..5).filter(|host| ![primary, first].contains(host)).collect();
+        let topology = cluster.nodes.topology().unwrap();
+        let copies = &topology.partitions[partition_of(b"t", PARTITIONS).index()].copies;
+        let [primary, receiver] = [0, position].map(|at| host_of(&topology.member(copies[at].member).unwrap().name));
+        let others: Vec<usize> = (0..5).filter(|host| ![primary, receiver].contains(host)).collect();
+        assert_eq!(cluster.ask(primary, "SET {t}0 x"), Reply::OK);
         cluster.faults.no_automatic_restarts = true;
         for host in &others {
             cluster.world.network.block(primary, *host, Cut::Streams);
@@ -85,9 +90,8 @@ fn a_promoted_replica_passes_on_all_of_a_transaction_or_nothing() {
         cluster.begin(primary, &words(&format!("MULTI SET {{t}}1 {} ; SET {{t}}2 x", "x".repeat(300 << 10))));
         cluster.run_for(100);
         cluster.crash(primary);
-        cluster.crash_after_next_changes(first);
+        cluster.crash_after_next_changes(receiver);
         cluster.run_for(10_000);
-        cluster.answers.clear();
         let reply = cluster.ask(others[0], "EXISTS {t}1 {t}2");
         let Reply::Integer(count) = reply else { panic!("seed {seed}: {reply:?}\n{}", cluster.trace()) };
         found.insert(count);
