@@ -90,8 +90,10 @@ pub(super) async fn read_whole(target: &Target, collection: Collection) -> Resul
 pub(super) async fn combinations(target: &Target) -> Result<()> {
     Collection::SortedSet.build(target, b"scores").await?;
     let result = store_unions(target).await;
+    // Before the source, because a waiting union of a deleted source would remove the destination.
+    let deleted = delete(target, b"union").await;
     delete(target, b"scores").await?;
-    result.and(delete(target, b"union").await)
+    result.and(deleted)
 }
 
 /// The unions queue for memory and for the destination's lock. Without spare CPU, a union can outlast its lock's lease
