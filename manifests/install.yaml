@@ -119,7 +119,7 @@ spec:
             description: 'A partitioned, replicated in-memory cache for Redis clients. `spec: {}` is valid: three nodes with two copies of each key.'
             properties:
               auth:
-                description: Passwords and ACLs. If unset, anyone who can connect has all permissions. Adding or removing it, or naming another Secret, causes a rolling restart; other changes take effect within a minute, without a restart.
+                description: Passwords and ACLs of the client port. If unset, anyone who can connect has all permissions. Adding or removing it, or naming another Secret, causes a rolling restart; other changes take effect within a minute, without a restart.
                 properties:
                   allowAnonymous:
                     default: false
@@ -281,7 +281,7 @@ spec:
                 type: object
               isolation:
                 default: auto
-                description: 'Which commands with keys in several partitions are atomic, as in Redis. `auto`: scripts, `MULTI` with `WATCH`, and commands such as `RENAME`; a command above 1,024 keys, 7 MiB or 100 ms of CPU time runs without isolation and is reported in `status.problems`. `strict`: also every other `MULTI`, which is much slower on hot keys; a command above the limits is rejected. A change causes a rolling restart. Default: `auto`.'
+                description: 'Which commands with keys in several partitions are atomic, as in Redis. `auto`: scripts, `MULTI` with `WATCH`, and commands such as `RENAME`; a command above 1,024 keys, 7 MiB or 100 ms of CPU time runs without isolation and is reported in `status.problems`. `strict`: also every other `MULTI`, which is much slower on hot keys; a command above the limits is rejected. In both modes, a standalone `MGET`, `MSET` or `DEL` is atomic only per partition. A change causes a rolling restart. Default: `auto`.'
                 enum:
                 - auto
                 - strict
@@ -414,7 +414,7 @@ spec:
                         description: The policy for all keys with a prefix.
                         properties:
                           compareOneIn:
-                            description: 'Measures cache accuracy: for one in this many `FETCH` hits, the client also reads the database. `status.statistics.accuracy` counts the mismatches.'
+                            description: 'Measures cache accuracy: one in this many hits is compared with the database. Applies only to the keys of `loads`, and to `FETCH` (Mizuya''s single-flight `GET`), which asks the client to reload the value. `status.statistics.accuracy` counts the mismatches.'
                             format: int32
                             type: integer
                           database:
@@ -518,7 +518,7 @@ spec:
                 maxItems: 32
                 type: array
               maxConcurrentFills:
-                description: Maximum number of concurrent fills (clients that read the database to refresh a key) in the whole cache, from 1 to 10000. Above it, `GET` returns stale values as long as `serveStale` allows, and `FETCH` makes clients wait. A `GET` miss is never delayed. If unset, there is no limit. A change takes effect without a restart.
+                description: Maximum number of concurrent fills (clients that read the database to refresh a key) in the whole cache, from 1 to 10000. Above it, `GET` returns stale values as long as `serveStale` allows, and `FETCH` (Mizuya's single-flight `GET`) makes clients wait. A `GET` miss is never delayed. If unset, there is no limit. A change takes effect without a restart.
                 format: int32
                 type: integer
               memory:
@@ -676,7 +676,7 @@ spec:
                 - message: 'network: clients and sameNamespace have no effect without the policy: leave them out, or set policy to true'
                   rule: self.policy || self.sameNamespace && !has(self.clients)
               origins:
-                description: HTTP services for which the cache is a caching reverse proxy. Each gets a port on the cache's Service and on the Service NAME-http, which also works while the cache has no quorum. A change takes effect within seconds, without a restart.
+                description: HTTP services for which the cache is a caching reverse proxy. Each gets a port on the cache's Service and on the Service NAME-http, which also works while the cache has no quorum. `tls` applies to these ports, but `auth` does not. A change takes effect within seconds, without a restart.
                 items:
                   description: An HTTP service whose responses are cached as their `Cache-Control` headers allow.
                   properties:
@@ -697,7 +697,7 @@ spec:
                       maxLength: 16
                       type: string
                     ignoreHeaders:
-                      description: Request headers that don't affect the response, such as `X-Debug` or `X-Debug-*`. `Idempotency-Key`, `User-Agent` and the usual tracing headers are always ignored. If you list a credential such as `Cookie` or `X-Api-Key`, all clients share the responses, including clients without that credential.
+                      description: Request headers to exclude from the cache key of a `POST`, such as `X-Debug` or `X-Debug-*`. `Idempotency-Key`, `User-Agent` and the usual tracing headers are always excluded. A `GET` is keyed by its URL and `Vary`, and bypasses the cache if it has a credential such as `Cookie` or `X-Api-Key`. If you list a credential, all clients share the responses, including clients without it.
                       items:
                         maxLength: 128
                         pattern: ^[A-Za-z0-9._-]+\*?$
@@ -742,7 +742,7 @@ spec:
                       maxLength: 1024
                       type: string
                     warmCaches:
-                      description: URLs of other caches to keep warm, such as a cache in another region. When this cache stores a response, they prefetch the same request from their own origin.
+                      description: 'Other caches to keep warm, such as a cache in another region: the URLs at which they serve this origin, such as `https://cache.eu.example.com:8090`. When this cache stores the response to a `GET`, they prefetch it from their own origin.'
                       items:
                         maxLength: 1024
                         type: string
@@ -1666,7 +1666,7 @@ spec:
                   description: The policy for all keys with a prefix.
                   properties:
                     compareOneIn:
-                      description: 'Measures cache accuracy: for one in this many `FETCH` hits, the client also reads the database. `status.statistics.accuracy` counts the mismatches.'
+                      description: 'Measures cache accuracy: one in this many hits is compared with the database. Applies only to the keys of `loads`, and to `FETCH` (Mizuya''s single-flight `GET`), which asks the client to reload the value. `status.statistics.accuracy` counts the mismatches.'
                       format: int32
                       type: integer
                     database:
