@@ -48,7 +48,7 @@ impl<'a> Wait<'a> {
                         continue;
                     }
                 };
-                // A watch that begins again lists the objects anew, and has only some of them meanwhile.
+                // A restarted watch lists all objects again, and has only some of them meanwhile.
                 let complete = !matches!(event, Event::Init | Event::InitApply(_));
                 update(&mut objects, event);
                 if complete && let Some(found) = check(&objects)? {
