@@ -389,6 +389,7 @@ mod tests {
         let rules = Rules::new(&[MapSettings { rules: vec![rule], ..MapSettings::default() }], "m");
         let rules = rules.with_origin_prefixes(vec!["http:shop:".to_owned()]);
         let of = |key: &[u8]| rules.visibility(b"m", key);
+        assert_eq!(of(b"http://a"), Visibility::Shadow);
         assert_eq!(
             [of(b"http:shop:/a"), of(b"http:other:/a"), of(b"a")],
             [Visibility::Visible, Visibility::Shadow, Visibility::Shadow]

@@ -96,10 +96,9 @@ impl Consistency {
     pub fn of(quorums: Quorums, near_cache_ttl: Duration) -> Self {
         let Quorums { members, read, write, .. } = quorums;
         let copies = quorums.factor.min(members);
-        let voters = members.min(MAX_VOTERS);
         if members <= 1 {
             Self::Linearizable
-        } else if 2 * quorums.member_quorum() <= voters {
+        } else if quorums.allow_split_brain() {
             Self::BestEffort
         } else if read == 1 && !near_cache_ttl.is_zero() {
             Self::BoundedStaleness
@@ -132,6 +131,11 @@ impl Quorums {
         self.member_count.resolve(self.members.min(MAX_VOTERS))
     }
 
+    /// Whether both sides of a network split can have a quorum.
+    fn allow_split_brain(&self) -> bool {
+        2 * self.member_quorum() <= self.members.min(MAX_VOTERS)
+    }
+
     /// Warnings about valid combinations that survive fewer failures than one would expect. Each says how to fix it.
     pub fn warnings(&self) -> Vec<String> {
         let mut warnings = Vec::new();
@@ -155,7 +159,7 @@ impl Quorums {
                     .to_owned(),
             );
         }
-        if self.members > 2 && 2 * quorum <= self.members.min(MAX_VOTERS) {
+        if self.members > 2 && self.allow_split_brain() {
             warnings.push(format!(
                 "{} members with a member quorum of {quorum} accept writes on both sides of a network split, and the \
                  writes of one side are discarded afterwards; set the quorum to auto",
