@@ -15,7 +15,7 @@ use smallvec::{SmallVec, smallvec};
 
 use super::Engine;
 
-/// What a connection receives for a request that was not answered immediately.
+/// A message to a connection about a request that was not answered immediately.
 #[derive(Debug)]
 pub enum LateReply {
     /// The complete reply.

@@ -270,7 +270,7 @@ impl Control {
     }
 
     /// Sends a hello to known nodes that are not reachable as members, because they may be in another cluster.
-    fn greet_strangers(&mut self, cx: &mut CallContext<'_>) {
+    fn greet_unreached_peers(&mut self, cx: &mut CallContext<'_>) {
         let now = cx.now();
         let Some(topology) = self.voter.committed().cloned() else { return };
         if self.departure.has_begun() || !self.handshakes.is_due(now, MEMBER_HELLO_INTERVAL) {
@@ -279,10 +279,10 @@ impl Control {
         let is_reached = |name: &MemberName| {
             topology.named(name).is_some_and(|member| self.reachability.is_up(&topology, member, now))
         };
-        let strangers: Vec<MemberName> =
+        let unreached: Vec<MemberName> =
             cx.shared.outboxes.names().into_iter().filter(|name| !is_reached(name)).collect();
         let hello = self.hello(&cx.shared.config, now);
-        for name in strangers {
+        for name in unreached {
             cx.send(&name, Message::Hello(Box::new(hello.clone())));
         }
     }
@@ -513,7 +513,7 @@ impl Control {
     pub(crate) fn tick(&mut self, cx: &mut CallContext<'_>) {
         self.handshakes.forget_old_refusals(cx.now());
         self.say_hello(cx);
-        self.greet_strangers(cx);
+        self.greet_unreached_peers(cx);
         self.start_cluster(cx);
         self.heartbeat_sender.send_if_due(&self.voter, &self.reachability, cx);
         self.renew_lease(cx.shared);

@@ -1,4 +1,4 @@
-//! What a voter waits for between accepting a topology and acknowledging it (rule T2, commits; rule W7, leases).
+//! Delays a voter's acknowledgement of a topology until handovers and leases end (rule T2, commits; rule W7, leases).
 
 use mizuya_store::{clock::Millis, partition::Partition};
 

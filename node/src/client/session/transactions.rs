@@ -45,7 +45,7 @@ struct Transaction {
     database: Option<Database>,
 }
 
-/// What the session has to do for `MULTI`, `EXEC` or `DISCARD`.
+/// The session's next action after `MULTI`, `EXEC` or `DISCARD`.
 pub(super) enum TransactionAction {
     Answer(Reply),
     Execute { queue: CommandQueue, watched: Watched },

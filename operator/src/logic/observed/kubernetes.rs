@@ -78,7 +78,7 @@ pub struct KubernetesState {
     pub disruption_budget: Option<PodDisruptionBudget>,
     /// Replaces the `StatefulSet` with `placement.perNode`. Its pods get ordinals in the order of their names.
     pub daemon_set: Option<DaemonSet>,
-    /// Those of the cluster's own Secrets that exist.
+    /// The existing Secrets that the operator manages for this cluster.
     pub secrets: BTreeMap<Child, OwnSecret>,
     /// The pods of the `StatefulSet`, by ordinal. If it was deleted with `--cascade=orphan`, the pods that its
     /// successor will adopt.
