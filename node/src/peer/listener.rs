@@ -40,7 +40,7 @@ use crate::security::Security;
 const MAX_UNIDENTIFIED: usize = 1024;
 /// Limits on admin connections, for callers with a certificate and for those without, who only get an error.
 const MAX_ADMIN_CONNECTIONS: usize = 256;
-const MAX_ADMIN_CONNECTIONS_OF_STRANGERS: usize = 16;
+const MAX_UNAUTHENTICATED_ADMIN_CONNECTIONS: usize = 16;
 /// Concurrent requests on one connection to the admin service.
 const MAX_ADMIN_REQUESTS: u32 = 64;
 /// The first bytes of HTTP/2 and so of gRPC.
@@ -75,8 +75,8 @@ pub(crate) async fn serve(
         unidentified: Arc::new(Semaphore::new(MAX_UNIDENTIFIED)),
         streams: IncomingStreams::new(port.clone()),
         admin,
-        admin_places: Arc::new(Semaphore::new(MAX_ADMIN_CONNECTIONS)),
-        admin_places_of_strangers: Arc::new(Semaphore::new(MAX_ADMIN_CONNECTIONS_OF_STRANGERS)),
+        admin_permits: Arc::new(Semaphore::new(MAX_ADMIN_CONNECTIONS)),
+        unauthenticated_admin_permits: Arc::new(Semaphore::new(MAX_UNAUTHENTICATED_ADMIN_CONNECTIONS)),
     });
     let mut admin_service = pin!(admin_service);
     tokio::select! {
@@ -91,9 +91,9 @@ async fn accept(listener: TcpListener, port: &PeerPort, acceptor: Arc<Acceptor>,
         tokio::select! {
             accepted = listener.accept() => match accepted {
                 Ok((socket, address)) => {
-                    if let Ok(place) = acceptor.unidentified.clone().try_acquire_owned() {
+                    if let Ok(permit) = acceptor.unidentified.clone().try_acquire_owned() {
                         let acceptor = acceptor.clone();
-                        let identify = move |socket| acceptor.identify(socket, address, place);
+                        let identify = move |socket| acceptor.identify(socket, address, permit);
                         port.threads.serve(&mut connections, socket, identify).await;
                     }
                 }
@@ -115,13 +115,13 @@ struct Acceptor {
     unidentified: Arc<Semaphore>,
     streams: IncomingStreams,
     admin: mpsc::Sender<AdminSocket>,
-    admin_places: Arc<Semaphore>,
-    admin_places_of_strangers: Arc<Semaphore>,
+    admin_permits: Arc<Semaphore>,
+    unauthenticated_admin_permits: Arc<Semaphore>,
 }
 
 impl Acceptor {
-    /// Detects a connection's protocol and serves it. `place` is its permit among the unidentified connections.
-    async fn identify(self: Arc<Self>, socket: TcpStream, address: SocketAddr, place: OwnedSemaphorePermit) {
+    /// Detects a connection's protocol and serves it. `permit` counts it among the unidentified connections.
+    async fn identify(self: Arc<Self>, socket: TcpStream, address: SocketAddr, permit: OwnedSemaphorePermit) {
         let (socket, caller, first) = match timeout(OPENING_TIMEOUT, self.read_preface(socket, address)).await {
             Ok(Ok(identified)) => identified,
             Ok(Err(error)) => return tracing::debug!(%address, %error, "a connection to the peer port failed"),
@@ -129,18 +129,18 @@ impl Acceptor {
         };
         match first {
             PREFACE => {
-                if let Err(error) = self.streams.serve(frames(socket), caller, place).await {
+                if let Err(error) = self.streams.serve(frames(socket), caller, permit).await {
                     tracing::debug!(%address, %error, "cannot accept a peer's stream");
                 }
             }
             HTTP2 => {
                 // Unauthenticated callers must not use up the permits of members.
-                let places = if caller.is_member { &self.admin_places } else { &self.admin_places_of_strangers };
-                let Ok(place) = places.clone().try_acquire_owned() else {
+                let permits = if caller.is_member { &self.admin_permits } else { &self.unauthenticated_admin_permits };
+                let Ok(permit) = permits.clone().try_acquire_owned() else {
                     return tracing::debug!(%address, "too many connections to the admin service");
                 };
                 let first = Bytes::copy_from_slice(&first);
-                let _ = self.admin.send(AdminSocket { first, socket, caller, _place: place }).await;
+                let _ = self.admin.send(AdminSocket { first, socket, caller, _permit: permit }).await;
             }
             _ => tracing::debug!(%address, "a connection to the peer port speaks an unknown protocol"),
         }
@@ -167,7 +167,7 @@ struct AdminSocket {
     first: Bytes,
     socket: Socket,
     caller: Caller,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl Connected for AdminSocket {
