@@ -132,7 +132,7 @@ impl Cache {
         self.kubernetes.kubectl(&["scale", "--namespace", &self.namespace, &count, &object]).await.map(drop)
     }
 
-    /// Waits until `check` returns a value for the object.
+    /// Waits until `check` returns a value for the object. The error of a timeout has the last `status.progress`.
     pub async fn wait_for<T>(
         &self,
         what: &str,
@@ -140,7 +140,13 @@ impl Cache {
         mut check: impl FnMut(&DynamicObject) -> Option<T>,
     ) -> Result<T> {
         let what = format!("{}: {what}", self.name);
-        Wait::new(&what, limit).for_object(self.clusters(), &self.name, |object| Ok(object.and_then(&mut check))).await
+        let mut progress = Value::Null;
+        let found = Wait::new(&what, limit).for_object(self.clusters(), &self.name, |object| {
+            progress = object.map(|object| object.data["status"]["progress"].clone()).unwrap_or_default();
+            Ok(object.and_then(&mut check))
+        });
+        let found = found.await;
+        found.with_context(|| format!("status.progress of {} is {progress}", self.name))
     }
 
     /// Waits until condition `Ready` is true for the newest spec.
